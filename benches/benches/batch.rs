@@ -5,7 +5,7 @@ use std::hint::black_box;
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use quire_benches::payload::incompressible;
-use quire_engine::producer::{ProducerStates, Unknown};
+use quire_engine::producer::{ProducerStates, UnknownProducerPolicy};
 use quire_protocol::batch::{
     self, BatchBuilder, BatchHeader, Compression, ProducerIdentity, Record, RecordRules, Records,
 };
@@ -153,7 +153,7 @@ fn idempotence(c: &mut Criterion) {
             header.base_sequence = (appended / producers) as i32;
             frame.base_offset = Offset(appended);
             let numbering = header.numbering().expect("it has one").expect("it is numbered");
-            states.admit(&numbering, Unknown::Refused).expect("it is the next");
+            states.admit(&numbering, UnknownProducerPolicy::Reject).expect("it is the next");
             states.appended(&numbering, frame);
             states.settle();
             appended += 1;

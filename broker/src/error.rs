@@ -2,7 +2,7 @@
 
 use quire_engine::controller::{Refusal, Response};
 use quire_engine::group::CoordinatorError;
-use quire_engine::producer::SequenceRefusal;
+use quire_engine::producer::SequenceError;
 use quire_protocol::stream::Failure;
 use quire_protocol::{ErrorCode, Offset, limits};
 use quire_storage::{AppendErrorKind, ReadError};
@@ -144,14 +144,14 @@ impl From<&AppendErrorKind> for RequestError {
     }
 }
 
-impl From<SequenceRefusal> for RequestError {
-    fn from(refusal: SequenceRefusal) -> RequestError {
+impl From<SequenceError> for RequestError {
+    fn from(refusal: SequenceError) -> RequestError {
         let code = match refusal {
-            SequenceRefusal::Fenced { .. } => ErrorCode::FencedProducerEpoch,
-            SequenceRefusal::UnknownProducer { .. } => ErrorCode::UnknownProducerId,
-            SequenceRefusal::Postponed { why, .. } => why,
-            SequenceRefusal::OutOfOrder { .. } => ErrorCode::OutOfOrderSequence,
-            SequenceRefusal::Forgotten { .. } => ErrorCode::DuplicateSequence,
+            SequenceError::Fenced { .. } => ErrorCode::FencedProducerEpoch,
+            SequenceError::UnknownProducer { .. } => ErrorCode::UnknownProducerId,
+            SequenceError::Postponed { why, .. } => why,
+            SequenceError::OutOfOrder { .. } => ErrorCode::OutOfOrderSequence,
+            SequenceError::Forgotten { .. } => ErrorCode::DuplicateSequence,
         };
         RequestError::new(code, refusal.to_string())
     }

@@ -17,7 +17,7 @@ use crate::clock::{Clock, ClockSkew, Now, SystemClock};
 use crate::controller::raft::RaftMetadata;
 use crate::findings::RESOLVED;
 use crate::metadata_log::Metadata;
-use crate::shard::{DiskHealth, Trouble};
+use crate::shard::{DiskHealth, WriteBlocker};
 
 /// The dependencies of the heartbeat task.
 pub(super) struct Heartbeats {
@@ -140,7 +140,7 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
         return;
     }
     let mut schedule = HeartbeatSchedule::new(now(), heartbeats.interval, heartbeats.session);
-    let (mut has_expired, mut trouble) = (false, None);
+    let (mut has_expired, mut write_blocker) = (false, None);
     loop {
         let due = schedule.deadline().expect("none is under way here");
         tokio::select! {
@@ -156,11 +156,11 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
         }
         let wants_drain = *drain.borrow_and_update();
         let health = handle.shared.health.get();
-        let before = std::mem::replace(&mut trouble, health.and_then(|health| health.trouble()));
-        if trouble != before {
-            log_trouble(trouble);
+        let before = std::mem::replace(&mut write_blocker, health.and_then(|health| health.write_blocker()));
+        if write_blocker != before {
+            log_write_blocker(write_blocker);
         }
-        let local = LocalState { wants_drain, cannot_write: trouble.is_some() };
+        let local = LocalState { wants_drain, cannot_write: write_blocker.is_some() };
         let outcome = heartbeats.send(schedule.response_timeout(), local, &handle).await;
         schedule.complete(now(), sent, outcome);
         handle.shared.status.send_if_modified(|shown| {
@@ -191,8 +191,8 @@ struct LocalState {
     cannot_write: bool,
 }
 
-fn log_trouble(trouble: Option<Trouble>) {
-    match trouble {
+fn log_write_blocker(write_blocker: Option<WriteBlocker>) {
+    match write_blocker {
         Some(why) => tracing::error!(
             %why, "this broker cannot write records: other in-sync replicas lead its partitions until it can"
         ),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use quire_engine::coordination::{KeyValue, note};
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Header, Record, Records};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
 use quire_protocol::stream::Acks;
@@ -135,7 +135,7 @@ impl Appender {
             leader_epoch: self.leader_epoch,
             acks: Acks::All,
             permit: permit.expect("never closed").into(),
-            unknown_producer: Unknown::Refused,
+            unknown_producer: UnknownProducerPolicy::Reject,
             reply: self.reply.clone().into(),
         };
         self.partition.produce(request).await.map_err(|refused| refused.0)

@@ -296,7 +296,7 @@ async fn read_log<M: Hosted>(
             }
             _ => return,
         }
-        let standing = handle.standing();
+        let standing = handle.role();
         if !standing.is_leading || standing.leader_epoch != load.leader_epoch {
             return;
         }

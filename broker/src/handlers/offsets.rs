@@ -153,11 +153,11 @@ async fn find(
 /// Fails with a retriable error unless this broker is the leader and its high watermark is confirmed. A new
 /// leader's high watermark may be below the one its predecessor exposed, and a follower's always may.
 pub(super) fn end_is_known(partition: &PartitionHandle) -> Result<(), RequestError> {
-    let standing = partition.standing();
-    if !standing.is_leading {
-        return Err(not_leader(standing.leader));
+    let role = partition.role();
+    if !role.is_leading {
+        return Err(not_leader(role.leader));
     }
-    if !standing.is_settled {
+    if !role.is_settled {
         let message = "the leader is new, and its high watermark is not confirmed yet";
         return Err(RequestError::new(ErrorCode::Unavailable, message));
     }

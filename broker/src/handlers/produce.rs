@@ -4,7 +4,7 @@
 use bytes::BytesMut;
 use metrics::Counter;
 use quire_engine::controller::image::Operation;
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchError, BatchHeader, HEADER_LEN, Numbering, TimestampType};
 use quire_protocol::stream::{Acks, Opened, ProduceHeader};
 use quire_protocol::{ErrorCode, LeaderEpoch, limits};
@@ -25,7 +25,7 @@ pub(crate) struct Appender<'a> {
     pub(crate) partition: WritablePartition<'a>,
     leader_epoch: LeaderEpoch,
     acks: Acks,
-    unknown_producer: Unknown,
+    unknown_producer: UnknownProducerPolicy,
     topic_bytes: Counter,
     principal_bytes: Counter,
 }
@@ -45,7 +45,8 @@ pub(crate) fn open<'a>(
     let permission = Permission::take(caller, Operation::Produce, to.partition)?;
     let partition = caller.context.partitions.find(to.partition)?;
     let opened = admit(&partition, to)?;
-    let appender = Appender::new(WritablePartition::new(caller, partition), to.acks, Unknown::Refused);
+    let appender =
+        Appender::new(WritablePartition::new(caller, partition), to.acks, UnknownProducerPolicy::Reject);
     Ok((Appender { leader_epoch: to.leader_epoch, ..appender }, permission, opened))
 }
 
@@ -54,7 +55,7 @@ impl<'a> Appender<'a> {
     pub(crate) fn new(
         partition: WritablePartition<'a>,
         acks: Acks,
-        unknown_producer: Unknown,
+        unknown_producer: UnknownProducerPolicy,
     ) -> Appender<'a> {
         let (caller, metrics) = (partition.caller, &partition.caller.context.metrics);
         let topic_bytes = metrics.topic_produce_bytes.of(&partition.id().topic);
@@ -115,8 +116,8 @@ impl<'a> Appender<'a> {
 /// # Errors
 /// If the client has another leader epoch, or requests `acks=all` while too few replicas are in sync.
 pub fn admit(partition: &PartitionHandle, header: &ProduceHeader) -> Result<Opened, RequestError> {
-    let standing = partition.standing();
-    let current = standing.leader_epoch;
+    let role = partition.role();
+    let current = role.leader_epoch;
     if header.leader_epoch < current {
         let message =
             format!("the client sent leader epoch {}, but it is {current} now", header.leader_epoch);
@@ -129,7 +130,7 @@ pub fn admit(partition: &PartitionHandle, header: &ProduceHeader) -> Result<Open
         );
         return Err(RequestError::new(ErrorCode::NotLeader, message));
     }
-    if header.acks == Acks::All && !standing.has_enough_replicas {
+    if header.acks == Acks::All && !role.has_enough_replicas {
         let message = "fewer replicas are in sync than the topic's min.insync.replicas";
         return Err(RequestError::new(ErrorCode::NotEnoughReplicas, message));
     }

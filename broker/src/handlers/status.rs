@@ -65,12 +65,12 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
     let disk = resources::disk_space(context).await;
     resources::check(context, disk);
     let image = context.metadata.image();
-    let trouble = context.partitions.health().trouble();
+    let write_blocker = context.partitions.health().write_blocker();
     Ok(Status {
         quorum: context.metadata.quorum(),
         counts: count(&image),
         suspects: suspects(context, &image),
-        cannot_write: trouble.map(|why| format!("{why}: {}", context.settings.broker.data_dir.display())),
+        cannot_write: write_blocker.map(|why| format!("{why}: {}", context.settings.broker.data_dir.display())),
         clock_ahead_ms: context.clock.wrong_by_ms(),
         disk,
         findings: context.cluster.findings.all(),

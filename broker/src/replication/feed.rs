@@ -13,7 +13,7 @@ use quire_protocol::replicate::{self, Follow, FollowerMessage, LeaderMessage};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition, limits};
 use quire_storage::{LogReader, ReadError, Residency, Slice};
 
-use crate::shard::{Downlink, Event, FollowAnswered, ForFollower, PartitionHandle, SlotProgress};
+use crate::shard::{Downlink, Event, ForFollower, PartitionHandle, SlotMessage, SlotProgress};
 
 /// Maximum concurrent disk reads for one stream.
 const COLD_READS_MAX: usize = 4;
@@ -100,7 +100,7 @@ impl Requests {
         if let Some(earlier) = self.slots.insert(follow.slot, follow.partition) {
             self.link.forget(earlier);
         }
-        self.link.asked(follow.slot, follow.credit);
+        self.link.on_follow_request(follow.slot, follow.credit);
         Event::Follow { link: Arc::clone(&self.link), follow }
     }
 
@@ -117,9 +117,9 @@ impl Requests {
             by_shard[shard_of(partition)].push(SlotProgress { partition, slot: entry.slot, ends });
         }
         self.link.grant(entries.iter().map(|entry| (entry.slot, entry.credit)));
-        let told = by_shard.into_iter().enumerate().filter(|(_, entries)| !entries.is_empty());
+        let last_sent = by_shard.into_iter().enumerate().filter(|(_, entries)| !entries.is_empty());
         let event = |(shard, entries)| (shard, Event::Progress { link: Arc::clone(&self.link), entries });
-        told.map(event).collect()
+        last_sent.map(event).collect()
     }
 }
 
@@ -194,7 +194,7 @@ struct Cursor {
     /// Bytes that may still be sent; overdrawn by at most one frame.
     credit: i64,
     /// The high watermark and log start offset last sent.
-    told: (Offset, Offset),
+    last_sent: (Offset, Offset),
     is_queued: bool,
     /// The next frames are being read from the disk.
     is_reading: bool,
@@ -216,7 +216,7 @@ pub struct Feed {
     /// Slots that wait for their turn to read from the disk.
     cold_queue: VecDeque<u32>,
     /// The slot whose chain hash was sent last.
-    chain_told: u32,
+    last_chain_slot: u32,
 }
 
 impl Feed {
@@ -231,7 +231,7 @@ impl Feed {
             queue: VecDeque::new(),
             cold_reads: 0,
             cold_queue: VecDeque::new(),
-            chain_told: 0,
+            last_chain_slot: 0,
         }
     }
 
@@ -274,7 +274,7 @@ impl Feed {
     }
 
     /// Handles a completed disk read.
-    pub fn was_read(&mut self, slot: u32, read: Result<Slice, ReadError>) -> Option<Next> {
+    pub fn on_read(&mut self, slot: u32, read: Result<Slice, ReadError>) -> Option<Next> {
         self.cold_reads -= 1;
         // Skip slots that were cancelled.
         while let Some(next) = self.cold_queue.pop_front() {
@@ -303,9 +303,9 @@ impl Feed {
 
     /// Returns the chain lookup for the next partition in turn, at its last committed frame that was sent.
     pub fn next_chain(&mut self) -> Option<ChainLookup> {
-        let next = self.cursors.keys().copied().filter(|slot| *slot > self.chain_told).min();
+        let next = self.cursors.keys().copied().filter(|slot| *slot > self.last_chain_slot).min();
         let slot = next.or_else(|| self.cursors.keys().copied().min())?;
-        self.chain_told = slot;
+        self.last_chain_slot = slot;
         let cursor = &self.cursors[&slot];
         let reader = cursor.handle.reader().clone();
         let end = reader.high_watermark().min(cursor.next);
@@ -318,8 +318,8 @@ impl Feed {
         self.cursors.contains_key(&slot).then_some(LeaderMessage::Chain { slot, end, chain })
     }
 
-    fn answer(&mut self, answer: FollowAnswered, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
-        let FollowAnswered { partition, leader_epoch, message } = answer;
+    fn answer(&mut self, answer: SlotMessage, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
+        let SlotMessage { partition, leader_epoch, message } = answer;
         let slot = message.slot();
         let credit = self.early_credit.remove(&slot);
         let LeaderMessage::Accepted { from, high_watermark, log_start, .. } = message else {
@@ -340,7 +340,7 @@ impl Feed {
             handle,
             next: from,
             credit: i64::try_from(credit).unwrap_or(i64::MAX),
-            told: (high_watermark, log_start),
+            last_sent: (high_watermark, log_start),
             is_queued: false,
             is_reading: false,
         };
@@ -370,8 +370,8 @@ impl Feed {
         if cursor.is_reading {
             return None;
         }
-        let standing = cursor.handle.standing();
-        if !standing.is_leading || standing.leader_epoch != cursor.leader_epoch {
+        let role = cursor.handle.role();
+        if !role.is_leading || role.leader_epoch != cursor.leader_epoch {
             self.refuse(slot, ErrorCode::NotLeader);
             return None;
         }
@@ -379,7 +379,7 @@ impl Feed {
         let end = reader.end_offset();
         let bytes_max = usize::try_from(cursor.credit).unwrap_or(0).min(limits::READ_BYTES_MAX);
         if cursor.next >= end || bytes_max == 0 {
-            return self.tell(slot);
+            return self.send_watermarks(slot);
         }
         match reader.read(cursor.next, bytes_max, end, Residency::Resident) {
             Err(ReadError::NotResident) => self.read_cold(slot, bytes_max, end),
@@ -404,12 +404,12 @@ impl Feed {
         let cursor = self.cursors.get_mut(&slot)?;
         cursor.is_reading = false;
         match read {
-            Ok(slice) if slice.bytes == 0 => self.tell(slot),
+            Ok(slice) if slice.bytes == 0 => self.send_watermarks(slot),
             Ok(slice) => {
                 cursor.next = slice.next_offset;
                 cursor.credit -= slice.bytes as i64;
-                cursor.told = range(&cursor.handle);
-                let (high_watermark, log_start) = cursor.told;
+                cursor.last_sent = range(&cursor.handle);
+                let (high_watermark, log_start) = cursor.last_sent;
                 let length = slice.bytes as u32;
                 let message = LeaderMessage::Frames { slot, length, high_watermark, log_start };
                 self.enqueue(slot);
@@ -425,13 +425,13 @@ impl Feed {
     }
 
     /// Sends the high watermark and log start offset if they changed.
-    fn tell(&mut self, slot: u32) -> Option<Next> {
+    fn send_watermarks(&mut self, slot: u32) -> Option<Next> {
         let cursor = self.cursors.get_mut(&slot)?;
         let now = range(&cursor.handle);
-        let is_news = std::mem::replace(&mut cursor.told, now) != now;
+        let has_changed = std::mem::replace(&mut cursor.last_sent, now) != now;
         let (high_watermark, log_start) = now;
         let message = LeaderMessage::Watermarks { slot, high_watermark, log_start };
-        is_news.then_some(Next::Send { message, frames: Vec::new() })
+        has_changed.then_some(Next::Send { message, frames: Vec::new() })
     }
 }
 

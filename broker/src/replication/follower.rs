@@ -16,11 +16,11 @@ use tokio::io::AsyncReadExt;
 
 use super::Dial;
 use crate::metadata_log::Metadata;
-use crate::shard::{Event, Fetched, Router, Uplink};
+use crate::shard::{Event, FetchedFrames, Router, Uplink};
 
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
-enum End {
+enum StreamEnd {
     #[error("nothing is followed any more")]
     Unwanted,
     #[error("the stream was lost: {0}")]
@@ -29,10 +29,7 @@ enum End {
     Malformed(#[from] StreamError),
     /// Frames were damaged in transit or on the leader.
     #[error("{error}")]
-    Damaged {
-        partition: TopicPartition,
-        error: FrameError,
-    },
+    Damaged { partition: TopicPartition, error: FrameError },
 }
 
 /// Keeps a stream to the leader open while the shard follows any partition there.
@@ -63,12 +60,12 @@ pub(super) async fn keep(
         let end = exchange(&uplink, shard, &router, send, recv).await;
         router.send(shard, Event::LinkDown { leader });
         match end {
-            End::Unwanted => {}
-            End::Lost(_) => tracing::debug!(%leader, shard, %end, "a leader's stream ended"),
-            End::Malformed(error) => {
+            StreamEnd::Unwanted => {}
+            StreamEnd::Lost(_) => tracing::debug!(%leader, shard, %end, "a leader's stream ended"),
+            StreamEnd::Malformed(error) => {
                 tracing::error!(%leader, shard, %error, "a leader sent a malformed message; connecting again");
             }
-            End::Damaged { partition, error } => {
+            StreamEnd::Damaged { partition, error } => {
                 let partition = metadata.image().partition_name(partition);
                 tracing::error!(%leader, partition, %error, "a leader sent damaged frames; requesting them again");
             }
@@ -87,8 +84,8 @@ async fn exchange(
     router: &Router,
     mut send: SendStream,
     mut recv: RecvStream,
-) -> End {
-    let asked = Asked::default();
+) -> StreamEnd {
+    let asked = RequestedSlots::default();
     let end = tokio::select! {
         end = send_all(uplink, &asked, &mut send) => end,
         end = receive_all(uplink, &asked, shard, router, &mut recv) => end,
@@ -100,9 +97,9 @@ async fn exchange(
 
 /// The partitions requested on this stream, by slot.
 #[derive(Default)]
-struct Asked(Mutex<HashMap<u32, (TopicPartition, FrameSeed)>>);
+struct RequestedSlots(Mutex<HashMap<u32, (TopicPartition, FrameSeed)>>);
 
-impl Asked {
+impl RequestedSlots {
     fn note(&self, message: &FollowerMessage) {
         let mut asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match message {
@@ -126,14 +123,14 @@ impl Asked {
     }
 }
 
-async fn send_all(uplink: &Uplink, asked: &Asked, send: &mut SendStream) -> End {
+async fn send_all(uplink: &Uplink, asked: &RequestedSlots, send: &mut SendStream) -> StreamEnd {
     let mut bytes = Vec::new();
     FollowerMessage::READS_TOMBSTONES.encode(&mut bytes);
     loop {
         let messages = uplink.take();
         if messages.is_empty() {
             if !uplink.is_wanted() {
-                return End::Unwanted;
+                return StreamEnd::Unwanted;
             }
             uplink.changed().await;
             continue;
@@ -143,7 +140,7 @@ async fn send_all(uplink: &Uplink, asked: &Asked, send: &mut SendStream) -> End 
             message.encode(&mut bytes);
         }
         if let Err(error) = send.write_all(&bytes).await {
-            return End::Lost(error.to_string());
+            return StreamEnd::Lost(error.to_string());
         }
         bytes.clear();
     }
@@ -151,22 +148,25 @@ async fn send_all(uplink: &Uplink, asked: &Asked, send: &mut SendStream) -> End 
 
 async fn receive_all(
     uplink: &Uplink,
-    asked: &Asked,
+    asked: &RequestedSlots,
     shard: usize,
     router: &Router,
     recv: &mut RecvStream,
-) -> End {
+) -> StreamEnd {
     loop {
         let received = receive(asked, recv).await;
         let (message, frames) = match received {
             Ok(received) => received,
             Err(end) => return end,
         };
-        router.send(shard, Event::Told { leader: uplink.leader(), message, frames });
+        router.send(shard, Event::FromLeader { leader: uplink.leader(), message, frames });
     }
 }
 
-async fn receive(asked: &Asked, recv: &mut RecvStream) -> Result<(LeaderMessage, Fetched), End> {
+async fn receive(
+    asked: &RequestedSlots,
+    recv: &mut RecvStream,
+) -> Result<(LeaderMessage, FetchedFrames), StreamEnd> {
     let mut tag = [0; 1];
     read(recv, &mut tag).await?;
     let mut body = [0; LeaderMessage::BODY_LEN_MAX];
@@ -178,33 +178,33 @@ async fn receive(asked: &Asked, recv: &mut RecvStream) -> Result<(LeaderMessage,
             let bytes = read_frames(recv, length as usize).await?;
             match asked.find(slot) {
                 Some((partition, seed)) => {
-                    split(seed, bytes).map_err(|error| End::Damaged { partition, error })?
+                    split(seed, bytes).map_err(|error| StreamEnd::Damaged { partition, error })?
                 }
-                None => Fetched::default(),
+                None => FetchedFrames::default(),
             }
         }
         LeaderMessage::Refused { slot, .. } | LeaderMessage::Diverging { slot, .. } => {
             asked.forget(slot);
-            Fetched::default()
+            FetchedFrames::default()
         }
         LeaderMessage::Accepted { .. }
         | LeaderMessage::Watermarks { .. }
         | LeaderMessage::Chain { .. }
-        | LeaderMessage::Tombstones { .. } => Fetched::default(),
+        | LeaderMessage::Tombstones { .. } => FetchedFrames::default(),
     };
     Ok((message, frames))
 }
 
-async fn read(recv: &mut RecvStream, bytes: &mut [u8]) -> Result<(), End> {
-    recv.read_exact(bytes).await.map_err(|error| End::Lost(error.to_string()))
+async fn read(recv: &mut RecvStream, bytes: &mut [u8]) -> Result<(), StreamEnd> {
+    recv.read_exact(bytes).await.map_err(|error| StreamEnd::Lost(error.to_string()))
 }
 
 /// Reads `len` bytes without zeroing the buffer first.
-async fn read_frames(recv: &mut RecvStream, len: usize) -> Result<Bytes, End> {
+async fn read_frames(recv: &mut RecvStream, len: usize) -> Result<Bytes, StreamEnd> {
     let mut bytes = BytesMut::with_capacity(len).limit(len);
     while bytes.has_remaining_mut() {
-        if recv.read_buf(&mut bytes).await.map_err(|error| End::Lost(error.to_string()))? == 0 {
-            return Err(End::Lost("the stream ended within a frame".into()));
+        if recv.read_buf(&mut bytes).await.map_err(|error| StreamEnd::Lost(error.to_string()))? == 0 {
+            return Err(StreamEnd::Lost("the stream ended within a frame".into()));
         }
     }
     Ok(bytes.into_inner().freeze())
@@ -214,11 +214,11 @@ async fn read_frames(recv: &mut RecvStream, len: usize) -> Result<Bytes, End> {
 ///
 /// # Errors
 /// If one is not a whole frame of the seed's partition.
-pub fn split(seed: FrameSeed, mut bytes: Bytes) -> Result<Fetched, FrameError> {
+pub fn split(seed: FrameSeed, mut bytes: Bytes) -> Result<FetchedFrames, FrameError> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {
         let header = FrameHeader::check(seed, &bytes)?;
         frames.push(bytes.split_to(header.frame_len()));
     }
-    Ok(Fetched(frames))
+    Ok(FetchedFrames(frames))
 }

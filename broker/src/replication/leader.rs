@@ -29,7 +29,7 @@ const WRITE_BYTES: usize = 1024 * 1024;
 
 /// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
-enum End {
+enum StreamEnd {
     /// The follower closed it, or is gone.
     #[error("the follower is gone")]
     Gone,
@@ -54,13 +54,13 @@ pub(crate) async fn serve(
     };
     link.close();
     match end {
-        End::Gone => tracing::debug!(%follower, "a follower's stream ended"),
+        StreamEnd::Gone => tracing::debug!(%follower, "a follower's stream ended"),
         error => tracing::warn!(%follower, %error, "closed the replica stream of a follower"),
     }
 }
 
 /// Runs the receiving half.
-async fn receive_all(link: &Arc<Downlink>, partitions: &Partitions, recv: &mut RecvStream) -> End {
+async fn receive_all(link: &Arc<Downlink>, partitions: &Partitions, recv: &mut RecvStream) -> StreamEnd {
     let router = partitions.router();
     let mut requests = Requests::new(Arc::clone(link));
     loop {
@@ -75,14 +75,14 @@ async fn receive_all(link: &Arc<Downlink>, partitions: &Partitions, recv: &mut R
     }
 }
 
-async fn receive(recv: &mut RecvStream) -> Result<FollowerMessage, End> {
+async fn receive(recv: &mut RecvStream) -> Result<FollowerMessage, StreamEnd> {
     let mut tag = [0; 1];
-    recv.read_exact(&mut tag).await.map_err(|_| End::Gone)?;
+    recv.read_exact(&mut tag).await.map_err(|_| StreamEnd::Gone)?;
     let mut body = [0; FollowerMessage::BODY_LEN_MAX];
     let body = &mut body[..FollowerMessage::body_len(tag[0])?];
-    recv.read_exact(body).await.map_err(|_| End::Gone)?;
+    recv.read_exact(body).await.map_err(|_| StreamEnd::Gone)?;
     let mut entries = vec![0; FollowerMessage::entries_len(tag[0], body)?];
-    recv.read_exact(&mut entries).await.map_err(|_| End::Gone)?;
+    recv.read_exact(&mut entries).await.map_err(|_| StreamEnd::Gone)?;
     Ok(FollowerMessage::decode(tag[0], body, &entries)?)
 }
 
@@ -117,7 +117,7 @@ impl<'a> Sending<'a> {
         }
     }
 
-    async fn run(mut self) -> End {
+    async fn run(mut self) -> StreamEnd {
         loop {
             self.feed.take(|partition| self.partitions.find_replica(partition).ok());
             while self.bytes < WRITE_BYTES
@@ -130,7 +130,7 @@ impl<'a> Sending<'a> {
                 let written = self.send.write_all_chunks(&mut self.chunks).await;
                 self.chunks.clear();
                 if written.is_err() {
-                    return End::Gone;
+                    return StreamEnd::Gone;
                 }
                 continue;
             }
@@ -138,15 +138,15 @@ impl<'a> Sending<'a> {
                 () = self.link.changed() => {}
                 Some(read) = self.cold.join_next() => match read {
                     Ok((slot, read)) => {
-                        if let Some(next) = self.feed.was_read(slot, read) {
+                        if let Some(next) = self.feed.on_read(slot, read) {
                             self.carry_out(next).await;
                         }
                     }
-                    Err(_) => return End::Gone,
+                    Err(_) => return StreamEnd::Gone,
                 },
                 Some(Ok((slot, found))) = self.chain.join_next() => {
                     if let Some(message) = self.feed.chain(slot, found) {
-                        self.say(&message, Vec::new());
+                        self.queue_message(&message, Vec::new());
                     }
                 }
                 () = sleep_until(self.chain_due), if self.feed.is_used() => self.look_up_chain(),
@@ -156,7 +156,7 @@ impl<'a> Sending<'a> {
 
     async fn carry_out(&mut self, next: Next) {
         match next {
-            Next::Send { message, frames } => self.say(&message, frames),
+            Next::Send { message, frames } => self.queue_message(&message, frames),
             Next::Read(read) => {
                 self.cold.spawn_blocking(move || (read.slot, read.run()));
             }
@@ -176,7 +176,7 @@ impl<'a> Sending<'a> {
         }
     }
 
-    fn say(&mut self, message: &LeaderMessage, frames: Vec<Bytes>) {
+    fn queue_message(&mut self, message: &LeaderMessage, frames: Vec<Bytes>) {
         let mut head = Vec::with_capacity(1 + LeaderMessage::BODY_LEN_MAX);
         message.encode(&mut head);
         self.bytes += head.len() + frames.iter().map(Bytes::len).sum::<usize>();

@@ -45,13 +45,13 @@ pub(crate) struct Replicas {
 /// Suspect reports in flight, one task per replica. The limit is needed because a leader that is unaware of
 /// the damage may add the replica to the ISR as fast as it is removed.
 #[derive(Default)]
-struct Distrusted {
+struct SuspectReports {
     /// Whether the report must be repeated when its task ends.
     partitions: HashMap<TopicPartition, bool>,
-    told: JoinSet<TopicPartition>,
+    tasks: JoinSet<TopicPartition>,
 }
 
-impl Distrusted {
+impl SuspectReports {
     fn is_wanted_again(&mut self, partition: TopicPartition) -> bool {
         self.partitions.remove(&partition).is_some_and(|is_wanted_again| is_wanted_again)
     }
@@ -62,7 +62,7 @@ impl Replicas {
     pub(crate) async fn run(self, mut outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>) {
         let mut under_way = JoinSet::new();
         let mut streams = HashMap::new();
-        let mut distrusted = Distrusted::default();
+        let mut reports = SuspectReports::default();
         loop {
             let (shard, wanted) = tokio::select! {
                 wanted = outgoing.recv() => match wanted {
@@ -70,11 +70,11 @@ impl Replicas {
                     None => return,
                 },
                 Some(_) = under_way.join_next(), if !under_way.is_empty() => continue,
-                Some(told) = distrusted.told.join_next(), if !distrusted.told.is_empty() => {
-                    if let Ok(partition) = told
-                        && distrusted.is_wanted_again(partition)
+                Some(tasks) = reports.tasks.join_next(), if !reports.tasks.is_empty() => {
+                    if let Ok(partition) = tasks
+                        && reports.is_wanted_again(partition)
                     {
-                        self.distrust(&mut distrusted, partition);
+                        self.report_suspect(&mut reports, partition);
                     }
                     continue;
                 }
@@ -94,20 +94,25 @@ impl Replicas {
                 Outgoing::Propose { partition, proposal } => {
                     under_way.spawn(proposals::propose(metadata, router, self.broker, partition, proposal));
                 }
-                Outgoing::Distrust { partition } => self.distrust(&mut distrusted, partition),
-                Outgoing::DistrustLeader { partition, leader, leader_epoch } => {
-                    under_way.spawn(proposals::distrust_leader(metadata, partition, leader, leader_epoch));
+                Outgoing::ReportSuspect { partition } => self.report_suspect(&mut reports, partition),
+                Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {
+                    under_way.spawn(proposals::report_suspect_leader(
+                        metadata,
+                        partition,
+                        leader,
+                        leader_epoch,
+                    ));
                 }
             }
         }
     }
 
-    fn distrust(&self, distrusted: &mut Distrusted, partition: TopicPartition) {
-        if let Some(is_wanted_again) = distrusted.partitions.get_mut(&partition) {
+    fn report_suspect(&self, reports: &mut SuspectReports, partition: TopicPartition) {
+        if let Some(is_wanted_again) = reports.partitions.get_mut(&partition) {
             *is_wanted_again = true;
             return;
         }
-        distrusted.partitions.insert(partition, false);
-        distrusted.told.spawn(proposals::distrust(Arc::clone(&self.metadata), self.broker, partition));
+        reports.partitions.insert(partition, false);
+        reports.tasks.spawn(proposals::report_suspect(Arc::clone(&self.metadata), self.broker, partition));
     }
 }

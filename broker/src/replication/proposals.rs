@@ -11,7 +11,7 @@ use crate::metadata_log::{Metadata, ProposeError};
 use crate::shard::{Assignment, Event, Outcome, Router};
 
 /// Minimum time between suspect reports for one replica.
-const DISTRUST_INTERVAL: Duration = Duration::from_millis(500);
+const SUSPECT_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Requests an ISR change, and sends the outcome to the shard.
 pub(super) async fn propose(
@@ -26,7 +26,7 @@ pub(super) async fn propose(
     let request = ChangeInSync { partition, leader: broker, leader_epoch, partition_epoch, in_sync };
     let outcome = match metadata.propose(Request::ChangeInSync(request)).await {
         Ok(Response::Partition { state, .. }) => {
-            taken(&*metadata, broker, partition, state.partition_epoch).await
+            await_accepted(&*metadata, broker, partition, state.partition_epoch).await
         }
         Ok(_) => Outcome::Unknown,
         Err(error) => {
@@ -39,7 +39,7 @@ pub(super) async fn propose(
 
 /// Waits until the image has an accepted change, and returns its membership. The response may be ahead of the
 /// image, and an ISR is valid only together with the topic settings in the image.
-async fn taken(
+async fn await_accepted(
     metadata: &dyn Metadata,
     broker: BrokerId,
     partition: TopicPartition,
@@ -53,27 +53,27 @@ async fn taken(
         return Outcome::Unknown;
     };
     match image.partition(partition) {
-        Some(known) => Outcome::Taken(Assignment::of(&image, known, broker, None).membership),
+        Some(known) => Outcome::Accepted(Assignment::of(&image, known, broker, None).membership),
         None => Outcome::Unknown,
     }
 }
 
 /// Reports this broker's replica as suspect, retrying until the controller responds. Returns `partition` once
 /// it may be reported again.
-pub(super) async fn distrust(
+pub(super) async fn report_suspect(
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
     partition: TopicPartition,
 ) -> TopicPartition {
-    while tell_distrust(&*metadata, broker, partition).await {
-        tokio::time::sleep(DISTRUST_INTERVAL).await;
+    while send_suspect_report(&*metadata, broker, partition).await {
+        tokio::time::sleep(SUSPECT_REPORT_INTERVAL).await;
     }
-    tokio::time::sleep(DISTRUST_INTERVAL).await;
+    tokio::time::sleep(SUSPECT_REPORT_INTERVAL).await;
     partition
 }
 
 /// Reports to the controller that a leader lacks committed records, once: the follower repeats it while that is so.
-pub(super) async fn distrust_leader(
+pub(super) async fn report_suspect_leader(
     metadata: Arc<dyn Metadata>,
     partition: TopicPartition,
     leader: BrokerId,
@@ -89,7 +89,7 @@ pub(super) async fn distrust_leader(
 }
 
 /// Sends one suspect report. Returns whether to retry.
-async fn tell_distrust(metadata: &dyn Metadata, broker: BrokerId, partition: TopicPartition) -> bool {
+async fn send_suspect_report(metadata: &dyn Metadata, broker: BrokerId, partition: TopicPartition) -> bool {
     let image = metadata.image();
     let is_counted = image.partition(partition).is_some_and(|known| known.counts_on(broker));
     let Some(epoch) = image.broker(broker).map(|known| known.epoch).filter(|_| is_counted) else {

@@ -20,10 +20,10 @@ use tokio::sync::{oneshot, watch};
 use super::Store;
 use super::assignment::Assignment;
 use super::event::Event;
-use super::handle::Shared;
+use super::handle::SharedPartition;
 use super::missing;
 use super::partitions::{Held, Partitions};
-use super::router::{WayIn, shard_of};
+use super::router::{ShardSender, shard_of};
 use crate::clock::Clock;
 use crate::metadata_log::{Metadata, ProposalThrottle, ProposeError};
 
@@ -35,7 +35,7 @@ const LEAVE_PAUSE_MIN: Duration = Duration::from_millis(100);
 pub(super) struct Assigner {
     pub(super) broker: BrokerId,
     pub(super) store: Store,
-    pub(super) ways_in: Vec<WayIn>,
+    pub(super) senders: Vec<ShardSender>,
     pub(super) partitions: Partitions,
     pub(super) metadata: Arc<dyn Metadata>,
     pub(super) clock: Arc<dyn Clock>,
@@ -63,7 +63,7 @@ impl Assigned {
 
 /// Local replicas that the metadata has moved to other brokers.
 #[derive(Default)]
-struct Leaving {
+struct MovedReplicas {
     /// Directories that were found at startup, or could not be removed.
     found: HashSet<TopicPartition>,
     /// In their grace period.
@@ -98,7 +98,7 @@ impl Assigner {
         let (mut removals, mut holdings) = (HashSet::new(), HashSet::new());
         // Dropping the set aborts its tasks.
         let mut under_way = tokio::task::JoinSet::new();
-        let mut leaving = Leaving::default();
+        let mut leaving = MovedReplicas::default();
         under_way.spawn(assigner.clone().find_left());
         loop {
             let now = Assigned {
@@ -141,7 +141,7 @@ impl Assigner {
                     Done::Found(found) => leaving.found.extend(found),
                     Done::Waited(id) => {
                         leaving.waiting.remove(&id);
-                        if assigned.as_ref().is_some_and(|now| is_over(assigner.broker, &now.image, now.registration, id)) {
+                        if assigned.as_ref().is_some_and(|now| may_remove_replica(assigner.broker, &now.image, now.registration, id)) {
                             leaving.found.remove(&id);
                             leaving.removing.insert(id);
                             under_way.spawn(assigner.clone().leave(id, leaving.failed.remove(&id)));
@@ -164,7 +164,12 @@ impl Assigner {
     /// Opens and reconfigures partitions without waiting, and returns the newly opened ones. Skips topics
     /// that are unchanged since `before`, if the brokers are unchanged too. A partition that is being removed
     /// is opened after the removal.
-    fn assign(&self, now: &Assigned, before: Option<&Assigned>, leaving: &Leaving) -> Vec<Arc<Shared>> {
+    fn assign(
+        &self,
+        now: &Assigned,
+        before: Option<&Assigned>,
+        leaving: &MovedReplicas,
+    ) -> Vec<Arc<SharedPartition>> {
         let before = before.filter(|before| now.has_same_brokers(before));
         let held = self.partitions.held();
         let mut wanted = Held::with_capacity(held.len());
@@ -205,27 +210,36 @@ impl Assigner {
         wanted.extend(left);
         self.partitions.replace(wanted);
         for shared in &opened {
-            self.way_in(shared.id).direct.send(Event::Open(shared.clone()));
+            self.sender(shared.id).direct.send(Event::Open(shared.clone()));
         }
         opened
     }
 
     fn forget_removed(&self, before: &Image, image: &Image) {
         for broker in before.brokers().filter(|broker| image.is_removed(broker.id)) {
-            self.ways_in.iter().for_each(|way_in| way_in.direct.send(Event::BrokerRemoved(broker.id)));
+            self.senders.iter().for_each(|sender| sender.direct.send(Event::BrokerRemoved(broker.id)));
         }
     }
 
-    async fn report_missing(self: Arc<Self>, opened: Vec<Arc<Shared>>) -> Done {
+    async fn report_missing(self: Arc<Self>, opened: Vec<Arc<SharedPartition>>) -> Done {
         missing::report(self.partitions.clone(), opened).await;
         Done::Other
     }
 
-    fn share(&self, now: &Assigned, id: TopicPartition, topic: &Topic, partition: &Partition) -> Arc<Shared> {
-        let requests = self.way_in(id).requests.clone();
+    fn share(
+        &self,
+        now: &Assigned,
+        id: TopicPartition,
+        topic: &Topic,
+        partition: &Partition,
+    ) -> Arc<SharedPartition> {
+        let requests = self.sender(id).requests.clone();
         let is_held = topic.is_held(id.partition, self.broker);
         let assignment = Arc::new(self.assignment(now, partition));
-        Arc::new(Shared::new(id, is_held, requests, assignment, topic.config.clone()).of_topic(&topic.name))
+        Arc::new(
+            SharedPartition::new(id, is_held, requests, assignment, topic.config.clone())
+                .of_topic(&topic.name),
+        )
     }
 
     fn assignment(&self, now: &Assigned, partition: &Partition) -> Assignment {
@@ -238,22 +252,22 @@ impl Assigner {
         partitions.filter(move |partition| partition.replicas.contains(&broker))
     }
 
-    fn configure(&self, now: &Assigned, shared: &Shared, topic: &Topic, partition: &Partition) {
+    fn configure(&self, now: &Assigned, shared: &SharedPartition, topic: &Topic, partition: &Partition) {
         let assignment = self.assignment(now, partition);
-        if *shared.told() == assignment && *shared.config() == *topic.config {
+        if *shared.sent_assignment() == assignment && *shared.config() == *topic.config {
             return;
         }
         let assignment = Arc::new(assignment);
-        shared.tell(assignment.clone());
-        self.way_in(shared.id).direct.send(Event::Configure {
+        shared.set_sent_assignment(assignment.clone());
+        self.sender(shared.id).direct.send(Event::Configure {
             partition: shared.id,
             assignment,
             config: topic.config.clone(),
         });
     }
 
-    fn way_in(&self, id: TopicPartition) -> &WayIn {
-        &self.ways_in[shard_of(id, self.ways_in.len())]
+    fn sender(&self, id: TopicPartition) -> &ShardSender {
+        &self.senders[shard_of(id, self.senders.len())]
     }
 
     /// Records in the metadata that the topic's logs are on disk. From then on a missing log counts as lost
@@ -279,7 +293,7 @@ impl Assigner {
             let absent = |id: &&TopicPartition| missing.contains(&id.partition);
             let absent = own.iter().filter(absent).map(|id| self.partitions.is_on_disk(*id));
             let mut on_disk: FuturesUnordered<_> = absent.collect();
-            if !self.tell_held(topic, missing).await {
+            if !self.record_held(topic, missing).await {
                 return;
             }
             // Stop if no log is missing or all missing ones are closed.
@@ -292,7 +306,7 @@ impl Assigner {
     }
 
     /// Records in the metadata that this broker has the topic's logs on disk, except those missing. Returns whether it is recorded.
-    async fn tell_held(&self, topic: &Topic, missing: BTreeSet<PartitionIndex>) -> bool {
+    async fn record_held(&self, topic: &Topic, missing: BTreeSet<PartitionIndex>) -> bool {
         let partitions = topic.partitions.len() as u32;
         let request = Request::HoldTopic { id: topic.id, broker: self.broker, partitions, missing };
         self.record(&topic.name, "this broker has the topic's logs on disk", request).await
@@ -321,7 +335,7 @@ impl Assigner {
     }
 
     async fn remove_deleted(&self, topic: &DeletedTopic) {
-        if !self.let_go(topic).await {
+        if !self.release(topic).await {
             return;
         }
         let now = self.clock.now();
@@ -370,7 +384,7 @@ impl Assigner {
     }
 
     /// Returns the replicas that have moved away and whose removal has not started.
-    fn left(&self, now: &Assigned, leaving: &Leaving) -> Vec<TopicPartition> {
+    fn left(&self, now: &Assigned, leaving: &MovedReplicas) -> Vec<TopicPartition> {
         let held = self.partitions.held();
         let is_new = |id: &TopicPartition| !leaving.waiting.contains(id) && !leaving.removing.contains(id);
         let is_elsewhere = |id: &TopicPartition| {
@@ -388,7 +402,7 @@ impl Assigner {
     /// Closes a replica that has moved away, and removes its files.
     async fn leave(self: Arc<Self>, id: TopicPartition, has_failed: bool) -> Done {
         let (done, is_done) = oneshot::channel();
-        self.way_in(id).direct.send(Event::Remove { partition: id, done });
+        self.sender(id).direct.send(Event::Remove { partition: id, done });
         // A closing shard does not confirm. The next start finds the directory.
         if is_done.await.is_err() {
             return Done::Left(id);
@@ -415,15 +429,15 @@ impl Assigner {
     }
 
     /// Waits until no shard uses a file of the topic. Returns `false` if a shard is closing.
-    async fn let_go(&self, topic: &DeletedTopic) -> bool {
-        let mut let_go = Vec::new();
+    async fn release(&self, topic: &DeletedTopic) -> bool {
+        let mut release = Vec::new();
         for index in 0..topic.partitions {
             let partition = TopicPartition { topic: topic.id, partition: PartitionIndex(index) };
             let (done, is_done) = oneshot::channel();
-            self.way_in(partition).direct.send(Event::Remove { partition, done });
-            let_go.push(is_done);
+            self.sender(partition).direct.send(Event::Remove { partition, done });
+            release.push(is_done);
         }
-        for is_done in let_go {
+        for is_done in release {
             if is_done.await.is_err() {
                 return false;
             }
@@ -446,7 +460,12 @@ async fn next_outcome(tasks: &mut tokio::task::JoinSet<Done>) -> Option<Done> {
 /// Returns whether this broker's replica may be removed. The metadata must show the broker's current
 /// registration as active, which proves that it is recent, and must list only other replicas, with a leader
 /// that lost no records.
-pub fn is_over(broker: BrokerId, image: &Image, registration: Option<u64>, id: TopicPartition) -> bool {
+pub fn may_remove_replica(
+    broker: BrokerId,
+    image: &Image,
+    registration: Option<u64>,
+    id: TopicPartition,
+) -> bool {
     let own = image.broker(broker);
     let is_current = own.is_some_and(|own| Some(own.epoch) == registration && own.is_active());
     let partition = image.partition(id);
@@ -492,7 +511,7 @@ mod tests {
 
     /// Nothing is removed while the broker's metadata may be stale or the partition has no leader.
     #[test]
-    fn a_replica_goes_only_by_metadata_that_names_others_who_have_it() {
+    fn replica_is_removed_only_with_current_metadata_and_another_leader() {
         let metadata = SharedMetadata::new();
         let ask = |request| metadata.ask(request).expect("the request is accepted");
         for broker in [0, 1, 2].map(BrokerId) {
@@ -512,7 +531,7 @@ mod tests {
         let id = TopicPartition { topic: topic.id, partition: PartitionIndex(0) };
         let holder = topic.partitions[0].replicas[0];
         let other = [0, 1, 2].map(BrokerId).into_iter().find(|id| *id != holder).expect("three are there");
-        let over = |broker, registration| is_over(broker, &metadata.image(), registration, id);
+        let over = |broker, registration| may_remove_replica(broker, &metadata.image(), registration, id);
         assert!(over(other, Some(1)));
         assert!(!over(holder, Some(1)), "it holds it");
         assert!(!over(other, None) && !over(other, Some(2)), "the image may predate its start");
@@ -527,7 +546,7 @@ mod tests {
         assert!(!over(other, Some(1)), "it is a target replica");
         let unknown = TopicPartition { partition: PartitionIndex(1), ..id };
         assert!(
-            !is_over(other, &metadata.image(), Some(1), unknown),
+            !may_remove_replica(other, &metadata.image(), Some(1), unknown),
             "what the metadata does not mention is left alone"
         );
     }

@@ -16,7 +16,7 @@ use quire_storage::{
 };
 
 use super::assignment::{Assignment, Election};
-use super::handle::{PartitionState, Shared, damaged_here};
+use super::handle::{PartitionState, SharedPartition, damaged_here};
 use super::producers;
 use super::task::Task;
 use crate::clock::Now;
@@ -53,7 +53,7 @@ impl Default for Limits {
 pub(super) struct Core {
     pub(super) broker: BrokerId,
     pub(super) limits: Limits,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<SharedPartition>,
     pub(super) config: Arc<TopicConfig>,
     pub(super) log: Log,
     /// Idempotent producer state, kept in step with the log.
@@ -61,9 +61,9 @@ pub(super) struct Core {
     pub(super) metrics: Arc<ShardMetrics>,
     pub(super) health: Health<RequestError, Shortage>,
     /// Messages for other brokers and the controller, sent at the end of each round.
-    pub(super) wanted: Vec<Wanted>,
+    pub(super) outbound: Vec<Outbound>,
     /// The log start offset or the high watermark changed since they were last published.
-    pub(super) has_moved: bool,
+    pub(super) offsets_changed: bool,
     /// At the last retention check the replica was in the ISR, or had no records.
     was_in_sync: bool,
     /// An earlier time, and the high watermark at that time.
@@ -76,7 +76,7 @@ pub(super) struct Core {
 
 /// A message from a partition to its leader or to the controller.
 #[derive(Debug)]
-pub(super) enum Wanted {
+pub(super) enum Outbound {
     /// Asks the leader to send records from `end` on.
     Follow {
         leader: BrokerId,
@@ -90,9 +90,9 @@ pub(super) enum Wanted {
     /// Asks the controller to change the ISR.
     Propose(Proposal),
     /// Reports this replica to the controller as suspect.
-    Distrust,
+    ReportSuspect,
     /// Reports the leader's replica to the controller as suspect.
-    DistrustLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
+    ReportSuspectLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
 }
 
 /// Derives log options from a topic's settings.
@@ -106,7 +106,7 @@ pub(super) fn log_options(config: &TopicConfig) -> LogOptions {
 }
 
 /// Returns the clocks by which retention measures the age of records.
-fn ages(now: Now) -> RetentionClocks {
+fn retention_clocks(now: Now) -> RetentionClocks {
     let uptime = now.time.since(Time::ZERO);
     RetentionClocks {
         wall: now.timestamp,
@@ -131,7 +131,7 @@ impl Core {
     pub(super) fn new(
         broker: BrokerId,
         limits: Limits,
-        shared: Arc<Shared>,
+        shared: Arc<SharedPartition>,
         config: Arc<TopicConfig>,
         log: Log,
         health: Health<RequestError, Shortage>,
@@ -148,8 +148,8 @@ impl Core {
             producers: ProducerStates::default(),
             metrics,
             health,
-            wanted: Vec::new(),
-            has_moved: true,
+            outbound: Vec::new(),
+            offsets_changed: true,
             jobs_under_way: 0,
             sync_due: None,
             is_used: true,
@@ -162,7 +162,7 @@ impl Core {
     }
 
     /// Returns whether the replica may lead in the assignment's leader epoch.
-    pub(super) fn is_usable(&self, assignment: &Assignment) -> bool {
+    pub(super) fn may_lead(&self, assignment: &Assignment) -> bool {
         let is_alone = assignment.membership.replicas.len() == 1;
         self.health.may_lead(is_alone) && (is_alone || assignment.leader_epoch >= self.log.leader_epoch())
     }
@@ -185,23 +185,23 @@ impl Core {
         self.health.on_elected(mandate, self.is_intact(), self.log.has_records_aside());
     }
 
-    pub(super) fn heard_of(&mut self, assignment: &Assignment) {
+    pub(super) fn on_metadata(&mut self, assignment: &Assignment) {
         if assignment.is_current && !assignment.is_counted {
             self.health.on_excluded();
         }
     }
 
-    pub(super) fn caught_up(&mut self) {
+    pub(super) fn on_progress(&mut self) {
         self.health.on_progress(self.ends().safe_end(self.config.sync));
     }
 
     /// Handles current metadata that has the replica in the ISR: clears the suspicion, first in memory and then on disk.
-    pub(super) fn trust(&mut self) {
+    pub(super) fn on_in_sync(&mut self) {
         if !self.is_intact() {
             return;
         }
         if self.health.on_in_sync() {
-            self.shared.trust();
+            self.shared.clear_suspect();
             if self.shared.is_replicated() {
                 tracing::info!(target: RESOLVED, partition = %self.shared, "this replica has caught up and is no longer suspect");
             }
@@ -212,13 +212,13 @@ impl Core {
     }
 
     /// Returns whether the replica may follow. Its log may be damaged, and may have failed once.
-    pub(super) fn is_followable(&self, assignment: &Assignment) -> bool {
-        let is_lost = self.log.is_poisoned() && !self.may_begin_anew();
+    pub(super) fn may_follow(&self, assignment: &Assignment) -> bool {
+        let is_lost = self.log.is_poisoned() && !self.may_reset();
         !is_lost && assignment.leader_epoch >= self.log.leader_epoch()
     }
 
     /// Returns whether a failed log may be reset and refetched into new files.
-    pub(super) fn may_begin_anew(&self) -> bool {
+    pub(super) fn may_reset(&self) -> bool {
         let is_worthwhile = self.health.may_reset_after_failure() && self.log.poisoning_shortage().is_none();
         self.shared.is_replicated() && is_worthwhile && self.log.can_reset()
     }
@@ -241,7 +241,7 @@ impl Core {
 
     /// Resumes writes if they waited for the metadata to reach the log's leader epoch, and it has. Returns
     /// whether they resumed.
-    pub(super) fn was_outdated_until(&mut self, assignment: &Assignment) -> bool {
+    pub(super) fn resume_if_epoch_reached(&mut self, assignment: &Assignment) -> bool {
         if assignment.leader_epoch < self.log.leader_epoch() || !self.health.on_epoch_reached() {
             return false;
         }
@@ -251,7 +251,7 @@ impl Core {
     }
 
     /// Marks the log as damaged. Returns whether the role must react.
-    pub(super) fn damaged(&mut self, what: String) -> bool {
+    pub(super) fn on_damage(&mut self, what: String) -> bool {
         // Every reader that hits the damage reports it.
         if self.log.is_corrupt() {
             return false;
@@ -280,7 +280,7 @@ impl Core {
     }
 
     /// Handles the end of a reset of the log.
-    pub(super) fn restored(&mut self) {
+    pub(super) fn on_reset_done(&mut self) {
         self.shared.mark_suspect();
         if self.health.on_reset_done() {
             tracing::info!(partition = %self.shared, "the log was reset and is fetched again from the leader");
@@ -294,7 +294,7 @@ impl Core {
         let lack = self.log.poisoning_shortage();
         // Logged once, however often reopening the log fails.
         let is_reported = lack.is_some() && matches!(*self.shared.state(), PartitionState::Failed { .. });
-        match self.may_begin_anew() {
+        match self.may_reset() {
             _ if is_reported => {}
             _ if lack.is_some() => tracing::error!(
                 partition = %self.shared, %what,
@@ -331,17 +331,17 @@ impl Core {
         if let Some(Retained { from, to, reason }) = completed.retained {
             tracing::info!(partition = %self.shared, from = from.0, to = to.0, %reason, "records were deleted");
         }
-        self.has_moved |= completed.log_start.is_some() || completed.cut.is_some();
+        self.offsets_changed |= completed.log_start.is_some() || completed.cut.is_some();
         if completed.cut.is_some() {
-            self.forget_cut_batches(completed.is_reset);
+            self.truncate_producers(completed.is_reset);
         }
         completed
     }
 
     /// Updates producer state after a truncation or reset, so that removed batches are not duplicates when
     /// they are resent. Runs in every role, because the state is stored when the log is closed.
-    fn forget_cut_batches(&mut self, begins_anew: bool) {
-        if begins_anew {
+    fn truncate_producers(&mut self, is_reset: bool) {
+        if is_reset {
             self.producers = ProducerStates::default();
         } else if self.producers.truncate(self.log.end_offset()) == Truncated::Rebuild {
             // One producer had more uncommitted batches than its window. That is rare enough to block for.
@@ -357,8 +357,8 @@ impl Core {
         }
         let retention = self.config.retention.filter(|_| is_trusted);
         match self.config.cleanup.deletes() {
-            true => self.log.retain(ages(now), retention, self.config.retention_bytes),
-            false => self.seal_old(now),
+            true => self.log.retain(retention_clocks(now), retention, self.config.retention_bytes),
+            false => self.roll_if_old(now),
         }
     }
 
@@ -375,11 +375,11 @@ impl Core {
 
     /// Rolls the active segment once it is old, because only sealed segments are compacted or deleted below
     /// the leader's log start.
-    pub(super) fn seal_old(&mut self, now: Now) {
+    pub(super) fn roll_if_old(&mut self, now: Now) {
         // An in-sync replica receives fresh records. One that is catching up may receive old ones.
         let is_in_sync = self.shared.is_in_sync(self.broker);
         let is_new = std::mem::replace(&mut self.was_in_sync, is_in_sync) && is_in_sync;
-        self.log.note_growth(ages(now), is_new);
+        self.log.note_growth(retention_clocks(now), is_new);
         self.log.retain(now.timestamp, None, None);
     }
 
@@ -401,7 +401,7 @@ impl Core {
     }
 
     /// Closes the log's files if nothing was appended since the last call.
-    pub(super) fn rest(&mut self) {
+    pub(super) fn close_idle_files(&mut self) {
         if !std::mem::take(&mut self.is_used) {
             self.log.close_idle_files();
         }
@@ -409,7 +409,7 @@ impl Core {
 
     /// Handles a successful append.
     pub(super) fn appended(&mut self, now: Now) {
-        self.takes_records();
+        self.publish_writable();
         self.is_used = true;
         if self.config.sync == Sync::Interval {
             self.schedule_sync(now);
@@ -418,7 +418,7 @@ impl Core {
 
     /// Handles an append that failed for lack of space, file descriptors or memory. The log's next job
     /// retries the allocation, so the append after that sees the result.
-    pub(super) fn lacks(&mut self, what: &AppendErrorKind) {
+    pub(super) fn on_shortage(&mut self, what: &AppendErrorKind) {
         let (shortage, state) = match what {
             AppendErrorKind::Exhausted(what) => {
                 (Some(Shortage::Resources), PartitionState::Exhausted { what: what.clone() })
@@ -435,7 +435,7 @@ impl Core {
     }
 
     /// Publishes the partition as online if it was blocked by a shortage.
-    fn takes_records(&self) {
+    fn publish_writable(&self) {
         if matches!(*self.shared.state(), PartitionState::DiskFull | PartitionState::Exhausted { .. }) {
             tracing::info!(target: RESOLVED, partition = %self.shared, "records can be appended again");
             self.shared.publish_state(PartitionState::Online);
@@ -447,18 +447,18 @@ impl Core {
     pub(super) fn look_for_room(&mut self) {
         if self.health.awaits_room() {
             self.log.request_room();
-            self.found_room();
+            self.on_allocation_done();
         }
     }
 
     /// Handles the end of an attempt to allocate space.
-    pub(super) fn found_room(&mut self) {
+    pub(super) fn on_allocation_done(&mut self) {
         if !self.health.awaits_room() {
             return;
         }
         if self.log.has_room() {
             self.health.on_shortage(None);
-            self.takes_records();
+            self.publish_writable();
         } else if !self.log.has_allocation_failed() {
             self.log.request_room();
         }
@@ -514,8 +514,8 @@ impl Core {
     }
 
     /// Publishes the log start offset and the high watermark if they changed.
-    pub(super) fn publish_moves(&mut self) {
-        if std::mem::take(&mut self.has_moved) {
+    pub(super) fn publish_offsets(&mut self) {
+        if std::mem::take(&mut self.offsets_changed) {
             self.shared.publish_watermarks(self.log.start_offset(), self.log.high_watermark());
         }
     }

@@ -18,11 +18,11 @@ use quire_protocol::limits;
 use tokio::sync::mpsc;
 
 /// Creates the shard's end of a doorbell, and the runtime's.
-pub(super) fn doorbell() -> (Doorbell, Rings) {
+pub(super) fn doorbell() -> (Doorbell, DoorbellListener) {
     let (ring, rings) = mpsc::channel(1);
     let busy_rounds = Arc::new(AtomicU8::new(0));
     let waker = Waker::from(Arc::new(Ring(ring)));
-    (Doorbell { waker, busy_rounds: Arc::clone(&busy_rounds) }, Rings { rings, busy_rounds })
+    (Doorbell { waker, busy_rounds: Arc::clone(&busy_rounds) }, DoorbellListener { rings, busy_rounds })
 }
 
 /// The shard's end.
@@ -65,12 +65,12 @@ impl Wake for Ring {
 }
 
 /// The runtime's end.
-pub(super) struct Rings {
+pub(super) struct DoorbellListener {
     rings: mpsc::Receiver<()>,
     busy_rounds: Arc<AtomicU8>,
 }
 
-impl Rings {
+impl DoorbellListener {
     /// Calls `wake` after each ring, until the waker is dropped. Must run on the handlers' runtime.
     pub(super) async fn answer(mut self, wake: impl Fn()) {
         while self.rings.recv().await.is_some() {

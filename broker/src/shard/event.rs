@@ -10,7 +10,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 use tokio::sync::oneshot;
 
 use super::assignment::Assignment;
-use super::handle::Shared;
+use super::handle::SharedPartition;
 use super::link::{Downlink, Uplink};
 use super::request::{ProduceRequest, Request};
 use super::task::{ScrubDone, TaskDone};
@@ -37,7 +37,7 @@ pub enum Event {
     /// A scrub step finished.
     Scrubbed(ScrubDone),
     /// Take ownership of a partition and open its log.
-    Open(Arc<Shared>),
+    Open(Arc<SharedPartition>),
     /// The partition's settings, leadership or replicas changed.
     Configure {
         /// The partition.
@@ -83,13 +83,13 @@ pub enum Event {
     /// A broker was removed from the cluster.
     BrokerRemoved(BrokerId),
     /// A message arrived from a leader.
-    Told {
+    FromLeader {
         /// The leader.
         leader: BrokerId,
         /// The message.
         message: LeaderMessage,
         /// The frames that came with it.
-        frames: Fetched,
+        frames: FetchedFrames,
     },
     /// A request to change the ISR finished or timed out.
     ProposalAnswered {
@@ -141,13 +141,13 @@ pub struct SlotProgress {
 
 /// Whole, fully validated frames, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Fetched(pub Vec<Bytes>);
+pub struct FetchedFrames(pub Vec<Bytes>);
 
 /// The outcome of a request to change the ISR.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// It was accepted. Holds the resulting membership.
-    Taken(Membership),
+    Accepted(Membership),
     /// It was rejected, and will never be applied.
     Refused,
     /// It may have been applied, or may still be.
@@ -169,12 +169,12 @@ pub enum Outgoing {
         proposal: Proposal,
     },
     /// Report this broker's replica to the controller as suspect.
-    Distrust {
+    ReportSuspect {
         /// The partition.
         partition: TopicPartition,
     },
     /// Report to the controller that the leader lacks committed records. Repeated while that is so.
-    DistrustLeader {
+    ReportSuspectLeader {
         /// The partition.
         partition: TopicPartition,
         /// Its leader.

@@ -16,7 +16,7 @@ use tracing::Span;
 
 use super::event::Event;
 use super::health::DiskHealth;
-use super::router::Direct;
+use super::router::DirectSender;
 use super::task::{ScrubStep, Task, TaskDone};
 use crate::metrics::ShardMetrics;
 use crate::threads;
@@ -24,7 +24,7 @@ use crate::threads;
 struct Submitted {
     partition: TopicPartition,
     task: Task,
-    back: Direct,
+    back: DirectSender,
     span: Span,
 }
 
@@ -37,17 +37,17 @@ pub(super) struct FlusherQueue {
     /// Compaction steps, of at most one log per shard.
     compactions: Sender<Submitted>,
     /// Scrub steps, at most one per shard.
-    scrubs: Sender<(ScrubStep, Direct)>,
+    scrubs: Sender<(ScrubStep, DirectSender)>,
 }
 
 impl FlusherQueue {
     /// Submits a scrub step. Its result is sent to `back`.
-    pub(super) fn scrub(&self, step: ScrubStep, back: &Direct) {
+    pub(super) fn scrub(&self, step: ScrubStep, back: &DirectSender) {
         self.scrubs.send((step, back.clone())).expect("the scrubber runs as long as a shard can reach it");
     }
 
     /// Submits a task, which runs in the current span. Its result is sent to `back`.
-    pub(super) fn submit(&self, partition: TopicPartition, task: Task, back: &Direct) {
+    pub(super) fn submit(&self, partition: TopicPartition, task: Task, back: &DirectSender) {
         let submitted = Submitted { partition, task, back: back.clone(), span: Span::current() };
         let queue = match &submitted.task {
             Task::Job(job) if job.kind() == JobKind::Compact => &self.compactions,
@@ -84,7 +84,7 @@ impl Flushers {
             let metrics = metrics.clone();
             move |_, task: Task| task.perform(&metrics)
         })?;
-        let (scrubs, submitted) = crossbeam_channel::unbounded::<(ScrubStep, Direct)>();
+        let (scrubs, submitted) = crossbeam_channel::unbounded::<(ScrubStep, DirectSender)>();
         let scrub = move || {
             while let Ok((step, back)) = submitted.recv() {
                 back.send(Event::Scrubbed(step.run()));

@@ -19,9 +19,9 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, Completed, Residency};
 
 use super::assignment::Assignment;
-use super::core::{Core, Wanted};
-use super::event::Fetched;
-use super::pace::Pace;
+use super::core::{Core, Outbound};
+use super::event::FetchedFrames;
+use super::pace::TokenBucket;
 use super::task::Task;
 use crate::clock::Now;
 
@@ -40,7 +40,7 @@ pub(super) struct Following {
     /// Appended bytes that were not yet returned to the leader as credit.
     owed: u32,
     /// The topic's catch-up rate limit. Applies only while the controller does not count on this replica.
-    pace: Option<Pace>,
+    pace: Option<TokenBucket>,
     is_counted: bool,
     /// Frames not yet in the log, in order.
     queued: VecDeque<Bytes>,
@@ -53,9 +53,9 @@ pub(super) struct Following {
     /// Progress to report to the leader.
     report: Option<quire_engine::replication::Progress>,
     /// The new start offset, while the log is being reset.
-    restarts_at: Option<Offset>,
+    resets_at: Option<Offset>,
     /// It was logged that the leader lacks committed records.
-    has_told_lack: bool,
+    has_logged_lack: bool,
     /// It was logged that the replica waits for witnesses that are down.
     has_logged_wait: bool,
 }
@@ -73,7 +73,7 @@ impl Following {
             ends: core.ends(),
             is_counted: assignment.is_counted,
             is_damaged: !core.is_intact(),
-            void_before: void_before(core, assignment),
+            discardable_before: discardable_before(core, assignment),
         };
         let mut following = Following {
             leader,
@@ -90,8 +90,8 @@ impl Following {
             watermarks: None,
             tombstones_to: Offset::ZERO,
             report: None,
-            restarts_at: None,
-            has_told_lack: false,
+            resets_at: None,
+            has_logged_lack: false,
             has_logged_wait: false,
         };
         following.log_wait(core, assignment);
@@ -102,7 +102,7 @@ impl Following {
     /// Ends the role.
     pub(super) fn end(self, core: &mut Core) {
         if let Some(slot) = self.slot {
-            core.wanted.push(Wanted::Unfollow { leader: self.leader, slot });
+            core.outbound.push(Outbound::Unfollow { leader: self.leader, slot });
         }
     }
 
@@ -115,8 +115,8 @@ impl Following {
     }
 
     /// Returns whether the log is being truncated or reset.
-    pub(super) fn is_cutting(&self) -> bool {
-        self.follower.is_cutting()
+    pub(super) fn is_truncating(&self) -> bool {
+        self.follower.is_truncating()
     }
 
     /// Applies a change of the metadata.
@@ -126,20 +126,20 @@ impl Following {
         self.log_wait(core, assignment);
         if is_counted && core.health.is_incomplete() {
             // The replica was added to the ISR by a leader that did not know yet that it is incomplete.
-            core.wanted.push(Wanted::Distrust);
+            core.outbound.push(Outbound::ReportSuspect);
         }
-        let void_before = void_before(core, assignment);
-        self.tell(core, now, FollowerInput::Reconfigured { sync, is_counted, void_before });
+        let discardable_before = discardable_before(core, assignment);
+        self.drive(core, now, FollowerInput::Reconfigured { sync, is_counted, discardable_before });
     }
 
-    pub(super) fn linked(&mut self, core: &mut Core, now: Now, is_up: bool) {
+    pub(super) fn on_link_change(&mut self, core: &mut Core, now: Now, is_up: bool) {
         self.forget_request();
-        self.tell(core, now, if is_up { FollowerInput::LinkUp } else { FollowerInput::LinkDown });
+        self.drive(core, now, if is_up { FollowerInput::LinkUp } else { FollowerInput::LinkDown });
     }
 
     /// Records the slot of the follow request that is being sent. Returns how much of the window `credit` the
     /// leader may use at once.
-    pub(super) fn asked(&mut self, slot: u32, credit: u32) -> u32 {
+    pub(super) fn on_follow_request(&mut self, slot: u32, credit: u32) -> u32 {
         self.forget_request();
         self.slot = Some(slot);
         self.credit = credit;
@@ -162,22 +162,28 @@ impl Following {
     }
 
     /// Handles a message from the leader, unless it is for an earlier request.
-    pub(super) fn told(&mut self, core: &mut Core, now: Now, message: LeaderMessage, frames: Fetched) {
+    pub(super) fn on_leader_message(
+        &mut self,
+        core: &mut Core,
+        now: Now,
+        message: LeaderMessage,
+        frames: FetchedFrames,
+    ) {
         if self.slot != Some(message.slot()) {
             return;
         }
         match message {
             LeaderMessage::Accepted { from, high_watermark, log_start, .. } => {
                 core.health.on_leader_high_watermark(high_watermark);
-                self.tell(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
+                self.drive(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
                 if self.follower.is_fetching() {
-                    core.caught_up();
+                    core.on_progress();
                 }
             }
             LeaderMessage::Diverging { epoch, end, .. } => {
                 let own = core.log.epochs().end_offset_for(epoch, core.log.end_offset());
                 let own = own.map(|(epoch, end)| EpochEnd { epoch, end });
-                self.tell(core, now, FollowerInput::Diverging { leader: EpochEnd { epoch, end }, own });
+                self.drive(core, now, FollowerInput::Diverging { leader: EpochEnd { epoch, end }, own });
             }
             LeaderMessage::Frames { high_watermark, log_start, .. } => {
                 if self.follower.is_fetching() {
@@ -193,7 +199,7 @@ impl Following {
             LeaderMessage::Refused { code, .. } => {
                 tracing::debug!(partition = %core.shared, leader = %self.leader, %code, "not followed for now");
                 self.forget_request();
-                self.tell(core, now, FollowerInput::Refused);
+                self.drive(core, now, FollowerInput::Refused);
             }
         }
     }
@@ -216,11 +222,11 @@ impl Following {
         }
         core.metrics.chains_different.increment(1);
         let leader = self.leader;
-        if core.damaged(format!(
+        if core.on_damage(format!(
             "its history up to offset {end} is not that of its leader, broker {leader}: the chain there is {own} and not \
              {chain}"
         )) {
-            self.damaged(core, now);
+            self.on_damage(core, now);
         }
     }
 
@@ -250,7 +256,7 @@ impl Following {
     }
 
     /// Returns the smallest part of `owed` that is worth a credit message.
-    fn paced_step(&self, pace: Pace, owed: u32) -> u32 {
+    fn paced_step(&self, pace: TokenBucket, owed: u32) -> u32 {
         pace.step(owed.min(self.credit / 2).max(1))
     }
 
@@ -258,7 +264,7 @@ impl Following {
         let wanted = core.config.catch_up_bytes_per_second.filter(|_| !self.is_counted);
         match (&mut self.pace, wanted) {
             (Some(pace), Some(wanted)) if pace.bytes_per_second() == wanted => pace.pass(now.time),
-            (pace, wanted) => *pace = wanted.map(|wanted| Pace::new(wanted, now.time)),
+            (pace, wanted) => *pace = wanted.map(|wanted| TokenBucket::new(wanted, now.time)),
         }
     }
 
@@ -273,9 +279,9 @@ impl Following {
     }
 
     /// Handles damage in the log, which is reset once the controller no longer counts on the replica.
-    pub(super) fn damaged(&mut self, core: &mut Core, now: Now) {
+    pub(super) fn on_damage(&mut self, core: &mut Core, now: Now) {
         self.queued.clear();
-        self.tell(core, now, FollowerInput::Damaged);
+        self.drive(core, now, FollowerInput::Damaged);
     }
 
     /// Handles a completed log job.
@@ -288,30 +294,30 @@ impl Following {
             return;
         }
         if let Some(end) = completed.durable_end {
-            core.caught_up();
-            self.tell(core, now, FollowerInput::LocalDurable { end });
+            core.on_progress();
+            self.drive(core, now, FollowerInput::LocalDurable { end });
         }
-        if let Some(start) = completed.log_start.filter(|_| !self.is_cutting()) {
-            self.tell(core, now, FollowerInput::Trimmed { start });
+        if let Some(start) = completed.log_start.filter(|_| !self.is_truncating()) {
+            self.drive(core, now, FollowerInput::Trimmed { start });
         }
         if completed.cut.is_some() {
-            self.was_cut(core, now);
+            self.on_truncated(core, now);
         }
         if completed.is_cut_refused {
             tracing::info!(partition = %core.shared, "the log cannot be truncated there, and is fetched again from the leader");
-            self.tell(core, now, FollowerInput::CutFailed);
+            self.drive(core, now, FollowerInput::TruncationFailed);
         }
     }
 
-    fn was_cut(&mut self, core: &mut Core, now: Now) {
-        match self.restarts_at.take() {
+    fn on_truncated(&mut self, core: &mut Core, now: Now) {
+        match self.resets_at.take() {
             Some(at) => {
-                core.restored();
-                self.tell(core, now, FollowerInput::Restarted { at });
+                core.on_reset_done();
+                self.drive(core, now, FollowerInput::ResetDone { at });
             }
             None => {
                 let (ends, last_epoch) = (core.ends(), last_epoch(core));
-                self.tell(core, now, FollowerInput::Truncated { ends, last_epoch });
+                self.drive(core, now, FollowerInput::Truncated { ends, last_epoch });
             }
         }
     }
@@ -319,7 +325,7 @@ impl Following {
     /// Appends queued frames and collects the jobs that are due.
     pub(super) fn write(&mut self, core: &mut Core, now: Now, tasks: &mut Vec<Task>) {
         if self.follower.deadline().is_some_and(|due| due <= now.time) {
-            self.tell(core, now, FollowerInput::TimePassed);
+            self.drive(core, now, FollowerInput::TimePassed);
         }
         while !self.queued.is_empty() && !self.awaits_space && self.follower.is_fetching() {
             self.append_group(core, now);
@@ -327,7 +333,7 @@ impl Following {
         if self.queued.is_empty()
             && let Some((high_watermark, log_start)) = self.watermarks.take()
         {
-            self.tell(core, now, FollowerInput::Watermarks { high_watermark, log_start });
+            self.drive(core, now, FollowerInput::Watermarks { high_watermark, log_start });
         }
         self.keep_pace(core, now);
         let sync = core.wants_sync(now);
@@ -358,21 +364,21 @@ impl Following {
                 for frame in &headers {
                     core.metrics.fetched_bytes.increment(frame.frame_len() as u64);
                 }
-                core.caught_up();
+                core.on_progress();
                 let (end, last_epoch) = (core.log.end_offset(), core.log.leader_epoch());
-                self.tell(core, now, FollowerInput::Appended { end, last_epoch });
+                self.drive(core, now, FollowerInput::Appended { end, last_epoch });
                 core.appended(now);
             }
             Err(error) => {
                 for frame in error.frames.into_iter().rev() {
                     self.queued.push_front(frame);
                 }
-                self.not_appended(core, now, &error.kind);
+                self.on_append_error(core, now, &error.kind);
             }
         }
     }
 
-    fn not_appended(&mut self, core: &mut Core, now: Now, kind: &AppendFramesErrorKind) {
+    fn on_append_error(&mut self, core: &mut Core, now: Now, kind: &AppendFramesErrorKind) {
         match kind {
             AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet) => self.awaits_space = true,
             // The leader continues without this replica. The log's next job retries the allocation.
@@ -381,15 +387,15 @@ impl Following {
                 | AppendErrorKind::Exhausted(_)
                 | AppendErrorKind::TooManySegments),
             ) => {
-                core.lacks(lacking);
-                self.tell(core, now, FollowerInput::Refused);
+                core.on_shortage(lacking);
+                self.drive(core, now, FollowerInput::Refused);
                 self.leave(core);
             }
             AppendFramesErrorKind::Append(AppendErrorKind::Poisoned(_)) => self.fail(core, now),
-            AppendFramesErrorKind::Append(AppendErrorKind::Corrupt) => self.damaged(core, now),
+            AppendFramesErrorKind::Append(AppendErrorKind::Corrupt) => self.on_damage(core, now),
             AppendFramesErrorKind::Unfitting { .. } if self.follower.may_meet_new_chain() => {
                 self.leave(core);
-                self.tell(core, now, FollowerInput::Unfitting);
+                self.drive(core, now, FollowerInput::FramesMismatch);
             }
             AppendFramesErrorKind::Append(AppendErrorKind::OffsetsExhausted)
             | AppendFramesErrorKind::Frame(_)
@@ -399,7 +405,7 @@ impl Following {
                     "the leader's frames do not continue this log: the two logs have diverged"
                 );
                 self.leave(core);
-                self.tell(core, now, FollowerInput::Unfitting);
+                self.drive(core, now, FollowerInput::FramesMismatch);
             }
         }
     }
@@ -407,7 +413,7 @@ impl Following {
     /// Cancels the current follow request.
     fn leave(&mut self, core: &mut Core) {
         if let Some(slot) = self.slot {
-            core.wanted.push(Wanted::Unfollow { leader: self.leader, slot });
+            core.outbound.push(Outbound::Unfollow { leader: self.leader, slot });
         }
         self.forget_request();
     }
@@ -415,18 +421,18 @@ impl Following {
     fn fail(&mut self, core: &mut Core, now: Now) {
         self.queued.clear();
         // If the reset itself failed, the state of the files is unknown.
-        let begins_anew = core.may_begin_anew() && self.restarts_at.is_none();
+        let resets = core.may_reset() && self.resets_at.is_none();
         core.fail("a write or sync of its log failed");
-        let input = match begins_anew {
-            true if self.is_cutting() => FollowerInput::CutFailed,
+        let input = match resets {
+            true if self.is_truncating() => FollowerInput::TruncationFailed,
             true => FollowerInput::Damaged,
             false => FollowerInput::Failed,
         };
-        self.tell(core, now, input);
+        self.drive(core, now, input);
     }
 
     /// Feeds an input to the state machine and runs its actions.
-    fn tell(&mut self, core: &mut Core, now: Now, input: FollowerInput) {
+    fn drive(&mut self, core: &mut Core, now: Now, input: FollowerInput) {
         self.follower.handle(now.time, input, &mut self.actions);
         self.act(core);
     }
@@ -441,17 +447,17 @@ impl Following {
         match action {
             FollowerAction::Follow { leader_epoch, last_epoch, end } => {
                 let (leader, broker_epoch) = (self.leader, self.broker_epoch);
-                core.wanted.push(Wanted::Follow { leader, leader_epoch, broker_epoch, last_epoch, end });
+                core.outbound.push(Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end });
             }
             FollowerAction::Truncate { to, is_committed } => self.truncate(core, to, is_committed),
-            FollowerAction::Restart { at, is_committed } => self.restart(core, at, is_committed),
+            FollowerAction::Reset { at, is_committed } => self.restart(core, at, is_committed),
             FollowerAction::AdvanceHighWatermark { to } => {
                 core.log.set_high_watermark(to);
-                core.has_moved = true;
+                core.offsets_changed = true;
             }
             FollowerAction::AdvanceLogStart { to } => core.log.advance_log_start(to),
             FollowerAction::Report(ends) => self.report = Some(ends),
-            FollowerAction::Distrust => core.wanted.push(Wanted::Distrust),
+            FollowerAction::ReportSuspect => core.outbound.push(Outbound::ReportSuspect),
             FollowerAction::LeaderLacks { from } => self.leader_lacks(core, from),
             FollowerAction::Unfollow => {
                 self.leave(core);
@@ -473,9 +479,11 @@ impl Following {
     }
 
     fn leader_lacks(&mut self, core: &mut Core, from: Offset) {
-        core.wanted
-            .push(Wanted::DistrustLeader { leader: self.leader, leader_epoch: self.follower.leader_epoch() });
-        if std::mem::replace(&mut self.has_told_lack, true) {
+        core.outbound.push(Outbound::ReportSuspectLeader {
+            leader: self.leader,
+            leader_epoch: self.follower.leader_epoch(),
+        });
+        if std::mem::replace(&mut self.has_logged_lack, true) {
             return;
         }
         core.metrics.lacking_leaders.increment(1);
@@ -514,14 +522,14 @@ impl Following {
                 "resetting the log: it is fetched again from the leader, and its segments are kept until the copy has passed them"
             );
         }
-        self.restarts_at = Some(at);
+        self.resets_at = Some(at);
         core.health.on_reset_started(core.log.is_poisoned());
         core.log.restart_at(at);
     }
 }
 
 /// Returns the leader epoch before which committed records may be discarded.
-fn void_before(core: &Core, assignment: &Assignment) -> LeaderEpoch {
+fn discardable_before(core: &Core, assignment: &Assignment) -> LeaderEpoch {
     match core.config.is_unclean_election_enabled {
         true => LeaderEpoch(u32::MAX),
         false => assignment.unclean_epoch.unwrap_or_default(),

@@ -101,7 +101,7 @@ pub struct Watermarks {
 
 /// This broker's current role in a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Standing {
+pub struct PartitionRole {
     /// The leader, if there is one.
     pub leader: Option<BrokerId>,
     /// The leader epoch.
@@ -119,11 +119,11 @@ pub struct Standing {
 
 /// A handle to a partition whose log is open.
 #[derive(Debug, Clone)]
-pub struct PartitionHandle(Arc<Shared>);
+pub struct PartitionHandle(Arc<SharedPartition>);
 
 /// The state that a shard publishes for one partition.
 #[derive(Debug)]
-pub struct Shared {
+pub struct SharedPartition {
     pub(super) id: TopicPartition,
     /// The topic's name, for log messages.
     topic: Option<Arc<str>>,
@@ -133,8 +133,8 @@ pub struct Shared {
     /// The assignment that the shard has applied.
     assignment: ArcSwap<Assignment>,
     /// The assignment last sent to the shard, which may not be applied yet.
-    told: ArcSwap<Assignment>,
-    standing: ArcSwap<Standing>,
+    sent_assignment: ArcSwap<Assignment>,
+    role: ArcSwap<PartitionRole>,
     config: ArcSwap<TopicConfig>,
     state: ArcSwap<PartitionState>,
     /// The log may lack acknowledged records. Mirrors the replica's `Trust`, and outlives a reopening of the
@@ -156,7 +156,7 @@ pub struct ProduceRefused(#[from] pub RequestError);
 
 impl PartitionHandle {
     /// Wraps a partition whose log is open.
-    pub fn of(shared: Arc<Shared>) -> PartitionHandle {
+    pub fn of(shared: Arc<SharedPartition>) -> PartitionHandle {
         PartitionHandle(shared)
     }
 
@@ -172,17 +172,17 @@ impl PartitionHandle {
 
     /// Returns the current leader epoch.
     pub fn leader_epoch(&self) -> LeaderEpoch {
-        self.standing().leader_epoch
+        self.role().leader_epoch
     }
 
     /// Returns this broker's role in the partition.
-    pub fn standing(&self) -> Standing {
-        **self.0.standing.load()
+    pub fn role(&self) -> PartitionRole {
+        **self.0.role.load()
     }
 
     /// Returns the leadership state that a coordinator needs, if this broker leads.
     pub fn leadership(&self) -> Option<Leadership> {
-        let Standing { is_leading, leader_epoch, is_settled, has_enough_replicas, .. } = self.standing();
+        let PartitionRole { is_leading, leader_epoch, is_settled, has_enough_replicas, .. } = self.role();
         let committed = is_settled.then(|| self.reader().high_watermark());
         is_leading.then_some(Leadership { leader_epoch, has_enough_replicas, committed })
     }
@@ -226,7 +226,7 @@ impl PartitionHandle {
             match timeout(TRIM_AGAIN, changes.wait_for(is_over)).await {
                 Ok(Ok(watermarks)) if !watermarks.is_closed => return Ok(watermarks.log_start),
                 Ok(_) => return Err(RequestError::shutting_down()),
-                Err(_) if !self.standing().is_leading => return Err(not_leader(self.standing().leader)),
+                Err(_) if !self.role().is_leading => return Err(not_leader(self.role().leader)),
                 // Retention by age or size may have chosen another offset meanwhile.
                 Err(_) => {}
             }
@@ -254,7 +254,7 @@ impl PartitionHandle {
 }
 
 /// Formats as `orders-0`.
-impl fmt::Display for Shared {
+impl fmt::Display for SharedPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.topic {
             Some(topic) => write!(f, "{topic}-{}", self.id.partition),
@@ -269,7 +269,7 @@ impl fmt::Display for PartitionHandle {
     }
 }
 
-impl Shared {
+impl SharedPartition {
     /// Returns a span that names the partition in storage's log messages, which otherwise know only its
     /// directory.
     pub(super) fn span(&self) -> tracing::Span {
@@ -283,15 +283,15 @@ impl Shared {
         queue: mpsc::Sender<Request>,
         assignment: Arc<Assignment>,
         config: Arc<TopicConfig>,
-    ) -> Shared {
-        Shared {
+    ) -> SharedPartition {
+        SharedPartition {
             id,
             topic: None,
             is_held,
             queue,
             assignment: ArcSwap::new(assignment.clone()),
-            told: ArcSwap::new(assignment),
-            standing: ArcSwap::default(),
+            sent_assignment: ArcSwap::new(assignment),
+            role: ArcSwap::default(),
             config: ArcSwap::new(config),
             state: ArcSwap::from_pointee(PartitionState::Opening),
             is_suspect: AtomicBool::new(false),
@@ -303,8 +303,8 @@ impl Shared {
     }
 
     /// Sets the topic's name.
-    pub(super) fn of_topic(self, name: &Arc<str>) -> Shared {
-        Shared { topic: Some(Arc::clone(name)), ..self }
+    pub(super) fn of_topic(self, name: &Arc<str>) -> SharedPartition {
+        SharedPartition { topic: Some(Arc::clone(name)), ..self }
     }
 
     /// Notes that the log's files are missing, which is reported together with the other logs.
@@ -344,12 +344,12 @@ impl Shared {
         self.assignment.load().membership.in_sync.contains(&broker)
     }
 
-    pub(super) fn told(&self) -> Arc<Assignment> {
-        self.told.load_full()
+    pub(super) fn sent_assignment(&self) -> Arc<Assignment> {
+        self.sent_assignment.load_full()
     }
 
-    pub(super) fn tell(&self, assignment: Arc<Assignment>) {
-        self.told.store(assignment);
+    pub(super) fn set_sent_assignment(&self, assignment: Arc<Assignment>) {
+        self.sent_assignment.store(assignment);
     }
 
     pub(super) fn assignment(&self) -> Arc<Assignment> {
@@ -387,9 +387,9 @@ impl Shared {
     }
 
     /// Publishes this broker's role, and wakes waiters if it changed.
-    pub(super) fn publish_standing(&self, standing: Standing) {
-        if **self.standing.load() != standing {
-            self.standing.store(Arc::new(standing));
+    pub(super) fn publish_role(&self, role: PartitionRole) {
+        if **self.role.load() != role {
+            self.role.store(Arc::new(role));
             self.watermarks.send_modify(|_| {});
         }
     }
@@ -405,11 +405,11 @@ impl Shared {
             *self.state(),
             PartitionState::Corrupt { .. } | PartitionState::Lost { .. } | PartitionState::Failed { .. }
         );
-        is_impaired || self.is_distrusted()
+        is_impaired || self.is_marked_suspect()
     }
 
     /// Returns whether the replica is marked as suspect, regardless of its state.
-    pub(super) fn is_distrusted(&self) -> bool {
+    pub(super) fn is_marked_suspect(&self) -> bool {
         self.is_suspect.load(Ordering::Acquire)
     }
 
@@ -418,7 +418,7 @@ impl Shared {
         self.is_suspect.store(true, Ordering::Release);
     }
 
-    pub(super) fn trust(&self) {
+    pub(super) fn clear_suspect(&self) {
         self.is_suspect.store(false, Ordering::Release);
     }
 

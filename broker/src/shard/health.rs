@@ -18,7 +18,7 @@ use crate::metadata_log::Metadata;
 /// Why a broker cannot write records. If several apply, the last in this order is shown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
-pub enum Trouble {
+pub enum WriteBlocker {
     /// A disk call took longer than a follower may lag.
     Slow = 1,
     /// The process is out of file descriptors or memory.
@@ -27,27 +27,29 @@ pub enum Trouble {
     DiskFull = 3,
 }
 
-impl Trouble {
-    fn from_number(number: u8) -> Option<Trouble> {
-        [Trouble::Slow, Trouble::Exhausted, Trouble::DiskFull].into_iter().find(|it| *it as u8 == number)
+impl WriteBlocker {
+    fn from_number(number: u8) -> Option<WriteBlocker> {
+        [WriteBlocker::Slow, WriteBlocker::Exhausted, WriteBlocker::DiskFull]
+            .into_iter()
+            .find(|it| *it as u8 == number)
     }
 }
 
-impl From<Shortage> for Trouble {
-    fn from(lack: Shortage) -> Trouble {
+impl From<Shortage> for WriteBlocker {
+    fn from(lack: Shortage) -> WriteBlocker {
         match lack {
-            Shortage::Space => Trouble::DiskFull,
-            Shortage::Resources => Trouble::Exhausted,
+            Shortage::Space => WriteBlocker::DiskFull,
+            Shortage::Resources => WriteBlocker::Exhausted,
         }
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for WriteBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Trouble::Slow => "the disk does not answer in time",
-            Trouble::Exhausted => "the process is out of file descriptors or memory",
-            Trouble::DiskFull => "the disk is full",
+            WriteBlocker::Slow => "the disk does not answer in time",
+            WriteBlocker::Exhausted => "the process is out of file descriptors or memory",
+            WriteBlocker::DiskFull => "the disk is full",
         })
     }
 }
@@ -76,7 +78,7 @@ pub(crate) struct DiskHealth {
     origin: Instant,
     patience: Duration,
     /// Each shard's [`WriteBlocker`] as a number, or 0.
-    lacking: Box<[AtomicU8]>,
+    blockers: Box<[AtomicU8]>,
     /// When each thread started to wait for the disk, in nanoseconds after `origin`; 0 if it is not waiting.
     waiting: Box<[AtomicU64]>,
     slow: Mutex<SlowDisk>,
@@ -96,7 +98,7 @@ impl DiskHealth {
         Arc::new(DiskHealth {
             origin: Instant::now(),
             patience,
-            lacking: (0..shards).map(|_| AtomicU8::new(0)).collect(),
+            blockers: (0..shards).map(|_| AtomicU8::new(0)).collect(),
             waiting: (0..shards + flushers).map(|_| AtomicU64::new(0)).collect(),
             slow: Mutex::default(),
             metadata,
@@ -104,25 +106,27 @@ impl DiskHealth {
     }
 
     /// Returns why the broker cannot write records, if it cannot.
-    pub(crate) fn trouble(&self) -> Option<Trouble> {
+    pub(crate) fn write_blocker(&self) -> Option<WriteBlocker> {
         let now = self.origin.elapsed();
         let waits = self.waiting.iter().map(|since| since.load(Ordering::Relaxed)).filter(|since| *since > 0);
         let longest =
             waits.min().map_or(Duration::ZERO, |since| now.saturating_sub(Duration::from_nanos(since)));
         let mut slow = self.slow.lock().unwrap_or_else(PoisonError::into_inner);
         let is_slow = slow.look(Time::after_origin(now), longest, self.patience);
-        let lacking = self.lacking.iter().filter_map(|it| Trouble::from_number(it.load(Ordering::Relaxed)));
-        lacking.chain(is_slow.then_some(Trouble::Slow)).max()
+        let blockers =
+            self.blockers.iter().filter_map(|it| WriteBlocker::from_number(it.load(Ordering::Relaxed)));
+        blockers.chain(is_slow.then_some(WriteBlocker::Slow)).max()
     }
 
     /// Records why a shard's logs cannot write, or that they can.
-    pub(super) fn shard_lacks(&self, shard: usize, trouble: Option<Trouble>) {
-        self.lacking[shard].store(trouble.map_or(0, |trouble| trouble as u8), Ordering::Relaxed);
+    pub(super) fn set_shard_blocker(&self, shard: usize, write_blocker: Option<WriteBlocker>) {
+        self.blockers[shard]
+            .store(write_blocker.map_or(0, |write_blocker| write_blocker as u8), Ordering::Relaxed);
     }
 
     /// Returns a flusher's thread number for [`DiskHealth::wait`]. A shard uses its own number.
     pub(super) fn flusher(&self, number: usize) -> usize {
-        self.lacking.len() + number
+        self.blockers.len() + number
     }
 
     /// Runs blocking disk work on this thread, and logs a warning if it is slow.

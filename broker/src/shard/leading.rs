@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use quire_engine::Time;
 use quire_engine::machine::Reactive;
-use quire_engine::producer::{ProducerStates, Remembered, Unknown, Verdict};
+use quire_engine::producer::{AppendedBatch, ProducerStates, SequenceCheck, UnknownProducerPolicy};
 use quire_engine::replication::{
-    EpochEnd, Follow, FollowAnswer, FollowRefusal, Leader, LeaderAction, LeaderInput, LeaderStart,
+    EpochEnd, Follow, FollowRejection, FollowResponse, Leader, LeaderAction, LeaderInput, LeaderStart,
     ProposalOutcome,
 };
 use quire_protocol::batch::{BatchHeader, Numbering, TimestampType};
@@ -27,14 +27,14 @@ use quire_storage::{AppendContext, AppendError, AppendErrorKind, Completed, NewB
 use tokio::sync::mpsc;
 
 use super::assignment::Assignment;
-use super::core::{Core, Wanted};
+use super::core::{Core, Outbound};
 use super::event::{Outcome, SlotProgress};
-use super::handle::Standing;
-use super::link::{Downlink, FollowAnswered};
+use super::handle::PartitionRole;
+use super::link::{Downlink, SlotMessage};
 use super::reply::{ProduceReply, Reply};
 use super::request::ProduceRequest;
 use super::task::Task;
-use super::waiters::{Answer, Safe, Waiters};
+use super::waiters::{PendingReply, SafeOffsets, Waiters};
 use crate::clock::Now;
 use crate::error::RequestError;
 
@@ -55,28 +55,28 @@ pub(super) struct Leading {
     waiters: Waiters,
     /// Streams that were sent an error. Their batches still in flight must not be appended.
     broken: Vec<mpsc::WeakSender<ProduceReply>>,
-    followers: BTreeMap<BrokerId, Sent>,
+    followers: BTreeMap<BrokerId, FollowerStream>,
     /// The log end, log start and high watermark that followers were last woken for.
-    shown: (Offset, Offset, Offset),
+    woken_for: (Offset, Offset, Offset),
 }
 
 #[derive(Debug)]
 struct Queued {
     batch: NewBatch,
-    answer: Answer,
+    answer: PendingReply,
 }
 
 /// The state that passes to the next leader epoch if the same broker leads. Appended batches are acknowledged
 /// once they are committed, in whichever epoch.
 #[derive(Debug, Default)]
-pub(super) struct Unanswered {
+pub(super) struct PendingReplies {
     waiters: Waiters,
     broken: Vec<mpsc::WeakSender<ProduceReply>>,
 }
 
 /// A follower's stream.
 #[derive(Debug)]
-struct Sent {
+struct FollowerStream {
     link: Arc<Downlink>,
     slot: u32,
     broker_epoch: u64,
@@ -90,7 +90,7 @@ impl Leading {
         core: &mut Core,
         now: Now,
         assignment: &Assignment,
-        unanswered: Unanswered,
+        pending: PendingReplies,
     ) -> Leading {
         if assignment.leader_epoch >= core.log.leader_epoch() {
             core.log.start_epoch(assignment.leader_epoch);
@@ -110,7 +110,7 @@ impl Leading {
             },
             &mut actions,
         );
-        let Unanswered { waiters, broken } = unanswered;
+        let PendingReplies { waiters, broken } = pending;
         let mut leading = Leading {
             leader,
             broker_epoch: assignment.broker_epoch,
@@ -121,7 +121,7 @@ impl Leading {
             waiters,
             broken,
             followers: BTreeMap::new(),
-            shown: (Offset::ZERO, Offset::ZERO, Offset::ZERO),
+            woken_for: (Offset::ZERO, Offset::ZERO, Offset::ZERO),
         };
         leading.act(core);
         leading
@@ -131,15 +131,15 @@ impl Leading {
     pub(super) fn end(mut self, refusal: &RequestError, lost: &RequestError) {
         self.stop(refusal);
         self.waiters.fail(lost);
-        self.let_followers_go();
+        self.release_followers();
     }
 
     /// Ends the leader epoch when this broker also leads the next. A stream belongs to one epoch, so its
     /// queued batches are rejected, after the replies to its appended ones.
-    pub(super) fn end_for_another(mut self, next: LeaderEpoch) -> Unanswered {
+    pub(super) fn end_for_another(mut self, next: LeaderEpoch) -> PendingReplies {
         self.stop(&other_leadership(self.leader.leader_epoch(), next));
-        self.let_followers_go();
-        Unanswered { waiters: self.waiters, broken: self.broken }
+        self.release_followers();
+        PendingReplies { waiters: self.waiters, broken: self.broken }
     }
 
     /// Returns whether the assignment has the broker epoch in which this broker leads.
@@ -148,8 +148,8 @@ impl Leading {
     }
 
     /// Wakes each follower's stream, which then finds that the leader epoch is over.
-    fn let_followers_go(&mut self) {
-        for (_, Sent { link, slot, .. }) in std::mem::take(&mut self.followers) {
+    fn release_followers(&mut self) {
+        for (_, FollowerStream { link, slot, .. }) in std::mem::take(&mut self.followers) {
             link.moved(slot);
         }
     }
@@ -160,7 +160,7 @@ impl Leading {
         if is_broken(&mut self.broken, &reply) {
             return;
         }
-        let answer = Answer { acks, unknown_producer, reply, permit };
+        let answer = PendingReply { acks, unknown_producer, reply, permit };
         match core.health.write_error().cloned().or_else(|| self.refusal(leader_epoch, acks)) {
             Some(refusal) => {
                 postpone(&mut core.producers, &header, &refusal);
@@ -183,7 +183,7 @@ impl Leading {
     pub(super) fn configure(&mut self, core: &mut Core, now: Now, assignment: &Assignment) {
         let (sync, min_insync_replicas) = (core.config.sync, core.config.min_insync_replicas);
         let membership = assignment.membership.clone();
-        self.tell(core, now, LeaderInput::Reconfigured { membership, sync, min_insync_replicas });
+        self.drive(core, now, LeaderInput::Reconfigured { membership, sync, min_insync_replicas });
     }
 
     pub(super) fn follow(
@@ -209,7 +209,7 @@ impl Leading {
         self.leader.handle(now.time, LeaderInput::Follow(follow), &mut actions);
         for action in actions {
             match action {
-                LeaderAction::Answer(answer) => self.answer_follow(core, link, asked, answer),
+                LeaderAction::Respond(answer) => self.answer_follow(core, link, asked, answer),
                 other => self.carry_out(core, other),
             }
         }
@@ -220,12 +220,12 @@ impl Leading {
         core: &Core,
         link: &Arc<Downlink>,
         asked: &replicate::Follow,
-        answer: FollowAnswer,
+        answer: FollowResponse,
     ) {
         let slot = asked.slot;
         let message = match answer {
-            FollowAnswer::Accepted { from } => {
-                let sent = Sent {
+            FollowResponse::Accepted { from } => {
+                let sent = FollowerStream {
                     link: Arc::clone(link),
                     slot,
                     broker_epoch: asked.broker_epoch,
@@ -239,11 +239,13 @@ impl Leading {
                     log_start: core.log.start_offset(),
                 }
             }
-            FollowAnswer::Diverging(EpochEnd { epoch, end }) => LeaderMessage::Diverging { slot, epoch, end },
-            FollowAnswer::Refused(why) => LeaderMessage::Refused { slot, code: FollowRefusal::code(why) },
+            FollowResponse::Diverging(EpochEnd { epoch, end }) => {
+                LeaderMessage::Diverging { slot, epoch, end }
+            }
+            FollowResponse::Refused(why) => LeaderMessage::Refused { slot, code: FollowRejection::code(why) },
         };
         let leader_epoch = self.leader.leader_epoch();
-        link.answer(FollowAnswered { partition: asked.partition, leader_epoch, message });
+        link.send(SlotMessage { partition: asked.partition, leader_epoch, message });
     }
 
     pub(super) fn unfollow(&mut self, link: &Arc<Downlink>, slot: u32) {
@@ -251,7 +253,7 @@ impl Leading {
     }
 
     /// Handles a progress report, unless it is for an earlier follow request.
-    pub(super) fn progressed(
+    pub(super) fn on_progress(
         &mut self,
         core: &mut Core,
         now: Now,
@@ -264,7 +266,7 @@ impl Leading {
             return;
         }
         let broker_epoch = sent.broker_epoch;
-        self.tell(core, now, LeaderInput::Progress { follower, broker_epoch, ends: progress.ends });
+        self.drive(core, now, LeaderInput::Progress { follower, broker_epoch, ends: progress.ends });
     }
 
     pub(super) fn proposal_answered(
@@ -281,21 +283,21 @@ impl Leading {
         let outcome = match outcome {
             // The membership comes from an image that has the change, so its broker epochs are at least as
             // recent.
-            Outcome::Taken(membership) => ProposalOutcome::Taken(membership),
+            Outcome::Accepted(membership) => ProposalOutcome::Accepted(membership),
             Outcome::Refused => ProposalOutcome::Refused,
             Outcome::Unknown => ProposalOutcome::Unknown,
         };
-        self.tell(core, now, LeaderInput::ProposalAnswered { number, outcome });
+        self.drive(core, now, LeaderInput::ProposalAnswered { number, outcome });
     }
 
     /// Handles damage in the log: resigns, unless this is the only replica.
-    pub(super) fn damaged(&mut self, core: &mut Core, now: Now) {
+    pub(super) fn on_damage(&mut self, core: &mut Core, now: Now) {
         if let Some(refusal) = core.health.write_error().cloned() {
             self.postpone_queued(core, &refusal);
         }
         self.awaits_space = false;
         if self.leader.membership().replicas.len() > 1 {
-            self.tell(core, now, LeaderInput::Damaged);
+            self.drive(core, now, LeaderInput::Damaged);
         }
     }
 
@@ -305,20 +307,20 @@ impl Leading {
             self.awaits_space = false;
         }
         if let Some(end) = completed.durable_end {
-            self.tell(core, now, LeaderInput::LocalDurable { end });
+            self.drive(core, now, LeaderInput::LocalDurable { end });
         }
         if let Some(start) = completed.log_start {
-            self.tell(core, now, LeaderInput::Trimmed { start });
+            self.drive(core, now, LeaderInput::Trimmed { start });
         }
         if completed.poisoned.is_some() {
-            self.tell(core, now, LeaderInput::SyncFailed);
+            self.drive(core, now, LeaderInput::SyncFailed);
         }
     }
 
     /// Appends queued batches, wakes followers, and collects the jobs that are due.
     pub(super) fn write(&mut self, core: &mut Core, now: Now, tasks: &mut Vec<Task>) {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
-            self.tell(core, now, LeaderInput::TimePassed);
+            self.drive(core, now, LeaderInput::TimePassed);
         }
         self.held_until = (now.awaits_verdict && !self.queued.is_empty())
             .then(|| now.time + limits::CLOCK_VERDICT_LOOK_INTERVAL);
@@ -344,14 +346,14 @@ impl Leading {
         for sent in self.followers.values_mut().filter(|sent| sent.link.reads_tombstones()) {
             if std::mem::replace(&mut sent.tombstones_to, end) != end {
                 let message = LeaderMessage::Tombstones { slot: sent.slot, end };
-                sent.link.answer(FollowAnswered { partition, leader_epoch, message });
+                sent.link.send(SlotMessage { partition, leader_epoch, message });
             }
         }
     }
 
     fn wake_followers(&mut self, core: &Core) {
         let now = (core.log.end_offset(), core.log.start_offset(), self.leader.high_watermark());
-        if std::mem::replace(&mut self.shown, now) == now {
+        if std::mem::replace(&mut self.woken_for, now) == now {
             return;
         }
         self.followers.retain(|_, sent| !sent.link.is_closed());
@@ -361,12 +363,12 @@ impl Leading {
     }
 
     /// Sends the replies that are due.
-    pub(super) fn answer(&mut self, core: &Core) {
+    pub(super) fn send_replies(&mut self, core: &Core) {
         if self.waiters.is_empty() {
             return;
         }
         let leader = &self.leader;
-        let safe = Safe {
+        let safe = SafeOffsets {
             high_watermark: leader.high_watermark(),
             leader: leader.safe_end(),
             log_start: core.log.start_offset(),
@@ -381,8 +383,8 @@ impl Leading {
         self.leader.deadline().into_iter().chain(self.held_until).min()
     }
 
-    pub(super) fn standing(&self, assignment: &Assignment) -> Standing {
-        Standing {
+    pub(super) fn role(&self, assignment: &Assignment) -> PartitionRole {
+        PartitionRole {
             leader: assignment.leader,
             leader_epoch: self.leader.leader_epoch(),
             is_leading: true,
@@ -413,7 +415,7 @@ impl Leading {
     }
 
     #[cfg(feature = "mutants")]
-    pub(super) fn is_to_be_remembered(&self) -> bool {
+    pub(super) fn keeps_stale_progress(&self) -> bool {
         use quire_engine::mutant::{Mutant, is_on};
         is_on(Mutant::ProgressReset) || is_on(Mutant::FollowedInEpoch)
     }
@@ -421,7 +423,7 @@ impl Leading {
     /// Appends as many queued batches as fit in one write, or replies to the first if it must not be
     /// appended.
     fn append_group(&mut self, core: &mut Core, now: Now) {
-        let count = match self.judge_queued(core) {
+        let count = match self.check_queued(core) {
             Ok(count) => count,
             Err(first) => return self.answer_first(core, first),
         };
@@ -447,14 +449,14 @@ impl Leading {
                 }
                 self.appended(core, now, &frames, answers);
             }
-            Err(AppendError { kind, batches }) => self.not_appended(core, now, kind, batches, answers),
+            Err(AppendError { kind, batches }) => self.on_append_error(core, now, kind, batches, answers),
         }
         core.producers.settle();
     }
 
     /// Returns how many queued batches go into the next write, at least one, or why the first must not be
     /// appended. A later batch that must not be appended ends the group, so that replies stay in order.
-    fn judge_queued(&mut self, core: &mut Core) -> Result<usize, NotAppended> {
+    fn check_queued(&mut self, core: &mut Core) -> Result<usize, NotAppended> {
         let bytes_max = core.append_bytes_max();
         let (mut bytes, mut count) = (0, 0);
         while let Some(Queued { batch, answer }) = self.queued.get(count) {
@@ -462,11 +464,13 @@ impl Leading {
             if count > 0 && bytes > bytes_max {
                 break;
             }
-            let judged = match is_broken(&mut self.broken, &answer.reply) {
+            let checked = match is_broken(&mut self.broken, &answer.reply) {
                 true => Err(NotAppended::Dropped),
-                false => judge(&mut core.producers, numbering(&batch.header), answer.unknown_producer),
+                false => {
+                    check_sequence(&mut core.producers, numbering(&batch.header), answer.unknown_producer)
+                }
             };
-            match judged {
+            match checked {
                 Ok(()) => count += 1,
                 Err(first) if count == 0 => return Err(first),
                 Err(_) => break,
@@ -496,7 +500,7 @@ impl Leading {
         }
     }
 
-    fn appended(&mut self, core: &mut Core, now: Now, frames: &[FrameHeader], answers: Vec<Answer>) {
+    fn appended(&mut self, core: &mut Core, now: Now, frames: &[FrameHeader], answers: Vec<PendingReply>) {
         for (frame, answer) in frames.iter().zip(answers) {
             let ack = Ack {
                 base_offset: frame.base_offset,
@@ -510,17 +514,17 @@ impl Leading {
             core.metrics.appended_records.increment(frame.next_offset().0 - frame.base_offset.0);
             core.metrics.appended_bytes.increment(frame.frame_len() as u64);
         }
-        self.tell(core, now, LeaderInput::Appended { end: core.log.end_offset() });
+        self.drive(core, now, LeaderInput::Appended { end: core.log.end_offset() });
         core.appended(now);
     }
 
-    fn not_appended(
+    fn on_append_error(
         &mut self,
         core: &mut Core,
         now: Now,
         kind: AppendErrorKind,
         batches: Vec<NewBatch>,
-        answers: Vec<Answer>,
+        answers: Vec<PendingReply>,
     ) {
         for (batch, answer) in batches.into_iter().zip(answers).rev() {
             self.queued.push_front(Queued { batch, answer });
@@ -528,10 +532,10 @@ impl Leading {
         match &kind {
             AppendErrorKind::NoSpaceYet => self.awaits_space = true,
             AppendErrorKind::DiskFull | AppendErrorKind::Exhausted(_) | AppendErrorKind::TooManySegments => {
-                core.lacks(&kind);
+                core.on_shortage(&kind);
                 self.postpone_queued(core, &RequestError::from(&kind));
             }
-            AppendErrorKind::Poisoned(_) => self.tell(core, now, LeaderInput::SyncFailed),
+            AppendErrorKind::Poisoned(_) => self.drive(core, now, LeaderInput::SyncFailed),
             AppendErrorKind::Corrupt | AppendErrorKind::OffsetsExhausted => {
                 self.refuse_queued(&RequestError::from(&kind));
             }
@@ -539,7 +543,7 @@ impl Leading {
     }
 
     /// Feeds an input to the state machine and runs its actions.
-    fn tell(&mut self, core: &mut Core, now: Now, input: LeaderInput) {
+    fn drive(&mut self, core: &mut Core, now: Now, input: LeaderInput) {
         self.leader.handle(now.time, input, &mut self.actions);
         self.act(core);
     }
@@ -554,9 +558,9 @@ impl Leading {
         match action {
             LeaderAction::AdvanceHighWatermark { to } => {
                 core.log.set_high_watermark(to);
-                core.has_moved = true;
+                core.offsets_changed = true;
             }
-            LeaderAction::Propose(proposal) => core.wanted.push(Wanted::Propose(proposal)),
+            LeaderAction::Propose(proposal) => core.outbound.push(Outbound::Propose(proposal)),
             LeaderAction::Resign { why } => {
                 let error = match core.log.is_poisoned() {
                     true => core.fail(&why.to_string()),
@@ -564,9 +568,9 @@ impl Leading {
                 };
                 self.stop(&error);
                 self.waiters.fail(&error);
-                core.wanted.push(Wanted::Distrust);
+                core.outbound.push(Outbound::ReportSuspect);
             }
-            LeaderAction::Answer(_) => unreachable!("only a follow request gets a response"),
+            LeaderAction::Respond(_) => unreachable!("only a follow request gets a response"),
         }
     }
 
@@ -584,7 +588,7 @@ impl Leading {
         }
     }
 
-    fn refuse(&mut self, answer: Answer, error: RequestError) {
+    fn refuse(&mut self, answer: PendingReply, error: RequestError) {
         let is_first = !is_broken(&mut self.broken, &answer.reply);
         if let (true, Reply::Stream(stream)) = (is_first, &answer.reply) {
             self.broken.push(stream.downgrade());
@@ -604,20 +608,20 @@ enum NotAppended {
     /// It is rejected with this error.
     Refused(RequestError),
     /// It is already in the log.
-    Duplicate(Remembered),
+    Duplicate(AppendedBatch),
 }
 
-fn judge(
+fn check_sequence(
     producers: &mut ProducerStates,
     numbering: Option<Numbering>,
-    unknown: Unknown,
+    unknown: UnknownProducerPolicy,
 ) -> Result<(), NotAppended> {
     let Some(numbering) = numbering else { return Ok(()) };
     match producers.admit(&numbering, unknown) {
-        Ok(Verdict::Append) => Ok(()),
-        Ok(Verdict::Duplicate(original)) => Err(NotAppended::Duplicate(original)),
+        Ok(SequenceCheck::Append) => Ok(()),
+        Ok(SequenceCheck::Duplicate(original)) => Err(NotAppended::Duplicate(original)),
         // Occurs only for a batch that is not first, and that is checked again later.
-        Ok(Verdict::Undecided) => Err(NotAppended::Dropped),
+        Ok(SequenceCheck::Undecided) => Err(NotAppended::Dropped),
         Err(refusal) => Err(NotAppended::Refused(refusal.into())),
     }
 }

@@ -22,7 +22,7 @@ pub struct Downlink {
 
 /// A shard's message about a follow request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FollowAnswered {
+pub struct SlotMessage {
     /// The requested partition.
     pub partition: TopicPartition,
     /// The leader epoch of the response. Only frames of a leader in this epoch may be sent for the request.
@@ -35,7 +35,7 @@ pub struct FollowAnswered {
 #[derive(Debug, Default)]
 pub struct ForFollower {
     /// Responses to follow requests, and tombstone limits, in order.
-    pub answers: Vec<FollowAnswered>,
+    pub answers: Vec<SlotMessage>,
     /// Slots whose log end, log start or high watermark changed.
     pub moved: BTreeSet<u32>,
     /// Additional credit for each slot, in bytes.
@@ -80,7 +80,7 @@ impl Downlink {
         self.reads_tombstones.load(Ordering::Relaxed)
     }
 
-    pub(super) fn answer(&self, answer: FollowAnswered) {
+    pub(super) fn send(&self, answer: SlotMessage) {
         self.lock().answers.push(answer);
         self.wake.notify_one();
     }
@@ -89,7 +89,7 @@ impl Downlink {
     pub(super) fn refuse(&self, asked: &Follow, code: ErrorCode) {
         let Follow { slot, partition, leader_epoch, .. } = *asked;
         let message = LeaderMessage::Refused { slot, code };
-        self.answer(FollowAnswered { partition, leader_epoch, message });
+        self.send(SlotMessage { partition, leader_epoch, message });
     }
 
     pub(super) fn moved(&self, slot: u32) {
@@ -98,7 +98,7 @@ impl Downlink {
     }
 
     /// Records the initial credit of a follow request, which may be 0.
-    pub(crate) fn asked(&self, slot: u32, credit: u32) {
+    pub(crate) fn on_follow_request(&self, slot: u32, credit: u32) {
         self.lock().credit.insert(slot, credit.into());
         self.wake.notify_one();
     }
@@ -180,7 +180,7 @@ impl Uplink {
     }
 
     /// Queues a progress report, merging it with an unsent one for the same slot.
-    pub(super) fn progressed(&self, progress: Progress) {
+    pub(super) fn on_progress(&self, progress: Progress) {
         let mut mailbox = self.lock();
         let earlier = mailbox.progress.insert(progress.slot, progress);
         if let (Some(earlier), Some(entry)) = (earlier, mailbox.progress.get_mut(&progress.slot)) {
@@ -248,20 +248,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_slot_is_told_once_with_its_newest_ends_and_all_its_credit() {
+    fn progress_reports_of_one_slot_are_merged() {
         let uplink = Uplink::new(BrokerId(1));
         let entry =
             |slot, credit, end| Progress { slot, credit, log_end: Offset(end), durable_end: Offset(end) };
-        uplink.progressed(entry(4, 10, 5));
-        uplink.progressed(entry(2, 0, 7));
-        uplink.progressed(entry(4, 30, 9));
+        uplink.on_progress(entry(4, 10, 5));
+        uplink.on_progress(entry(2, 0, 7));
+        uplink.on_progress(entry(4, 30, 9));
         let expected = FollowerMessage::Progress(vec![entry(2, 0, 7), entry(4, 40, 9)]);
         assert_eq!(uplink.take(), [expected]);
         assert_eq!(uplink.take(), []);
     }
 
     #[test]
-    fn a_slot_that_moved_often_is_looked_at_once() {
+    fn repeated_updates_of_one_slot_are_merged() {
         let downlink = Downlink::new(BrokerId(1));
         downlink.moved(3);
         downlink.moved(3);

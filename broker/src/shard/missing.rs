@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::handle::Shared;
+use super::handle::SharedPartition;
 use super::partitions::Partitions;
 
 /// Maximum topics named in one message.
 const NAMED_MAX: usize = 5;
 
 /// Waits until each of these logs is open or failed to open, and reports those that are missing.
-pub(super) async fn report(partitions: Partitions, opened: Vec<Arc<Shared>>) {
+pub(super) async fn report(partitions: Partitions, opened: Vec<Arc<SharedPartition>>) {
     for shared in &opened {
         partitions.was_opened(shared.id).await;
     }
@@ -57,11 +57,11 @@ mod tests {
 
     #[test]
     fn missing_logs_are_counted_by_topic() {
-        let told = |topics: &[&str]| summary(topics.iter().copied());
-        assert_eq!(told(&[]), None);
-        assert_eq!(told(&["orders"]).as_deref(), Some("1 partition (1 of orders)"));
-        assert_eq!(told(&["b", "a", "b"]).as_deref(), Some("3 partitions (1 of a, 2 of b)"));
-        let many = told(&["a", "b", "c", "d", "e", "f", "g"]).expect("there are some");
+        let text = |topics: &[&str]| summary(topics.iter().copied());
+        assert_eq!(text(&[]), None);
+        assert_eq!(text(&["orders"]).as_deref(), Some("1 partition (1 of orders)"));
+        assert_eq!(text(&["b", "a", "b"]).as_deref(), Some("3 partitions (1 of a, 2 of b)"));
+        let many = text(&["a", "b", "c", "d", "e", "f", "g"]).expect("there are some");
         assert_eq!(many, "7 partitions (1 of a, 1 of b, 1 of c, 1 of d, 1 of e, and 2 more topics)");
     }
 }

@@ -64,18 +64,18 @@ use replication::Replication;
 use scrubbing::Scrubbing;
 
 use crate::clock::Now;
-pub use assign::{is_over, remove_topic};
+pub use assign::{may_remove_replica, remove_topic};
 pub use assignment::Assignment;
 pub use core::Limits;
-pub use event::{Closed, Event, Fetched, Outcome, Outgoing, SlotProgress};
+pub use event::{Closed, Event, FetchedFrames, Outcome, Outgoing, SlotProgress};
 pub(crate) use handle::not_leader;
-pub use handle::{PartitionHandle, PartitionState, Shared, Standing, Watermarks};
+pub use handle::{PartitionHandle, PartitionRole, PartitionState, SharedPartition, Watermarks};
 pub(crate) use health::DiskHealth;
-pub use health::{SlowDisk, Trouble};
-pub use link::{Downlink, FollowAnswered, ForFollower, Uplink};
+pub use health::{SlowDisk, WriteBlocker};
+pub use link::{Downlink, ForFollower, SlotMessage, Uplink};
 pub use partitions::Partitions;
 pub use pool::{Shards, ShardsOptions};
-pub use reply::{Collected, OnceReply, ProduceReply, Reply};
+pub use reply::{OnceReply, ProduceReply, Reply, ReplyCollector};
 pub use request::{Permit, ProduceRequest};
 pub(crate) use router::Router;
 pub use scrubbing::ScrubOptions;
@@ -125,38 +125,38 @@ pub struct Shard {
 #[derive(Debug)]
 enum Slot {
     Opening {
-        shared: Arc<handle::Shared>,
-        end: Option<End>,
+        shared: Arc<handle::SharedPartition>,
+        end: Option<CloseReason>,
     },
     Open {
         partition: Box<Partition>,
-        end: Option<End>,
+        end: Option<CloseReason>,
     },
     /// A flusher is closing its log.
     Closing {
-        shared: Arc<handle::Shared>,
+        shared: Arc<handle::SharedPartition>,
     },
     /// Its log could not be opened.
     Failed {
-        shared: Arc<handle::Shared>,
-        mend: Mend,
+        shared: Arc<handle::SharedPartition>,
+        recovery: OpenRecovery,
     },
 }
 
 /// How a log that could not be opened can be recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mend {
+enum OpenRecovery {
     /// Open it again later: the operating system failed, for example for lack of space or file descriptors.
     Retry,
     /// Create a new log, which is fetched from the leader or salvaged after an unclean election.
     Replace,
     /// The operator must act: the directory holds another partition's log.
-    Nothing,
+    Manual,
 }
 
 /// Why a partition is being closed.
 #[derive(Debug)]
-enum End {
+enum CloseReason {
     /// Its topic was deleted, or it moved to other brokers, or both. The senders are notified once no file is
     /// in use.
     Remove(Vec<oneshot::Sender<()>>),
@@ -205,7 +205,7 @@ impl Shard {
             Event::Done(id, done) => self.done(now, id, done, tasks),
             Event::Damaged { partition, what } => {
                 if let Some(Slot::Open { partition: open, .. }) = self.slots.get_mut(&partition) {
-                    open.damaged(now, what);
+                    open.on_damage(now, what);
                     self.touch(partition);
                 }
             }
@@ -215,7 +215,7 @@ impl Shard {
                     self.touch(partition);
                 }
             }
-            Event::Scrubbed(done) => self.scrubbed(now, done),
+            Event::Scrubbed(done) => self.on_scrubbed(now, done),
             Event::Open(shared) => self.open(shared, tasks),
             Event::Configure { partition, assignment, config } => match self.slots.get_mut(&partition) {
                 Some(Slot::Open { partition: open, end: None }) => {
@@ -226,7 +226,7 @@ impl Shard {
                 Some(Slot::Open { .. }) | None => {}
                 Some(Slot::Failed { shared, .. }) => {
                     shared.configure(assignment, config);
-                    self.mend(partition, tasks);
+                    self.recover(partition, tasks);
                 }
                 Some(Slot::Opening { shared, .. } | Slot::Closing { shared }) => {
                     shared.configure(assignment, config);
@@ -237,10 +237,10 @@ impl Shard {
             | Event::Progress { .. }
             | Event::LinkUp { .. }
             | Event::LinkDown { .. }
-            | Event::Told { .. }
+            | Event::FromLeader { .. }
             | Event::ProposalAnswered { .. } => self.replicate(now, event),
             Event::BrokerRemoved(broker) => self.replication.forget(broker),
-            Event::Remove { partition, done } => self.end(partition, End::Remove(vec![done])),
+            Event::Remove { partition, done } => self.end(partition, CloseReason::Remove(vec![done])),
             Event::Close { done } => self.close(done),
         }
     }
@@ -255,8 +255,8 @@ impl Shard {
             let Some(Slot::Open { partition, end }) = self.slots.get_mut(&id) else { continue };
             match end {
                 None => partition.write(now, &mut jobs),
-                Some(End::Close) => partition.wind_down(now, &mut jobs),
-                Some(End::Remove(_)) => {}
+                Some(CloseReason::Close) => partition.wind_down(now, &mut jobs),
+                Some(CloseReason::Remove(_)) => {}
             }
             // A closing partition's role no longer handles its deadline, which would fire again and again.
             let due = end.is_none().then(|| partition.deadline()).flatten();
@@ -271,18 +271,18 @@ impl Shard {
                 Some(shortage) => self.shortages.insert(id, shortage),
                 None => self.shortages.remove(&id),
             };
-            self.send_wanted(id);
+            self.send_outbound(id);
         }
     }
 
     /// Second half of ending a round: sends replies, and releases closing partitions that are idle.
-    pub fn answer(&mut self, tasks: &mut Vec<(TopicPartition, Task)>) {
+    pub fn send_replies(&mut self, tasks: &mut Vec<(TopicPartition, Task)>) {
         for id in std::mem::take(&mut self.touched) {
             let Some(Slot::Open { partition, end }) = self.slots.get_mut(&id) else { continue };
             partition.is_touched = false;
-            partition.answer();
+            partition.send_replies();
             if end.is_some() && partition.is_idle() {
-                self.let_go(id, tasks);
+                self.release(id, tasks);
             } else if partition.awaits_salvage() && partition.is_idle() {
                 self.salvage(id, tasks);
             }
@@ -298,8 +298,8 @@ impl Shard {
     }
 
     /// Returns why some of the shard's logs cannot write, if any cannot.
-    pub fn trouble(&self) -> Option<Trouble> {
-        self.shortages.values().map(|lack| Trouble::from(*lack)).max()
+    pub fn write_blocker(&self) -> Option<WriteBlocker> {
+        self.shortages.values().map(|lack| WriteBlocker::from(*lack)).max()
     }
 
     pub(crate) fn metrics(&self) -> &ShardMetrics {
@@ -358,7 +358,7 @@ impl Shard {
         }
     }
 
-    fn open(&mut self, shared: Arc<handle::Shared>, tasks: &mut Vec<(TopicPartition, Task)>) {
+    fn open(&mut self, shared: Arc<handle::SharedPartition>, tasks: &mut Vec<(TopicPartition, Task)>) {
         let id = shared.id;
         if self.closing.is_some() {
             shared.publish_state(PartitionState::Closed);
@@ -404,7 +404,8 @@ impl Shard {
             Ok(OpenedLog { log, report, producers, is_salvaged }) => {
                 report_recovery(&shared, &report);
                 // A reopened log may have had no room to persist that it is suspect.
-                let is_suspect = report.is_suspect || report.corruption.is_some() || shared.is_distrusted();
+                let is_suspect =
+                    report.is_suspect || report.corruption.is_some() || shared.is_marked_suspect();
                 if is_suspect {
                     shared.mark_suspect();
                 }
@@ -427,12 +428,14 @@ impl Shard {
                 if is_missing {
                     shared.mark_missing();
                 }
-                let (failed, mend) = match error {
-                    OpenError::Io { .. } => (PartitionState::Failed { what }, Mend::Retry),
+                let (failed, recovery) = match error {
+                    OpenError::Io { .. } => (PartitionState::Failed { what }, OpenRecovery::Retry),
                     OpenError::Missing { .. }
                     | OpenError::ManifestMissing { .. }
-                    | OpenError::ManifestDamaged { .. } => (PartitionState::Lost { what }, Mend::Replace),
-                    OpenError::WrongPartition { .. } => (PartitionState::Lost { what }, Mend::Nothing),
+                    | OpenError::ManifestDamaged { .. } => {
+                        (PartitionState::Lost { what }, OpenRecovery::Replace)
+                    }
+                    OpenError::WrongPartition { .. } => (PartitionState::Lost { what }, OpenRecovery::Manual),
                 };
                 // Logged once, however often the open is retried.
                 if *shared.state() != failed {
@@ -442,7 +445,7 @@ impl Shard {
                     shared.publish_state(failed);
                 }
                 match end {
-                    None => Slot::Failed { shared, mend },
+                    None => Slot::Failed { shared, recovery },
                     Some(end) => {
                         self.shortages.remove(&id);
                         confirm(end, &shared);
@@ -453,18 +456,18 @@ impl Shard {
         };
         self.slots.insert(id, slot);
         // The metadata that allows a recovery may have arrived during the open.
-        self.mend(id, tasks);
+        self.recover(id, tasks);
         self.touch(id);
         self.relink(now, id);
     }
 
     /// Handles a log that could not be opened. The replica is reported as suspect while the controller counts on it. After that, or once
     /// it is elected uncleanly, a new log replaces it.
-    fn mend(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
-        let Some(Slot::Failed { shared, mend }) = self.slots.get(&id) else { return };
-        let (shared, mend) = (shared.clone(), *mend);
+    fn recover(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+        let Some(Slot::Failed { shared, recovery }) = self.slots.get(&id) else { return };
+        let (shared, recovery) = (shared.clone(), *recovery);
         let assignment = shared.assignment();
-        let salvages = mend == Mend::Replace
+        let salvages = recovery == OpenRecovery::Replace
             && assignment.leader == Some(self.broker)
             && shared.accept_election(&assignment)
             && assignment.election == assignment::Election::Unclean;
@@ -473,8 +476,8 @@ impl Shard {
             return;
         }
         if assignment.is_counted && !salvages {
-            self.replication.distrust(id);
-        } else if mend == Mend::Replace {
+            self.replication.report_suspect(id);
+        } else if recovery == OpenRecovery::Replace {
             if !shared.was_missing() {
                 tracing::warn!(partition = %shared, "replacing a log that cannot be opened: its segments are kept until the new log has passed them");
             }
@@ -487,16 +490,16 @@ impl Shard {
 
     /// Starts closing a partition. The first reason stays: a removal that arrives while the shard is closing
     /// is not confirmed, and the next start performs it.
-    fn end(&mut self, id: TopicPartition, ending: End) {
+    fn end(&mut self, id: TopicPartition, ending: CloseReason) {
         match self.slots.get_mut(&id) {
             Some(Slot::Open { end: Some(first), .. } | Slot::Opening { end: Some(first), .. }) => {
-                if let (End::Remove(told), End::Remove(more)) = (first, ending) {
-                    told.extend(more);
+                if let (CloseReason::Remove(senders), CloseReason::Remove(more)) = (first, ending) {
+                    senders.extend(more);
                 }
             }
             Some(Slot::Open { partition, end }) => {
                 partition.stop(refusal(&ending));
-                if let End::Remove(_) = ending {
+                if let CloseReason::Remove(_) = ending {
                     partition.abandon(&deleted());
                     partition.shared().publish_state(PartitionState::Closed);
                 }
@@ -518,7 +521,7 @@ impl Shard {
     /// Reopens a log that failed because of a shortage. The failed files are neither appended to nor synced
     /// again: unsynced records are rewritten to new files. The replica is suspect until it has caught up.
     /// Reads continue.
-    fn open_again(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+    fn reopen(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let shared = self.take_open(id).shared().clone();
         tasks.push((id, open_task(&self.store, &shared)));
         self.slots.insert(id, Slot::Opening { shared, end: None });
@@ -527,7 +530,7 @@ impl Shard {
     /// Ends the role of an open partition whose log is about to be replaced, and takes it out of its slot.
     fn take_open(&mut self, id: TopicPartition) -> Box<Partition> {
         if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
-            partition.give_up();
+            partition.end_current_role();
         }
         self.unlink(id);
         let Some(Slot::Open { partition, .. }) = self.slots.remove(&id) else {
@@ -541,7 +544,7 @@ impl Shard {
     }
 
     /// Releases a closing partition that has no running job.
-    fn let_go(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+    fn release(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let Some(Slot::Open { mut partition, end: Some(end) }) = self.slots.remove(&id) else {
             unreachable!("only an open partition that is closing is released");
         };
@@ -552,8 +555,8 @@ impl Shard {
         partition.abandon(&refusal(&end));
         let shared = partition.shared().clone();
         match end {
-            End::Remove(_) => confirm(end, &shared),
-            End::Close => {
+            CloseReason::Remove(_) => confirm(end, &shared),
+            CloseReason::Close => {
                 tasks.push((id, Task::Close(Box::new(partition.into_log()))));
                 self.slots.insert(id, Slot::Closing { shared });
             }
@@ -569,7 +572,7 @@ impl Shard {
         let partitions = self.slots.values().filter(is_to_close).count();
         self.closing = Some(Closing { done: Some(done), closed: Closed { partitions, clean: 0 } });
         for id in held {
-            self.end(id, End::Close);
+            self.end(id, CloseReason::Close);
         }
     }
 
@@ -616,13 +619,13 @@ impl Shard {
         }
         self.retention_due = now.time + self.retention_interval;
         let is_failed = |slot: &Slot| match slot {
-            Slot::Open { partition, end: None } => partition.is_to_be_opened_again(),
+            Slot::Open { partition, end: None } => partition.needs_reopen(),
             _ => false,
         };
         let failed: Vec<_> =
             self.slots.iter().filter(|(_, slot)| is_failed(slot)).map(|(id, _)| *id).collect();
         for id in failed {
-            self.open_again(id, tasks);
+            self.reopen(id, tasks);
         }
         self.compacting.begin_round(self.slots.keys().copied());
         for (id, slot) in &mut self.slots {
@@ -633,7 +636,7 @@ impl Shard {
                         self.touched.push(*id);
                     }
                 }
-                Slot::Failed { shared, mend: Mend::Retry } => {
+                Slot::Failed { shared, recovery: OpenRecovery::Retry } => {
                     tasks.push((*id, open_task(&self.store, shared)));
                     *slot = Slot::Opening { shared: shared.clone(), end: None };
                 }
@@ -644,7 +647,7 @@ impl Shard {
     }
 }
 
-fn open_task(store: &Store, shared: &handle::Shared) -> Task {
+fn open_task(store: &Store, shared: &handle::SharedPartition) -> Task {
     let readers = shared.reader();
     Task::Open {
         disk: store.disk.clone(),
@@ -660,29 +663,29 @@ fn deleted() -> RequestError {
     RequestError::new(ErrorCode::UnknownTopic, "the topic was deleted")
 }
 
-fn refusal(end: &End) -> RequestError {
+fn refusal(end: &CloseReason) -> RequestError {
     match end {
-        End::Remove(_) => deleted(),
-        End::Close => RequestError::shutting_down(),
+        CloseReason::Remove(_) => deleted(),
+        CloseReason::Close => RequestError::shutting_down(),
     }
 }
 
 /// Publishes the partition as closed, and confirms a removal.
-fn confirm(end: End, shared: &handle::Shared) {
+fn confirm(end: CloseReason, shared: &handle::SharedPartition) {
     shared.publish_state(PartitionState::Closed);
     confirm_unheld(end);
 }
 
-fn confirm_unheld(end: End) {
-    if let End::Remove(told) = end {
-        for done in told {
+fn confirm_unheld(end: CloseReason) {
+    if let CloseReason::Remove(senders) = end {
+        for done in senders {
             // The assigner is waiting, unless the broker is shutting down.
             let _ = done.send(());
         }
     }
 }
 
-fn report_recovery(partition: &handle::Shared, report: &RecoveryReport) {
+fn report_recovery(partition: &handle::SharedPartition, report: &RecoveryReport) {
     if let Some(damage) = &report.corruption {
         let damage = damage.to_string();
         tracing::error!(%partition, damage, "the log is damaged: intact records can be read, and nothing is appended");

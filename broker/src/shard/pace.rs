@@ -11,17 +11,17 @@ const STEPS_PER_SECOND: u64 = 10;
 
 /// Credit for a leader, in bytes, earned over time.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Pace {
+pub(super) struct TokenBucket {
     bytes_per_second: u64,
     earned: u64,
     /// The time up to which `earned` is counted.
     at: Time,
 }
 
-impl Pace {
+impl TokenBucket {
     /// Creates an empty bucket.
-    pub(super) fn new(bytes_per_second: u64, now: Time) -> Pace {
-        Pace { bytes_per_second: bytes_per_second.max(1), earned: 0, at: now }
+    pub(super) fn new(bytes_per_second: u64, now: Time) -> TokenBucket {
+        TokenBucket { bytes_per_second: bytes_per_second.max(1), earned: 0, at: now }
     }
 
     pub(super) fn bytes_per_second(&self) -> u64 {
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn no_more_is_spent_than_a_seconds_worth_and_the_rate() {
-        let mut pace = Pace::new(1000, Time::ZERO);
+        let mut pace = TokenBucket::new(1000, Time::ZERO);
         assert_eq!((pace.spend(500), pace.affords(1), pace.step(500)), (0, false, 100));
         let mut spent = 0;
         for millis in 1..=10_000 {
@@ -86,10 +86,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_waited_for_is_earned_by_then_and_not_before() {
+    fn affords_at_is_exact() {
         for bytes_per_second in [1, 3, 65_536, 1 << 40, u64::MAX] {
             for bytes in [1, 2, 65_537] {
-                let mut pace = Pace::new(bytes_per_second, after(5));
+                let mut pace = TokenBucket::new(bytes_per_second, after(5));
                 let due = pace.affords_at(bytes);
                 let mut early = pace;
                 early.pass(pace.at + due.since(pace.at).saturating_sub(Duration::from_nanos(1)));
@@ -102,8 +102,8 @@ mod tests {
     }
 
     #[test]
-    fn what_time_leaves_of_a_byte_adds_up() {
-        let mut pace = Pace::new(1, Time::ZERO);
+    fn fractions_of_a_byte_add_up() {
+        let mut pace = TokenBucket::new(1, Time::ZERO);
         for nanos in 0..=10 {
             pace.pass(Time::ZERO + Duration::from_millis(nanos * 100));
         }

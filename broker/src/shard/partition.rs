@@ -19,11 +19,11 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
 use quire_storage::{Completed, JobDone, Log, LogReader, PoisonReason, ReadError, Shortage};
 
 use super::assignment::Assignment;
-use super::core::{Core, Limits, Wanted, log_options};
-use super::event::{Fetched, Outcome, SlotProgress};
+use super::core::{Core, Limits, Outbound, log_options};
+use super::event::{FetchedFrames, Outcome, SlotProgress};
 use super::following::Following;
-use super::handle::{PartitionState, Shared, Standing, is_damage, not_leader};
-use super::leading::{Leading, Unanswered};
+use super::handle::{PartitionRole, PartitionState, SharedPartition, is_damage, not_leader};
+use super::leading::{Leading, PendingReplies};
 use super::link::Downlink;
 use super::request::ProduceRequest;
 use super::task::Task;
@@ -39,7 +39,7 @@ pub(super) struct Partition {
     /// The assignment of `role`, or of the next role while the log is being truncated.
     assignment: Arc<Assignment>,
     /// `role` does not match `assignment` yet.
-    is_waiting: bool,
+    is_role_pending: bool,
     /// The role changed since the shard last checked.
     has_new_role: bool,
     #[cfg(feature = "mutants")]
@@ -87,7 +87,7 @@ impl Partition {
         now: Now,
         broker: BrokerId,
         limits: Limits,
-        shared: Arc<Shared>,
+        shared: Arc<SharedPartition>,
         opened: Opened,
         metrics: Arc<ShardMetrics>,
     ) -> Partition {
@@ -114,7 +114,7 @@ impl Partition {
             core: Core::new(broker, limits, shared, config, log, health, metrics),
             role: Role::Idle,
             assignment,
-            is_waiting: true,
+            is_role_pending: true,
             has_new_role: false,
             #[cfg(feature = "mutants")]
             earlier: None,
@@ -122,11 +122,11 @@ impl Partition {
             scheduled: None,
         };
         partition.core.producers = producers;
-        partition.play(now);
-        partition.core.publish_moves();
+        partition.apply_role(now);
+        partition.core.publish_offsets();
         partition.core.shared.publish_reader(reader);
         if let Some(reason) = partition.core.log.poisoned().cloned() {
-            partition.is_only_read(now, reason);
+            partition.enter_read_only(now, reason);
             return partition;
         }
         if let PartitionState::Outdated { what } = &state {
@@ -140,7 +140,7 @@ impl Partition {
     }
 
     /// Handles a log that could only be opened for reading, for lack of room.
-    fn is_only_read(&mut self, now: Now, reason: PoisonReason) {
+    fn enter_read_only(&mut self, now: Now, reason: PoisonReason) {
         let failed = Completed { poisoned: Some(reason), ..Completed::default() };
         match &mut self.role {
             Role::Leading(leading) => leading.completed(&mut self.core, now, failed),
@@ -154,7 +154,7 @@ impl Partition {
         self.core.ends()
     }
 
-    pub(super) fn shared(&self) -> &Arc<Shared> {
+    pub(super) fn shared(&self) -> &Arc<SharedPartition> {
         &self.core.shared
     }
 
@@ -193,18 +193,18 @@ impl Partition {
     /// Applies a change of the metadata.
     pub(super) fn configure(&mut self, now: Now, assignment: Arc<Assignment>, config: Arc<TopicConfig>) {
         self.core.configure(now, &assignment, config);
-        self.is_waiting |= self.core.was_outdated_until(&assignment);
+        self.is_role_pending |= self.core.resume_if_epoch_reached(&assignment);
         if assignment.leader_epoch < self.assignment.leader_epoch {
             return;
         }
-        let is_new_part = assignment.leader_epoch > self.assignment.leader_epoch
+        let is_new_role = assignment.leader_epoch > self.assignment.leader_epoch
             || assignment.leader != self.assignment.leader
             || assignment.broker_epoch != self.assignment.broker_epoch;
-        self.core.heard_of(&assignment);
+        self.core.on_metadata(&assignment);
         self.assignment = assignment;
-        self.is_waiting |= is_new_part;
-        if self.is_waiting {
-            self.play(now);
+        self.is_role_pending |= is_new_role;
+        if self.is_role_pending {
+            self.apply_role(now);
             return;
         }
         match &mut self.role {
@@ -215,31 +215,31 @@ impl Partition {
     }
 
     /// Starts the assigned role, unless the log is still being truncated for the previous one.
-    fn play(&mut self, now: Now) {
+    fn apply_role(&mut self, now: Now) {
         if let Role::Following(following) = &self.role
-            && following.is_cutting()
+            && following.is_truncating()
         {
             return;
         }
-        self.is_waiting = false;
+        self.is_role_pending = false;
         self.has_new_role = true;
         let assignment = Arc::clone(&self.assignment);
-        self.core.heard_of(&assignment);
+        self.core.on_metadata(&assignment);
         let is_elected = assignment.leader == Some(self.core.broker);
         if is_elected {
             self.core.on_elected(&assignment);
         }
-        let leads = is_elected && self.core.is_usable(&assignment);
-        let unanswered = self.end_role(leads);
+        let leads = is_elected && self.core.may_lead(&assignment);
+        let pending = self.end_role(leads);
         self.role = match assignment.leader {
             _ if self.awaits_salvage() => {
                 self.core.log.cancel_compaction();
                 Role::Idle
             }
-            Some(_) if leads => self.lead(now, &assignment, unanswered),
-            Some(leader) if leader != self.core.broker && self.core.is_followable(&assignment) => {
+            Some(_) if leads => self.lead(now, &assignment, pending),
+            Some(leader) if leader != self.core.broker && self.core.may_follow(&assignment) => {
                 if assignment.is_counted && self.core.health.is_incomplete() {
-                    self.core.wanted.push(Wanted::Distrust);
+                    self.core.outbound.push(Outbound::ReportSuspect);
                 }
                 let following = Following::start(&mut self.core, leader, &assignment);
                 Role::Following(Box::new(following))
@@ -247,17 +247,17 @@ impl Partition {
             // An elected replica that cannot lead reports itself, so that another is elected. One with
             // outdated metadata just waits.
             Some(leader) if leader == self.core.broker && !self.core.health.is_outdated() => {
-                self.core.wanted.push(Wanted::Distrust);
+                self.core.outbound.push(Outbound::ReportSuspect);
                 Role::Idle
             }
             Some(_) | None => Role::Idle,
         };
-        self.publish_standing();
+        self.publish_role();
     }
 
-    fn lead(&mut self, now: Now, assignment: &Assignment, unanswered: Unanswered) -> Role {
+    fn lead(&mut self, now: Now, assignment: &Assignment, pending: PendingReplies) -> Role {
         #[allow(unused_mut)]
-        let mut leading = Leading::start(&mut self.core, now, assignment, unanswered);
+        let mut leading = Leading::start(&mut self.core, now, assignment, pending);
         #[cfg(feature = "mutants")]
         if let Some(earlier) = &self.earlier {
             leading.keep_progress_of(earlier);
@@ -267,11 +267,11 @@ impl Partition {
 
     /// Ends the role. If this broker leads again, returns the pending replies for the next leader epoch. They
     /// stay valid, because a log is truncated only under another leader.
-    fn end_role(&mut self, leads_next: bool) -> Unanswered {
+    fn end_role(&mut self, leads_next: bool) -> PendingReplies {
         match std::mem::replace(&mut self.role, Role::Idle) {
             Role::Leading(leading) => {
                 #[cfg(feature = "mutants")]
-                if leading.is_to_be_remembered() {
+                if leading.keeps_stale_progress() {
                     self.earlier = Some(leading.machine().clone());
                 }
                 if leads_next && leading.is_of_registration(&self.assignment) {
@@ -282,7 +282,7 @@ impl Partition {
             Role::Following(following) => following.end(&mut self.core),
             Role::Idle => {}
         }
-        Unanswered::default()
+        PendingReplies::default()
     }
 
     /// Handles another broker's request to follow.
@@ -301,9 +301,9 @@ impl Partition {
     }
 
     /// Handles a follower's progress report.
-    pub(super) fn progressed(&mut self, now: Now, link: &Arc<Downlink>, progress: SlotProgress) {
+    pub(super) fn on_progress(&mut self, now: Now, link: &Arc<Downlink>, progress: SlotProgress) {
         if let Role::Leading(leading) = &mut self.role {
-            leading.progressed(&mut self.core, now, link, progress);
+            leading.on_progress(&mut self.core, now, link, progress);
         }
     }
 
@@ -321,23 +321,23 @@ impl Partition {
     }
 
     /// Handles the stream to the leader going up or down.
-    pub(super) fn linked(&mut self, now: Now, is_up: bool) {
+    pub(super) fn on_link_change(&mut self, now: Now, is_up: bool) {
         if let Role::Following(following) = &mut self.role {
-            following.linked(&mut self.core, now, is_up);
+            following.on_link_change(&mut self.core, now, is_up);
         }
     }
 
     /// Records the slot of the follow request that is being sent. Returns the request's initial credit.
-    pub(super) fn asked(&mut self, slot: u32, credit: u32) -> u32 {
+    pub(super) fn on_follow_request(&mut self, slot: u32, credit: u32) -> u32 {
         match &mut self.role {
-            Role::Following(following) => following.asked(slot, credit),
+            Role::Following(following) => following.on_follow_request(slot, credit),
             Role::Leading(_) | Role::Idle => credit,
         }
     }
 
-    pub(super) fn told(&mut self, now: Now, message: LeaderMessage, frames: Fetched) {
+    pub(super) fn on_leader_message(&mut self, now: Now, message: LeaderMessage, frames: FetchedFrames) {
         if let Role::Following(following) = &mut self.role {
-            following.told(&mut self.core, now, message, frames);
+            following.on_leader_message(&mut self.core, now, message, frames);
         }
     }
 
@@ -349,19 +349,19 @@ impl Partition {
         }
     }
 
-    pub(super) fn take_wanted(&mut self) -> Vec<Wanted> {
-        std::mem::take(&mut self.core.wanted)
+    pub(super) fn take_outbound(&mut self) -> Vec<Outbound> {
+        std::mem::take(&mut self.core.outbound)
     }
 
     /// Handles damage in the log. New batches are rejected, appended ones still get their replies, and intact
     /// records stay readable.
-    pub(super) fn damaged(&mut self, now: Now, what: String) {
-        if !self.core.damaged(what) {
+    pub(super) fn on_damage(&mut self, now: Now, what: String) {
+        if !self.core.on_damage(what) {
             return;
         }
         match &mut self.role {
-            Role::Leading(leading) => leading.damaged(&mut self.core, now),
-            Role::Following(following) => following.damaged(&mut self.core, now),
+            Role::Leading(leading) => leading.on_damage(&mut self.core, now),
+            Role::Following(following) => following.on_damage(&mut self.core, now),
             Role::Idle => self.report_suspect(),
         }
     }
@@ -369,21 +369,21 @@ impl Partition {
     /// Reports a replica that neither leads nor follows, so that the next leader is another.
     fn report_suspect(&mut self) {
         if self.assignment.membership.replicas.len() > 1 {
-            self.core.wanted.push(Wanted::Distrust);
+            self.core.outbound.push(Outbound::ReportSuspect);
         }
     }
 
     /// Clears the suspicion if the replica is in the ISR. Only metadata of the current broker epoch names a
     /// leader, and the controller had the suspect report by then, so the replica has every committed record.
-    fn trust(&mut self) {
-        let is_current = self.assignment.leader.is_some() && !self.is_waiting;
+    fn clear_suspicion_if_in_sync(&mut self) {
+        let is_current = self.assignment.leader.is_some() && !self.is_role_pending;
         if is_current && self.assignment.membership.in_sync.contains(&self.core.broker) {
-            self.core.trust();
+            self.core.on_in_sync();
         }
     }
 
     /// Returns a reader for scrubbing, unless the log is empty or known to be damaged or failed.
-    pub(super) fn scrubbed(&self) -> Option<LogReader> {
+    pub(super) fn scrub_reader(&self) -> Option<LogReader> {
         let log = &self.core.log;
         let is_worthwhile = self.core.is_intact() && log.start_offset() < log.high_watermark();
         is_worthwhile.then(|| log.reader())
@@ -393,14 +393,14 @@ impl Partition {
     pub(super) fn job_done(&mut self, now: Now, done: JobDone) {
         let completed = self.core.complete(done);
         if completed.space {
-            self.core.found_room();
+            self.core.on_allocation_done();
         }
         match &mut self.role {
             Role::Leading(leading) => leading.completed(&mut self.core, now, completed),
             Role::Following(following) => {
                 following.completed(&mut self.core, now, completed);
-                if self.is_waiting {
-                    self.play(now);
+                if self.is_role_pending {
+                    self.apply_role(now);
                 }
             }
             Role::Idle if completed.poisoned.is_some() => {
@@ -410,14 +410,14 @@ impl Partition {
             Role::Idle => {}
         }
         if let Some(error) = self.core.log.take_damage() {
-            self.not_compacted(now, &error);
+            self.on_compaction_error(now, &error);
         }
     }
 
     /// Handles a read error during compaction. Damage counts as if a reader had found it.
-    fn not_compacted(&mut self, now: Now, error: &ReadError) {
+    fn on_compaction_error(&mut self, now: Now, error: &ReadError) {
         if is_damage(error, self.core.shared.is_replicated()) {
-            self.damaged(now, format!("found by compacting it: {error}"));
+            self.on_damage(now, format!("found by compacting it: {error}"));
         } else {
             tracing::error!(partition = %self.core.shared, %error, "cannot read the log to compact it");
         }
@@ -436,10 +436,10 @@ impl Partition {
             Role::Leading(_) => self.core.retain(now),
             Role::Following(_) | Role::Idle => {
                 self.core.expire_copied_producers(now);
-                self.core.seal_old(now);
+                self.core.roll_if_old(now);
             }
         }
-        self.core.rest();
+        self.core.close_idle_files();
         self.core.look_for_room();
     }
 
@@ -455,7 +455,7 @@ impl Partition {
 
     /// Appends queued batches and collects the jobs that are due.
     pub(super) fn write(&mut self, now: Now, tasks: &mut Vec<Task>) {
-        self.trust();
+        self.clear_suspicion_if_in_sync();
         if self.core.config.cleanup.compacts() {
             match &mut self.role {
                 Role::Leading(leading) => leading.release_tombstones(&mut self.core),
@@ -472,11 +472,11 @@ impl Partition {
 
     /// Wakes readers and sends the replies that are due. The high watermark is published first, so that an
     /// acknowledged record is readable.
-    pub(super) fn answer(&mut self) {
-        self.core.publish_moves();
-        self.publish_standing();
+    pub(super) fn send_replies(&mut self) {
+        self.core.publish_offsets();
+        self.publish_role();
         if let Role::Leading(leading) = &mut self.role {
-            leading.answer(&self.core);
+            leading.send_replies(&self.core);
         }
     }
 
@@ -491,12 +491,12 @@ impl Partition {
     }
 
     /// Returns whether the log failed because of a shortage and has no running job.
-    pub(super) fn is_to_be_opened_again(&self) -> bool {
+    pub(super) fn needs_reopen(&self) -> bool {
         self.core.log.poisoning_shortage().is_some() && self.core.is_idle()
     }
 
     /// Ends the current role.
-    pub(super) fn give_up(&mut self) {
+    pub(super) fn end_current_role(&mut self) {
         self.end_role(false);
     }
 
@@ -531,10 +531,10 @@ impl Partition {
         self.core.into_log()
     }
 
-    fn publish_standing(&mut self) {
-        let standing = match &self.role {
-            Role::Leading(leading) => leading.standing(&self.assignment),
-            Role::Following(_) | Role::Idle => Standing {
+    fn publish_role(&mut self) {
+        let role = match &self.role {
+            Role::Leading(leading) => leading.role(&self.assignment),
+            Role::Following(_) | Role::Idle => PartitionRole {
                 leader: self.assignment.leader.filter(|leader| *leader != self.core.broker),
                 leader_epoch: self.assignment.leader_epoch,
                 is_leading: false,
@@ -544,7 +544,7 @@ impl Partition {
                 has_enough_replicas: false,
             },
         };
-        self.core.shared.publish_standing(standing);
+        self.core.shared.publish_role(role);
     }
 }
 

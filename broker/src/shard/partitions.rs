@@ -9,7 +9,7 @@ use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use tokio::sync::{mpsc, watch};
 
 use super::Store;
-use super::handle::{PartitionHandle, PartitionState, Shared, not_leader};
+use super::handle::{PartitionHandle, PartitionState, SharedPartition, not_leader};
 use super::health::DiskHealth;
 use super::request::Request;
 use super::router::Router;
@@ -20,7 +20,7 @@ use crate::metadata_log::Metadata;
 #[derive(Debug, Clone)]
 pub struct Partitions {
     held: Arc<ArcSwap<Held>>,
-    assigner: Arc<watch::Sender<Watch>>,
+    assigner: Arc<watch::Sender<AssignerState>>,
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
     /// The shards' request queues, for measuring their length.
@@ -31,11 +31,11 @@ pub struct Partitions {
 }
 
 /// The held partitions. The whole map is replaced on each change.
-pub(super) type Held = HashMap<TopicPartition, Arc<Shared>>;
+pub(super) type Held = HashMap<TopicPartition, Arc<SharedPartition>>;
 
 /// The assigner's state. Its channel also wakes tasks that wait for a partition to be held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Watch {
+enum AssignerState {
     #[default]
     Following,
     /// No more partitions will be assigned.
@@ -90,7 +90,7 @@ impl Partitions {
     }
 
     pub(super) fn end_assignment(&self) {
-        self.assigner.send_replace(Watch::Ended);
+        self.assigner.send_replace(AssignerState::Ended);
     }
 
     /// Finds a partition that this broker leads.
@@ -99,11 +99,11 @@ impl Partitions {
     /// If it does not exist, is led by another broker, is still being opened, or its log could not be opened.
     pub fn find(&self, id: TopicPartition) -> Result<PartitionHandle, RequestError> {
         let handle = self.find_replica(id)?;
-        let standing = handle.standing();
-        if standing.is_leading {
+        let role = handle.role();
+        if role.is_leading {
             return Ok(handle);
         }
-        Err(not_leader(standing.leader))
+        Err(not_leader(role.leader))
     }
 
     /// Finds a partition that this broker holds a replica of.
@@ -206,7 +206,7 @@ impl Partitions {
         let mut image = self.metadata.changes();
         let mut assigner = self.assigner.subscribe();
         let shared = loop {
-            let is_ended = *assigner.borrow_and_update() == Watch::Ended;
+            let is_ended = *assigner.borrow_and_update() == AssignerState::Ended;
             if let Some(shared) = self.held.load().get(&id) {
                 break shared.clone();
             }

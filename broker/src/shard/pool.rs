@@ -17,8 +17,8 @@ use super::event::{Closed, Event, Outgoing};
 use super::flush::{FlusherQueue, Flushers};
 use super::health::DiskHealth;
 use super::partitions::Partitions;
-use super::router::{Direct, Router, WayIn};
-use super::run::{self, Exits, Inbox};
+use super::router::{DirectSender, Router, ShardSender};
+use super::run::{self, Inbox, Outputs};
 use super::scrubbing::ScrubOptions;
 use super::{Shard, Store};
 use crate::clock::Clock;
@@ -72,7 +72,7 @@ pub struct Shards {
 
 #[derive(Debug)]
 struct ShardThread {
-    way_in: WayIn,
+    sender: ShardSender,
     thread: JoinHandle<()>,
 }
 
@@ -93,15 +93,15 @@ impl Shards {
             Flushers::start(limits::FLUSHERS, limits::OPENERS, &options.metrics, &health)?;
         let start = |number| start_shard(number, &options, &queue, &health);
         let shards = (0..options.shards).map(start).collect::<io::Result<Vec<_>>>()?;
-        let queues = shards.iter().map(|shard| shard.way_in.requests.clone()).collect();
-        let router = Router(shards.iter().map(|shard| shard.way_in.direct.clone()).collect());
+        let queues = shards.iter().map(|shard| shard.sender.requests.clone()).collect();
+        let router = Router(shards.iter().map(|shard| shard.sender.direct.clone()).collect());
         let store = Store { disk: options.disk, dir: options.dir };
         let partitions =
             Partitions::new(metadata.clone(), options.broker, queues, router, health, store.clone());
         let assigner = Assigner {
             broker: options.broker,
             store,
-            ways_in: shards.iter().map(|shard| shard.way_in.clone()).collect(),
+            senders: shards.iter().map(|shard| shard.sender.clone()).collect(),
             partitions: partitions.clone(),
             metadata,
             clock: options.clock,
@@ -131,7 +131,7 @@ impl Shards {
         let mut answers = Vec::new();
         for shard in &self.shards {
             let (done, answer) = oneshot::channel();
-            shard.way_in.direct.send(Event::Close { done });
+            shard.sender.direct.send(Event::Close { done });
             answers.push(answer);
         }
         for answer in answers {
@@ -178,12 +178,13 @@ fn start_shard(
     let (outgoing, health) = (options.outgoing.clone(), health.clone());
     let (clock, flushers, events) = (options.clock.clone(), flushers.clone(), direct.clone());
     let thread = threads::spawn(format!("shard-{number}"), move || {
-        let back = Direct { events, shard: thread::current() };
-        let exits = Exits { number, health: &health, back: &back, flushers: &flushers, outgoing: &outgoing };
-        run::run(shard, inbox, &exits, &*clock);
+        let back = DirectSender { events, shard: thread::current() };
+        let outputs =
+            Outputs { number, health: &health, back: &back, flushers: &flushers, outgoing: &outgoing };
+        run::run(shard, inbox, &outputs, &*clock);
     })?;
-    let direct = Direct { events: direct, shard: thread.thread().clone() };
+    let direct = DirectSender { events: direct, shard: thread.thread().clone() };
     let parked = thread.thread().clone();
     threads::spawn_task("doorbell", rings.answer(move || parked.unpark()));
-    Ok(ShardThread { way_in: WayIn { requests, direct }, thread })
+    Ok(ShardThread { sender: ShardSender { requests, direct }, thread })
 }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage};
 use quire_protocol::{BrokerId, ErrorCode, TopicPartition, limits};
 
-use super::core::Wanted;
-use super::event::{Event, Fetched, Outgoing};
+use super::core::Outbound;
+use super::event::{Event, FetchedFrames, Outgoing};
 use super::link::Uplink;
 use super::partition::Partition;
 use super::{Shard, Slot};
@@ -61,8 +61,8 @@ impl Replication {
     }
 
     /// Reports the local replica to the controller as suspect.
-    pub(super) fn distrust(&mut self, id: TopicPartition) {
-        self.outgoing.push(Outgoing::Distrust { partition: id });
+    pub(super) fn report_suspect(&mut self, id: TopicPartition) {
+        self.outgoing.push(Outgoing::ReportSuspect { partition: id });
     }
 
     /// Adds a partition to those that follow `leader`. Returns whether the leader is reachable.
@@ -142,14 +142,16 @@ impl Shard {
                 for progress in entries {
                     let id = progress.partition;
                     if let Some(partition) = self.open_partition(id) {
-                        partition.progressed(now, &link, progress);
+                        partition.on_progress(now, &link, progress);
                         self.touch(id);
                     }
                 }
             }
-            Event::LinkUp { leader } => self.linked(now, leader, true),
-            Event::LinkDown { leader } => self.linked(now, leader, false),
-            Event::Told { leader, message, frames } => self.told(now, leader, message, frames),
+            Event::LinkUp { leader } => self.on_link_change(now, leader, true),
+            Event::LinkDown { leader } => self.on_link_change(now, leader, false),
+            Event::FromLeader { leader, message, frames } => {
+                self.on_leader_message(now, leader, message, frames)
+            }
             Event::ProposalAnswered { partition: id, leader_epoch, number, outcome } => {
                 if let Some(partition) = self.open_partition(id) {
                     partition.proposal_answered(now, leader_epoch, number, outcome);
@@ -160,23 +162,29 @@ impl Shard {
         }
     }
 
-    fn linked(&mut self, now: Now, leader: BrokerId, is_up: bool) {
+    fn on_link_change(&mut self, now: Now, leader: BrokerId, is_up: bool) {
         let Some(followed) = self.replication.leaders.get_mut(&leader) else { return };
         followed.is_up = is_up;
         followed.uplink.clear();
         for id in followed.partitions.clone() {
             if let Some(partition) = self.open_partition(id) {
-                partition.linked(now, is_up);
+                partition.on_link_change(now, is_up);
                 self.touch(id);
             }
         }
     }
 
-    fn told(&mut self, now: Now, leader: BrokerId, message: LeaderMessage, frames: Fetched) {
+    fn on_leader_message(
+        &mut self,
+        now: Now,
+        leader: BrokerId,
+        message: LeaderMessage,
+        frames: FetchedFrames,
+    ) {
         let Some(id) = self.replication.slots.get(&message.slot()).copied() else { return };
         let Some(partition) = self.open_partition(id) else { return };
         if partition.followed() == Some(leader) {
-            partition.told(now, message, frames);
+            partition.on_leader_message(now, message, frames);
             self.touch(id);
         }
     }
@@ -188,7 +196,7 @@ impl Shard {
             return;
         }
         let leader = partition.followed();
-        self.send_wanted(id);
+        self.send_outbound(id);
         if let Some(earlier) = self.replication.leader_of(id).filter(|earlier| Some(*earlier) != leader) {
             self.replication.leave(earlier, id);
         }
@@ -196,13 +204,13 @@ impl Shard {
         if self.replication.join(leader, id)
             && let Some(partition) = self.open_partition(id)
         {
-            partition.linked(now, true);
+            partition.on_link_change(now, true);
         }
     }
 
     /// Detaches a closing partition from its leader.
     pub(super) fn unlink(&mut self, id: TopicPartition) {
-        self.send_wanted(id);
+        self.send_outbound(id);
         self.replication.release_slot(id);
         if let Some(leader) = self.replication.leader_of(id) {
             self.replication.leave(leader, id);
@@ -210,28 +218,28 @@ impl Shard {
     }
 
     /// Sends a partition's outbound messages and its progress.
-    pub(super) fn send_wanted(&mut self, id: TopicPartition) {
+    pub(super) fn send_outbound(&mut self, id: TopicPartition) {
         let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else { return };
         let replication = &mut self.replication;
-        for wanted in partition.take_wanted() {
-            match wanted {
-                Wanted::Follow { leader, leader_epoch, broker_epoch, last_epoch, end } => {
+        for outbound in partition.take_outbound() {
+            match outbound {
+                Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end } => {
                     let slot = replication.draw_slot(id);
-                    let credit = partition.asked(slot, replication.credit());
+                    let credit = partition.on_follow_request(slot, replication.credit());
                     let follow =
                         Follow { slot, partition: id, leader_epoch, broker_epoch, last_epoch, end, credit };
                     replication.send(leader, FollowerMessage::Follow(follow));
                 }
-                Wanted::Unfollow { leader, slot } => {
+                Outbound::Unfollow { leader, slot } => {
                     replication.slots.remove(&slot);
                     replication.send(leader, FollowerMessage::Unfollow { slot });
                 }
-                Wanted::Propose(proposal) => {
+                Outbound::Propose(proposal) => {
                     replication.outgoing.push(Outgoing::Propose { partition: id, proposal });
                 }
-                Wanted::Distrust => replication.distrust(id),
-                Wanted::DistrustLeader { leader, leader_epoch } => {
-                    replication.outgoing.push(Outgoing::DistrustLeader {
+                Outbound::ReportSuspect => replication.report_suspect(id),
+                Outbound::ReportSuspectLeader { leader, leader_epoch } => {
+                    replication.outgoing.push(Outgoing::ReportSuspectLeader {
                         partition: id,
                         leader,
                         leader_epoch,
@@ -242,7 +250,7 @@ impl Shard {
         if let (Some(leader), Some(progress)) = (partition.followed(), partition.take_progress())
             && let Some(followed) = replication.leaders.get(&leader)
         {
-            followed.uplink.progressed(progress);
+            followed.uplink.on_progress(progress);
         }
     }
 

@@ -65,7 +65,7 @@ impl Reply {
 
 /// The replies to the batches of one request.
 #[derive(Debug)]
-struct Answers {
+struct Replies {
     given: Mutex<Vec<Option<ProduceReply>>>,
     /// Batches that may still get a reply.
     left: AtomicUsize,
@@ -75,7 +75,7 @@ struct Answers {
 /// The slot for one batch's reply. It stays empty if dropped.
 #[derive(Debug)]
 pub struct OnceReply {
-    answers: Arc<Answers>,
+    answers: Arc<Replies>,
     index: usize,
 }
 
@@ -99,18 +99,18 @@ impl Drop for OnceReply {
 
 /// Collects the replies to all batches of one request.
 #[derive(Debug)]
-pub struct Collected(Arc<Answers>);
+pub struct ReplyCollector(Arc<Replies>);
 
-impl Collected {
+impl ReplyCollector {
     /// Creates a collector and its `count` slots.
-    pub fn new(count: usize) -> (Collected, Vec<OnceReply>) {
-        let answers = Arc::new(Answers {
+    pub fn new(count: usize) -> (ReplyCollector, Vec<OnceReply>) {
+        let answers = Arc::new(Replies {
             given: Mutex::new(vec![None; count]),
             left: AtomicUsize::new(count),
             complete: Notify::new(),
         });
         let slot = |index| OnceReply { answers: Arc::clone(&answers), index };
-        (Collected(Arc::clone(&answers)), (0..count).map(slot).collect())
+        (ReplyCollector(Arc::clone(&answers)), (0..count).map(slot).collect())
     }
 
     /// Waits until every slot is filled or dropped. Cancel-safe.
@@ -134,8 +134,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_request_is_answered_once_no_batch_of_it_waits() {
-        let (collected, mut slots) = Collected::new(2);
+    async fn collector_completes_when_every_slot_is_filled_or_dropped() {
+        let (collected, mut slots) = ReplyCollector::new(2);
         let refused = RequestError::new(ErrorCode::DiskFull, "full");
         Reply::Once(slots.remove(1)).send(Err(refused.clone()));
         assert!(collected.complete().now_or_never().is_none());
@@ -146,8 +146,8 @@ mod tests {
 
     /// A reply may arrive after the client has stopped waiting.
     #[test]
-    fn late_answers_find_their_place() {
-        let (collected, mut slots) = Collected::new(1);
+    fn reply_after_take_is_ignored() {
+        let (collected, mut slots) = ReplyCollector::new(1);
         assert_eq!(collected.take(), [None]);
         Reply::Once(slots.remove(0)).send(Err(RequestError::shutting_down()));
     }

@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
@@ -33,7 +33,7 @@ pub struct ProduceRequest {
     /// When it is acknowledged. The same for all requests of one stream.
     pub acks: Acks,
     /// How the batch is treated if the partition has no state for its producer.
-    pub unknown_producer: Unknown,
+    pub unknown_producer: UnknownProducerPolicy,
     /// The batch's share of the broker's produce memory, released when it is on this broker's disk or
     /// rejected.
     pub permit: Permit,

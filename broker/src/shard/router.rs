@@ -12,22 +12,22 @@ use super::request::Request;
 
 /// The two queues of one shard.
 #[derive(Debug, Clone)]
-pub(super) struct WayIn {
+pub(super) struct ShardSender {
     /// For handlers. Bounded, so senders wait.
     pub(super) requests: mpsc::Sender<Request>,
     /// For control events. Never blocks.
-    pub(super) direct: Direct,
+    pub(super) direct: DirectSender,
 }
 
 /// Sends events to a shard without blocking. The queue is bounded in effect by the shard's partitions, with
 /// two file jobs each.
 #[derive(Debug, Clone)]
-pub(crate) struct Direct {
+pub(crate) struct DirectSender {
     pub(super) events: Sender<Event>,
     pub(super) shard: Thread,
 }
 
-impl Direct {
+impl DirectSender {
     /// Sends an event and wakes the shard. The event is dropped if the shard has stopped, which it does only
     /// when it expects none.
     pub(crate) fn send(&self, event: Event) {
@@ -39,7 +39,7 @@ impl Direct {
 
 /// Sends events to any shard without blocking.
 #[derive(Debug, Clone)]
-pub(crate) struct Router(pub(super) Arc<[Direct]>);
+pub(crate) struct Router(pub(super) Arc<[DirectSender]>);
 
 impl Router {
     /// Returns the number of shards.

@@ -14,7 +14,7 @@ use super::event::{Event, Outgoing};
 use super::flush::FlusherQueue;
 use super::health::DiskHealth;
 use super::request::Request;
-use super::router::Direct;
+use super::router::DirectSender;
 use super::task::Task;
 use crate::clock::{Clock, Now};
 
@@ -50,18 +50,18 @@ impl Inbox {
 }
 
 /// The destinations of a shard's output.
-pub(super) struct Exits<'a> {
+pub(super) struct Outputs<'a> {
     /// The shard's index.
     pub(super) number: usize,
     pub(super) health: &'a DiskHealth,
     /// Returns task results to this shard.
-    pub(super) back: &'a Direct,
+    pub(super) back: &'a DirectSender,
     pub(super) flushers: &'a FlusherQueue,
     /// Requests for other brokers and the controller.
     pub(super) outgoing: &'a mpsc::UnboundedSender<(usize, Outgoing)>,
 }
 
-impl Exits<'_> {
+impl Outputs<'_> {
     /// Forwards the shard's outgoing requests. They are dropped if the receiving task has ended.
     fn send(&self, shard: &mut Shard) {
         for outgoing in shard.take_outgoing() {
@@ -71,14 +71,14 @@ impl Exits<'_> {
 }
 
 /// Runs a shard on this thread until it has closed all its partitions.
-pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: &dyn Clock) {
+pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clock: &dyn Clock) {
     let (mut events, mut tasks) = (Vec::new(), Vec::new());
-    let mut lone = LoneSyncs::default();
-    let mut trouble = None;
-    let submit = |shard: &Shard, tasks: &mut Vec<(TopicPartition, Task)>, lone: &mut LoneSyncs| {
-        lone.under_way += tasks.len();
+    let mut inline = InlineSyncs::default();
+    let mut write_blocker = None;
+    let submit = |shard: &Shard, tasks: &mut Vec<(TopicPartition, Task)>, inline: &mut InlineSyncs| {
+        inline.under_way += tasks.len();
         for (partition, task) in tasks.drain(..) {
-            shard.span_of(partition).in_scope(|| exits.flushers.submit(partition, task, exits.back));
+            shard.span_of(partition).in_scope(|| outputs.flushers.submit(partition, task, outputs.back));
         }
     };
     while !shard.is_closed() {
@@ -94,27 +94,27 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
             now = clock.now();
         }
         for event in events.drain(..) {
-            lone.under_way -= usize::from(matches!(event, Event::Done(..)));
+            inline.under_way -= usize::from(matches!(event, Event::Done(..)));
             shard.apply(now, event, &mut tasks);
         }
         shard.write(now, &mut tasks);
-        exits.send(&mut shard);
-        if shard.trouble() != trouble {
-            trouble = shard.trouble();
-            exits.health.shard_lacks(exits.number, trouble);
+        outputs.send(&mut shard);
+        if shard.write_blocker() != write_blocker {
+            write_blocker = shard.write_blocker();
+            outputs.health.set_shard_blocker(outputs.number, write_blocker);
         }
-        let here = if inbox.is_empty() { lone.take(now.time, &mut tasks) } else { None };
-        submit(&shard, &mut tasks, &mut lone);
-        shard.answer(&mut tasks);
-        submit(&shard, &mut tasks, &mut lone);
-        inbox.doorbell.round_ended(Round { requests, tasks: lone.under_way });
+        let here = if inbox.is_empty() { inline.take(now.time, &mut tasks) } else { None };
+        submit(&shard, &mut tasks, &mut inline);
+        shard.send_replies(&mut tasks);
+        submit(&shard, &mut tasks, &mut inline);
+        inbox.doorbell.round_ended(Round { requests, tasks: inline.under_way });
         if let Some(step) = shard.take_scrub(now) {
-            exits.flushers.scrub(step, exits.back);
+            outputs.flushers.scrub(step, outputs.back);
         }
         if let Some((partition, sync)) = here {
             let perform = || sync.perform(shard.metrics());
-            events.push(Event::Done(partition, exits.health.wait(exits.number, partition, perform)));
-            lone.done(now.time, clock.now().time);
+            events.push(Event::Done(partition, outputs.health.wait(outputs.number, partition, perform)));
+            inline.done(now.time, clock.now().time);
         }
     }
     refuse_rest(shard, inbox, clock.now());
@@ -128,7 +128,7 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, exits: &Exits<'_>, clock: 
 /// flushers take over: briefly after one outlier, and for long if the next is slow too, so that a slow disk
 /// hardly delays other partitions.
 #[derive(Debug, Default)]
-pub(super) struct LoneSyncs {
+pub(super) struct InlineSyncs {
     /// Tasks whose result is outstanding.
     pub(super) under_way: usize,
     /// No sync runs inline before this time.
@@ -137,7 +137,7 @@ pub(super) struct LoneSyncs {
     was_slow: bool,
 }
 
-impl LoneSyncs {
+impl InlineSyncs {
     /// Removes the sync to run inline from `tasks`, if there is one. The caller must call
     /// [`InlineSyncs::done`] afterwards.
     pub(super) fn take(

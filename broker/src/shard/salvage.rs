@@ -4,7 +4,7 @@
 use quire_protocol::contents::LogContents;
 use quire_protocol::{ErrorCode, TopicPartition};
 
-use super::handle::{PartitionState, Shared};
+use super::handle::{PartitionState, SharedPartition};
 use super::partitions::Partitions;
 use super::task::Task;
 use super::{Shard, Slot, Store};
@@ -40,7 +40,7 @@ impl Partitions {
     }
 }
 
-impl Shared {
+impl SharedPartition {
     /// Reads all files of a replica that takes no records, and reports what they hold intact. Blocks on the disk.
     ///
     /// # Errors

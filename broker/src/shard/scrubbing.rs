@@ -98,7 +98,7 @@ impl Shard {
         }
         let from = scrubbing.at.map(|(partition, _)| partition);
         let found = self.slots.range(from.unwrap_or(FIRST)..).find_map(|(id, slot)| match slot {
-            Slot::Open { partition, end: None } => Some((*id, partition.scrubbed()?)),
+            Slot::Open { partition, end: None } => Some((*id, partition.scrub_reader()?)),
             _ => None,
         });
         let Some((partition, reader)) = found else {
@@ -111,7 +111,7 @@ impl Shard {
     }
 
     /// Handles the result of a step.
-    pub(super) fn scrubbed(&mut self, now: Now, done: ScrubDone) {
+    pub(super) fn on_scrubbed(&mut self, now: Now, done: ScrubDone) {
         let ScrubDone { partition: id, result } = done;
         let (bytes, rest) = match &result {
             Ok(Scrubbed { bytes, rest }) => (*bytes, *rest),
@@ -128,7 +128,7 @@ impl Shard {
             return;
         }
         self.metrics.scrub_damage.increment(1);
-        partition.damaged(now, format!("found by reading it again: {error}"));
+        partition.on_damage(now, format!("found by reading it again: {error}"));
         self.touch(id);
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::{Offset, limits};
 
@@ -16,14 +16,14 @@ use crate::error::RequestError;
 
 /// A batch's reply channel, and the memory that it holds.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct PendingReply {
     pub(super) acks: Acks,
-    pub(super) unknown_producer: Unknown,
+    pub(super) unknown_producer: UnknownProducerPolicy,
     pub(super) reply: Reply,
     pub(super) permit: Permit,
 }
 
-impl Answer {
+impl PendingReply {
     fn send(self, reply: ProduceReply) {
         self.reply.send(reply);
     }
@@ -31,21 +31,21 @@ impl Answer {
 
 #[derive(Debug)]
 struct Waiter {
-    answer: Answer,
-    outcome: Outcome,
+    answer: PendingReply,
+    outcome: AppendResult,
 }
 
 impl Waiter {
     fn is_due(&self, safe_end: Offset) -> bool {
         match self.outcome {
-            Outcome::Appended { end, .. } => end <= safe_end,
-            Outcome::Refused(_) => true,
+            AppendResult::Appended { end, .. } => end <= safe_end,
+            AppendResult::Refused(_) => true,
         }
     }
 }
 
 #[derive(Debug)]
-enum Outcome {
+enum AppendResult {
     /// Sent once everything before `end` is safe.
     Appended { end: Offset, ack: Ack },
     /// Sent when it reaches the front of the queue.
@@ -54,7 +54,7 @@ enum Outcome {
 
 /// The offsets that decide which replies are due.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Safe {
+pub(super) struct SafeOffsets {
     /// For `acks = all`.
     pub(super) high_watermark: Offset,
     /// The end of what is safe on the leader, for `acks = leader`.
@@ -78,27 +78,27 @@ impl Waiters {
     }
 
     /// Queues the acknowledgement of a batch that ends at `end`. With `acks = none` there is none.
-    pub(super) fn appended(&mut self, answer: Answer, end: Offset, ack: Ack) {
+    pub(super) fn appended(&mut self, answer: PendingReply, end: Offset, ack: Ack) {
         if let Some(queue) = self.queue(answer.acks) {
-            queue.push_back(Waiter { answer, outcome: Outcome::Appended { end, ack } });
+            queue.push_back(Waiter { answer, outcome: AppendResult::Appended { end, ack } });
         }
     }
 
     /// Rejects a batch. The error is queued only if its own stream has pending replies, because those of
     /// other streams may never be due.
-    pub(super) fn refused(&mut self, answer: Answer, error: RequestError) {
+    pub(super) fn refused(&mut self, answer: PendingReply, error: RequestError) {
         match self.queue(answer.acks) {
             Some(queue) if !queue.iter().any(|waiter| waiter.answer.reply.is_of_stream(&answer.reply)) => {
                 answer.send(Err(error));
             }
-            Some(queue) => queue.push_back(Waiter { answer, outcome: Outcome::Refused(error) }),
+            Some(queue) => queue.push_back(Waiter { answer, outcome: AppendResult::Refused(error) }),
             None => answer.send(Err(error)),
         }
     }
 
     /// Sends every reply that is due. `replicas_on_disk` returns how many replicas have synced everything
     /// before an offset.
-    pub(super) fn complete(&mut self, safe: Safe, replicas_on_disk: impl Fn(Offset) -> u32) {
+    pub(super) fn complete(&mut self, safe: SafeOffsets, replicas_on_disk: impl Fn(Offset) -> u32) {
         let before = self.all.len();
         complete(&mut self.all, safe.high_watermark, safe.log_start, &replicas_on_disk);
         complete(&mut self.leader, safe.leader, safe.log_start, &replicas_on_disk);
@@ -122,8 +122,8 @@ impl Waiters {
         self.released = 0;
         for Waiter { answer, outcome } in self.all.drain(..).chain(self.leader.drain(..)) {
             answer.send(Err(match outcome {
-                Outcome::Appended { .. } => error.clone(),
-                Outcome::Refused(error) => error,
+                AppendResult::Appended { .. } => error.clone(),
+                AppendResult::Refused(error) => error,
             }));
         }
     }
@@ -145,10 +145,10 @@ fn complete(
 ) {
     while let Some(Waiter { answer, outcome }) = queue.pop_front_if(|waiter| waiter.is_due(safe_end)) {
         answer.send(match outcome {
-            Outcome::Appended { end, ack } => {
+            AppendResult::Appended { end, ack } => {
                 Ok(Ack { log_start, replicas_on_disk: replicas_on_disk(end), ..ack })
             }
-            Outcome::Refused(error) => Err(error),
+            AppendResult::Refused(error) => Err(error),
         });
     }
 }
@@ -180,9 +180,9 @@ mod tests {
                 chain: Chain::START,
             };
             waiters.appended(
-                Answer {
+                PendingReply {
                     acks: Acks::All,
-                    unknown_producer: Unknown::Refused,
+                    unknown_producer: UnknownProducerPolicy::Reject,
                     reply: reply.clone().into(),
                     permit,
                 },
@@ -192,7 +192,7 @@ mod tests {
         }
         let mut at = |high_watermark, leader| {
             let (high_watermark, leader) = (Offset(high_watermark), Offset(leader));
-            waiters.complete(Safe { high_watermark, leader, log_start: Offset::ZERO }, |_| 1);
+            waiters.complete(SafeOffsets { high_watermark, leader, log_start: Offset::ZERO }, |_| 1);
             (replies.len(), budget.used() as u64)
         };
         assert_eq!([at(0, 10), at(0, count), at(3, count)], [(0, count - 10), (0, 5), (3, 2)]);

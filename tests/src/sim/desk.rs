@@ -10,7 +10,7 @@ use quire_engine::coordination::{
 };
 use quire_engine::group::coordinator::{GroupMachine, Input, Notice};
 use quire_engine::group::{CoordinatorError, GroupSettings, Request, Response, Topics};
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_engine::{Random, SplitMix64, Time};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::stream::Acks;
@@ -186,7 +186,7 @@ impl Desk {
             leader_epoch: appending.leader_epoch,
             acks: Acks::All,
             permit: memory.try_acquire_owned().expect("it is free").into(),
-            unknown_producer: Unknown::Refused,
+            unknown_producer: UnknownProducerPolicy::Reject,
             reply: appending.reply.clone().into(),
         }));
     }

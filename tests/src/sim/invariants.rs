@@ -388,7 +388,7 @@ impl Invariants {
             }
             return truth.expose(broker, partition, handle.leader_epoch()).map(|()| true);
         }
-        if start > log.start && handle.standing().is_leading {
+        if start > log.start && handle.role().is_leading {
             let deleted = truth.seen_at.range(..=start.0).next_back();
             let (last, age) =
                 deleted.map_or((0, Duration::MAX), |(end, seen_at)| (*end, now.since(*seen_at)));

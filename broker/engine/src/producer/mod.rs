@@ -66,7 +66,7 @@ impl Default for ProducerLimits {
 
 /// A batch that is in the log, with the values of its acknowledgement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Remembered {
+pub struct AppendedBatch {
     /// The sequence number of its first record.
     pub base_sequence: Sequence,
     /// Its number of records.
@@ -81,7 +81,7 @@ pub struct Remembered {
     pub chain: Chain,
 }
 
-impl Remembered {
+impl AppendedBatch {
     /// Returns the offset after its last record. It is committed once the high watermark reaches that.
     pub fn end(&self) -> Offset {
         Offset(self.base_offset.0 + u64::from(self.count))
@@ -90,27 +90,27 @@ impl Remembered {
 
 /// How to treat an unknown producer's batch whose sequence does not start at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unknown {
+pub enum UnknownProducerPolicy {
     /// Reject it, because it may already be in the log. Used for native producers.
-    Refused,
+    Reject,
     /// Append it. Used for Kafka's producers.
-    Appended,
+    Append,
 }
 
 /// The result of checking a batch's sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SequenceCheck {
     /// Append it.
     Append,
     /// It is already in the log. Repeat its acknowledgement once it is committed.
-    Duplicate(Remembered),
+    Duplicate(AppendedBatch),
     /// The result depends on admitted batches that are not appended yet. Check again afterwards.
     Undecided,
 }
 
 /// Why a batch is rejected. In every case this request did not append it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SequenceRefusal {
+pub enum SequenceError {
     /// Its producer has a later epoch.
     #[error("producer {producer} is in epoch {current} now, the batch is of epoch {found}")]
     Fenced {
@@ -183,7 +183,7 @@ struct Producer {
     epoch: ProducerEpoch,
     next: Sequence,
     /// Oldest first, with consecutive sequence numbers up to `next`.
-    batches: VecDeque<Remembered>,
+    batches: VecDeque<AppendedBatch>,
     /// When its last batch was appended.
     appended_at: Timestamp,
 }
@@ -237,32 +237,38 @@ impl ProducerStates {
     ///
     /// # Errors
     /// If the batch must not be appended.
-    pub fn admit(&mut self, batch: &Numbering, unknown: Unknown) -> Result<Verdict, SequenceRefusal> {
+    pub fn admit(
+        &mut self,
+        batch: &Numbering,
+        unknown: UnknownProducerPolicy,
+    ) -> Result<SequenceCheck, SequenceError> {
         let id = batch.producer.id;
-        if unknown == Unknown::Appended && !self.admitted.contains_key(&id) {
+        if unknown == UnknownProducerPolicy::Append && !self.admitted.contains_key(&id) {
             self.check_postponed(batch)?;
         }
-        let judged = match self.admitted.get(&id) {
+        let checked = match self.admitted.get(&id) {
             // The admitted batches may still fail, so only their direct successor can be decided now.
-            Some(expected) => match judge(batch, *expected, None) {
-                Ok(Verdict::Append) => Ok(Verdict::Append),
-                _ => Ok(Verdict::Undecided),
+            Some(expected) => match check_sequence(batch, *expected, None) {
+                Ok(SequenceCheck::Append) => Ok(SequenceCheck::Append),
+                _ => Ok(SequenceCheck::Undecided),
             },
             None => match self.producers.get(&id) {
-                Some(known) => {
-                    judge(batch, Expected { epoch: known.epoch, next: known.next }, Some(&known.batches))
+                Some(known) => check_sequence(
+                    batch,
+                    Expected { epoch: known.epoch, next: known.next },
+                    Some(&known.batches),
+                ),
+                None if batch.base_sequence == Sequence::ZERO || unknown == UnknownProducerPolicy::Append => {
+                    Ok(SequenceCheck::Append)
                 }
-                None if batch.base_sequence == Sequence::ZERO || unknown == Unknown::Appended => {
-                    Ok(Verdict::Append)
-                }
-                None => Err(SequenceRefusal::UnknownProducer { producer: id, found: batch.base_sequence }),
+                None => Err(SequenceError::UnknownProducer { producer: id, found: batch.base_sequence }),
             },
         };
-        if judged == Ok(Verdict::Append) {
+        if checked == Ok(SequenceCheck::Append) {
             let expected = Expected { epoch: batch.producer.epoch, next: batch.next_sequence() };
             self.admitted.insert(id, expected);
         }
-        judged
+        checked
     }
 
     /// Records that a batch got a retriable error.
@@ -280,14 +286,14 @@ impl ProducerStates {
         self.postponed.insert(id, Postponed { epoch, sequence: batch.base_sequence, why });
     }
 
-    fn check_postponed(&self, batch: &Numbering) -> Result<(), SequenceRefusal> {
+    fn check_postponed(&self, batch: &Numbering) -> Result<(), SequenceError> {
         let (producer, found) = (batch.producer.id, batch.base_sequence);
         let Some(known) = self.postponed.get(&producer) else { return Ok(()) };
         let is_later = found.after(known.sequence).is_some_and(|distance| distance > 0);
         if known.epoch != batch.producer.epoch || !is_later {
             return Ok(());
         }
-        Err(SequenceRefusal::Postponed { producer, expected: known.sequence, found, why: known.why })
+        Err(SequenceError::Postponed { producer, expected: known.sequence, found, why: known.why })
     }
 
     /// Records a frame with `batch` that was appended, on a leader or a follower. The log is authoritative,
@@ -315,7 +321,7 @@ impl ProducerStates {
         }
         producer.next = batch.next_sequence();
         producer.appended_at = frame.append_time;
-        producer.batches.push_back(Remembered {
+        producer.batches.push_back(AppendedBatch {
             base_sequence: batch.base_sequence,
             count: batch.count,
             base_offset: frame.base_offset,
@@ -404,7 +410,7 @@ impl ProducerStates {
     }
 
     /// Returns where this batch was appended, if it is remembered.
-    pub fn remembered(&self, batch: &Numbering) -> Option<&Remembered> {
+    pub fn remembered(&self, batch: &Numbering) -> Option<&AppendedBatch> {
         let known = self.producers.get(&batch.producer.id)?;
         if known.epoch != batch.producer.epoch {
             return None;
@@ -419,7 +425,7 @@ impl ProducerStates {
     /// Returns the producers, least recently written first. The order is by offset, because clocks may have
     /// been wrong.
     fn oldest_first(&self) -> Vec<ProducerId> {
-        let written_to = |known: &Producer| known.batches.back().map_or(Offset(u64::MAX), Remembered::end);
+        let written_to = |known: &Producer| known.batches.back().map_or(Offset(u64::MAX), AppendedBatch::end);
         let mut all: Vec<_> = self.producers.iter().map(|(id, known)| (written_to(known), *id)).collect();
         all.sort_unstable();
         all.into_iter().map(|(_, id)| id).collect()
@@ -458,34 +464,34 @@ impl ProducerStates {
     }
 }
 
-fn judge(
+fn check_sequence(
     batch: &Numbering,
     expected: Expected,
-    remembered: Option<&VecDeque<Remembered>>,
-) -> Result<Verdict, SequenceRefusal> {
+    remembered: Option<&VecDeque<AppendedBatch>>,
+) -> Result<SequenceCheck, SequenceError> {
     let (producer, found) = (batch.producer.id, batch.base_sequence);
     let Expected { epoch: current, next } = expected;
     if batch.producer.epoch < current {
-        return Err(SequenceRefusal::Fenced { producer, current, found: batch.producer.epoch });
+        return Err(SequenceError::Fenced { producer, current, found: batch.producer.epoch });
     }
     let expected = if batch.producer.epoch > current { Sequence::ZERO } else { next };
     if found == expected {
-        return Ok(Verdict::Append);
+        return Ok(SequenceCheck::Append);
     }
     if batch.producer.epoch > current || found.after(expected).is_some() {
-        return Err(SequenceRefusal::OutOfOrder { producer, expected, found });
+        return Err(SequenceError::OutOfOrder { producer, expected, found });
     }
     if mutant::is_on(Mutant::DedupeWindow) {
-        return Ok(Verdict::Append);
+        return Ok(SequenceCheck::Append);
     }
     match remembered.and_then(|batches| find(batches, batch)) {
-        Some(original) => Ok(Verdict::Duplicate(*original)),
-        None => Err(SequenceRefusal::Forgotten { producer, expected, found }),
+        Some(original) => Ok(SequenceCheck::Duplicate(*original)),
+        None => Err(SequenceError::Forgotten { producer, expected, found }),
     }
 }
 
 /// Searches newest first, because recent batches are resent most often.
-fn find<'a>(batches: &'a VecDeque<Remembered>, batch: &Numbering) -> Option<&'a Remembered> {
+fn find<'a>(batches: &'a VecDeque<AppendedBatch>, batch: &Numbering) -> Option<&'a AppendedBatch> {
     batches
         .iter()
         .rev()

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 use quire_protocol::frame::Chain;
 use quire_protocol::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp, limits};
 
-use super::{Producer, ProducerLimits, ProducerStates, Remembered};
+use super::{AppendedBatch, Producer, ProducerLimits, ProducerStates};
 
 const VERSION: u8 = 1;
 const HEAD_LEN: usize = 5;
@@ -124,7 +124,7 @@ fn decode_producer(fields: &mut Fields<'_>) -> Result<Producer, SnapshotError> {
     let mut decoded = VecDeque::new();
     for _ in 0..batches {
         let batch = decode_batch(fields)?;
-        let follows = |last: &Remembered| last.end() <= batch.base_offset;
+        let follows = |last: &AppendedBatch| last.end() <= batch.base_offset;
         if !decoded.back().is_none_or(follows) {
             return Err(SnapshotError::Field("order of offsets"));
         }
@@ -134,7 +134,7 @@ fn decode_producer(fields: &mut Fields<'_>) -> Result<Producer, SnapshotError> {
     Ok(Producer { epoch, next, batches: decoded, appended_at })
 }
 
-fn decode_batch(fields: &mut Fields<'_>) -> Result<Remembered, SnapshotError> {
+fn decode_batch(fields: &mut Fields<'_>) -> Result<AppendedBatch, SnapshotError> {
     let count = fields.u32()?;
     let base_offset = Offset(fields.u64()?);
     if count == 0 || count as usize > limits::BATCH_RECORDS_MAX {
@@ -143,7 +143,7 @@ fn decode_batch(fields: &mut Fields<'_>) -> Result<Remembered, SnapshotError> {
     if base_offset.checked_add(count.into()).is_none() {
         return Err(SnapshotError::Field("offset"));
     }
-    Ok(Remembered {
+    Ok(AppendedBatch {
         base_sequence: Sequence::ZERO,
         count,
         base_offset,
@@ -153,7 +153,7 @@ fn decode_batch(fields: &mut Fields<'_>) -> Result<Remembered, SnapshotError> {
     })
 }
 
-fn number_backwards(batches: &mut VecDeque<Remembered>, next: Sequence) {
+fn number_backwards(batches: &mut VecDeque<AppendedBatch>, next: Sequence) {
     let mut end = next;
     for batch in batches.iter_mut().rev() {
         batch.base_sequence = end.minus(batch.count);

@@ -16,7 +16,7 @@ pub enum LeaderAction {
         to: Offset,
     },
     /// Respond to the follow request that was just handled.
-    Answer(FollowAnswer),
+    Respond(FollowResponse),
     /// Ask the controller to change the ISR, and feed the outcome back.
     Propose(Proposal),
     /// Append and acknowledge nothing more in this leader epoch.
@@ -28,7 +28,7 @@ pub enum LeaderAction {
 
 /// The response to a follow request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FollowAnswer {
+pub enum FollowResponse {
     /// The leader sends frames from `from` on. If that is not the follower's log end, the follower must reset
     /// its log to it.
     Accepted {
@@ -38,12 +38,12 @@ pub enum FollowAnswer {
     /// The logs diverge. The follower truncates and asks again.
     Diverging(EpochEnd),
     /// The request is rejected for now.
-    Refused(FollowRefusal),
+    Refused(FollowRejection),
 }
 
 /// Why a follow request is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FollowRefusal {
+pub enum FollowRejection {
     /// The leader has resigned.
     NotLeader,
     /// The follower has an older leader epoch.
@@ -58,14 +58,14 @@ pub enum FollowRefusal {
     NoReplica,
 }
 
-impl FollowRefusal {
+impl FollowRejection {
     /// Returns the error code for the follower.
     pub fn code(self) -> ErrorCode {
         match self {
-            FollowRefusal::NotLeader | FollowRefusal::NewerEpoch => ErrorCode::NotLeader,
-            FollowRefusal::OlderEpoch => ErrorCode::FencedLeaderEpoch,
-            FollowRefusal::OlderBrokerEpoch => ErrorCode::FencedBrokerEpoch,
-            FollowRefusal::NewerBrokerEpoch | FollowRefusal::NoReplica => ErrorCode::Unavailable,
+            FollowRejection::NotLeader | FollowRejection::NewerEpoch => ErrorCode::NotLeader,
+            FollowRejection::OlderEpoch => ErrorCode::FencedLeaderEpoch,
+            FollowRejection::OlderBrokerEpoch => ErrorCode::FencedBrokerEpoch,
+            FollowRejection::NewerBrokerEpoch | FollowRejection::NoReplica => ErrorCode::Unavailable,
         }
     }
 }
@@ -122,7 +122,7 @@ pub enum FollowerAction {
         is_committed: bool,
     },
     /// Drop the whole log and continue at this offset, the leader's log start.
-    Restart {
+    Reset {
         /// The new log start, log end and high watermark.
         at: Offset,
         /// Committed records are removed, which the leader still has.
@@ -141,7 +141,7 @@ pub enum FollowerAction {
     /// Report progress to the leader.
     Report(Progress),
     /// Report this replica to the controller as suspect.
-    Distrust,
+    ReportSuspect,
     /// Report the leader to the controller as suspect, because it lacks committed records.
     LeaderLacks {
         /// The end of its common prefix with this replica.

@@ -45,7 +45,7 @@ pub struct FollowerStart {
     pub is_damaged: bool,
     /// Committed records from before this leader epoch may be discarded if the leader lacks them, because of
     /// an unclean election.
-    pub void_before: LeaderEpoch,
+    pub discardable_before: LeaderEpoch,
 }
 
 /// The state machine that keeps a replica identical to its leader's.
@@ -63,7 +63,7 @@ pub struct Follower {
     is_counted: bool,
     reset: Reset,
     /// The replica was reported to the controller as suspect.
-    is_distrusted: bool,
+    is_reported: bool,
     phase: Phase,
     is_linked: bool,
     /// Only for a mutant: where to truncate after the leader's high watermark was published.
@@ -77,7 +77,7 @@ pub struct Follower {
     leader_start: Option<Offset>,
     /// Where the log was last reset.
     reset_at: Option<Offset>,
-    void_before: LeaderEpoch,
+    discardable_before: LeaderEpoch,
 }
 
 /// Whether the log must be dropped and fetched whole.
@@ -103,7 +103,7 @@ enum Phase {
     /// The log is being truncated. A new request follows.
     Truncating,
     /// The log is being reset. A new request follows.
-    Restarting,
+    Resetting,
     /// Incoming frames are appended.
     Fetching,
 }
@@ -123,7 +123,7 @@ impl Follower {
             ends: start.ends,
             is_counted: start.is_counted,
             reset: Reset::NotNeeded,
-            is_distrusted: false,
+            is_reported: false,
             phase: Phase::Waiting,
             is_linked: false,
             cut_later: None,
@@ -132,12 +132,12 @@ impl Follower {
             has_failed: false,
             leader_start: None,
             reset_at: None,
-            void_before: start.void_before,
+            discardable_before: start.discardable_before,
         };
         follower.check();
         if start.is_damaged {
             follower.require_comparison();
-            follower.distrust(actions);
+            follower.report_suspect(actions);
         }
         follower
     }
@@ -163,8 +163,8 @@ impl Follower {
     }
 
     /// Returns whether the log is being truncated or reset. Nothing else may be done to it meanwhile.
-    pub fn is_cutting(&self) -> bool {
-        matches!(self.phase, Phase::Truncating | Phase::Restarting)
+    pub fn is_truncating(&self) -> bool {
+        matches!(self.phase, Phase::Truncating | Phase::Resetting)
     }
 
     /// Returns whether the leader's frames may have another chain although the logs have not diverged. That
@@ -193,7 +193,7 @@ impl Follower {
     /// Schedules the reset of a damaged log. It is compared with the leader's first, unless this leader has
     /// already accepted it or it has no committed records.
     fn require_comparison(&mut self) {
-        self.reset = match self.leader_start.is_none() && self.is_to_keep(self.log_start) {
+        self.reset = match self.leader_start.is_none() && self.must_keep(self.log_start) {
             true => Reset::AfterComparison(self.last_epoch, self.ends.log_end),
             false => Reset::Due,
         };
@@ -203,27 +203,27 @@ impl Follower {
         self.reset != Reset::NotNeeded
     }
 
-    fn begin_anew(&mut self, actions: &mut Vec<FollowerAction>) {
+    fn schedule_reset(&mut self, actions: &mut Vec<FollowerAction>) {
         if !self.needs_reset() {
             self.reset = Reset::Due;
         }
-        self.distrust(actions);
+        self.report_suspect(actions);
         self.ask(actions);
     }
 
     /// Reports the replica as suspect, so that the controller does not count on it until it has caught up.
-    fn distrust(&mut self, actions: &mut Vec<FollowerAction>) {
-        if self.is_counted && !self.is_distrusted {
-            self.is_distrusted = true;
-            actions.push(FollowerAction::Distrust);
+    fn report_suspect(&mut self, actions: &mut Vec<FollowerAction>) {
+        if self.is_counted && !self.is_reported {
+            self.is_reported = true;
+            actions.push(FollowerAction::ReportSuspect);
         }
     }
 
     /// Returns whether this log has committed records after `shared`, the end of its common prefix with the
     /// leader, that may not be discarded.
-    fn is_to_keep(&self, shared: Offset) -> bool {
-        let is_void = self.last_epoch.is_none_or(|last| last < self.void_before);
-        shared < self.high_watermark && !is_void && !mutant::is_on(Mutant::KeepCommitted)
+    fn must_keep(&self, shared: Offset) -> bool {
+        let is_discardable = self.last_epoch.is_none_or(|last| last < self.discardable_before);
+        shared < self.high_watermark && !is_discardable && !mutant::is_on(Mutant::KeepCommitted)
     }
 
     /// Keeps the log unchanged, and reports the leader that lacks its committed records.
@@ -250,12 +250,12 @@ impl Follower {
             // cleared its progress on the leader, which would otherwise add it to the ISR again at once.
             self.phase = Phase::Waiting;
             actions.push(FollowerAction::Unfollow);
-            self.distrust(actions);
+            self.report_suspect(actions);
             return;
         }
         if let Reset::AfterComparison(_, end) = self.reset {
             if self.phase == Phase::Comparing {
-                if from != end && self.is_to_keep(from) {
+                if from != end && self.must_keep(from) {
                     self.keep(now, from, actions);
                     return;
                 }
@@ -271,7 +271,7 @@ impl Follower {
             actions.push(FollowerAction::Truncate { to, is_committed: true });
             return;
         }
-        if !self.needs_reset() && from != self.ends.log_end && self.is_to_keep(from) {
+        if !self.needs_reset() && from != self.ends.log_end && self.must_keep(from) {
             self.keep(now, from, actions);
             return;
         }
@@ -301,7 +301,7 @@ impl Follower {
         let shared = truncation_point(leader, own).filter(|to| *to >= self.log_start);
         // Without a common leader epoch, the leader has no record of this log.
         let shared_end = shared.unwrap_or(self.log_start);
-        if self.is_to_keep(shared_end) {
+        if self.must_keep(shared_end) {
             self.keep(now, shared_end, actions);
             return;
         }
@@ -321,15 +321,15 @@ impl Follower {
                 actions.push(FollowerAction::Truncate { to, is_committed: to < self.high_watermark });
             }
             // The logs share nothing, so fetch the leader's whole log.
-            None => self.begin_anew(actions),
+            None => self.schedule_reset(actions),
         }
     }
 
     fn restart(&mut self, at: Offset, actions: &mut Vec<FollowerAction>) {
-        self.phase = Phase::Restarting;
+        self.phase = Phase::Resetting;
         // Records before the leader's log start are deleted everywhere.
         let is_committed = self.high_watermark > at;
-        actions.push(FollowerAction::Restart { at, is_committed });
+        actions.push(FollowerAction::Reset { at, is_committed });
     }
 
     fn publish(&mut self, high_watermark: Offset, log_start: Offset, actions: &mut Vec<FollowerAction>) {
@@ -352,8 +352,8 @@ impl Follower {
         if self.phase != Phase::Fetching {
             return;
         }
-        let is_news = |reported: Progress| reported.safe_end(self.sync) < self.ends.safe_end(self.sync);
-        if self.reported.is_none_or(is_news) {
+        let has_changed = |reported: Progress| reported.safe_end(self.sync) < self.ends.safe_end(self.sync);
+        if self.reported.is_none_or(has_changed) {
             self.reported = Some(self.ends);
             actions.push(FollowerAction::Report(self.ends));
         }
@@ -387,14 +387,14 @@ impl Reactive for Follower {
         match input {
             FollowerInput::LinkUp => {
                 self.is_linked = true;
-                if !self.is_cutting() {
+                if !self.is_truncating() {
                     self.ask(actions);
                 }
             }
             FollowerInput::LinkDown => {
                 self.is_linked = false;
                 self.retry_at = None;
-                if !self.is_cutting() {
+                if !self.is_truncating() {
                     self.phase = Phase::Waiting;
                 }
             }
@@ -421,15 +421,17 @@ impl Reactive for Follower {
                 self.last_epoch = Some(last_epoch);
                 self.report(actions);
             }
-            FollowerInput::Unfitting if !self.is_fetching() => {}
-            FollowerInput::Unfitting if self.may_meet_new_chain() => self.restart(self.ends.log_end, actions),
-            FollowerInput::Unfitting => self.begin_anew(actions),
+            FollowerInput::FramesMismatch if !self.is_fetching() => {}
+            FollowerInput::FramesMismatch if self.may_meet_new_chain() => {
+                self.restart(self.ends.log_end, actions)
+            }
+            FollowerInput::FramesMismatch => self.schedule_reset(actions),
             FollowerInput::LocalDurable { end } => {
                 self.ends.durable_end = self.ends.durable_end.max(end.min(self.ends.log_end));
                 self.report(actions);
             }
             FollowerInput::Truncated { ends, last_epoch } => self.cut(ends, last_epoch, actions),
-            FollowerInput::Restarted { at } => {
+            FollowerInput::ResetDone { at } => {
                 self.reset = Reset::NotNeeded;
                 self.reset_at = Some(at);
                 self.log_start = at;
@@ -445,33 +447,33 @@ impl Reactive for Follower {
                     self.has_failed = true;
                     self.retry_at = None;
                     self.phase = Phase::Waiting;
-                    self.distrust(actions);
+                    self.report_suspect(actions);
                     actions.push(FollowerAction::Unfollow);
                 }
             }
-            FollowerInput::CutFailed => {
+            FollowerInput::TruncationFailed => {
                 self.phase = Phase::Waiting;
                 actions.push(FollowerAction::Unfollow);
-                self.begin_anew(actions);
+                self.schedule_reset(actions);
             }
             FollowerInput::Damaged => {
-                if !self.is_cutting() {
+                if !self.is_truncating() {
                     if !self.needs_reset() {
                         self.require_comparison();
                     }
                     actions.push(FollowerAction::Unfollow);
-                    self.begin_anew(actions);
+                    self.schedule_reset(actions);
                 }
             }
-            FollowerInput::Reconfigured { sync, is_counted, void_before } => {
+            FollowerInput::Reconfigured { sync, is_counted, discardable_before } => {
                 self.sync = sync;
-                self.void_before = void_before;
+                self.discardable_before = discardable_before;
                 self.is_counted = is_counted;
                 // The replica may have left and rejoined the ISR between two updates, so it may need another
                 // report.
-                self.is_distrusted = false;
+                self.is_reported = false;
                 if self.needs_reset() && self.phase == Phase::Waiting {
-                    self.distrust(actions);
+                    self.report_suspect(actions);
                     self.ask(actions);
                 }
                 self.report(actions);

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_with_everything_never_lags_however_long_nothing_comes() {
+    fn caught_up_follower_never_lags_while_idle() {
         let mut peer = caught_up();
         peer.log_grew(at(5000), Offset(11));
         assert_eq!(peer.lags_at(LAG_MAX), Some(at(5100)), "counted from when there was more");
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_comes_ever_later_leaves_though_it_always_moves() {
+    fn follower_that_falls_ever_further_behind_lags() {
         let mut peer = caught_up();
         let mut gone_at = None;
         for round in 1..100 {
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn who_never_followed_lags_from_the_start() {
+    fn follower_that_never_followed_lags_from_the_start() {
         let mut peer = Peer::unknown(at(7), Offset::ZERO);
         peer.measure(at(50), Sync::Always, Offset::ZERO);
         assert_eq!(peer.lags_at(LAG_MAX), Some(at(107)));

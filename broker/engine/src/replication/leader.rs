@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 
-use super::action::{FollowAnswer, FollowRefusal, LeaderAction, Proposal, ResignReason};
+use super::action::{FollowRejection, FollowResponse, LeaderAction, Proposal, ResignReason};
 use super::epochs::{Comparison, Follow, compare};
 use super::in_sync::Peer;
 use super::membership::Membership;
@@ -97,7 +97,7 @@ impl Leader {
             high_watermark: start.high_watermark,
             has_resigned: false,
         };
-        leader.meet_peers(now);
+        leader.sync_peers(now);
         leader.check();
         leader.commit(actions);
         leader
@@ -213,15 +213,15 @@ impl Leader {
         }
     }
 
-    fn follow(&mut self, now: Time, follow: &Follow) -> FollowAnswer {
+    fn follow(&mut self, now: Time, follow: &Follow) -> FollowResponse {
         if let Some(refusal) = self.refusal(follow) {
-            return FollowAnswer::Refused(refusal);
+            return FollowResponse::Refused(refusal);
         }
         let (from, kept) = match compare(follow, self.log_start, self.local.log_end) {
             Comparison::Prefix => (follow.end, follow.end),
             // The follower has none of this log until it has reset its own and reports progress.
             Comparison::Unrelated => (self.log_start, Offset::ZERO),
-            Comparison::Diverging(at) => return FollowAnswer::Diverging(at),
+            Comparison::Diverging(at) => return FollowResponse::Diverging(at),
         };
         let current = self.broker_epoch(follow.follower);
         let log_end = self.local.log_end;
@@ -238,33 +238,33 @@ impl Leader {
             false => Some(follow.broker_epoch),
         };
         peer.has_reported = false;
-        FollowAnswer::Accepted { from }
+        FollowResponse::Accepted { from }
     }
 
-    fn refusal(&self, follow: &Follow) -> Option<FollowRefusal> {
+    fn refusal(&self, follow: &Follow) -> Option<FollowRejection> {
         if self.has_resigned {
-            return Some(FollowRefusal::NotLeader);
+            return Some(FollowRejection::NotLeader);
         }
         if !mutant::is_on(Mutant::LeaderEpochOnFollow) {
             match follow.leader_epoch.cmp(&self.leader_epoch) {
-                Ordering::Less => return Some(FollowRefusal::OlderEpoch),
-                Ordering::Greater => return Some(FollowRefusal::NewerEpoch),
+                Ordering::Less => return Some(FollowRejection::OlderEpoch),
+                Ordering::Greater => return Some(FollowRejection::NewerEpoch),
                 Ordering::Equal => {}
             }
         }
         let Some(current) = self.broker_epoch(follow.follower) else {
-            return Some(FollowRefusal::NoReplica);
+            return Some(FollowRejection::NoReplica);
         };
         match follow.broker_epoch.cmp(&current) {
             _ if mutant::is_on(Mutant::BrokerEpochOnFollow) => None,
-            Ordering::Less => Some(FollowRefusal::OlderBrokerEpoch),
-            Ordering::Greater => Some(FollowRefusal::NewerBrokerEpoch),
+            Ordering::Less => Some(FollowRejection::OlderBrokerEpoch),
+            Ordering::Greater => Some(FollowRejection::NewerBrokerEpoch),
             Ordering::Equal => None,
         }
     }
 
     /// Handles a progress report. Progress never goes back within one follow request.
-    fn progressed(&mut self, now: Time, follower: BrokerId, broker_epoch: u64, ends: Progress) {
+    fn on_progress(&mut self, now: Time, follower: BrokerId, broker_epoch: u64, ends: Progress) {
         let (sync, log_end) = (self.rule.sync, self.local.log_end);
         let Some(peer) = self.peers.get_mut(&follower) else { return };
         if peer.followed_as != Some(broker_epoch) && !mutant::is_on(Mutant::BrokerEpochOnFollow) {
@@ -282,7 +282,7 @@ impl Leader {
         // Ignore a late response: a newer partition epoch has resolved its proposal.
         let Some(proposal) = self.proposal.take_if(|proposal| proposal.number == number) else { return };
         match outcome {
-            ProposalOutcome::Taken(membership) => {
+            ProposalOutcome::Accepted(membership) => {
                 if membership.partition_epoch <= proposal.partition_epoch {
                     // Nothing changed, so back off before the next proposal.
                     self.propose_after = Some(now + limits::IN_SYNC_RETRY_INTERVAL);
@@ -322,10 +322,10 @@ impl Leader {
                 *peer = Peer::unknown(now, log_end);
             }
         }
-        self.meet_peers(now);
+        self.sync_peers(now);
     }
 
-    fn meet_peers(&mut self, now: Time) {
+    fn sync_peers(&mut self, now: Time) {
         let log_end = self.local.log_end;
         for id in self.membership.replicas.keys().filter(|id| **id != self.broker) {
             self.peers.entry(*id).or_insert_with(|| Peer::unknown(now, log_end));
@@ -443,10 +443,10 @@ impl Reactive for Leader {
             }
             LeaderInput::Follow(follow) => {
                 let answer = self.follow(now, &follow);
-                actions.push(LeaderAction::Answer(answer));
+                actions.push(LeaderAction::Respond(answer));
             }
             LeaderInput::Progress { follower, broker_epoch, ends } => {
-                self.progressed(now, follower, broker_epoch, ends);
+                self.on_progress(now, follower, broker_epoch, ends);
             }
             LeaderInput::ProposalAnswered { number, outcome } => self.answered(now, number, outcome),
             LeaderInput::Reconfigured { membership, sync, min_insync_replicas } => {

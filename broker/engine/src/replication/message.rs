@@ -64,7 +64,7 @@ pub enum LeaderInput {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProposalOutcome {
     /// It was accepted. Holds the resulting membership.
-    Taken(Membership),
+    Accepted(Membership),
     /// It was rejected, and will never be applied.
     Refused,
     /// It may have been applied, or may still be.
@@ -112,7 +112,7 @@ pub enum FollowerInput {
         last_epoch: LeaderEpoch,
     },
     /// The leader's frames do not continue the log.
-    Unfitting,
+    FramesMismatch,
     /// A sync succeeded.
     LocalDurable {
         /// The end of what the sync covered.
@@ -126,7 +126,7 @@ pub enum FollowerInput {
         last_epoch: Option<LeaderEpoch>,
     },
     /// The requested reset is done.
-    Restarted {
+    ResetDone {
         /// The new log start, log end and durable end.
         at: Offset,
     },
@@ -138,7 +138,7 @@ pub enum FollowerInput {
     /// A write or sync failed, so the log's contents on disk are unknown.
     Failed,
     /// The log could not be truncated, and must be reset.
-    CutFailed,
+    TruncationFailed,
     /// Records in the log are damaged.
     Damaged,
     /// The metadata or the topic's settings changed.
@@ -148,7 +148,7 @@ pub enum FollowerInput {
         /// Whether the controller counts on this replica: it is in sync, eligible to lead, or a witness.
         is_counted: bool,
         /// See [`super::FollowerStart::discardable_before`].
-        void_before: LeaderEpoch,
+        discardable_before: LeaderEpoch,
     },
     /// The deadline has passed.
     TimePassed,

@@ -21,7 +21,7 @@ pub mod membership;
 pub mod message;
 pub mod progress;
 
-pub use action::{FollowAnswer, FollowRefusal, FollowerAction, LeaderAction, Proposal, ResignReason};
+pub use action::{FollowRejection, FollowResponse, FollowerAction, LeaderAction, Proposal, ResignReason};
 pub use epochs::{EpochEnd, Follow};
 pub use follower::{Follower, FollowerStart};
 pub use health::{Health, Mandate, Trust, Writes};

@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn what_counts_as_kept_is_what_the_topic_says() {
+    fn safe_end_depends_on_the_sync_mode() {
         let progress = Progress { log_end: Offset(9), durable_end: Offset(4) };
         assert_eq!(progress.safe_end(Sync::Always), Offset(4));
         assert_eq!(progress.safe_end(Sync::Interval), Offset(9));

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 use quire_engine::producer::{
-    ProducerLimits, ProducerStates, Remembered, SequenceRefusal as Refusal, SnapshotError, Truncated,
-    Unknown, Verdict,
+    AppendedBatch, ProducerLimits, ProducerStates, SequenceCheck, SequenceError as Refusal, SnapshotError,
+    Truncated, UnknownProducerPolicy,
 };
 use quire_protocol::batch::{Numbering, ProducerIdentity};
 use quire_protocol::frame::{Chain, Digest, FrameHeader};
@@ -61,22 +61,26 @@ impl Partition {
         self.log.push((batch, frame));
     }
 
-    fn produce(&mut self, batch: Numbering) -> Result<Verdict, Refusal> {
-        self.produce_as(batch, Unknown::Refused)
+    fn produce(&mut self, batch: Numbering) -> Result<SequenceCheck, Refusal> {
+        self.produce_as(batch, UnknownProducerPolicy::Reject)
     }
 
-    fn produce_as(&mut self, batch: Numbering, unknown: Unknown) -> Result<Verdict, Refusal> {
+    fn produce_as(
+        &mut self,
+        batch: Numbering,
+        unknown: UnknownProducerPolicy,
+    ) -> Result<SequenceCheck, Refusal> {
         let verdict = self.states.admit(&batch, unknown);
-        if verdict == Ok(Verdict::Append) {
+        if verdict == Ok(SequenceCheck::Append) {
             self.append(batch);
         }
         self.states.settle();
         verdict
     }
 
-    fn duplicate_of(&self, index: usize) -> Result<Verdict, Refusal> {
+    fn duplicate_of(&self, index: usize) -> Result<SequenceCheck, Refusal> {
         let (batch, frame) = &self.log[index];
-        Ok(Verdict::Duplicate(Remembered {
+        Ok(SequenceCheck::Duplicate(AppendedBatch {
             base_sequence: batch.base_sequence,
             count: batch.count,
             base_offset: frame.base_offset,
@@ -87,12 +91,12 @@ impl Partition {
     }
 }
 
-fn out_of_order(id: u64, expected: u32, found: u32) -> Result<Verdict, Refusal> {
+fn out_of_order(id: u64, expected: u32, found: u32) -> Result<SequenceCheck, Refusal> {
     let (expected, found) = (Sequence(expected), Sequence(found));
     Err(Refusal::OutOfOrder { producer: ProducerId(id), expected, found })
 }
 
-fn forgotten(id: u64, expected: u32, found: u32) -> Result<Verdict, Refusal> {
+fn forgotten(id: u64, expected: u32, found: u32) -> Result<SequenceCheck, Refusal> {
     let (expected, found) = (Sequence(expected), Sequence(found));
     Err(Refusal::Forgotten { producer: ProducerId(id), expected, found })
 }
@@ -101,7 +105,7 @@ fn forgotten(id: u64, expected: u32, found: u32) -> Result<Verdict, Refusal> {
 fn duplicate_batch_gets_its_original_offset() {
     let mut partition = Partition::new();
     for (base, count) in [(0, 5), (5, 1), (6, 10)] {
-        assert_eq!(partition.produce(batch(1, 0, base, count)), Ok(Verdict::Append));
+        assert_eq!(partition.produce(batch(1, 0, base, count)), Ok(SequenceCheck::Append));
     }
     for (index, (base, count)) in [(0, 5), (5, 1), (6, 10)].into_iter().enumerate() {
         assert_eq!(partition.produce(batch(1, 0, base, count)), partition.duplicate_of(index));
@@ -117,10 +121,10 @@ fn duplicate_batch_gets_its_original_offset() {
 #[test]
 fn sequence_gap_is_rejected_and_the_missing_batch_is_still_accepted() {
     let mut partition = Partition::new();
-    assert_eq!(partition.produce(batch(1, 0, 0, 5)), Ok(Verdict::Append));
+    assert_eq!(partition.produce(batch(1, 0, 0, 5)), Ok(SequenceCheck::Append));
     assert_eq!(partition.produce(batch(1, 0, 6, 1)), out_of_order(1, 5, 6));
-    assert_eq!(partition.produce(batch(1, 0, 5, 1)), Ok(Verdict::Append));
-    assert_eq!(partition.produce(batch(1, 0, 6, 1)), Ok(Verdict::Append));
+    assert_eq!(partition.produce(batch(1, 0, 5, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(1, 0, 6, 1)), Ok(SequenceCheck::Append));
 }
 
 #[test]
@@ -137,7 +141,7 @@ fn new_producer_epoch_restarts_at_zero_and_fences_the_old_one() {
     let mut partition = Partition::new();
     let _ = partition.produce(batch(1, 0, 0, 5));
     assert_eq!(partition.produce(batch(1, 1, 5, 1)), out_of_order(1, 0, 5), "not in the middle");
-    assert_eq!(partition.produce(batch(1, 1, 0, 1)), Ok(Verdict::Append));
+    assert_eq!(partition.produce(batch(1, 1, 0, 1)), Ok(SequenceCheck::Append));
     let fenced =
         Err(Refusal::Fenced { producer: ProducerId(1), current: ProducerEpoch(1), found: ProducerEpoch(0) });
     assert_eq!(partition.produce(batch(1, 0, 5, 1)), fenced);
@@ -149,7 +153,7 @@ fn unknown_producer_must_start_at_sequence_zero() {
     let mut partition = Partition::new();
     let unknown = Err(Refusal::UnknownProducer { producer: ProducerId(1), found: Sequence(9) });
     assert_eq!(partition.produce(batch(1, 0, 9, 1)), unknown);
-    assert_eq!(partition.produce(batch(1, 4, 0, 1)), Ok(Verdict::Append), "in whatever epoch");
+    assert_eq!(partition.produce(batch(1, 4, 0, 1)), Ok(SequenceCheck::Append), "in whatever epoch");
 }
 
 #[test]
@@ -157,8 +161,8 @@ fn sequences_wrap_around() {
     let mut partition = Partition::new();
     let last = i32::MAX as u32 - 2;
     partition.append(batch(1, 0, last - 10, 10));
-    assert_eq!(partition.produce(batch(1, 0, last, 5)), Ok(Verdict::Append), "over the end");
-    assert_eq!(partition.produce(batch(1, 0, 2, 1)), Ok(Verdict::Append));
+    assert_eq!(partition.produce(batch(1, 0, last, 5)), Ok(SequenceCheck::Append), "over the end");
+    assert_eq!(partition.produce(batch(1, 0, 2, 1)), Ok(SequenceCheck::Append));
     assert_eq!(partition.produce(batch(1, 0, last, 5)), partition.duplicate_of(1));
     assert_eq!(partition.produce(batch(1, 0, 4, 1)), out_of_order(1, 3, 4));
     assert_eq!(partition.produce(batch(1, 0, last - 20, 10)), forgotten(1, 3, last - 20));
@@ -168,19 +172,23 @@ fn sequences_wrap_around() {
 #[test]
 fn pending_batches_count_and_roll_back_together() {
     let mut states = ProducerStates::new(LIMITS);
-    let admit = |states: &mut ProducerStates, batch| states.admit(&batch, Unknown::Refused);
-    assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), Ok(Verdict::Append));
-    assert_eq!(admit(&mut states, batch(1, 0, 5, 1)), Ok(Verdict::Append));
+    let admit = |states: &mut ProducerStates, batch| states.admit(&batch, UnknownProducerPolicy::Reject);
+    assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), Ok(SequenceCheck::Append));
+    assert_eq!(admit(&mut states, batch(1, 0, 5, 1)), Ok(SequenceCheck::Append));
     assert_eq!(
         admit(&mut states, batch(1, 0, 0, 5)),
-        Ok(Verdict::Undecided),
+        Ok(SequenceCheck::Undecided),
         "where it will be is not known"
     );
-    assert_eq!(admit(&mut states, batch(1, 0, 9, 1)), Ok(Verdict::Undecided));
-    assert_eq!(admit(&mut states, batch(2, 0, 0, 1)), Ok(Verdict::Append), "others do not depend on it");
+    assert_eq!(admit(&mut states, batch(1, 0, 9, 1)), Ok(SequenceCheck::Undecided));
+    assert_eq!(
+        admit(&mut states, batch(2, 0, 0, 1)),
+        Ok(SequenceCheck::Append),
+        "others do not depend on it"
+    );
     states.settle();
     assert!(states.is_empty());
-    assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), Ok(Verdict::Append));
+    assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), Ok(SequenceCheck::Append));
 }
 
 #[test]
@@ -192,7 +200,7 @@ fn truncated_batches_can_be_appended_again() {
     partition.log.truncate(1);
     assert_eq!(partition.states.len(), 1, "the second producer was never here");
     assert_eq!(partition.produce(batch(1, 0, 2, 1)), out_of_order(1, 1, 2));
-    assert_eq!(partition.produce(batch(1, 0, 1, 1)), Ok(Verdict::Append));
+    assert_eq!(partition.produce(batch(1, 0, 1, 1)), Ok(SequenceCheck::Append));
     assert_eq!(partition.produce(batch(1, 0, 0, 1)), partition.duplicate_of(0));
 }
 
@@ -205,7 +213,7 @@ fn truncating_a_whole_window_keeps_the_next_sequence() {
     assert_eq!(partition.produce(batch(1, 0, 3, 1)), out_of_order(1, 2, 3));
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 2, 1));
     partition.log.truncate(2);
-    assert_eq!(partition.produce(batch(1, 0, 2, 1)), Ok(Verdict::Append));
+    assert_eq!(partition.produce(batch(1, 0, 2, 1)), Ok(SequenceCheck::Append));
 }
 
 #[test]
@@ -235,7 +243,7 @@ fn producer_epoch_survives_truncation_of_its_first_batch() {
     assert_eq!(partition.states.truncate(Offset(1)), Truncated::Exact);
     partition.log.truncate(1);
     assert!(matches!(partition.produce(batch(1, 0, 1, 1)), Err(Refusal::Fenced { .. })));
-    assert_eq!(partition.produce(batch(1, 1, 0, 1)), Ok(Verdict::Append));
+    assert_eq!(partition.produce(batch(1, 1, 0, 1)), Ok(SequenceCheck::Append));
 }
 
 /// KAFKA-5793: retention deleted the records and with them the producer's state, and its next batch was
@@ -269,9 +277,10 @@ fn a_follower_keeps_producers_whose_batches_have_just_arrived_however_old_they_s
 #[test]
 fn unknown_kafka_producer_may_start_at_any_sequence() {
     let mut partition = Partition::new();
-    let produce = |partition: &mut Partition, batch| partition.produce_as(batch, Unknown::Appended);
-    assert_eq!(produce(&mut partition, batch(1, 3, 700, 5)), Ok(Verdict::Append));
-    assert_eq!(produce(&mut partition, batch(1, 3, 705, 5)), Ok(Verdict::Append));
+    let produce =
+        |partition: &mut Partition, batch| partition.produce_as(batch, UnknownProducerPolicy::Append);
+    assert_eq!(produce(&mut partition, batch(1, 3, 700, 5)), Ok(SequenceCheck::Append));
+    assert_eq!(produce(&mut partition, batch(1, 3, 705, 5)), Ok(SequenceCheck::Append));
     assert_eq!(
         produce(&mut partition, batch(1, 3, 700, 5)),
         partition.duplicate_of(0),
@@ -279,7 +288,7 @@ fn unknown_kafka_producer_may_start_at_any_sequence() {
     );
     assert_eq!(produce(&mut partition, batch(1, 3, 711, 1)), out_of_order(1, 710, 711));
     // After an error a client bumps its own epoch.
-    assert_eq!(produce(&mut partition, batch(1, 4, 0, 1)), Ok(Verdict::Append));
+    assert_eq!(produce(&mut partition, batch(1, 4, 0, 1)), Ok(SequenceCheck::Append));
     assert!(matches!(produce(&mut partition, batch(1, 3, 710, 1)), Err(Refusal::Fenced { .. })));
 }
 
@@ -291,19 +300,24 @@ fn batches_after_a_rejected_one_are_postponed() {
         let (expected, found) = (Sequence(expected), Sequence(found));
         Err(Refusal::Postponed { producer: ProducerId(1), expected, found, why })
     };
-    let produce = |partition: &mut Partition, batch| partition.produce_as(batch, Unknown::Appended);
+    let produce =
+        |partition: &mut Partition, batch| partition.produce_as(batch, UnknownProducerPolicy::Append);
     for begins in [0, 5] {
         let mut partition = Partition::new();
         if begins > 0 {
-            assert_eq!(produce(&mut partition, batch(1, 0, 0, begins)), Ok(Verdict::Append));
+            assert_eq!(produce(&mut partition, batch(1, 0, 0, begins)), Ok(SequenceCheck::Append));
         }
         partition.states.postpone(&batch(1, 0, begins, 5), why);
         partition.states.postpone(&batch(1, 0, begins + 5, 5), why);
         assert_eq!(produce(&mut partition, batch(1, 0, begins + 5, 5)), postponed(begins, begins + 5));
         assert_eq!(produce(&mut partition, batch(1, 0, begins + 10, 5)), postponed(begins, begins + 10));
-        assert_eq!(produce(&mut partition, batch(2, 0, 7, 1)), Ok(Verdict::Append), "others do not wait");
+        assert_eq!(
+            produce(&mut partition, batch(2, 0, 7, 1)),
+            Ok(SequenceCheck::Append),
+            "others do not wait"
+        );
         for base in [begins, begins + 5, begins + 10] {
-            assert_eq!(produce(&mut partition, batch(1, 0, base, 5)), Ok(Verdict::Append));
+            assert_eq!(produce(&mut partition, batch(1, 0, base, 5)), Ok(SequenceCheck::Append));
         }
         assert_eq!(
             produce(&mut partition, batch(1, 0, begins + 16, 1)),
@@ -314,7 +328,7 @@ fn batches_after_a_rejected_one_are_postponed() {
     partition.states.postpone(&batch(1, 0, 0, 5), why);
     assert_eq!(
         produce(&mut partition, batch(1, 1, 0, 5)),
-        Ok(Verdict::Append),
+        Ok(SequenceCheck::Append),
         "a later epoch restarts at zero"
     );
 }
@@ -326,14 +340,14 @@ fn new_producer_evicts_the_least_recently_active_one() {
     // Clocks may be wrong, so eviction goes by log order.
     for (id, now) in [(3, 900), (1, 0), (0, 10), (2, 5)] {
         partition.now = now;
-        assert_eq!(partition.produce(batch(id, 0, 0, 1)), Ok(Verdict::Append));
+        assert_eq!(partition.produce(batch(id, 0, 0, 1)), Ok(SequenceCheck::Append));
     }
-    assert_eq!(partition.produce(batch(3, 0, 1, 1)), Ok(Verdict::Append));
-    assert_eq!(partition.produce(batch(9, 0, 0, 1)), Ok(Verdict::Append));
+    assert_eq!(partition.produce(batch(3, 0, 1, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(9, 0, 0, 1)), Ok(SequenceCheck::Append));
     assert_eq!(partition.states.len(), 4);
     assert!(matches!(partition.produce(batch(1, 0, 1, 1)), Err(Refusal::UnknownProducer { .. })));
     for id in [3, 0, 2, 9] {
-        assert!(matches!(partition.produce(batch(id, 0, 0, 1)), Ok(Verdict::Duplicate(_))), "{id}");
+        assert!(matches!(partition.produce(batch(id, 0, 0, 1)), Ok(SequenceCheck::Duplicate(_))), "{id}");
     }
 }
 
@@ -355,8 +369,11 @@ fn maximum_producer_state_fits_a_snapshot() {
     assert_eq!(ProducerStates::decode(&snapshot, limits).as_ref(), Ok(&states));
     let last = limits.window as u32 - 1;
     for id in 0..limits.producers as u64 {
-        let again = states.admit(&batch(id, 0, last, 1), Unknown::Refused);
-        assert!(matches!(again, Ok(Verdict::Duplicate(_))), "the last batch of each is known: {again:?}");
+        let again = states.admit(&batch(id, 0, last, 1), UnknownProducerPolicy::Reject);
+        assert!(
+            matches!(again, Ok(SequenceCheck::Duplicate(_))),
+            "the last batch of each is known: {again:?}"
+        );
     }
     for id in 0..limits.producers as u64 {
         states.appended(&batch(1_000_000 + id, 0, 0, 1), &frame(end, 1, 0));
@@ -373,7 +390,7 @@ fn future_timestamps_expire_from_when_the_clock_is_corrected() {
     let mut partition = Partition::new();
     partition.now = 10 * DAY_MS;
     for id in 0..4 {
-        assert_eq!(partition.produce(batch(id, 0, 0, 1)), Ok(Verdict::Append));
+        assert_eq!(partition.produce(batch(id, 0, 0, 1)), Ok(SequenceCheck::Append));
     }
     partition.states.expire(Timestamp(0));
     assert_eq!(partition.states.len(), 4);
@@ -406,7 +423,7 @@ fn dedupe_mutant_appends_a_duplicate() {
     let mut partition = Partition::new();
     let _ = partition.produce(batch(1, 0, 0, 1));
     mutant::set(Some(Mutant::DedupeWindow));
-    assert_eq!(partition.produce(batch(1, 0, 0, 1)), Ok(Verdict::Append));
+    assert_eq!(partition.produce(batch(1, 0, 0, 1)), Ok(SequenceCheck::Append));
     mutant::set(None);
     assert_eq!(partition.log.len(), 2);
 }
@@ -523,12 +540,12 @@ proptest! {
                 }
             });
             match verdict {
-                Ok(Verdict::Append) => prop_assert!(there.is_none() && follows, "{sent:?} after {last:?}"),
-                Ok(Verdict::Duplicate(_)) => {
+                Ok(SequenceCheck::Append) => prop_assert!(there.is_none() && follows, "{sent:?} after {last:?}"),
+                Ok(SequenceCheck::Duplicate(_)) => {
                     let there = there.expect("a duplicate is in the log");
                     prop_assert_eq!(verdict.clone(), partition.duplicate_of(there));
                 }
-                Ok(Verdict::Undecided) => prop_assert!(false, "nothing was admitted before"),
+                Ok(SequenceCheck::Undecided) => prop_assert!(false, "nothing was admitted before"),
                 Err(Refusal::OutOfOrder { .. } | Refusal::UnknownProducer { .. }) => {
                     prop_assert!(there.is_none() && !follows);
                 }
@@ -537,7 +554,7 @@ proptest! {
                 Err(Refusal::Forgotten { .. }) => prop_assert!(there.is_some(), "{sent:?}"),
                 Err(Refusal::Postponed { .. }) => prop_assert!(false, "native producers do not wait"),
             }
-            prop_assert!(!(follows && there.is_none()) || verdict == Ok(Verdict::Append), "{sent:?}: {verdict:?}");
+            prop_assert!(!(follows && there.is_none()) || verdict == Ok(SequenceCheck::Append), "{sent:?}: {verdict:?}");
             // The state survives a snapshot.
             let round = ProducerStates::decode(&partition.states.encode(), LIMITS);
             prop_assert_eq!(round.as_ref(), Ok(&partition.states));
@@ -551,7 +568,7 @@ proptest! {
         let mut client = Client::default();
         for count in counts {
             let next = client.next(1, count);
-            prop_assert_eq!(partition.produce(next), Ok(Verdict::Append));
+            prop_assert_eq!(partition.produce(next), Ok(SequenceCheck::Append));
         }
         partition.states = restarted(&partition.log, behind);
         for index in partition.log.len().saturating_sub(WINDOW)..partition.log.len() {

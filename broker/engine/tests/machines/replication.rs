@@ -7,8 +7,9 @@ use proptest::prelude::*;
 use quire_engine::Time;
 use quire_engine::machine::Reactive;
 use quire_engine::replication::{
-    EpochEnd, Follow, FollowAnswer, FollowRefusal, Follower, FollowerAction, FollowerInput, FollowerStart,
-    Leader, LeaderAction, LeaderInput, LeaderStart, Membership, Progress, Proposal, ProposalOutcome, Replica,
+    EpochEnd, Follow, FollowRejection, FollowResponse, Follower, FollowerAction, FollowerInput,
+    FollowerStart, Leader, LeaderAction, LeaderInput, LeaderStart, Membership, Progress, Proposal,
+    ProposalOutcome, Replica,
 };
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
@@ -82,7 +83,7 @@ fn progress(follower: u32, end: u64) -> LeaderInput {
 }
 
 fn accepted(from: u64) -> LeaderAction {
-    LeaderAction::Answer(FollowAnswer::Accepted { from: Offset(from) })
+    LeaderAction::Respond(FollowResponse::Accepted { from: Offset(from) })
 }
 
 fn advance(to: u64) -> LeaderAction {
@@ -125,27 +126,27 @@ fn follower_needs_the_current_leader_epoch_and_broker_epoch() {
         let LeaderInput::Follow(mut asked) = follow(1, Some(4), 8, Some((4, 8))) else { unreachable!() };
         change(&mut asked);
         match leader_input(leader, 1, LeaderInput::Follow(asked)).as_slice() {
-            [LeaderAction::Answer(FollowAnswer::Refused(why))] => *why,
+            [LeaderAction::Respond(FollowResponse::Refused(why))] => *why,
             other => panic!("{other:?}"),
         }
     };
-    assert_eq!(refusal(&mut leader, &|f| f.leader_epoch = LeaderEpoch(4)), FollowRefusal::OlderEpoch);
-    assert_eq!(refusal(&mut leader, &|f| f.leader_epoch = LeaderEpoch(6)), FollowRefusal::NewerEpoch);
-    assert_eq!(refusal(&mut leader, &|f| f.broker_epoch = 10), FollowRefusal::OlderBrokerEpoch);
-    assert_eq!(refusal(&mut leader, &|f| f.broker_epoch = 12), FollowRefusal::NewerBrokerEpoch);
-    assert_eq!(refusal(&mut leader, &|f| f.follower = BrokerId(7)), FollowRefusal::NoReplica);
+    assert_eq!(refusal(&mut leader, &|f| f.leader_epoch = LeaderEpoch(4)), FollowRejection::OlderEpoch);
+    assert_eq!(refusal(&mut leader, &|f| f.leader_epoch = LeaderEpoch(6)), FollowRejection::NewerEpoch);
+    assert_eq!(refusal(&mut leader, &|f| f.broker_epoch = 10), FollowRejection::OlderBrokerEpoch);
+    assert_eq!(refusal(&mut leader, &|f| f.broker_epoch = 12), FollowRejection::NewerBrokerEpoch);
+    assert_eq!(refusal(&mut leader, &|f| f.follower = BrokerId(7)), FollowRejection::NoReplica);
 }
 
 #[test]
 fn leader_responds_with_the_diverging_epoch_and_offset() {
     let mut leader = leader(&[0, 1, 2], 2, 20, 3);
     let answer = |leader: &mut Leader, input| match leader_input(leader, 1, input).as_slice() {
-        [LeaderAction::Answer(answer)] => *answer,
+        [LeaderAction::Respond(answer)] => *answer,
         other => panic!("{other:?}"),
     };
     let diverging =
-        |epoch, end| FollowAnswer::Diverging(EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) });
-    let accepted = |from| FollowAnswer::Accepted { from: Offset(from) };
+        |epoch, end| FollowResponse::Diverging(EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) });
+    let accepted = |from| FollowResponse::Accepted { from: Offset(from) };
     assert_eq!(answer(&mut leader, follow(1, Some(3), 15, Some((3, 12)))), diverging(3, 12), "too long");
     assert_eq!(answer(&mut leader, follow(1, Some(4), 15, Some((2, 9)))), diverging(2, 9), "unknown epoch");
     assert_eq!(answer(&mut leader, follow(1, Some(3), 12, Some((3, 12)))), accepted(12));
@@ -214,10 +215,10 @@ fn follower_ending_at_the_leaders_log_start_resets_unless_its_records_are_commit
     };
     let mut dubious = follower(7, 5, false);
     follower_input(&mut dubious, FollowerInput::LinkUp);
-    let restart = FollowerAction::Restart { at: Offset(7), is_committed: false };
+    let restart = FollowerAction::Reset { at: Offset(7), is_committed: false };
     assert_eq!(follower_input(&mut dubious, begins_there(7)), [restart]);
     assert_eq!(
-        follower_input(&mut dubious, FollowerInput::Restarted { at: Offset(7) }),
+        follower_input(&mut dubious, FollowerInput::ResetDone { at: Offset(7) }),
         [follow_request(None, 7)]
     );
     assert_eq!(follower_input(&mut dubious, begins_there(7)), [FollowerAction::Report(ends(7, 7))]);
@@ -267,7 +268,7 @@ fn lagging_follower_leaves_the_isr_exactly_after_the_lag_time() {
     assert_eq!(leader.deadline(), Some(at(1100)));
     assert_eq!(leader_input(&mut leader, 1099, LeaderInput::TimePassed), []);
     assert_eq!(leader_input(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
-    let taken = ProposalOutcome::Taken(membership(2, &[0, 1]));
+    let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
     assert_eq!(leader_input(&mut leader, 1101, answered(1, taken)), [advance(9)]);
     assert_eq!(leader_input(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
 }
@@ -285,12 +286,12 @@ fn lagging_follower_at_the_high_watermark_does_not_rejoin_until_it_keeps_up() {
     leader_input(&mut leader, 100, LeaderInput::LocalDurable { end: Offset(9) });
     leader_input(&mut leader, 101, progress(1, 9));
     assert_eq!(leader_input(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
-    let taken = ProposalOutcome::Taken(membership(2, &[0, 1]));
+    let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
     assert_eq!(leader_input(&mut leader, 1101, answered(1, taken)), [], "it is gone, whatever it had");
     assert_eq!(leader_input(&mut leader, 1102, progress(1, 9)), []);
     assert_eq!(leader.deadline(), None);
     assert_eq!(leader_input(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
-    let taken = ProposalOutcome::Taken(membership(3, &[0, 1, 2]));
+    let taken = ProposalOutcome::Accepted(membership(3, &[0, 1, 2]));
     assert_eq!(leader_input(&mut leader, 1201, answered(2, taken)), [advance(9)]);
 }
 
@@ -300,7 +301,7 @@ fn nothing_commits_below_min_isr_and_a_stale_broker_epoch_does_not_count() {
     assert!(!leader.has_enough_replicas());
     joins(&mut leader, 1, 1, 8);
     assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [propose(1, 1, &[0, 1])]);
-    let taken = ProposalOutcome::Taken(membership(2, &[0, 1]));
+    let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
     assert_eq!(leader_input(&mut leader, 3, answered(1, taken)), [advance(8)]);
     // The broker has registered again, and has not fetched since.
     let mut restarted = membership(3, &[0, 1]);
@@ -322,7 +323,7 @@ fn follower(end: u64, high_watermark: u64, is_counted: bool) -> Follower {
         ends: ends(end, end),
         is_counted,
         is_damaged: false,
-        void_before: LeaderEpoch(0),
+        discardable_before: LeaderEpoch(0),
     };
     Follower::start(start, &mut Vec::new())
 }
@@ -353,7 +354,7 @@ fn follower_truncates_before_it_advances_its_high_watermark() {
     let diverging = FollowerInput::Diverging { leader: end(3, 7), own: Some(end(3, 6)) };
     let cut = FollowerAction::Truncate { to: Offset(6), is_committed: false };
     assert_eq!(follower_input(&mut follower, diverging), [cut]);
-    assert!(follower.is_cutting());
+    assert!(follower.is_truncating());
     assert_eq!(follower_input(&mut follower, watermarks), []);
     let truncated = FollowerInput::Truncated { ends: ends(6, 6), last_epoch: Some(LeaderEpoch(3)) };
     assert_eq!(follower_input(&mut follower, truncated), [follow_request(Some(3), 6)]);
@@ -391,17 +392,17 @@ fn a_log_that_ends_where_the_leaders_starts_is_reset_without_becoming_suspect() 
     let mut follower = follower(10, 10, true);
     follower_input(&mut follower, FollowerInput::LinkUp);
     follower_input(&mut follower, accepted());
-    let reset = FollowerAction::Restart { at: Offset(10), is_committed: false };
-    assert_eq!(follower_input(&mut follower, FollowerInput::Unfitting), [reset]);
+    let reset = FollowerAction::Reset { at: Offset(10), is_committed: false };
+    assert_eq!(follower_input(&mut follower, FollowerInput::FramesMismatch), [reset]);
     assert_eq!(
-        follower_input(&mut follower, FollowerInput::Restarted { at: Offset(10) }),
+        follower_input(&mut follower, FollowerInput::ResetDone { at: Offset(10) }),
         [follow_request(None, 10)]
     );
     follower_input(&mut follower, accepted());
-    let again = follower_input(&mut follower, FollowerInput::Unfitting);
+    let again = follower_input(&mut follower, FollowerInput::FramesMismatch);
     assert_eq!(
         again,
-        [FollowerAction::Distrust, follow_request(None, 0)],
+        [FollowerAction::ReportSuspect, follow_request(None, 0)],
         "a log that was reset takes any chain"
     );
 }
@@ -413,8 +414,8 @@ fn follower_does_not_reset_while_the_metadata_relies_on_it() {
     follower_input(&mut follower, is_accepted(10, 10));
     // It must report an empty log, or the leader would add it to the ISR again at once.
     assert_eq!(
-        follower_input(&mut follower, FollowerInput::Unfitting),
-        [FollowerAction::Distrust, follow_request(None, 0)]
+        follower_input(&mut follower, FollowerInput::FramesMismatch),
+        [FollowerAction::ReportSuspect, follow_request(None, 0)]
     );
     assert_eq!(
         follower_input(&mut follower, is_accepted(2, 10)),
@@ -424,25 +425,25 @@ fn follower_does_not_reset_while_the_metadata_relies_on_it() {
     let counted = |is_counted| FollowerInput::Reconfigured {
         sync: Sync::Always,
         is_counted,
-        void_before: LeaderEpoch(0),
+        discardable_before: LeaderEpoch(0),
     };
     // It may have left and rejoined the ISR since, without seeing it.
     assert_eq!(
         follower_input(&mut follower, counted(true)),
-        [FollowerAction::Distrust, follow_request(None, 0)]
+        [FollowerAction::ReportSuspect, follow_request(None, 0)]
     );
     assert_eq!(follower_input(&mut follower, counted(true)), [], "it has asked already");
     assert_eq!(
         follower_input(&mut follower, is_accepted(2, 10)),
-        [FollowerAction::Unfollow, FollowerAction::Distrust]
+        [FollowerAction::Unfollow, FollowerAction::ReportSuspect]
     );
     assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(None, 0)]);
     assert_eq!(follower_input(&mut follower, is_accepted(2, 10)), [FollowerAction::Unfollow]);
     assert_eq!(follower_input(&mut follower, counted(false)), [follow_request(None, 0)]);
-    let restart = FollowerAction::Restart { at: Offset(2), is_committed: true };
+    let restart = FollowerAction::Reset { at: Offset(2), is_committed: true };
     assert_eq!(follower_input(&mut follower, is_accepted(2, 10)), [restart]);
     assert_eq!(
-        follower_input(&mut follower, FollowerInput::Restarted { at: Offset(2) }),
+        follower_input(&mut follower, FollowerInput::ResetDone { at: Offset(2) }),
         [follow_request(None, 2)]
     );
     assert_eq!(follower_input(&mut follower, is_accepted(2, 10)), [FollowerAction::Report(ends(2, 2))]);
@@ -452,10 +453,10 @@ fn follower_does_not_reset_while_the_metadata_relies_on_it() {
 fn follower_behind_the_leaders_log_start_resets_to_it() {
     let mut follower = follower(3, 3, false);
     follower_input(&mut follower, FollowerInput::LinkUp);
-    let restart = FollowerAction::Restart { at: Offset(7), is_committed: false };
+    let restart = FollowerAction::Reset { at: Offset(7), is_committed: false };
     assert_eq!(follower_input(&mut follower, is_accepted(7, 9)), [restart]);
     assert_eq!(follower_input(&mut follower, FollowerInput::LinkDown), [], "that goes on");
-    assert_eq!(follower_input(&mut follower, FollowerInput::Restarted { at: Offset(7) }), []);
+    assert_eq!(follower_input(&mut follower, FollowerInput::ResetDone { at: Offset(7) }), []);
     assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(None, 7)]);
 }
 
@@ -465,15 +466,15 @@ fn leader_that_lacks_committed_records_is_reported_and_not_followed() {
     let lacks = |from| [FollowerAction::Unfollow, FollowerAction::LeaderLacks { from: Offset(from) }];
     let end = |epoch, end| EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) };
     let diverging = |shared| FollowerInput::Diverging { leader: end(4, shared), own: Some(end(4, 10)) };
-    let reconfigured = |void_before| FollowerInput::Reconfigured {
+    let reconfigured = |discardable_before| FollowerInput::Reconfigured {
         sync: Sync::Always,
         is_counted: true,
-        void_before: LeaderEpoch(void_before),
+        discardable_before: LeaderEpoch(discardable_before),
     };
     let mut follower = follower(10, 8, true);
     follower_input(&mut follower, FollowerInput::LinkUp);
     assert_eq!(follower_input(&mut follower, diverging(7)), lacks(7));
-    assert!(!follower.is_cutting());
+    assert!(!follower.is_truncating());
     // It retries: the leader may have the records by now, or an unclean election may have given them up.
     let again = |follower: &mut Follower, ms| {
         let mut actions = Vec::new();
@@ -513,7 +514,7 @@ fn follower_stops_after_a_disk_failure() {
     follower_input(&mut follower, FollowerInput::LinkUp);
     assert_eq!(
         follower_input(&mut follower, FollowerInput::Failed),
-        [FollowerAction::Distrust, FollowerAction::Unfollow]
+        [FollowerAction::ReportSuspect, FollowerAction::Unfollow]
     );
     assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), []);
 }
@@ -532,13 +533,16 @@ fn failed_truncation_resets_the_log() {
     assert_eq!(follower_input(&mut follower, parts), [truncate]);
     assert_eq!(follower_input(&mut follower, FollowerInput::Damaged), [], "the cut is under way");
     assert_eq!(
-        follower_input(&mut follower, FollowerInput::CutFailed),
-        [FollowerAction::Unfollow, FollowerAction::Distrust, follow_request(None, 0)]
+        follower_input(&mut follower, FollowerInput::TruncationFailed),
+        [FollowerAction::Unfollow, FollowerAction::ReportSuspect, follow_request(None, 0)]
     );
-    let counted =
-        FollowerInput::Reconfigured { sync: Sync::Always, is_counted: false, void_before: LeaderEpoch(0) };
+    let counted = FollowerInput::Reconfigured {
+        sync: Sync::Always,
+        is_counted: false,
+        discardable_before: LeaderEpoch(0),
+    };
     follower_input(&mut follower, counted);
-    let restart = FollowerAction::Restart { at: Offset(2), is_committed: true };
+    let restart = FollowerAction::Reset { at: Offset(2), is_committed: true };
     assert_eq!(follower_input(&mut follower, is_accepted(2, 5)), [restart]);
 }
 
@@ -566,7 +570,7 @@ fn damaged_follower_resets_only_if_the_leader_has_its_committed_records() {
         "it compares, and truncates nothing"
     );
     assert_eq!(follower_input(&mut follower, is_accepted(9, 8)), [follow_request(None, 0)]);
-    let restart = FollowerAction::Restart { at: Offset::ZERO, is_committed: true };
+    let restart = FollowerAction::Reset { at: Offset::ZERO, is_committed: true };
     assert_eq!(follower_input(&mut follower, is_accepted(0, 8)), [restart]);
 }
 
@@ -629,7 +633,7 @@ proptest! {
             ends: ends(log.len() as u64, log.len() as u64),
             is_counted: false,
             is_damaged: false,
-            void_before: LeaderEpoch(0),
+            discardable_before: LeaderEpoch(0),
         };
         let mut follower = Follower::start(start, &mut Vec::new());
         let mut actions = follower_input(&mut follower, FollowerInput::LinkUp);
@@ -640,10 +644,10 @@ proptest! {
                     let known = last_epoch.and_then(|epoch| end_of(&ours, epoch.0)).map(|k| (k.epoch.0, k.end.0));
                     let asked = follow(1, last_epoch.map(|epoch| epoch.0), end.0, known);
                     match leader_input(&mut leader, 1, asked).first() {
-                        Some(LeaderAction::Answer(FollowAnswer::Accepted { from })) => {
+                        Some(LeaderAction::Respond(FollowResponse::Accepted { from })) => {
                             follower_input(&mut follower, is_accepted(from.0, 0))
                         }
-                        Some(LeaderAction::Answer(FollowAnswer::Diverging(at))) => {
+                        Some(LeaderAction::Respond(FollowResponse::Diverging(at))) => {
                             let own = end_of(&log, at.epoch.0);
                             follower_input(&mut follower, FollowerInput::Diverging { leader: *at, own })
                         }
@@ -655,10 +659,10 @@ proptest! {
                     let end = log.len() as u64;
                     follower_input(&mut follower, FollowerInput::Truncated { ends: ends(end, end), last_epoch: last(&log) })
                 }
-                FollowerAction::Restart { at, .. } => {
+                FollowerAction::Reset { at, .. } => {
                     prop_assert_eq!(at, Offset::ZERO);
                     log.clear();
-                    follower_input(&mut follower, FollowerInput::Restarted { at })
+                    follower_input(&mut follower, FollowerInput::ResetDone { at })
                 }
                 FollowerAction::Report(_) => break,
                 other => panic!("{other:?}"),
@@ -711,7 +715,7 @@ proptest! {
                             committed.in_sync = proposal.in_sync.iter().map(|(id, _)| *id).collect();
                         }
                         let outcome = match (is_taken, what) {
-                            (true, 6) => ProposalOutcome::Taken(committed.clone()),
+                            (true, 6) => ProposalOutcome::Accepted(committed.clone()),
                             (false, 6) => ProposalOutcome::Refused,
                             _ => ProposalOutcome::Unknown,
                         };

@@ -17,18 +17,18 @@ pub(super) fn find(
     offset: Offset,
     last_epoch: Option<LeaderEpoch>,
 ) -> Result<Option<Diverging>, RequestError> {
-    let (standing, reader) = (partition.standing(), partition.reader());
+    let (role, reader) = (partition.role(), partition.reader());
     let high_watermark = readable_end(partition);
     let divergence = match last_epoch {
         Some(last) => {
             // Either another broker leads by now, or this one was restored from a backup. The consumer asks
             // other brokers to find out.
-            if last > standing.leader_epoch {
+            if last > role.leader_epoch {
                 offsets::end_is_known(partition)?;
             }
             reader.epochs().divergence(last, offset, reader.end_offset())
         }
-        None if !standing.is_leading || offset <= high_watermark => None,
+        None if !role.is_leading || offset <= high_watermark => None,
         // A log only grows while one broker leads it: it was truncated before the current leader epoch started.
         None => {
             offsets::end_is_known(partition)?;
@@ -41,9 +41,9 @@ pub(super) fn find(
     };
     match divergence {
         // A follower may simply be behind its leader.
-        Some(_) if !standing.is_leading => Err(not_leader(standing.leader)),
+        Some(_) if !role.is_leading => Err(not_leader(role.leader)),
         Some(Divergence { epoch, epoch_start, end }) => {
-            let (leader_epoch, log_start) = (standing.leader_epoch, reader.log_start());
+            let (leader_epoch, log_start) = (role.leader_epoch, reader.log_start());
             Ok(Some(Diverging { leader_epoch, epoch, epoch_start, end, log_start, high_watermark }))
         }
         None => Ok(None),

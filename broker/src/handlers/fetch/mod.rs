@@ -129,7 +129,7 @@ async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> 
         // The consumer may have read further at the leader. This follower's high watermark will catch up
         // shortly.
         Start::Offset(offset) | Start::After { offset, .. }
-            if !partition.standing().is_leading && is_in_log(reader, offset) =>
+            if !partition.role().is_leading && is_in_log(reader, offset) =>
         {
             Ok(offset)
         }

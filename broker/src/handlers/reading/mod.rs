@@ -125,7 +125,7 @@ impl ReadablePartition<'_> {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.handle.standing().is_leading
+        self.handle.role().is_leading
     }
 
     pub(crate) fn is_closed(&self) -> bool {
@@ -139,11 +139,11 @@ impl ReadablePartition<'_> {
     /// Fails if consumers must use another broker. A follower whose heartbeats do not reach the controller may have left the ISR
     /// unawares, and its consumers would wait for records that others have long read.
     pub(crate) fn check_readable(&self) -> Result<(), RequestError> {
-        let standing = self.handle.standing();
-        if standing.is_leading || (standing.is_readable && *self.caller.context.is_alive.borrow()) {
+        let role = self.handle.role();
+        if role.is_leading || (role.is_readable && *self.caller.context.is_alive.borrow()) {
             return Ok(());
         }
-        Err(not_leader(standing.leader))
+        Err(not_leader(role.leader))
     }
 }
 

@@ -58,7 +58,7 @@ fn observe(context: &Context) {
     metrics.streams.set(context.streams.count() as f64);
     metrics.connections.set(context.connections.count() as f64);
     metrics.process_cpu_seconds.set(process::cpu_seconds());
-    metrics.cannot_write.set(f64::from(u8::from(context.partitions.health().trouble().is_some())));
+    metrics.cannot_write.set(f64::from(u8::from(context.partitions.health().write_blocker().is_some())));
     metrics.clock_wrong_by_seconds.set(context.clock.wrong_by_ms().unwrap_or(0) as f64 / 1000.0);
     if let Some(memory) = process::memory() {
         metrics.process_memory.set(memory.resident as f64);

@@ -94,7 +94,7 @@ async fn a_log_found_damaged_at_the_start_is_fetched_again_and_trusted() {
     cluster.crash(broker).await;
     cluster.damage(broker, id);
     cluster.start_broker(broker).await;
-    assert!(cluster.told_suspects[&broker].contains(&id), "it was registered as suspect");
+    assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
     cluster.until_fetched_again(broker, id).await;
     // The suspicion does not return after a restart.
     cluster.crash(broker).await;
@@ -132,7 +132,7 @@ async fn a_leader_whose_log_is_damaged_leads_no_more_and_follows() {
 
 /// Segments without a manifest are unusable, and the other replicas have the records.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_of_which_nothing_can_be_read_is_replaced_once_nobody_counts_on_it() {
+async fn unreadable_log_is_replaced_after_leaving_the_isr() {
     let mut cluster = Cluster::start().await;
     let id = cluster.filled(&[]).await;
     let broker = cluster.leader(id).expect("there is a leader");
@@ -145,7 +145,7 @@ async fn a_log_of_which_nothing_can_be_read_is_replaced_once_nobody_counts_on_it
         }
         cluster.start_broker(broker).await;
         // A missing log that the controller no longer counts on is treated as new.
-        assert_eq!(cluster.told_suspects[&broker].contains(&id), is_damaged);
+        assert_eq!(cluster.registered_suspects[&broker].contains(&id), is_damaged);
         cluster.until_fetched_again(broker, id).await;
     }
 }
@@ -158,7 +158,7 @@ async fn an_unclean_stop_without_syncs_makes_a_replica_suspect_until_it_caught_u
     for _ in 0..2 {
         cluster.crash(broker).await;
         cluster.start_broker(broker).await;
-        assert!(cluster.told_suspects[&broker].contains(&id), "it was registered as suspect");
+        assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
         cluster.until_fetched_again(broker, id).await;
     }
 }
@@ -212,12 +212,12 @@ async fn a_disk_that_fails_again_is_left_alone_until_the_next_start() {
     cluster.until("it failed", has_failed_for_good).await;
     cluster.crash(broker).await;
     cluster.start_broker(broker).await;
-    assert!(cluster.told_suspects[&broker].contains(&id), "it was registered as suspect");
+    assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
     cluster.until_fetched_again(broker, id).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn damage_that_nobody_reads_is_found_and_fetched_again() {
+async fn damage_found_by_scrubbing_is_refetched() {
     let cluster = Cluster::scrubbed_every(Duration::from_millis(50)).await;
     let id = cluster.filled(&[("segment.bytes", "65536")]).await;
     for broker in [cluster.follower(id), cluster.leader(id).expect("there is a leader")] {
@@ -235,7 +235,7 @@ async fn damage_that_nobody_reads_is_found_and_fetched_again() {
 /// The two logs have the same leader epochs and length, and nothing new is appended, so only the chain hash
 /// differs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_with_another_history_is_found_and_fetched_anew() {
+async fn replica_with_a_different_chain_is_refetched() {
     let mut cluster = Cluster::start().await;
     let id = cluster.filled(&[]).await;
     let broker = cluster.follower(id);
@@ -258,7 +258,7 @@ fn write_another_history(disk: &SimDisk, id: TopicPartition, leader_epoch: Leade
 
 /// The follower has more records than its leader, as after an unclean election, and has compacted them all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_compacted_what_its_leader_lacks_is_fetched_anew() {
+async fn replica_that_compacted_a_divergent_tail_is_refetched() {
     let mut cluster = Cluster::start().await;
     // Otherwise the follower would keep its committed records.
     let id = cluster.filled(&[("unclean.leader.election.enable", "true")]).await;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use quire_engine::SplitMix64;
 use quire_engine::controller::{Controller, CreateTopic, Image, RegisterBroker, Request, Response};
 use quire_engine::machine::Replicated;
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::{Chain, FrameHeader};
 use quire_protocol::rpc::peer::{request, response};
@@ -41,7 +41,7 @@ use crate::tls::clients::BrokerCertificate;
 use crate::tls::peers::{Revoked, broker_subject};
 use crate::tls::trust::Trust;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An in-memory controller that never fails, with one image for all brokers.
 #[derive(Debug)]
@@ -153,7 +153,7 @@ struct Cluster {
     /// A follower that lags by more than this leaves the ISR.
     replica_lag: Duration,
     /// The suspect replicas in each broker's last registration.
-    told_suspects: BTreeMap<u32, Vec<TopicPartition>>,
+    registered_suspects: BTreeMap<u32, Vec<TopicPartition>>,
 }
 
 struct Broker {
@@ -183,8 +183,8 @@ impl Cluster {
             scrub_interval,
             retention_interval,
             // Long enough for a busy machine.
-            replica_lag: PATIENCE,
-            told_suspects: BTreeMap::new(),
+            replica_lag: TIMEOUT,
+            registered_suspects: BTreeMap::new(),
         };
         for id in 0..3 {
             cluster.start_broker(id).await;
@@ -265,7 +265,7 @@ impl Cluster {
         };
         metadata.ask(Request::UnfenceBroker { broker, epoch }).expect("it is unfenced");
         registered.send_replace(Some(epoch));
-        self.told_suspects.insert(id, suspects);
+        self.registered_suspects.insert(id, suspects);
         self.brokers.insert(id, Broker { peers, shards, replicas });
     }
 
@@ -326,7 +326,7 @@ impl Cluster {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, found).await.expect("there is a leader")
+        timeout(TIMEOUT, found).await.expect("there is a leader")
     }
 
     async fn until(&self, what: &str, mut is_so: impl FnMut(&Cluster) -> bool) {
@@ -335,7 +335,7 @@ impl Cluster {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(PATIENCE, waited).await.unwrap_or_else(|_| panic!("not in time: {what}"));
+        timeout(TIMEOUT, waited).await.unwrap_or_else(|_| panic!("not in time: {what}"));
     }
 
     /// Waits until all replicas have the same committed log.
@@ -391,7 +391,7 @@ async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mps
         batch: batch[..].into(),
         leader_epoch: handle.leader_epoch(),
         acks,
-        unknown_producer: Unknown::Refused,
+        unknown_producer: UnknownProducerPolicy::Reject,
         reply: reply.into(),
     };
     handle.produce(request).await.expect("the shard runs");
@@ -400,8 +400,8 @@ async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mps
 
 async fn produce(handle: &PartitionHandle, text: &str) -> Result<(Offset, u32), ErrorCode> {
     let mut replies = send(handle, text, Acks::All).await;
-    let answer = timeout(PATIENCE, replies.recv()).await;
-    let answer = answer.unwrap_or_else(|_| panic!("{text} is not answered in time: {:?}", handle.standing()));
+    let answer = timeout(TIMEOUT, replies.recv()).await;
+    let answer = answer.unwrap_or_else(|_| panic!("{text} is not answered in time: {:?}", handle.role()));
     let answer = answer.expect("answered");
     answer.map(|ack| (ack.base_offset, ack.replicas_on_disk)).map_err(|error| error.code)
 }
@@ -411,14 +411,15 @@ fn partition(topic: TopicId, index: u32) -> TopicPartition {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_acknowledged_is_on_every_disk_and_read_everywhere() {
+async fn acked_records_are_on_every_replica() {
     let cluster = Cluster::start().await;
     let topic = cluster.create("flights", 3, &[("min.insync.replicas", "2")]).await;
     for index in 0..3 {
         let id = partition(topic, index);
         let handle = cluster.leading(id).await;
         for number in 0..20 {
-            let (offset, on_disk) = produce(&handle, &format!("record {number}")).await.expect("acknowledged");
+            let (offset, on_disk) =
+                produce(&handle, &format!("record {number}")).await.expect("acknowledged");
             assert_eq!(offset, Offset(number));
             assert_eq!(on_disk, 3, "three were in sync");
         }
@@ -454,7 +455,7 @@ async fn a_dead_leader_is_replaced_nothing_is_lost_and_it_comes_back_as_a_follow
 /// KIP-101: an isolated leader appends a record that no follower has. As a follower it must truncate it, and
 /// fetch the next leader's record at that offset.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_deposed_leader_has_alone_is_cut() {
+async fn deposed_leader_truncates_its_uncommitted_records() {
     let cluster = Cluster::start().await;
     let topic = cluster.create("flights", 1, &[("min.insync.replicas", "2")]).await;
     let id = partition(topic, 0);
@@ -472,7 +473,7 @@ async fn what_a_deposed_leader_has_alone_is_cut() {
     // Fence the leader. Its successor does not have the record.
     let epoch = cluster.metadata.image().broker(BrokerId(old)).expect("registered").epoch;
     cluster.metadata.ask(Request::FenceBroker { broker: BrokerId(old), epoch }).expect("fenced");
-    let answer = timeout(PATIENCE, lost.recv()).await.expect("in time").expect("answered");
+    let answer = timeout(TIMEOUT, lost.recv()).await.expect("in time").expect("answered");
     assert_eq!(answer.map(|ack| ack.base_offset).map_err(|error| error.code), Err(ErrorCode::LeadershipLost));
     let handle = cluster.leading(id).await;
     assert_ne!(cluster.leader(id), Some(old));
@@ -489,7 +490,7 @@ async fn what_a_deposed_leader_has_alone_is_cut() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn too_few_in_sync_replicas_take_nothing_and_a_laggard_leaves_and_returns() {
+async fn lagging_follower_shrinks_the_isr_and_blocks_writes_until_it_returns() {
     let mut cluster = Cluster::start().await;
     cluster.replica_lag = Duration::from_millis(700);
     for id in 0..3 {
@@ -505,11 +506,11 @@ async fn too_few_in_sync_replicas_take_nothing_and_a_laggard_leaves_and_returns(
     cluster.brokers[&follower].peers.close().await;
     let mut waiting = send(&handle, "two", Acks::All).await;
     cluster.until("the laggard left", |cluster| cluster.in_sync(id) == 2).await;
-    cluster.until("the leader publishes it", |_| !handle.standing().has_enough_replicas).await;
+    cluster.until("the leader publishes it", |_| !handle.role().has_enough_replicas).await;
     assert_eq!(produce(&handle, "three").await, Err(ErrorCode::NotEnoughReplicas));
     cluster.crash(follower).await;
     cluster.start_broker(follower).await;
-    let answer = timeout(PATIENCE, waiting.recv()).await.expect("in time").expect("answered");
+    let answer = timeout(TIMEOUT, waiting.recv()).await.expect("in time").expect("answered");
     assert_eq!(answer.expect("committed in the end").base_offset, Offset(1));
     cluster.until_same(id).await;
 }

@@ -40,7 +40,9 @@ impl Cluster {
 
     fn reassign(&self, id: TopicPartition, replicas: &[u32]) {
         let replicas = Some(replicas.iter().copied().map(BrokerId).collect());
-        self.metadata.ask(Request::Reassign(Reassign { partition: id, replicas })).expect("the request is accepted");
+        self.metadata
+            .ask(Request::Reassign(Reassign { partition: id, replicas }))
+            .expect("the request is accepted");
     }
 
     async fn until_replicas(&self, id: TopicPartition, expected: &[u32]) {
@@ -112,7 +114,7 @@ async fn the_removal_of_a_moved_replica_is_tried_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_comes_back_in_its_grace_period_goes_on_with_what_it_has() {
+async fn replica_reassigned_back_in_its_grace_period_keeps_its_log() {
     let mut cluster = Cluster::start().await;
     cluster.deletion_grace = Duration::from_secs(3600);
     for id in 0..3 {

@@ -34,7 +34,7 @@ impl Cluster {
                 sleep(Duration::from_millis(5)).await;
             }
         };
-        timeout(3 * PATIENCE, churn).await.expect("every replica drops it");
+        timeout(3 * TIMEOUT, churn).await.expect("every replica drops it");
     }
 }
 

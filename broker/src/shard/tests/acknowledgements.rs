@@ -47,7 +47,7 @@ fn no_acknowledgement_leaves_before_the_sync_that_covers_it() {
 }
 
 #[test]
-fn an_acknowledgement_tells_where_the_batch_is() {
+fn ack_carries_offset_time_and_epoch() {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
@@ -67,7 +67,7 @@ fn an_acknowledgement_tells_where_the_batch_is() {
 }
 
 #[test]
-fn a_round_is_one_write_and_one_sync_whoever_it_is_for() {
+fn streams_share_one_write_and_one_sync_per_round() {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut streams: Vec<Stream> = (0..16).map(|_| Stream::new(Acks::All)).collect();
     rig.disk.take_trace();
@@ -110,7 +110,7 @@ fn acks_leader_waits_for_the_leaders_disk_and_acks_none_for_nothing() {
 }
 
 #[test]
-fn under_interval_the_answer_comes_at_once_and_the_sync_at_its_time() {
+fn interval_mode_acks_at_once_and_syncs_later() {
     let mut rig = Rig::warm(interval());
     rig.advance(Duration::from_millis(500));
     rig.round([]);
@@ -139,7 +139,7 @@ fn under_interval_the_answer_comes_at_once_and_the_sync_at_its_time() {
 }
 
 #[test]
-fn what_is_written_during_an_interval_sync_gets_one_of_its_own() {
+fn append_during_an_interval_sync_schedules_another() {
     let mut rig = Rig::warm(interval());
     rig.advance(Duration::from_millis(500));
     rig.round([]);
@@ -156,7 +156,7 @@ fn what_is_written_during_an_interval_sync_gets_one_of_its_own() {
 }
 
 #[test]
-fn changing_the_mode_takes_effect_on_what_waits() {
+fn changing_the_sync_mode_applies_to_pending_batches() {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
@@ -231,7 +231,7 @@ fn surviving_end_if_any(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u6
 /// A broker whose clock is days behind may be elected before the clock is verified. Records stamped by it
 /// would be deleted by retention.
 #[test]
-fn batches_wait_for_the_first_verdict_on_the_clock_and_get_the_time_by_it() {
+fn appends_wait_until_the_wall_clock_is_verified() {
     let mut rig = Rig::warm(TopicConfig::default());
     let (mut stream, end) = (Stream::new(Acks::All), rig.handle().reader().end_offset());
     rig.now.awaits_verdict = true;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 
-use super::suspects::{OTHER, asked, replicated};
+use super::suspects::{OTHER, last_follow, replicated};
 use super::*;
 
 const BYTES_PER_SECOND: u64 = 100_000;
@@ -50,17 +50,18 @@ impl Follower {
         });
         let uplink = uplink.expect("it follows");
         rig.apply(Event::LinkUp { leader: OTHER });
-        let asked = asked(&uplink).expect("it asks");
+        let asked = last_follow(&uplink).expect("it asks");
         assert_eq!(asked.credit, 0, "the initial credit is rate limited too");
         let slot = asked.slot;
         let mut follower = Follower { rig, uplink, slot };
         let (from, high_watermark, log_start) = (Offset::ZERO, Offset::ZERO, Offset::ZERO);
-        follower.told(LeaderMessage::Accepted { slot, from, high_watermark, log_start }, Vec::new());
+        follower
+            .on_leader_message(LeaderMessage::Accepted { slot, from, high_watermark, log_start }, Vec::new());
         follower
     }
 
-    fn told(&mut self, message: LeaderMessage, frames: Vec<Bytes>) {
-        self.rig.apply(Event::Told { leader: OTHER, message, frames: Fetched(frames) });
+    fn on_leader_message(&mut self, message: LeaderMessage, frames: Vec<Bytes>) {
+        self.rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames(frames) });
         self.rig.run_all();
     }
 
@@ -69,7 +70,10 @@ impl Follower {
         let bytes: usize = frames.iter().map(Bytes::len).sum();
         let (high_watermark, log_start) = (Offset::ZERO, Offset::ZERO);
         let (slot, length) = (self.slot, bytes as u32);
-        self.told(LeaderMessage::Frames { slot, length, high_watermark, log_start }, frames.to_vec());
+        self.on_leader_message(
+            LeaderMessage::Frames { slot, length, high_watermark, log_start },
+            frames.to_vec(),
+        );
         bytes as u64
     }
 
@@ -90,7 +94,7 @@ impl Follower {
 }
 
 #[test]
-fn a_copy_takes_as_long_as_its_pace_wants() {
+fn catch_up_obeys_the_rate_limit() {
     let frames = frames(8);
     let mut follower = Follower::start(paced());
     let began = follower.rig.now.time;
@@ -114,7 +118,7 @@ fn a_copy_takes_as_long_as_its_pace_wants() {
 }
 
 #[test]
-fn who_is_in_sync_or_has_no_pace_goes_on_at_once() {
+fn in_sync_or_unlimited_follower_grants_credit_at_once() {
     let frames = frames(9);
     for (is_counted, config) in [(true, paced()), (false, TopicConfig::default())] {
         let mut follower = Follower::start(paced());

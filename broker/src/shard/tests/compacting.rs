@@ -40,9 +40,10 @@ impl Rig {
     }
 
     /// Opens and fills a second partition.
-    fn fill_other(&mut self, config: TopicConfig) -> Arc<Shared> {
+    fn fill_other(&mut self, config: TopicConfig) -> Arc<SharedPartition> {
         let (queue, _) = mpsc::channel(1);
-        let shared = Arc::new(Shared::new(OTHER, false, queue, alone(LeaderEpoch(1)), Arc::new(config)));
+        let shared =
+            Arc::new(SharedPartition::new(OTHER, false, queue, alone(LeaderEpoch(1)), Arc::new(config)));
         self.apply(Event::Open(shared.clone()));
         self.run_all();
         self.fill_partition(OTHER);
@@ -88,7 +89,7 @@ fn compacted(cleanup: CleanupPolicy) -> TopicConfig {
 }
 
 #[test]
-fn a_log_is_compacted_in_its_turn_while_records_are_taken() {
+fn compaction_runs_alongside_appends() {
     for cleanup in [CleanupPolicy::Compact, CleanupPolicy::CompactAndDelete] {
         let mut rig = Rig::warm(compacted(cleanup));
         rig.fill();
@@ -145,7 +146,7 @@ fn without_the_policy_nothing_is_compacted_and_with_it_nothing_is_deleted() {
 }
 
 #[test]
-fn damage_that_compaction_comes_to_is_damage() {
+fn damage_found_by_compaction_marks_the_log_corrupt() {
     let mut rig = Rig::warm(compacted(CleanupPolicy::Compact));
     rig.fill();
     let dir = store(&rig.disk).partition_dir(PARTITION);
@@ -165,7 +166,7 @@ fn damage_that_compaction_comes_to_is_damage() {
 }
 
 #[test]
-fn a_shard_that_closes_gives_up_what_it_compacts() {
+fn closing_cancels_compaction() {
     for parts in 0..8 {
         let mut rig = Rig::warm(compacted(CleanupPolicy::Compact));
         rig.fill();

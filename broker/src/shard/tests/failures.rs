@@ -32,7 +32,7 @@ fn small_disk() -> Rig {
 }
 
 #[test]
-fn a_full_disk_refuses_and_reads_go_on_and_space_ends_it() {
+fn full_disk_rejects_writes_until_there_is_space() {
     let mut rig = small_disk();
     let written = fill(&mut rig, &mut Stream::new(Acks::All));
     assert_eq!(*rig.handle().state(), PartitionState::DiskFull);
@@ -52,29 +52,29 @@ fn a_full_disk_refuses_and_reads_go_on_and_space_ends_it() {
 }
 
 #[test]
-fn a_full_disk_is_said_once_and_its_end_too() {
+fn full_disk_and_its_end_are_logged_once() {
     let mut rig = small_disk();
-    let heard = Heard::default();
+    let logged = LogRecorder::default();
     // With a single subscriber, a thread without one that logs first disables that call site for all threads.
-    let _other = tracing::Dispatch::new(Heard::default());
-    let _hearing = tracing::subscriber::set_default(heard.clone());
+    let _other = tracing::Dispatch::new(LogRecorder::default());
+    let _guard = tracing::subscriber::set_default(logged.clone());
     fill(&mut rig, &mut Stream::new(Acks::All));
     for _ in 0..5 {
         rig.produce(&Stream::new(Acks::All), &"x".repeat(60_000));
         rig.run_all();
     }
-    assert_eq!(heard.take(), [Level::WARN, Level::ERROR], "the first refusal of the disk, and of produce");
+    assert_eq!(logged.take(), [Level::WARN, Level::ERROR], "the first refusal of the disk, and of produce");
 
     rig.disk.set_capacity(None);
     for _ in 0..3 {
         rig.produce(&Stream::new(Acks::All), &"x".repeat(60_000));
         rig.run_all();
     }
-    assert_eq!(heard.take(), [Level::INFO]);
+    assert_eq!(logged.take(), [Level::INFO]);
 }
 
 #[test]
-fn a_stream_that_was_refused_gets_nothing_appended_any_more() {
+fn stream_appends_nothing_after_an_error() {
     let (mut rig, mut stream) = (small_disk(), Stream::new(Acks::All));
     fill(&mut rig, &mut stream);
     rig.disk.set_capacity(None);
@@ -97,7 +97,7 @@ fn a_stream_that_was_refused_gets_nothing_appended_any_more() {
 }
 
 #[test]
-fn a_stream_without_acknowledgements_is_refused_once() {
+fn acks_none_stream_gets_one_error() {
     let mut rig = small_disk();
     fill(&mut rig, &mut Stream::new(Acks::All));
     let mut stream = Stream::new(Acks::None);
@@ -110,7 +110,7 @@ fn a_stream_without_acknowledgements_is_refused_once() {
 }
 
 #[test]
-fn a_refusal_waits_behind_the_acknowledgements_before_it() {
+fn error_is_sent_after_earlier_acks() {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.disk.set_capacity(Some(300_000));
@@ -118,8 +118,8 @@ fn a_refusal_waits_behind_the_acknowledgements_before_it() {
     assert_eq!(rig.job_kinds(), [JobKind::Sync]);
     rig.produce(&stream, &"x".repeat(400_000));
     while rig.job_kinds().len() > 1 {
-        let upkeep = rig.job_kinds().iter().position(|kind| *kind != JobKind::Sync).expect("two jobs differ");
-        rig.run(upkeep);
+        let other = rig.job_kinds().iter().position(|kind| *kind != JobKind::Sync).expect("two jobs differ");
+        rig.run(other);
     }
     assert_eq!(stream.outcomes(), [], "the first is not on disk yet");
     rig.run_all();
@@ -127,7 +127,7 @@ fn a_refusal_waits_behind_the_acknowledgements_before_it() {
 }
 
 #[test]
-fn after_a_failed_sync_nothing_is_written_and_nobody_is_acknowledged() {
+fn failed_sync_stops_writes_and_acks() {
     let mut rig = Rig::warm(TopicConfig::default());
     let (mut stream, mut other) = (Stream::new(Acks::All), Stream::new(Acks::Leader));
     rig.produce(&stream, "one");
@@ -152,35 +152,35 @@ fn after_a_failed_sync_nothing_is_written_and_nobody_is_acknowledged() {
 
 /// A replica that has lost its leadership gets no appends that would find the room.
 #[test]
-fn a_log_without_room_looks_for_it_though_nobody_appends() {
+fn full_log_finds_space_without_appends() {
     let mut rig = small_disk();
     fill(&mut rig, &mut Stream::new(Acks::All));
-    assert_eq!(rig.shard.trouble(), Some(Trouble::DiskFull));
+    assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     rig.advance(RETENTION_INTERVAL);
     rig.round([]);
     rig.run_all();
-    assert_eq!(rig.shard.trouble(), Some(Trouble::DiskFull), "there still is none");
+    assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull), "there still is none");
 
     rig.disk.set_capacity(None);
     rig.advance(RETENTION_INTERVAL);
     rig.round([]);
     rig.run_all();
-    assert_eq!((rig.shard.trouble(), &*rig.handle().state()), (None, &PartitionState::Online));
+    assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
 }
 
 /// Otherwise the broker would give up its leaderships until a restart.
 #[test]
-fn a_damaged_log_lacks_no_room() {
+fn damage_clears_the_write_blocker() {
     let mut rig = small_disk();
     fill(&mut rig, &mut Stream::new(Acks::All));
-    assert_eq!(rig.shard.trouble(), Some(Trouble::DiskFull));
+    assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     rig.apply(Event::Damaged { partition: PARTITION, what: "a test says so".to_owned() });
     rig.run_all();
-    assert_eq!(rig.shard.trouble(), None);
+    assert_eq!(rig.shard.write_blocker(), None);
 }
 
 #[test]
-fn a_lack_of_descriptors_is_said_by_its_name_and_ends_by_itself() {
+fn descriptor_shortage_is_named_and_recovers() {
     let mut rig = Rig::warm(TopicConfig::default());
     rig.disk.inject(Fault::FewDescriptors { count: 0 });
     let mut stream = Stream::new(Acks::All);
@@ -189,14 +189,14 @@ fn a_lack_of_descriptors_is_said_by_its_name_and_ends_by_itself() {
     assert_eq!(stream.outcomes(), [Err(ErrorCode::Unavailable)]);
     let PartitionState::Exhausted { what } = (*rig.handle().state()).clone() else { panic!("it is known") };
     assert!(what.contains("open files"), "{what}");
-    assert_eq!(rig.shard.trouble(), Some(Trouble::Exhausted));
+    assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::Exhausted));
     assert!(!rig.shared.is_suspect(), "nothing is lost");
 
     rig.disk.heal();
     rig.advance(RETENTION_INTERVAL);
     rig.round([]);
     rig.run_all();
-    assert_eq!((rig.shard.trouble(), &*rig.handle().state()), (None, &PartitionState::Online));
+    assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
 }
 
 /// Returns a rig that has recovered from a sync that found no space. `is_cache_lost` drops the page cache
@@ -208,11 +208,11 @@ fn healed(is_cache_lost: bool) -> Rig {
     rig.disk.set_full_when_synced(true);
     rig.run_all();
     assert_eq!(stream.outcomes(), [Err(ErrorCode::StorageFailed)]);
-    assert_eq!(rig.shard.trouble(), Some(Trouble::DiskFull));
+    assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     rig.advance(RETENTION_INTERVAL);
     rig.round([]);
     rig.run_all();
-    assert_eq!(rig.shard.trouble(), Some(Trouble::DiskFull), "there still is none");
+    assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull), "there still is none");
     assert_eq!(rig.read(), [0], "reads continue");
 
     rig.disk.set_full_when_synced(false);
@@ -222,13 +222,13 @@ fn healed(is_cache_lost: bool) -> Rig {
     rig.advance(RETENTION_INTERVAL);
     rig.round([]);
     rig.run_all();
-    assert_eq!((rig.shard.trouble(), &*rig.handle().state()), (None, &PartitionState::Online));
+    assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
     rig
 }
 
 /// The log must continue in new files: in the old ones, a power loss could remove acknowledged records.
 #[test]
-fn a_log_without_other_replicas_goes_on_by_itself_after_a_sync_that_found_no_space() {
+fn only_replica_recovers_from_a_sync_without_space() {
     for is_cache_lost in [false, true] {
         let mut rig = healed(is_cache_lost);
         let mut stream = Stream::new(Acks::All);
@@ -250,7 +250,7 @@ fn a_log_without_other_replicas_goes_on_by_itself_after_a_sync_that_found_no_spa
 }
 
 #[test]
-fn a_failed_log_opened_without_room_is_read_until_there_is_some() {
+fn log_opened_on_a_full_disk_is_read_only_until_there_is_space() {
     let mut rig = Rig::warm(TopicConfig::default());
     for _ in 0..2 {
         rig.produce(&Stream::new(Acks::All), "committed");
@@ -262,7 +262,7 @@ fn a_failed_log_opened_without_room_is_read_until_there_is_some() {
     rig.disk.kill();
     let mut rig = Rig::on(rig.disk.clone(), TopicConfig::default());
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
-    assert_eq!(rig.shard.trouble(), Some(Trouble::DiskFull));
+    assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     assert!(!rig.read().is_empty());
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "too early");
@@ -273,7 +273,7 @@ fn a_failed_log_opened_without_room_is_read_until_there_is_some() {
     rig.advance(RETENTION_INTERVAL);
     rig.round([]);
     rig.run_all();
-    assert_eq!((rig.shard.trouble(), &*rig.handle().state()), (None, &PartitionState::Online));
+    assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "taken");
     rig.run_all();
@@ -305,7 +305,7 @@ fn a_failed_partition_closes_but_not_cleanly() {
 }
 
 #[test]
-fn a_damaged_log_reads_what_is_intact_and_takes_nothing() {
+fn damaged_log_serves_intact_records_and_rejects_writes() {
     let mut rig = Rig::warm(TopicConfig::default());
     let stream = Stream::new(Acks::All);
     for _ in 0..8 {
@@ -362,7 +362,7 @@ fn damage_found_by_a_reader_stops_produce_and_the_clean_close() {
 }
 
 #[test]
-fn damage_found_in_a_log_closed_clean_before_takes_the_mark_off() {
+fn damage_removes_the_clean_marker() {
     let close = |rig: &mut Rig| {
         let (done, mut closed) = oneshot::channel();
         rig.apply(Event::Close { done });
@@ -383,10 +383,15 @@ fn damage_found_in_a_log_closed_clean_before_takes_the_mark_off() {
 }
 
 #[tokio::test]
-async fn a_handle_tells_the_shard_of_damage_before_the_client() {
+async fn handle_reports_damage_to_the_shard_before_the_client() {
     let (queue, mut events) = mpsc::channel(1);
-    let shared =
-        Shared::new(PARTITION, false, queue, alone(LeaderEpoch(1)), Arc::new(TopicConfig::default()));
+    let shared = SharedPartition::new(
+        PARTITION,
+        false,
+        queue,
+        alone(LeaderEpoch(1)),
+        Arc::new(TopicConfig::default()),
+    );
     let handle = PartitionHandle::of(Arc::new(shared));
     let error = ReadError::Corrupt {
         offset: Offset(7),
@@ -403,7 +408,7 @@ async fn a_handle_tells_the_shard_of_damage_before_the_client() {
 }
 
 #[test]
-fn a_log_that_the_system_refused_to_open_is_opened_once_it_can_be() {
+fn failed_open_is_retried() {
     let disk = SimDisk::new(1);
     let mut rig = Rig::unopened(disk, TopicConfig::default(), LeaderEpoch(1));
     rig.disk.inject(Fault::FewDescriptors { count: 0 });
@@ -426,7 +431,7 @@ fn a_log_that_the_system_refused_to_open_is_opened_once_it_can_be() {
 }
 
 #[test]
-fn a_damaged_manifest_is_told_as_damage_that_no_retry_mends() {
+fn damaged_manifest_is_a_non_retriable_error() {
     let mut rig = Rig::warm(TopicConfig::default());
     let (done, _closed) = oneshot::channel();
     rig.apply(Event::Close { done });
@@ -442,7 +447,7 @@ fn a_damaged_manifest_is_told_as_damage_that_no_retry_mends() {
 }
 
 #[test]
-fn metadata_older_than_the_log_is_told_and_reads_go_on() {
+fn outdated_metadata_blocks_writes_but_not_reads() {
     let rig = Rig::warm(TopicConfig::default());
     rig.disk.kill();
     rig.disk.heal();
@@ -481,7 +486,7 @@ fn metadata_that_catches_up_with_the_log_ends_the_wait() {
 }
 
 #[test]
-fn a_replica_that_is_behind_on_leaderships_is_not_distrusted_for_it() {
+fn outdated_replica_is_not_reported_as_suspect() {
     let rig = Rig::warm(TopicConfig::default());
     rig.disk.kill();
     rig.disk.heal();
@@ -509,16 +514,16 @@ fn a_replica_that_is_behind_on_leaderships_is_not_distrusted_for_it() {
 
 /// Records the levels of the messages logged on its thread.
 #[derive(Debug, Clone, Default)]
-struct Heard(Arc<Mutex<Vec<Level>>>);
+struct LogRecorder(Arc<Mutex<Vec<Level>>>);
 
-impl Heard {
+impl LogRecorder {
     /// Takes the levels logged since the last call.
     fn take(&self) -> Vec<Level> {
         std::mem::take(&mut *self.0.lock().expect("not poisoned"))
     }
 }
 
-impl Subscriber for Heard {
+impl Subscriber for LogRecorder {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         *metadata.level() <= Level::INFO
     }
@@ -574,5 +579,5 @@ fn a_log_that_can_add_no_segment_names_that_limit() {
     }
     let error = stream.answers().into_iter().find_map(Result::err).expect("one segment holds no more");
     assert!(error.message.contains("limit of 65536 segments") && error.code.is_retriable(), "{error:?}");
-    assert_eq!(rig.shard.trouble(), None);
+    assert_eq!(rig.shard.write_blocker(), None);
 }

@@ -59,7 +59,7 @@ impl Rig {
 /// Removing a replica starts a new leader epoch. A leader that stays must not report batches as lost that it
 /// goes on to commit.
 #[test]
-fn who_leads_on_acknowledges_what_it_appended_before() {
+fn reelected_leader_acks_batches_of_the_previous_epoch() {
     let mut rig = Rig::leading_three();
     let (mut stream, mut other) = (Stream::new(Acks::All), Stream::new(Acks::All));
     let late = rig.request(&stream, "third");
@@ -67,7 +67,7 @@ fn who_leads_on_acknowledges_what_it_appended_before() {
     rig.produce(&other, "second");
     rig.run_all();
     rig.assign(led(3, &[OTHER]));
-    assert!(rig.handle().standing().is_leading);
+    assert!(rig.handle().role().is_leading);
     // This stream is of the previous epoch. Its batch is rejected, after the stream's pending reply.
     rig.apply(late);
     rig.follows_with_all(2, 2);
@@ -84,7 +84,7 @@ fn who_leads_on_acknowledges_what_it_appended_before() {
 }
 
 #[test]
-fn what_waits_for_space_when_a_leadership_ends_is_refused_once_and_in_its_turn() {
+fn queued_batches_are_rejected_in_order_when_the_epoch_ends() {
     let mut rig = Rig::leading_three();
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "appended");
@@ -105,19 +105,19 @@ fn what_waits_for_space_when_a_leadership_ends_is_refused_once_and_in_its_turn()
 
 /// After a new registration, another broker may have led in between.
 #[test]
-fn what_was_appended_in_another_registration_is_not_acknowledged() {
+fn batches_of_an_earlier_broker_epoch_are_not_acked() {
     let mut rig = Rig::leading_three();
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "first");
     rig.run_all();
-    let mut anew = led(3, &[OTHER]);
-    anew.broker_epoch = 2;
-    rig.assign(anew);
+    let mut restarted = led(3, &[OTHER]);
+    restarted.broker_epoch = 2;
+    rig.assign(restarted);
     assert_eq!(stream.outcomes(), [Err(ErrorCode::LeadershipLost)]);
 }
 
 #[test]
-fn what_another_leads_on_with_is_lost_here() {
+fn pending_batches_fail_when_another_broker_leads() {
     let mut rig = Rig::leading_three();
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "first");
@@ -130,13 +130,13 @@ fn what_another_leads_on_with_is_lost_here() {
 
 /// A follower with a catch-up rate limit starts without credit.
 #[test]
-fn a_follower_without_credit_is_answered_and_sent_nothing_before_it_grants_some() {
+fn follower_without_credit_is_accepted_but_gets_no_frames() {
     let mut rig = Rig::leading_three();
     rig.produce(&Stream::new(Acks::All), "first");
     rig.run_all();
     let link = Arc::new(Downlink::new(OTHER));
     let (mut requests, mut feed) = (Requests::new(Arc::clone(&link)), Feed::new(link));
-    let mut heard = |rig: &mut Rig, message| {
+    let mut exchange = |rig: &mut Rig, message| {
         let events = requests.take(message, 1, |_| 0).expect("it follows one partition");
         events.into_iter().for_each(|(_, event)| rig.apply(event));
         rig.run_all();
@@ -144,19 +144,19 @@ fn a_follower_without_credit_is_answered_and_sent_nothing_before_it_grants_some(
         std::iter::from_fn(|| feed.next()).collect::<Vec<_>>()
     };
     let asked = Follow { credit: 0, last_epoch: None, ..follow(2, 1, Offset::ZERO) };
-    let sent = heard(&mut rig, FollowerMessage::Follow(asked));
+    let sent = exchange(&mut rig, FollowerMessage::Follow(asked));
     let accepted = |next: &Next| matches!(next, Next::Send { message: LeaderMessage::Accepted { .. }, .. });
     assert!(sent.len() == 1 && accepted(&sent[0]), "{sent:?}");
     let ends = (Offset::ZERO, Offset::ZERO);
     let granted = Progress { slot: asked.slot, credit: 10_000, log_end: ends.0, durable_end: ends.1 };
-    let sent = heard(&mut rig, FollowerMessage::Progress(vec![granted]));
+    let sent = exchange(&mut rig, FollowerMessage::Progress(vec![granted]));
     let frames = |next: &Next| matches!(next, Next::Send { message: LeaderMessage::Frames { .. }, .. });
     assert!(sent.iter().any(frames), "{sent:?}");
 }
 
 /// The logs have not been compared for the next epoch.
 #[test]
-fn what_was_accepted_in_one_leadership_is_not_sent_in_the_next() {
+fn follow_request_ends_with_its_leader_epoch() {
     let mut rig = Rig::leading_three();
     let link = Arc::new(Downlink::new(OTHER));
     link.grant([(1, 1 << 20)].into_iter());
@@ -184,13 +184,13 @@ fn a_replica_whose_sync_found_no_space_is_opened_again_as_after_a_crash() {
     rig.disk.set_full_when_synced(true);
     rig.run_all();
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
-    assert_eq!(rig.shard.trouble(), Some(Trouble::DiskFull));
+    assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     rig.advance(RETENTION_INTERVAL);
     rig.round([]);
     assert_eq!(rig.read(), [0], "what is committed can be read meanwhile");
     rig.run_all();
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }), "it would fail again");
-    assert_eq!((rig.read(), rig.shard.trouble()), (vec![0], Some(Trouble::DiskFull)));
+    assert_eq!((rig.read(), rig.shard.write_blocker()), (vec![0], Some(WriteBlocker::DiskFull)));
 
     rig.disk.set_full_when_synced(false);
     rig.advance(RETENTION_INTERVAL);
@@ -201,13 +201,13 @@ fn a_replica_whose_sync_found_no_space_is_opened_again_as_after_a_crash() {
     rig.advance(RETENTION_INTERVAL);
     rig.round([]);
     rig.run_all();
-    assert_eq!(rig.shard.trouble(), None);
+    assert_eq!(rig.shard.write_blocker(), None);
 }
 
 /// Otherwise the broker would give up its leaderships until a restart, although deleting topics has freed its
 /// disk.
 #[test]
-fn a_partition_that_is_removed_while_its_log_cannot_be_opened_lacks_nothing() {
+fn removing_a_failed_partition_clears_the_write_blocker() {
     for is_being_opened in [true, false] {
         let mut rig = Rig::leading_three();
         rig.produce(&Stream::new(Acks::All), "one");
@@ -218,10 +218,10 @@ fn a_partition_that_is_removed_while_its_log_cannot_be_opened_lacks_nothing() {
         if !is_being_opened {
             rig.run_all();
         }
-        assert_eq!(rig.shard.trouble(), Some(Trouble::DiskFull));
+        assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
         let (done, mut removed) = oneshot::channel();
         rig.apply(Event::Remove { partition: PARTITION, done });
         rig.run_all();
-        assert_eq!((removed.try_recv(), rig.shard.trouble()), (Ok(()), None));
+        assert_eq!((removed.try_recv(), rig.shard.write_blocker()), (Ok(()), None));
     }
 }

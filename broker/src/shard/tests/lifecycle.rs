@@ -11,7 +11,7 @@ fn removal() -> (Event, oneshot::Receiver<()>) {
 }
 
 #[test]
-fn closing_answers_what_was_taken_and_the_next_start_has_nothing_to_recover() {
+fn close_acks_appended_batches_and_leaves_a_clean_log() {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
@@ -47,12 +47,12 @@ fn a_shard_without_partitions_closes_at_once() {
     let (done, mut closed) = oneshot::channel();
     shard.apply(now, Event::Close { done }, &mut Vec::new());
     shard.write(now, &mut Vec::new());
-    shard.answer(&mut Vec::new());
+    shard.send_replies(&mut Vec::new());
     assert_eq!(closed.try_recv(), Ok(Closed::default()));
 }
 
 #[test]
-fn a_deleted_partition_is_let_go_of_when_its_jobs_are_back() {
+fn deleted_partition_is_released_after_its_jobs() {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
@@ -71,7 +71,7 @@ fn a_deleted_partition_is_let_go_of_when_its_jobs_are_back() {
 
 /// The topic is deleted while the replica is already being removed because it moved away.
 #[test]
-fn whoever_wants_a_partition_removed_is_told() {
+fn every_removal_request_is_confirmed() {
     let mut rig = Rig::warm(TopicConfig::default());
     rig.produce(&Stream::new(Acks::All), "one");
     let ((moved, mut is_moved), (deleted, mut is_deleted)) = (removal(), removal());
@@ -82,7 +82,7 @@ fn whoever_wants_a_partition_removed_is_told() {
 }
 
 #[test]
-fn a_partition_deleted_while_it_is_opened_is_let_go_of() {
+fn partition_deleted_while_opening_is_released() {
     let now = Now {
         time: Time::ZERO,
         timestamp: Timestamp(0),
@@ -94,7 +94,8 @@ fn a_partition_deleted_while_it_is_opened_is_let_go_of() {
     let disk = SimDisk::new(1);
     let mut shard = new_shard(now, store(&disk));
     let (queue, _events) = mpsc::channel(1);
-    let shared = Arc::new(Shared::new(PARTITION, false, queue, alone(LeaderEpoch(1)), Arc::default()));
+    let shared =
+        Arc::new(SharedPartition::new(PARTITION, false, queue, alone(LeaderEpoch(1)), Arc::default()));
     let mut tasks = Vec::new();
     shard.apply(now, Event::Open(shared), &mut tasks);
     let (event, mut removed) = removal();
@@ -103,12 +104,12 @@ fn a_partition_deleted_while_it_is_opened_is_let_go_of() {
     let (id, task) = tasks.pop().expect("the log is being opened");
     shard.apply(now, Event::Done(id, task.run()), &mut tasks);
     shard.write(now, &mut tasks);
-    shard.answer(&mut tasks);
+    shard.send_replies(&mut tasks);
     assert_eq!((removed.try_recv(), tasks.len()), (Ok(()), 0));
 }
 
 #[test]
-fn removing_what_is_not_held_is_done_at_once() {
+fn removing_an_unknown_partition_is_confirmed_at_once() {
     let mut rig = Rig::new(TopicConfig::default());
     let (event, mut removed) = removal();
     rig.apply(event);
@@ -120,7 +121,7 @@ fn removing_what_is_not_held_is_done_at_once() {
 }
 
 #[test]
-fn retention_moves_the_start_while_a_reader_keeps_what_it_holds() {
+fn retention_advances_the_log_start_and_keeps_read_slices_valid() {
     let config = TopicConfig {
         segment_bytes: 64 * 1024,
         retention: Some(Duration::from_secs(60)),
@@ -160,7 +161,7 @@ fn retention_moves_the_start_while_a_reader_keeps_what_it_holds() {
 }
 
 #[test]
-fn an_idle_log_goes_on_where_it_was() {
+fn idle_log_resumes_at_its_end_offset() {
     let mut rig = Rig::warm(TopicConfig::default());
     for _ in 0..3 {
         rig.advance(RETENTION_INTERVAL);
@@ -211,7 +212,8 @@ fn settings_that_change_while_the_log_is_opened_count() {
     };
     let mut shard = new_shard(now, store(&SimDisk::new(1)));
     let (queue, _events) = mpsc::channel(1);
-    let shared = Arc::new(Shared::new(PARTITION, false, queue, alone(LeaderEpoch(1)), Arc::default()));
+    let shared =
+        Arc::new(SharedPartition::new(PARTITION, false, queue, alone(LeaderEpoch(1)), Arc::default()));
     let mut tasks = Vec::new();
     shard.apply(now, Event::Open(shared.clone()), &mut tasks);
     let config = Arc::new(TopicConfig { message_bytes_max: 2048, ..TopicConfig::default() });
@@ -295,7 +297,7 @@ fn a_partition_that_closes_does_not_wake_the_shard_for_its_followers() {
 }
 
 #[test]
-fn a_failed_partition_wakes_nobody() {
+fn failed_partition_has_no_deadline() {
     let mut rig = overdue();
     rig.disk.inject(quire_storage::disk::Fault::SyncFails { nth: 1 });
     rig.run_all();

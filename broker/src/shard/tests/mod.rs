@@ -6,9 +6,9 @@ mod catching_up;
 mod compacting;
 mod failures;
 mod group_commit;
+mod inline_sync;
 mod leaderships;
 mod lifecycle;
-mod lone_sync;
 mod producers;
 mod scrubbing;
 mod suspects;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::stream::{Ack, Acks};
@@ -33,7 +33,7 @@ use quire_storage::{JobKind, Log, Residency};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::event::Closed;
-use super::handle::{PartitionHandle, Shared};
+use super::handle::{PartitionHandle, SharedPartition};
 use super::*;
 
 const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
@@ -48,7 +48,7 @@ struct Rig {
     now: Now,
     /// Tasks that have not run yet, oldest first.
     tasks: VecDeque<(TopicPartition, Task)>,
-    shared: Arc<Shared>,
+    shared: Arc<SharedPartition>,
     budget: Arc<Semaphore>,
     /// Keeps the handles' queue open. Nothing is sent through it.
     _queue: mpsc::Receiver<request::Request>,
@@ -130,7 +130,8 @@ impl Rig {
             awaits_verdict: false,
         };
         let (queue, _queue) = mpsc::channel(1);
-        let shared = Arc::new(Shared::new(PARTITION, false, queue, alone(leader_epoch), Arc::new(config)));
+        let shared =
+            Arc::new(SharedPartition::new(PARTITION, false, queue, alone(leader_epoch), Arc::new(config)));
         Rig {
             shard: new_shard(now, store),
             disk,
@@ -169,7 +170,7 @@ impl Rig {
             self.shard.apply(self.now, event, &mut tasks);
         }
         self.shard.write(self.now, &mut tasks);
-        self.shard.answer(&mut tasks);
+        self.shard.send_replies(&mut tasks);
         self.tasks.extend(tasks);
     }
 
@@ -186,7 +187,7 @@ impl Rig {
             batch: batch[..].into(),
             leader_epoch: self.handle().leader_epoch(),
             acks: stream.acks,
-            unknown_producer: Unknown::Refused,
+            unknown_producer: UnknownProducerPolicy::Reject,
             reply: stream.reply.clone().into(),
         };
         Event::Produce(PARTITION, request)

@@ -5,7 +5,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence};
 
-use super::suspects::{OTHER, asked, replicated};
+use super::suspects::{OTHER, last_follow, replicated};
 use super::*;
 
 fn producer(epoch: u16) -> ProducerIdentity {
@@ -34,7 +34,7 @@ impl Rig {
 }
 
 #[test]
-fn a_duplicate_is_answered_as_the_original_was() {
+fn duplicate_gets_the_original_ack() {
     let mut rig = Rig::warm(TopicConfig::default());
     let (mut first, mut again) = (Stream::new(Acks::All), Stream::new(Acks::All));
     rig.apply(rig.numbered(&first, 0, 0));
@@ -49,7 +49,7 @@ fn a_duplicate_is_answered_as_the_original_was() {
 
 /// The duplicate's acknowledgement also promises that the batch is committed.
 #[test]
-fn a_duplicate_of_what_is_not_committed_waits_for_it() {
+fn duplicate_of_an_uncommitted_batch_waits_for_the_commit() {
     let mut rig = Rig::warm(TopicConfig::default());
     let (mut lost, mut again) = (Stream::new(Acks::All), Stream::new(Acks::All));
     rig.apply(rig.numbered(&lost, 0, 0));
@@ -76,7 +76,7 @@ fn a_window_that_comes_twice_in_one_round_is_appended_once_and_in_order() {
 }
 
 #[test]
-fn a_gap_ends_its_stream_and_nothing_behind_it_is_appended() {
+fn sequence_gap_ends_the_stream() {
     let mut rig = Rig::warm(TopicConfig::default());
     let (mut stream, mut other) = (Stream::new(Acks::All), Stream::new(Acks::All));
     let events = [0, 2, 1]
@@ -95,7 +95,7 @@ fn a_gap_ends_its_stream_and_nothing_behind_it_is_appended() {
 }
 
 #[test]
-fn who_was_shut_out_or_is_unknown_is_told_so() {
+fn fenced_and_unknown_producers_are_rejected() {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.apply(rig.numbered(&stream, 0, 5));
@@ -114,7 +114,7 @@ fn who_was_shut_out_or_is_unknown_is_told_so() {
 /// The broker is killed with acknowledgements in flight. Batches that survived are duplicates, and the others
 /// can be resent.
 #[test]
-fn a_restart_knows_what_its_log_tells() {
+fn restart_rebuilds_producer_state_from_the_log() {
     let mut rig = Rig::warm(TopicConfig::default());
     let stream = Stream::new(Acks::All);
     rig.round((0..10).map(|sequence| rig.numbered(&stream, 0, sequence)).collect::<Vec<_>>());
@@ -130,7 +130,7 @@ fn a_restart_knows_what_its_log_tells() {
 
 /// A producer retries after retention has deleted its batches, and again after a restart.
 #[test]
-fn a_duplicate_of_what_retention_deleted_is_answered_as_the_original_was() {
+fn duplicate_of_a_deleted_batch_gets_the_original_ack() {
     let config = TopicConfig {
         segment_bytes: 64 * 1024,
         retention: Some(Duration::from_secs(60)),
@@ -177,7 +177,7 @@ fn places(stream: &mut Stream) -> Vec<Result<(Offset, Timestamp, Chain), ErrorCo
 
 /// A failed append must not make its retry a duplicate.
 #[test]
-fn what_the_disk_refused_can_be_sent_again() {
+fn batch_rejected_by_a_full_disk_can_be_retried() {
     let mut rig = Rig::warm(TopicConfig::default());
     let large = vec![0u8; 600 * 1024];
     let free = rig.disk.clone();
@@ -213,7 +213,7 @@ fn what_the_disk_refused_can_be_sent_again() {
 
 /// The next start loads the snapshot and replays the frames after it.
 #[test]
-fn a_clean_stop_stores_what_is_known() {
+fn clean_stop_stores_a_producer_snapshot() {
     let mut rig = Rig::warm(TopicConfig::default());
     let stream = Stream::new(Acks::All);
     rig.round((0..10).map(|sequence| rig.numbered(&stream, 0, sequence)).collect::<Vec<_>>());
@@ -240,32 +240,32 @@ fn a_clean_stop_stores_what_is_known() {
 /// while its log is being truncated or reset. When it leads again, the producer's retries of those batches
 /// must be appended.
 #[test]
-fn what_was_cut_while_the_broker_stopped_is_no_duplicate() {
+fn batch_truncated_during_shutdown_is_not_a_duplicate() {
     for is_dropped in [false, true] {
         let mut rig = Rig::warm(TopicConfig::default());
         rig.lead(Some(BrokerId(0)), 2, true);
-        let mut unanswered = Stream::new(Acks::All);
-        rig.round((0..3).map(|sequence| rig.numbered(&unanswered, 0, sequence)).collect::<Vec<_>>());
+        let mut pending = Stream::new(Acks::All);
+        rig.round((0..3).map(|sequence| rig.numbered(&pending, 0, sequence)).collect::<Vec<_>>());
         rig.run_all();
-        assert_eq!((unanswered.outcomes(), rig.read()), (vec![], vec![0]), "the other does not follow");
+        assert_eq!((pending.outcomes(), rig.read()), (vec![], vec![0]), "the other does not follow");
         rig.shard.take_outgoing();
         rig.lead(Some(OTHER), 3, !is_dropped);
         let Some(Outgoing::Connect(uplink)) = rig.shard.take_outgoing().pop() else { panic!("it follows") };
         rig.apply(Event::LinkUp { leader: OTHER });
-        let slot = asked(&uplink).expect("it asks with what it has").slot;
+        let slot = last_follow(&uplink).expect("it asks with what it has").slot;
         rig.apply(match is_dropped {
             true => Event::Damaged { partition: PARTITION, what: "a test says so".to_owned() },
             false => {
                 let message = LeaderMessage::Diverging { slot, epoch: LeaderEpoch(1), end: Offset(1) };
-                Event::Told { leader: OTHER, message, frames: Fetched::default() }
+                Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() }
             }
         });
         while !rig.job_kinds().contains(&JobKind::Cut) {
-            match asked(&uplink) {
+            match last_follow(&uplink) {
                 Some(Follow { slot, end, .. }) => {
                     let (from, high_watermark, log_start) = (end, end, Offset::ZERO);
                     let message = LeaderMessage::Accepted { slot, from, high_watermark, log_start };
-                    rig.apply(Event::Told { leader: OTHER, message, frames: Fetched::default() });
+                    rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() });
                 }
                 None => rig.run(0),
             }

@@ -39,7 +39,7 @@ fn filled() -> Rig {
 }
 
 #[test]
-fn nothing_is_read_again_unless_asked_for() {
+fn scrubbing_is_off_unless_enabled() {
     let mut rig = filled();
     assert!(!rig.scrub_step());
     rig.shard.scrub(rig.now, ScrubOptions { bytes_per_second: 0, ..OPTIONS });
@@ -47,7 +47,7 @@ fn nothing_is_read_again_unless_asked_for() {
 }
 
 #[test]
-fn a_round_is_as_fast_as_allowed_and_the_next_begins_in_its_time() {
+fn scrubbing_obeys_its_rate_and_interval() {
     let mut rig = filled();
     rig.shard.scrub(rig.now, OPTIONS);
     let bytes = rig.handle().reader().size_bytes() as f64;
@@ -63,7 +63,7 @@ fn a_round_is_as_fast_as_allowed_and_the_next_begins_in_its_time() {
 }
 
 #[test]
-fn damage_that_is_found_takes_the_only_replica_out_of_service_for_producers_alone() {
+fn damage_found_by_scrubbing_blocks_writes() {
     let mut rig = filled();
     let dir = store(&rig.disk).partition_dir(PARTITION);
     let names = rig.disk.list(&dir).expect("there");
@@ -82,7 +82,7 @@ fn damage_that_is_found_takes_the_only_replica_out_of_service_for_producers_alon
 }
 
 #[test]
-fn what_can_not_be_read_counts_as_damage_where_others_have_it() {
+fn read_error_is_damage_only_if_replicated() {
     let mut rig = filled();
     rig.shard.scrub(rig.now, OPTIONS);
     rig.disk.inject(quire_storage::disk::Fault::FewDescriptors { count: 0 });
@@ -108,7 +108,7 @@ fn what_can_not_be_read_counts_as_damage_where_others_have_it() {
         rig.scrub_round();
     }
     assert!(matches!(*rig.handle().state(), PartitionState::Corrupt { .. }));
-    assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::Distrust { partition: PARTITION }]));
+    assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION }]));
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
     assert_eq!(refused.outcomes(), [Err(ErrorCode::NotLeader)], "another may take it");

@@ -28,7 +28,7 @@ fn interval() -> TopicConfig {
 }
 
 /// Takes the last follow request.
-pub(super) fn asked(uplink: &Uplink) -> Option<Follow> {
+pub(super) fn last_follow(uplink: &Uplink) -> Option<Follow> {
     let follow = |message| match message {
         FollowerMessage::Follow(follow) => Some(follow),
         _ => None,
@@ -64,45 +64,45 @@ impl Rig {
     fn follow_to_the_end(&mut self, uplink: &Uplink) -> usize {
         let mut requests = 0;
         loop {
-            let Some(Follow { slot, end, .. }) = asked(uplink) else { return requests };
+            let Some(Follow { slot, end, .. }) = last_follow(uplink) else { return requests };
             requests += 1;
             let (from, high_watermark, log_start) = (end, end, Offset::ZERO);
             let message = LeaderMessage::Accepted { slot, from, high_watermark, log_start };
-            self.apply(Event::Told { leader: OTHER, message, frames: Fetched::default() });
+            self.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() });
             self.run_all();
         }
     }
 
-    fn distrusts(&mut self) -> bool {
-        self.shard.take_outgoing().iter().any(|outgoing| matches!(outgoing, Outgoing::Distrust { .. }))
+    fn reports_suspect(&mut self) -> bool {
+        self.shard.take_outgoing().iter().any(|outgoing| matches!(outgoing, Outgoing::ReportSuspect { .. }))
     }
 }
 
 /// A broker whose metadata is older than its logs cannot report the partition when it registers.
 #[test]
-fn who_may_lack_something_that_nobody_was_told_of_does_not_lead() {
+fn unreported_suspect_does_not_lead() {
     let mut rig = Rig::after_power_loss();
     assert!(rig.shared.is_suspect());
     rig.configure(replicated(Some(BrokerId(0)), 2, true));
-    assert!(!rig.handle().standing().is_leading && rig.distrusts());
+    assert!(!rig.handle().role().is_leading && rig.reports_suspect());
     // The controller has the report now, so its next election counts. There may be no other replica.
     rig.configure(replicated(None, 3, false));
     rig.configure(replicated(Some(BrokerId(0)), 4, true));
-    assert!(rig.handle().standing().is_leading && !rig.distrusts());
+    assert!(rig.handle().role().is_leading && !rig.reports_suspect());
 }
 
 #[test]
-fn who_told_what_may_be_missing_leads_when_it_is_asked_to() {
+fn reported_suspect_leads_when_elected() {
     let mut rig = Rig::after_power_loss();
     rig.configure(replicated(Some(OTHER), 2, false));
-    assert!(!rig.distrusts(), "the controller does not count on it");
+    assert!(!rig.reports_suspect(), "the controller does not count on it");
     rig.configure(replicated(Some(BrokerId(0)), 3, true));
-    assert!(rig.handle().standing().is_leading && !rig.distrusts());
+    assert!(rig.handle().role().is_leading && !rig.reports_suspect());
 }
 
 /// The target is not the replica's own earlier log end, which it may never reach again after a truncation.
 #[test]
-fn who_may_lack_something_has_caught_up_with_what_its_leader_has_committed() {
+fn suspect_catches_up_to_the_leaders_high_watermark() {
     let mut rig = Rig::warm(interval());
     rig.produce(&Stream::new(Acks::All), "no follower has this");
     rig.run_all();
@@ -112,7 +112,7 @@ fn who_may_lack_something_has_caught_up_with_what_its_leader_has_committed() {
     rig.configure(replicated(Some(OTHER), 2, true));
     let outgoing = rig.shard.take_outgoing();
     assert!(
-        outgoing.iter().any(|outgoing| matches!(outgoing, Outgoing::Distrust { .. })),
+        outgoing.iter().any(|outgoing| matches!(outgoing, Outgoing::ReportSuspect { .. })),
         "it is counted on"
     );
     let uplink = outgoing.into_iter().find_map(|outgoing| match outgoing {
@@ -121,20 +121,20 @@ fn who_may_lack_something_has_caught_up_with_what_its_leader_has_committed() {
     });
     let uplink = uplink.expect("it follows");
     rig.apply(Event::LinkUp { leader: OTHER });
-    let slot = asked(&uplink).expect("it asks with what it has").slot;
+    let slot = last_follow(&uplink).expect("it asks with what it has").slot;
     let message = LeaderMessage::Diverging { slot, epoch: LeaderEpoch(1), end: Offset(1) };
-    rig.apply(Event::Told { leader: OTHER, message, frames: Fetched::default() });
+    rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() });
     rig.run_all();
     assert_eq!(rig.handle().reader().end_offset(), Offset(1));
     assert_eq!(rig.follow_to_the_end(&uplink), 1);
     rig.configure(replicated(Some(BrokerId(0)), 3, true));
-    assert!(rig.handle().standing().is_leading && !rig.distrusts());
+    assert!(rig.handle().role().is_leading && !rig.reports_suspect());
 }
 
 /// A log that is reset before it has any file stores no suspicion on disk, but its in-memory one must end
 /// too.
 #[test]
-fn an_empty_log_that_began_anew_is_trusted_once_it_has_caught_up() {
+fn reset_empty_log_is_trusted_once_in_sync() {
     let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
     rig.shared.configure(Arc::new(replicated(Some(OTHER), 1, false)), Arc::default());
     rig.open();
@@ -151,14 +151,14 @@ fn an_empty_log_that_began_anew_is_trusted_once_it_has_caught_up() {
 
 /// Otherwise the partition would show as online, although its replica never follows the next leader.
 #[test]
-fn a_log_that_fails_while_nobody_leads_is_failed_and_reported() {
+fn log_failure_without_a_leader_is_reported() {
     let mut rig = Rig::warm(TopicConfig::default());
     rig.produce(&Stream::new(Acks::All), "its sync fails");
     let assignment = Arc::new(replicated(None, 2, true));
     rig.apply(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
-    assert!(!rig.distrusts());
+    assert!(!rig.reports_suspect());
     rig.disk.inject(Fault::SyncFails { nth: 1 });
     rig.run_all();
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }), "{:?}", rig.handle().state());
-    assert!(rig.shared.is_suspect() && rig.distrusts());
+    assert!(rig.shared.is_suspect() && rig.reports_suspect());
 }

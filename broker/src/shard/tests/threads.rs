@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::TimestampType;
 use quire_protocol::limits;
 use quire_storage::disk::{Disk, OpenMode, Operation};
@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::super::flush::Flushers;
 use super::super::health::DiskHealth;
-use super::super::router::Direct;
+use super::super::router::DirectSender;
 use super::*;
 use crate::clock::SystemClock;
 use crate::controller::raft::{
@@ -27,7 +27,7 @@ use crate::metadata_log::Metadata;
 use crate::replication::tests::SharedMetadata;
 
 /// The timeout for anything that a test waits for.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Gives the broker a new incarnation at each start.
 static STARTS: AtomicU8 = AtomicU8::new(1);
@@ -67,7 +67,7 @@ async fn open_metadata(disk: &SimDisk, clock: Arc<SystemClock>) -> Arc<RaftMetad
     });
     let metadata = metadata.await.expect("a sound log");
     metadata.found().await.expect("it is new, or was founded before");
-    metadata.lead_if_only_voter(PATIENCE).await;
+    metadata.lead_if_only_voter(TIMEOUT).await;
     Arc::new(metadata)
 }
 
@@ -149,7 +149,7 @@ async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
             batch: batch[..].into(),
             leader_epoch: handle.leader_epoch(),
             acks: Acks::All,
-            unknown_producer: Unknown::Refused,
+            unknown_producer: UnknownProducerPolicy::Reject,
             reply: reply.clone().into(),
         };
         handle.produce(request).await.expect("the shard runs");
@@ -160,7 +160,7 @@ async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
 }
 
 #[tokio::test]
-async fn topics_live_through_restarts_and_each_start_leads_anew() {
+async fn topics_survive_a_restart_with_a_new_leader_epoch() {
     let disk = SimDisk::new(5);
     let broker = Broker::start(&disk).await;
     let topic = broker.create("flights", 3).await;
@@ -253,19 +253,19 @@ async fn a_removal_that_failed_is_tried_again() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, failed).await.expect("the removal is tried");
+    timeout(TIMEOUT, failed).await.expect("the removal is tried");
     assert_eq!(broker.metadata.image().deleted_topics().len(), 1);
 
     disk.remove_dir(&in_the_way).expect("it is empty");
     let mut images = broker.metadata.changes();
     let confirmed = images.wait_for(|image| image.deleted_topics().len() == 0);
-    timeout(PATIENCE, confirmed).await.expect("in time").expect("it goes on");
+    timeout(TIMEOUT, confirmed).await.expect("in time").expect("it goes on");
     assert_eq!(disk.list(&PathBuf::from("/data/topics")).expect("it is there"), Vec::<String>::new());
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn a_log_that_is_gone_is_told_and_not_begun_anew() {
+async fn missing_log_is_an_error_and_is_not_recreated() {
     let disk = SimDisk::new(5);
     let broker = Broker::start(&disk).await;
     let topic = broker.create("flights", 2).await;
@@ -287,7 +287,7 @@ async fn a_log_that_is_gone_is_told_and_not_begun_anew() {
 }
 
 #[tokio::test]
-async fn what_comes_after_the_end_is_told_so() {
+async fn produce_after_close_gets_shutting_down() {
     let broker = Broker::start(&SimDisk::new(5)).await;
     let topic = broker.create("flights", 1).await;
     let handle = broker.find(topic, 0).expect("it is open");
@@ -302,7 +302,7 @@ async fn what_comes_after_the_end_is_told_so() {
         batch: batch[..].into(),
         leader_epoch: handle.leader_epoch(),
         acks: Acks::All,
-        unknown_producer: Unknown::Refused,
+        unknown_producer: UnknownProducerPolicy::Reject,
         reply: mpsc::channel(1).0.into(),
     };
     let refused = handle.produce(request).await.expect_err("the shard has ended");
@@ -311,7 +311,7 @@ async fn what_comes_after_the_end_is_told_so() {
 
 /// Otherwise the other logs would be recreated empty if they were lost.
 #[tokio::test]
-async fn what_can_not_be_opened_does_not_keep_others_from_being_known_to_be_held() {
+async fn unopenable_log_does_not_delay_recording_the_others() {
     let disk = SimDisk::new(5);
     let broker = Broker::retaining_every(&disk, Duration::from_millis(20)).await;
     let topic = broker.create("flights", 1).await;
@@ -324,12 +324,12 @@ async fn what_can_not_be_opened_does_not_keep_others_from_being_known_to_be_held
         image.topic(topic).is_some_and(|topic| topic.is_held(PartitionIndex(index), BrokerId(0)))
     };
     let mut changes = broker.metadata.changes();
-    let third = timeout(PATIENCE, changes.wait_for(|image| is_held(image, 2))).await.expect("in time");
+    let third = timeout(TIMEOUT, changes.wait_for(|image| is_held(image, 2))).await.expect("in time");
     assert!(!is_held(&third.expect("it goes on"), 1), "it is not there");
     assert_eq!(broker.find(topic, 1).err(), Some(ErrorCode::StorageFailed));
 
     disk.remove(&in_the_way).expect("it is a file");
-    timeout(PATIENCE, changes.wait_for(|image| is_held(image, 1)))
+    timeout(TIMEOUT, changes.wait_for(|image| is_held(image, 1)))
         .await
         .expect("in time")
         .expect("it goes on");
@@ -339,14 +339,13 @@ async fn what_can_not_be_opened_does_not_keep_others_from_being_known_to_be_held
 #[test]
 fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
     let health = DiskHealth::new(1, 1, Duration::from_secs(5), SharedMetadata::new());
-    let (queue, flushers) =
-        Flushers::start(1, 1, &ShardMetrics::none(), &health).expect("threads start");
+    let (queue, flushers) = Flushers::start(1, 1, &ShardMetrics::none(), &health).expect("threads start");
     let disk = SimDisk::new(1);
     let dir = PathBuf::from("/data");
     disk.create_dir_all(&dir).expect("the disk has room");
-    let back = |events| Direct { events, shard: std::thread::current() };
+    let back = |events| DirectSender { events, shard: std::thread::current() };
     // Block the only opener thread: its result is never received.
-    let (untaken, nobody) = crossbeam_channel::bounded(0);
+    let (untaken, receiver) = crossbeam_channel::bounded(0);
     let open = Task::Open {
         disk: Arc::new(disk.clone()),
         dir: dir.join("0"),
@@ -374,6 +373,6 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
     queue.submit(PARTITION, Task::Job(job), &back(events));
     let event = done.recv_timeout(Duration::from_secs(20)).expect("the job is done");
     assert!(matches!(event, Event::Done(PARTITION, TaskDone::Job(_))), "{event:?}");
-    drop((nobody, queue));
+    drop((receiver, queue));
     flushers.join();
 }

@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_broker::simulation::{
     Assignment, Closed, Downlink, Event, Feed, Limits, Now, Outcome, Outgoing, PartitionHandle,
-    PartitionState, ProduceReply, Requests, ScrubOptions, ScrubStep, Shard, ShardMetrics, Shared, SlowDisk,
-    Store, Task, Uplink, is_over, remove_topic,
+    PartitionState, ProduceReply, Requests, ScrubOptions, ScrubStep, Shard, ShardMetrics, SharedPartition,
+    SlowDisk, Store, Task, Uplink, may_remove_replica, remove_topic,
 };
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::proposals::{Entry, Input, Proposals};
@@ -118,7 +118,7 @@ pub enum Purpose {
     /// Its replica can not be trusted.
     Distrust(TopicPartition),
     /// The leader that it follows lacks what was committed.
-    DistrustLeader(TopicPartition),
+    ReportSuspectLeader(TopicPartition),
     /// A topic's logs are on disk, of so many partitions.
     Hold(TopicId, usize),
     /// A deleted topic's logs are removed.
@@ -195,7 +195,7 @@ pub struct Copy {
 /// A partition that is replicated here.
 #[derive(Debug)]
 struct Held {
-    shared: Arc<Shared>,
+    shared: Arc<SharedPartition>,
     handle: PartitionHandle,
     told: Assignment,
     config: Arc<TopicConfig>,
@@ -480,7 +480,7 @@ impl Running {
     /// Whether a log of its is left alone until a restart. One that failed for a lack of space is not.
     pub fn has_failed(&self) -> bool {
         let is_failed = |held: &Held| matches!(*held.shared.state(), PartitionState::Failed { .. });
-        self.shard.trouble().is_none() && self.held.values().any(is_failed)
+        self.shard.write_blocker().is_none() && self.held.values().any(is_failed)
     }
 
     /// Whether it has a replica of a partition that is not being removed.
@@ -507,7 +507,7 @@ impl Running {
 
     /// Whether every log has room for what comes.
     pub fn has_room(&self) -> bool {
-        self.shard.trouble().is_none()
+        self.shard.write_blocker().is_none()
     }
 
     /// Whether it says that it cannot write records.
@@ -569,7 +569,8 @@ impl Running {
                         // Nobody reads from that queue: nothing here goes that way.
                         let (queue, _) = mpsc::channel(1);
                         let told = Arc::new(assignment.clone());
-                        let shared = Arc::new(Shared::new(id, is_held, queue, told, Arc::clone(&config)));
+                        let shared =
+                            Arc::new(SharedPartition::new(id, is_held, queue, told, Arc::clone(&config)));
                         let handle = PartitionHandle::of(Arc::clone(&shared));
                         self.held.insert(
                             id,
@@ -609,7 +610,7 @@ impl Running {
         let elsewhere: Vec<_> = self.held.keys().copied().filter(|id| !is_replicated.contains(id)).collect();
         for id in elsewhere {
             let Some(partition) = image.partition(id) else { continue };
-            if is_over(self.id, image, self.registration, id) {
+            if may_remove_replica(self.id, image, self.registration, id) {
                 self.remove(Removed::Replica(id), vec![id]);
             } else if let Some(held) = self.held.get_mut(&id) {
                 let assignment = Assignment::of(image, partition, self.id, self.registration);
@@ -785,7 +786,7 @@ impl Running {
         self.taken = waiting;
         for Taken { partition, leader_epoch, number, .. } in known {
             let outcome = match image.partition(partition) {
-                Some(known) => Outcome::Taken(Assignment::of(image, known, broker, None).membership),
+                Some(known) => Outcome::Accepted(Assignment::of(image, known, broker, None).membership),
                 None => Outcome::Unknown,
             };
             self.events.push(Event::ProposalAnswered { partition, leader_epoch, number, outcome });
@@ -815,7 +816,7 @@ impl Running {
         for outgoing in self.shard.take_outgoing() {
             self.carry_out(outgoing, effects);
         }
-        self.shard.answer(&mut tasks);
+        self.shard.send_replies(&mut tasks);
         effects.extend(tasks.into_iter().map(|(id, task)| Effect::Run(id, task)));
         effects.extend(self.shard.take_scrub(now).map(Effect::Scrub));
         self.pump(effects);
@@ -852,18 +853,18 @@ impl Running {
                 };
                 self.ask(purpose, Request::ChangeInSync(request), effects);
             }
-            Outgoing::Distrust { partition } => {
+            Outgoing::ReportSuspect { partition } => {
                 effects.push(Effect::ReportsItself(partition));
                 if self.is_asking.contains(&Purpose::Distrust(partition)) {
                     self.distrusted_again.insert(partition);
                 }
                 self.distrusted.insert(partition);
             }
-            Outgoing::DistrustLeader { partition, leader, leader_epoch } => {
+            Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {
                 let Some(epoch) = self.image().broker(leader).map(|known| known.epoch) else { return };
                 let leader_epoch = Some(leader_epoch);
                 let request = Request::ReportSuspect { broker: leader, epoch, partition, leader_epoch };
-                self.ask(Purpose::DistrustLeader(partition), request, effects);
+                self.ask(Purpose::ReportSuspectLeader(partition), request, effects);
             }
         }
     }

@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use quire_broker::simulation::{
     Downlink, Event, Feed, Next, PartitionHandle, ProduceRequest, Requests, admit, split,
 };
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::FrameSeed;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
@@ -59,7 +59,7 @@ impl Running {
                             let message = Wire::ToFollower(message, frames);
                             effects.push(Effect::Send(*stream, End::Opener, message));
                         }
-                        Next::Read(read) => next = down.feed.was_read(read.slot, read.run()),
+                        Next::Read(read) => next = down.feed.on_read(read.slot, read.run()),
                         Next::Failed { slot, handle, error } => {
                             if let ReadError::Corrupt { .. } = &error {
                                 damaged.push((handle.id(), error.to_string()));
@@ -155,7 +155,7 @@ impl Running {
             }
             _ => Default::default(),
         };
-        self.events.push(Event::Told { leader, message, frames });
+        self.events.push(Event::FromLeader { leader, message, frames });
         effects.push(Effect::Round);
         true
     }
@@ -193,7 +193,7 @@ impl Running {
 
     fn open_producing(&mut self, stream: StreamId, header: ProduceHeader, effects: &mut Vec<Effect>) {
         let handle = match self.partition(header.partition) {
-            Some(handle) if handle.standing().is_leading && self.closing.is_none() => Ok(handle),
+            Some(handle) if handle.role().is_leading && self.closing.is_none() => Ok(handle),
             Some(_) => Err(ErrorCode::NotLeader),
             None if self.image().topic(header.partition.topic).is_none() => Err(ErrorCode::UnknownTopic),
             None => Err(ErrorCode::Unavailable),
@@ -221,7 +221,7 @@ impl Running {
             leader_epoch: handle.leader_epoch(),
             acks: Acks::None,
             permit: Arc::clone(&self.memory).try_acquire_owned().expect("there is room").into(),
-            unknown_producer: Unknown::Refused,
+            unknown_producer: UnknownProducerPolicy::Reject,
             reply: mpsc::channel(1).0.into(),
         };
         self.events.push(Event::Produce(handle.id(), request));
@@ -237,7 +237,7 @@ impl Running {
             leader_epoch: producing.header.leader_epoch,
             acks: producing.header.acks,
             permit,
-            unknown_producer: Unknown::Refused,
+            unknown_producer: UnknownProducerPolicy::Reject,
             reply: reply.into(),
         };
         self.events.push(Event::Produce(producing.handle.id(), request));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_broker::simulation::{PartitionHandle, Standing, Store};
+use quire_broker::simulation::{PartitionHandle, PartitionRole, Store};
 use quire_engine::replication::Progress;
 use quire_protocol::contents::LogContents;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
@@ -18,7 +18,7 @@ pub(super) struct Seen {
     ends: Option<Progress>,
     /// Log start, high watermark and end, as readers see them.
     offsets: [Offset; 3],
-    standing: Standing,
+    standing: PartitionRole,
     is_suspect: bool,
     registration: Option<u64>,
     retention: Option<Duration>,
@@ -48,7 +48,7 @@ impl Running {
             let seen = Some(Seen {
                 ends: self.shard.ends(*id),
                 offsets: [reader.log_start(), reader.high_watermark(), reader.end_offset()],
-                standing: held.handle.standing(),
+                standing: held.handle.role(),
                 is_suspect: held.shared.is_suspect(),
                 registration: self.registration,
                 retention: held.config.retention,

@@ -183,7 +183,7 @@ impl World {
                 let (start, end, high) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
                 say(format_args!("broker {id}: {partition} {start}..{high}..{end}"));
             }
-            let standing = handle.standing();
+            let standing = handle.role();
             // A deposed leader may have shown more just now. One that was put back leads until a follower reports it.
             for broker in self.brokers.values().filter(|broker| !broker.unnoticed.contains_key(&partition)) {
                 if let Some((epoch, knows)) = broker.running.as_ref().and_then(|it| it.settled(partition)) {

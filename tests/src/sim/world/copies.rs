@@ -92,7 +92,7 @@ impl World {
             broker.unnoticed.retain(|partition, evidence| {
                 // Once it is committed that the broker is suspect, it still leads until that reaches it.
                 let handle = running.and_then(|running| running.partition(*partition));
-                let leads = handle.is_some_and(|handle| handle.standing().is_leading);
+                let leads = handle.is_some_and(|handle| handle.role().is_leading);
                 let Some(known) = image.partition(*partition) else { return leads };
                 evidence
                     .replicas

@@ -70,7 +70,7 @@ impl World {
                 if let Err(error @ ReadError::Corrupt { .. }) = found {
                     running.events.push(Event::Damaged { partition, what: error.to_string() });
                 }
-                if handle.standing().is_leading {
+                if handle.role().is_leading {
                     running.produce_unanswered(&handle, malformed_batch());
                 }
                 effects.push(Effect::Round);

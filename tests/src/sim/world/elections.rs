@@ -44,7 +44,7 @@ impl World {
         let request = Request::ElectReplica { partition, leader, leader_epoch: known.leader_epoch };
         self.insist(&request, |image| image.partition(partition).is_some_and(|it| it.leader.is_some()))?;
         self.wait("the elected replica leads", |world| {
-            world.handle(leader, partition).is_some_and(|handle| handle.standing().is_leading)
+            world.handle(leader, partition).is_some_and(|handle| handle.role().is_leading)
         })?;
         let has = quire_storage::survey(&self.brokers[&leader].disk, &log_dir(partition), partition, None)
             .expect("it leads");

@@ -102,7 +102,7 @@ impl World {
                     .collect();
                 return Some(format!("{id} is {known:?}: {states:?}"));
             }
-            let handle = self.handle(leader, id).filter(|handle| handle.standing().is_leading);
+            let handle = self.handle(leader, id).filter(|handle| handle.role().is_leading);
             let Some(handle) = handle else { return Some(format!("{leader} does not lead {id}")) };
             let (high, end) = (handle.reader().high_watermark(), handle.reader().end_offset());
             if high != end {

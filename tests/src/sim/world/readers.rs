@@ -198,7 +198,7 @@ impl Running {
     /// What comes next in a partition, as far as this broker may say.
     pub(super) fn piece(&mut self, ask: Ask, effects: &mut Vec<Effect>) -> Piece {
         let Some(handle) = self.partition(ask.partition) else { return Piece::Unavailable };
-        let (standing, reader) = (handle.standing(), handle.reader());
+        let (standing, reader) = (handle.role(), handle.reader());
         let (start, high) = (reader.log_start(), reader.high_watermark());
         if !standing.is_leading {
             return Piece::Unavailable;

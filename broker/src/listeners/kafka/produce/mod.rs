@@ -13,7 +13,7 @@ use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
-use quire_engine::producer::Unknown;
+use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{self, BatchHeader, Compression};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::MessageTimestampType;
@@ -31,7 +31,7 @@ use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ToProduce};
 use crate::handlers::produce::{self, Appender, Batch};
 use crate::handlers::validation::Unvalidated;
-use crate::shard::{Collected, OnceReply, Permit, ProduceReply, Reply};
+use crate::shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
 use first_batches::FirstBatches;
 use rejection::Rejection;
 use request::Target;
@@ -88,7 +88,7 @@ pub(super) async fn start<'a>(
         message.topics.into_iter().map(|(target, batches)| checker.topic(target, batches)).collect();
     // Validate all batches before sending the first, so that a shard wakes once and syncs them in one round.
     let passed = validate(client, checker.passed, &mut topics).await?;
-    let (collected, slots) = Collected::new(passed.len());
+    let (collected, slots) = ReplyCollector::new(passed.len());
     let traces =
         passed.iter().enumerate().filter_map(|(at, (appender, batch))| Some((at, appender.trace(batch)?)));
     let traces: Vec<_> = traces.collect();
@@ -222,7 +222,7 @@ impl<'a> BatchChecker<'a, '_> {
         let batch =
             Unvalidated { batch: Batch { header, bytes, permit }, needs_keys: config.cleanup.compacts() };
         // Kafka's clients treat it as fatal when the state of an idle producer has expired.
-        self.passed.push((Appender::new(partition, acks, Unknown::Appended), batch));
+        self.passed.push((Appender::new(partition, acks, UnknownProducerPolicy::Append), batch));
         Ok(config.timestamp_type)
     }
 }

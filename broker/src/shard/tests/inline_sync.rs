@@ -4,7 +4,7 @@ use quire_protocol::batch::TimestampType;
 use quire_protocol::limits;
 use quire_storage::{AppendContext, NewBatch, Want};
 
-use super::super::run::LoneSyncs;
+use super::super::run::InlineSyncs;
 use super::*;
 
 /// Returns the sync task for one record of about `bytes` bytes.
@@ -33,38 +33,41 @@ fn sync_of(bytes: usize) -> (TopicPartition, Task) {
 }
 
 #[test]
-fn a_small_sync_with_nothing_beside_it_is_done_by_the_shard() {
-    let mut lone = LoneSyncs::default();
+fn single_small_sync_runs_inline() {
+    let mut inline = InlineSyncs::default();
     let mut tasks = vec![sync_of(1000)];
-    assert!(lone.take(Time::default(), &mut tasks).is_some());
+    assert!(inline.take(Time::default(), &mut tasks).is_some());
     assert!(tasks.is_empty());
-    assert!(lone.take(Time::default(), &mut vec![sync_of(1000)]).is_none(), "the first is not back");
-    lone.under_way -= 1;
-    assert!(lone.take(Time::default(), &mut vec![sync_of(1000)]).is_some());
+    assert!(inline.take(Time::default(), &mut vec![sync_of(1000)]).is_none(), "the first is not back");
+    inline.under_way -= 1;
+    assert!(inline.take(Time::default(), &mut vec![sync_of(1000)]).is_some());
 }
 
 #[test]
 fn syncs_that_can_share_the_device_or_take_long_go_to_flushers() {
-    let mut lone = LoneSyncs::default();
+    let mut inline = InlineSyncs::default();
     let mut two = vec![sync_of(10), sync_of(10)];
-    assert!(lone.take(Time::default(), &mut two).is_none(), "two run side by side");
+    assert!(inline.take(Time::default(), &mut two).is_none(), "two run side by side");
     assert_eq!(two.len(), 2);
     let mut large = vec![sync_of(limits::LONE_SYNC_BYTES_MAX as usize)];
-    assert!(lone.take(Time::default(), &mut large).is_none(), "appends go on meanwhile");
-    assert!(lone.take(Time::default(), &mut Vec::new()).is_none());
+    assert!(inline.take(Time::default(), &mut large).is_none(), "appends go on meanwhile");
+    assert!(inline.take(Time::default(), &mut Vec::new()).is_none());
 }
 
 #[test]
 fn flushers_do_the_syncs_briefly_after_an_outlier_and_for_long_on_a_slow_disk() {
-    let (mut lone, mut now) = (LoneSyncs::default(), Time::default());
+    let (mut inline, mut now) = (InlineSyncs::default(), Time::default());
     for (took_ms, pause_ms) in [(3, 30), (3, 1_000), (3, 1_000), (2, 0), (50, 500), (1, 0), (30_000, 1_000)] {
         let after = |ms| now + Duration::from_millis(ms);
-        lone.done(now, after(took_ms));
+        inline.done(now, after(took_ms));
         if pause_ms > 0 {
-            assert!(lone.take(after(took_ms + pause_ms - 1), &mut vec![sync_of(10)]).is_none(), "{took_ms}");
+            assert!(
+                inline.take(after(took_ms + pause_ms - 1), &mut vec![sync_of(10)]).is_none(),
+                "{took_ms}"
+            );
         }
         now = after(took_ms + pause_ms);
-        assert!(lone.take(now, &mut vec![sync_of(10)]).is_some(), "{took_ms}");
-        lone.under_way -= 1;
+        assert!(inline.take(now, &mut vec![sync_of(10)]).is_some(), "{took_ms}");
+        inline.under_way -= 1;
     }
 }
