@@ -70,7 +70,8 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
         quorum: context.metadata.quorum(),
         counts: count(&image),
         suspects: suspects(context, &image),
-        cannot_write: write_blocker.map(|why| format!("{why}: {}", context.settings.broker.data_dir.display())),
+        cannot_write: write_blocker
+            .map(|why| format!("{why}: {}", context.settings.broker.data_dir.display())),
         clock_ahead_ms: context.clock.wrong_by_ms(),
         disk,
         findings: context.cluster.findings.all(),

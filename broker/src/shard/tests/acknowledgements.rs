@@ -112,9 +112,7 @@ fn acks_leader_waits_for_the_leaders_disk_and_acks_none_for_nothing() {
 #[test]
 fn interval_mode_acks_at_once_and_syncs_later() {
     let mut rig = Rig::warm(interval());
-    rig.advance(Duration::from_millis(500));
-    rig.round([]);
-    rig.run_all();
+    rig.pass(Duration::from_millis(500));
     rig.disk.take_trace();
 
     let mut stream = Stream::new(Acks::All);
@@ -131,9 +129,7 @@ fn interval_mode_acks_at_once_and_syncs_later() {
     assert_eq!(rig.shard.deadline(), Some(due), "the first batch decides");
     assert_eq!((syncs(&rig.disk), rig.job_kinds()), (0, vec![]));
 
-    rig.advance(Duration::from_millis(100));
-    rig.round([]);
-    rig.run_all();
+    rig.pass(Duration::from_millis(100));
     assert_eq!((syncs(&rig.disk), surviving_end(&rig.disk)), (1, Offset(3)));
     assert_eq!(rig.shard.deadline(), Some(Time::ZERO + RETENTION_INTERVAL), "nothing is left to sync");
 }
@@ -149,9 +145,7 @@ fn append_during_an_interval_sync_schedules_another() {
     rig.run_all();
     assert_eq!(rig.shard.deadline(), Some(due), "the sync under way did not promise to cover it");
     rig.disk.take_trace();
-    rig.advance(Duration::from_millis(500));
-    rig.round([]);
-    rig.run_all();
+    rig.pass(Duration::from_millis(500));
     assert_eq!((syncs(&rig.disk), surviving_end(&rig.disk)), (1, Offset(2)));
 }
 

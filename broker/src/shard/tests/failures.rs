@@ -141,9 +141,7 @@ fn failed_sync_stops_writes_and_acks() {
     rig.disk.take_trace();
     let mut late = Stream::new(Acks::All);
     rig.produce(&late, "three");
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!(late.outcomes(), failed);
     assert_eq!(rig.disk.take_trace(), [], "the log is not touched again");
     assert_eq!(rig.read(), [0], "what was committed before can be read");
@@ -156,15 +154,11 @@ fn full_log_finds_space_without_appends() {
     let mut rig = small_disk();
     fill(&mut rig, &mut Stream::new(Acks::All));
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull), "there still is none");
 
     rig.disk.set_capacity(None);
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
 }
 
@@ -193,9 +187,7 @@ fn descriptor_shortage_is_named_and_recovers() {
     assert!(!rig.shared.is_suspect(), "nothing is lost");
 
     rig.disk.heal();
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
 }
 
@@ -209,9 +201,7 @@ fn healed(is_cache_lost: bool) -> Rig {
     rig.run_all();
     assert_eq!(stream.outcomes(), [Err(ErrorCode::StorageFailed)]);
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull), "there still is none");
     assert_eq!(rig.read(), [0], "reads continue");
 
@@ -219,9 +209,7 @@ fn healed(is_cache_lost: bool) -> Rig {
     if is_cache_lost {
         rig.disk.drop_caches();
     }
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
     rig
 }
@@ -270,9 +258,7 @@ fn log_opened_on_a_full_disk_is_read_only_until_there_is_space() {
     assert_eq!(refused.outcomes(), [Err(ErrorCode::StorageFailed)]);
 
     rig.disk.set_full_when_synced(false);
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "taken");
@@ -414,15 +400,11 @@ fn failed_open_is_retried() {
     rig.disk.inject(Fault::FewDescriptors { count: 0 });
     rig.open();
     assert!(matches!(*rig.shared.state(), PartitionState::Failed { .. }), "no descriptor is free");
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert!(matches!(*rig.shared.state(), PartitionState::Failed { .. }), "there still is none");
 
     rig.disk.heal();
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!(*rig.shared.state(), PartitionState::Online);
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");

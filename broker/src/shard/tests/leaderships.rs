@@ -193,14 +193,10 @@ fn a_replica_whose_sync_found_no_space_is_opened_again_as_after_a_crash() {
     assert_eq!((rig.read(), rig.shard.write_blocker()), (vec![0], Some(WriteBlocker::DiskFull)));
 
     rig.disk.set_full_when_synced(false);
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!(*rig.handle().state(), PartitionState::Online);
     assert!(rig.shared.is_suspect(), "until it has caught up");
-    rig.advance(RETENTION_INTERVAL);
-    rig.round([]);
-    rig.run_all();
+    rig.pass(RETENTION_INTERVAL);
     assert_eq!(rig.shard.write_blocker(), None);
 }
 

@@ -35,14 +35,7 @@ fn close_acks_appended_batches_and_leaves_a_clean_log() {
 
 #[test]
 fn a_shard_without_partitions_closes_at_once() {
-    let now = Now {
-        time: Time::ZERO,
-        timestamp: Timestamp(0),
-        wall: Timestamp(0),
-        is_trusted: true,
-        may_set_back: true,
-        awaits_verdict: false,
-    };
+    let now = start_at(Timestamp(0));
     let mut shard = new_shard(now, store(&SimDisk::new(1)));
     let (done, mut closed) = oneshot::channel();
     shard.apply(now, Event::Close { done }, &mut Vec::new());
@@ -83,14 +76,7 @@ fn every_removal_request_is_confirmed() {
 
 #[test]
 fn partition_deleted_while_opening_is_released() {
-    let now = Now {
-        time: Time::ZERO,
-        timestamp: Timestamp(0),
-        wall: Timestamp(0),
-        is_trusted: true,
-        may_set_back: true,
-        awaits_verdict: false,
-    };
+    let now = start_at(Timestamp(0));
     let disk = SimDisk::new(1);
     let mut shard = new_shard(now, store(&disk));
     let (queue, _events) = mpsc::channel(1);
@@ -138,15 +124,11 @@ fn retention_advances_the_log_start_and_keeps_read_slices_valid() {
     let held = handle.reader().read(Offset::ZERO, 1, Offset(9), Residency::Any).expect("all is there");
     changes.mark_unchanged();
 
-    rig.advance(Duration::from_secs(30));
-    rig.round([]);
-    rig.run_all();
+    rig.pass(Duration::from_secs(30));
     assert_eq!(handle.reader().log_start(), Offset::ZERO, "nothing is old enough");
     // Deletion needs a checkpoint first, and happens at the next retention check.
     for _ in 0..4 {
-        rig.advance(Duration::from_secs(31));
-        rig.round([]);
-        rig.run_all();
+        rig.pass(Duration::from_secs(31));
     }
     let log_start = handle.reader().log_start();
     assert!(log_start > Offset::ZERO, "old segments are gone");
@@ -164,9 +146,7 @@ fn retention_advances_the_log_start_and_keeps_read_slices_valid() {
 fn idle_log_resumes_at_its_end_offset() {
     let mut rig = Rig::warm(TopicConfig::default());
     for _ in 0..3 {
-        rig.advance(RETENTION_INTERVAL);
-        rig.round([]);
-        rig.run_all();
+        rig.pass(RETENTION_INTERVAL);
     }
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "after a rest");
@@ -202,14 +182,7 @@ fn a_partition_that_is_being_removed_does_not_keep_the_shard_from_closing() {
 
 #[test]
 fn settings_that_change_while_the_log_is_opened_count() {
-    let now = Now {
-        time: Time::ZERO,
-        timestamp: Timestamp(0),
-        wall: Timestamp(0),
-        is_trusted: true,
-        may_set_back: true,
-        awaits_verdict: false,
-    };
+    let now = start_at(Timestamp(0));
     let mut shard = new_shard(now, store(&SimDisk::new(1)));
     let (queue, _events) = mpsc::channel(1);
     let shared =

@@ -70,6 +70,17 @@ fn alone(leader_epoch: LeaderEpoch) -> Arc<Assignment> {
     Arc::new(Assignment::alone(BrokerId(0), leader_epoch))
 }
 
+fn start_at(wall: Timestamp) -> Now {
+    Now {
+        time: Time::ZERO,
+        timestamp: wall,
+        wall,
+        is_trusted: true,
+        may_set_back: true,
+        awaits_verdict: false,
+    }
+}
+
 fn new_shard(now: Now, store: Store) -> Shard {
     Shard::new(now, BrokerId(0), store, RETENTION_INTERVAL, Limits::default(), ShardMetrics::none())
 }
@@ -121,14 +132,7 @@ impl Rig {
         for dir in store.dir.ancestors().skip(1) {
             disk.sync_dir(dir).expect("just created");
         }
-        let now = Now {
-            time: Time::ZERO,
-            timestamp: Timestamp(1_000_000),
-            wall: Timestamp(1_000_000),
-            is_trusted: true,
-            may_set_back: true,
-            awaits_verdict: false,
-        };
+        let now = start_at(Timestamp(1_000_000));
         let (queue, _queue) = mpsc::channel(1);
         let shared =
             Arc::new(SharedPartition::new(PARTITION, false, queue, alone(leader_epoch), Arc::new(config)));
@@ -221,6 +225,13 @@ impl Rig {
     fn advance(&mut self, by: Duration) {
         self.now.time = self.now.time + by;
         self.now.timestamp.0 += by.as_millis() as i64;
+    }
+
+    /// Advances the clock, then runs a round and all its tasks.
+    fn pass(&mut self, time: Duration) {
+        self.advance(time);
+        self.round([]);
+        self.run_all();
     }
 
     /// Returns the bytes of produce memory in use.

@@ -145,9 +145,7 @@ fn duplicate_of_a_deleted_batch_gets_the_original_ack() {
     }
     let originals = places(&mut lost);
     for _ in 0..6 {
-        rig.advance(Duration::from_secs(61));
-        rig.round([]);
-        rig.run_all();
+        rig.pass(Duration::from_secs(61));
     }
     assert_eq!(rig.read(), [0; 0], "all of it is deleted");
     let sent_again = |rig: &mut Rig| {
