@@ -10,7 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(["."])
         .bytes([".quire.peer.v1", ".quire.raft.v1"])
         .compile_fds(files)?;
-    // Uses messages of the metadata, which stand in their own module.
+    // This schema imports the metadata messages, which have their own module.
     let files = protox::compile(["controller.proto"], ["proto"])?;
     let mut config = prost_build::Config::new();
     config.btree_map(["."]).extern_path(".quire.metadata.v1", "crate::rpc::metadata");

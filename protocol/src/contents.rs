@@ -10,7 +10,7 @@ use crate::{LeaderEpoch, Offset, limits};
 pub struct LogContents {
     /// The log start offset.
     pub start: Offset,
-    /// The replica knows that the records before this offset were committed.
+    /// The replica's high watermark: records before it were committed.
     pub high_watermark: Offset,
     /// In offset order; at most the latest [`limits::LOG_RUNS_MAX`].
     pub runs: Vec<Run>,
@@ -28,13 +28,13 @@ pub struct Run {
 }
 
 impl LogContents {
-    /// The intact offsets, whatever their leader epochs.
+    /// Returns the intact offsets, regardless of leader epoch.
     pub fn ranges(&self) -> Vec<Range<Offset>> {
         union(self.runs.iter().map(|run| run.offsets.clone()))
     }
 }
 
-/// The offsets of all these ranges, as sorted ranges that do not touch each other.
+/// Merges ranges into sorted ones that neither overlap nor touch.
 pub fn union(ranges: impl IntoIterator<Item = Range<Offset>>) -> Vec<Range<Offset>> {
     let mut ranges = Vec::from_iter(ranges.into_iter().filter(|range| !range.is_empty()));
     ranges.sort_by_key(|range| range.start);

@@ -1,4 +1,4 @@
-//! Every error that crosses the wire: a stable number, a name, whether a retry can help, and what to do.
+//! The protocol's error codes. Each has a stable number, a name, a retriable flag, and advice for users.
 
 use std::fmt;
 
@@ -30,7 +30,7 @@ macro_rules! error_codes {
                 match self { $(ErrorCode::$variant => $name,)* }
             }
 
-            /// Whether the same request may succeed later without anybody changing it.
+            /// Whether the same request may succeed later, unchanged.
             pub fn is_retriable(self) -> bool {
                 match self { $(ErrorCode::$variant => $retriable,)* }
             }
@@ -92,7 +92,7 @@ error_codes! {
 }
 
 impl ErrorCode {
-    /// Whether a request answered with this code may have taken effect all the same.
+    /// Whether a request that failed with this code may still have taken effect.
     pub fn is_outcome_unknown(self) -> bool {
         matches!(self, ErrorCode::StorageFailed | ErrorCode::TimedOut | ErrorCode::LeadershipLost)
     }

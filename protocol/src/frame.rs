@@ -1,4 +1,4 @@
-//! A frame: what is stored and replicated, byte for byte the same on every replica.
+//! A frame: a batch with a header, as it is stored and replicated, byte for byte the same on every replica.
 //!
 //! ```text
 //! 0      4   5   6     8       12       20      24      28       36      44       52      84    88
@@ -17,7 +17,7 @@ use crate::limits;
 pub const HEADER_LEN: usize = 88;
 /// Longest frame (bytes).
 pub const LEN_MAX: usize = HEADER_LEN + limits::BATCH_BYTES_MAX;
-/// Bytes of the batch that the frame's CRC covers: those the batch's own CRC does not, and that CRC.
+/// The leading bytes of the batch that the frame's CRC covers: up to and including the batch's own CRC.
 pub const BATCH_PREFIX_LEN: usize = batch::CRC_AT + 4;
 
 /// The first four bytes of every frame.
@@ -30,7 +30,7 @@ const FLAGS_KNOWN: u8 = FLAG_DIGEST_BLAKE3 | FLAG_COMPACTED;
 const CHAINED_LEN: usize = 52;
 const CRC_AT: usize = 84;
 
-/// A value that stands for a partition's whole history up to one frame.
+/// A hash chain value, which identifies a partition's whole history up to one frame.
 ///
 /// BLAKE3 over the previous frame's chain, this frame's header without chain and CRC, and the batch's digest.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -53,13 +53,13 @@ impl std::fmt::Debug for Chain {
     }
 }
 
-/// What of a batch goes into the chain.
+/// The digest of a batch that goes into the chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Digest {
     /// Its CRC-32C: detects divergence.
     #[default]
     Crc32c,
-    /// BLAKE3 of its bytes as stored: evidence.
+    /// BLAKE3 of its bytes as stored: also detects tampering.
     Blake3,
 }
 
@@ -80,10 +80,10 @@ impl FrameSeed {
 /// A frame's header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FrameHeader {
-    /// What of the batch went into the chain.
+    /// The kind of batch digest in the chain.
     pub digest: Digest,
-    /// Whether compaction took records of the batch away, or frames before it: its chain value is that of the whole
-    /// history and can not be recomputed, and it may begin behind the end of the frame before it.
+    /// Whether compaction removed records from the batch, or frames before it. Its chain value still covers
+    /// the original history and cannot be recomputed, and a gap in offsets may precede it.
     pub is_compacted: bool,
     /// Length of the batch (bytes).
     pub batch_len: u32,
@@ -91,32 +91,32 @@ pub struct FrameHeader {
     pub base_offset: Offset,
     /// Offset of the last record, less the base offset.
     pub last_offset_delta: u32,
-    /// The leadership it was appended in.
+    /// The leader epoch in which it was appended.
     pub leader_epoch: LeaderEpoch,
     /// The leader's clock at append; never decreasing along a log.
     pub append_time: Timestamp,
     /// The largest record timestamp in the batch.
     pub max_timestamp: Timestamp,
-    /// The high watermark when the frame was appended: all below it was on disk then.
+    /// The high watermark when the frame was appended. All records below it were on disk then.
     pub durable_floor: Offset,
     /// The chain up to and including this frame.
     pub chain: Chain,
-    /// The CRC that seals the header and the batch's prefix.
+    /// The CRC over the header and the batch's prefix.
     pub crc: u32,
 }
 
-/// What the leader decides about a batch that it frames.
+/// The fields that the leader assigns when it frames a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Placement {
     /// Offset of the first record: the log end offset.
     pub base_offset: Offset,
-    /// The current leadership.
+    /// The current leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// The leader's clock, not before the previous frame's.
     pub append_time: Timestamp,
     /// The high watermark.
     pub durable_floor: Offset,
-    /// What of the batch goes into the chain.
+    /// The kind of batch digest for the chain.
     pub digest: Digest,
 }
 
@@ -126,7 +126,7 @@ pub enum FrameError {
     /// Fewer bytes than the frame needs.
     #[error("frame is cut short: {have} bytes of {need}")]
     Short {
-        /// Bytes there.
+        /// Bytes available.
         have: usize,
         /// Bytes needed.
         need: usize,
@@ -137,7 +137,7 @@ pub enum FrameError {
     /// Not a frame's first four bytes.
     #[error("no frame starts here")]
     Magic,
-    /// A version, flag or reserved byte that this version does not know.
+    /// An unknown version, flag or reserved byte.
     #[error("frame has version {version} and flags {flags:#04x}")]
     Version {
         /// The version byte.
@@ -165,12 +165,12 @@ pub enum FrameError {
 }
 
 impl FrameHeader {
-    /// Frames a batch: writes offset and epoch into it, extends the chain, seals the header.
-    /// Write [`FrameHeader::encode`] and then the batch.
+    /// Frames a batch: writes offset and leader epoch into it, extends the chain, and computes the CRC. Write
+    /// [`FrameHeader::encode`] and then the batch.
     ///
     /// # Panics
-    /// If `header` was not parsed from `batch`, or the placement names a high watermark beyond the log end, or an
-    /// offset or epoch that Kafka's signed fields do not hold.
+    /// If `header` was not parsed from `batch`, the high watermark is beyond the log end, or an offset or
+    /// epoch does not fit Kafka's signed fields.
     pub fn seal(
         seed: FrameSeed,
         previous: &Chain,
@@ -202,8 +202,9 @@ impl FrameHeader {
         frame
     }
 
-    /// The frame of what compaction left of the batch; or of the batch as it was, if `batch` is that. It keeps its place,
-    /// epoch, times and chain value, and is marked as compacted. Write [`FrameHeader::encode`] and then the batch.
+    /// Returns the frame header for a batch after compaction, which may have left it unchanged. Keeps
+    /// offsets, epoch, append time and chain value, and sets the compacted flag. Write
+    /// [`FrameHeader::encode`] and then the batch.
     ///
     /// # Panics
     /// If `header` was not parsed from `batch`, or is another batch's.
@@ -235,7 +236,8 @@ impl FrameHeader {
         Offset(self.last_offset().0 + 1)
     }
 
-    /// Whether it may come after a frame that ends at `next`: right there, or behind a gap that compaction left.
+    /// Returns whether this frame may follow one that ends at `next`: directly, or after a gap that
+    /// compaction left.
     pub fn follows(&self, next: Offset) -> bool {
         self.base_offset == next || (self.is_compacted && self.base_offset > next)
     }
@@ -261,11 +263,11 @@ impl FrameHeader {
         out
     }
 
-    /// Parses a header without checking its CRC, so that a reader learns how many bytes to fetch.
-    /// Trust nothing of it before [`FrameHeader::check`].
+    /// Parses a header without checking its CRC, so that a reader learns how many bytes to fetch. Do not
+    /// trust its fields before [`FrameHeader::check`].
     ///
     /// # Errors
-    /// If the bytes can not be a header.
+    /// If the bytes cannot be a header.
     pub fn parse(bytes: &[u8]) -> Result<FrameHeader, FrameError> {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else {
             let need = HEADER_LEN;
@@ -310,7 +312,7 @@ impl FrameHeader {
     pub fn check(seed: FrameSeed, bytes: &[u8]) -> Result<FrameHeader, FrameError> {
         let frame = FrameHeader::parse(bytes)?;
         let Some(batch) = bytes.get(HEADER_LEN..frame.frame_len()) else {
-            // A damaged length must not pass for a short read where the CRC can already tell.
+            // Check the CRC if possible, so that a damaged length is not reported as a short read.
             if let Some(prefix) = bytes.get(HEADER_LEN..HEADER_LEN + BATCH_PREFIX_LEN) {
                 frame.check_crc(seed, prefix)?;
             }
@@ -410,7 +412,7 @@ mod tests {
         }
     }
 
-    /// The frame of [`frame`] with what compaction leaves of its batch, in place of its one record.
+    /// Compacts the only record out of the frame from [`frame`].
     fn emptied(original: &[u8]) -> (FrameHeader, Vec<u8>) {
         let frame = FrameHeader::check(seed(0), original).expect("intact");
         let batch = &original[HEADER_LEN..];

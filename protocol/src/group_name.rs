@@ -1,22 +1,22 @@
-//! What groups may be called: any text that breaks no line and no terminal.
+//! The rules for group names: any text without control characters.
 
 use crate::limits;
 
-/// Why a text is no group's name. The sentences are for users.
+/// Why a group name is invalid. The messages are for users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum GroupNameError {
-    /// There is none.
+    /// It is empty.
     #[error("a group's name is empty; it has 1 to {max} bytes", max = limits::GROUP_ID_BYTES_MAX)]
     Empty,
-    /// It has so many bytes.
+    /// It is too long; holds its length in bytes.
     #[error("a group's name of {0} bytes; at most {max} are allowed", max = limits::GROUP_ID_BYTES_MAX)]
     TooLong(usize),
-    /// This is in it.
+    /// It contains this control character.
     #[error("a group's name has {0:?}; all characters are allowed but control characters")]
     ControlCharacter(char),
 }
 
-/// Refuses what no group that comes to be is called.
+/// Validates the name of a new group.
 ///
 /// # Errors
 /// If it is empty, longer than [`limits::GROUP_ID_BYTES_MAX`], or has a control character.
@@ -28,7 +28,7 @@ pub fn check(name: &str) -> Result<(), GroupNameError> {
     control_character(name).map_or(Ok(()), |control| Err(GroupNameError::ControlCharacter(control)))
 }
 
-/// The only rule for the group ids of Kafka's clients: Kafka accepts an empty one, and any character.
+/// Validates the group id of a Kafka client. Kafka accepts an empty one, and any character.
 ///
 /// # Errors
 /// If it is longer than [`limits::GROUP_ID_BYTES_MAX`].
@@ -39,7 +39,7 @@ pub fn check_len(name: &str) -> Result<(), GroupNameError> {
     }
 }
 
-/// The first control character of a text, if it has one: line breaks and whatever else a terminal would obey.
+/// Returns the first control character in a text, such as a line break or a terminal escape.
 pub fn control_character(text: &str) -> Option<char> {
     text.chars().find(|c| c.is_control())
 }

@@ -1,14 +1,14 @@
-//! Identifiers and positions, each its own type so that no two are confused.
+//! Identifiers and offsets, each with its own type so that they cannot be confused.
 
 use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 
-/// Names one topic for ever: a topic deleted and created again under the same name has a new id.
+/// A topic's unique id. A topic that is deleted and recreated under the same name gets a new one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TopicId(pub [u8; 16]);
 
-/// The order of the bytes, without a call to `memcmp`: shards look up a partition for every event.
+/// Byte order, without a call to `memcmp`, because shards look up a partition for every event.
 impl Ord for TopicId {
     #[inline]
     fn cmp(&self, other: &TopicId) -> Ordering {
@@ -24,7 +24,7 @@ impl PartialOrd for TopicId {
 }
 
 impl TopicId {
-    /// The broker's own metadata log, which is no user's topic.
+    /// The id of the metadata log, which is not a user topic.
     pub const METADATA: TopicId = TopicId([0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 1]);
 
     /// Reads an id from exactly 16 bytes; `None` for any other length.
@@ -91,11 +91,11 @@ number! {
     PartitionIndex(u32)
 }
 number! {
-    /// A broker's number within its cluster.
+    /// A broker's id within its cluster.
     BrokerId(u32)
 }
 number! {
-    /// Counts the leaderships of one partition. At most `i32::MAX`, as Kafka's batches store it.
+    /// A partition's leader epoch. At most `i32::MAX`, as Kafka's batches store it.
     LeaderEpoch(u32)
 }
 number! {
@@ -103,16 +103,16 @@ number! {
     Offset(u64)
 }
 number! {
-    /// A producer's number within its cluster, given out once. At most `i64::MAX`, as Kafka's batches store it.
+    /// A producer id, unique within its cluster. At most `i64::MAX`, as Kafka's batches store it.
     ProducerId(u64)
 }
 number! {
-    /// Counts a producer's beginnings under one id: whoever goes on under a later one shuts out what is left of the
-    /// earlier ones. At most [`ProducerEpoch::MAX`].
+    /// A producer's epoch. A later epoch fences the earlier ones of the same id. At most
+    /// [`ProducerEpoch::MAX`].
     ProducerEpoch(u16)
 }
 number! {
-    /// A record's number among those that a producer sent to a partition in one epoch: from 0, and from 0 again after
+    /// A record's sequence number for one producer epoch and partition. It starts at 0, and wraps after
     /// [`Sequence::MAX`].
     Sequence(u32)
 }
@@ -122,7 +122,7 @@ number! {
 }
 
 impl Offset {
-    /// The first record of a partition that has lost none.
+    /// The first offset of a new partition.
     pub const ZERO: Offset = Offset(0);
     /// The largest offset that Kafka's signed field holds.
     pub const MAX: Offset = Offset(i64::MAX as u64);
@@ -142,35 +142,35 @@ impl ProducerEpoch {
     /// The largest epoch that Kafka's signed field holds.
     pub const MAX: ProducerEpoch = ProducerEpoch(i16::MAX as u16);
 
-    /// The one after it, if the id has one left.
+    /// Returns the next epoch, or `None` after [`ProducerEpoch::MAX`].
     pub fn next(self) -> Option<ProducerEpoch> {
         (self < ProducerEpoch::MAX).then_some(ProducerEpoch(self.0 + 1))
     }
 }
 
 impl Sequence {
-    /// What every epoch begins with.
+    /// The first sequence number of every epoch.
     pub const ZERO: Sequence = Sequence(0);
     /// The largest number that Kafka's signed field holds.
     pub const MAX: Sequence = Sequence(i32::MAX as u32);
-    /// How many numbers there are.
+    /// The count of sequence numbers.
     const ROUND: u32 = 1 << 31;
 
-    /// The number `count` further on, at most one round.
+    /// Adds `count`, at most 2³¹, with wraparound.
     #[must_use]
     pub fn plus(self, count: u32) -> Sequence {
         debug_assert!(self <= Sequence::MAX && count <= Sequence::ROUND);
         Sequence(self.0.wrapping_add(count) % Sequence::ROUND)
     }
 
-    /// The number `count` before, at most one round.
+    /// Subtracts `count`, at most 2³¹, with wraparound.
     #[must_use]
     pub fn minus(self, count: u32) -> Sequence {
         debug_assert!(self <= Sequence::MAX && count <= Sequence::ROUND);
         Sequence(self.0.wrapping_sub(count) % Sequence::ROUND)
     }
 
-    /// How many numbers after `earlier` this one comes, the shorter way round; `None` if it comes before it.
+    /// Returns the distance from `earlier`, with wraparound; `None` if this number is nearer before it.
     pub fn after(self, earlier: Sequence) -> Option<u32> {
         let distance = self.0.wrapping_sub(earlier.0) % Sequence::ROUND;
         (distance < Sequence::ROUND / 2).then_some(distance)

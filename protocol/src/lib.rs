@@ -1,8 +1,8 @@
-//! The bytes Quire keeps and sends, and what they mean.
+//! Quire's wire and storage formats.
 //!
-//! Pure code: no files, no sockets, no clocks. [`batch`] is Kafka's record batch, [`frame`] what is
-//! stored and replicated around it, [`stream`] what travels on QUIC streams, [`replicate`] on those
-//! between brokers, [`rpc`] the control messages. Every byte is drawn in `FORMAT.md`.
+//! Pure code: no files, sockets or clocks. [`batch`] is Kafka's record batch, [`frame`] the envelope in which
+//! it is stored and replicated, [`stream`] the messages on clients' QUIC streams, [`replicate`] those between
+//! brokers, and [`rpc`] the control messages. `FORMAT.md` specifies every byte.
 #![forbid(unsafe_code)]
 
 pub mod batch;
@@ -21,16 +21,16 @@ pub mod stream;
 pub mod topic_config;
 pub mod window;
 
-/// The internal topic that groups and their offsets are kept in.
+/// The internal topic that stores groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// The name of every certificate authority that a cluster makes begins with this.
+/// The name prefix of every certificate authority that a cluster creates.
 pub const AUTHORITY_NAME: &str = "Quire authority";
 
-/// Whether only brokers write to the topic of this name. Other names may begin with two underscores as well: programs that were
-/// written for Kafka have such topics.
+/// Returns whether only brokers may write to this topic. Other names may start with two underscores too,
+/// because programs written for Kafka use such topics.
 pub fn is_internal_topic(name: &str) -> bool {
-    // The second has no use yet, and is kept free.
+    // The second name is reserved.
     matches!(name, OFFSETS_TOPIC | "__transaction_state")
 }
 

@@ -1,6 +1,6 @@
-//! Every limit of the product, together, and checked against each other at compile time.
+//! All of Quire's limits, checked against each other at compile time.
 //!
-//! A length read from outside is held against one of these before anything is allocated for it.
+//! An untrusted length is checked against one of these before anything is allocated for it.
 
 use std::time::Duration;
 
@@ -18,52 +18,56 @@ pub const BATCH_DECOMPRESSED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub const DECOMPRESSION_BUFFER_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Most headers on one record. A consumer needs 56 bytes for each; an uncompressed batch of the default size holds half as many.
 pub const RECORD_HEADERS_MAX: usize = 1_000_000;
-/// Most refused records that one answer to a Kafka client names.
+/// Most rejected records that one response to a Kafka client lists.
 pub const RECORD_ERRORS_MAX: usize = 1024;
-/// Uncompressed batches of up to this length together are checked on the network thread that received them (bytes).
+/// Uncompressed batches up to this total length are validated on the network thread that received them
+/// (bytes).
 pub const VALIDATION_INLINE_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Bytes of records that a thread checks for one connection before the next one has its turn. A batch with more is *large*.
+/// Bytes of records that a thread validates for one connection before it serves the next. A batch with more
+/// is *large*.
 pub const VALIDATION_TURN_BYTES: usize = 16 * 1024 * 1024;
-/// Fewest threads that check ordinary batches, so that one user cannot hold all. Otherwise there is one for each core.
+/// Fewest threads that validate ordinary batches, so that one user cannot occupy all. Otherwise there is one
+/// per core.
 pub const VALIDATION_THREADS_MIN: usize = 4;
-/// Most threads that check ordinary batches.
+/// Most threads that validate ordinary batches.
 pub const VALIDATION_THREADS_MAX: usize = 16;
-/// Memory that the check of one large batch may need: a record, and zstd's largest window (bytes).
+/// Memory to validate one large batch: a record, and zstd's largest window (bytes).
 pub const LARGE_VALIDATION_BYTES: usize = DECOMPRESSION_BUFFER_BYTES_MAX + 128 * 1024 * 1024;
-/// Memory for all checks of large batches (bytes). Two fit, and one fits into a user's share.
+/// Memory for all validations of large batches (bytes). Two fit, and one fits into a user's share.
 pub const LARGE_VALIDATIONS_MEMORY_BYTES: usize = 448 * 1024 * 1024;
 
 /// Largest control message (bytes).
 pub const RPC_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Control messages being read or answered for one connection (bytes): a small part of what there is for all, so that a
-/// client that stalls keeps nobody else waiting.
+/// Memory for one connection's control messages in progress (bytes). A small part of the total, so that a
+/// stalled client blocks no others.
 pub const RPC_CONNECTION_BYTES: usize = 2 * RPC_BYTES_MAX;
 /// Control requests of one connection that are served at once. The others wait in their streams.
 pub const RPC_CONNECTION_REQUESTS: usize = 128;
-/// Most fields of one control request, and so most names or partitions it asks for.
+/// Most fields of one control request, which bounds the names or partitions in it.
 pub const RPC_REQUEST_ITEMS_MAX: usize = 16 * 1024;
 /// Largest control message before the hello exchange (bytes).
 pub const HELLO_BYTES_MAX: usize = 4096;
 /// Longest error text on a stream (bytes).
 pub const ERROR_TEXT_BYTES_MAX: usize = 1024;
 
-/// Longest request of a Kafka client with records (bytes); all others may have [`RPC_BYTES_MAX`].
+/// Longest Kafka Produce request (bytes). Other requests are limited to [`RPC_BYTES_MAX`].
 pub const KAFKA_PRODUCE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Most bytes of batches in one answer to a Kafka client, whatever it asks for.
+/// Most bytes of batches in one Kafka Fetch response, whatever the client requests.
 pub const KAFKA_FETCH_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// Most elements in the lists of one request of a Kafka client: its answer has about as many, and each takes more memory there.
+/// Most array elements in one Kafka request. The response has about as many, and each takes more memory
+/// there.
 pub const KAFKA_REQUEST_ITEMS_MAX: usize = 64 * 1024;
-/// Topics or groups of one request of a Kafka client that a broker works on at once.
+/// Topics or groups of one Kafka request that a broker processes concurrently.
 pub const KAFKA_ITEMS_AT_ONCE: usize = 192;
-/// Connections from Kafka clients that one listener holds at once, by default, if there are descriptors for them.
+/// Default connection limit of one Kafka listener, if there are enough file descriptors.
 pub const KAFKA_CONNECTIONS_MAX: usize = 8192;
-/// A connection without requests is closed after so long; clients close theirs a minute earlier.
+/// An idle Kafka connection is closed after this time. Clients close theirs a minute earlier.
 pub const KAFKA_IDLE_TIME_MAX: Duration = Duration::from_secs(600);
-/// How long no Kafka client is accepted after the system refused one.
+/// How long a Kafka listener pauses after `accept` fails.
 pub const KAFKA_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// How long a long answer to a Kafka client waits for memory before its connection is closed.
+/// How long a large Kafka response waits for memory before its connection is closed.
 pub const KAFKA_ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
-/// What is kept of a Kafka client's id (bytes).
+/// A Kafka client id is truncated to this length (bytes).
 pub const CLIENT_ID_BYTES_MAX: usize = 255;
 
 /// Longest topic name (bytes), as in Kafka.
@@ -79,22 +83,25 @@ pub const METRIC_SERIES_MAX: usize = 4096;
 
 /// Batches a producer may have unacknowledged on one produce stream.
 pub const PRODUCE_WINDOW_BATCHES: u32 = 64;
-/// Producers that one partition remembers. One more replaces the one that wrote longest ago.
+/// Producers whose state one partition keeps. A further one evicts the producer that wrote least recently.
 pub const PRODUCERS_PER_PARTITION: usize = 16 * 1024;
-/// A producer that appended nothing for so long resends nothing any more: of its batches only the last is remembered.
+/// A producer that is idle this long no longer retries, so only the state of its last batch is kept.
 pub const PRODUCER_IDLE_TIME: Duration = Duration::from_secs(600);
-/// A producer that appended nothing for so long is forgotten.
+/// The state of a producer that is idle this long expires.
 pub const PRODUCER_EXPIRY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Bytes of batches that are being received or not yet on this broker's disk, broker-wide, by default.
+/// Default broker-wide memory for batches that are being received or are not yet on this broker's disk
+/// (bytes).
 pub const PRODUCE_MEMORY_BYTES_DEFAULT: usize = 256 * 1024 * 1024;
-/// One connection may hold at most one part in so many of the broker's produce memory. A producer of default size fits.
+/// One connection may hold at most the produce memory divided by this. A producer with the default buffer
+/// fits.
 pub const PRODUCE_MEMORY_SHARES: usize = 4;
-/// Batches of one partition that hold no produce memory while they wait for other replicas. Later ones keep theirs, which bounds the
-/// number of waiting answers.
+/// Batches of one partition that release their produce memory while they wait for other replicas. Further
+/// ones keep theirs, which bounds the pending responses.
 pub const REPLICATING_BATCHES_MAX: usize = 64 * 1024;
-/// While other clients wait for memory, a client that holds some must send or read a step of it within this time.
+/// While other clients wait for memory, a client that holds some must transfer one step of it within this
+/// time.
 pub const STALL_TIME_MAX: Duration = Duration::from_secs(2);
-/// A transfer has so many such steps: about the pace that [`MESSAGE_TIME_MAX`] demands anyway.
+/// The steps of one transfer: about the rate that [`MESSAGE_TIME_MAX`] requires anyway.
 pub const STALL_STEPS: usize = 16;
 /// How often the broker checks whether a slow client keeps others waiting.
 pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -102,151 +109,153 @@ pub const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub const CONSUME_CREDIT_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Most bytes read from a log at once for one consumer (one frame may exceed it).
 pub const READ_BYTES_MAX: usize = 1024 * 1024;
-/// What the disk is asked for ahead of a consumer that reads old data in order (bytes). It lies in the page cache, which
-/// the kernel takes back when it has other use for it.
+/// Read-ahead for a consumer that reads old data sequentially (bytes). It goes into the page cache, which the
+/// kernel can reclaim.
 pub const READ_AHEAD_BYTES: u64 = 8 * 1024 * 1024;
-/// Calls that ask the disk ahead, under way at once, broker-wide.
+/// Concurrent read-ahead calls, broker-wide.
 pub const READ_AHEADS: usize = 16;
-/// What reads from the disk brought into memory and no client has taken yet, broker-wide, by default (bytes).
+/// Default broker-wide memory for data read from disk and not yet delivered to clients (bytes).
 pub const COLD_READ_MEMORY_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
 
-/// A lookup by time assumes that the records of a stored batch without a max timestamp are at most this far ahead of their append
-/// time. Kafka refuses later ones by default.
+/// A timestamp lookup assumes that the records of a stored batch without a max timestamp are at most this far
+/// ahead of their append time. Kafka rejects later ones by default.
 pub const UNSET_TIMESTAMP_LEAD_MAX: Duration = Duration::from_secs(60 * 60);
-/// Lookups of a time under way at once, broker-wide. Each holds a batch and what it decompresses to.
+/// Concurrent timestamp lookups, broker-wide. Each holds a batch and its decompressed records.
 pub const TIME_LOOKUPS_MAX: usize = 2;
 
-/// Connections from clients that a broker holds at once, by default.
+/// Default limit of client connections on one broker.
 pub const CONNECTIONS_MAX_DEFAULT: usize = 4096;
-/// Connections that a full listener accepts beyond its limit, until their logins show whose they are.
+/// Connections that a full listener accepts beyond its limit, until their logins identify their users.
 pub const CONNECTIONS_SPARE: usize = 32;
 /// Connections to the admin server.
 pub const ADMIN_CONNECTIONS_MAX: usize = 64;
-/// On a full listener, a connection that has done no work within this time after it was opened makes room for a new one.
+/// A full listener may evict a connection that has done no work within this time after it was opened.
 pub const CONNECTION_UNUSED_TIME: Duration = Duration::from_secs(1);
-/// So does one that has done none for so long.
+/// A full listener may evict a connection that has been idle this long.
 pub const CONNECTION_IDLE_TIME: Duration = Duration::from_secs(60);
-/// Handshakes under way at once.
+/// Concurrent handshakes.
 pub const HANDSHAKES_MAX: usize = 256;
 /// Streams a client may have open at once on one connection.
 pub const STREAMS_MAX: u32 = 4096;
-/// Of these, streams that a client keeps for requests, whatever its partitions need.
+/// Of [`STREAMS_MAX`], the streams that a client reserves for control requests.
 pub const STREAMS_FOR_REQUESTS: u32 = 96;
 /// Streams permitted before the hello exchange.
 pub const STREAMS_BEFORE_HELLO: u32 = 4;
-/// Streams permitted right after it; the more are in use, the more are permitted, up to [`STREAMS_MAX`]. QUIC keeps some
-/// 70 bytes for each.
+/// Streams permitted right after the hello exchange. The limit grows with use, up to [`STREAMS_MAX`]; QUIC
+/// keeps about 70 bytes for each.
 pub const STREAMS_AT_FIRST: u32 = 64;
-/// Control messages being read or answered, broker-wide (bytes).
+/// Broker-wide memory for control messages in progress (bytes).
 pub const RPC_MEMORY_BYTES: usize = 64 * 1024 * 1024;
-/// From the end of the handshake to the end of the hello exchange.
+/// Timeout from the end of the handshake to the end of the hello exchange.
 pub const HELLO_TIME_MAX: Duration = Duration::from_secs(10);
-/// From a stream's first byte to the end of its header, of a control message, or of one batch.
+/// Timeout from the first byte of a stream header, a control message or a batch to its last.
 pub const MESSAGE_TIME_MAX: Duration = Duration::from_secs(30);
-/// How long a produce stream waits for memory before it is refused.
+/// How long a produce stream waits for memory before it is rejected.
 pub const PRODUCE_MEMORY_WAIT_MAX: Duration = Duration::from_millis(500);
-/// Reads from the disk that one connection's consumers may have in hand at once, so that a client that takes nothing
-/// holds a small part of the memory for them: of pages that must stay, or of heap where files are not mapped.
+/// Disk reads that one connection's consumers may hold at once, so that a stalled client pins little memory
+/// (mapped pages, or heap where files are not mapped).
 pub const COLD_READS_PER_CONNECTION: usize = 4;
-/// How long a consumer may leave frames that it gave credit for in the broker's hands.
+/// How long a consumer may leave frames unread for which it granted credit.
 pub const CONSUME_STALL_MAX: Duration = Duration::from_secs(60);
 
-/// Largest UDP payload sent and accepted (bytes). Each connection finds what its path carries: all of it on
-/// loopback, else what Ethernet does, with or without jumbo frames. A connection that sends in bulk has a buffer for ten,
-/// so larger datagrams cost memory; they add almost no throughput.
+/// Largest UDP payload sent and accepted (bytes). Each connection discovers its path's MTU: all of this on
+/// loopback, otherwise Ethernet's, with or without jumbo frames. A busy connection buffers ten datagrams, so
+/// larger ones cost memory and add almost no throughput.
 pub const UDP_PAYLOAD_BYTES_MAX: u16 = 32_000;
-/// Socket buffers asked of the kernel, each way (bytes).
+/// Socket buffer size requested from the kernel, each way (bytes).
 pub const SOCKET_BUFFER_BYTES: usize = 8 * 1024 * 1024;
-/// What one stream may have received and not yet read (bytes).
+/// QUIC receive window of one stream (bytes).
 pub const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// What one connection may have received and not yet read (bytes).
+/// QUIC receive window of one connection (bytes).
 pub const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Least that one connection may have sent and not yet seen acknowledged (bytes): enough for a LAN and a receiver that
-/// pauses for a millisecond. Much more would leave the processor's caches.
+/// Smallest send window of a connection (bytes): enough for a LAN and a receiver that pauses for a
+/// millisecond. Much more would not fit the CPU's caches.
 pub const SEND_WINDOW_BYTES_MIN: u64 = 2 * 1024 * 1024;
-/// Most of it, on long paths (bytes).
+/// Largest send window, for long paths (bytes).
 pub const SEND_WINDOW_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// What a sender may put on the path before it learnt anything about it (bytes); made for a LAN.
+/// Initial congestion window (bytes), sized for a LAN.
 pub const CONGESTION_WINDOW_INITIAL_BYTES: u64 = 1024 * 1024;
 /// Round-trip time assumed before the first measurement; a lost handshake packet costs three of these.
 pub const RTT_INITIAL: Duration = Duration::from_millis(50);
-/// A connection on which nothing arrives for so long is closed.
+/// A connection that receives nothing for this long is closed.
 pub const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
-/// A connection with nothing else to send sends a ping so often.
+/// An idle connection sends a ping this often.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(8);
-/// A client closes a connection on which nothing arrives for so long, by default: sooner than a broker, since its
-/// records wait for their delivery meanwhile, and a broker that was killed says nothing.
+/// A client's default idle timeout. Shorter than a broker's, because a killed broker sends no close, and the
+/// client's records wait meanwhile.
 pub const CLIENT_IDLE_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a client that closes waits for its connections to drain.
+/// How long a closing client waits for its connections to drain.
 pub const CLIENT_CLOSE_TIME_MAX: Duration = Duration::from_millis(100);
 
-/// Frames that leaders sent and that are not appended yet, broker-wide, by default (bytes).
+/// Default broker-wide memory for frames received from leaders and not yet appended (bytes).
 pub const REPLICA_MEMORY_BYTES: usize = 128 * 1024 * 1024;
-/// Least that a leader may send ahead for one partition (bytes).
+/// Smallest credit that a follower grants for one partition (bytes).
 pub const FETCH_CREDIT_BYTES_MIN: usize = 64 * 1024;
-/// Least that a topic may allow its replicas to fetch in a second while they are not in sync (bytes).
+/// Smallest catch-up rate that a topic may set for replicas outside the ISR (bytes per second).
 pub const CATCH_UP_BYTES_PER_SECOND_MIN: u64 = 64 * 1024;
-/// Most that a leader may send ahead for one partition (bytes).
+/// Largest credit that a follower grants for one partition (bytes).
 pub const FETCH_CREDIT_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Most partitions that one progress vector of a follower tells of; what is more goes into the next.
+/// Most partitions in one progress message of a follower. The rest go into the next.
 pub const PROGRESS_ENTRIES_MAX: usize = 4096;
-/// A follower further behind than this leaves the in-sync replicas, by default.
+/// By default, a follower that lags for longer than this leaves the ISR.
 pub const REPLICA_LAG_DEFAULT: Duration = Duration::from_secs(5);
-/// A leader whose proposal of other in-sync replicas was refused or lost makes the next one so much later.
+/// How long a leader waits before it retries an ISR change that was rejected or lost.
 pub const IN_SYNC_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// A leader tells the chain of one partition after the other to each follower's stream this far apart: a stream of 1,000
-/// partitions has all of them compared within 20 minutes.
+/// A leader sends one partition's hash chain on each follower stream this often. A stream with 1,000
+/// partitions has them all compared within 20 minutes.
 pub const CHAIN_TOLD_INTERVAL: Duration = Duration::from_secs(1);
-/// The first pause before a leader whose replicate stream was lost is asked again; it doubles.
+/// First backoff before a follower reopens a lost replicate stream; it doubles.
 pub const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(20);
-/// The longest of these pauses.
+/// Longest backoff before a follower reopens a lost replicate stream.
 pub const REDIAL_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// A follower that was refused asks again so much later, unless the metadata changes before.
+/// A rejected follower retries after this time, or sooner if the metadata changes.
 pub const FOLLOW_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// A follower asks a leader again after so long that lacks what was committed.
+/// A follower retries after this time if the leader lacks committed records.
 pub const LACKING_LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// Largest message between brokers, beside the frames they replicate (bytes).
+/// Largest message between brokers, apart from replicated frames (bytes).
 pub const PEER_MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Requests of one broker that are being read on one connection (bytes), so that one that stalls keeps only itself waiting.
+/// Memory for the requests being read on one broker's connection (bytes), so that a stalled broker blocks
+/// only itself.
 pub const PEER_CONNECTION_BYTES: usize = 4 * PEER_MESSAGE_BYTES_MAX;
-/// From the first byte of a message between brokers to its last.
+/// Timeout from the first byte of a message between brokers to its last.
 pub const PEER_MESSAGE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Most runs of intact offsets that a replica reports for an unclean election. Each leader epoch and each gap begins one.
+/// Most runs of intact offsets that a replica reports for an unclean election. Each leader epoch and each gap
+/// starts one.
 pub const LOG_RUNS_MAX: usize = 4096;
-/// From the first packet to another broker to the end of the hello exchange.
+/// Timeout from the first packet to another broker to the end of the hello exchange.
 pub const PEER_CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
-/// Pause before another broker is tried again, after the first failure; it doubles with each.
+/// First backoff before reconnecting to another broker; it doubles with each failure.
 pub const PEER_RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest such pause: how late a broker that is back is found.
+/// Longest reconnect backoff, which bounds how late a returned broker is noticed.
 pub const PEER_RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// How long a failed attempt to connect counts. A link that is in use is tried again within this time.
+/// How long a failed connection attempt stays relevant. A link in use is retried within this time.
 pub const PEER_FAILURE_AGE_MAX: Duration = Duration::from_secs(3);
-/// A control connection on which nothing arrives for so long is closed. Short, since the older a silence, the longer QUIC
-/// waits before it tries again: a new connection is there sooner.
+/// Idle timeout of a control connection between brokers. Short, because QUIC's retransmissions back off
+/// during a silence, and a new connection is faster.
 pub const PEER_CONTROL_IDLE_TIME_MAX: Duration = Duration::from_secs(2);
-/// A data connection on which nothing arrives for so long is closed.
+/// Idle timeout of a data connection between brokers.
 pub const PEER_DATA_IDLE_TIME_MAX: Duration = Duration::from_secs(5);
-/// Requests that one broker may have under way at another.
+/// Concurrent requests from one broker to another.
 pub const PEER_REQUESTS_MAX: u32 = 64;
-/// Streams that one broker may have open on a data connection: one for each of its shards, and those that catch up.
+/// Streams that one broker may have open on a data connection: one per shard, plus those for catching up.
 pub const PEER_STREAMS_MAX: u32 = 512;
 /// Data connections to one broker; a connection's work runs on about one core.
 pub const PEER_DATA_CONNECTIONS: usize = 2;
-/// Connections from one broker held at once, those of its last process among them.
+/// Most connections accepted from one broker, including stale ones of its previous process.
 pub const PEER_CONNECTIONS_OF_ONE_MAX: usize = 16;
-/// Connections from all brokers held at once.
+/// Most connections accepted from all brokers.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
-/// Addresses of one name at which another broker is tried, and names in `network.peers`.
+/// Most resolved addresses tried for one broker's name, and most entries in `network.peers`.
 pub const PEER_ADDRESSES_MAX: usize = 32;
-/// Largest message of a broker that asks to join, and of the answer (bytes).
+/// Largest join request or response (bytes).
 pub const JOIN_BYTES_MAX: usize = 64 * 1024;
-/// From the first packet of a broker that asks to join to its answer: the cluster's metadata has to take it.
+/// Timeout from a joining broker's first packet to the response, which includes a metadata commit.
 pub const JOIN_TIME_MAX: Duration = Duration::from_secs(20);
-/// Brokers that may ask one broker to join, one right after the other.
+/// Join requests that one broker accepts in a burst.
 pub const JOINS_AT_ONCE: u32 = 16;
-/// Then one may ask again after so long each.
+/// After a burst, one more join request is accepted per this interval.
 pub const JOIN_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a join token can be used, by default.
+/// Default validity of a join token.
 pub const TOKEN_AGE_DEFAULT: Duration = Duration::from_secs(24 * 3600);
 /// Host names and addresses in one broker's certificate.
 pub const CERTIFICATE_NAMES_MAX: usize = 64;
@@ -257,112 +266,115 @@ pub const SHARD_QUEUE_EVENTS: usize = 4096;
 pub const SHARD_ROUND_EVENTS: usize = 1024;
 /// A shard that takes so many requests at once is busy.
 pub const BUSY_ROUND_REQUESTS_MIN: usize = 4;
-/// A shard is no longer busy after so many smaller rounds in a row.
+/// A shard is no longer busy after this many smaller rounds in a row.
 pub const BUSY_ROUNDS: u8 = 4;
 /// How long a network thread polls for a busy shard's next request before it sleeps.
 pub const BUSY_POLL_TIME: Duration = Duration::from_micros(100);
 /// Requests waiting for the metadata log.
 pub const METADATA_QUEUE_REQUESTS: usize = 256;
-/// Changes of topics that the active controller's broker proposes for its clients at once, and as many reports of opened or
-/// removed topics. Further ones wait in the order of their arrival.
+/// Concurrent topic changes that the active controller's broker proposes for its clients; also the limit for
+/// reports of opened or removed topics. Further ones wait in order.
 pub const TOPIC_PROPOSALS_AT_ONCE: usize = 64;
-/// On other brokers each of those counts so many times, because it also takes a stream to the controller.
+/// On other brokers each such proposal counts this many times, because it also uses a stream to the
+/// controller.
 pub const FORWARDED_PROPOSAL_WEIGHT: u32 = 3;
-/// Largest snapshot of the cluster's metadata that is read (bytes): a partition takes some 50.
+/// Largest metadata snapshot that is read (bytes). A partition takes about 50.
 pub const METADATA_SNAPSHOT_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Longest principal that is given a right (bytes).
+/// Longest principal in a permission (bytes).
 pub const PRINCIPAL_BYTES_MAX: usize = 256;
-/// Most rights that a cluster keeps.
+/// Most permissions that a cluster stores.
 pub const ACLS_MAX: usize = 4096;
 /// Most users of a cluster.
 pub const USERS_MAX: usize = 4096;
-/// Longest name of a user: what the common name of a certificate holds.
+/// Longest user name: the limit of a certificate's common name.
 pub const USER_NAME_BYTES_MAX: usize = 64;
 /// Longest password.
 pub const PASSWORD_BYTES_MAX: usize = 1024;
-/// When a user was last seen is recorded at most this often.
+/// A user's last-seen time is recorded at most this often.
 pub const USER_SEEN_INTERVAL: Duration = Duration::from_secs(3600);
-/// Warnings begin so long before a certificate expires.
+/// Warnings start this long before a certificate expires.
 pub const CERTIFICATE_WARNING_TIME: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Most tokens that a cluster keeps, used ones included until they expire.
+/// Most join tokens that a cluster stores, including used ones until they expire.
 pub const TOKENS_MAX: usize = 1024;
-/// Longest time that a token can be used.
+/// Longest validity of a join token.
 pub const TOKEN_AGE_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Largest sealed authority (bytes).
+/// Largest encrypted certificate authority in the metadata (bytes).
 pub const AUTHORITY_BYTES_MAX: usize = 64 * 1024;
 /// Longest serial number of a certificate (bytes), as in RFC 5280.
 pub const CERTIFICATE_SERIAL_BYTES_MAX: usize = 20;
-/// Most certificates that are revoked.
+/// Most revoked certificates.
 pub const REVOKED_CERTIFICATES_MAX: usize = 65_536;
-/// Producer ids that a broker is given at once.
+/// Producer ids that the controller allocates to a broker at once.
 pub const PRODUCER_ID_BLOCK: u64 = 1000;
-/// A broker that is not heard of for so long is fenced, by default.
+/// Default session timeout: a broker without a heartbeat for this long is fenced.
 pub const BROKER_SESSION_DEFAULT: Duration = Duration::from_secs(1);
-/// A broker says so often that it is there, by default.
+/// Default interval between a broker's heartbeats.
 pub const BROKER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
-/// Wall clocks of a cluster's brokers that differ by no more than this show the same time, by default.
+/// Default for the largest tolerated difference between brokers' wall clocks.
 pub const CLOCK_OFFSET_MAX_DEFAULT: Duration = Duration::from_secs(30);
-/// A wall clock that went on by so much more or less than the time that has passed has jumped.
+/// A wall clock that deviates this much from the elapsed monotonic time has jumped.
 pub const CLOCK_JUMP_MIN: Duration = Duration::from_secs(10);
-/// How often a broker looks whether the first verdict on its wall clock has arrived, while records wait for it.
+/// How often a broker polls for the controller's first verdict on its wall clock, while appends wait for it.
 pub const CLOCK_VERDICT_LOOK_INTERVAL: Duration = Duration::from_millis(10);
-/// A standalone broker that starts later than this after its last start doubts its wall clock.
+/// A standalone broker distrusts its wall clock if it shows more than this since the last start.
 pub const CLOCK_UNSEEN_MAX: Duration = Duration::from_secs(24 * 3600);
-/// A standalone broker deletes nothing for its age for so long after its wall clock jumped, or was doubted.
+/// How long a standalone broker suspends time-based retention after its wall clock jumped or became suspect.
 pub const CLOCK_JUMP_REST: Duration = Duration::from_secs(3600);
-/// A preferred leader that came back leads again after so long, by default.
+/// Default delay before a returned preferred leader leads again.
 pub const LEADER_RETURN_DEFAULT: Duration = Duration::from_secs(60);
-/// Partitions that go back to preferred leaders at once.
+/// Partitions that move back to their preferred leaders at once.
 pub const LEADER_RETURN_PARTITIONS: usize = 32;
-/// How long after some went back others may.
+/// The pause between two such rounds of leader moves.
 pub const LEADER_RETURN_INTERVAL: Duration = Duration::from_secs(1);
 /// A partition of an internal topic gets more replicas at most this often.
 pub const INTERNAL_TOPICS_INTERVAL: Duration = Duration::from_millis(200);
-/// A segment of a cluster's metadata log is sealed at this size (bytes): what a snapshot made needless goes by segments.
+/// Segment size of the metadata log (bytes). Entries that a snapshot covers are deleted by whole segments.
 pub const METADATA_SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
-/// How long a change of the metadata may take, until its outcome is unknown.
+/// Timeout of a metadata change, after which its outcome is unknown.
 pub const PROPOSE_TIME_MAX: Duration = Duration::from_secs(10);
 
-/// Voters of the metadata log; every other node of it only follows.
+/// Most voters of the metadata quorum. All other nodes are learners.
 pub const CONTROLLERS_MAX: usize = 3;
-/// A learner replaces a voter that is dead or drained for so many broker sessions.
+/// A learner replaces a voter that is dead or drained for this many broker session timeouts.
 pub const VOTER_ABSENCE_SESSIONS: u32 = 10;
-/// The replicas of a broker that is fenced for so long are rebuilt on others, by default.
+/// By default, the replicas of a broker that stays fenced this long are rebuilt on others.
 pub const REBUILD_AFTER_DEFAULT: Duration = Duration::from_secs(30 * 60);
-/// A rebuild starts no copy while so many partitions are being copied.
+/// A rebuild starts no further copy while this many partitions are being copied.
 pub const REBUILD_COPIES_MAX: usize = 4;
-/// The longest round trip between brokers that the following times allow. They grow with `cluster.round_trip_ms_max`.
+/// The longest round trip between brokers that the following Raft timeouts allow. They grow with
+/// `cluster.round_trip_ms_max`.
 pub const ROUND_TRIP_MAX_DEFAULT: Duration = Duration::from_millis(75);
-/// The metadata log's leader is heard from this often.
+/// Interval between the Raft leader's heartbeats.
 pub const RAFT_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
-/// A voter that did not hear from the leader for a time from here on asks for an election.
+/// Lower bound of the randomized Raft election timeout.
 pub const RAFT_ELECTION_TIME_MIN: Duration = Duration::from_millis(500);
-/// See [`RAFT_ELECTION_TIME_MIN`]. For so long after they heard from a leader, voters elect no other, and only then does the
-/// time to an election begin: a leader is missed for 1.2 s before it is replaced, which is more than a broker's session.
+/// Upper bound of the Raft election timeout, and the leader lease. The election timeout starts when the lease
+/// ends, so a leader is missing for 1.2 s before it is replaced, which is longer than a broker's session.
 pub const RAFT_ELECTION_TIME_MAX: Duration = Duration::from_millis(700);
-/// A snapshot takes the place of the metadata log after so many entries.
+/// The metadata log is snapshotted after this many entries.
 pub const RAFT_SNAPSHOT_ENTRIES: u64 = 4096;
 /// Entries sent to another node at once (bytes); one entry may exceed it.
 pub const RAFT_APPEND_BYTES: usize = 1024 * 1024;
-/// One piece of a snapshot on its way to another node (bytes).
+/// Size of one chunk of a snapshot that is sent to another node (bytes).
 pub const RAFT_SNAPSHOT_PIECE_BYTES: usize = 1024 * 1024;
-/// How long a node may take to answer to one piece of a snapshot: the last one is answered when all is on its disk.
+/// Timeout for the response to one snapshot chunk. The last response waits until the whole snapshot is on
+/// disk.
 pub const RAFT_SNAPSHOT_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a node that asks to join waits for each answer.
+/// How long a node that joins the metadata quorum waits for each response.
 pub const RAFT_JOIN_TIME_MAX: Duration = Duration::from_secs(3);
-/// Most fields of one message of the metadata log, down to the fields of its entries.
+/// Most fields in one Raft message, including those of its entries.
 pub const RAFT_MESSAGE_ITEMS_MAX: usize = 256 * 1024;
-/// Syncs and other file jobs under way at once.
+/// Concurrent syncs and other file jobs.
 pub const FLUSHERS: usize = 16;
-/// Logs being opened, recovered or closed at once, beside the file jobs of those that are open.
+/// Logs being opened, recovered or closed at once, in addition to the file jobs of open logs.
 pub const OPENERS: usize = 16;
-/// Largest sync that an otherwise idle shard does on its own thread, which saves two handovers between threads (bytes).
+/// Largest sync that an otherwise idle shard runs on its own thread, which saves two thread switches (bytes).
 pub const LONE_SYNC_BYTES_MAX: u64 = 128 * 1024;
-/// One that took longer than this shows a slow disk.
+/// A sync on the shard's own thread that takes longer than this indicates a slow disk.
 pub const LONE_SYNC_TIME_MAX: Duration = Duration::from_millis(2);
-/// Flushers then do all syncs for so many times as long as it took.
+/// After a slow sync on the shard's thread, the flushers run all syncs for this multiple of its duration.
 pub const LONE_SYNC_PAUSE_FACTOR: u32 = 10;
-/// The longest such pause, and the one after two slow syncs in a row.
+/// The longest time for which syncs stay with the flushers; also used after two slow syncs in a row.
 pub const LONE_SYNC_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A sync that takes longer is logged.
 pub const SLOW_SYNC_TIME: Duration = Duration::from_secs(1);
@@ -373,68 +385,74 @@ pub const GROUP_ID_BYTES_MAX: usize = 255;
 pub const GROUP_MEMBER_ID_BYTES_MAX: usize = 128;
 /// Longest instance id, rack, client name or host of a member (bytes).
 pub const GROUP_TEXT_BYTES_MAX: usize = 255;
-/// Groups of one user that one partition of the internal topic keeps. One more replaces that user's group that has been unused for
-/// longest.
+/// Most groups of one user on one partition of the offsets topic. A further one evicts that user's least
+/// recently used group.
 pub const GROUPS_MAX: usize = 16 * 1024;
-/// Memory of one user's groups on one partition of the internal topic (bytes): half a million offsets, or members of as much text.
-/// More replace that user's groups that have been unused for longest. While all of it belongs to groups with members, the user can
+/// Memory for one user's groups on one partition of the offsets topic (bytes): about half a million offsets.
+/// Beyond it, that user's least recently used groups are evicted. If all of them have members, the user can
 /// add no member and no offset.
 pub const GROUPS_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// All users together have the room of so many. The room of one more is a reserve for small users.
+/// All users together get this many users' quotas for groups. One more quota is reserved for small users.
 pub const GROUP_FULL_USERS: usize = 2;
-/// A user is small while its groups take at most one part in so many of its room.
+/// A user is small while its groups take at most its quota divided by this.
 pub const GROUP_SMALL_USER_DIVISOR: usize = 64;
 /// Most members of one group.
 pub const GROUP_MEMBERS_MAX: usize = 1000;
-/// Most partitions of one broker that a member can read at once, unless its heartbeats say otherwise. It is the default of clients,
-/// and the limit of older ones, which do not send it.
+/// Most partitions of one broker that a member can read at once, unless its heartbeats say otherwise. It is
+/// the clients' default, and the limit of older clients, which do not send it.
 pub const GROUP_MEMBER_READS_DEFAULT: usize = 3392;
 /// Most topics that one member subscribes to.
 pub const GROUP_TOPICS_MAX: usize = 256;
-/// Most partitions that a group may have when a member joins or subscribes: of all topics that its members subscribe to.
+/// Most partitions in all topics that a group's members subscribe to, checked when a member joins or
+/// subscribes.
 pub const GROUP_PARTITIONS_MAX: usize = 32 * 1024;
-/// Most partitions that one group has offsets of.
+/// Most partitions for which one group has committed offsets.
 pub const GROUP_OFFSETS_MAX: usize = 32 * 1024;
 /// Most protocols that a classic member supports.
 pub const GROUP_PROTOCOLS_MAX: usize = 32;
-/// Most bytes that a classic member sends about itself for all its protocols, and most bytes of one assignment.
+/// Most bytes of a classic member's metadata for all its protocols, and most bytes of one assignment.
 pub const GROUP_METADATA_BYTES_MAX: usize = 1024 * 1024;
-/// How long a group without members waits for more after its first classic member joined.
+/// Default initial rebalance delay: how long an empty group waits for more members after its first classic
+/// one joins.
 pub const GROUP_FIRST_REBALANCE_DELAY_DEFAULT: Duration = Duration::from_millis(500);
-/// A classic member that joins for the first time and gets no answer for so long is removed.
+/// A new classic member whose join does not complete within this time is removed.
 pub const GROUP_NEW_MEMBER_TIME_MAX: Duration = Duration::from_secs(5 * 60);
-/// Member ids that one coordinator has given to classic members that have not joined yet.
+/// Most pending member ids that one coordinator has issued to classic members that have not joined yet.
 pub const GROUP_MEMBER_IDS_GIVEN_MAX: usize = 4096;
-/// Longest text that is kept with a committed offset (bytes), as in Kafka.
+/// Longest metadata string of a committed offset (bytes), as in Kafka.
 pub const COMMIT_METADATA_BYTES_MAX: usize = 4096;
-/// A member that is silent for so long has left its group, by default.
+/// Default session timeout of a group member.
 pub const GROUP_SESSION_DEFAULT: Duration = Duration::from_secs(10);
-/// Shortest session that a member may ask for.
+/// Shortest session timeout that a member may request.
 pub const GROUP_SESSION_MIN: Duration = Duration::from_secs(1);
-/// Longest session that a member may ask for.
+/// Longest session timeout that a member may request.
 pub const GROUP_SESSION_MAX: Duration = Duration::from_secs(30 * 60);
-/// A member that was asked to give up partitions and does not for so long is removed, by default.
+/// Default rebalance timeout: a member that does not release revoked partitions within it is removed.
 pub const GROUP_REBALANCE_DEFAULT: Duration = Duration::from_secs(60);
-/// Longest time for it that a member may ask for. The shortest is its session.
+/// Longest rebalance timeout that a member may request. The shortest is its session timeout.
 pub const GROUP_REBALANCE_MAX: Duration = Duration::from_secs(60 * 60);
-/// A member says so often that it is there; more often if a third of its session is less.
+/// Interval between a member's heartbeats, or a third of its session timeout if that is less.
 pub const GROUP_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
-/// The same while partitions change hands, so that they are not without owner for long.
+/// The heartbeat interval during a rebalance, so that partitions are not without an owner for long.
 pub const GROUP_HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(250);
-/// A group without members and offsets is removed after so long, and so are the offsets of a topic that the metadata lacks.
+/// A group without members and offsets is removed after this time, as are the offsets of a topic that the
+/// metadata lacks.
 pub const GROUP_REMNANT_TIME_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
-/// Partitions that were added within this time count as new to a coordinator that takes over: the one before may have missed them.
+/// A coordinator that takes over treats partitions added within this time as new, because its predecessor may
+/// have missed them.
 pub const GROUP_SUCCESSION_TIME_MAX: Duration = Duration::from_secs(10 * 60);
-/// Offsets that are too old are looked for this often.
+/// Interval between checks for expired committed offsets.
 pub const OFFSETS_EXPIRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
-/// Appends that a group coordinator has under way at once on its partition; what is decided meanwhile goes into the next.
+/// Concurrent appends of a group coordinator to its partition. Records that arise meanwhile go into the next
+/// append.
 pub const GROUP_APPENDS_MAX: usize = 4;
-/// An append of a group coordinator with so many bytes takes no further decision (bytes); one decision may exceed it.
+/// A group coordinator adds no more records to an append of this size (bytes). One request's records may
+/// exceed it.
 pub const GROUP_APPEND_BYTES: usize = 1024 * 1024;
-/// Appends of a group coordinator that wait for others; while so many do, it takes no request.
+/// Most queued appends of a group coordinator. While the queue is full, it accepts no request.
 pub const GROUP_QUEUED_APPENDS_MAX: usize = 4;
 
-/// A broker that may open fewer files than this says so: each partition in use has one open.
+/// A broker warns if its limit of open files is below this. Each active partition needs one.
 pub const DESCRIPTORS_MIN: u64 = 4096;
 
 /// Smallest segment (bytes).
@@ -443,9 +461,9 @@ pub const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
 pub const SEGMENT_BYTES_DEFAULT: u64 = 128 * 1024 * 1024;
 /// Largest segment (bytes); positions within one fit 32 bits.
 pub const SEGMENT_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// Bytes written last, to all logs together, that are taken to be in the page cache still.
+/// The most recently written bytes, over all logs, that are assumed to be still in the page cache.
 pub const RECENT_BYTES: u64 = 1024 * 1024 * 1024;
-/// Of these, most that are one log's (bytes).
+/// The largest share of [`RECENT_BYTES`] for one log.
 pub const LOG_RECENT_BYTES: u64 = 64 * 1024 * 1024;
 /// Segments mapped at once, broker-wide (vm.max_map_count is 65,530).
 pub const MAPS_MAX: usize = 32_768;
@@ -453,24 +471,25 @@ pub const MAPS_MAX: usize = 32_768;
 pub const SEGMENTS_MAX: usize = 65_536;
 /// One offset-index and one time-index entry for about this many bytes of log.
 pub const INDEX_INTERVAL_BYTES: u64 = 16 * 1024;
-/// Most entries of one segment's index; behind the last one it is only sparser.
+/// Most entries in one segment's index. Beyond them the index is only sparser.
 pub const INDEX_ENTRIES_MAX: usize = 1024 * 1024;
-/// Most leaderships that one partition remembers; older ones are forgotten first.
+/// Most leader epochs that one partition keeps. The oldest are dropped first.
 pub const LEADER_EPOCHS_MAX: usize = 65_536;
-/// Keys whose last offsets compaction holds in memory at once, for one partition of each shard: at 25 bytes a key 25 MiB. Of
-/// a log with more new keys a part is compacted at a time.
+/// Most keys in the offset map of one compaction, of which each shard runs one: 25 MiB at 25 bytes per key. A
+/// log with more new keys is compacted in parts.
 pub const COMPACTION_KEYS_MAX: usize = (1 << 20) / 8 * 7;
-/// Bytes of segments that compaction reads a second, broker-wide: what it writes is less.
+/// Broker-wide read rate of compaction (bytes per second). It writes less than it reads.
 pub const COMPACTION_BYTES_PER_SECOND: u64 = 64 * 1024 * 1024;
-/// An active segment smaller than this (bytes) is not sealed only so that compaction reaches it.
+/// An active segment smaller than this (bytes) is not rolled just for compaction.
 pub const COMPACTION_SEAL_BYTES_MIN: u64 = 1024 * 1024;
-/// Compaction begins only if the disk has room for all that it reads and this much more (bytes): appends go on meanwhile.
+/// Compaction starts only if the disk has room for all its input plus this much (bytes), because appends
+/// continue meanwhile.
 pub const COMPACTION_DISK_RESERVE_BYTES: u64 = 64 * 1024 * 1024;
-/// A log whose compaction found no room, or no descriptors, is left alone for so long.
+/// The delay before retrying a compaction that lacked disk space or file descriptors.
 pub const COMPACTION_RETRY_INTERVAL: Duration = Duration::from_secs(600);
-/// Longest snapshot of what one partition knows of its producers (bytes).
+/// Largest snapshot of one partition's producer state (bytes).
 pub const PRODUCER_SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// A checkpoint after about this many synced bytes, so that recovery reads no more (bytes).
+/// A checkpoint is written after about this many synced bytes, which bounds how much recovery reads.
 pub const CHECKPOINT_INTERVAL_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Bytes of records a producer buffers before `send` waits, by default.
@@ -489,23 +508,24 @@ pub const BENCH_REPORT_BYTES_MAX: u64 = 256 * 1024 * 1024;
 pub const INPUT_RECORDS_AHEAD: usize = 1024;
 /// Bytes of records that `quire produce` parses ahead of the producer.
 pub const INPUT_BYTES_AHEAD: usize = INPUT_LINE_BYTES_MAX;
-/// Records that `quire produce` has handed over and not yet seen acknowledged.
+/// Most unacknowledged records of `quire produce`.
 pub const PRODUCE_OUTSTANDING_RECORDS: usize = 65_536;
 /// Smallest credit a consumer grants one partition (bytes).
 pub const CONSUMER_CREDIT_BYTES_MIN: u64 = 4 * 1024;
 
-/// Requests that wait for one coordinator of groups; it takes no more meanwhile. Also those that wait for its log.
+/// Most requests queued for one group coordinator, and most that wait for its log. It accepts no more
+/// meanwhile.
 pub const GROUP_REQUESTS_MAX: usize = 1024;
-/// A coordinator's answer that takes longer is not waited for: what was asked may have been done or not. Longer than it takes
-/// for a follower that is gone to leave the in-sync replicas.
+/// Timeout for a coordinator's response, after which the outcome is unknown. Longer than a dead follower
+/// takes to leave the ISR.
 pub const GROUP_ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
-/// A list of groups does not wait for a coordinator that takes longer: it is named as one that does not answer.
+/// How long listing groups waits for a coordinator before it reports it as unresponsive.
 pub const GROUP_LIST_TIME_MAX: Duration = Duration::from_secs(1);
-/// Partitions of the internal topic that groups are kept in: so many coordinators share them. A group's name is mapped to
-/// one of them for ever.
+/// Partitions of the offsets topic, and so the number of group coordinators. A group's name always maps to
+/// the same one.
 pub const OFFSETS_PARTITIONS: u32 = 16;
-/// Segment of the internal topic that groups are kept in (bytes): small, as only sealed ones are compacted, and a new
-/// coordinator reads all of it.
+/// Segment size of the offsets topic (bytes). Small, because only sealed segments are compacted, and a new
+/// coordinator reads the whole log.
 pub const OFFSETS_SEGMENT_BYTES: u64 = 16 * 1024 * 1024;
 
 const _: () = {
@@ -518,7 +538,7 @@ const _: () = {
     assert!(BATCH_BYTES_MAX as u64 <= CONSUME_CREDIT_BYTES_MAX);
     assert!(HELLO_BYTES_MAX <= RPC_BYTES_MAX);
     assert!(STREAMS_FOR_REQUESTS as usize <= RPC_CONNECTION_REQUESTS);
-    // A waiting batch is noticed before it is refused.
+    // A stalled client is detected before a waiting batch is rejected.
     assert!(STALL_CHECK_INTERVAL.as_millis() < PRODUCE_MEMORY_WAIT_MAX.as_millis());
     assert!(2 * STALL_TIME_MAX.as_millis() < KAFKA_ANSWER_WAIT_MAX.as_millis());
     assert!(RAFT_APPEND_BYTES < RPC_BYTES_MAX && RAFT_SNAPSHOT_PIECE_BYTES < RPC_BYTES_MAX);
@@ -576,11 +596,11 @@ const _: () = {
     assert!(GROUP_LIST_TIME_MAX.as_millis() < GROUP_ANSWER_TIME_MAX.as_millis());
     // All the offsets of a group fit one batch as tombstones: a key has 25 bytes and the group id.
     assert!(GROUP_OFFSETS_MAX * (GROUP_ID_BYTES_MAX + 64) + GROUP_APPEND_BYTES <= BATCH_BYTES_MAX);
-    // What a batch holds at most: what was decided before, and the targets of a whole group.
+    // The largest batch: earlier pending records, plus the target assignment of a whole group.
     assert!(RPC_BYTES_MAX + GROUP_APPEND_BYTES + GROUP_PARTITIONS_MAX * 64 <= BATCH_BYTES_MAX);
-    // A classic member fits beside what was decided before.
+    // A classic member fits beside earlier pending records.
     assert!(2 * GROUP_METADATA_BYTES_MAX + GROUP_APPEND_BYTES + 1024 * 1024 <= BATCH_BYTES_MAX);
     assert!(LOG_RECENT_BYTES <= RECENT_BYTES);
-    // Asked again half-way, it is still ahead of the next read.
+    // Read-ahead is renewed halfway, and is then still ahead of the next read.
     assert!(READ_AHEAD_BYTES / 2 > READ_BYTES_MAX as u64);
 };

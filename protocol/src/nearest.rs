@@ -1,10 +1,10 @@
-//! What a mistyped name was probably meant to be.
+//! Suggests corrections for mistyped names.
 
-/// Names with more edits than this are other names, however long they are.
+/// The largest edit distance of a suggestion, however long the name.
 const EDITS_MAX: usize = 4;
 
-/// The known name that differs from `name` by the fewest edits, if they change at most a third of it. Two letters that changed
-/// places are one edit.
+/// Returns the known name with the smallest edit distance, if that is at most a third of `name`. Swapping two
+/// adjacent letters is one edit.
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let edits_max = (name.len() / 3).clamp(1, EDITS_MAX);
     known

@@ -1,11 +1,11 @@
-//! Numbers, durations and sizes as people write them. Flags, settings and configuration options are all read here, so that
-//! one spelling means the same everywhere.
+//! Parses numbers, durations and sizes as people write them. Flags, topic settings and configuration options
+//! all use this, so that one spelling means the same everywhere.
 
 use std::time::Duration;
 
 const SECOND_NANOS: u128 = 1_000_000_000;
 
-/// Units of time and how many nanoseconds they have. Months and years are missing since they have no fixed length.
+/// The time units, in nanoseconds. Months and years are missing because they have no fixed length.
 const TIMES: &[(&[&str], u128)] = &[
     (&["ns", "nanosecond", "nanoseconds"], 1),
     (&["us", "µs", "μs", "microsecond", "microseconds"], 1_000),
@@ -17,13 +17,13 @@ const TIMES: &[(&[&str], u128)] = &[
     (&["w", "wk", "wks", "week", "weeks"], 604_800 * SECOND_NANOS),
 ];
 
-/// Powers of a thousand, or of 1024 with an `i` behind.
+/// The size prefixes: powers of 1000, or of 1024 if an `i` follows.
 const SIZES: [char; 6] = ['k', 'm', 'g', 't', 'p', 'e'];
 
-/// What separates the parts of a setting's name: `retention.ms`, `session_ms`.
+/// The separators in a setting's name: `retention.ms`, `session_ms`.
 const SEPARATORS: [char; 2] = ['.', '_'];
 
-/// What the number of a setting counts.
+/// The unit of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     /// Milliseconds.
@@ -42,14 +42,15 @@ impl Unit {
         })
     }
 
-    /// What the last part of a mistyped name counts: milliseconds for `retention.hours`, bytes for `retention.gb`.
+    /// Guesses the unit from the last part of a mistyped name: milliseconds for `retention.hours`, bytes for
+    /// `retention.gb`.
     pub fn meant_by(setting: &str) -> Option<Unit> {
         let (_, unit) = setting.rsplit_once(SEPARATORS).filter(|(_, unit)| !unit.is_empty())?;
         let one = format!("1{unit}");
         [Unit::Milliseconds, Unit::Bytes].into_iter().find(|kind| kind.count(&one).is_some())
     }
 
-    /// Reads `7d` or `1GiB` as a number in this unit. A bare number is one already.
+    /// Converts `7d` or `1GiB` to this unit. A bare number is returned unchanged.
     pub fn count(self, text: &str) -> Option<u64> {
         match self {
             Unit::Milliseconds => {
@@ -61,8 +62,8 @@ impl Unit {
     }
 }
 
-/// The known setting that counts the same in another unit, with its number: `retention.ms` and 604800000 for `retention.hours`
-/// of `168`, or for `retention` of `7d`. A name that only looks alike may count something else.
+/// Finds the known setting that differs from `name` only by unit, and converts the value: `retention.ms` and
+/// 604800000 for `retention.hours=168` or `retention=7d`. A merely similar name might measure something else.
 pub fn in_known_unit<'a>(
     name: &str,
     value: &str,
@@ -72,7 +73,7 @@ pub fn in_known_unit<'a>(
     let (stem, unit) = name.rsplit_once(SEPARATORS).unwrap_or((name, ""));
     let readings = [(stem, format!("{value}{unit}")), (name, value.to_owned())];
     let is_unit = |rest: &str| matches!(rest.strip_prefix(SEPARATORS), Some("ms" | "bytes"));
-    // A number without a unit says nothing about which setting was meant.
+    // A number without a unit does not show which setting was meant.
     let mut readings = readings.iter().filter(|(_, value)| value.trim_end().ends_with(char::is_alphabetic));
     readings.find_map(|(stem, value)| {
         let mut alike = known.clone().filter(|known| known.strip_prefix(stem).is_some_and(is_unit));
@@ -80,19 +81,20 @@ pub fn in_known_unit<'a>(
     })
 }
 
-/// Reads a number that is not negative: `10`, `0.5`, `0,5`, `3,600` (thousands, since three digits follow) or `3_600`.
+/// Parses a non-negative number: `10`, `0.5`, `0,5`, `3,600` (thousands, since three digits follow) or
+/// `3_600`.
 pub fn number(text: &str) -> Option<f64> {
     plain_number(text.trim())?.parse().ok()
 }
 
-/// Reads a whole number that is not negative, also with its thousands parted: `18422`, `18,422`.
+/// Parses a non-negative integer, with or without thousands separators: `18422`, `18,422`.
 pub fn whole(text: &str) -> Option<u64> {
     let plain = plain_number(text.trim())?;
     plain.parse().ok()
 }
 
-/// Reads a duration: `90s`, `1h30m`, `2 hours`, `1.5 d`. A number alone is so many of `bare`, or nothing if there is none;
-/// only 0 needs no unit.
+/// Parses a duration: `90s`, `1h30m`, `2 hours`, `1.5 d`. A number without a unit counts in units of `bare`;
+/// without `bare`, only 0 is accepted.
 pub fn duration(text: &str, bare: Option<Duration>) -> Option<Duration> {
     let mut rest = text.trim();
     if let Some(number) = Decimal::read(rest) {
@@ -116,7 +118,7 @@ pub fn bytes(text: &str) -> Option<u64> {
     u64::try_from(Decimal::read(number)?.times(bytes_of(unit)?)?).ok()
 }
 
-/// How many nanoseconds a unit of time has. `M` is none, since it is a month to some.
+/// Returns a time unit in nanoseconds. Rejects `M`, which may mean months.
 fn nanos_of(unit: &str) -> Option<u128> {
     let lower = unit.to_lowercase();
     let named = TIMES.iter().find(|(names, _)| names.contains(&lower.as_str()));
@@ -137,7 +139,7 @@ fn bytes_of(unit: &str) -> Option<u128> {
     Some(base.pow(power as u32 + 1))
 }
 
-/// The number that a text begins with, and what follows it.
+/// Splits a text after its leading number.
 fn split_number(text: &str) -> (&str, &str) {
     let end = text.find(|c: char| !c.is_ascii_digit() && !matches!(c, '.' | ',' | '_')).unwrap_or(text.len());
     let (number, after) = text.split_at(end);
@@ -149,7 +151,7 @@ fn from_nanos(nanos: u128) -> Option<Duration> {
     Some(Duration::new(seconds, (nanos % SECOND_NANOS) as u32))
 }
 
-/// A number without rounding: `digits / 10^decimals`.
+/// An exact decimal number: `digits / 10^decimals`.
 struct Decimal {
     digits: u128,
     decimals: u32,
@@ -168,7 +170,8 @@ impl Decimal {
     }
 }
 
-/// The same number with digits and at most one point, between digits. A comma is decimal unless it parts thousands.
+/// Normalizes a number to digits and at most one decimal point. A comma is a decimal point unless it
+/// separates thousands.
 fn plain_number(text: &str) -> Option<String> {
     let text = text.replace('_', "");
     let plain = match text.rsplit_once(',') {
@@ -191,7 +194,7 @@ fn plain_number(text: &str) -> Option<String> {
     }
 }
 
-/// Whether `separator` stands before every three digits, as in `3,600` and `1,000,000.5`, and not in `0,500`.
+/// Returns whether `separator` groups thousands, as in `3,600` and `1,000,000.5` but not in `0,500`.
 fn has_thousands(text: &str, separator: char) -> bool {
     let whole = if separator == ',' { text.split('.').next().unwrap_or(text) } else { text };
     let mut groups = whole.split(separator);

@@ -1,12 +1,13 @@
-//! What travels on a replicate stream: a follower's shard asks, and tells how far it is; the leader sends frames.
+//! The messages of a replicate stream: a follower's shard requests partitions and reports its progress, and
+//! the leader sends frames.
 //!
-//! One stream for each shard of a follower and each leader. A partition on it goes by a `slot`, which the follower draws
-//! anew for each [`Follow`], so that an answer to an earlier request can not be taken for one to a later. A message is a
-//! tag byte and a body whose length the tag tells; all but [`Progress`], whose entries follow it, have a fixed one. All
-//! integers are little-endian. Drawn in `FORMAT.md`.
+//! There is one stream per follower shard and leader. A partition is identified by a `slot`, which is new for
+//! each [`Follow`], so that a late response cannot be mistaken for the current one. A message is a tag byte
+//! and a fixed-length body; only [`Progress`] has entries after it. Integers are little-endian. See
+//! `FORMAT.md`.
 //!
-//! Nobody sends more frames of a slot than it has credit for, overdrawn by at most one frame, and whoever receives always
-//! drains: so a slow partition never blocks its neighbours.
+//! The leader exceeds a slot's credit by at most one frame, and the receiver always drains the stream. So a
+//! slow partition never blocks the others.
 
 use crate::error_code::ErrorCode;
 use crate::frame::Chain;
@@ -19,44 +20,44 @@ use crate::stream::{Fields, Frames, StreamError, encode_partition, epoch_or_none
 pub enum FollowerMessage {
     /// Tag 1.
     Follow(Follow),
-    /// Tag 2: nothing of this slot is wanted any more.
+    /// Tag 2: stops replicating this slot.
     Unfollow {
         /// The slot.
         slot: u32,
     },
-    /// Tag 3: how far slots are; a vector for each flush round.
+    /// Tag 3: the progress of some slots; one vector per flush round.
     Progress(Vec<Progress>),
 }
 
 /// A request to follow a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Follow {
-    /// Names the request and everything that follows from it.
+    /// Identifies this request in all later messages.
     pub slot: u32,
     /// The partition.
     pub partition: TopicPartition,
-    /// The leadership that the follower believes in.
+    /// The leader epoch in the follower's metadata.
     pub leader_epoch: LeaderEpoch,
-    /// The registration that the follower's broker is in.
+    /// The follower's broker epoch.
     pub broker_epoch: u64,
-    /// The last leadership that its log knows; none if it has no record, or is to begin anew.
+    /// The last leader epoch in its log; `None` if the log is empty or must be reset.
     pub last_epoch: Option<LeaderEpoch>,
     /// Its log end offset.
     pub end: Offset,
-    /// Bytes of frames that may be sent before more credit comes.
+    /// The initial flow-control credit (bytes of frames).
     pub credit: u32,
 }
 
-/// How far one slot is, and what more may be sent for it.
+/// A follower's position in one slot, and more credit for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Progress {
     /// The slot.
     pub slot: u32,
-    /// Bytes of frames that may be sent in addition.
+    /// Additional flow-control credit (bytes of frames).
     pub credit: u32,
     /// The follower's log end offset.
     pub log_end: Offset,
-    /// The end of what it has on disk.
+    /// The end offset of the records that the follower has synced to disk.
     pub durable_end: Offset,
 }
 
@@ -68,27 +69,28 @@ impl Progress {
 /// A leader's message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaderMessage {
-    /// Tag 1: frames come from here on.
+    /// Tag 1: the request is accepted, and frames start at `from`.
     Accepted {
         /// The slot.
         slot: u32,
-        /// The follower's end, or the leader's log start, where the follower is to begin anew.
+        /// The follower's log end offset, or the leader's log start offset if the follower must reset its
+        /// log.
         from: Offset,
         /// The high watermark.
         high_watermark: Offset,
         /// The log start offset.
         log_start: Offset,
     },
-    /// Tag 2: the logs part. The follower truncates and asks again.
+    /// Tag 2: the logs diverge. The follower truncates and sends a new request.
     Diverging {
         /// The slot.
         slot: u32,
-        /// The last leadership that the leader's log knows and that is not after the follower's last.
+        /// The leader's latest epoch that is not after the follower's last.
         epoch: LeaderEpoch,
-        /// Where it ended in the leader's log.
+        /// The end offset of that epoch in the leader's log.
         end: Offset,
     },
-    /// Tag 3: bytes of whole frames, which follow at once.
+    /// Tag 3: announces whole frames, which follow immediately.
     Frames {
         /// The slot.
         slot: u32,
@@ -108,28 +110,29 @@ pub enum LeaderMessage {
         /// The log start offset.
         log_start: Offset,
     },
-    /// Tag 5: the partition is not, or no longer, sent.
+    /// Tag 5: the request is rejected, or the leader has stopped sending the partition.
     Refused {
         /// The slot.
         slot: u32,
-        /// Why.
+        /// The reason.
         code: ErrorCode,
     },
-    /// Tag 6: the leader's history up to an offset that is committed and was sent, now and then, so that a follower finds
-    /// out if its own is another.
+    /// Tag 6: the leader's hash chain at a committed offset that was already sent. Sent periodically, so that
+    /// a follower detects a different history.
     Chain {
         /// The slot.
         slot: u32,
         /// The offset after a frame.
         end: Offset,
-        /// The chain up to there.
+        /// The chain value at `end`.
         chain: Chain,
     },
     /// Tag 7: how far the follower may drop tombstones. Only on streams with [`FollowerMessage::READS_TOMBSTONES`].
     Tombstones {
         /// The slot.
         slot: u32,
-        /// The leader has dropped tombstones up to here, and every replica has everything before it on disk.
+        /// The leader has dropped tombstones up to this offset, and every replica has all earlier records on
+        /// disk.
         end: Offset,
     },
 }
@@ -155,10 +158,11 @@ impl FollowerMessage {
     const UNFOLLOW_LEN: usize = 4;
     const COUNT_LEN: usize = 4;
 
-    /// Length of the body after this tag; a progress vector's entries, whose number its body is, follow after that.
+    /// Returns the length of the body after this tag. A progress vector's body is the count of the entries
+    /// that follow it.
     ///
     /// # Errors
-    /// If there is no such tag.
+    /// If the tag is unknown.
     pub fn body_len(tag: u8) -> Result<usize, StreamError> {
         match tag {
             TAG_FOLLOW => Ok(Self::FOLLOW_LEN),
@@ -187,7 +191,7 @@ impl FollowerMessage {
     /// Decodes a body of the length that [`FollowerMessage::body_len`] gave for `tag`, and its entries.
     ///
     /// # Errors
-    /// If a field has no meaning or bytes are missing.
+    /// If a field is invalid or bytes are missing.
     pub fn decode(tag: u8, body: &[u8], entries: &[u8]) -> Result<FollowerMessage, StreamError> {
         let mut fields = Fields(body);
         Ok(match tag {
@@ -294,7 +298,7 @@ impl LeaderMessage {
     /// Decodes a body of the length that [`LeaderMessage::body_len`] gave for `tag`.
     ///
     /// # Errors
-    /// If a field has no meaning or bytes are missing.
+    /// If a field is invalid or bytes are missing.
     pub fn decode(tag: u8, body: &[u8]) -> Result<LeaderMessage, StreamError> {
         let mut fields = Fields(body);
         Ok(match tag {
@@ -378,7 +382,7 @@ impl LeaderMessage {
         }
     }
 
-    /// The slot it is about.
+    /// Returns the slot that the message refers to.
     pub fn slot(&self) -> u32 {
         match self {
             LeaderMessage::Accepted { slot, .. }

@@ -1,8 +1,8 @@
-//! What travels on QUIC streams: the header that opens each, and the messages on produce and consume streams.
+//! The header that opens each QUIC stream, and the messages on produce and consume streams.
 //!
-//! A stream opens with one byte of kind and one of version. All integers are little-endian. Drawn in `FORMAT.md`.
-//! Encoders append to a buffer; decoders take a complete fixed-size message, whose length is a constant here, so that
-//! a reader never buffers on a stranger's word.
+//! A stream opens with one byte of kind and one of version. Integers are little-endian. See `FORMAT.md`.
+//! Encoders append to a buffer. Decoders take a complete message of a fixed length, so that a reader never
+//! allocates for an untrusted length.
 
 use crate::batch::ProducerIdentity;
 use crate::error_code::ErrorCode;
@@ -16,21 +16,22 @@ use crate::limits;
 pub const ALPN_CLIENT: &[u8] = b"quire/1";
 /// ALPN of connections between brokers.
 pub const ALPN_PEER: &[u8] = b"quire-peer/1";
-/// ALPN of connections on which a broker asks to join the cluster, to the port that clients use.
+/// ALPN of a joining broker's connection to the client port.
 pub const ALPN_JOIN: &[u8] = b"quire-join/1";
 
-/// Stream version that this code speaks, for every kind but produce and consume.
+/// The version of all streams except the two below.
 pub const VERSION: u8 = 1;
-/// Version of a produce stream whose header names a producer. Version 1, without one, is spoken too.
+/// Version of a produce stream whose header names an idempotent producer. Version 1, without one, is
+/// supported too.
 pub const PRODUCE_VERSION_NUMBERED: u8 = 2;
-/// Version of a consume stream that continues where a reader was: [`Start::After`]. Every other start uses version 1.
+/// Version of a consume stream that resumes with [`Start::After`]. Every other start uses version 1.
 pub const CONSUME_VERSION_AFTER: u8 = 2;
-/// Stands for "no leader epoch": epochs fit Kafka's signed field.
+/// Encodes "no leader epoch". Real epochs fit Kafka's signed field.
 const NO_EPOCH: u32 = u32::MAX;
-/// Length of what every stream starts with: kind, version (bytes).
+/// Length of the prefix of every stream: kind and version (bytes).
 pub const PREFIX_LEN: usize = 2;
 
-/// What a stream carries.
+/// The kind of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum StreamKind {
@@ -44,22 +45,22 @@ pub enum StreamKind {
     Replicate = 4,
 }
 
-/// A message that is not one of this protocol.
+/// A message that violates the protocol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
     /// No such kind of stream.
     #[error("unknown stream kind {0}")]
     Kind(u8),
-    /// A version this side does not speak.
+    /// An unsupported version.
     #[error("stream version {0} is not supported, expected {VERSION}")]
     Version(u8),
-    /// A field with no meaning.
+    /// A field with an invalid value.
     #[error("message has an unknown {0}")]
     Field(&'static str),
     /// A length beyond its limit.
     #[error("{what} of {length} bytes exceeds the limit of {limit}")]
     TooLong {
-        /// What was to be read.
+        /// The name of the field.
         what: &'static str,
         /// The length claimed.
         length: usize,
@@ -109,30 +110,30 @@ impl StreamKind {
     }
 }
 
-/// When a producer wants to be answered.
+/// When the broker acknowledges a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub enum Acks {
     /// Never.
     None = 0,
-    /// When the leader has it safe.
+    /// Once the leader has stored it.
     Leader = 1,
-    /// When the high watermark passed it.
+    /// Once the high watermark has passed it.
     #[default]
     All = 2,
 }
 
-/// Opens a produce stream; follows the prefix. The broker answers with an [`Opened`] or an error.
-/// Then batches follow, each as it is (its own header has its length), up to the window unacknowledged.
+/// Opens a produce stream; follows the prefix. The broker responds with an [`Opened`] or an error. The client
+/// then sends bare batches, each with its length in its header, up to the window of unacknowledged ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProduceHeader {
-    /// Where the batches go.
+    /// The partition to append to.
     pub partition: TopicPartition,
-    /// The leadership the client knows of.
+    /// The leader epoch in the client's metadata.
     pub leader_epoch: LeaderEpoch,
-    /// When to answer.
+    /// When to acknowledge.
     pub acks: Acks,
-    /// Who numbers the stream's batches: each must name the same. `None` if nobody does.
+    /// The idempotent producer, which every batch must name. `None` without idempotence.
     pub producer: Option<ProducerIdentity>,
 }
 
@@ -162,7 +163,7 @@ impl ProduceHeader {
     /// Decodes one message of version 1.
     ///
     /// # Errors
-    /// If a field has no meaning.
+    /// If a field is invalid.
     pub fn decode(bytes: &[u8; Self::LEN]) -> Result<ProduceHeader, StreamError> {
         ProduceHeader::decode_fields(&mut Fields(bytes))
     }
@@ -170,7 +171,7 @@ impl ProduceHeader {
     /// Decodes one message of version 2.
     ///
     /// # Errors
-    /// If a field has no meaning.
+    /// If a field is invalid.
     pub fn decode_numbered(bytes: &[u8; Self::NUMBERED_LEN]) -> Result<ProduceHeader, StreamError> {
         let mut fields = Fields(bytes);
         let header = ProduceHeader::decode_fields(&mut fields)?;
@@ -207,8 +208,8 @@ pub enum Start {
     Offset(Offset),
     /// At the first record with this timestamp or a later one; at the high watermark if there is none.
     Timestamp(Timestamp),
-    /// At this offset, up to which a reader has read. If the log differs from what was read, the broker answers
-    /// [`Answer::Diverging`] instead of [`Answer::Opened`].
+    /// Resumes at this offset. If the log has diverged from the records already read, the broker responds
+    /// with [`Answer::Diverging`] instead of [`Answer::Opened`].
     After {
         /// The offset after the last record that was read.
         offset: Offset,
@@ -217,15 +218,15 @@ pub enum Start {
     },
 }
 
-/// Opens a consume stream; follows the prefix. The broker answers with an [`Opened`] or an error. The client then
-/// sends credits, each a `u64` of bytes, in addition to the first one here.
+/// Opens a consume stream; follows the prefix. The broker responds with an [`Opened`] or an error. The client
+/// then sends further credits, each a `u64` of bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConsumeHeader {
-    /// What is read.
+    /// The partition to read.
     pub partition: TopicPartition,
     /// Where it starts.
     pub start: Start,
-    /// Bytes of frames the broker may send before more credit comes; overdrawn by at most one frame.
+    /// The initial flow-control credit (bytes of frames). The broker exceeds it by at most one frame.
     pub credit: u64,
 }
 
@@ -264,7 +265,7 @@ impl ConsumeHeader {
     /// Decodes one message of version 2.
     ///
     /// # Errors
-    /// If a field has no meaning.
+    /// If a field is invalid.
     pub fn decode_after(bytes: &[u8; Self::AFTER_LEN]) -> Result<ConsumeHeader, StreamError> {
         let (header, last_epoch) = bytes.split_first_chunk().ok_or(StreamError::Short)?;
         let header = ConsumeHeader::decode(header)?;
@@ -276,7 +277,7 @@ impl ConsumeHeader {
     /// Decodes one message of version 1.
     ///
     /// # Errors
-    /// If a field has no meaning.
+    /// If a field is invalid.
     pub fn decode(bytes: &[u8; Self::LEN]) -> Result<ConsumeHeader, StreamError> {
         let mut fields = Fields(bytes);
         let partition = fields.partition()?;
@@ -295,13 +296,13 @@ impl ConsumeHeader {
 /// The broker's first message on a produce or consume stream that it accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Opened {
-    /// The current leadership.
+    /// The current leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// Produce: batches that may be unacknowledged. Consume: 0.
     pub window: u32,
     /// Produce: the topic's `max.message.bytes`. Consume: 0.
     pub batch_bytes_max: u32,
-    /// The offset the stream starts at: consume's first, produce's next.
+    /// Consume: the first offset to be sent. Produce: the next offset to be assigned.
     pub next_offset: Offset,
     /// The log start offset.
     pub log_start: Offset,
@@ -309,14 +310,14 @@ pub struct Opened {
     pub high_watermark: Offset,
 }
 
-/// An acknowledgement: answers the oldest unanswered batch of its stream.
+/// Acknowledges the oldest unacknowledged batch of its stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ack {
     /// Offset of the batch's first record.
     pub base_offset: Offset,
     /// When it was appended, by the leader's clock.
     pub append_time: Timestamp,
-    /// The leadership it was appended in.
+    /// The leader epoch in which it was appended.
     pub leader_epoch: LeaderEpoch,
     /// The log start offset at that time.
     pub log_start: Offset,
@@ -326,22 +327,22 @@ pub struct Ack {
     pub chain: Chain,
 }
 
-/// The broker's last message on a stream that it refuses or ends. On a produce stream it answers the oldest
-/// unanswered batch and every later one; unless the code says that the outcome is unknown, none of them was appended.
+/// The broker's last message on a stream that it rejects or ends. On a produce stream it fails every
+/// unacknowledged batch; none of them was appended, unless the code means that the outcome is unknown.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// What went wrong.
+    /// The error code.
     pub code: ErrorCode,
-    /// The valid range where the code is about one: log start offset and high watermark.
+    /// The log start offset, for errors about a range of offsets.
     pub log_start: Offset,
-    /// See `log_start`.
+    /// The high watermark, for errors about a range of offsets.
     pub high_watermark: Offset,
-    /// A sentence; at most [`limits::ERROR_TEXT_BYTES_MAX`] bytes of UTF-8.
+    /// The error message; at most [`limits::ERROR_TEXT_BYTES_MAX`] bytes of UTF-8.
     pub message: String,
 }
 
-/// The broker's only message on a consume stream that starts with [`Start::After`] if its log differs from what was read. That
-/// happens after a log was truncated, or after an unclean election. The reader goes back, and opens another stream there.
+/// The broker's only message on a [`Start::After`] stream if its log has diverged from the records already
+/// read, after a truncation or an unclean election. The consumer rewinds, and opens a new stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Diverging {
     /// The current leader epoch.
@@ -349,10 +350,10 @@ pub struct Diverging {
     /// The latest leader epoch in the log before the reader's offset that is not later than the reader's; `None` if there is none, or
     /// if the reader sent none.
     pub epoch: Option<LeaderEpoch>,
-    /// Where `epoch` starts in the log; without one the same as `end`. A reader goes back to here if it does not know where its
-    /// records of later leader epochs start.
+    /// The start offset of `epoch`, or `end` if there is none. A consumer rewinds to here if it does not know
+    /// where its records of later leader epochs start.
     pub epoch_start: Offset,
-    /// Both may be equal up to this offset, exclusive. It is lower than the reader's.
+    /// The logs may agree up to this offset, exclusive. It is lower than the consumer's.
     pub end: Offset,
     /// The log start offset.
     pub log_start: Offset,
@@ -360,10 +361,10 @@ pub struct Diverging {
     pub high_watermark: Offset,
 }
 
-/// Announces bytes of whole frames on a consume stream, which follow at once.
+/// Announces whole frames on a consume stream, which follow immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frames {
-    /// How many bytes follow, at most [`Frames::LENGTH_MAX`]; 0 only tells the high watermark.
+    /// How many bytes follow, at most [`Frames::LENGTH_MAX`]; 0 only updates the high watermark.
     pub length: u32,
     /// The high watermark.
     pub high_watermark: Offset,
@@ -377,7 +378,8 @@ impl Frames {
         if frame::LEN_MAX > limits::READ_BYTES_MAX { frame::LEN_MAX } else { limits::READ_BYTES_MAX };
 }
 
-/// A broker's message on a produce or consume stream: a tag byte, then a body whose length the tag tells.
+/// A broker's message on a produce or consume stream: a tag byte, then a body whose length depends on the
+/// tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// Tag 1.
@@ -407,10 +409,11 @@ impl Answer {
     const FAILURE_LEN: usize = 20;
     const DIVERGING_LEN: usize = 40;
 
-    /// Length of the body after this tag; a failure's text, whose length its body ends with, follows after that.
+    /// Returns the length of the body after this tag. A failure's body ends with the length of the text that
+    /// follows it.
     ///
     /// # Errors
-    /// If there is no such tag.
+    /// If the tag is unknown.
     pub fn body_len(tag: u8) -> Result<usize, StreamError> {
         match tag {
             TAG_OPENED => Ok(Self::OPENED_LEN),
@@ -442,7 +445,7 @@ impl Answer {
     /// Decodes a body of the length that [`Answer::body_len`] gave for `tag`, and its text.
     ///
     /// # Errors
-    /// If a field has no meaning or bytes are missing.
+    /// If a field is invalid or bytes are missing.
     pub fn decode(tag: u8, body: &[u8], text: &[u8]) -> Result<Answer, StreamError> {
         let mut fields = Fields(body);
         Ok(match tag {
@@ -588,7 +591,7 @@ impl Fields<'_> {
         Ok((epoch != NO_EPOCH).then_some(LeaderEpoch(epoch)))
     }
 
-    /// A position, which Kafka's signed field must hold.
+    /// Reads an offset, which must fit Kafka's signed field.
     pub(crate) fn offset(&mut self) -> Result<Offset, StreamError> {
         Some(Offset(self.u64()?)).filter(|offset| *offset <= Offset::MAX).ok_or(StreamError::Field("offset"))
     }

@@ -1,11 +1,11 @@
-//! How much one connection may have on the way.
+//! Sizes a connection's send window.
 
 use std::time::Duration;
 
 use crate::limits::{SEND_WINDOW_BYTES_MAX, SEND_WINDOW_BYTES_MIN};
 
-/// What one connection may have sent and not yet seen acknowledged (bytes): a gigabyte a second over a path with this
-/// round trip, from [`SEND_WINDOW_BYTES_MIN`] to [`SEND_WINDOW_BYTES_MAX`].
+/// Returns the unacknowledged bytes needed for a gigabyte per second at this round-trip time, clamped to
+/// [`SEND_WINDOW_BYTES_MIN`] and [`SEND_WINDOW_BYTES_MAX`].
 pub fn send_window_bytes(rtt: Duration) -> u64 {
     // A gigabyte a second is a byte a nanosecond.
     let in_flight = u64::try_from(rtt.as_nanos()).unwrap_or(u64::MAX);

@@ -1,7 +1,7 @@
-//! Every decoder against mutated inputs, under an allocation cap: no panic, and no more memory than input pays for.
+//! Fuzzes every decoder under an allocation cap: no panic, and memory proportional to the input.
 //!
-//! Each target is a plain function over bytes. The corpus is the frozen encodings and what follows from them; mutations
-//! are seeded, so that a failure names its seed and repeats.
+//! Each target is a plain function over bytes. The corpus is the frozen encodings and inputs derived from
+//! them. Mutations are seeded, so that a failure can be repeated.
 
 use std::alloc::System;
 use std::fs;
@@ -22,18 +22,18 @@ use quire_protocol::{batch, frame, limits};
 #[global_allocator]
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
-/// Mutated inputs a target, unless its time is over first.
+/// Mutated inputs per target, unless its time runs out first.
 const MUTATIONS: u64 = 100_000;
 /// Bounds one target's share of the test's time on a slow machine.
 const TIME_MAX: Duration = Duration::from_secs(4);
 const INPUT_BYTES_MAX: usize = 4096;
 
-/// How much a target may allocate beyond what is allocated before it.
+/// The memory that a target may allocate for an input of a given length.
 type Budget = fn(usize) -> usize;
 
-/// What any decoder may use: proportional to what the sender paid for.
+/// The budget of most decoders.
 const PROPORTIONAL: Budget = |input| 4 * input + 1024 * 1024;
-/// What decompression may use: its cap, a doubling on the way there, and the decoder's window.
+/// The budget of decompression: its limit, a buffer doubling on the way there, and the codec's window.
 const DECOMPRESSION: Budget =
     |input| 4 * input + 2 * limits::DECOMPRESSION_BUFFER_BYTES_MAX + 32 * 1024 * 1024;
 
@@ -64,7 +64,7 @@ fn frame(input: &[u8]) {
     let _ = FrameHeader::check(FrameSeed::new(partition), input);
 }
 
-/// Records that a faulty producer sealed: whatever the header says, the body is read as it is.
+/// Reads the body as uncompressed records, whatever the header says.
 fn records(input: &[u8]) {
     read_records(input, Some(Compression::None));
 }
@@ -88,7 +88,7 @@ fn read_records(input: &[u8], compression: Option<Compression>) {
     }
 }
 
-/// Whatever the check of produced batches accepts, consumers and compaction read.
+/// Asserts that consumers and compaction can read every batch that validation accepts.
 fn validated_records_are_read(header: BatchHeader, input: &[u8]) {
     let mut batch = BytesMut::from(input);
     batch[8..12].copy_from_slice(&(input.len() as u32 - 12).to_be_bytes());
@@ -171,7 +171,7 @@ fn long_lists() {
             for (list, is_packed) in [(packed, true), (each, false)] {
                 let input = outer.iter().rev().fold(list, |body, number| fields(*number, &body));
                 run(&format!("{count} numbers at {path:?}"), requests, PROPORTIONAL, &input);
-                // Those that stand in the body itself, and are not packed, are fields like others.
+                // Unpacked numbers directly in the body count as ordinary fields.
                 let fits = count <= max && (is_packed || path.len() > 2);
                 assert_eq!(decode_request(&input).is_ok(), fits, "{count} numbers at {path:?}, {is_packed}");
             }
@@ -183,7 +183,7 @@ fn metadata_records(input: &[u8]) {
     let _ = MetadataRecord::decode(input);
 }
 
-/// Runs a target over the corpus and seeded mutations of it, and holds every run against the budget.
+/// Runs a target over the corpus and seeded mutations of it, and checks every run against the budget.
 fn attack(name: &str, target: fn(&[u8]), budget: Budget, corpus: &[(String, Vec<u8>)]) {
     for (file, input) in corpus {
         run(&format!("{name}: {file}"), target, budget, input);
@@ -202,8 +202,8 @@ fn attack(name: &str, target: fn(&[u8]), budget: Budget, corpus: &[(String, Vec<
     println!("{name}: {mutations} mutated inputs in {:?}", start.elapsed());
 }
 
-/// The allocator only knows its highest mark ever. Up to there nothing can be told, but no run below its own budget
-/// lifts the mark beyond what the next one may use, as long as budgets grow from target to target.
+/// The allocator reports only its all-time peak, so usage below that is invisible. That hides no violation as
+/// long as budgets grow from target to target.
 fn run(name: &dyn std::fmt::Display, target: fn(&[u8]), budget: Budget, input: &[u8]) {
     let (before, mark) = (ALLOCATOR.allocated(), ALLOCATOR.max_allocated());
     target(input);
@@ -227,7 +227,7 @@ fn corpus() -> Vec<(String, Vec<u8>)> {
     files.sort();
     let mut corpus: Vec<_> = files.iter().map(|path| (path.display().to_string(), read_hex(path))).collect();
     assert!(corpus.len() >= 15, "the frozen encodings are the corpus");
-    // A batch without its frame, and bytes that claim much with little.
+    // Add batches without their frames, and short inputs that claim large sizes.
     let inner = |(name, bytes): &(String, Vec<u8>)| {
         name.contains("frame-").then(|| (format!("{name} inside"), bytes[frame::HEADER_LEN..].to_vec()))
     };

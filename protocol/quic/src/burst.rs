@@ -1,4 +1,4 @@
-//! Datagrams for one peer that the kernel takes in one call.
+//! Collects datagrams for one peer, to send them in one segmented (GSO) call.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -6,9 +6,9 @@ use quinn::udp::{EcnCodepoint, Transmit};
 
 use crate::socket::SEND_BYTES_MAX;
 
-/// Most datagrams that quinn hands over at once. After so many, more are likely to follow.
+/// Most datagrams that quinn passes at once. After a full set, more are likely to follow.
 const TRANSMIT_DATAGRAMS: usize = 10;
-/// After so many datagrams quinn's task yields, although it has more.
+/// quinn's task yields after this many datagrams, even if it has more.
 const POLL_DATAGRAMS: usize = 20;
 
 /// Datagrams of one size, of which the last may be shorter.
@@ -23,8 +23,8 @@ pub(crate) struct Burst {
 }
 
 impl Burst {
-    /// A burst that begins with these datagrams. `None` if no more are likely to follow, or if as many again would not fit.
-    /// The socket takes `datagrams_max` in one call.
+    /// Starts a burst with these datagrams. `None` if no more are likely to follow, or if as many again would
+    /// not fit. The socket accepts `datagrams_max` per call.
     pub(crate) fn begin(first: &Transmit<'_>, datagrams_max: usize) -> Option<Burst> {
         let Transmit { destination, ecn, contents: bytes, segment_size, src_ip } = *first;
         let datagram_bytes = segment_size?;
@@ -37,7 +37,7 @@ impl Burst {
         Some(Burst { destination, ecn, src_ip, datagram_bytes, contents, bytes_max })
     }
 
-    /// Adds these datagrams, if the kernel would cut them out again as they are. Returns whether it did.
+    /// Adds these datagrams, if the kernel's segmentation would reproduce them. Returns whether it did.
     pub(crate) fn add(&mut self, next: &Transmit<'_>) -> bool {
         let has_same_size = match next.segment_size {
             Some(datagram_bytes) => datagram_bytes == self.datagram_bytes,

@@ -1,8 +1,8 @@
-//! An endpoint whose connections send up to 64 KiB in one call, also in small datagrams.
+//! An endpoint whose connections send up to 64 KiB per system call, even in small datagrams.
 //!
-//! quinn hands over ten datagrams at once, which is 14 KiB on Ethernet, and each call has its price in the kernel and at the receiver.
-//! So the socket holds them while the connection's task is polled, and what it holds leaves before that poll returns. No datagram
-//! waits for a timer, and connections share no lock.
+//! quinn passes ten datagrams at once, which is 14 KiB on Ethernet, and each call costs time in the kernel
+//! and at the receiver. So the socket buffers datagrams while the connection's task is polled, and flushes
+//! them before that poll returns. No datagram waits for a timer, and connections share no lock.
 
 use std::cell::RefCell;
 use std::io::{self, IoSliceMut};
@@ -19,7 +19,7 @@ use quinn::{
 
 use crate::burst::Burst;
 
-/// Makes an endpoint on this socket. Must be called on a tokio runtime.
+/// Creates an endpoint on this socket. Must be called on a tokio runtime.
 ///
 /// # Errors
 /// If the socket has no address.
@@ -36,7 +36,7 @@ thread_local! {
     static TURN: RefCell<Option<Turn>> = const { RefCell::new(None) };
 }
 
-/// The datagrams that a task has sent during one poll, and that have not left yet.
+/// The datagrams that a task has sent during one poll, and that are not flushed yet.
 #[derive(Debug, Default)]
 struct Turn {
     held: Option<(Arc<dyn AsyncUdpSocket>, Burst)>,
@@ -58,7 +58,7 @@ impl Turn {
         Ok(())
     }
 
-    /// Keeps the burst only if the socket's buffer is full.
+    /// Sends the burst. Keeps it only if the socket's buffer is full.
     fn flush(&mut self) -> io::Result<()> {
         let Some((socket, burst)) = &self.held else { return Ok(()) };
         let sent = socket.try_send(&burst.transmit());
@@ -73,7 +73,7 @@ impl Turn {
     }
 }
 
-/// Puts a turn into [`TURN`] until it is dropped, also by a panic.
+/// Moves a task's buffer into [`TURN`] until this is dropped, even by a panic.
 struct LentTurn<'a>(&'a mut Turn);
 
 impl LentTurn<'_> {
@@ -92,7 +92,7 @@ impl Drop for LentTurn<'_> {
 /// One of quinn's tasks.
 struct Driver {
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
-    /// Between polls it holds only what found the socket's buffer full.
+    /// Between polls it holds only datagrams that found the socket's buffer full.
     turn: Turn,
     /// Wakes the task when that buffer has room.
     writable: Option<Pin<Box<dyn UdpPoller>>>,
@@ -137,7 +137,7 @@ impl Future for Driver {
     }
 }
 
-/// tokio, with each task in a [`Driver`].
+/// The tokio runtime, with each task wrapped in a [`Driver`].
 #[derive(Debug)]
 struct Drivers;
 

@@ -1,7 +1,8 @@
-//! Cuts what is written to a stream, so that the send window moves on with each acknowledgement.
+//! Splits stream writes, so that the send window advances with each acknowledgement.
 //!
-//! quinn counts a chunk against the send window until its last byte is acknowledged. With a chunk as large as the window, a sender
-//! would stop after each one, and wait for the peer's timer to acknowledge the last few packets.
+//! quinn counts a chunk against the send window until its last byte is acknowledged. With a chunk as large as
+//! the window, a sender would stall after each one, until the peer's delayed acknowledgement of the last
+//! packets.
 
 use bytes::Bytes;
 use quire_protocol::limits;
@@ -9,7 +10,7 @@ use quire_protocol::limits;
 /// Longest piece (bytes).
 const PIECE_BYTES: usize = limits::SEND_WINDOW_BYTES_MIN as usize / 32;
 
-/// The same bytes in pieces that are small beside any send window, without a copy.
+/// Splits the bytes, without copying, into pieces much smaller than any send window.
 pub fn pieces(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
     std::iter::from_fn(move || (!bytes.is_empty()).then(|| bytes.split_to(bytes.len().min(PIECE_BYTES))))
 }

@@ -1,8 +1,9 @@
 //! The UDP socket under an endpoint.
 //!
 //! It differs from quinn's own in two ways:
-//! - quinn hands over ten datagrams at once, and the kernel takes 64 KiB. Larger datagrams are sent in several calls.
-//! - A call that returns fewer messages than it has room for has emptied the socket. No further call confirms that.
+//! - quinn passes ten datagrams at once, and the kernel accepts 64 KiB per call. Larger datagrams are sent in
+//!   several calls.
+//! - A receive call that does not fill its buffers has drained the socket. No further call confirms that.
 
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -16,27 +17,27 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use quire_protocol::limits;
 use tokio::io::Interest;
 
-/// Most that the kernel sends in one call (bytes): 64 KiB, less the headers of IP and UDP.
+/// Most bytes that the kernel sends in one call: 64 KiB, less the IP and UDP headers.
 pub(crate) const SEND_BYTES_MAX: usize = 65_487;
-/// Most that the kernel joins into one received message (bytes).
+/// Most bytes that the kernel coalesces into one received message.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// The smallest socket buffer to ask for (bytes). The default receive buffer of macOS is not much smaller.
 const BUFFER_BYTES_MIN: usize = 1024 * 1024;
 
-/// Makes a bound socket one for an endpoint. Must be called on a tokio runtime.
+/// Wraps a bound socket for an endpoint. Must be called on a tokio runtime.
 ///
 /// # Errors
-/// If the operating system refuses an option, or the runtime the socket.
+/// If a socket option cannot be set, or the runtime cannot register the socket.
 pub fn socket(bound: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     let state = UdpSocketState::new((&bound).into())?;
     Ok(Arc::new(Socket { io: tokio::net::UdpSocket::from_std(bound)?, state }))
 }
 
-/// Asks for a large socket buffer through `set`. Linux reduces a size above its limit. macOS refuses it and keeps a send buffer of 9 KiB,
-/// so smaller sizes are tried.
+/// Requests a large socket buffer through `set`. Linux caps a size above its limit. macOS rejects it and
+/// keeps a send buffer of 9 KiB, so smaller sizes are tried.
 ///
 /// # Errors
-/// If the operating system refuses every size that is worth having.
+/// If the operating system rejects every useful size.
 pub fn enlarge_buffer(mut set: impl FnMut(usize) -> io::Result<()>) -> io::Result<()> {
     let mut bytes = limits::SOCKET_BUFFER_BYTES;
     loop {
@@ -98,7 +99,7 @@ impl AsyncUdpSocket for Socket {
         self.state.max_gso_segments()
     }
 
-    /// quinn allocates so many of the largest datagrams for each message that it receives.
+    /// quinn allocates this many maximum-size datagrams for each message that it receives.
     fn max_receive_segments(&self) -> usize {
         self.state.gro_segments().min(MESSAGE_BYTES_MAX.div_ceil(limits::UDP_PAYLOAD_BYTES_MAX.into()))
     }
@@ -119,7 +120,7 @@ fn send_in_calls(
     Ok(())
 }
 
-/// Divides datagrams into calls that the kernel takes.
+/// Splits datagrams into send calls within the kernel's limit.
 fn calls<'a>(transmit: &Transmit<'a>) -> impl Iterator<Item = Transmit<'a>> {
     let Transmit { destination, ecn, contents, segment_size, src_ip } = *transmit;
     let call_bytes = segment_size.map_or(usize::MAX, |size| size * (SEND_BYTES_MAX / size).max(1));
@@ -181,7 +182,7 @@ mod tests {
         from.try_send(transmit).expect("it has room");
     }
 
-    /// Receives so many datagrams, into as much memory as quinn has for it.
+    /// Receives `count` datagrams, into buffers of the size that quinn uses.
     async fn receive(socket: &dyn AsyncUdpSocket, count: usize) -> Vec<Vec<u8>> {
         let message_bytes = usize::from(limits::UDP_PAYLOAD_BYTES_MAX) * socket.max_receive_segments();
         let (mut memory, mut datagrams) = (vec![0; message_bytes * BATCH_SIZE], Vec::new());

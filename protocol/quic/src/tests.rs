@@ -26,7 +26,7 @@ struct End {
     must_yield: AtomicBool,
     /// How many datagrams each call has sent.
     calls: Mutex<Vec<usize>>,
-    /// Whether its buffer is full at the first attempt of every call, until somebody waits for room.
+    /// Whether the first attempt of every send finds the buffer full, until the sender waits for room.
     is_tight: AtomicBool,
     has_room: AtomicBool,
     is_full: AtomicBool,

@@ -8,8 +8,8 @@ use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, Connection, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use quire_protocol::{limits, window};
 
-/// A peer acknowledges at once when more packets than this wait for it. A sender whose congestion window holds fewer waits for the
-/// peer's timer, which argues for few; each acknowledgement of a lone record is a packet more, which argues for many.
+/// A peer acknowledges at once when more packets than this are unacknowledged. Too high, and a sender with a
+/// small congestion window waits for the peer's timer; too low, and single records cost an extra packet each.
 const ACK_ELICITING_THRESHOLD: u32 = 4;
 
 /// The longest wait for an acknowledgement. A longer one gains no throughput, and a lost packet is noticed later.
@@ -46,8 +46,8 @@ pub fn transport(peer: IpAddr) -> TransportConfig {
     transport
 }
 
-/// How the largest datagram is found. A probe is padding, which the receiver parses byte by byte; one that is too large is lost three
-/// times.
+/// Configures path MTU discovery. Probes are costly: the receiver parses their padding byte by byte, and an
+/// oversized one is lost three times.
 fn discovery(peer: IpAddr) -> MtuDiscoveryConfig {
     let mut discovery = MtuDiscoveryConfig::default();
     match peer.to_canonical().is_loopback() {

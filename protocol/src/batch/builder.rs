@@ -9,10 +9,10 @@ use super::header::{self, HEADER_LEN, NewHeader};
 use super::numbering::ProducerIdentity;
 use super::{Compression, CompressionError, Record, varint};
 
-/// Why a record does not go into a batch at all, or a batch could not be finished.
+/// Why a record fits no batch, or a batch could not be finished.
 #[derive(Debug, thiserror::Error)]
 pub enum EncodeError {
-    /// The record alone exceeds what a batch may hold.
+    /// The record alone exceeds the size limit of a batch.
     #[error("record of {bytes} bytes exceeds the limit of {limit}")]
     TooLarge {
         /// Its encoded length.
@@ -23,7 +23,7 @@ pub enum EncodeError {
     /// More headers than a record may have.
     #[error("record has {0} headers, at most {max} are allowed", max = limits::RECORD_HEADERS_MAX)]
     TooManyHeaders(usize),
-    /// The finished batch exceeds [`limits::BATCH_BYTES_MAX`]: more was pushed than any broker takes.
+    /// The finished batch exceeds [`limits::BATCH_BYTES_MAX`].
     #[error("batch of {0} bytes exceeds the limit of {max}", max = limits::BATCH_BYTES_MAX)]
     BatchTooLarge(usize),
     /// The compressor failed.
@@ -35,7 +35,7 @@ pub enum EncodeError {
 #[derive(Debug)]
 pub struct BatchBuilder {
     compression: Compression,
-    /// The header's room, then encoded records.
+    /// Space for the header, then the encoded records.
     bytes: Vec<u8>,
     base_timestamp: i64,
     max_timestamp: i64,
@@ -43,13 +43,12 @@ pub struct BatchBuilder {
 }
 
 impl BatchBuilder {
-    /// An empty batch that will be compressed as said.
+    /// Creates an empty batch with this compression.
     pub fn new(compression: Compression) -> BatchBuilder {
         BatchBuilder::with_capacity(compression, 0)
     }
 
-    /// As [`BatchBuilder::new`], with memory for this many bytes before compression, header included: a batch that is
-    /// filled up to there is not moved meanwhile.
+    /// Like [`BatchBuilder::new`], and preallocates this many uncompressed bytes, header included.
     pub fn with_capacity(compression: Compression, bytes: usize) -> BatchBuilder {
         let bytes = Vec::with_capacity(bytes);
         BatchBuilder { compression, bytes, base_timestamp: 0, max_timestamp: i64::MIN, count: 0 }
@@ -70,18 +69,19 @@ impl BatchBuilder {
         self.bytes.len().max(HEADER_LEN)
     }
 
-    /// Most bytes `record` can take in any batch, its own header excluded.
+    /// Returns the largest encoded length of `record` in any batch, without the batch header.
     pub fn record_len_max(record: &Record) -> usize {
         body_len(record, i64::MIN, i64::from(u32::MAX)) + 5
     }
 
-    /// Appends a record; `now` stands in for a missing timestamp.
+    /// Appends a record. `now` is used if it has no timestamp.
     ///
     /// # Errors
-    /// If the record could not fit any batch of `limits::BATCH_BYTES_MAX`, or has too many headers. The batch is unchanged then.
+    /// If the record could not fit any batch of `limits::BATCH_BYTES_MAX`, or has too many headers. The batch
+    /// is unchanged then.
     ///
     /// # Panics
-    /// If the batch already holds [`limits::BATCH_RECORDS_MAX`] records: ask [`BatchBuilder::len`] first.
+    /// If the batch already holds [`limits::BATCH_RECORDS_MAX`] records: check [`BatchBuilder::len`] first.
     pub fn push(&mut self, record: &Record, now: Timestamp) -> Result<(), EncodeError> {
         assert!(self.len() < limits::BATCH_RECORDS_MAX, "a full batch takes no more records");
         if record.headers.len() > limits::RECORD_HEADERS_MAX {
@@ -105,18 +105,18 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Finishes the batch: compresses, writes the header, seals it with its CRC-32C.
+    /// Compresses the records, and writes the header with its CRC-32C.
     ///
     /// # Errors
-    /// If the compressor fails, or if what comes out exceeds [`limits::BATCH_BYTES_MAX`].
+    /// If the compressor fails, or the result exceeds [`limits::BATCH_BYTES_MAX`].
     ///
     /// # Panics
-    /// If the batch is empty: an empty batch has no place in a log.
+    /// If the batch is empty.
     pub fn finish(self) -> Result<Bytes, EncodeError> {
         self.finish_numbered(None)
     }
 
-    /// As [`BatchBuilder::finish`], as this producer's batch that begins with this number.
+    /// Like [`BatchBuilder::finish`], and sets the producer id, epoch and base sequence.
     ///
     /// # Errors
     /// As [`BatchBuilder::finish`].

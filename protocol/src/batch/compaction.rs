@@ -1,8 +1,8 @@
-//! What compaction does to a batch: it looks at keys, and writes the batch anew without the records that are to go.
+//! Compacts one batch: reads its keys, and rewrites it without the obsolete records.
 //!
-//! Records that stay are copied byte for byte, so that whatever is in them stays. They keep their offset deltas, the header
-//! keeps its last offset delta, producer id, epoch and sequence: what is gone leaves a gap. A batch without any record is
-//! left with its header alone, and says that it is not compressed.
+//! Kept records are copied byte for byte, and keep their offset deltas, so removed ones leave gaps. The
+//! header keeps its last offset delta, producer id, epoch and sequence. A batch that loses all its records is
+//! only a header, marked as uncompressed.
 
 use std::borrow::Cow;
 
@@ -17,7 +17,7 @@ use super::{Compression, CompressionError, RecordsError};
 /// Bytes of kept records that are compressed at once.
 const WRITE_BYTES: usize = 1024 * 1024;
 
-/// A whole batch whose records compaction looks at.
+/// A batch that is opened for compaction.
 #[derive(Debug)]
 pub struct Compactable<'a> {
     header: BatchHeader,
@@ -28,14 +28,14 @@ pub struct Compactable<'a> {
     compression: Compression,
 }
 
-/// What compaction knows a record by.
+/// The fields of a record that compaction uses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordKey<'a> {
     /// Its offset, less the batch's base offset.
     pub offset_delta: u32,
     /// Its key, if it has one.
     pub key: Option<&'a [u8]>,
-    /// Whether it has no value: it tells that its key is gone.
+    /// Whether it has no value, which marks its key as deleted.
     pub is_tombstone: bool,
 }
 
@@ -43,7 +43,7 @@ impl<'a> Compactable<'a> {
     /// Opens a whole batch whose header was parsed from it, and checks every record up to its value.
     ///
     /// # Errors
-    /// If the records are not what the header says: such a batch is nothing to compact.
+    /// If the records do not match the header. Such a batch cannot be compacted.
     pub fn open(header: &BatchHeader, batch: &'a [u8]) -> Result<Compactable<'a>, RecordsError> {
         let body = batch.get(HEADER_LEN..).unwrap_or_default();
         let (records, compression) =
@@ -57,7 +57,7 @@ impl<'a> Compactable<'a> {
         Ok(opened)
     }
 
-    /// Passes what each record is known by to `each`, in offset order.
+    /// Passes each record's key to `each`, in offset order.
     pub fn each_key(&self, mut each: impl FnMut(RecordKey<'_>)) {
         let walked = self.walk(|key, _| {
             each(key);
@@ -66,11 +66,11 @@ impl<'a> Compactable<'a> {
         walked.expect("opening has checked the records");
     }
 
-    /// The batch with those records alone for which `is_kept` holds; with this delete horizon, if it has none yet. All
-    /// records keep their offsets and timestamps. The max timestamp is that of the records that are left, and stays as it
-    /// was if none is.
+    /// Returns the batch with only the records for which `is_kept` holds, and with this delete horizon if it
+    /// has none yet. Records keep their offsets and timestamps. The max timestamp becomes that of the kept
+    /// records, if there are any.
     ///
-    /// `None` if the batch would be larger than a batch may be, or can not be compressed: it is to stay as it is.
+    /// `None` if the result would be too large or cannot be compressed. The original must then be kept.
     pub fn retain(
         &self,
         delete_horizon: Option<Timestamp>,
@@ -146,21 +146,20 @@ impl<'a> Compactable<'a> {
     }
 }
 
-/// Tells keys apart by 128 bits of a keyed BLAKE3, in place of the keys themselves.
+/// Hashes keys to 128 bits of a keyed BLAKE3, which compaction compares instead of the keys.
 ///
-/// Two keys that were taken for one would lose a record. Among a billion keys the chance of that is below 2⁻⁶⁸; and who
-/// chooses keys can not choose two alike without knowing the seed, which is drawn anew for each use and never leaves the
-/// process.
+/// A collision would lose a record. Among a billion keys its chance is below 2⁻⁶⁸. A producer cannot force
+/// one without the seed, which is new for each use and never leaves the process.
 #[derive(Clone)]
 pub struct KeyHasher([u8; 32]);
 
 impl KeyHasher {
-    /// With a seed that nobody can guess.
+    /// Creates a hasher. The seed must be unpredictable.
     pub fn new(seed: [u8; 32]) -> KeyHasher {
         KeyHasher(seed)
     }
 
-    /// What stands for the key.
+    /// Returns the hash of a key.
     pub fn hash(&self, key: &[u8]) -> [u64; 2] {
         let hash = blake3::keyed_hash(&self.0, key);
         let (words, _) = hash.as_bytes().as_chunks::<8>();
@@ -234,7 +233,7 @@ mod tests {
             prop_assert_eq!(after.max_timestamp, latest.unwrap_or(header.max_timestamp));
             let is_as_sent = expected.len() == before.len() && horizon.is_none();
             prop_assert_eq!(BatchHeader::check(&rewritten).is_ok(), is_as_sent);
-            // A second time, with what the first left.
+            // Compact the result again.
             let again = Compactable::open(&after, &rewritten).expect("well formed");
             let emptied = again.retain(Some(Timestamp(99)), |_| false).expect("small");
             let (header, left) = read(&emptied);
@@ -252,7 +251,7 @@ mod tests {
             let bytes = Bytes::from(forged.clone());
             let all: Result<Vec<_>, _> = Records::open(&header, &bytes).expect("plain").collect();
             let opened = Compactable::open(&header, &forged);
-            // What is left of a record behind its value is not looked at here.
+            // Compaction does not parse a record beyond its value.
             prop_assert!(all.is_err() || opened.is_ok());
         }
     }

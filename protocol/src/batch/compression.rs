@@ -1,4 +1,4 @@
-//! Compression of a batch's records, with a cap on what decompression may give.
+//! Compression of a batch's records, with a limit on the decompressed size.
 
 use std::io::{self, Write};
 
@@ -10,7 +10,7 @@ use super::decoder::Decoder;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[repr(u8)]
 pub enum Compression {
-    /// As they are.
+    /// Uncompressed.
     #[default]
     None = 0,
     /// gzip.
@@ -23,13 +23,13 @@ pub enum Compression {
     Zstd = 4,
 }
 
-/// Compressed records that could not be restored, or records that could not be compressed.
+/// Records could not be compressed or decompressed.
 #[derive(Debug, thiserror::Error)]
 pub enum CompressionError {
-    /// The compressed bytes are not what their batch says.
+    /// The bytes are not valid for the batch's codec.
     #[error("{0:?} records are damaged: {1}")]
     Damaged(Compression, String),
-    /// More came out than a batch may hold, or than is held in memory at once.
+    /// The decompressed size exceeds the limit of a batch, or of the in-memory buffer.
     #[error(
         "records are too large: a batch may decompress to {} bytes, one record or Snappy block to {}",
         limits::BATCH_DECOMPRESSED_BYTES_MAX,
@@ -68,12 +68,12 @@ impl Compression {
         compressed.map_err(|error| CompressionError::Damaged(self, error.to_string()))
     }
 
-    /// Restores records, all at once. The result takes at most [`limits::DECOMPRESSION_BUFFER_BYTES_MAX`] and grows only as bytes
-    /// really come out; beside it stands the decoder's own window (gzip 32 KiB, LZ4 up to 12 MiB, zstd up to 128 MiB
-    /// of address space, touched as far as it is used).
+    /// Decompresses all records at once. The result grows only with actual output, up to
+    /// [`limits::DECOMPRESSION_BUFFER_BYTES_MAX`]. The codec's window is extra: gzip 32 KiB, LZ4 up to 12
+    /// MiB, zstd up to 128 MiB of address space, touched only as needed.
     ///
     /// # Errors
-    /// If the bytes are damaged or more comes out than allowed.
+    /// If the bytes are damaged or the output exceeds the limit.
     pub fn decompress(self, bytes: &[u8]) -> Result<Vec<u8>, CompressionError> {
         let mut out = Vec::new();
         Decoder::new(self, bytes, limits::DECOMPRESSION_BUFFER_BYTES_MAX)?.append(&mut out, usize::MAX)?;

@@ -27,13 +27,13 @@ const LZ4_INDEPENDENT_BLOCKS: u8 = 0x20;
 const LZ4_BLOCK_CHECKSUMS: u8 = 0x10;
 const LZ4_CONTENT_SIZE: u8 = 0x08;
 
-/// The compressed records of one batch. Beside its output it holds the codec's window: gzip 32 KiB, LZ4 up to 12 MiB, zstd up to
-/// 128 MiB of address space, touched as far as it is used.
+/// Decompresses the records of one batch. Beside its output it holds the codec's window: gzip 32 KiB, LZ4 up
+/// to 12 MiB, zstd up to 128 MiB of address space, touched only as needed.
 pub(super) struct Decoder<B: AsRef<[u8]>> {
     compression: Compression,
     /// `None` after the end.
     codec: Option<Box<Codec<B>>>,
-    /// Bytes that came out so far.
+    /// Bytes decompressed so far.
     len: usize,
     len_max: usize,
 }
@@ -47,7 +47,7 @@ enum Codec<B: AsRef<[u8]>> {
 }
 
 impl<B: AsRef<[u8]>> Decoder<B> {
-    /// A decoder that fails once more than `len_max` bytes have come out.
+    /// Creates a decoder that fails once its output exceeds `len_max` bytes.
     pub(super) fn new(
         compression: Compression,
         input: B,
@@ -70,12 +70,13 @@ impl<B: AsRef<[u8]>> Decoder<B> {
         self.codec.is_none()
     }
 
-    /// Bytes that came out so far.
+    /// Returns the bytes decompressed so far.
     pub(super) fn len(&self) -> usize {
         self.len
     }
 
-    /// Appends to `records`, which begins with a record, until it holds `window` bytes and that whole record, or the input ends.
+    /// Appends to `records`, which starts with a record, until it holds `window` bytes and that whole record,
+    /// or the input ends.
     pub(super) fn fill(&mut self, records: &mut Vec<u8>, window: usize) -> Result<(), CompressionError> {
         self.append(records, window)?;
         let needed = raw::needed_len(records);
@@ -85,13 +86,13 @@ impl<B: AsRef<[u8]>> Decoder<B> {
         self.append(records, needed)
     }
 
-    /// Appends to `out` until it holds `len` bytes or the input ends. It grows only as bytes really come out.
+    /// Appends to `out` until it holds `len` bytes or the input ends. It grows only with actual output.
     pub(super) fn append(&mut self, out: &mut Vec<u8>, len: usize) -> Result<(), CompressionError> {
         while out.len() < len
             && let Some(codec) = self.codec.as_deref_mut()
         {
             let (start, allowed) = (out.len(), self.len_max.saturating_sub(self.len));
-            // One byte more than is allowed shows that there is too much.
+            // Read one byte beyond the limit, to detect an excess.
             let missing = (len - start).min(allowed.saturating_add(1));
             let growth = start.max(READ_BYTES_MIN).min(missing);
             let wanted = if out.capacity() > start { missing.min(out.capacity() - start) } else { growth };
@@ -126,7 +127,8 @@ impl<B: AsRef<[u8]>> fmt::Debug for Decoder<B> {
     }
 }
 
-/// Refuses the LZ4 frames that [`Decoder`] reads and Kafka's Java client does not: legacy frames, linked blocks, no end mark.
+/// Rejects the LZ4 frames that [`Decoder`] reads and Kafka's Java client does not: legacy frames, linked
+/// blocks, no end mark.
 pub(super) fn check_lz4_frame(input: &[u8]) -> Result<(), CompressionError> {
     let refused = |why| damaged(Compression::Lz4, why);
     let flags = input

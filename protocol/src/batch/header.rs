@@ -8,7 +8,7 @@ use super::numbering::{self, PRODUCER_AT, ProducerIdentity};
 
 /// Length of the header (bytes).
 pub const HEADER_LEN: usize = 61;
-/// Where the CRC-32C stands; it covers everything after its four bytes.
+/// The position of the CRC-32C, which covers everything after it.
 pub const CRC_AT: usize = 17;
 
 const LENGTH_AT: usize = 8;
@@ -33,12 +33,12 @@ const ATTRIBUTES_KNOWN: i16 = ATTRIBUTE_COMPRESSION
     | ATTRIBUTE_CONTROL
     | ATTRIBUTE_DELETE_HORIZON;
 
-/// Whose clock a batch's timestamps come from.
+/// The source of a batch's timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TimestampType {
-    /// The producer's.
+    /// The producer's clock.
     CreateTime,
-    /// The broker's, one for the whole batch.
+    /// The broker's clock, with one timestamp for the whole batch.
     LogAppendTime,
 }
 
@@ -49,13 +49,13 @@ pub struct BatchHeader {
     pub base_offset: Offset,
     /// Length of the whole batch, header included (bytes).
     pub len: usize,
-    /// Leadership it was appended in; what a producer sends here is ignored.
+    /// The leader epoch in which it was appended. The value that a producer sends is ignored.
     pub leader_epoch: LeaderEpoch,
     /// CRC-32C of everything after it, as stored.
     pub crc: u32,
     /// How the records are compressed.
     pub compression: Compression,
-    /// Whose clock the timestamps come from.
+    /// The source of the timestamps.
     pub timestamp_type: TimestampType,
     /// Whether it belongs to a transaction.
     pub is_transactional: bool,
@@ -63,7 +63,7 @@ pub struct BatchHeader {
     pub is_control: bool,
     /// Offset of the last record, less the base offset.
     pub last_offset_delta: u32,
-    /// What record timestamps are relative to.
+    /// The timestamp that record timestamps are relative to.
     pub base_timestamp: Timestamp,
     /// The largest record timestamp.
     pub max_timestamp: Timestamp,
@@ -73,10 +73,10 @@ pub struct BatchHeader {
     pub producer_epoch: i16,
     /// Sequence number of the first record, -1 if the producer is not idempotent.
     pub base_sequence: i32,
-    /// When tombstones in it may go, once compaction has come past them; the base timestamp's field holds it, and record
+    /// When compaction may remove the batch's tombstones. It is stored in the base timestamp field, so record
     /// timestamps are relative to it.
     pub delete_horizon: Option<Timestamp>,
-    /// Number of records; fewer than offsets where compaction took some away.
+    /// Number of records; fewer than offsets if compaction removed some.
     pub record_count: u32,
 }
 
@@ -86,18 +86,18 @@ pub enum BatchError {
     /// Fewer bytes than the header or than its length field says.
     #[error("batch is cut short: {have} bytes of {need}")]
     Short {
-        /// Bytes there.
+        /// Bytes available.
         have: usize,
         /// Bytes needed.
         need: usize,
     },
-    /// A length that no batch has.
+    /// A length out of range.
     #[error("batch length {0} is out of range")]
     Length(i64),
     /// Another format than v2.
     #[error("batch has magic {0}, expected 2")]
     Magic(u8),
-    /// Attribute bits that have no meaning, or a compression number that has none.
+    /// Unknown attribute bits, or an unknown codec.
     #[error("batch has unknown attributes {0:#06x}")]
     Attributes(i16),
     /// Counts that contradict each other or a limit.
@@ -128,7 +128,7 @@ pub enum BatchError {
         /// The base sequence field.
         base_sequence: i32,
     },
-    /// The bytes are not those the CRC was made of.
+    /// The CRC does not match.
     #[error("batch is damaged: CRC-32C is {found:#010x}, its header says {expected:#010x}")]
     Crc {
         /// Computed over the bytes.
@@ -186,18 +186,18 @@ impl BatchHeader {
         })
     }
 
-    /// As [`BatchHeader::check_stored`], of a batch as producers send them: with a record for each of its offsets, and
-    /// without a delete horizon.
+    /// Like [`BatchHeader::check_stored`], for a batch from a producer: it must have a record for each
+    /// offset, and no delete horizon.
     ///
     /// # Errors
-    /// As [`BatchHeader::check_stored`], and if it is another.
+    /// As [`BatchHeader::check_stored`], and if the batch looks compacted.
     pub fn check(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let header = BatchHeader::check_stored(bytes)?;
         header.check_as_sent().map(|()| header)
     }
 
-    /// Parses the header and checks the CRC over the whole batch, which must be exactly `bytes`. Compaction may have taken
-    /// any of its records away.
+    /// Parses the header and checks the CRC over the whole batch, which must be exactly `bytes`. Accepts
+    /// compacted batches.
     ///
     /// # Errors
     /// As [`BatchHeader::parse`], and if `bytes` is not one whole undamaged batch.
@@ -234,7 +234,7 @@ impl BatchHeader {
         Err(BatchError::Count { records, last_offset_delta })
     }
 
-    /// Offset of the last record, also of one that compaction took away.
+    /// Offset of the last record, even if compaction removed it.
     pub fn last_offset(&self) -> Offset {
         Offset(self.base_offset.0 + u64::from(self.last_offset_delta))
     }
@@ -250,8 +250,8 @@ pub fn stamp(batch: &mut [u8], base_offset: Offset, leader_epoch: LeaderEpoch) {
     batch[EPOCH_AT..EPOCH_AT + 4].copy_from_slice(&leader_epoch.0.to_be_bytes());
 }
 
-/// Clears what Kafka ignores in a producer's header: unknown attributes, those that only brokers set, and a producer id below -1.
-/// A batch with a wrong CRC stays as it is.
+/// Clears the fields that Kafka ignores in a producer's header: unknown attributes, those that only brokers
+/// set, and a producer id below -1. A batch with a wrong CRC is unchanged.
 ///
 /// # Panics
 /// If `batch` is shorter than a header.
@@ -269,8 +269,8 @@ pub fn clear_ignored_fields(batch: &mut [u8]) {
     seal(batch);
 }
 
-/// Makes `append_time` the timestamp of every record of the batch (`message.timestamp.type = LogAppendTime`) and
-/// seals it with a new CRC.
+/// Sets the timestamp of all records to `append_time` (`message.timestamp.type = LogAppendTime`), and updates
+/// the CRC.
 ///
 /// # Panics
 /// If `batch` is shorter than a header: the caller has parsed it.
@@ -299,7 +299,7 @@ pub(super) struct NewHeader {
     pub numbering: Option<(ProducerIdentity, Sequence)>,
 }
 
-/// Writes the header over the first [`HEADER_LEN`] bytes of `batch`, which is complete otherwise, and seals it.
+/// Writes the header and its CRC over the first [`HEADER_LEN`] bytes of an otherwise complete `batch`.
 pub(super) fn write(batch: &mut [u8], new: &NewHeader) {
     let length = (batch.len() - LENGTH_EXCLUDES) as i32;
     batch[..8].fill(0);
@@ -330,8 +330,7 @@ pub(super) struct Rewritten {
     pub record_count: u32,
 }
 
-/// Makes the header of a rewritten batch, with the first [`HEADER_LEN`] bytes of the original, fit what
-/// follows it, and seals it.
+/// Updates the original header at the front of `batch`, and its CRC, to match the rewritten records.
 pub(super) fn rewrite(batch: &mut [u8], new: &Rewritten) {
     let length = (batch.len() - LENGTH_EXCLUDES) as i32;
     batch[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_be_bytes());

@@ -1,13 +1,13 @@
-//! Who sent a batch, and which of the sender's it is: what tells a batch sent again from a new one.
+//! The producer id, epoch and sequence of a batch, by which a broker recognizes a retry.
 
 use crate::ids::{ProducerEpoch, ProducerId, Sequence};
 
 use super::header::{self, BatchError, BatchHeader, HEADER_LEN};
 
-/// Where producer id, producer epoch and base sequence stand in a batch.
+/// The position of producer id, producer epoch and base sequence in a batch.
 pub(super) const PRODUCER_AT: usize = 43;
 
-/// A producer in one of its epochs.
+/// A producer id and epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ProducerIdentity {
     /// Its id.
@@ -16,26 +16,26 @@ pub struct ProducerIdentity {
     pub epoch: ProducerEpoch,
 }
 
-/// A batch's place among those of its producer.
+/// The producer and the sequence numbers of an idempotent batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Numbering {
-    /// Who sent it.
+    /// The producer.
     pub producer: ProducerIdentity,
-    /// The number of its first record.
+    /// The sequence number of the first record.
     pub base_sequence: Sequence,
-    /// How many numbers it takes: one for each of its records.
+    /// The count of sequence numbers: one per record.
     pub count: u32,
 }
 
 impl Numbering {
-    /// The number that the producer's next batch begins with.
+    /// Returns the base sequence of the producer's next batch.
     pub fn next_sequence(&self) -> Sequence {
         self.base_sequence.plus(self.count)
     }
 }
 
 impl BatchHeader {
-    /// The batch's place among those of its producer; `None` if it was sent without one.
+    /// Returns the batch's producer and sequence numbers; `None` if it is not idempotent.
     ///
     /// # Errors
     /// If id, epoch and sequence contradict each other.
@@ -55,7 +55,7 @@ impl BatchHeader {
     }
 }
 
-/// Makes a finished batch the producer's batch with this number, and seals it anew.
+/// Writes producer id, epoch and base sequence into a finished batch, and updates its CRC.
 ///
 /// # Panics
 /// If `batch` is shorter than a header: the caller has built it.
@@ -65,7 +65,7 @@ pub fn number(batch: &mut [u8], producer: ProducerIdentity, base_sequence: Seque
     header::seal(batch);
 }
 
-/// Writes the fields alone.
+/// Writes the fields without updating the CRC.
 pub(super) fn put(batch: &mut [u8], producer: ProducerIdentity, base_sequence: Sequence) {
     debug_assert!(producer.epoch <= ProducerEpoch::MAX && base_sequence <= Sequence::MAX);
     batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&producer.id.0.to_be_bytes());

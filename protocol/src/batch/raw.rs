@@ -15,7 +15,7 @@ const WINDOW_BYTES: usize = 128 * 1024;
 /// One record. Its offset and its headers are not checked yet.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RawRecord<'a> {
-    /// All of it, its length included.
+    /// The whole encoded record, including its length.
     pub bytes: &'a [u8],
     attributes: u8,
     pub timestamp_delta: i64,
@@ -29,7 +29,7 @@ pub(super) struct RawRecord<'a> {
 }
 
 impl<'a> RawRecord<'a> {
-    /// The record at the front of `records`.
+    /// Parses the record at the front of `records`.
     #[inline(always)]
     pub(super) fn parse<const IS_STRICT: bool>(records: &'a [u8]) -> Result<RawRecord<'a>, &'static str> {
         let mut rest = records;
@@ -73,8 +73,9 @@ impl<'a> RawRecord<'a> {
         if cursor.is_empty() { Ok(()) } else { Err("it is longer than its fields") }
     }
 
-    /// The offset delta, if it is one of the batch's and at least `delta_min`. In a whole batch it is the record's number, whatever
-    /// the record says: Kafka and earlier releases store any.
+    /// Returns the offset delta, if it is within the batch and at least `delta_min`. In an uncompacted batch
+    /// it is the record's index, whatever the record says, because Kafka and earlier releases store any
+    /// value.
     #[inline(always)]
     pub(super) fn checked_delta(&self, header: &BatchHeader, delta_min: u32) -> Result<u32, &'static str> {
         if header.is_whole() {
@@ -98,8 +99,9 @@ impl<'a> RawRecord<'a> {
     }
 }
 
-/// Passes each record of a batch to `each`, with its number. `body` is what follows the header, compressed as `header` says.
-/// Returns the length of the records, which may be up to `decompressed_bytes_max` if they are compressed.
+/// Passes each record of a batch to `each`, with its index. `body` is the bytes after the header, possibly
+/// compressed. Returns the uncompressed length, which is limited to `decompressed_bytes_max` for compressed
+/// records.
 #[inline(always)]
 pub(super) fn each_record<const IS_STRICT: bool>(
     header: &BatchHeader,
@@ -160,7 +162,7 @@ fn take_length<const IS_STRICT: bool>(cursor: &mut &[u8]) -> Result<Option<usize
     Ok(usize::try_from(length).ok())
 }
 
-/// Reads a length and so many bytes.
+/// Reads a length-prefixed field.
 #[inline(always)]
 fn take_field<'a, const IS_STRICT: bool>(cursor: &mut &'a [u8]) -> Result<Option<&'a [u8]>, &'static str> {
     let Some(length) = take_length::<IS_STRICT>(cursor)? else { return Ok(None) };

@@ -25,18 +25,18 @@ pub struct Header {
 /// A record to be produced.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Record {
-    /// Decides the partition, and what compaction keeps.
+    /// The key, which determines the partition and is used by compaction.
     pub key: Option<Bytes>,
     /// The payload; `None` is a tombstone.
     pub value: Option<Bytes>,
-    /// When it happened; `None` is the time of sending.
+    /// The event time; `None` uses the time of sending.
     pub timestamp: Option<Timestamp>,
-    /// Named values carried along.
+    /// The record's headers.
     pub headers: Vec<Header>,
 }
 
 impl Record {
-    /// A record with a key and a value, happening when it is sent.
+    /// Creates a record with a key and a value, timestamped when it is sent.
     pub fn new(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Record {
         Record { key: Some(key.into()), value: Some(value.into()), ..Record::default() }
     }
@@ -47,28 +47,28 @@ impl Record {
 pub struct RecordView {
     /// Its position in the partition.
     pub offset: Offset,
-    /// When it happened, or when it was appended if the topic says so.
+    /// The event time, or the append time if the topic is configured so.
     pub timestamp: Timestamp,
     /// Its key, if it has one.
     pub key: Option<Bytes>,
     /// Its payload; `None` is a tombstone.
     pub value: Option<Bytes>,
-    /// Named values carried along.
+    /// The record's headers.
     pub headers: Vec<Header>,
 }
 
-/// Records that are not what their batch header says, although its CRC is right: a faulty producer.
+/// The records do not match their batch header although its CRC is right, so the producer is faulty.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordsError {
-    /// The compressed part could not be restored.
+    /// The records could not be decompressed.
     #[error(transparent)]
     Compression(#[from] CompressionError),
-    /// A field runs past its record, or has no meaning.
+    /// A field runs past its record, or is invalid.
     #[error("record {index} of the batch is malformed: {what}")]
     Malformed {
         /// The batch's base offset.
         base_offset: Offset,
-        /// The record's number in the batch.
+        /// The record's index in the batch.
         index: u32,
         /// Which field.
         what: &'static str,
@@ -82,22 +82,23 @@ pub enum RecordsError {
 #[derive(Debug)]
 pub struct Records {
     header: BatchHeader,
-    /// The bytes that are decompressed and not yet read; slices of them are handed out.
+    /// Decompressed bytes that are not yet parsed. Records share slices of them.
     rest: Bytes,
     /// The source of the bytes after `rest`, if there may be any.
     decoder: Option<Decoder<Bytes>>,
     /// Records read.
     next: u32,
-    /// The least offset delta that the next one may have.
+    /// The smallest offset delta that the next record may have.
     delta_min: u32,
     failed: bool,
 }
 
 impl Records {
-    /// Opens a whole batch whose header was parsed from it. Compressed records are restored a few MiB at a time.
+    /// Opens a whole batch whose header was parsed from it. Compressed records are decompressed a few MiB at
+    /// a time.
     ///
     /// # Errors
-    /// If the first compressed records cannot be restored.
+    /// If the first of them cannot be decompressed.
     pub fn open(header: &BatchHeader, batch: &Bytes) -> Result<Records, RecordsError> {
         let rest = batch.slice(HEADER_LEN.min(batch.len())..);
         let mut records =
@@ -123,7 +124,8 @@ impl Records {
         self.read(is_wanted).ok()?
     }
 
-    /// Takes one record, if it is wanted. Only its fields share the batch's memory: what they are cut from is not counted for each.
+    /// Parses one record, if it is wanted. Only its fields take a reference to the batch's memory, which
+    /// saves reference counting.
     #[inline(always)]
     fn read(
         &mut self,

@@ -1,10 +1,10 @@
-//! The check of a produced batch's records. Every reader can read a batch that passes it.
+//! Validates the records of a produced batch. Every reader can read a batch that passes.
 //!
-//! It refuses what Kafka refuses, and repairs two things in place:
+//! It rejects what Kafka rejects, and repairs two things in place:
 //!
 //! - The max timestamp becomes that of the records, as in Kafka. Some clients leave it at -1.
-//! - The records of an uncompressed batch get the offset deltas 0, 1, 2 and so on. Kafka stores any, and its consumers then see
-//!   offsets twice.
+//! - The records of an uncompressed batch get the offset deltas 0, 1, 2 and so on. Kafka stores any, and its
+//!   consumers then see offsets twice.
 
 use bytes::BytesMut;
 
@@ -23,7 +23,7 @@ pub struct RecordRules {
     pub decompressed_bytes_max: usize,
 }
 
-/// Why a produced batch's records are refused.
+/// Why a produced batch's records are rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum ValidationError {
     /// They cannot be read.
@@ -32,7 +32,7 @@ pub enum ValidationError {
     /// They are compressed, and their offset deltas are not 0, 1, 2 and so on.
     #[error("the offsets of the compressed records are not consecutive")]
     Offsets,
-    /// The numbers of the first [`limits::RECORD_ERRORS_MAX`] records that have no key.
+    /// The indexes of the first [`limits::RECORD_ERRORS_MAX`] records that have no key.
     #[error(
         "a compacted topic takes no record without a key; give each record a key, or change cleanup.policy"
     )]
@@ -93,7 +93,7 @@ pub fn validate(
     Ok(len)
 }
 
-/// The batch with consecutive offset deltas, and with its old header.
+/// Returns a copy of the batch with consecutive offset deltas, and its old header.
 fn renumbered(header: &BatchHeader, batch: &[u8]) -> Result<BytesMut, ValidationError> {
     if header.compression != Compression::None {
         return Err(ValidationError::Offsets);

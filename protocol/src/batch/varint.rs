@@ -27,7 +27,8 @@ pub(super) fn take(bytes: &mut &[u8]) -> Option<i64> {
     take_unsigned(bytes).map(signed)
 }
 
-/// As [`take`], of a 32-bit field. Kafka drops the excess bits of a fifth byte and refuses a sixth; so does `IS_STRICT`.
+/// Like [`take`], for a 32-bit field. Kafka drops the excess bits of a fifth byte and rejects a sixth; so
+/// does `IS_STRICT`.
 #[inline(always)]
 pub(super) fn take_int<const IS_STRICT: bool>(bytes: &mut &[u8]) -> Option<i64> {
     let before = bytes.len();

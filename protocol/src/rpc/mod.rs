@@ -1,4 +1,5 @@
-//! Control messages: protobuf, one request and one response a stream, each behind a four-byte length.
+//! Control messages. Each stream carries one protobuf request and one response, each after a four-byte
+//! length.
 
 /// Requests and responses between clients and brokers (`proto/control.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
@@ -12,25 +13,25 @@ pub mod metadata {
     include!(concat!(env!("OUT_DIR"), "/quire.metadata.v1.rs"));
 }
 
-/// What brokers ask each other (`proto/peer.proto`).
+/// Requests between brokers (`proto/peer.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod peer {
     include!(concat!(env!("OUT_DIR"), "/quire.peer.v1.rs"));
 }
 
-/// What brokers ask the active controller (`proto/controller.proto`).
+/// Requests from brokers to the active controller (`proto/controller.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod controller {
     include!(concat!(env!("OUT_DIR"), "/quire.controller.v1.rs"));
 }
 
-/// How a broker becomes one of a cluster's (`proto/join.proto`).
+/// The messages with which a broker joins a cluster (`proto/join.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod join {
     include!(concat!(env!("OUT_DIR"), "/quire.join.v1.rs"));
 }
 
-/// The metadata log between its nodes and on their disks (`proto/raft.proto`).
+/// Raft's messages and stored entries for the metadata log (`proto/raft.proto`).
 #[allow(missing_docs, clippy::all, reason = "generated; documented in the schema")]
 pub mod raft {
     include!(concat!(env!("OUT_DIR"), "/quire.raft.v1.rs"));
@@ -46,7 +47,7 @@ use crate::error_code::ErrorCode;
 pub const PROTOCOL_VERSION: u32 = 1;
 
 impl control::Error {
-    /// An error with this code and sentence.
+    /// Creates an error with this code and message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> control::Error {
         control::Error { code: code.number().into(), message: message.into() }
     }
@@ -58,7 +59,7 @@ impl control::Error {
 }
 
 impl peer::Failure {
-    /// A failure with this code and sentence.
+    /// Creates a failure with this code and message.
     pub fn new(code: ErrorCode, message: impl Into<String>) -> peer::Failure {
         peer::Failure { code: code.number().into(), message: message.into() }
     }

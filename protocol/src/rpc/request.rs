@@ -1,8 +1,8 @@
-//! Decoding requests on a stranger's word.
+//! Decodes untrusted requests.
 //!
-//! A repeated field costs the sender two bytes an element and the decoder a whole struct each. So a request is walked
-//! first, without allocating, and one with more fields than any honest one has is refused. Lists of numbers are packed: one
-//! field, and a byte a number. They are counted where they stand.
+//! An element of a repeated field costs the sender two bytes, and the decoder a whole struct. So a request is
+//! first scanned without allocating, and rejected if it has too many fields. Packed lists of numbers are one
+//! field with as little as a byte per number, so they are counted separately.
 
 use prost::Message;
 
@@ -10,13 +10,13 @@ use crate::limits;
 
 use super::control::Request;
 
-/// Bytes that are not a request this side takes.
+/// Why a request was not decoded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidRequest {
     /// Longer than any control message.
     #[error("request of {0} bytes exceeds the limit of {max}", max = limits::RPC_BYTES_MAX)]
     TooLong(usize),
-    /// More fields than any honest one has, or more numbers in its lists.
+    /// It has too many fields, or too many numbers in its lists.
     #[error("request asks for too many items at once")]
     TooManyItems,
     /// Not protobuf, or not of the schema.
@@ -37,7 +37,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<Request, InvalidRequest> {
     Request::decode(bytes).map_err(|error| InvalidRequest::Malformed(error.to_string()))
 }
 
-/// Counts the fields of a message and of its bodies. One level down is enough: what is repeated stands there.
+/// Counts the fields of a message and of its direct children, which is where the repeated fields are.
 ///
 /// # Errors
 /// If there are more than `items_max`, or it is not protobuf.
@@ -57,7 +57,7 @@ pub fn check_items(mut request: &[u8], items_max: usize) -> Result<(), InvalidRe
     Ok(())
 }
 
-/// Where requests have lists of numbers: the fields that lead there.
+/// The field paths of the lists of numbers in requests.
 const NUMBERS: &[&[u64]] = &[
     &[23, 1],     // plan_rebalance.without
     &[24, 3],     // reassign.replicas
@@ -80,7 +80,7 @@ fn check_numbers(request: &[u8]) -> Result<(), InvalidRequest> {
 
 fn count_numbers(mut message: &[u8], path: &[u64]) -> Result<usize, InvalidRequest> {
     let Some((first, rest)) = path.split_first() else {
-        // A list itself: each number ends with a byte below 128.
+        // A packed list: each number ends with a byte below 128.
         return Ok(message.iter().filter(|byte| **byte < 0x80).count());
     };
     let mut numbers = 0;
@@ -89,7 +89,7 @@ fn count_numbers(mut message: &[u8], path: &[u64]) -> Result<usize, InvalidReque
         let content = take_field(&mut message)?;
         numbers += match () {
             () if number != *first => 0,
-            // One that is not packed.
+            // An unpacked number.
             () if content.is_empty() && rest.is_empty() => 1,
             () => count_numbers(content, rest)?,
         };
@@ -97,7 +97,7 @@ fn count_numbers(mut message: &[u8], path: &[u64]) -> Result<usize, InvalidReque
     Ok(numbers)
 }
 
-/// Takes one field off the front; gives the content of a length-delimited one, nothing for numbers.
+/// Consumes one field. Returns the content of a length-delimited one, and an empty slice for a number.
 fn take_field<'a>(message: &mut &'a [u8]) -> Result<&'a [u8], InvalidRequest> {
     let key = take_varint(message)?;
     let (length, is_number) = match key & 7 {

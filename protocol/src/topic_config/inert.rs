@@ -1,5 +1,5 @@
-//! Settings of Kafka's topics that have no effect here. Programs set them as a matter of course and compare what they read back, so
-//! they are checked, kept and shown.
+//! Kafka's topic settings that have no effect in Quire. Programs set them routinely and compare what they
+//! read back, so they are validated, stored and described.
 
 use super::TopicConfigError;
 use super::values::Values;
@@ -11,10 +11,10 @@ const LONG_MAX: &str = "9223372036854775807";
 /// Kafka has this setting for tests, and describes it only where it is set.
 pub const INTERNAL_SEGMENT_BYTES: &str = "internal.segment.bytes";
 
-/// One such setting.
+/// A topic setting without effect.
 #[derive(Debug, Clone, Copy)]
 pub struct InertKey {
-    /// As users write it.
+    /// Its name.
     pub name: &'static str,
     /// Its default in Kafka.
     pub default: &'static str,
@@ -26,7 +26,7 @@ const fn key(name: &'static str, default: &'static str, values: Values) -> Inert
     InertKey { name, default, values }
 }
 
-/// All of them, in alphabetical order.
+/// All settings without effect, in alphabetical order.
 pub const KEYS: &[InertKey] = &[
     key("compression.gzip.level", "-1", Values::Int(-1, 9)),
     key("compression.lz4.level", "9", Values::Int(1, 17)),
@@ -62,7 +62,7 @@ pub const KEYS: &[InertKey] = &[
     key("segment.jitter.ms", "0", Values::Long(0)),
 ];
 
-/// The setting of this name, if it is one without effect.
+/// Looks up a setting without effect by name.
 pub fn find(name: &str) -> Option<&'static InertKey> {
     KEYS.iter().find(|key| key.name == name)
 }

@@ -1,6 +1,7 @@
-//! Kafka's ranges for the settings that have an effect, and the nearest effect of a value that is outside Quire's range.
+//! Kafka's ranges for the settings that have an effect, and the clamping of values outside Quire's range.
 //!
-//! A request names such a value by its setting's name and [`REQUESTED`]. The topic keeps it under that name, beside the value in effect.
+//! A request sends such a value under the setting's name plus [`REQUESTED`]. The topic stores it under that
+//! name, beside the value in effect.
 
 use super::values::Values;
 use super::{MESSAGE_BYTES_MIN, SEGMENT_MS_MIN, TopicConfigError, inert};
@@ -33,10 +34,10 @@ pub fn values(name: &str) -> Option<Values> {
     })
 }
 
-/// Returns the value as Kafka describes it.
+/// Returns the value as Kafka normalizes it.
 ///
 /// # Errors
-/// If Kafka refuses the setting or the value.
+/// If Kafka rejects the setting or the value.
 pub fn read(name: &str, value: &str) -> Result<String, TopicConfigError> {
     let key = super::KEYS.iter().find(|key| key.name == name);
     let Some((key, values)) = key.zip(values(name)) else {
@@ -49,7 +50,8 @@ pub fn read(name: &str, value: &str) -> Result<String, TopicConfigError> {
     })
 }
 
-/// The value in Quire's range whose effect is nearest to that of `value`, which [`read`] returned, on a topic with so many replicas.
+/// Maps a value from [`read`] to the value in Quire's range with the nearest effect, for a topic with this
+/// many replicas.
 pub fn nearest_effect(name: &str, value: &str, replicas: u32) -> String {
     let (min, max) = match (name, value) {
         // The controller also turns retention off.
@@ -66,7 +68,8 @@ pub fn nearest_effect(name: &str, value: &str, replicas: u32) -> String {
     value.parse().map_or_else(|_| value.to_owned(), |number: i64| number.clamp(min, max).to_string())
 }
 
-/// Translates a setting of a Kafka client for the controller. A value that Kafka refuses is left for the controller to judge.
+/// Translates a Kafka client's setting for the controller. A value that Kafka rejects is passed on, for the
+/// controller to validate.
 pub fn to_request(name: String, value: String, replicas: u32) -> (String, String) {
     match values(&name).and_then(|values| values.read(&value)) {
         Some(value) if nearest_effect(&name, &value, replicas) != value => (name + REQUESTED, value),

@@ -17,7 +17,7 @@ const SEGMENT_MS_MIN: u64 = 1000;
 /// The upper bound of settings that have none of their own: the largest number that Kafka's clients can read.
 const LONG_MAX: u64 = i64::MAX as u64;
 
-/// When an acknowledgement may leave.
+/// When a batch may be acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Sync {
     /// After the batch is on disk. Survives power loss.
@@ -28,40 +28,40 @@ pub enum Sync {
     Interval,
 }
 
-/// Whose clock record timestamps come from.
+/// The source of record timestamps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum MessageTimestampType {
-    /// The producer's.
+    /// The producer's clock.
     #[default]
     CreateTime,
-    /// The broker's at append.
+    /// The broker's clock at append.
     LogAppendTime,
 }
 
-/// What becomes of old records.
+/// How old records are removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum CleanupPolicy {
-    /// Segments go by age and size.
+    /// Retention deletes segments by age and size.
     #[default]
     Delete,
-    /// Of each key the last record stays.
+    /// Compaction keeps the last record of each key.
     Compact,
     /// Both.
     CompactAndDelete,
 }
 
 impl CleanupPolicy {
-    /// Whether segments go by age and size.
+    /// Whether retention deletes segments by age and size.
     pub fn deletes(self) -> bool {
         self != CleanupPolicy::Compact
     }
 
-    /// Whether of each key only the last record stays.
+    /// Whether compaction keeps only the last record of each key.
     pub fn compacts(self) -> bool {
         self != CleanupPolicy::Delete
     }
 
-    /// As users write it, in any order.
+    /// Parses a comma-separated list, in any order.
     fn parse(value: &str) -> Option<CleanupPolicy> {
         let mut names: Vec<_> = value.split(',').map(str::trim).collect();
         names.sort_unstable();
@@ -81,7 +81,7 @@ pub struct TopicConfig {
     pub sync: Sync,
     /// `sync.interval.ms`
     pub sync_interval: Duration,
-    /// `retention.ms`; `None` keeps for ever.
+    /// `retention.ms`; `None` keeps records forever.
     pub retention: Option<Duration>,
     /// `retention.bytes` of one partition; `None` is no limit.
     pub retention_bytes: Option<u64>,
@@ -134,13 +134,13 @@ impl Default for TopicConfig {
     }
 }
 
-/// A key or value that no topic can have.
+/// An invalid topic setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TopicConfigError {
     /// No such key.
     #[error("no topic setting \"{key}\"{}", nearest.map(|n| format!("; did you mean \"{n}\"?")).unwrap_or_default())]
     UnknownKey {
-        /// What was given.
+        /// The unknown key.
         key: String,
         /// The known key closest to it.
         nearest: Option<&'static str>,
@@ -148,7 +148,7 @@ pub enum TopicConfigError {
     /// No such key, but one with another unit.
     #[error("no topic setting \"{key}\"; write {instead}")]
     OtherUnit {
-        /// What was given.
+        /// The unknown key.
         key: String,
         /// The known key with the value in its unit.
         instead: String,
@@ -158,19 +158,19 @@ pub enum TopicConfigError {
     Value {
         /// The key.
         key: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What it takes.
+        /// The valid values.
         expected: String,
     },
-    /// What may be compacted only later than it has to be.
+    /// The minimum compaction lag exceeds the maximum.
     #[error(
         "min.compaction.lag.ms = {min_ms} is more than max.compaction.lag.ms = {max_ms}: expected at most as much"
     )]
     CompactionLag {
-        /// How long a record is safe from compaction (milliseconds).
+        /// `min.compaction.lag.ms`
         min_ms: u128,
-        /// In how long it is to be compacted (milliseconds).
+        /// `max.compaction.lag.ms`
         max_ms: u128,
     },
 }
@@ -178,9 +178,9 @@ pub enum TopicConfigError {
 /// One key a topic can be configured with.
 #[derive(Debug, Clone, Copy)]
 pub struct Key {
-    /// As users write it.
+    /// Its name.
     pub name: &'static str,
-    /// What it does and costs.
+    /// Its effect and its cost, for users.
     pub doc: &'static str,
     set: fn(&mut TopicConfig, &str) -> Result<(), String>,
     show: fn(&TopicConfig) -> String,
@@ -332,8 +332,8 @@ impl Key {
     }
 }
 
-/// The settings as they are kept, with plain numbers: `7d` is `604800000`, `1GiB` is `1073741824`. Every version reads those.
-/// What cannot be read stays as it is, for [`TopicConfig::with_overrides`] to refuse.
+/// Converts values to the plain numbers that are stored, which every version reads: `7d` to `604800000`,
+/// `1GiB` to `1073741824`. Unparsable values stay, for [`TopicConfig::with_overrides`] to reject.
 pub fn in_plain_numbers(settings: BTreeMap<String, String>) -> BTreeMap<String, String> {
     let plain = |(name, value): (String, String)| {
         let key = KEYS.iter().find(|key| key.name == name);
@@ -368,8 +368,8 @@ impl TopicConfig {
         Ok(config)
     }
 
-    /// Whether the settings go with one another. Apart from [`TopicConfig::with_overrides`], so that what is already kept
-    /// can always be read.
+    /// Checks the settings against each other. Separate from [`TopicConfig::with_overrides`], so that stored
+    /// settings always load.
     ///
     /// # Errors
     /// If two of them contradict each other.

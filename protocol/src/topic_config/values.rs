@@ -1,11 +1,12 @@
-//! The types of Kafka's settings: every spelling that Kafka reads, and the one in which it describes a value.
+//! The value types of Kafka's settings. Accepts every spelling that Kafka does, and normalizes it as
+//! DescribeConfigs does.
 
 /// The type and range of a setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Values {
-    /// A number of 32 bits, from the first to the second.
+    /// A 32-bit integer in this inclusive range.
     Int(i32, i32),
-    /// A number of 64 bits, from this one on.
+    /// A 64-bit integer with this minimum.
     Long(i64),
     /// A floating-point number from 0 to 1.
     Ratio,
@@ -22,7 +23,7 @@ pub enum Values {
 }
 
 impl Values {
-    /// Returns the value as Kafka describes it, or `None` if Kafka refuses it.
+    /// Returns the value as Kafka normalizes it, or `None` if Kafka rejects it.
     pub fn read(self, value: &str) -> Option<String> {
         let value = trim(value);
         let within = |min: i64, max: i64| {
@@ -57,7 +58,7 @@ impl Values {
         }
     }
 
-    /// The values in words, for an error message.
+    /// Describes the valid values, for an error message.
     pub(super) fn expected(self) -> String {
         match self {
             Values::Int(min, max) => format!("a whole number from {min} to {max}"),
@@ -72,7 +73,7 @@ impl Values {
     }
 }
 
-/// The items of a list with commas. A blank text has none.
+/// Splits a comma-separated list. A blank text has no items.
 pub fn items(list: &str) -> impl Iterator<Item = &str> {
     let is_blank = trim(list).is_empty();
     list.split(',').map(trim).filter(move |_| !is_blank)

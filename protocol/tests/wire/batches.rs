@@ -1,4 +1,4 @@
-//! A batch gives back what was put in, under every compression, and nothing that was not.
+//! Batches round-trip under every compression, and damaged or forged ones are rejected.
 
 use bytes::Bytes;
 use proptest::collection::vec;
@@ -58,7 +58,7 @@ fn expected(records: &[Record], base_offset: u64) -> Vec<RecordView> {
     records.iter().enumerate().map(view).collect()
 }
 
-/// A batch whose header was made to fit `body`, as a producer of hostile records would.
+/// Builds a batch with a valid header around any `body`, as a hostile producer would.
 pub(crate) fn forged(body: &[u8], compression: Compression, record_count: u32) -> Bytes {
     let mut batch = build(Compression::None, &[Record::default()])[..batch::HEADER_LEN].to_vec();
     batch.extend_from_slice(body);
@@ -202,7 +202,7 @@ fn a_batch_cut_short_or_continued_is_refused() {
 fn decompression_stops_at_the_cap() {
     let block = vec![0u8; 1024 * 1024];
     for compression in COMPRESSIONS.into_iter().skip(1) {
-        // Repeating a whole stream makes more come out than any builder would have put in.
+        // The data decompresses to more than any builder would accept.
         let bomb = bomb(compression, &block, limits::DECOMPRESSION_BUFFER_BYTES_MAX + 1);
         assert!(bomb.len() < 8 * block.len(), "{compression:?}: a bomb is small");
         assert!(

@@ -1,4 +1,4 @@
-//! Control messages: round trips, strangers' bytes, and fields from newer versions.
+//! Control messages: round trips, arbitrary bytes, and fields from newer versions.
 
 use proptest::prelude::*;
 use prost::Message;

@@ -1,6 +1,7 @@
-//! Encodings that were released once: today's code reads them, and writes the same bytes where it chooses them alone.
+//! Released encodings: the code must still read them, and write the same bytes unless a compressor is
+//! involved.
 //!
-//! A file in `testdata/` is never changed, only added to: run with `QUIRE_FREEZE=1` to write the missing ones.
+//! Files in `testdata/` never change. Run with `QUIRE_FREEZE=1` to write missing ones.
 
 use std::fs;
 use std::path::PathBuf;
@@ -28,7 +29,7 @@ const PARTITION: TopicPartition = TopicPartition {
     partition: PartitionIndex(5),
 };
 
-/// The frozen bytes of `name`, or `encoded` where nothing is frozen yet and freezing is asked for.
+/// Returns the frozen bytes of `name`. With `QUIRE_FREEZE`, first stores `encoded` if the file is missing.
 fn frozen(name: &str, encoded: &[u8]) -> Vec<u8> {
     let path = testdata(name);
     if !path.exists() && std::env::var_os("QUIRE_FREEZE").is_some() {
@@ -114,7 +115,7 @@ fn batches() {
         let encoded = encode_batch(compression);
         let bytes = frozen(name, &encoded);
         assert_eq!(decode_batch(&bytes), records(), "{name}");
-        // Compressors may find shorter encodings; what is not compressed is ours alone.
+        // A compressor's output may change, so only uncompressed bytes are compared.
         if compression == Compression::None {
             assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
         }
@@ -143,7 +144,7 @@ fn frames() {
     }
 }
 
-/// What compaction leaves of the frame above: one record, which keeps its place; and no record at all.
+/// Compacts the frame above to one record, which keeps its offset, and to no record.
 #[test]
 fn compacted_frames() {
     let seed = FrameSeed::new(PARTITION);

@@ -1,4 +1,4 @@
-//! Everything that crosses the network or the disk, encoded and decoded.
+//! Tests of the wire and storage encodings.
 
 mod batches;
 mod control;

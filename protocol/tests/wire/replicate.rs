@@ -1,4 +1,4 @@
-//! Messages of replicate streams: what is encoded is decoded, and any bytes are a message or an error.
+//! Replicate messages round-trip, and arbitrary bytes decode or fail without a panic.
 
 use proptest::prelude::*;
 use quire_protocol::frame::Chain;
@@ -104,7 +104,7 @@ proptest! {
         if let Ok((message, rest)) = read_leader(&bytes) {
             let mut again = Vec::new();
             message.encode(&mut again);
-            // An unknown code is read as a known one; all else comes back as it was.
+            // An unknown error code decodes as `Internal`; everything else round-trips.
             if !matches!(message, LeaderMessage::Refused { .. }) {
                 prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
             }

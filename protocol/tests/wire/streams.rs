@@ -1,4 +1,4 @@
-//! Stream messages: what is encoded is decoded, and any bytes are a message or an error.
+//! Stream messages round-trip, and arbitrary bytes decode or fail without a panic.
 
 use proptest::prelude::*;
 use quire_protocol::batch::ProducerIdentity;
@@ -73,7 +73,7 @@ fn any_answer() -> impl Strategy<Value = Answer> {
     prop_oneof![opened, ack, frames, failure, diverging]
 }
 
-/// Reads one answer the way a peer does: tag, body, text.
+/// Reads one message the way a client does: tag, body, text.
 fn read_answer(bytes: &[u8]) -> Result<(Answer, &[u8]), StreamError> {
     let (&tag, rest) = bytes.split_first().ok_or(StreamError::Short)?;
     let (body, rest) = rest.split_at_checked(Answer::body_len(tag)?).ok_or(StreamError::Short)?;
@@ -135,7 +135,7 @@ proptest! {
         if let Ok((answer, rest)) = read_answer(&bytes) {
             let mut again = Vec::new();
             answer.encode(&mut again);
-            // An unknown code and damaged UTF-8 are read as something near; all else comes back as it was.
+            // Unknown error codes and invalid UTF-8 are replaced; everything else round-trips.
             if !matches!(answer, Answer::Failure(_)) {
                 prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
             }
