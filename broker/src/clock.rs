@@ -111,7 +111,7 @@ impl SystemClock {
     /// Waits until this clock may timestamp records: see [`Now::awaits_verdict`].
     pub(crate) async fn first_verdict(&self) {
         while self.now().awaits_verdict {
-            tokio::time::sleep(limits::CLOCK_VERDICT_LOOK_INTERVAL).await;
+            tokio::time::sleep(limits::CLOCK_VERDICT_POLL_INTERVAL).await;
         }
     }
 

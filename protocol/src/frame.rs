@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_frame_checks_and_carries_what_was_decided() {
+    fn sealed_frame_is_valid_and_has_its_placement() {
         for digest in [Digest::Crc32c, Digest::Blake3] {
             let bytes = frame(digest);
             let header = FrameHeader::check(seed(0), &bytes).expect("intact");
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_missing_in_compacted_frames_alone() {
+    fn only_compacted_frames_may_lack_records() {
         for digest in [Digest::Crc32c, Digest::Blake3] {
             let original = frame(digest);
             let before = FrameHeader::check(seed(0), &original).expect("intact");
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_come_before_compacted_frames_alone() {
+    fn only_compacted_frames_may_follow_a_gap() {
         let whole = FrameHeader::check(seed(0), &frame(Digest::Crc32c)).expect("intact");
         let compacted = FrameHeader { is_compacted: true, ..whole };
         let follows = |frame: FrameHeader| [41, 42, 43].map(|next| frame.follows(Offset(next)));

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn any_text_that_breaks_no_line_is_a_groups_name() {
+    fn group_name_is_any_text_without_control_characters() {
         for name in
             ["billing", "a b", "caf\u{e9}", "it's \"quoted\"", &"g".repeat(limits::GROUP_ID_BYTES_MAX)]
         {

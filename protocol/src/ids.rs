@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_topic_id_survives_its_text() {
+    fn topic_id_round_trips_through_text() {
         let id = TopicId([0xab; 16]);
         assert_eq!(id.to_string().parse(), Ok(id));
         assert!("zz".repeat(16).parse::<TopicId>().is_err());
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn sequences_begin_again_after_the_largest() {
+    fn sequences_wrap_around() {
         assert_eq!(Sequence::MAX.plus(1), Sequence::ZERO);
         assert_eq!(Sequence(i32::MAX as u32 - 1).plus(5), Sequence(3));
         assert_eq!(Sequence(3).minus(5), Sequence(i32::MAX as u32 - 1));

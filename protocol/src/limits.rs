@@ -66,7 +66,7 @@ pub const KAFKA_IDLE_TIME_MAX: Duration = Duration::from_secs(600);
 /// How long a Kafka listener pauses after `accept` fails.
 pub const KAFKA_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long a large Kafka response waits for memory before its connection is closed.
-pub const KAFKA_ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
+pub const KAFKA_RESPONSE_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A Kafka client id is truncated to this length (bytes).
 pub const CLIENT_ID_BYTES_MAX: usize = 255;
 
@@ -143,7 +143,7 @@ pub const STREAMS_FOR_REQUESTS: u32 = 96;
 pub const STREAMS_BEFORE_HELLO: u32 = 4;
 /// Streams permitted right after the hello exchange. The limit grows with use, up to [`STREAMS_MAX`]; QUIC
 /// keeps about 70 bytes for each.
-pub const STREAMS_AT_FIRST: u32 = 64;
+pub const STREAMS_INITIAL: u32 = 64;
 /// Broker-wide memory for control messages in progress (bytes).
 pub const RPC_MEMORY_BYTES: usize = 64 * 1024 * 1024;
 /// Timeout from the end of the handshake to the end of the hello exchange.
@@ -203,7 +203,7 @@ pub const REPLICA_LAG_DEFAULT: Duration = Duration::from_secs(5);
 pub const IN_SYNC_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// A leader sends one partition's hash chain on each follower stream this often. A stream with 1,000
 /// partitions has them all compared within 20 minutes.
-pub const CHAIN_TOLD_INTERVAL: Duration = Duration::from_secs(1);
+pub const CHAIN_SEND_INTERVAL: Duration = Duration::from_secs(1);
 /// First backoff before a follower reopens a lost replicate stream; it doubles.
 pub const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// Longest backoff before a follower reopens a lost replicate stream.
@@ -242,7 +242,7 @@ pub const PEER_STREAMS_MAX: u32 = 512;
 /// Data connections to one broker; a connection's work runs on about one core.
 pub const PEER_DATA_CONNECTIONS: usize = 2;
 /// Most connections accepted from one broker, including stale ones of its previous process.
-pub const PEER_CONNECTIONS_OF_ONE_MAX: usize = 16;
+pub const CONNECTIONS_PER_PEER_MAX: usize = 16;
 /// Most connections accepted from all brokers.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
 /// Most resolved addresses tried for one broker's name, and most entries in `network.peers`.
@@ -315,11 +315,11 @@ pub const CLOCK_OFFSET_MAX_DEFAULT: Duration = Duration::from_secs(30);
 /// A wall clock that deviates this much from the elapsed monotonic time has jumped.
 pub const CLOCK_JUMP_MIN: Duration = Duration::from_secs(10);
 /// How often a broker polls for the controller's first verdict on its wall clock, while appends wait for it.
-pub const CLOCK_VERDICT_LOOK_INTERVAL: Duration = Duration::from_millis(10);
-/// A standalone broker distrusts its wall clock if it shows more than this since the last start.
-pub const CLOCK_UNSEEN_MAX: Duration = Duration::from_secs(24 * 3600);
+pub const CLOCK_VERDICT_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A standalone broker suspects its wall clock if it has advanced by more than this since the last start.
+pub const CLOCK_RESTART_GAP_MAX: Duration = Duration::from_secs(24 * 3600);
 /// How long a standalone broker suspends time-based retention after its wall clock jumped or became suspect.
-pub const CLOCK_JUMP_REST: Duration = Duration::from_secs(3600);
+pub const CLOCK_JUMP_SETTLE_TIME: Duration = Duration::from_secs(3600);
 /// Default delay before a returned preferred leader leads again.
 pub const LEADER_RETURN_DEFAULT: Duration = Duration::from_secs(60);
 /// Partitions that move back to their preferred leaders at once.
@@ -418,7 +418,7 @@ pub const GROUP_FIRST_REBALANCE_DELAY_DEFAULT: Duration = Duration::from_millis(
 /// A new classic member whose join does not complete within this time is removed.
 pub const GROUP_NEW_MEMBER_TIME_MAX: Duration = Duration::from_secs(5 * 60);
 /// Most pending member ids that one coordinator has issued to classic members that have not joined yet.
-pub const GROUP_MEMBER_IDS_GIVEN_MAX: usize = 4096;
+pub const GROUP_PENDING_MEMBER_IDS_MAX: usize = 4096;
 /// Longest metadata string of a committed offset (bytes), as in Kafka.
 pub const COMMIT_METADATA_BYTES_MAX: usize = 4096;
 /// Default session timeout of a group member.
@@ -437,10 +437,10 @@ pub const GROUP_HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 pub const GROUP_HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// A group without members and offsets is removed after this time, as are the offsets of a topic that the
 /// metadata lacks.
-pub const GROUP_REMNANT_TIME_MAX: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+pub const GROUP_EMPTY_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// A coordinator that takes over treats partitions added within this time as new, because its predecessor may
 /// have missed them.
-pub const GROUP_SUCCESSION_TIME_MAX: Duration = Duration::from_secs(10 * 60);
+pub const GROUP_TAKEOVER_WINDOW: Duration = Duration::from_secs(10 * 60);
 /// Interval between checks for expired committed offsets.
 pub const OFFSETS_EXPIRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 /// Concurrent appends of a group coordinator to its partition. Records that arise meanwhile go into the next
@@ -518,7 +518,7 @@ pub const CONSUMER_CREDIT_BYTES_MIN: u64 = 4 * 1024;
 pub const GROUP_REQUESTS_MAX: usize = 1024;
 /// Timeout for a coordinator's response, after which the outcome is unknown. Longer than a dead follower
 /// takes to leave the ISR.
-pub const GROUP_ANSWER_TIME_MAX: Duration = Duration::from_secs(10);
+pub const GROUP_RESPONSE_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long listing groups waits for a coordinator before it reports it as unresponsive.
 pub const GROUP_LIST_TIME_MAX: Duration = Duration::from_secs(1);
 /// Partitions of the offsets topic, and so the number of group coordinators. A group's name always maps to
@@ -540,7 +540,7 @@ const _: () = {
     assert!(STREAMS_FOR_REQUESTS as usize <= RPC_CONNECTION_REQUESTS);
     // A stalled client is detected before a waiting batch is rejected.
     assert!(STALL_CHECK_INTERVAL.as_millis() < PRODUCE_MEMORY_WAIT_MAX.as_millis());
-    assert!(2 * STALL_TIME_MAX.as_millis() < KAFKA_ANSWER_WAIT_MAX.as_millis());
+    assert!(2 * STALL_TIME_MAX.as_millis() < KAFKA_RESPONSE_WAIT_MAX.as_millis());
     assert!(RAFT_APPEND_BYTES < RPC_BYTES_MAX && RAFT_SNAPSHOT_PIECE_BYTES < RPC_BYTES_MAX);
     assert!(RAFT_HEARTBEAT_INTERVAL.as_millis() * 3 < RAFT_ELECTION_TIME_MIN.as_millis());
     assert!(RAFT_ELECTION_TIME_MIN.as_millis() < RAFT_ELECTION_TIME_MAX.as_millis());
@@ -570,7 +570,7 @@ const _: () = {
     assert!(PRODUCER_MEMORY_BYTES_DEFAULT <= PRODUCE_MEMORY_BYTES_DEFAULT / PRODUCE_MEMORY_SHARES);
     assert!(BATCH_BYTES_TARGET <= PRODUCER_MEMORY_BYTES_DEFAULT);
     assert!(SEND_WINDOW_BYTES_MIN <= SEND_WINDOW_BYTES_MAX);
-    assert!(STREAMS_BEFORE_HELLO < STREAMS_AT_FIRST && STREAMS_AT_FIRST <= STREAMS_MAX);
+    assert!(STREAMS_BEFORE_HELLO < STREAMS_INITIAL && STREAMS_INITIAL <= STREAMS_MAX);
     assert!(2 * STREAMS_FOR_REQUESTS < STREAMS_MAX);
     assert!(RPC_BYTES_MAX <= RPC_CONNECTION_BYTES && RPC_CONNECTION_BYTES <= RPC_MEMORY_BYTES);
     // Hello is bounded by its connection alone.
@@ -582,8 +582,8 @@ const _: () = {
     assert!(HELLO_BYTES_MAX <= PEER_MESSAGE_BYTES_MAX && PEER_MESSAGE_BYTES_MAX <= PEER_CONNECTION_BYTES);
     assert!(PEER_RETRY_PAUSE_MIN.as_millis() <= PEER_RETRY_PAUSE_MAX.as_millis());
     assert!(PEER_CONNECT_TIME_MAX.as_millis() < PEER_CONTROL_IDLE_TIME_MAX.as_millis());
-    assert!(2 * PEER_DATA_CONNECTIONS + 2 <= PEER_CONNECTIONS_OF_ONE_MAX);
-    assert!(PEER_CONNECTIONS_OF_ONE_MAX <= PEER_CONNECTIONS_MAX);
+    assert!(2 * PEER_DATA_CONNECTIONS + 2 <= CONNECTIONS_PER_PEER_MAX);
+    assert!(CONNECTIONS_PER_PEER_MAX <= PEER_CONNECTIONS_MAX);
     assert!(CLIENT_IDLE_TIME_MAX.as_millis() <= IDLE_TIME_MAX.as_millis());
     assert!(MAPS_MAX < 65_530);
     assert!(BROKER_HEARTBEAT_INTERVAL.as_millis() * 3 < BROKER_SESSION_DEFAULT.as_millis());
@@ -592,8 +592,8 @@ const _: () = {
     assert!(GROUP_SESSION_MAX.as_millis() <= GROUP_REBALANCE_MAX.as_millis());
     assert!(GROUP_HEARTBEAT_INTERVAL_MIN.as_millis() * 3 < GROUP_SESSION_MIN.as_millis());
     assert!(GROUP_REBALANCE_MAX.as_millis() <= u32::MAX as u128);
-    assert!(REPLICA_LAG_DEFAULT.as_millis() < GROUP_ANSWER_TIME_MAX.as_millis());
-    assert!(GROUP_LIST_TIME_MAX.as_millis() < GROUP_ANSWER_TIME_MAX.as_millis());
+    assert!(REPLICA_LAG_DEFAULT.as_millis() < GROUP_RESPONSE_TIME_MAX.as_millis());
+    assert!(GROUP_LIST_TIME_MAX.as_millis() < GROUP_RESPONSE_TIME_MAX.as_millis());
     // All the offsets of a group fit one batch as tombstones: a key has 25 bytes and the group id.
     assert!(GROUP_OFFSETS_MAX * (GROUP_ID_BYTES_MAX + 64) + GROUP_APPEND_BYTES <= BATCH_BYTES_MAX);
     // The largest batch: earlier pending records, plus the target assignment of a whole group.

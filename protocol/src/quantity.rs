@@ -213,7 +213,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn a_comma_is_decimal_unless_it_parts_thousands() {
+    fn comma_is_decimal_unless_it_separates_thousands() {
         let cases = [
             ("10", 10.0),
             ("0.5", 0.5),
@@ -323,7 +323,7 @@ mod tests {
         }
 
         #[test]
-        fn whole_numbers_are_themselves(value in any::<u32>()) {
+        fn integers_round_trip(value in any::<u32>()) {
             prop_assert_eq!(number(&value.to_string()), Some(f64::from(value)));
             prop_assert_eq!(bytes(&value.to_string()), Some(u64::from(value)));
         }

@@ -17,7 +17,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_path_has_more_on_the_way_and_none_without_bound() {
+    fn send_window_grows_with_rtt_within_its_bounds() {
         assert_eq!(send_window_bytes(Duration::ZERO), SEND_WINDOW_BYTES_MIN);
         assert_eq!(send_window_bytes(Duration::from_micros(200)), SEND_WINDOW_BYTES_MIN, "a LAN");
         assert_eq!(send_window_bytes(Duration::from_millis(5)), 5_000_000, "1 GB/s");

@@ -38,7 +38,7 @@ const DECOMPRESSION: Budget =
     |input| 4 * input + 2 * limits::DECOMPRESSION_BUFFER_BYTES_MAX + 32 * 1024 * 1024;
 
 #[test]
-fn decoders_survive_what_strangers_send() {
+fn decoders_survive_hostile_input() {
     // One test, since the allocator counts for the whole process.
     let corpus = corpus();
     attack("batch header", header, PROPORTIONAL, &corpus);

@@ -85,7 +85,7 @@ impl WallClock {
     pub fn remember(&mut self, now: Time, wall: Timestamp, earlier: Timestamp) -> bool {
         let since_ms = wall.0.saturating_sub(earlier.0);
         let is_behind = since_ms < -(limits::CLOCK_JUMP_MIN.as_millis() as i64);
-        let is_doubtful = is_behind || since_ms > limits::CLOCK_UNSEEN_MAX.as_millis() as i64;
+        let is_doubtful = is_behind || since_ms > limits::CLOCK_RESTART_GAP_MAX.as_millis() as i64;
         self.jumped_at = if is_doubtful { Some(now) } else { self.jumped_at };
         is_doubtful
     }
@@ -136,7 +136,9 @@ impl WallClock {
         match self.verdict {
             ClockVerdict::Pending | ClockVerdict::Uncompared | ClockVerdict::Wrong { .. } => false,
             ClockVerdict::Right => self.jumped_at.is_none(),
-            ClockVerdict::Alone => self.jumped_at.is_none_or(|at| now.since(at) >= limits::CLOCK_JUMP_REST),
+            ClockVerdict::Alone => {
+                self.jumped_at.is_none_or(|at| now.since(at) >= limits::CLOCK_JUMP_SETTLE_TIME)
+            }
         }
     }
 }

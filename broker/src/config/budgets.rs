@@ -90,7 +90,7 @@ mod tests {
 
     /// A number without a unit is bytes, and is usually meant as MiB.
     #[test]
-    fn a_limit_below_one_mebibyte_is_refused() {
+    fn a_limit_below_one_mebibyte_is_rejected() {
         let error = Config::parse("[memory]\nlimit_bytes = 512", "quire.toml", []).expect_err("too small");
         assert!(error.to_string().starts_with("memory.limit_bytes = \"512\""), "{error}");
     }

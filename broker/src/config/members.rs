@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn unusable_lists_and_secrets_are_refused() {
+    fn unusable_lists_and_secrets_are_rejected() {
         assert_eq!(members(None, &["a:1"], SECRET), Err(InvalidMembers::NotListed));
         assert_eq!(members(Some("a:2"), &["a:1"], SECRET), Err(InvalidMembers::NotListed));
         assert!(matches!(members(Some("a:1"), &["a:1", "a:1"], SECRET), Err(InvalidMembers::Repeated(_))));

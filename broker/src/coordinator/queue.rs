@@ -53,7 +53,7 @@ impl<M: Hosted> Queue<M> {
         let slots = match M::queue_slots(&request) {
             Some(count) => {
                 let account = self.slots.account(principal);
-                let taken = timeout(limits::GROUP_ANSWER_TIME_MAX, account.take(count)).await;
+                let taken = timeout(limits::GROUP_RESPONSE_TIME_MAX, account.take(count)).await;
                 Some(taken.map_err(|_| Rejection::Busy)?)
             }
             None => None,

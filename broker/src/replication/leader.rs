@@ -111,7 +111,7 @@ impl<'a> Sending<'a> {
             feed: Feed::new(Arc::clone(link)),
             cold: JoinSet::new(),
             chain: JoinSet::new(),
-            chain_due: Instant::now() + limits::CHAIN_TOLD_INTERVAL,
+            chain_due: Instant::now() + limits::CHAIN_SEND_INTERVAL,
             chunks: Vec::new(),
             bytes: 0,
         }
@@ -168,7 +168,7 @@ impl<'a> Sending<'a> {
     }
 
     fn look_up_chain(&mut self) {
-        self.chain_due = Instant::now() + limits::CHAIN_TOLD_INTERVAL;
+        self.chain_due = Instant::now() + limits::CHAIN_SEND_INTERVAL;
         if self.chain.is_empty()
             && let Some(lookup) = self.feed.next_chain()
         {

@@ -323,7 +323,7 @@ impl Leading {
             self.drive(core, now, LeaderInput::TimePassed);
         }
         self.held_until = (now.awaits_verdict && !self.queued.is_empty())
-            .then(|| now.time + limits::CLOCK_VERDICT_LOOK_INTERVAL);
+            .then(|| now.time + limits::CLOCK_VERDICT_POLL_INTERVAL);
         while !self.queued.is_empty() && !self.awaits_space && self.held_until.is_none() {
             self.append_group(core, now);
         }

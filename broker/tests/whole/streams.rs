@@ -175,7 +175,7 @@ async fn stream_limit_grows_as_streams_are_opened() -> Result<()> {
     let client = RawClient::connect(&started.broker).await?;
     let partition = client.create_topic("flights", &[]).await?;
     let mut open = Vec::new();
-    while open.len() < 8 * limits::STREAMS_AT_FIRST as usize {
+    while open.len() < 8 * limits::STREAMS_INITIAL as usize {
         let opening = client.consume(partition, Start::End, 0);
         let (stream, opened) = tokio::time::timeout(TIMEOUT, opening).await??;
         ensure!(matches!(opened, Answer::Opened(_)), "unexpected response {opened:?}");

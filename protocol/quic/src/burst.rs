@@ -25,7 +25,7 @@ pub(crate) struct Burst {
 impl Burst {
     /// Starts a burst with these datagrams. `None` if no more are likely to follow, or if as many again would
     /// not fit. The socket accepts `datagrams_max` per call.
-    pub(crate) fn begin(first: &Transmit<'_>, datagrams_max: usize) -> Option<Burst> {
+    pub(crate) fn start(first: &Transmit<'_>, datagrams_max: usize) -> Option<Burst> {
         let Transmit { destination, ecn, contents: bytes, segment_size, src_ip } = *first;
         let datagram_bytes = segment_size?;
         let bytes_max = SEND_BYTES_MAX.min(datagrams_max * datagram_bytes);
@@ -88,18 +88,18 @@ mod tests {
 
     #[test]
     fn only_a_full_transmit_of_small_datagrams_is_held() {
-        assert!(Burst::begin(&ten(), 64).is_some());
-        assert!(Burst::begin(&ten(), 19).is_none(), "the socket takes no second one");
+        assert!(Burst::start(&ten(), 64).is_some());
+        assert!(Burst::start(&ten(), 19).is_none(), "the socket takes no second one");
         for (bytes, size) in [(1400, None), (12_600, Some(1400)), (13_999, Some(1400)), (89_000, Some(8900))]
         {
-            assert!(Burst::begin(&datagrams(bytes, size), 64).is_none(), "{bytes} bytes");
+            assert!(Burst::start(&datagrams(bytes, size), 64).is_none(), "{bytes} bytes");
         }
     }
 
     #[test]
     fn a_burst_ends_at_the_limits_of_one_call() {
         for (datagrams_max, bytes) in [(64, 56_000), (30, 42_000)] {
-            let mut burst = Burst::begin(&ten(), datagrams_max).expect("full");
+            let mut burst = Burst::start(&ten(), datagrams_max).expect("full");
             while burst.add(&ten()) {}
             assert_eq!(burst.transmit().contents.len(), bytes);
         }
@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn a_short_datagram_is_the_last() {
         for last in [datagrams(50, None), datagrams(2000, Some(1400))] {
-            let mut burst = Burst::begin(&ten(), 64).expect("full");
+            let mut burst = Burst::start(&ten(), 64).expect("full");
             assert!(burst.add(&datagrams(1400, None)) && burst.add(&last));
             assert!(!burst.add(&datagrams(50, None)) && !burst.add(&ten()));
             assert_eq!(burst.transmit().contents.len(), 15_400 + last.contents.len());
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn datagrams_that_would_arrive_otherwise_are_not_added() {
+    fn incompatible_datagrams_are_not_added() {
         let others = [
             datagrams(1401, None),
             datagrams(12_000, Some(1200)),
@@ -124,7 +124,7 @@ mod tests {
             Transmit { ecn: Some(EcnCodepoint::Ect0), ..ten() },
             Transmit { src_ip: Some([127, 0, 0, 2].into()), ..ten() },
         ];
-        let mut burst = Burst::begin(&ten(), 64).expect("full");
+        let mut burst = Burst::start(&ten(), 64).expect("full");
         for (number, other) in others.iter().enumerate() {
             assert!(!burst.add(other), "case {number}");
         }

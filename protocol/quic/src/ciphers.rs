@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn peers_cannot_tell_the_implementations_apart() {
+    fn ring_and_aws_lc_produce_the_same_packets() {
         for [ring, aws] in keys() {
             for (packet, len) in [(0, 0), (1, 17), (77, 1452), (1 << 40, 6500)] {
                 let plain: Vec<u8> = (0..=250).cycle().take(len).collect();

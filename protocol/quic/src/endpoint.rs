@@ -28,21 +28,26 @@ pub fn endpoint(
     server: Option<ServerConfig>,
     socket: Arc<dyn AsyncUdpSocket>,
 ) -> io::Result<Endpoint> {
-    Endpoint::new_with_abstract_socket(config, server, Arc::new(Joining(socket)), Arc::new(Drivers))
+    Endpoint::new_with_abstract_socket(
+        config,
+        server,
+        Arc::new(BatchingSocket(socket)),
+        Arc::new(DriverRuntime),
+    )
 }
 
 thread_local! {
     /// Set while this thread polls a [`Driver`].
-    static TURN: RefCell<Option<Turn>> = const { RefCell::new(None) };
+    static POLL_BUFFER: RefCell<Option<PollBuffer>> = const { RefCell::new(None) };
 }
 
 /// The datagrams that a task has sent during one poll, and that are not flushed yet.
 #[derive(Debug, Default)]
-struct Turn {
+struct PollBuffer {
     held: Option<(Arc<dyn AsyncUdpSocket>, Burst)>,
 }
 
-impl Turn {
+impl PollBuffer {
     fn send(&mut self, socket: &Arc<dyn AsyncUdpSocket>, transmit: &Transmit<'_>) -> io::Result<()> {
         if let Some((holder, burst)) = &mut self.held
             && Arc::ptr_eq(holder, socket)
@@ -51,7 +56,7 @@ impl Turn {
             return Ok(());
         }
         self.flush()?;
-        match Burst::begin(transmit, socket.max_transmit_segments()) {
+        match Burst::start(transmit, socket.max_transmit_segments()) {
             Some(burst) => self.held = Some((Arc::clone(socket), burst)),
             None => socket.try_send(transmit)?,
         }
@@ -73,19 +78,19 @@ impl Turn {
     }
 }
 
-/// Moves a task's buffer into [`TURN`] until this is dropped, even by a panic.
-struct LentTurn<'a>(&'a mut Turn);
+/// Moves a task's buffer into [`POLL_BUFFER`] until this is dropped, even by a panic.
+struct PollBufferGuard<'a>(&'a mut PollBuffer);
 
-impl LentTurn<'_> {
-    fn new(turn: &mut Turn) -> LentTurn<'_> {
-        TURN.set(Some(std::mem::take(turn)));
-        LentTurn(turn)
+impl PollBufferGuard<'_> {
+    fn new(buffer: &mut PollBuffer) -> PollBufferGuard<'_> {
+        POLL_BUFFER.set(Some(std::mem::take(buffer)));
+        PollBufferGuard(buffer)
     }
 }
 
-impl Drop for LentTurn<'_> {
+impl Drop for PollBufferGuard<'_> {
     fn drop(&mut self) {
-        *self.0 = TURN.take().unwrap_or_default();
+        *self.0 = POLL_BUFFER.take().unwrap_or_default();
     }
 }
 
@@ -93,31 +98,31 @@ impl Drop for LentTurn<'_> {
 struct Driver {
     task: Pin<Box<dyn Future<Output = ()> + Send>>,
     /// Between polls it holds only datagrams that found the socket's buffer full.
-    turn: Turn,
+    buffer: PollBuffer,
     /// Wakes the task when that buffer has room.
     writable: Option<Pin<Box<dyn UdpPoller>>>,
 }
 
 impl Driver {
     fn new(task: Pin<Box<dyn Future<Output = ()> + Send>>) -> Driver {
-        Driver { task, turn: Turn::default(), writable: None }
+        Driver { task, buffer: PollBuffer::default(), writable: None }
     }
 
     fn poll_task(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let _lent = LentTurn::new(&mut self.turn);
+        let _lent = PollBufferGuard::new(&mut self.buffer);
         self.task.as_mut().poll(context)
     }
 
     /// Sends the burst, or waits for room. After any other error it is lost, as on a network.
-    fn end_turn(&mut self, context: &mut Context<'_>) {
-        while self.turn.flush().is_err()
-            && let Some((socket, _)) = &self.turn.held
+    fn flush_or_wait(&mut self, context: &mut Context<'_>) {
+        while self.buffer.flush().is_err()
+            && let Some((socket, _)) = &self.buffer.held
         {
             let writable = self.writable.insert(Arc::clone(socket).create_io_poller());
             match writable.as_mut().poll_writable(context) {
                 Poll::Pending => return,
                 Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(_)) => self.turn.held = None,
+                Poll::Ready(Err(_)) => self.buffer.held = None,
             }
         }
         self.writable = None;
@@ -129,19 +134,19 @@ impl Future for Driver {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let mut polled = self.poll_task(context);
-        if polled.is_pending() && self.turn.expects_more() {
+        if polled.is_pending() && self.buffer.expects_more() {
             polled = self.poll_task(context);
         }
-        self.end_turn(context);
+        self.flush_or_wait(context);
         polled
     }
 }
 
 /// The tokio runtime, with each task wrapped in a [`Driver`].
 #[derive(Debug)]
-struct Drivers;
+struct DriverRuntime;
 
-impl Runtime for Drivers {
+impl Runtime for DriverRuntime {
     fn spawn(&self, task: Pin<Box<dyn Future<Output = ()> + Send>>) {
         tokio::spawn(Driver::new(task));
     }
@@ -151,7 +156,7 @@ impl Runtime for Drivers {
     }
 
     fn wrap_udp_socket(&self, socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-        Ok(Arc::new(Joining(crate::socket(socket)?)))
+        Ok(Arc::new(BatchingSocket(crate::socket(socket)?)))
     }
 
     fn now(&self) -> Instant {
@@ -159,14 +164,14 @@ impl Runtime for Drivers {
     }
 }
 
-/// A socket that sends through the [`Turn`] of the calling task.
+/// A socket that sends through the [`PollBuffer`] of the calling task.
 #[derive(Debug)]
-struct Joining(Arc<dyn AsyncUdpSocket>);
+struct BatchingSocket(Arc<dyn AsyncUdpSocket>);
 
-impl AsyncUdpSocket for Joining {
+impl AsyncUdpSocket for BatchingSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        TURN.with_borrow_mut(|turn| match turn {
-            Some(turn) => turn.send(&self.0, transmit),
+        POLL_BUFFER.with_borrow_mut(|buffer| match buffer {
+            Some(buffer) => buffer.send(&self.0, transmit),
             None => self.0.try_send(transmit),
         })
     }

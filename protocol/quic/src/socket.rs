@@ -247,7 +247,7 @@ mod tests {
 
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs the MTU of Linux's loopback")]
-    async fn more_than_the_kernel_takes_in_one_call_arrives_datagram_by_datagram() {
+    async fn oversized_transmit_arrives_as_separate_datagrams() {
         let (from, to) = (bound(), bound());
         for size in [1200, 8950, 13_000, limits::UDP_PAYLOAD_BYTES_MAX.into()] {
             // As many as quinn hands over, and as fit a socket buffer of the default size.

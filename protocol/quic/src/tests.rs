@@ -81,7 +81,7 @@ impl AsyncUdpSocket for End {
     }
 
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Room(self))
+        Box::pin(WritablePoller(self))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -94,9 +94,9 @@ impl AsyncUdpSocket for End {
 }
 
 #[derive(Debug)]
-struct Room(Arc<End>);
+struct WritablePoller(Arc<End>);
 
-impl UdpPoller for Room {
+impl UdpPoller for WritablePoller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.0.is_full.swap(false, Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
@@ -185,7 +185,7 @@ fn payload(len: usize) -> Bytes {
 }
 
 #[tokio::test(start_paused = true)]
-async fn small_datagrams_leave_forty_in_a_call_and_none_waits_for_a_timer() {
+async fn small_datagrams_are_sent_forty_per_call_without_delay() {
     let link = Link::new(1400).await;
     assert_eq!(link.carry(vec![payload(250_000)]).await, Duration::ZERO);
     assert_eq!(link.calls()[..4], [40; 4]);
@@ -193,7 +193,7 @@ async fn small_datagrams_leave_forty_in_a_call_and_none_waits_for_a_timer() {
 
 /// The lengths end a burst after each number of datagrams, also where quinn's task has nothing more to send.
 #[tokio::test(start_paused = true)]
-async fn a_burst_that_finds_the_buffer_full_leaves_when_there_is_room() {
+async fn blocked_burst_is_sent_when_the_socket_is_writable() {
     let link = Link::new(1400).await;
     link.senders_end.is_tight.store(true, Ordering::Relaxed);
     for datagrams in 1..=90 {

@@ -197,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_with_room_is_not_moved_while_it_grows() {
+    fn preallocated_batch_is_not_reallocated() {
         let record = Record { value: Some(vec![7; 1000].into()), ..Record::default() };
         let mut batch = BatchBuilder::with_capacity(Compression::None, 64 * 1024);
         let place = batch.bytes.as_ptr();

@@ -206,7 +206,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_kept_is_as_it_was_and_all_else_is_gone(
+        fn retain_keeps_exactly_the_chosen_records_unchanged(
             records in vec(any_record(), 1..20),
             kept in vec(any::<bool>(), 20),
             compression in 0u8..5,
@@ -242,7 +242,7 @@ mod tests {
         }
 
         #[test]
-        fn any_records_are_opened_as_they_are_read_or_refused(body in vec(any::<u8>(), 0..60), count in 1u32..4) {
+        fn compaction_opens_every_readable_batch(body in vec(any::<u8>(), 0..60), count in 1u32..4) {
             let record = Record { value: Some("v".into()), ..Record::default() };
             let mut forged = batch(&vec![record; count as usize], Compression::None);
             forged.truncate(HEADER_LEN);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_told_apart_and_seeds_tell_them_apart_differently() {
+    fn key_hash_depends_on_key_and_seed() {
         let hasher = KeyHasher::new([1; 32]);
         assert_eq!(hasher.hash(b"a"), hasher.hash(b"a"));
         assert_ne!(hasher.hash(b"a"), hasher.hash(b"b"));

@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_numbered_when_it_is_finished_or_later() {
+    fn sequence_can_be_set_at_finish_or_later() {
         let plain = builder(3).finish().expect("nothing to compress");
         assert_eq!(BatchHeader::check(&plain).expect("intact").numbering(), Ok(None));
         let expected = Numbering { producer: PRODUCER, base_sequence: Sequence(41), count: 3 };
@@ -98,13 +98,13 @@ mod tests {
         let at_once =
             builder(3).finish_numbered(Some((PRODUCER, Sequence(41)))).expect("nothing to compress");
         assert_eq!(later, at_once);
-        let header = BatchHeader::check(&later).expect("sealed anew");
+        let header = BatchHeader::check(&later).expect("its CRC is updated");
         assert_eq!(header.numbering(), Ok(Some(expected)));
         assert_eq!(expected.next_sequence(), Sequence(44));
     }
 
     #[test]
-    fn half_a_numbering_is_refused() {
+    fn incomplete_producer_fields_are_rejected() {
         let header = BatchHeader::check(&builder(1).finish().expect("nothing to compress")).expect("intact");
         for (producer_id, producer_epoch, base_sequence) in
             [(-2, 0, 0), (0, -1, 0), (0, 0, -1), (i64::MIN, 0, 0)]

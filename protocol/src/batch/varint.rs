@@ -70,7 +70,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_put_is_taken(value: i64) {
+        fn varint_round_trips(value: i64) {
             let mut out = Vec::new();
             put(&mut out, value);
             prop_assert_eq!(out.len(), len(value));
@@ -80,14 +80,14 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_taken_or_refused(bytes: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
             let mut rest = bytes.as_slice();
             let _ = take(&mut rest);
         }
     }
 
     #[test]
-    fn an_endless_integer_is_refused() {
+    fn an_endless_integer_is_rejected() {
         assert_eq!(take(&mut [0xff; 32].as_slice()), None);
         assert_eq!(take(&mut [].as_slice()), None);
     }

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_takes_its_default_and_hides_no_setting_with_an_effect() {
+    fn inert_keys_accept_their_defaults_and_shadow_no_real_key() {
         for key in KEYS {
             assert_eq!(key.read(key.default).as_deref(), Ok(key.default));
             assert!(key.read("two\nlines").is_err() && key.read(&"0".repeat(2000)).is_err(), "{}", key.name);

@@ -392,13 +392,13 @@ impl TopicConfig {
 fn unknown_key(name: &str, value: &str) -> TopicConfigError {
     let name: String = name.chars().take(64).collect();
     // Kafka's brokers have some of these settings too, for all topics, with this prefix.
-    let as_ours = name.strip_prefix("log.").unwrap_or(&name).replace('_', ".");
-    if let Some((key, count)) = quantity::in_known_unit(&as_ours, value, KEYS.iter().map(|key| key.name)) {
+    let normalized = name.strip_prefix("log.").unwrap_or(&name).replace('_', ".");
+    if let Some((key, count)) = quantity::in_known_unit(&normalized, value, KEYS.iter().map(|key| key.name)) {
         return TopicConfigError::OtherUnit { key: name, instead: format!("{key}={count}") };
     }
-    let unit = Unit::meant_by(&as_ours);
+    let unit = Unit::meant_by(&normalized);
     let alike = KEYS.iter().filter(|key| unit.is_none() || key.unit() == unit);
-    let nearest = nearest(&as_ours, alike.map(|key| key.name));
+    let nearest = nearest(&normalized, alike.map(|key| key.name));
     TopicConfigError::UnknownKey { key: name, nearest }
 }
 
@@ -451,19 +451,19 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_another_unit_is_answered_with_the_value_in_the_known_one() {
-        let told = |key: &str, value: &str| with(key, value).expect_err("no such key").to_string();
+    fn key_with_wrong_unit_suggests_the_converted_value() {
+        let message = |key: &str, value: &str| with(key, value).expect_err("no such key").to_string();
         for (key, value) in [("retention.hours", "168"), ("log.retention.hours", "168"), ("retention", "7d")]
         {
             let expected = format!("no topic setting \"{key}\"; write retention.ms=604800000");
-            assert_eq!(told(key, value), expected);
+            assert_eq!(message(key, value), expected);
         }
         assert_eq!(
-            told("retention.gb", "2"),
+            message("retention.gb", "2"),
             "no topic setting \"retention.gb\"; write retention.bytes=2000000000"
         );
-        assert_eq!(told("segment", "64MiB"), "no topic setting \"segment\"; write segment.bytes=67108864");
-        assert!(!told("retention.hours", "").contains("bytes"));
+        assert_eq!(message("segment", "64MiB"), "no topic setting \"segment\"; write segment.bytes=67108864");
+        assert!(!message("retention.hours", "").contains("bytes"));
     }
 
     #[test]
@@ -495,7 +495,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_names_the_bound_that_matters() {
+    fn range_error_names_the_relevant_bound() {
         let refusal = |value| with("segment.ms", value).expect_err("out of range").to_string();
         let expected = "segment.ms = \"100\": expected a time such as 7d, or a whole number of at least 1000";
         assert_eq!(refusal("100"), expected);
@@ -518,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_safe_from_compaction_for_longer_than_until_it_has_to_be_compacted() {
+    fn min_compaction_lag_must_not_exceed_max() {
         let lags = |min: &str, max: &str| {
             let overrides = [("min.compaction.lag.ms", min), ("max.compaction.lag.ms", max)];
             let overrides = overrides.map(|(key, value)| (key.to_owned(), value.to_owned()));
@@ -526,10 +526,10 @@ mod tests {
         };
         assert_eq!(lags("1000", "1000"), Ok(()));
         assert_eq!(lags("1000", "-1"), Ok(()));
-        let told = lags("1000", "10").expect_err("not both can be").to_string();
+        let message = lags("1000", "10").expect_err("not both can be").to_string();
         let expected =
             "min.compaction.lag.ms = 1000 is more than max.compaction.lag.ms = 10: expected at most as much";
-        assert_eq!(told, expected);
+        assert_eq!(message, expected);
     }
 
     #[test]

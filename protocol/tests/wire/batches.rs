@@ -39,7 +39,7 @@ pub(crate) fn build(compression: Compression, records: &[Record]) -> Bytes {
         builder.push(record, NOW).expect("a small record fits");
         assert!(builder.encoded_len() - before <= BatchBuilder::record_len_max(record) + batch::HEADER_LEN);
     }
-    builder.finish().expect("memory takes every compression")
+    builder.finish().expect("compression in memory succeeds")
 }
 
 pub(crate) fn read(batch: &Bytes) -> Result<Vec<RecordView>, RecordsError> {
@@ -76,7 +76,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 192, ..ProptestConfig::default() })]
 
     #[test]
-    fn records_survive_their_batch(
+    fn records_round_trip_through_a_batch(
         records in vec(any_record(), 1..40),
         compression in any_compression(),
         base_offset in 0..(i64::MAX as u64 - 100),
@@ -108,7 +108,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_parse_or_are_refused(bytes in vec(any::<u8>(), 0..200)) {
+    fn any_bytes_parse_or_are_rejected(bytes in vec(any::<u8>(), 0..200)) {
         if let Ok(header) = BatchHeader::parse(&bytes) {
             prop_assert!((batch::HEADER_LEN..=limits::BATCH_BYTES_MAX).contains(&header.len));
             prop_assert!(header.record_count as usize <= limits::BATCH_RECORDS_MAX);
@@ -117,7 +117,7 @@ proptest! {
     }
 
     #[test]
-    fn any_header_fields_parse_or_are_refused(fields: [u8; 61], body in vec(any::<u8>(), 0..40)) {
+    fn any_header_fields_parse_or_are_rejected(fields: [u8; 61], body in vec(any::<u8>(), 0..40)) {
         let mut bytes = fields.to_vec();
         bytes[16] = 2;
         bytes[8..12].copy_from_slice(&(49 + body.len() as u32).to_be_bytes());
@@ -189,7 +189,7 @@ proptest! {
 }
 
 #[test]
-fn a_batch_cut_short_or_continued_is_refused() {
+fn a_batch_cut_short_or_continued_is_rejected() {
     let batch = build(Compression::None, &[Record { value: Some("late".into()), ..Record::default() }]);
     for len in 0..batch.len() {
         assert!(matches!(BatchHeader::check(&batch[..len]), Err(BatchError::Short { .. })), "{len} bytes");
@@ -217,7 +217,7 @@ fn exactly_the_cap_is_restored() {
     let most = vec![7u8; limits::DECOMPRESSION_BUFFER_BYTES_MAX];
     for compression in [Compression::Snappy, Compression::Lz4, Compression::Zstd] {
         let mut compressed = Vec::new();
-        compression.compress(&most, &mut compressed).expect("memory takes it");
+        compression.compress(&most, &mut compressed).expect("compression in memory succeeds");
         let restored = compression.decompress(&compressed).expect("the cap itself is allowed");
         assert!(restored == most, "{compression:?}");
     }
@@ -230,12 +230,12 @@ fn bomb(compression: Compression, block: &[u8], len: usize) -> Vec<u8> {
         records.extend_from_slice(&block[..take]);
     }
     let mut out = Vec::new();
-    compression.compress(&records, &mut out).expect("memory takes it");
+    compression.compress(&records, &mut out).expect("compression in memory succeeds");
     out
 }
 
 #[test]
-fn a_snappy_block_that_lies_about_its_length_is_refused() {
+fn a_snappy_block_that_lies_about_its_length_is_rejected() {
     // A raw block whose preamble claims 64 MiB and which holds one literal byte.
     let lie = [0x80, 0x80, 0x80, 0x20, 0x00, b'x'];
     assert!(matches!(Compression::Snappy.decompress(&lie), Err(CompressionError::Damaged(..))));
@@ -243,7 +243,8 @@ fn a_snappy_block_that_lies_about_its_length_is_refused() {
 
 #[test]
 fn a_raw_snappy_block_is_read_as_some_clients_write_it() {
-    let raw = snap::raw::Encoder::new().compress_vec(b"as Kafka does").expect("memory takes it");
+    let raw =
+        snap::raw::Encoder::new().compress_vec(b"as Kafka does").expect("compression in memory succeeds");
     assert_eq!(Compression::Snappy.decompress(&raw).expect("intact"), b"as Kafka does");
 }
 
@@ -265,13 +266,13 @@ fn records_beyond_a_limit_are_not_built() {
 }
 
 #[test]
-fn a_million_empty_records_are_read_and_one_more_is_refused() {
+fn a_million_empty_records_are_read_and_one_more_is_rejected() {
     let empty = Record { timestamp: Some(NOW), ..Record::default() };
     let mut builder = BatchBuilder::new(Compression::Zstd);
     for _ in 0..limits::BATCH_RECORDS_MAX {
         builder.push(&empty, NOW).expect("empty records fit");
     }
-    let batch = builder.finish().expect("memory takes it");
+    let batch = builder.finish().expect("compression in memory succeeds");
     let header = BatchHeader::check(&batch).expect("intact");
     let count = Records::open(&header, &batch).expect("restored").filter(Result::is_ok).count();
     assert_eq!(count, limits::BATCH_RECORDS_MAX);

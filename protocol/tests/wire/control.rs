@@ -65,7 +65,7 @@ fn any_request() -> impl Strategy<Value = Request> {
 
 proptest! {
     #[test]
-    fn requests_survive_the_wire(request in any_request()) {
+    fn requests_round_trip(request in any_request()) {
         prop_assert_eq!(decode_request(&request.encode_to_vec()), Ok(request));
     }
 
@@ -90,7 +90,7 @@ proptest! {
 }
 
 #[test]
-fn hello_survives_the_wire_and_fits_its_limit() {
+fn hello_round_trips_and_fits_its_limit() {
     let bytes = hello().encode_to_vec();
     assert!(bytes.len() <= limits::HELLO_BYTES_MAX);
     assert_eq!(decode_request(&bytes), Ok(hello()));
@@ -121,7 +121,7 @@ fn fields_of_a_newer_version_are_skipped() {
 }
 
 #[test]
-fn a_request_for_too_much_at_once_is_refused() {
+fn a_request_for_too_much_at_once_is_rejected() {
     let names = vec![String::new(); limits::RPC_REQUEST_ITEMS_MAX];
     let describe = DescribeTopicsRequest { names, with_log_state: false };
     let bytes = request(request::Body::DescribeTopics(describe)).encode_to_vec();

@@ -84,7 +84,7 @@ fn encode_batch(compression: Compression) -> Vec<u8> {
     for record in records() {
         builder.push(&record, Timestamp::NONE).expect("small records fit");
     }
-    builder.finish().expect("memory takes it").to_vec()
+    builder.finish().expect("compression in memory succeeds").to_vec()
 }
 
 fn decode_batch(batch: &[u8]) -> Vec<Record> {
@@ -316,13 +316,13 @@ fn replicate_messages() {
     };
     let entry =
         |slot, credit| Progress { slot, credit, log_end: Offset(18_425), durable_end: Offset(18_422) };
-    let asked = [
+    let follower_messages = [
         ("replicate-follow", follow(Some(LeaderEpoch(6)))),
         ("replicate-follow-anew", follow(None)),
         ("replicate-unfollow", FollowerMessage::Unfollow { slot: 9 }),
         ("replicate-progress", FollowerMessage::Progress(vec![entry(9, 4096), entry(10, 0)])),
     ];
-    for (name, message) in asked {
+    for (name, message) in follower_messages {
         let mut encoded = Vec::new();
         message.encode(&mut encoded);
         let bytes = frozen(name, &encoded);
@@ -332,7 +332,7 @@ fn replicate_messages() {
         assert_eq!(FollowerMessage::decode(bytes[0], body, entries), Ok(message), "{name}");
     }
     let (slot, high_watermark, log_start) = (9, Offset(18_400), Offset(100));
-    let told = [
+    let leader_messages = [
         (
             "replicate-accepted",
             LeaderMessage::Accepted { slot, from: Offset(18_422), high_watermark, log_start },
@@ -346,7 +346,7 @@ fn replicate_messages() {
         ("replicate-refused", LeaderMessage::Refused { slot, code: ErrorCode::FencedLeaderEpoch }),
         ("replicate-chain", LeaderMessage::Chain { slot, end: Offset(18_400), chain: Chain([0xc4; 32]) }),
     ];
-    for (name, message) in told {
+    for (name, message) in leader_messages {
         let mut encoded = Vec::new();
         message.encode(&mut encoded);
         let bytes = frozen(name, &encoded);

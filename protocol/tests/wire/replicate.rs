@@ -72,25 +72,25 @@ fn read_leader(bytes: &[u8]) -> Result<(LeaderMessage, &[u8]), StreamError> {
 
 proptest! {
     #[test]
-    fn messages_survive_the_wire(
-        asked in proptest::collection::vec(any_follower_message(), 1..6),
-        told in proptest::collection::vec(any_leader_message(), 1..6),
+    fn messages_round_trip(
+        follower_messages in proptest::collection::vec(any_follower_message(), 1..6),
+        leader_messages in proptest::collection::vec(any_leader_message(), 1..6),
     ) {
-        let (mut asked_bytes, mut told_bytes) = (Vec::new(), Vec::new());
-        asked.iter().for_each(|message| message.encode(&mut asked_bytes));
-        told.iter().for_each(|message| message.encode(&mut told_bytes));
-        let (mut asked_rest, mut told_rest) = (asked_bytes.as_slice(), told_bytes.as_slice());
-        for message in asked {
-            let (read, rest) = read_follower(asked_rest).expect("just encoded");
+        let (mut follower_bytes, mut leader_bytes) = (Vec::new(), Vec::new());
+        follower_messages.iter().for_each(|message| message.encode(&mut follower_bytes));
+        leader_messages.iter().for_each(|message| message.encode(&mut leader_bytes));
+        let (mut follower_rest, mut leader_rest) = (follower_bytes.as_slice(), leader_bytes.as_slice());
+        for message in follower_messages {
+            let (read, rest) = read_follower(follower_rest).expect("just encoded");
             prop_assert_eq!(read, message);
-            asked_rest = rest;
+            follower_rest = rest;
         }
-        for message in told {
-            let (read, rest) = read_leader(told_rest).expect("just encoded");
+        for message in leader_messages {
+            let (read, rest) = read_leader(leader_rest).expect("just encoded");
             prop_assert_eq!(read, message);
-            told_rest = rest;
+            leader_rest = rest;
         }
-        prop_assert!(asked_rest.is_empty() && told_rest.is_empty());
+        prop_assert!(follower_rest.is_empty() && leader_rest.is_empty());
     }
 
     #[test]
@@ -112,7 +112,7 @@ proptest! {
     }
 
     #[test]
-    fn any_body_under_any_tag_is_decoded_or_refused(
+    fn any_body_under_any_tag_is_decoded_or_rejected(
         tag: u8,
         body in proptest::collection::vec(any::<u8>(), 0..80),
         entries in proptest::collection::vec(any::<u8>(), 0..80),
@@ -123,7 +123,7 @@ proptest! {
 }
 
 #[test]
-fn every_body_fits_the_longest() {
+fn body_len_max_is_the_longest_body() {
     let longest = |body_len: fn(u8) -> Result<usize, StreamError>| {
         (0..=u8::MAX).filter_map(|tag| body_len(tag).ok()).max()
     };
@@ -132,7 +132,7 @@ fn every_body_fits_the_longest() {
 }
 
 #[test]
-fn lengths_beyond_their_limit_are_refused_before_anything_is_read() {
+fn lengths_beyond_their_limit_are_rejected_before_anything_is_read() {
     let count = (limits::PROGRESS_ENTRIES_MAX as u32 + 1).to_le_bytes();
     assert!(matches!(FollowerMessage::entries_len(3, &count), Err(StreamError::TooLong { .. })));
     assert!(matches!(FollowerMessage::entries_len(3, &[0xff; 4]), Err(StreamError::TooLong { .. })));
@@ -144,13 +144,13 @@ fn lengths_beyond_their_limit_are_refused_before_anything_is_read() {
 }
 
 #[test]
-fn an_offset_beyond_kafkas_is_refused() {
+fn an_offset_beyond_kafkas_is_rejected() {
     let mut body = [0u8; 16];
     body[8..].copy_from_slice(&(Offset::MAX.0 + 1).to_le_bytes());
     assert_eq!(LeaderMessage::decode(2, &body), Err(StreamError::Field("offset")));
 }
 
 #[test]
-fn entries_that_are_not_what_was_announced_are_refused() {
+fn entries_that_are_not_what_was_announced_are_rejected() {
     assert_eq!(FollowerMessage::decode(3, &2u32.to_le_bytes(), &[0; Progress::LEN]), Err(StreamError::Short));
 }

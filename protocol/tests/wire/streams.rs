@@ -83,7 +83,7 @@ fn read_answer(bytes: &[u8]) -> Result<(Answer, &[u8]), StreamError> {
 
 proptest! {
     #[test]
-    fn answers_survive_the_wire(answers in proptest::collection::vec(any_answer(), 1..8)) {
+    fn broker_messages_round_trip(answers in proptest::collection::vec(any_answer(), 1..8)) {
         let mut bytes = Vec::new();
         answers.iter().for_each(|answer| answer.encode(&mut bytes));
         let mut rest = bytes.as_slice();
@@ -96,7 +96,7 @@ proptest! {
     }
 
     #[test]
-    fn headers_survive_the_wire(
+    fn headers_round_trip(
         partition in any_partition(),
         epoch in any_epoch(),
         acks in proptest::sample::select(vec![Acks::None, Acks::Leader, Acks::All]),
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn any_body_under_any_tag_is_decoded_or_refused(
+    fn any_body_under_any_tag_is_decoded_or_rejected(
         tag: u8,
         body in proptest::collection::vec(any::<u8>(), 0..80),
         text in proptest::collection::vec(any::<u8>(), 0..40),
@@ -180,7 +180,7 @@ fn a_stream_opens_with_its_kind_and_version() {
 }
 
 #[test]
-fn every_body_fits_the_longest() {
+fn body_len_max_is_the_longest_body() {
     let longest = (0..=u8::MAX).filter_map(|tag| Answer::body_len(tag).ok()).max();
     assert_eq!(longest, Some(Answer::BODY_LEN_MAX));
 }
@@ -199,7 +199,7 @@ fn an_error_text_is_cut_at_its_limit_between_characters() {
 }
 
 #[test]
-fn lengths_beyond_their_limit_are_refused_before_anything_is_read() {
+fn lengths_beyond_their_limit_are_rejected_before_anything_is_read() {
     let mut body = [0u8; 20];
     body[18..].copy_from_slice(&(limits::ERROR_TEXT_BYTES_MAX as u16 + 1).to_le_bytes());
     assert!(matches!(Answer::text_len(4, &body), Err(StreamError::TooLong { .. })));

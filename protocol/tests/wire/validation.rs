@@ -40,7 +40,7 @@ fn plain(offset_delta: i64) -> Vec<u8> {
 
 fn compressed(compression: Compression, records: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
-    compression.compress(records, &mut out).expect("memory takes it");
+    compression.compress(records, &mut out).expect("compression in memory succeeds");
     out
 }
 
@@ -77,7 +77,7 @@ proptest! {
 
     /// Changes are made before compression or after it. `accepted` holds the assertions.
     #[test]
-    fn whatever_is_accepted_is_read(
+    fn every_accepted_batch_is_readable(
         records in vec(any_record(), 1..4),
         compression in any_compression(),
         changes in vec((any::<proptest::sample::Index>(), any::<u8>(), 0..3u8, any::<bool>()), 1..3),
@@ -117,7 +117,7 @@ fn unusual_records_are_read_as_kafka_reads_them() {
 }
 
 #[test]
-fn malformed_records_are_refused() {
+fn malformed_records_are_rejected() {
     let too_many = limits::RECORD_HEADERS_MAX + 1;
     let cases = [
         ("no records", vec![0xff; 30], 1),
@@ -164,7 +164,7 @@ fn unusual_compressed_streams_are_read() {
 }
 
 #[test]
-fn false_or_incomplete_compression_is_refused() {
+fn false_or_incomplete_compression_is_rejected() {
     for compression in COMPRESSIONS.into_iter().skip(1) {
         let whole = compressed(compression, &plain(0));
         for body in (0..whole.len()).map(|len| &whole[..len]).chain([&plain(0)[..]]) {
@@ -175,11 +175,11 @@ fn false_or_incomplete_compression_is_refused() {
 
 /// Kafka's Java client cannot read these, and earlier releases stored them.
 #[test]
-fn what_only_our_readers_read_is_refused_and_still_read() {
+fn batches_that_kafka_cannot_read_are_rejected_but_stay_readable() {
     let mut linked =
         FrameEncoder::with_frame_info(FrameInfo::new().block_mode(BlockMode::Linked), Vec::new());
-    linked.write_all(&plain(0)).expect("memory takes it");
-    let linked = forged(&linked.finish().expect("memory takes it"), Compression::Lz4, 1);
+    linked.write_all(&plain(0)).expect("compression in memory succeeds");
+    let linked = forged(&linked.finish().expect("compression in memory succeeds"), Compression::Lz4, 1);
     for batch in [linked, forged(&record(&[HEAD, FIELDS, &[0x80; 5], &[0]]), Compression::None, 1)] {
         assert!(accepted(&batch, RULES).is_err());
         assert_eq!(read(&batch).expect("it is in a log already").len(), 1);
@@ -290,7 +290,7 @@ fn the_limit_on_decompressed_bytes_may_be_the_largest_number() {
 }
 
 #[test]
-fn a_record_that_does_not_fit_into_memory_is_refused() {
+fn a_record_that_does_not_fit_into_memory_is_rejected() {
     let value = vec![0; limits::DECOMPRESSION_BUFFER_BYTES_MAX];
     let body =
         compressed(Compression::Lz4, &record(&[HEAD, &[1], &varint(value.len() as i64), &value, &[0]]));

@@ -230,7 +230,7 @@ impl GroupMachine {
 
     fn track_added(&mut self, now: Now, added: &Additions) {
         self.added.retain(|_, (until, _)| now.time < *until);
-        let until = now.time + limits::GROUP_SUCCESSION_TIME_MAX;
+        let until = now.time + limits::GROUP_TAKEOVER_WINDOW;
         for (topic, Added { partitions, at }) in added {
             let known = self.added.get(topic).map_or(partitions.start, |(_, known)| known.partitions.start);
             let all = Added { partitions: known..partitions.end, at: *at };

@@ -314,13 +314,13 @@ impl GroupUpdate<'_> {
         // The metadata may have dropped a topic's deletion before this coordinator took over.
         self.remove_offsets_where(
             |topic| topics.topic(topic).is_none(),
-            |committed| is_over(committed.committed_at, limits::GROUP_REMNANT_TIME_MAX),
+            |committed| is_over(committed.committed_at, limits::GROUP_EMPTY_RETENTION),
         );
         let state = self.state();
         let empty_since = state.record.as_ref().and_then(|record| record.empty_since);
         let is_empty_for = |time| empty_since.is_none_or(|since| is_over(since, time));
         let retention = self.groups.settings.offsets_retention;
-        if state.member_count() > 0 || !is_empty_for(retention.unwrap_or(limits::GROUP_REMNANT_TIME_MAX)) {
+        if state.member_count() > 0 || !is_empty_for(retention.unwrap_or(limits::GROUP_EMPTY_RETENTION)) {
             return;
         }
         // The retention counts from the commit or from when the last member left, whichever is later.

@@ -280,7 +280,7 @@ impl Request {
     pub fn timeout(&self) -> Duration {
         match self {
             Request::Classic(request) => request.timeout(),
-            _ => limits::GROUP_ANSWER_TIME_MAX,
+            _ => limits::GROUP_RESPONSE_TIME_MAX,
         }
     }
 }

@@ -200,7 +200,7 @@ fn a_standalone_broker_waits_after_its_clock_jumped() {
     assert!(clock.is_trusted(at(0)));
     assert_eq!(clock.sample(at(5000), Timestamp(NOON + 14_000)), None, "a small step is none");
     assert!(clock.sample(at(6000), Timestamp(NOON + DAY_MS)).is_some());
-    let rest = limits::CLOCK_JUMP_REST;
+    let rest = limits::CLOCK_JUMP_SETTLE_TIME;
     assert!(!clock.is_trusted(at(6000)) && !clock.is_trusted(at(5999) + rest));
     assert!(clock.is_trusted(at(6000) + rest));
 }
@@ -212,7 +212,7 @@ fn a_standalone_broker_that_starts_long_after_its_last_start_waits_too() {
         clock.sample(at(0), Timestamp(NOON));
         let is_doubted = clock.remember(at(0), Timestamp(NOON), Timestamp(NOON - since_ms));
         assert_eq!(clock.is_trusted(at(1)), !is_doubted);
-        assert!(clock.is_trusted(at(0) + limits::CLOCK_JUMP_REST));
+        assert!(clock.is_trusted(at(0) + limits::CLOCK_JUMP_SETTLE_TIME));
         !is_doubted
     };
     assert!(is_trusted(0) && is_trusted(DAY_MS / 2));

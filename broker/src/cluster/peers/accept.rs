@@ -39,8 +39,7 @@ impl Accepted {
     fn enter(&self, identity: &PeerIdentity, connection: &Connection) -> Option<Entry<'_>> {
         let mut connections = self.lock();
         let of_one = connections.values().filter(|(other, _)| other.broker == identity.broker).count();
-        if of_one >= limits::PEER_CONNECTIONS_OF_ONE_MAX || connections.len() >= limits::PEER_CONNECTIONS_MAX
-        {
+        if of_one >= limits::CONNECTIONS_PER_PEER_MAX || connections.len() >= limits::PEER_CONNECTIONS_MAX {
             return None;
         }
         let number = self.next.fetch_add(1, Ordering::Relaxed);

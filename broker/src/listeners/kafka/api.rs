@@ -224,7 +224,7 @@ pub(super) async fn respond(client: &Client, mut request: Request) -> Result<Enc
     let is_full = || Close::rejected("too many long answers wait for their clients");
     let _waiting = client.waiting_responses.try_take(len).ok_or_else(is_full)?;
     let memory =
-        timeout(limits::KAFKA_ANSWER_WAIT_MAX, client.responses.take(len)).await.map_err(|_| is_full())?;
+        timeout(limits::KAFKA_RESPONSE_WAIT_MAX, client.responses.take(len)).await.map_err(|_| is_full())?;
     Ok(EncodedResponse { control: Some(memory), ..response })
 }
 

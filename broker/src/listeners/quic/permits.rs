@@ -21,7 +21,7 @@ impl StreamPermits {
 
     /// Raises the limit after the first hello. Returns the new limit, or `None` for a repeated hello.
     pub(crate) fn hello_done(&self) -> Option<u32> {
-        let (before, first) = (limits::STREAMS_BEFORE_HELLO, limits::STREAMS_AT_FIRST);
+        let (before, first) = (limits::STREAMS_BEFORE_HELLO, limits::STREAMS_INITIAL);
         self.permitted
             .compare_exchange(before, first, Ordering::AcqRel, Ordering::Acquire)
             .ok()
@@ -32,7 +32,7 @@ impl StreamPermits {
     pub(crate) fn opened(&self) -> Option<u32> {
         let open = self.open.fetch_add(1, Ordering::AcqRel) + 1;
         let more = |permitted: u32| {
-            let is_growing = (limits::STREAMS_AT_FIRST..limits::STREAMS_MAX).contains(&permitted);
+            let is_growing = (limits::STREAMS_INITIAL..limits::STREAMS_MAX).contains(&permitted);
             (is_growing && open > permitted / 2).then(|| (permitted * 2).min(limits::STREAMS_MAX))
         };
         let before = self.permitted.fetch_update(Ordering::AcqRel, Ordering::Acquire, more);
@@ -53,9 +53,9 @@ mod tests {
     fn permits_double_as_they_are_used_and_end_at_the_limit() {
         let permits = StreamPermits::new();
         assert_eq!(permits.opened(), None, "the limit does not grow before the hello");
-        assert_eq!(permits.hello_done(), Some(limits::STREAMS_AT_FIRST));
+        assert_eq!(permits.hello_done(), Some(limits::STREAMS_INITIAL));
         let raised: Vec<u32> = (0..2 * limits::STREAMS_MAX).filter_map(|_| permits.opened()).collect();
-        let doubled = std::iter::successors(Some(2 * limits::STREAMS_AT_FIRST), |permits| Some(permits * 2));
+        let doubled = std::iter::successors(Some(2 * limits::STREAMS_INITIAL), |permits| Some(permits * 2));
         let expected: Vec<u32> = doubled.take_while(|permits| *permits <= limits::STREAMS_MAX).collect();
         assert_eq!(raised, expected);
         assert_eq!(raised.last(), Some(&limits::STREAMS_MAX));

@@ -22,7 +22,7 @@ const RECONNECT: Duration = Duration::from_millis(20);
 /// How long a broker waits for what it asked the controller for.
 const PROPOSE_TIME_MAX: Duration = Duration::from_millis(900);
 /// How often a leader tells its followers the history of one partition.
-const CHAIN_TOLD_INTERVAL: Duration = Duration::from_millis(300);
+const CHAIN_SEND_INTERVAL: Duration = Duration::from_millis(300);
 /// Entries that a broker lacks from which on it may be sent a snapshot in their place.
 const SNAPSHOT_LAG: usize = 4;
 
@@ -391,7 +391,7 @@ impl World {
     pub(super) fn tell_chains(&mut self, id: BrokerId) -> Result<(), Violation> {
         self.tell(id, Running::tell_chains)?;
         let process = self.process(id);
-        self.schedule.after(CHAIN_TOLD_INTERVAL, Happening::TellChains(process));
+        self.schedule.after(CHAIN_SEND_INTERVAL, Happening::TellChains(process));
         Ok(())
     }
 
@@ -564,7 +564,7 @@ impl World {
         self.carry_out_all(id, effects)?;
         self.schedule.after(Duration::from_millis(1), Happening::Heartbeat(process));
         self.schedule.after(Duration::from_millis(1), Happening::CatchUp(process));
-        self.schedule.after(CHAIN_TOLD_INTERVAL, Happening::TellChains(process));
+        self.schedule.after(CHAIN_SEND_INTERVAL, Happening::TellChains(process));
         Ok(())
     }
 }

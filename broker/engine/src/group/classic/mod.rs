@@ -75,7 +75,7 @@ impl PendingMemberIds {
     /// with long sessions displace the ids of all others.
     fn insert(&mut self, now: Time, member: Arc<str>, until: Time) {
         while let Some(oldest) = self.by_number.values().next().cloned()
-            && (self.ids[&oldest].1 <= now || self.ids.len() >= limits::GROUP_MEMBER_IDS_GIVEN_MAX)
+            && (self.ids[&oldest].1 <= now || self.ids.len() >= limits::GROUP_PENDING_MEMBER_IDS_MAX)
         {
             self.take(now, &oldest);
         }

@@ -167,10 +167,10 @@ impl ClassicRequest {
     pub fn timeout(&self) -> Duration {
         match self {
             ClassicRequest::Join(request) => {
-                request.rebalance.min(limits::GROUP_REBALANCE_MAX) + limits::GROUP_ANSWER_TIME_MAX
+                request.rebalance.min(limits::GROUP_REBALANCE_MAX) + limits::GROUP_RESPONSE_TIME_MAX
             }
-            ClassicRequest::Sync(_) => limits::GROUP_REBALANCE_MAX + limits::GROUP_ANSWER_TIME_MAX,
-            ClassicRequest::Heartbeat(_) | ClassicRequest::Leave(_) => limits::GROUP_ANSWER_TIME_MAX,
+            ClassicRequest::Sync(_) => limits::GROUP_REBALANCE_MAX + limits::GROUP_RESPONSE_TIME_MAX,
+            ClassicRequest::Heartbeat(_) | ClassicRequest::Leave(_) => limits::GROUP_RESPONSE_TIME_MAX,
         }
     }
 }

@@ -132,7 +132,7 @@ fn member_ids_with_long_sessions_do_not_displace_those_of_other_clients() {
         Err(CoordinatorError::MemberIdRequired { member }) => member,
         other => panic!("{other:?}"),
     };
-    (0..limits::GROUP_MEMBER_IDS_GIVEN_MAX).for_each(|_| drop(id(limits::GROUP_SESSION_MAX)));
+    (0..limits::GROUP_PENDING_MEMBER_IDS_MAX).for_each(|_| drop(id(limits::GROUP_SESSION_MAX)));
     let first = id(limits::GROUP_SESSION_DEFAULT);
     id(limits::GROUP_SESSION_DEFAULT);
     let (_, answers) = rig.send(request(&first, limits::GROUP_SESSION_DEFAULT));
