@@ -435,8 +435,7 @@ impl Feed {
     }
 }
 
-/// Returns the high watermark and log start offset. Both only grow, so reading the log start first keeps them
-/// in order.
+/// Returns the high watermark and log start. Both only grow, so reading the start first keeps them in order.
 fn range(handle: &PartitionHandle) -> (Offset, Offset) {
     let log_start = handle.reader().log_start();
     (handle.reader().high_watermark().max(log_start), log_start)

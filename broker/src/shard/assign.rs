@@ -446,8 +446,7 @@ impl Assigner {
     }
 }
 
-/// Waits for the next result that needs action. Skips the others, because each turn of the assigner's loop
-/// visits every partition.
+/// Waits for a result that needs action. Skips others, because each turn of the loop visits every partition.
 async fn next_outcome(tasks: &mut tokio::task::JoinSet<Done>) -> Option<Done> {
     loop {
         match tasks.join_next().await? {

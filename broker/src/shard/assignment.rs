@@ -37,8 +37,7 @@ pub enum Election {
     Clean,
     /// An earlier leader epoch started with an unclean election, and no replica has followed since.
     Recovering,
-    /// Uncleanly, in this leader epoch, without comparing the logs, because some broker runs an older
-    /// release.
+    /// Uncleanly, in this leader epoch, without comparing logs, because a broker runs an older release.
     Blind,
     /// Uncleanly, in this leader epoch.
     Unclean,

@@ -239,8 +239,7 @@ impl Core {
         }
     }
 
-    /// Resumes writes if they waited for the metadata to reach the log's leader epoch, and it has. Returns
-    /// whether they resumed.
+    /// Resumes writes that waited for the metadata to reach the log's epoch. Returns whether they resumed.
     pub(super) fn resume_if_epoch_reached(&mut self, assignment: &Assignment) -> bool {
         if assignment.leader_epoch < self.log.leader_epoch() || !self.health.on_epoch_reached() {
             return false;
@@ -442,8 +441,7 @@ impl Core {
         }
     }
 
-    /// Checks whether a shortage has ended. No append may come to find out, because another broker may lead
-    /// by now.
+    /// Checks whether a shortage has ended. No append finds that out if another broker leads by now.
     pub(super) fn look_for_room(&mut self) {
         if self.health.awaits_room() {
             self.log.request_room();
@@ -480,8 +478,7 @@ impl Core {
             self.jobs_under_way += 1;
             tasks.push(Task::Job(job));
         }
-        // A running sync does not cover later appends. Check again when it completes, or after another
-        // interval.
+        // A running sync does not cover later appends. Check again when it ends, or after another interval.
         if self.sync_due.is_some_and(|due| due <= now.time) {
             self.sync_due = None;
             self.schedule_sync(now);

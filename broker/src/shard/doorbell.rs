@@ -96,8 +96,7 @@ mod tests {
 
     use super::*;
 
-    /// Runs two rounds in which `tasks` tasks send one request each. Returns the request count at each
-    /// wake-up.
+    /// Runs two rounds of `tasks` requests. Returns the request count at each wake-up.
     async fn wake_ups(tasks: usize) -> Vec<usize> {
         let (bell, rings) = doorbell();
         let requests = Arc::new(AtomicUsize::new(0));
@@ -127,8 +126,7 @@ mod tests {
 
     #[test]
     fn requests_that_come_together_wake_once() {
-        // This runtime runs a newly woken task before the other ready ones. It must not poll for I/O
-        // meanwhile.
+        // This runtime runs a newly woken task before other ready ones. It must not poll for I/O meanwhile.
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).event_interval(u32::MAX).build().expect("a runtime");
         for tasks in [1, 8, 100] {

@@ -65,8 +65,7 @@ impl FlusherQueue {
 pub(super) struct Flushers(Vec<JoinHandle<()>>);
 
 impl Flushers {
-    /// Starts `flushers` threads for log jobs, `openers` threads that open and close logs, one compactor and
-    /// one scrubber.
+    /// Starts the flushers, the threads that open and close logs, one compactor and one scrubber.
     pub(super) fn start(
         flushers: usize,
         openers: usize,
@@ -122,8 +121,7 @@ fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
     Ok(submit)
 }
 
-/// Runs compaction steps at no more than [`limits::COMPACTION_BYTES_PER_SECOND`], to leave the disk to more
-/// urgent work.
+/// Runs compaction steps at up to [`limits::COMPACTION_BYTES_PER_SECOND`], to leave room for other disk work.
 fn compact(submitted: &Receiver<Submitted>, metrics: &ShardMetrics) {
     while let Ok(Submitted { partition, task, back, span }) = submitted.recv() {
         let bytes = match &task {

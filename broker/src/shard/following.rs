@@ -137,8 +137,7 @@ impl Following {
         self.drive(core, now, if is_up { FollowerInput::LinkUp } else { FollowerInput::LinkDown });
     }
 
-    /// Records the slot of the follow request that is being sent. Returns how much of the window `credit` the
-    /// leader may use at once.
+    /// Records the slot of the outgoing follow request. Returns how much of `credit` is granted at once.
     pub(super) fn on_follow_request(&mut self, slot: u32, credit: u32) -> u32 {
         self.forget_request();
         self.slot = Some(slot);

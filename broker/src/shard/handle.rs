@@ -48,14 +48,12 @@ pub enum PartitionState {
         /// A description of the problem and its fix.
         what: String,
     },
-    /// Its log failed to open, write or sync. Nothing can be written until it is refetched or the broker
-    /// restarts.
+    /// Its log failed to open, write or sync. Writes fail until it is refetched or the broker restarts.
     Failed {
         /// A description of the failure.
         what: String,
     },
-    /// Its log has a later leader epoch than the metadata. Writes wait for the metadata to catch up. The
-    /// replica is not suspect.
+    /// Its log has a later leader epoch than the metadata, so writes wait. The replica is not suspect.
     Outdated {
         /// A description with both epochs.
         what: String,
@@ -108,8 +106,7 @@ pub struct PartitionRole {
     pub leader_epoch: LeaderEpoch,
     /// Whether this broker leads.
     pub is_leading: bool,
-    /// Whether the high watermark has reached the start of the leader epoch. Only then may clients be given
-    /// the end offset.
+    /// The high watermark has reached the leader epoch's start. Only then do clients get the end offset.
     pub is_settled: bool,
     /// Whether committed records can be read here: this broker leads, or is an in-sync follower.
     pub is_readable: bool,
@@ -137,8 +134,7 @@ pub struct SharedPartition {
     role: ArcSwap<PartitionRole>,
     config: ArcSwap<TopicConfig>,
     state: ArcSwap<PartitionState>,
-    /// The log may lack acknowledged records. Mirrors the replica's `Trust`, and outlives a reopening of the
-    /// log.
+    /// The log may lack acknowledged records. Mirrors the replica's `Trust`, and outlives a reopening.
     is_suspect: AtomicBool,
     /// See [`SharedPartition::was_missing`].
     is_missing: AtomicBool,
@@ -270,8 +266,7 @@ impl fmt::Display for PartitionHandle {
 }
 
 impl SharedPartition {
-    /// Returns a span that names the partition in storage's log messages, which otherwise know only its
-    /// directory.
+    /// Returns a span that names the partition in log messages of storage, which knows only the directory.
     pub(super) fn span(&self) -> tracing::Span {
         tracing::error_span!("partition", name = %self)
     }

@@ -87,8 +87,7 @@ pub(crate) struct DiskHealth {
 }
 
 impl DiskHealth {
-    /// Tracks flusher threads, and shard threads, which sometimes sync inline. `patience` is how long one
-    /// call may take.
+    /// Tracks flushers, and shards, which sometimes sync inline. `patience` is how long one call may take.
     pub(super) fn new(
         shards: usize,
         flushers: usize,

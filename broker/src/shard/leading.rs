@@ -281,8 +281,7 @@ impl Leading {
             return;
         }
         let outcome = match outcome {
-            // The membership comes from an image that has the change, so its broker epochs are at least as
-            // recent.
+            // The membership is from an image with the change, so its broker epochs are at least as recent.
             Outcome::Accepted(membership) => ProposalOutcome::Accepted(membership),
             Outcome::Refused => ProposalOutcome::Refused,
             Outcome::Unknown => ProposalOutcome::Unknown,
@@ -420,8 +419,7 @@ impl Leading {
         is_on(Mutant::ProgressReset) || is_on(Mutant::FollowedInEpoch)
     }
 
-    /// Appends as many queued batches as fit in one write, or replies to the first if it must not be
-    /// appended.
+    /// Appends as many queued batches as fit in one write, or replies to the first without appending it.
     fn append_group(&mut self, core: &mut Core, now: Now) {
         let count = match self.check_queued(core) {
             Ok(count) => count,

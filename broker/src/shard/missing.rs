@@ -36,8 +36,7 @@ pub(super) async fn report(partitions: Partitions, opened: Vec<Arc<SharedPartiti
     }
 }
 
-/// Formats `3 partitions (2 of orders, 1 of payments)`, or `None` for none. `topics` yields each partition's
-/// topic.
+/// Formats `3 partitions (2 of orders, 1 of payments)` from each partition's topic. `None` if there are none.
 fn summary<'a>(topics: impl Iterator<Item = &'a str>) -> Option<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     topics.for_each(|topic| *counts.entry(topic).or_default() += 1);

@@ -157,8 +157,7 @@ enum OpenRecovery {
 /// Why a partition is being closed.
 #[derive(Debug)]
 enum CloseReason {
-    /// Its topic was deleted, or it moved to other brokers, or both. The senders are notified once no file is
-    /// in use.
+    /// It was deleted, moved to other brokers, or both. The senders are notified once no file is in use.
     Remove(Vec<oneshot::Sender<()>>),
     /// The shard is closing.
     Close,
@@ -604,8 +603,7 @@ impl Shard {
         }
     }
 
-    /// Touches the partitions whose deadline has passed. At each retention interval, also applies retention
-    /// and retries failed logs.
+    /// Touches partitions whose deadline has passed. Periodically applies retention and retries failed logs.
     fn take_due(&mut self, now: Now, tasks: &mut Vec<(TopicPartition, Task)>) {
         while let Some((due, id)) = self.deadlines.first().copied().filter(|(due, _)| *due <= now.time) {
             self.deadlines.remove(&(due, id));

@@ -56,8 +56,7 @@ pub(super) struct Opened {
     pub(super) log: Log,
     pub(super) producers: ProducerStates,
     pub(super) trust: Trust,
-    /// The shortage that failed the log before it was reopened. The broker reports that it cannot write until
-    /// the shortage ends.
+    /// The shortage that failed the log before it was reopened. It counts against the broker until it ends.
     pub(super) shortage: Option<Shortage>,
 }
 
@@ -65,8 +64,7 @@ pub(super) struct Opened {
 enum Role {
     Leading(Box<Leading>),
     Following(Box<Following>),
-    /// No leader is known, or the replica can neither lead nor follow. Writes are rejected, and committed
-    /// records can be read.
+    /// No leader is known, or the replica can neither lead nor follow. Committed records can still be read.
     Idle,
 }
 
@@ -133,8 +131,7 @@ impl Partition {
             tracing::warn!(partition = %partition.core.shared, what, "the partition accepts no records");
         }
         partition.core.shared.publish_state(state);
-        // The log opened, so there is some room. Confirm that there is enough, so that the broker can report
-        // that it writes again.
+        // The log opened, so there is some room. Confirm that it is enough to end the shortage.
         partition.core.look_for_room();
         partition
     }
@@ -353,8 +350,7 @@ impl Partition {
         std::mem::take(&mut self.core.outbound)
     }
 
-    /// Handles damage in the log. New batches are rejected, appended ones still get their replies, and intact
-    /// records stay readable.
+    /// Handles damage. New batches are rejected, appended ones get replies, and intact records stay readable.
     pub(super) fn on_damage(&mut self, now: Now, what: String) {
         if !self.core.on_damage(what) {
             return;

@@ -20,8 +20,7 @@ pub(super) struct Replication {
     leaders: BTreeMap<BrokerId, Followed>,
     /// The following partitions, by the slot of their latest request.
     slots: BTreeMap<u32, TopicPartition>,
-    /// The reverse of `slots`, because a partition forgets its slot when it is rejected or its stream is
-    /// lost.
+    /// The reverse of `slots`, because a partition forgets its slot when it is rejected or disconnected.
     last_slots: BTreeMap<TopicPartition, u32>,
     next_slot: u32,
     /// Maximum bytes that leaders have sent and that are not appended yet.

@@ -39,8 +39,7 @@ impl Reply {
         }
     }
 
-    /// Rejects a batch that reached no leader. A stream that is closed, or full of earlier errors, needs no
-    /// reply.
+    /// Rejects a batch that reached no leader. A stream that is closed or full of errors needs no reply.
     pub(super) fn refuse(self, error: RequestError) {
         match self {
             Reply::Stream(stream) => drop(stream.try_send(Err(error))),

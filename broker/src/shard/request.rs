@@ -34,15 +34,13 @@ pub struct ProduceRequest {
     pub acks: Acks,
     /// How the batch is treated if the partition has no state for its producer.
     pub unknown_producer: UnknownProducerPolicy,
-    /// The batch's share of the broker's produce memory, released when it is on this broker's disk or
-    /// rejected.
+    /// The batch's share of produce memory, released when it is on this broker's disk or rejected.
     pub permit: Permit,
     /// Where the reply goes. With `acks = none` only errors are sent.
     pub reply: Reply,
 }
 
-/// Memory that is released when the last clone is dropped, because the batches of one Kafka request share a
-/// buffer.
+/// Memory that is released with the last clone, because the batches of one Kafka request share a buffer.
 #[derive(Debug, Clone, Default)]
 pub struct Permit {
     _memory: Option<Arc<dyn Debug + Send + Sync>>,

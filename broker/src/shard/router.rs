@@ -19,8 +19,7 @@ pub(super) struct ShardSender {
     pub(super) direct: DirectSender,
 }
 
-/// Sends events to a shard without blocking. The queue is bounded in effect by the shard's partitions, with
-/// two file jobs each.
+/// Sends events to a shard without blocking. The queue is bounded in effect: two file jobs per partition.
 #[derive(Debug, Clone)]
 pub(crate) struct DirectSender {
     pub(super) events: Sender<Event>,
@@ -28,8 +27,7 @@ pub(crate) struct DirectSender {
 }
 
 impl DirectSender {
-    /// Sends an event and wakes the shard. The event is dropped if the shard has stopped, which it does only
-    /// when it expects none.
+    /// Sends an event and wakes the shard. A stopped shard expects no events, so they are dropped.
     pub(crate) fn send(&self, event: Event) {
         if self.events.send(event).is_ok() {
             self.shard.unpark();

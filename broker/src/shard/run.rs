@@ -27,8 +27,7 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    /// Moves ready events into `events`: requests up to the limit of a round, and all direct events. Returns
-    /// the number of requests.
+    /// Moves a round's worth of requests and all direct events into `events`. Returns the request count.
     fn gather(&mut self, events: &mut Vec<Event>) -> usize {
         let mut context = Context::from_waker(&self.doorbell.waker);
         let before = events.len();

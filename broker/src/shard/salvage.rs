@@ -12,8 +12,7 @@ use crate::error::RequestError;
 use crate::threads::blocking;
 
 impl Shard {
-    /// Hands an idle partition's log to a thread that salvages it. The result arrives like a newly opened
-    /// log.
+    /// Hands an idle partition's log to a thread that salvages it. It returns like a newly opened log.
     pub(super) fn salvage(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let partition = self.take_open(id);
         let shared = partition.shared().clone();

@@ -96,8 +96,7 @@ impl Waiters {
         }
     }
 
-    /// Sends every reply that is due. `replicas_on_disk` returns how many replicas have synced everything
-    /// before an offset.
+    /// Sends every reply that is due. `replicas_on_disk` counts the replicas that synced up to an offset.
     pub(super) fn complete(&mut self, safe: SafeOffsets, replicas_on_disk: impl Fn(Offset) -> u32) {
         let before = self.all.len();
         complete(&mut self.all, safe.high_watermark, safe.log_start, &replicas_on_disk);

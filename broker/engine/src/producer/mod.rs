@@ -361,8 +361,7 @@ impl ProducerStates {
                 lowest = Some(cut);
             }
             let Some(lowest) = lowest else {
-                // An earlier truncation removed all its remembered batches. Only the log shows whether this
-                // one removed more.
+                // An earlier truncation removed its remembered batches. Only the log shows if more are gone.
                 if producer.batches.is_empty() && producer.next != Sequence::ZERO {
                     truncated = Truncated::Rebuild;
                 }
@@ -422,8 +421,7 @@ impl ProducerStates {
         self.batches = self.producers.values().map(|known| known.batches.len()).sum();
     }
 
-    /// Returns the producers, least recently written first. The order is by offset, because clocks may have
-    /// been wrong.
+    /// Returns the producers, least recently written first: by offset, because clocks may have been wrong.
     fn oldest_first(&self) -> Vec<ProducerId> {
         let written_to = |known: &Producer| known.batches.back().map_or(Offset(u64::MAX), AppendedBatch::end);
         let mut all: Vec<_> = self.producers.iter().map(|(id, known)| (written_to(known), *id)).collect();
@@ -431,8 +429,7 @@ impl ProducerStates {
         all.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Evicts the oldest producer if the limit is reached, plus 1/64 of the limit, so that not every new
-    /// producer causes a sort.
+    /// At the limit, evicts the oldest producer plus 1/64 of the limit, so that sorting stays rare.
     fn make_room_for_one(&mut self) {
         let limit = self.limits.producers;
         if self.producers.len() >= limit {

@@ -29,8 +29,7 @@ pub enum LeaderAction {
 /// The response to a follow request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowResponse {
-    /// The leader sends frames from `from` on. If that is not the follower's log end, the follower must reset
-    /// its log to it.
+    /// The leader sends frames from `from` on. A follower whose log ends elsewhere must reset it to `from`.
     Accepted {
         /// The first offset sent.
         from: Offset,
@@ -117,8 +116,7 @@ pub enum FollowerAction {
     Truncate {
         /// The first offset to remove.
         to: Offset,
-        /// Committed records are removed, after an unclean election or because of a bug. Must be logged and
-        /// counted.
+        /// Committed records are removed, after an unclean election or a bug. Must be logged and counted.
         is_committed: bool,
     },
     /// Drop the whole log and continue at this offset, the leader's log start.

@@ -42,8 +42,7 @@ pub(super) enum Comparison {
     Unrelated,
 }
 
-/// Compares, on the leader, the follower's log end with the end of the follower's last epoch in the leader's
-/// log.
+/// Compares the follower's log end with the end of its last epoch in the leader's log. Runs on the leader.
 pub(super) fn compare(follow: &Follow, log_start: Offset, log_end: Offset) -> Comparison {
     if follow.end < log_start {
         return Comparison::Unrelated;

@@ -43,8 +43,7 @@ pub struct FollowerStart {
     pub is_counted: bool,
     /// Whether the log is damaged or failed. It is reset once the controller no longer counts on the replica.
     pub is_damaged: bool,
-    /// Committed records from before this leader epoch may be discarded if the leader lacks them, because of
-    /// an unclean election.
+    /// An unclean election allows discarding committed records from before this epoch that the leader lacks.
     pub discardable_before: LeaderEpoch,
 }
 
@@ -97,8 +96,7 @@ enum Phase {
     Waiting,
     /// The request was sent and has no response yet.
     Asking,
-    /// The request was sent with the end of a damaged log, only to check that the leader has the log's
-    /// committed records.
+    /// The request has the end of a damaged log, only to check that the leader has its committed records.
     Comparing,
     /// The log is being truncated. A new request follows.
     Truncating,
@@ -469,8 +467,7 @@ impl Reactive for Follower {
                 self.sync = sync;
                 self.discardable_before = discardable_before;
                 self.is_counted = is_counted;
-                // The replica may have left and rejoined the ISR between two updates, so it may need another
-                // report.
+                // The replica may have left and rejoined the ISR unnoticed, so it may need another report.
                 self.is_reported = false;
                 if self.needs_reset() && self.phase == Phase::Waiting {
                     self.report_suspect(actions);

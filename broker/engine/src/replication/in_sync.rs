@@ -70,8 +70,7 @@ impl Peer {
         self.lag.mark = Some(Mark { at: now, end: log_end });
     }
 
-    /// Returns when the follower starts to count as lagging unless it makes progress; `None` while it is
-    /// caught up.
+    /// Returns when the follower will count as lagging without further progress; `None` if it is caught up.
     pub(super) fn lags_at(&self, lag_max: Duration) -> Option<Time> {
         self.lag.mark.map(|_| self.lag.caught_up_at + lag_max)
     }

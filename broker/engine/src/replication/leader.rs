@@ -59,8 +59,7 @@ pub struct Leader {
     membership: Membership,
     /// The proposal in flight.
     proposal: Option<Proposal>,
-    /// Members of proposals with an unknown outcome. The controller may have them in the ISR until the
-    /// partition epoch changes.
+    /// Members of proposals with an unknown outcome. They may be in the ISR until the partition epoch ends.
     unresolved: BTreeSet<BrokerId>,
     proposals: u64,
     /// No proposal is sent before this time.
@@ -155,8 +154,7 @@ impl Leader {
         self.rule.sync
     }
 
-    /// Returns the lowest durable end of all replicas, in sync or not. It is zero until each has followed in
-    /// this leader epoch.
+    /// Returns the lowest durable end of all replicas, in sync or not; 0 until all have followed this epoch.
     pub fn end_on_every_disk(&self) -> Offset {
         let replicas = self.membership.replicas.keys();
         let ends =
@@ -226,8 +224,7 @@ impl Leader {
         let current = self.broker_epoch(follow.follower);
         let log_end = self.local.log_end;
         let peer = self.peers.entry(follow.follower).or_insert_with(|| Peer::unknown(now, log_end));
-        // Wait for a new report of the durable end: the follower may have truncated and appended since its
-        // last one.
+        // Wait for a new report of the durable end: the follower may have truncated and appended since.
         let durable_end = match mutant::is_on(Mutant::ProgressReset) {
             true => peer.progress.durable_end.min(kept),
             false => Offset::ZERO,
@@ -298,8 +295,7 @@ impl Leader {
         }
     }
 
-    /// Applies new metadata. A later partition epoch resolves every earlier proposal: it was either applied
-    /// or never will be.
+    /// Applies new metadata. After a later partition epoch, earlier proposals were applied or never will be.
     fn adopt(&mut self, now: Time, membership: Membership) {
         match membership.partition_epoch.cmp(&self.membership.partition_epoch) {
             Ordering::Less => return,

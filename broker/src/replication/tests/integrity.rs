@@ -232,8 +232,7 @@ async fn damage_found_by_scrubbing_is_refetched() {
     }
 }
 
-/// The two logs have the same leader epochs and length, and nothing new is appended, so only the chain hash
-/// differs.
+/// The logs have the same leader epochs and length, and nothing is appended, so only the chain hash differs.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_with_a_different_chain_is_refetched() {
     let mut cluster = Cluster::start().await;

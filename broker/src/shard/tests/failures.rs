@@ -191,8 +191,7 @@ fn descriptor_shortage_is_named_and_recovers() {
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
 }
 
-/// Returns a rig that has recovered from a sync that found no space. `is_cache_lost` drops the page cache
-/// before the recovery.
+/// Returns a rig that has recovered from a sync without space, with or without losing the page cache.
 fn healed(is_cache_lost: bool) -> Rig {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);

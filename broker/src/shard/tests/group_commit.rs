@@ -52,8 +52,7 @@ impl Load {
         }
     }
 
-    /// Runs until every record is acknowledged. A sync takes `sync_ticks`, and other jobs no time. Returns
-    /// the syncs per record.
+    /// Acknowledges all records, with syncs of `sync_ticks` and instant other jobs. Returns syncs per record.
     fn run(mut self, sync_ticks: usize) -> f64 {
         self.rig.disk.take_trace();
         let mut sync_end = None;

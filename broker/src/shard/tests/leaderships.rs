@@ -56,8 +56,7 @@ impl Rig {
     }
 }
 
-/// Removing a replica starts a new leader epoch. A leader that stays must not report batches as lost that it
-/// goes on to commit.
+/// Removing a replica starts a new leader epoch. The same leader must not fail batches that it will commit.
 #[test]
 fn reelected_leader_acks_batches_of_the_previous_epoch() {
     let mut rig = Rig::leading_three();
@@ -200,8 +199,7 @@ fn a_replica_whose_sync_found_no_space_is_opened_again_as_after_a_crash() {
     assert_eq!(rig.shard.write_blocker(), None);
 }
 
-/// Otherwise the broker would give up its leaderships until a restart, although deleting topics has freed its
-/// disk.
+/// Otherwise the broker would lead nothing until a restart, although deleting topics has freed its disk.
 #[test]
 fn removing_a_failed_partition_clears_the_write_blocker() {
     for is_being_opened in [true, false] {

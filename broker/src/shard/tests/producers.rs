@@ -60,8 +60,7 @@ fn duplicate_of_an_uncommitted_batch_waits_for_the_commit() {
     assert_eq!(rig.read(), [0, 1]);
 }
 
-/// The connection is lost after a window was sent, and the retries arrive in the same round, followed by new
-/// batches.
+/// The connection is lost after a window was sent. The retries and new batches arrive in the same round.
 #[test]
 fn a_window_that_comes_twice_in_one_round_is_appended_once_and_in_order() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -111,8 +110,7 @@ fn fenced_and_unknown_producers_are_rejected() {
     );
 }
 
-/// The broker is killed with acknowledgements in flight. Batches that survived are duplicates, and the others
-/// can be resent.
+/// The broker is killed with acks in flight. Surviving batches are duplicates, and the others can be resent.
 #[test]
 fn restart_rebuilds_producer_state_from_the_log() {
     let mut rig = Rig::warm(TopicConfig::default());
@@ -273,8 +271,7 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
         rig.run_all();
         assert_eq!(closed.try_recv().expect("closed").clean, 1);
         if is_dropped {
-            // As the only replica, it recovers the records that the reset set aside, and their producer
-            // state.
+            // As the only replica, it recovers the records and producer state that the reset set aside.
             let mut alone = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(4));
             let mut again = Stream::new(Acks::All);
             alone.round((0..3).map(|sequence| alone.numbered(&again, 0, sequence)).collect::<Vec<_>>());

@@ -131,8 +131,7 @@ fn suspect_catches_up_to_the_leaders_high_watermark() {
     assert!(rig.handle().role().is_leading && !rig.reports_suspect());
 }
 
-/// A log that is reset before it has any file stores no suspicion on disk, but its in-memory one must end
-/// too.
+/// A log that is reset before it has a file stores no suspicion on disk, but the one in memory must end too.
 #[test]
 fn reset_empty_log_is_trusted_once_in_sync() {
     let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
