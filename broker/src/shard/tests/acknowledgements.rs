@@ -50,8 +50,7 @@ fn no_acknowledgement_leaves_before_the_sync_that_covers_it() {
 fn ack_carries_offset_time_and_epoch() {
     let mut rig = Rig::warm(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, "one");
-    rig.run_all();
+    rig.produce_and_run(&stream, "one");
     let answers = stream.answers();
     let [Ok(ack)] = &answers[..] else { panic!("one acknowledgement: {answers:?}") };
     let chain = ack.chain;
@@ -230,8 +229,7 @@ fn appends_wait_until_the_wall_clock_is_verified() {
     let (mut stream, end) = (Stream::new(Acks::All), rig.handle().reader().end_offset());
     rig.now.awaits_verdict = true;
     rig.produce(&stream, "first");
-    rig.produce(&stream, "second");
-    rig.run_all();
+    rig.produce_and_run(&stream, "second");
     assert_eq!((rig.handle().reader().end_offset(), stream.outcomes()), (end, vec![]));
 
     rig.advance(rig.shard.deadline().expect("it looks again").since(rig.now.time));

@@ -19,8 +19,7 @@ fn frames(count: usize) -> Vec<Bytes> {
     let mut rig = Rig::new(TopicConfig::default());
     let stream = Stream::new(Acks::All);
     for _ in 0..count {
-        rig.produce(&stream, &"x".repeat(50_000));
-        rig.run_all();
+        rig.produce_and_run(&stream, &"x".repeat(50_000));
     }
     let slice = rig.handle().reader().read(Offset::ZERO, usize::MAX, Offset(count as u64), Residency::Any);
     let mut frames = Vec::new();

@@ -176,10 +176,7 @@ fn closing_cancels_compaction() {
                 rig.run(0);
             }
         }
-        let (done, mut closed) = oneshot::channel();
-        rig.apply(Event::Close { done });
-        rig.run_all();
-        assert_eq!(closed.try_recv().expect("closed"), Closed { partitions: 1, clean: 1 });
+        assert_eq!(rig.close(), Closed { partitions: 1, clean: 1 });
         let dir = store(&rig.disk).partition_dir(PARTITION);
         let report = quire_storage::inspect::inspect(&rig.disk, &dir).expect("a log");
         assert_eq!(report.unlisted, Vec::<String>::new(), "after {parts} parts");

@@ -14,8 +14,7 @@ use super::*;
 fn fill(rig: &mut Rig, stream: &mut Stream) -> u64 {
     let text = "x".repeat(60_000);
     for written in 0..1_000 {
-        rig.produce(stream, &text);
-        rig.run_all();
+        rig.produce_and_run(stream, &text);
         match stream.outcomes()[..] {
             [Ok(_)] => {}
             [Err(ErrorCode::DiskFull)] => return written,
@@ -41,12 +40,10 @@ fn full_disk_rejects_writes_until_there_is_space() {
 
     rig.disk.set_capacity(None);
     let mut refused = Stream::new(Acks::All);
-    rig.produce(&refused, "looks for space");
-    rig.run_all();
+    rig.produce_and_run(&refused, "looks for space");
     assert_eq!(refused.answers().len(), 1);
     let mut retry = Stream::new(Acks::All);
-    rig.produce(&retry, "finds it");
-    rig.run_all();
+    rig.produce_and_run(&retry, "finds it");
     assert!(retry.outcomes()[0].is_ok());
     assert_eq!(*rig.handle().state(), PartitionState::Online);
 }
@@ -60,15 +57,13 @@ fn full_disk_and_its_end_are_logged_once() {
     let _guard = tracing::subscriber::set_default(logged.clone());
     fill(&mut rig, &mut Stream::new(Acks::All));
     for _ in 0..5 {
-        rig.produce(&Stream::new(Acks::All), &"x".repeat(60_000));
-        rig.run_all();
+        rig.produce_and_run(&Stream::new(Acks::All), &"x".repeat(60_000));
     }
     assert_eq!(logged.take(), [Level::WARN, Level::ERROR], "the first refusal of the disk, and of produce");
 
     rig.disk.set_capacity(None);
     for _ in 0..3 {
-        rig.produce(&Stream::new(Acks::All), &"x".repeat(60_000));
-        rig.run_all();
+        rig.produce_and_run(&Stream::new(Acks::All), &"x".repeat(60_000));
     }
     assert_eq!(logged.take(), [Level::INFO]);
 }
@@ -80,19 +75,16 @@ fn stream_appends_nothing_after_an_error() {
     rig.disk.set_capacity(None);
     let end = rig.handle().reader().end_offset();
     for text in ["sent before the client got the error", "and another"] {
-        rig.produce(&stream, text);
-        rig.run_all();
+        rig.produce_and_run(&stream, text);
     }
     assert_eq!(stream.outcomes(), [], "one failure answered them all");
     assert_eq!((rig.handle().reader().end_offset(), rig.memory_in_use()), (end, 0));
 
     let mut other = Stream::new(Acks::All);
-    rig.produce(&other, "looks for space");
-    rig.run_all();
+    rig.produce_and_run(&other, "looks for space");
     other.answers();
     let mut fresh = Stream::new(Acks::All);
-    rig.produce(&fresh, "a new stream");
-    rig.run_all();
+    rig.produce_and_run(&fresh, "a new stream");
     assert!(fresh.outcomes()[0].is_ok(), "a stream that was not refused goes on");
 }
 
@@ -178,8 +170,7 @@ fn descriptor_shortage_is_named_and_recovers() {
     let mut rig = Rig::warm(TopicConfig::default());
     rig.disk.inject(Fault::FewDescriptors { count: 0 });
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, &"x".repeat(400_000));
-    rig.run_all();
+    rig.produce_and_run(&stream, &"x".repeat(400_000));
     assert_eq!(stream.outcomes(), [Err(ErrorCode::Unavailable)]);
     let PartitionState::Exhausted { what } = (*rig.handle().state()).clone() else { panic!("it is known") };
     assert!(what.contains("open files"), "{what}");
@@ -220,8 +211,7 @@ fn only_replica_recovers_from_a_sync_without_space() {
         let mut rig = healed(is_cache_lost);
         let mut stream = Stream::new(Acks::All);
         for _ in 0..4 {
-            rig.produce(&stream, &"x".repeat(60_000));
-            rig.run_all();
+            rig.produce_and_run(&stream, &"x".repeat(60_000));
         }
         let acknowledged: Vec<u64> =
             stream.outcomes().into_iter().map(|outcome| outcome.expect("room")).collect();
@@ -240,28 +230,24 @@ fn only_replica_recovers_from_a_sync_without_space() {
 fn log_opened_on_a_full_disk_is_read_only_until_there_is_space() {
     let mut rig = Rig::warm(TopicConfig::default());
     for _ in 0..2 {
-        rig.produce(&Stream::new(Acks::All), "committed");
-        rig.run_all();
+        rig.produce_and_run(&Stream::new(Acks::All), "committed");
     }
     rig.disk.set_full_when_synced(true);
-    rig.produce(&Stream::new(Acks::All), "one");
-    rig.run_all();
+    rig.produce_and_run(&Stream::new(Acks::All), "one");
     rig.disk.kill();
     let mut rig = Rig::on(rig.disk.clone(), TopicConfig::default());
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     assert!(!rig.read().is_empty());
     let mut refused = Stream::new(Acks::All);
-    rig.produce(&refused, "too early");
-    rig.run_all();
+    rig.produce_and_run(&refused, "too early");
     assert_eq!(refused.outcomes(), [Err(ErrorCode::StorageFailed)]);
 
     rig.disk.set_full_when_synced(false);
     rig.pass(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, "taken");
-    rig.run_all();
+    rig.produce_and_run(&stream, "taken");
     assert!(stream.outcomes()[0].is_ok());
     assert!(rig.read().len() > 3);
 }
@@ -271,8 +257,7 @@ fn a_failed_write_fails_its_batches() {
     let mut rig = Rig::warm(TopicConfig::default());
     rig.disk.inject(Fault::WriteFails { nth: 1 });
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, "one");
-    rig.run_all();
+    rig.produce_and_run(&stream, "one");
     assert_eq!(stream.outcomes(), [Err(ErrorCode::StorageFailed)]);
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
 }
@@ -281,12 +266,8 @@ fn a_failed_write_fails_its_batches() {
 fn a_failed_partition_closes_but_not_cleanly() {
     let mut rig = Rig::warm(TopicConfig::default());
     rig.disk.inject(Fault::SyncFails { nth: 1 });
-    rig.produce(&Stream::new(Acks::All), "one");
-    rig.run_all();
-    let (done, mut closed) = oneshot::channel();
-    rig.apply(Event::Close { done });
-    rig.run_all();
-    assert_eq!(closed.try_recv(), Ok(Closed { partitions: 1, clean: 0 }));
+    rig.produce_and_run(&Stream::new(Acks::All), "one");
+    assert_eq!(rig.close(), Closed { partitions: 1, clean: 0 });
 }
 
 #[test]
@@ -294,8 +275,7 @@ fn damaged_log_serves_intact_records_and_rejects_writes() {
     let mut rig = Rig::warm(TopicConfig::default());
     let stream = Stream::new(Acks::All);
     for _ in 0..8 {
-        rig.produce(&stream, &"x".repeat(3_000));
-        rig.run_all();
+        rig.produce_and_run(&stream, &"x".repeat(3_000));
     }
     let path = segment(&rig);
     rig.disk.kill();
@@ -322,8 +302,7 @@ fn damage_found_by_a_reader_stops_produce_and_the_clean_close() {
     let mut rig = Rig::warm(TopicConfig::default());
     let early = Stream::new(Acks::All);
     for _ in 0..4 {
-        rig.produce(&early, "intact");
-        rig.run_all();
+        rig.produce_and_run(&early, "intact");
     }
     let mut under_way = Stream::new(Acks::All);
     rig.produce(&under_way, "written before the damage is known");
@@ -335,30 +314,20 @@ fn damage_found_by_a_reader_stops_produce_and_the_clean_close() {
     assert_eq!(*rig.handle().state(), PartitionState::Corrupt { what });
 
     let mut refused = Stream::new(Acks::All);
-    rig.produce(&refused, "one more");
-    rig.run_all();
+    rig.produce_and_run(&refused, "one more");
     assert_eq!(refused.outcomes(), [Err(ErrorCode::CorruptLog)]);
     assert_eq!((rig.read().len(), rig.memory_in_use()), (6, 0));
 
-    let (done, mut closed) = oneshot::channel();
-    rig.apply(Event::Close { done });
-    rig.run_all();
-    assert_eq!(closed.try_recv(), Ok(Closed { partitions: 1, clean: 0 }));
+    assert_eq!(rig.close(), Closed { partitions: 1, clean: 0 });
 }
 
 #[test]
 fn damage_removes_the_clean_marker() {
-    let close = |rig: &mut Rig| {
-        let (done, mut closed) = oneshot::channel();
-        rig.apply(Event::Close { done });
-        rig.run_all();
-        closed.try_recv().expect("the shard has closed").clean
-    };
     let mut rig = Rig::warm(TopicConfig::default());
-    assert_eq!(close(&mut rig), 1);
+    assert_eq!(rig.close().clean, 1);
     let mut rig = Rig::on(rig.disk.clone(), TopicConfig::default());
     rig.apply(Event::Damaged { partition: PARTITION, what: "offset 0 cannot be read".to_owned() });
-    assert_eq!(close(&mut rig), 0);
+    assert_eq!(rig.close().clean, 0);
 
     let dir = store(&rig.disk).partition_dir(PARTITION);
     let options = super::super::core::log_options(&TopicConfig::default());
@@ -406,8 +375,7 @@ fn failed_open_is_retried() {
     rig.pass(RETENTION_INTERVAL);
     assert_eq!(*rig.shared.state(), PartitionState::Online);
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, "one");
-    rig.run_all();
+    rig.produce_and_run(&stream, "one");
     assert_eq!(stream.outcomes(), [Ok(0)]);
 }
 
@@ -461,8 +429,7 @@ fn metadata_that_catches_up_with_the_log_ends_the_wait() {
     assert_eq!(*rig.handle().state(), PartitionState::Online);
     rig.run_all();
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, "one more");
-    rig.run_all();
+    rig.produce_and_run(&stream, "one more");
     assert_eq!(stream.outcomes(), [Ok(1)]);
 }
 
@@ -488,8 +455,7 @@ fn outdated_replica_is_not_reported_as_suspect() {
     assert_eq!(*rig.handle().state(), PartitionState::Online);
     assert_eq!(rig.handle().leader_epoch(), LeaderEpoch(2));
     let mut stream = Stream::new(Acks::Leader);
-    rig.produce(&stream, "one more");
-    rig.run_all();
+    rig.produce_and_run(&stream, "one more");
     assert_eq!(stream.outcomes(), [Ok(1)]);
 }
 
@@ -555,8 +521,7 @@ fn a_log_that_can_add_no_segment_names_that_limit() {
 
     let (mut rig, mut stream) = (Rig::on(rig.disk.clone(), config), Stream::new(Acks::All));
     for _ in 0..3 {
-        rig.produce(&stream, &"x".repeat(60_000));
-        rig.run_all();
+        rig.produce_and_run(&stream, &"x".repeat(60_000));
     }
     let error = stream.answers().into_iter().find_map(Result::err).expect("one segment holds no more");
     assert!(error.message.contains("limit of 65536 segments") && error.code.is_retriable(), "{error:?}");

@@ -63,8 +63,7 @@ fn reelected_leader_acks_batches_of_the_previous_epoch() {
     let (mut stream, mut other) = (Stream::new(Acks::All), Stream::new(Acks::All));
     let late = rig.request(&stream, "third");
     rig.produce(&stream, "first");
-    rig.produce(&other, "second");
-    rig.run_all();
+    rig.produce_and_run(&other, "second");
     rig.assign(led(3, &[OTHER]));
     assert!(rig.handle().role().is_leading);
     // This stream is of the previous epoch. Its batch is rejected, after the stream's pending reply.
@@ -76,8 +75,7 @@ fn reelected_leader_acks_batches_of_the_previous_epoch() {
     assert_eq!(other.outcomes(), [Ok(2)]);
     assert_eq!((rig.read(), rig.memory_in_use()), (vec![0, 1, 2], 0));
     let mut next = Stream::new(Acks::All);
-    rig.produce(&next, "third");
-    rig.run_all();
+    rig.produce_and_run(&next, "third");
     rig.follows_with_all(3, 3);
     assert_eq!(next.outcomes(), [Ok(3)]);
 }
@@ -86,8 +84,7 @@ fn reelected_leader_acks_batches_of_the_previous_epoch() {
 fn queued_batches_are_rejected_in_order_when_the_epoch_ends() {
     let mut rig = Rig::leading_three();
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, "appended");
-    rig.run_all();
+    rig.produce_and_run(&stream, "appended");
     rig.disk.set_capacity(Some(300_000));
     let late = rig.request(&stream, "late");
     rig.produce(&stream, &"x".repeat(400_000));
@@ -107,8 +104,7 @@ fn queued_batches_are_rejected_in_order_when_the_epoch_ends() {
 fn batches_of_an_earlier_broker_epoch_are_not_acked() {
     let mut rig = Rig::leading_three();
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, "first");
-    rig.run_all();
+    rig.produce_and_run(&stream, "first");
     let mut restarted = led(3, &[OTHER]);
     restarted.broker_epoch = 2;
     rig.assign(restarted);
@@ -119,8 +115,7 @@ fn batches_of_an_earlier_broker_epoch_are_not_acked() {
 fn pending_batches_fail_when_another_broker_leads() {
     let mut rig = Rig::leading_three();
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, "first");
-    rig.run_all();
+    rig.produce_and_run(&stream, "first");
     let mut elsewhere = led(3, &[OTHER]);
     elsewhere.leader = Some(OTHER);
     rig.assign(elsewhere);
@@ -131,8 +126,7 @@ fn pending_batches_fail_when_another_broker_leads() {
 #[test]
 fn follower_without_credit_is_accepted_but_gets_no_frames() {
     let mut rig = Rig::leading_three();
-    rig.produce(&Stream::new(Acks::All), "first");
-    rig.run_all();
+    rig.produce_and_run(&Stream::new(Acks::All), "first");
     let link = Arc::new(Downlink::new(OTHER));
     let (mut requests, mut feed) = (Requests::new(Arc::clone(&link)), Feed::new(link));
     let mut exchange = |rig: &mut Rig, message| {
@@ -160,8 +154,7 @@ fn follow_request_ends_with_its_leader_epoch() {
     let link = Arc::new(Downlink::new(OTHER));
     link.grant([(1, 1 << 20)].into_iter());
     rig.apply(Event::Follow { link: Arc::clone(&link), follow: follow(2, 1, Offset(1)) });
-    rig.produce(&Stream::new(Acks::All), "second");
-    rig.run_all();
+    rig.produce_and_run(&Stream::new(Acks::All), "second");
     rig.assign(led(3, &[OTHER]));
     let mut feed = Feed::new(link);
     feed.take(|_| Some(rig.handle()));

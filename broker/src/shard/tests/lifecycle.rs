@@ -116,8 +116,7 @@ fn retention_advances_the_log_start_and_keeps_read_slices_valid() {
     let mut rig = Rig::new(config);
     let stream = Stream::new(Acks::All);
     for _ in 0..9 {
-        rig.produce(&stream, &"x".repeat(20_000));
-        rig.run_all();
+        rig.produce_and_run(&stream, &"x".repeat(20_000));
     }
     let handle = rig.handle();
     let mut changes = handle.changes();
@@ -149,8 +148,7 @@ fn idle_log_resumes_at_its_end_offset() {
         rig.pass(RETENTION_INTERVAL);
     }
     let mut stream = Stream::new(Acks::All);
-    rig.produce(&stream, "after a rest");
-    rig.run_all();
+    rig.produce_and_run(&stream, "after a rest");
     assert_eq!((stream.outcomes(), rig.read()), (vec![Ok(1)], vec![0, 1]));
 }
 
@@ -204,8 +202,7 @@ fn a_sync_that_ends_while_a_segment_is_rolled_does_not_roll_another() {
     let config = TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() };
     let mut rig = Rig::warm(config);
     let (mut stream, large) = (Stream::new(Acks::All), "x".repeat(40_000));
-    rig.produce(&stream, &large);
-    rig.run_all();
+    rig.produce_and_run(&stream, &large);
     assert_eq!(stream.outcomes(), [Ok(1)]);
     for number in 1..=5 {
         // One batch with a pending sync, and one that needs the next segment.
@@ -228,8 +225,7 @@ fn overdue() -> Rig {
     let sync_interval = Duration::from_secs(1);
     let config = TopicConfig { sync: Sync::Interval, sync_interval, ..TopicConfig::default() };
     let mut rig = Rig::new(config);
-    rig.produce(&Stream::new(Acks::All), "one");
-    rig.run_all();
+    rig.produce_and_run(&Stream::new(Acks::All), "one");
     assert_eq!(rig.shard.deadline(), Some(rig.now.time + sync_interval));
     rig.advance(sync_interval);
     rig.round([]);

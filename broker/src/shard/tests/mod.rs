@@ -156,8 +156,7 @@ impl Rig {
     fn warm(config: TopicConfig) -> Rig {
         let mut rig = Rig::new(config);
         let mut stream = Stream::new(Acks::All);
-        rig.produce(&stream, "first");
-        rig.run_all();
+        rig.produce_and_run(&stream, "first");
         assert_eq!(stream.outcomes(), [Ok(0)]);
         rig
     }
@@ -199,6 +198,18 @@ impl Rig {
 
     fn produce(&mut self, stream: &Stream, text: &str) {
         self.apply(self.request(stream, text));
+    }
+
+    fn produce_and_run(&mut self, stream: &Stream, text: &str) {
+        self.produce(stream, text);
+        self.run_all();
+    }
+
+    fn close(&mut self) -> Closed {
+        let (done, mut closed) = oneshot::channel();
+        self.apply(Event::Close { done });
+        self.run_all();
+        closed.try_recv().expect("the shard has closed")
     }
 
     /// Runs the pending task at index `at`, and feeds its result to the shard.

@@ -214,10 +214,7 @@ fn clean_stop_stores_a_producer_snapshot() {
     let stream = Stream::new(Acks::All);
     rig.round((0..10).map(|sequence| rig.numbered(&stream, 0, sequence)).collect::<Vec<_>>());
     rig.run_all();
-    let (done, mut closed) = oneshot::channel();
-    rig.apply(Event::Close { done });
-    rig.run_all();
-    assert_eq!(closed.try_recv().expect("closed").clean, 1);
+    assert_eq!(rig.close().clean, 1);
     let dir = store(&rig.disk).partition_dir(PARTITION);
     let (log, _) =
         Log::open(Arc::new(rig.disk.clone()), &dir, PARTITION, quire_storage::LogOptions::default())
@@ -266,10 +263,7 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
                 None => rig.run(0),
             }
         }
-        let (done, mut closed) = oneshot::channel();
-        rig.apply(Event::Close { done });
-        rig.run_all();
-        assert_eq!(closed.try_recv().expect("closed").clean, 1);
+        assert_eq!(rig.close().clean, 1);
         if is_dropped {
             // As the only replica, it recovers the records and producer state that the reset set aside.
             let mut alone = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(4));

@@ -31,8 +31,7 @@ fn filled() -> Rig {
     let mut rig = Rig::warm(config);
     let mut stream = Stream::new(Acks::All);
     for number in 1..=200 {
-        rig.produce(&stream, &"x".repeat(3_000));
-        rig.run_all();
+        rig.produce_and_run(&stream, &"x".repeat(3_000));
         assert_eq!(stream.outcomes(), [Ok(number)]);
     }
     rig

@@ -104,8 +104,7 @@ fn reported_suspect_leads_when_elected() {
 #[test]
 fn suspect_catches_up_to_the_leaders_high_watermark() {
     let mut rig = Rig::warm(interval());
-    rig.produce(&Stream::new(Acks::All), "no follower has this");
-    rig.run_all();
+    rig.produce_and_run(&Stream::new(Acks::All), "no follower has this");
     let mut rig = rig.after_power_loss_of(Survival::Everything);
     assert!(rig.shared.is_suspect());
     assert_eq!(rig.handle().reader().end_offset(), Offset(2), "all of it is there");
