@@ -1,7 +1,7 @@
 //! Writes replacement segments that no manifest lists yet, for compaction and for recovery after a failed
 //! sync.
 
-use std::io::{self, IoSlice};
+use std::io::IoSlice;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::{Offset, Timestamp};
 
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, create_fresh};
 use crate::index::SegmentIndex;
 use crate::jobs::Failure;
 use crate::manifest::{Sealed, SegmentEntry, SegmentFile, SegmentName};
@@ -132,14 +132,7 @@ impl Outputs {
 
     fn create(&self, name: SegmentName, is_compacted: bool) -> Result<Output, Failure> {
         let (disk, path) = (&self.options.disk, self.options.dir.join(name.file(SegmentFile::Log)));
-        let created = match disk.open(&path, OpenMode::CreateNew) {
-            // Left unlisted by a process that stopped, and recovery could not remove it.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                disk.remove(&path).and_then(|()| disk.open(&path, OpenMode::CreateNew))
-            }
-            created => created,
-        };
-        let file = created.map_err(Failure::of("creating a new segment"))?;
+        let file = create_fresh(&**disk, &path).map_err(Failure::of("creating a new segment"))?;
         Ok(Output {
             name,
             file,

@@ -11,7 +11,7 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 
-use crate::disk::{Disk, OpenMode};
+use crate::disk::{Disk, OpenMode, create_fresh};
 
 const HEADER_LEN: usize = 12;
 const CRC_LEN: usize = 4;
@@ -184,14 +184,7 @@ pub fn open(format: Format, bytes: &[u8]) -> Result<&[u8], LoadError> {
 }
 
 fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let file = match disk.open(path, OpenMode::CreateNew) {
-        // Left by an earlier crash.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            disk.remove(path)?;
-            disk.open(path, OpenMode::CreateNew)?
-        }
-        opened => opened?,
-    };
+    let file = create_fresh(disk, path)?;
     file.write_at(0, &[IoSlice::new(bytes)])?;
     file.sync_data()
 }

@@ -127,3 +127,13 @@ pub trait DiskFile: Debug + Send + Sync {
     /// be accessed. `None` if the file cannot be mapped, as on the simulated disk: read it instead.
     fn map(&self, len: u64) -> io::Result<Option<Mapping>>;
 }
+
+/// Creates an empty file at `path`. A file that a crash or a failed attempt left there is removed first.
+pub(crate) fn create_fresh(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+    match disk.open(path, OpenMode::CreateNew) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            disk.remove(path).and_then(|()| disk.open(path, OpenMode::CreateNew))
+        }
+        created => created,
+    }
+}

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use crate::aside::AsideFile;
 use crate::checkpoint::{self, Checkpoint};
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 use crate::epochs::EpochCache;
 use crate::error::CloseError;
 use crate::index::SegmentIndex;
@@ -455,10 +455,11 @@ impl JobContext {
         let name = SegmentName { base_offset: work.base_offset, serial: manifest.next_serial };
         manifest.next_serial += 1;
         manifest.segments.push(SegmentEntry { name, sealed: None, is_compacted: false });
-        let file = self.create_segment(name)?;
+        let path = self.dir.join(name.file(SegmentFile::Log));
+        let file = create_fresh(&*self.disk, &path).map_err(Failure::of("creating a segment"))?;
         let writable = self.prepare(&*file, 0, work.needed, work.end, work.is_zeroed).inspect_err(|_| {
             // No manifest lists the file yet, so recovery removes it if this fails.
-            let _ = self.disk.remove(&self.dir.join(name.file(SegmentFile::Log)));
+            let _ = self.disk.remove(&path);
         })?;
         // A manifest that lists a segment must not be durable before the segment's name is.
         self.disk.sync_dir(&self.dir).map_err(Failure::of_sync("syncing the log's directory"))?;
@@ -472,18 +473,6 @@ impl JobContext {
             })?;
         }
         Ok(MaintenanceDone::Rolled { manifest, name, file, writable })
-    }
-
-    fn create_segment(&self, name: SegmentName) -> Result<Arc<dyn DiskFile>, Failure> {
-        let path = self.dir.join(name.file(SegmentFile::Log));
-        let created = match self.disk.open(&path, OpenMode::CreateNew) {
-            // Left by an earlier attempt that hit a full disk.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                self.disk.remove(&path).and_then(|()| self.disk.open(&path, OpenMode::CreateNew))
-            }
-            created => created,
-        };
-        created.map_err(Failure::of("creating a segment"))
     }
 
     /// Replaces the manifest. A failure is retriable only if the old manifest is certainly still in place.

@@ -83,7 +83,7 @@ pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<Reco
             if let Some(rewrite) = rewrite {
                 rewrite.discard();
             }
-            scanned.map_err(OpenError::io("scanning", dir)).and_then(|_| ending.open_corrupt())
+            scanned.map_err(OpenError::io("scanning", dir)).and_then(|_| ending.open_unchanged())
         }
     }
 }
@@ -306,8 +306,8 @@ impl ScannedLog<'_> {
         open(self.opening, manifest)
     }
 
-    /// Leaves a corrupt log exactly as it is, so that the next open finds the same.
-    fn open_corrupt(mut self) -> Result<Recovered, OpenError> {
+    /// Opens the log without changing it, so that the next open finds the same.
+    fn open_unchanged(mut self) -> Result<Recovered, OpenError> {
         let tail = self.tail();
         let epochs = self.epochs(&tail)?;
         let segments = self.segments(false);
@@ -376,26 +376,13 @@ impl ScannedLog<'_> {
     }
 
     /// Opens the log unchanged and read-only.
-    fn open_read_only(mut self, failure: Failure) -> Result<Recovered, OpenError> {
+    fn open_read_only(self, failure: Failure) -> Result<Recovered, OpenError> {
         let Failure { operation, error, .. } = failure;
         let Some(shortage) = shortage_of(&error) else {
             return Err(OpenError::io(operation, self.opening.dir.as_path())(error));
         };
-        let (tail, durable) = (self.tail(), self.start.point);
-        let epochs = self.epochs(&tail)?;
-        let segments = self.segments(false);
-        Ok(Recovered {
-            shared: self.opening.share(segments, self.manifest.log_start, &tail),
-            manifest: self.manifest,
-            active: None,
-            tail,
-            durable,
-            epochs,
-            checkpoint: durable.next_offset,
-            directory: DirectoryState::InUse,
-            failure: Some(PoisonReason { operation, error: error.to_string(), shortage: Some(shortage) }),
-            report: self.report,
-        })
+        let failure = Some(PoisonReason { operation, error: error.to_string(), shortage: Some(shortage) });
+        Ok(Recovered { durable: self.start.point, failure, ..self.open_unchanged()? })
     }
 
     fn finish(mut self, on_disk: Option<Manifest>) -> Result<Recovered, OpenError> {
