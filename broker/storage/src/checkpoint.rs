@@ -16,9 +16,7 @@ use crate::disk::Disk;
 use crate::manifest::SEGMENT_LEN_MAX;
 use crate::small_file::{self, Format, LoadError};
 
-/// Name of the checkpoint in the partition's directory.
 pub const FILE_NAME: &str = "checkpoint";
-/// Name of the clean-shutdown marker in the partition's directory.
 pub const CLEAN_FILE_NAME: &str = "clean";
 
 const BODY_LEN: usize = 73;
@@ -91,7 +89,6 @@ impl Checkpoint {
         Ok(clean)
     }
 
-    /// Encodes the body of the file.
     pub fn encode(&self) -> [u8; BODY_LEN] {
         let mut out = [0; BODY_LEN];
         out[..4].copy_from_slice(&self.segment_serial.to_le_bytes());

@@ -14,7 +14,6 @@ const SEAL_LEN: u64 = (frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
 
 /// A source of a segment file's bytes.
 pub(crate) trait FrameBytes {
-    /// The error of a failed read.
     type Error;
 
     /// Reads `range`, or less if the file ends inside it.
@@ -24,10 +23,12 @@ pub(crate) trait FrameBytes {
 /// Why there is no next frame.
 #[derive(Debug)]
 pub(crate) enum WalkError<E> {
-    /// The read failed.
     Read(E),
     /// The bytes at this position are not an intact frame.
-    Frame { position: u64, error: FrameError },
+    Frame {
+        position: u64,
+        error: FrameError,
+    },
 }
 
 /// A frame's position, header and bytes.
@@ -85,7 +86,6 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         Ok(Some((position, header, bytes)))
     }
 
-    /// Moves to another position.
     pub(crate) fn seek(&mut self, position: u64) {
         self.position = position;
     }

@@ -34,7 +34,6 @@ const TIME_FORMAT: Format = Format {
 /// A frame that an index points to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IndexPoint {
-    /// Its base offset.
     pub offset: Offset,
     /// Where it begins in the segment's file (bytes).
     pub position: u64,
@@ -67,7 +66,6 @@ struct TimeEntry {
 }
 
 impl SegmentIndex {
-    /// Creates the index of an empty segment.
     pub fn new(base_offset: Offset) -> SegmentIndex {
         SegmentIndex { base_offset, offsets: Vec::new(), times: Vec::new(), max_timestamp: None }
     }
@@ -149,9 +147,6 @@ impl SegmentIndex {
     }
 
     /// Writes both files of a sealed segment, durably.
-    ///
-    /// # Errors
-    /// As [`small_file::replace`].
     pub fn store(&self, disk: &dyn Disk, dir: &Path, name: SegmentName, sealed: &Sealed) -> io::Result<()> {
         let (offsets, times) = self.encode(name, sealed);
         small_file::replace(disk, dir, &name.file(SegmentFile::OffsetIndex), OFFSET_FORMAT, &offsets)?;

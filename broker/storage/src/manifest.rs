@@ -13,7 +13,6 @@ use quire_protocol::{frame, limits};
 use crate::disk::Disk;
 use crate::small_file::{self, Format, LoadError, ReplaceError};
 
-/// Name of the file in the partition's directory.
 pub const FILE_NAME: &str = "manifest";
 /// The format version of the log's frames and indexes.
 const LOG_VERSION: u16 = 1;
@@ -39,7 +38,6 @@ const BODY_LEN_MAX: usize = HEAD_LEN + HORIZON_LEN + ENTRY_LEN * limits::SEGMENT
 /// A partition's log, segment by segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
-    /// The partition that the log belongs to.
     pub partition: TopicPartition,
     /// The first offset that may be read.
     pub log_start: Offset,
@@ -58,10 +56,8 @@ pub struct Compacted {
     pub next_horizon: Option<Timestamp>,
 }
 
-/// One segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentEntry {
-    /// The segment's base offset and serial.
     pub name: SegmentName,
     /// The segment's bounds; `None` while it is active.
     pub sealed: Option<Sealed>,
@@ -85,7 +81,6 @@ pub struct Sealed {
 /// The stem of a segment's file names: `<base offset>-<serial>`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SegmentName {
-    /// The offset of its first record.
     pub base_offset: Offset,
     /// Unique within the partition. Offsets can repeat after a truncation, serials cannot.
     pub serial: u32,
@@ -94,16 +89,12 @@ pub struct SegmentName {
 /// One of a segment's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum SegmentFile {
-    /// The frames.
     Log,
-    /// The offset index.
     OffsetIndex,
-    /// The time index.
     TimeIndex,
 }
 
 impl SegmentFile {
-    /// Every file of a segment.
     pub const ALL: [SegmentFile; 3] = [SegmentFile::Log, SegmentFile::OffsetIndex, SegmentFile::TimeIndex];
 
     fn extension(self) -> &'static str {
@@ -116,7 +107,6 @@ impl SegmentFile {
 }
 
 impl SegmentName {
-    /// The name of one of its files.
     pub fn file(self, file: SegmentFile) -> String {
         format!("{self}.{}", file.extension())
     }
@@ -155,15 +145,11 @@ impl Manifest {
         self.next_serial < u32::MAX
     }
 
-    /// Whether the manifest lists this segment.
     pub fn lists(&self, name: SegmentName) -> bool {
         self.segments.iter().any(|segment| segment.name == name)
     }
 
     /// Replaces the partition's manifest, durably.
-    ///
-    /// # Errors
-    /// As [`small_file::try_replace`].
     ///
     /// # Panics
     /// If the manifest contradicts itself.

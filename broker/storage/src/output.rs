@@ -46,7 +46,6 @@ pub(crate) struct Outputs {
     pub(crate) done: Vec<SegmentEntry>,
 }
 
-/// A segment being written.
 #[derive(Debug)]
 struct Output {
     name: SegmentName,
@@ -98,7 +97,6 @@ impl Outputs {
         Ok(true)
     }
 
-    /// Adds a frame.
     pub(crate) fn push(&mut self, frame: &FrameHeader, bytes: [Bytes; 2]) -> Result<(), Failure> {
         let current = self.current.as_mut().expect("a segment is open");
         current.index.note(frame, current.position(), self.options.index_interval);

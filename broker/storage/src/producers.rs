@@ -15,7 +15,6 @@ use quire_protocol::limits;
 use crate::disk::Disk;
 use crate::small_file::{self, Format, LoadError};
 
-/// Name of the file in the partition's directory.
 pub(crate) const FILE_NAME: &str = "producers";
 
 const HEAD_LEN: usize = 8;

@@ -18,7 +18,6 @@ use crate::index::SegmentIndex;
 use crate::manifest::{Sealed, SegmentEntry, SegmentFile, SegmentName};
 use crate::mmap::Mapping;
 
-/// A segment of a log.
 #[derive(Debug)]
 pub(crate) struct Segment {
     name: SegmentName,

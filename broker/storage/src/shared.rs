@@ -91,7 +91,6 @@ impl SharedLog {
         self.epochs.load_full()
     }
 
-    /// Publishes the leader epochs to readers.
     pub(crate) fn publish_epochs(&self, epochs: &EpochCache) {
         self.epochs.store(Arc::new(epochs.clone()));
     }
@@ -123,7 +122,6 @@ impl SharedLog {
         self.end.store(end.0, Ordering::Release);
     }
 
-    /// Adds a segment at the end.
     pub(crate) fn push_segment(&self, segment: Arc<Segment>) {
         let mut segments = self.segments().to_vec();
         segments.push(segment);
@@ -222,7 +220,6 @@ impl SharedLog {
     }
 }
 
-/// The offsets that bound a log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
     pub(crate) log_start: Offset,

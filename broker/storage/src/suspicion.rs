@@ -13,7 +13,6 @@ use std::sync::{Condvar, Mutex, PoisonError};
 use crate::disk::{Disk, OpenMode};
 use crate::small_file::{self, Format, LoadError};
 
-/// Name of the file in the partition's directory.
 pub(crate) const FILE_NAME: &str = "suspect";
 
 const FORMAT: Format = Format { magic: *b"QSUS", version: 1, body_len_max: 1 };
@@ -40,13 +39,10 @@ pub struct Suspicion {
 }
 
 impl Suspicion {
-    /// The last records may be missing.
     pub(crate) const UNCLEAN: Suspicion =
         Suspicion { is_unclean: true, has_lost_writes: false, is_damaged: false };
-    /// A sync failed.
     pub(crate) const LOST_WRITES: Suspicion =
         Suspicion { is_unclean: false, has_lost_writes: true, is_damaged: false };
-    /// Damage was found.
     pub(crate) const DAMAGED: Suspicion =
         Suspicion { is_unclean: false, has_lost_writes: false, is_damaged: true };
 

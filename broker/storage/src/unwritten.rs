@@ -22,7 +22,6 @@ const PREFIX: &str = "unwritten-";
 /// The name of every log's first segment.
 const FIRST_SEGMENT: SegmentName = SegmentName { base_offset: Offset::ZERO, serial: 0 };
 
-/// Name of the marker in the partition's directory.
 pub fn file_name(partition: TopicPartition) -> String {
     format!("{PREFIX}{partition}")
 }

@@ -48,10 +48,8 @@ impl Default for CompactionSettings {
     }
 }
 
-/// The compaction state of a log.
 #[derive(Debug, Default)]
 pub(super) struct Compacting {
-    /// A step is running.
     pub(super) is_running: bool,
     /// The compaction in progress must be abandoned.
     is_cancelled: bool,
@@ -86,7 +84,6 @@ impl Compacting {
     }
 }
 
-/// Which kind of copy is due.
 #[derive(Debug, Clone, Copy)]
 enum CopyKind {
     Compaction(CompactionSettings),

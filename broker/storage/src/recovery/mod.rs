@@ -152,7 +152,6 @@ impl DirectoryState {
 /// What to do if the directory holds no log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IfMissing {
-    /// Create one.
     Create,
     /// Fail, because the log is known to have existed.
     Fail,

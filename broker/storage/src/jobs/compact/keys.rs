@@ -9,7 +9,6 @@ use std::hash::{BuildHasher, BuildHasherDefault, Hash, Hasher, RandomState};
 use quire_protocol::batch::{BatchHeader, Compactable, KeyHasher};
 use quire_protocol::ids::Offset;
 
-/// The last offsets of keys.
 #[derive(Debug)]
 pub(super) struct OffsetMap {
     hasher: KeyHasher,

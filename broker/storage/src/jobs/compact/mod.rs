@@ -75,7 +75,6 @@ pub(crate) struct Plan {
     pub(crate) index_interval: u64,
 }
 
-/// An input segment.
 #[derive(Debug)]
 pub(crate) struct SourceSegment {
     pub(crate) segment: Arc<Segment>,
@@ -88,7 +87,6 @@ pub(crate) struct Compaction {
     plan: Plan,
     keys: OffsetMap,
     producers: Producers,
-    /// The read position.
     cursor: Cursor,
     /// The offset map covers the dirty records below this offset.
     mapped_to: Offset,

@@ -219,7 +219,6 @@ impl Log {
         self.maintenance.ages_checked_at_ms.replace(uptime_ms)
     }
 
-    /// Schedules sealing the active segment.
     pub(crate) fn seal_active(&mut self) {
         self.maintenance.due.insert(Due::Seal);
     }
