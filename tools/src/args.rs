@@ -1,4 +1,4 @@
-//! The command line as a whole: its commands in groups, and what every command takes.
+//! The top-level command line: subcommands and global options.
 
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
@@ -90,15 +90,15 @@ pub enum Command {
     ManPages(crate::man_pages::ManPagesArgs),
 }
 
-/// The command line with its help.
+/// Returns the clap command with its help pages.
 pub fn command() -> clap::Command {
     help::complete(Cli::command())
 }
 
-/// Commands that connect to no broker by a profile, and write none.
+/// Commands that neither read nor write a profile.
 const WITHOUT_PROFILE: &[&str] = &["demo", "broker", "health", "log", "completions", "man-pages"];
 
-/// Reads the process's arguments; ends the process on a usage error, `--help` or `--version`.
+/// Parses the process's arguments. Exits on a usage error, `--help` or `--version`.
 pub fn parse() -> Cli {
     let matches = command().get_matches();
     if let Some(name) = ignoring_profile(&matches) {
@@ -112,13 +112,13 @@ pub fn parse() -> Cli {
     Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
 
-/// The command that was told a profile on the command line and has no use for it. One in the environment is for others.
+/// Returns the command's name if it would ignore `--profile`. A profile in the environment is no error.
 fn ignoring_profile(matches: &ArgMatches) -> Option<&str> {
     let is_given = matches.value_source("profile") == Some(ValueSource::CommandLine);
     matches.subcommand_name().filter(|name| is_given && WITHOUT_PROFILE.contains(name))
 }
 
-/// The command that was given `--broker` and has no use for it.
+/// Returns the command's name if it would ignore `--broker`.
 fn ignoring_broker(matches: &ArgMatches) -> Option<&str> {
     let is_local = |name: &&str| WITHOUT_PROFILE.contains(name) || ["dev", "profile"].contains(name);
     matches.subcommand_name().filter(is_local).filter(|_| matches.contains_id("broker_address"))

@@ -1,4 +1,4 @@
-//! `quire broker`: a broker from a configuration file, for real.
+//! `quire broker`: runs a production broker.
 
 use std::convert::Infallible;
 use std::io::{IsTerminal, Read};
@@ -23,7 +23,7 @@ use crate::secret_file;
 
 /// The file in a data directory with the token for the second broker of a cluster.
 const JOIN_TOKEN: &str = "join-token";
-/// No token or secret is longer (bytes).
+/// The most bytes read from a token or secret file.
 const TOKEN_BYTES_MAX: u64 = 4096;
 
 /// Run a broker: a cluster of one, or one of several.
@@ -151,7 +151,7 @@ impl BrokerArgs {
         }
     }
 
-    /// Parsed here, because clap repeats a value that it refuses.
+    /// Parses the token here because clap would echo an invalid one in its error.
     fn token(&self) -> Result<JoinToken, Failure> {
         let (origin, text) = match (&self.token_file, &self.token) {
             (Some(file), _) => (file.display().to_string(), read_token(file)?),
@@ -184,15 +184,15 @@ fn read_secret(file: &Path) -> Result<String, Failure> {
     Ok(text.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Runs until SIGTERM or Ctrl-C, then drains.
+/// Runs the broker until SIGTERM or Ctrl-C, then drains it.
 ///
 /// # Errors
-/// If the configuration makes no sense, or the broker cannot start.
+/// If the configuration is invalid, or the broker cannot start.
 pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let config = args.config()?;
     if args.check {
         let checked = args.config.as_ref().map_or("the environment".into(), |file| file.to_string_lossy());
-        // No failure, because the broker starts all the same.
+        // Only a warning, because the broker would still start.
         output::note(&match quire_broker::traces::variables_error() {
             Some(why) => format!("warning: the broker would start, but export no traces: {why}"),
             None => format!("{checked}: fine"),
@@ -244,7 +244,8 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
 }
 
-/// Reports a slow start to the service manager, and asks it for more time: a restart would not recover logs or bring a quorum sooner.
+/// Reports a slow start to systemd and extends its timeout: a restart would not speed up recovery or the
+/// quorum.
 async fn report_start(progress: &StartProgress) -> Infallible {
     const INTERVAL: Duration = Duration::from_secs(2);
     const EXTENSION_MICROS: u32 = 30_000_000;
@@ -258,16 +259,16 @@ async fn report_start(progress: &StartProgress) -> Infallible {
     }
 }
 
-/// What comes is nothing to anybody, and a failure to read is an end as well.
+/// Discards standard input until it ends or a read fails.
 async fn end_of_input() {
     let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await;
 }
 
-/// The profile in a data directory, with which tools on this machine reach this broker and the others.
+/// The client profile in the data directory, with which local tools reach the cluster.
 struct KeptProfile {
     file: PathBuf,
     profile: Profile,
-    /// This broker's.
+    /// This broker's client address.
     address: String,
     addresses: ClientAddresses,
     written: Vec<HostPort>,
@@ -293,7 +294,7 @@ impl KeptProfile {
         embedded::keep_profile(&profile, &self.file);
     }
 
-    /// Writes it again whenever brokers come or go, forever.
+    /// Rewrites the file whenever the brokers' addresses change. Never returns.
     async fn keep(mut kept: KeptProfile) {
         loop {
             kept.written = kept.addresses.others_than(&kept.written).await;
@@ -302,7 +303,8 @@ impl KeptProfile {
     }
 }
 
-/// Says what the broker is and how clients reach it; for a new cluster also how the second broker joins, and keeps its token.
+/// Prints the broker's id and address. For a new cluster, also saves a join token and prints the join
+/// command.
 async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str) -> Result<(), Failure> {
     let id = broker.id();
     if !args.init && args.members.len() < 2 && broker.client_addresses().now().len() < 2 {
@@ -323,7 +325,7 @@ async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str
         Failure::failed(error.to_string()).hint("'quire cluster token' makes one once the cluster is healthy")
     })?;
     secret_file::write(&file, &format!("{token}\n"))?;
-    // Anything but a terminal is a log, and logs have more readers than secrets may have.
+    // Output that is not a terminal is probably logged, so it must not contain the token.
     let with = match std::io::stderr().is_terminal() {
         true => format!("--token {token}"),
         false => format!("--token-file {}", output::quoted(&file.to_string_lossy())),
@@ -336,7 +338,7 @@ async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str
     Ok(())
 }
 
-/// Nobody may be listening, which is no failure.
+/// Notifies systemd, if present. A failure is only logged.
 fn tell_service_manager(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify the service manager");

@@ -17,10 +17,10 @@ pub struct CompletionsArgs {
     shell: Shell,
 }
 
-/// Writes the script for this command line to standard output.
+/// Writes the completion script to standard output.
 ///
 /// # Errors
-/// If it can not be written.
+/// If the write fails.
 pub fn run(args: &CompletionsArgs, mut command: clap::Command) -> Result<Exit, Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut command, "quire", &mut script);

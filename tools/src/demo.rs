@@ -1,4 +1,4 @@
-//! `quire demo`: the main job on real events, from nothing to a checked result in a few seconds.
+//! `quire demo`: produces, consumes and replays sample data on a temporary broker, and checks the totals.
 
 use std::io::{BufRead, BufReader};
 use std::ops::Range;
@@ -21,11 +21,11 @@ use crate::flights::{self, Tally, Totals};
 use crate::progress::{self, Progress};
 use crate::record_input::{LineFormat, RecordInput};
 
-/// 11,045 departures of January 2013; `config/samples/README.md` says where they are from.
+/// 11,045 departures of January 2013; `config/samples/README.md` names the source.
 const SAMPLE: &[u8] = include_bytes!("demo/flights.ndjson.gz");
 const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 8;
-/// Records between two steps of the bars.
+/// The number of records between progress bar updates.
 const RECORDS_PER_STEP: u64 = 256;
 
 /// Produce, consume and replay 11,045 real departures on a throwaway broker.
@@ -35,10 +35,10 @@ pub struct DemoArgs {
     output: JsonArg,
 }
 
-/// Runs the demo. Wrong totals are a failure.
+/// Runs the demo.
 ///
 /// # Errors
-/// If any step fails, or the result is not what the sample adds up to.
+/// If a step fails, or the totals do not match the sample.
 pub async fn run(args: &DemoArgs) -> Result<Exit, Failure> {
     let mut stop = StopSignals::listen_to_all()?;
     let folder = embedded::temporary_folder()?;
@@ -53,7 +53,7 @@ pub async fn run(args: &DemoArgs) -> Result<Exit, Failure> {
     outcome
 }
 
-/// The sample's lines, decompressed.
+/// Returns the sample's lines, decompressed.
 pub fn sample() -> Box<dyn BufRead + Send> {
     Box::new(BufReader::new(GzDecoder::new(SAMPLE)))
 }
@@ -112,7 +112,7 @@ fn step(name: &str, text: &str) {
     output::note(&format!("{}{text}", Palette::stderr().bold(&format!("{name:<9}"))));
 }
 
-/// The line that stays when a bar is done.
+/// Prints the line that replaces a finished progress bar.
 fn step_done(name: &str, records: u64, took: Duration, remark: &str) {
     let expected = thousands(flights::SAMPLE.departures);
     let bar = Palette::stderr().good(&progress::full_bar()).into_owned();
@@ -180,7 +180,7 @@ async fn consume(client: &Client) -> Result<Consumed, Failure> {
 
 struct OneDay {
     departures: u64,
-    /// Every record's time lies in the day, and times never go back.
+    /// Whether all timestamps are within the day and never decrease.
     in_order: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Unclean elections on the command line: what each replica holds, and what would be lost.
+//! Plans, describes and runs unclean leader elections.
 
 use std::ops::Range;
 
@@ -9,15 +9,15 @@ use serde::Serialize;
 /// More ranges than this are counted and not listed.
 const RANGES_SHOWN: usize = 4;
 
-/// The unclean election of one partition, before it is made.
+/// A planned unclean election of one partition.
 pub struct Election {
     pub topic: String,
     pub partition: PartitionIndex,
-    /// `None` if the logs do not decide it.
+    /// `None` if the brokers cannot determine the outcome from the logs.
     plan: Option<ElectionPlan>,
 }
 
-/// The fields that `--json` has for an election. All are null if the logs do not decide it.
+/// An election in `--json` output. All fields are null if there is no plan.
 #[derive(Serialize)]
 pub struct ElectionJson<'a> {
     leader: Option<u32>,
@@ -40,7 +40,7 @@ struct RangeJson {
 }
 
 impl Election {
-    /// Has the brokers read the partition's logs.
+    /// Asks the brokers to read the partition's logs and plan the election.
     pub async fn plan(client: &Client, topic: &str, partition: PartitionIndex) -> Result<Election, Error> {
         let plan = client.admin().plan_unclean_election(topic, partition).await?;
         Ok(Election { topic: topic.to_owned(), partition, plan })
@@ -117,7 +117,7 @@ impl Election {
     }
 }
 
-/// How to save the records that this replica would delete when it follows the new leader.
+/// Explains how to save the records that this replica would truncate when it follows the new leader.
 fn warning(plan: &ElectionPlan, replica: &ElectionCandidate) -> Option<String> {
     let broker = replica.broker;
     if replica.error.is_some() {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// What is read of one departure's value.
+/// The fields of a departure record that the demo reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct Departure<'a> {
     /// The airline, two characters.
@@ -13,14 +13,14 @@ pub struct Departure<'a> {
     pub delay_min: i64,
 }
 
-/// Departures counted and their delays summed.
+/// A count of departures and their total delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tally {
-    /// How many departed.
+    /// The number of departures.
     pub departures: u64,
-    /// Their delays, summed (minutes; early ones count negative).
+    /// The total delay in minutes; early departures count as negative.
     pub delay_min: i64,
-    /// The latest of them (minutes).
+    /// The longest delay in minutes.
     pub delay_min_max: i64,
 }
 
@@ -77,12 +77,12 @@ impl Totals {
     }
 }
 
-/// Fewer departures than this say little about a carrier.
+/// Below this many departures, a carrier's mean is unreliable.
 const FEW_DEPARTURES: u64 = 20;
-/// A delay that is worth a word (minutes).
+/// The delay in minutes from which a flight counts as an outlier.
 const VERY_LATE_MIN: i64 = 180;
 
-/// What a reader should know before believing a mean: few departures, of which one decides.
+/// Returns a caveat if one outlier among few departures dominates the mean.
 pub fn remark(tally: Tally) -> Option<String> {
     let few = tally.departures < FEW_DEPARTURES;
     let one_decides = tally.delay_min_max >= VERY_LATE_MIN && tally.delay_min_max * 2 > tally.delay_min;
@@ -94,7 +94,7 @@ fn hours(minutes: i64) -> String {
     format!("{} h {} min", minutes / 60, minutes % 60)
 }
 
-/// What the sample, or the whole year, adds up to.
+/// The expected totals of a data set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct Expected {
     /// Departures.
@@ -111,7 +111,7 @@ pub const ONE_DAY_DEPARTURES: u64 = 908;
 pub const ONE_DAY: &str = "2013-01-08";
 
 impl Expected {
-    /// Whether `tally` is what was expected.
+    /// Returns whether `tally` matches these totals.
     pub fn is_met_by(&self, tally: Tally) -> bool {
         tally.departures == self.departures && tally.delay_min == self.delay_min
     }

@@ -1,9 +1,9 @@
-//! The pages of `--help`: the first one with its commands in groups, and the text below the options of each command.
+//! Lays out `--help`: the top-level page with grouped commands, and the text below each command's options.
 
 use clap::Command;
 use quire_command::output;
 
-/// Where help goes to no terminal.
+/// The width if the output is not a terminal.
 const WIDTH_DEFAULT: usize = 100;
 /// Longer lines are hard to read.
 const WIDTH_MAX: usize = 110;
@@ -35,10 +35,10 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Proof", &["drill", "bench", "log"]),
 ];
 
-/// clap's own page, without the text below the options: clap would break the lines of examples, which are there to be copied.
+/// clap's template without the after-help text, because clap would wrap examples that users copy.
 const TEMPLATE: &str = "{before-help}{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}\n\n";
 
-/// The command line with pages that fit the terminal.
+/// Adds help pages that fit the terminal's width.
 pub fn complete(command: Command) -> Command {
     let width = output::line_width().unwrap_or(WIDTH_DEFAULT).min(WIDTH_MAX);
     let first_page = first_page(&command, width);
@@ -76,7 +76,7 @@ fn first_page(command: &Command, width: usize) -> String {
     page
 }
 
-/// The text with its paragraphs in lines of this width. Lines that begin with a space are examples, and stay as they are.
+/// Wraps paragraphs to `width`. Lines that start with a space are examples and stay unchanged.
 fn filled(text: &str, width: usize) -> String {
     let mut lines = Vec::new();
     let mut paragraph = String::new();
@@ -93,7 +93,7 @@ fn filled(text: &str, width: usize) -> String {
     lines.join("\n")
 }
 
-/// The words of a text in lines of this width; a longer word has a line for itself.
+/// Wraps words to `width`. A longer word gets its own line.
 fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(filled(text, 100).lines().next(), Some("One two three four five."));
     }
 
-    /// Every line of every page is there, whatever braces an example has.
+    /// Braces in an example must not be read as template tags.
     #[test]
     fn pages_have_their_text_below_the_options() {
         fn check(command: &mut Command) {

@@ -1,17 +1,17 @@
-//! What an input is by its first bytes, where that is not lines of text, and how lines are made of it.
+//! Detects non-text input by its first bytes, and suggests a command that converts it to lines.
 
 use std::path::{Path, PathBuf};
 
 use quire_command::output;
 
-/// An input that has to go through another program first.
+/// An input format that another program must convert first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Foreign {
-    /// What it is, after "it is".
+    /// The format's description, worded to follow "it is".
     pub what: &'static str,
-    /// The program that makes text of a file named behind it; `None` where none is common.
+    /// The command that converts a named file, if a common one exists.
     of_file: Option<&'static str>,
-    /// The same of its standard input.
+    /// The command that converts standard input.
     of_pipe: Option<&'static str>,
 }
 
@@ -27,7 +27,7 @@ const fn document(what: &'static str) -> Foreign {
     Foreign { what, of_file: None, of_pipe: None }
 }
 
-/// How inputs begin that are not text. Longer beginnings stand before shorter ones.
+/// Magic numbers of non-text formats. Longer ones precede their prefixes.
 const BEGINNINGS: &[(&[u8], Foreign)] = &[
     (b"\xfd7zXZ\0", filter("compressed with xz", "xzcat")),
     (b"\x5d\0\0", filter("compressed with lzma", "xzcat")),
@@ -52,13 +52,13 @@ const BEGINNINGS: &[(&[u8], Foreign)] = &[
     (b"\xfe\xff", filter("text in UTF-16, not UTF-8", "iconv -f UTF-16 -t UTF-8")),
 ];
 const TAR_MAGIC_AT: usize = 257;
-/// Looked at for text in UTF-16 without a mark (bytes).
+/// The number of bytes examined to detect UTF-16 without a byte-order mark.
 const SAMPLE_BYTES: usize = 1024;
 
 impl Foreign {
-    /// What these first bytes begin; `None` where they may be lines, in whatever 8-bit encoding.
+    /// Detects the format from the first bytes. Returns `None` if they may be text in an 8-bit encoding.
     pub fn of_bytes(head: &[u8]) -> Option<Foreign> {
-        // The first two letters could begin a text, the rest could not.
+        // Text could start with "BZh", so check the block magic too.
         if head.starts_with(b"BZh") && head.get(4..10) == Some(b"1AY&SY") {
             return Some(filter("compressed with bzip2", "bzcat"));
         }
@@ -70,7 +70,7 @@ impl Foreign {
     }
 }
 
-/// Text in UTF-16 without a byte-order mark. Where most of it is ASCII, every second byte is zero.
+/// Detects UTF-16 without a byte-order mark. In mostly ASCII text, every second byte is zero.
 fn unmarked_utf16(head: &[u8]) -> Option<Foreign> {
     let units = head.len().min(SAMPLE_BYTES) / 2;
     let zeros = |at: usize| head.iter().skip(at).step_by(2).take(units).filter(|byte| **byte == 0).count();
@@ -83,7 +83,7 @@ fn unmarked_utf16(head: &[u8]) -> Option<Foreign> {
     is_big_endian.then_some(filter("text in UTF-16, not UTF-8", "iconv -f UTF-16BE -t UTF-8"))
 }
 
-/// Scripts other than Latin have few zero bytes. They are printable lines as UTF-16, and not printable as UTF-8.
+/// Detects non-Latin UTF-16, which has few zero bytes: it is printable as UTF-16 but not as UTF-8.
 fn has_utf16_lines(sample: &[u8], unit: fn([u8; 2]) -> u16) -> bool {
     let is_printable = |c: char| c != char::REPLACEMENT_CHARACTER && (c.is_whitespace() || !c.is_control());
     let units: Vec<_> = sample.as_chunks().0.iter().copied().map(unit).collect();
@@ -92,19 +92,19 @@ fn has_utf16_lines(sample: &[u8], unit: fn([u8; 2]) -> u16) -> bool {
         && !narrow.chars().all(|c| c == '\0' || is_printable(c))
 }
 
-/// The command line that reads an input, to show it again with another program in front.
+/// The user's command line, kept so that hints can repeat it behind a converter.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Invocation {
     /// The file; `None` is standard input.
     pub path: Option<PathBuf>,
-    /// The command without the file and what its lines are.
+    /// The command without `--file` and `--input`.
     pub command: String,
-    /// What its lines are: `--input ndjson`, or nothing.
+    /// The `--input` flag with its value, or empty.
     pub input: String,
 }
 
 impl Invocation {
-    /// The command line as it was typed, without the file that it reads.
+    /// Splits the typed command line into its file, its input format and the rest.
     pub fn typed(path: Option<&Path>, words: impl IntoIterator<Item = String>) -> Invocation {
         let mut typed = Invocation {
             path: path.filter(|path| *path != Path::new("-")).map(Path::to_owned),
@@ -130,9 +130,9 @@ impl Invocation {
         typed
     }
 
-    /// `xzcat app.log.xz | quire produce flights`
+    /// Returns the command with `program` piped in: `xzcat app.log.xz | quire produce flights`.
     pub fn through(&self, program: &str) -> String {
-        // Of these programs only tr reads no file that is named.
+        // `tr` takes no file argument.
         let redirect = if program.starts_with("tr ") { "< " } else { "" };
         let before = match &self.path {
             Some(path) => format!("{program} {redirect}{}", output::quoted(&path.display().to_string())),
@@ -141,14 +141,14 @@ impl Invocation {
         format!("{before} | {}{}", self.command, self.input)
     }
 
-    /// `quire produce flights --file own.ndjson --input lines`
+    /// Returns the command with its format replaced: `quire produce flights --file own.ndjson --input lines`.
     pub fn as_lines(&self) -> String {
         let path = self.path.as_ref().map(|path| output::quoted(&path.display().to_string()));
         let file = path.map(|path| format!(" --file {path}")).unwrap_or_default();
         format!("{}{file} --input lines", self.command)
     }
 
-    /// What to do with an input that is no text, after `unpacked` took off what it was compressed with.
+    /// Suggests how to convert a non-text input. `unpacked` is the decompressor to run first, if any.
     pub fn advice(&self, foreign: Foreign, unpacked: Option<&str>) -> String {
         let program = match (unpacked, &self.path) {
             (None, Some(_)) => foreign.of_file.map(str::to_owned),
@@ -166,7 +166,7 @@ impl Invocation {
     }
 }
 
-/// A word of a command line for the shell. Flags need no quotes, as names that look like one do.
+/// Quotes a word for the shell. Unlike `output::quoted`, it leaves flags unquoted.
 fn quoted_word(word: &str) -> String {
     let flag = word.trim_start_matches('-');
     if !flag.is_empty() && output::quoted(flag) == flag { word.to_owned() } else { output::quoted(word) }

@@ -1,7 +1,7 @@
-//! Where records come from: standard input or a file, plain, gzip or zstd.
+//! Opens the input of `quire produce`: standard input or a file, plain, gzip or zstd.
 //!
-//! The first bytes decide which, so that a pipe works like a file; a name that says otherwise is an error and no
-//! guess. Bytes are counted as they are stored, which is what a file's length can be compared with.
+//! The first bytes determine the compression, so pipes work like files; a contradicting file extension is an
+//! error. Progress counts compressed bytes, to match the file's length.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -19,22 +19,21 @@ const ZSTD_MAGIC: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 
 /// An opened input.
 pub struct InputSource {
-    /// What errors call it: the path, or "standard input".
+    /// The name in error messages: the path, or "standard input".
     pub name: String,
-    /// Its length as stored, where it is known (bytes).
+    /// The length in bytes before decompression, if known.
     pub stored_bytes: Option<u64>,
     /// Stored bytes read so far.
     pub stored_bytes_read: Arc<AtomicU64>,
-    /// What it holds, decompressed.
+    /// The decompressed contents.
     pub reader: Box<dyn BufRead + Send>,
 }
 
 impl InputSource {
-    /// Opens the file, or standard input if there is none. Waits for the first bytes.
+    /// Opens the file, or standard input if there is none, and waits for the first bytes.
     ///
     /// # Errors
-    /// If it can not be read, is no text, or its name promises a compression that its bytes are not. `invocation` is the
-    /// command line that such an error shows again.
+    /// If the input is unreadable, is not text, or contradicts its file extension.
     pub fn open(invocation: &Invocation) -> Result<InputSource, Failure> {
         let origin = |path, stored_bytes| Origin { path, stored_bytes, invocation: invocation.clone() };
         match invocation.path.as_deref() {
@@ -79,8 +78,8 @@ impl InputSource {
     }
 }
 
-/// The same bytes, of which the first read has enough to recognise the input: a pipe may deliver them one by one. No record
-/// waits for this, because it ends with the first line.
+/// Buffers enough bytes to detect the format, since a pipe may deliver them one by one. Stops at the first
+/// newline, so it delays no record.
 fn with_whole_head(mut input: impl Read) -> io::Result<impl Read> {
     const HEAD_BYTES: usize = 512;
     let (mut head, mut length) = (vec![0; BUFFER_BYTES], 0);
@@ -120,7 +119,7 @@ impl Origin {
         Failure::file(Path::new(&self.name()), error)
     }
 
-    /// Pieces of an archive would become records.
+    /// Rejects non-text input, whose fragments would otherwise become records.
     fn check_text(&self, unpacked: Compression, head: &[u8]) -> Result<(), Failure> {
         let Some(foreign) = Foreign::of_bytes(head) else { return Ok(()) };
         let unpacked = match unpacked {
@@ -171,12 +170,12 @@ impl Compression {
     }
 }
 
-/// Whether a zstd frame comes first that only says something about the next ones.
+/// Returns whether the input starts with a zstd skippable frame.
 fn is_skippable(head: &[u8]) -> bool {
     head.first().is_some_and(|first| first & 0xf0 == 0x50) && head.get(1..4) == Some(&[0x2a, 0x4d, 0x18])
 }
 
-/// Counts what passes through.
+/// A reader that counts the bytes read.
 struct Counted<R> {
     inner: R,
     bytes: Arc<AtomicU64>,
@@ -239,7 +238,7 @@ mod tests {
     #[test]
     fn every_compression_gives_the_same_text_whatever_the_name() {
         let zstd = zstd::encode_all(TEXT, 1).expect("memory takes it");
-        // A frame of four bytes that says something about the next one.
+        // A skippable frame with four bytes of payload.
         let parallel = [b"\x50\x2a\x4d\x18\x04\0\0\0\x41\0\0\0".to_vec(), zstd.clone()].concat();
         let two_members = [gzip(b"one\n"), gzip(b"two\n")].concat();
         for (name, bytes) in [

@@ -1,7 +1,7 @@
 //! The `quire` command: one binary that is the broker, the client and the offline inspector.
 //!
-//! [`args`] is the command line; each command family has a file of its own. What commands answer goes to standard
-//! output, everything else to standard error ([`output`]); how they fail is [`failure`].
+//! [`args`] defines the command line, and each subcommand has its own module. Results go to standard output,
+//! everything else to standard error ([`output`]). [`failure`] defines errors and exit codes.
 #![forbid(unsafe_code)]
 
 pub mod args;
@@ -48,7 +48,7 @@ use args::{Cli, Command};
 use choice::Choice;
 use failure::{Exit, Failure};
 
-/// Does what the command line says, and says how it went.
+/// Runs the command and returns its exit code.
 pub fn run(cli: Cli) -> Exit {
     logging::start(&cli);
     let outcome = match cli.command {
@@ -97,13 +97,13 @@ fn block_on(work: impl Future<Output = Result<Exit, Failure>>) -> Result<Exit, F
         .build()
         .map_err(|error| Failure::failed(format!("cannot start worker threads: {error}")))?;
     let outcome = runtime.block_on(work);
-    // A read of standard input cannot be called back; the process ends without waiting for it.
+    // A read of standard input cannot be cancelled, so exit without waiting for it.
     runtime.shutdown_background();
     outcome
 }
 
-/// Half of the processors: a broker's shards have threads of their own, and a connection that moves between threads
-/// leaves its data in the wrong cache.
+/// Uses half of the processors: shards have their own threads, and connections that migrate lose cache
+/// locality.
 fn network_threads() -> usize {
     let processors = std::thread::available_parallelism().map_or(1, std::num::NonZeroUsize::get);
     processors.div_ceil(2)

@@ -1,4 +1,4 @@
-//! What libraries report on standard error: warnings, more with `-v`; a broker says what it does from the start.
+//! Logging to standard error. The default level is `warn`, or `info` for a broker; `-v` raises it.
 
 use std::io::IsTerminal;
 
@@ -7,14 +7,14 @@ use tracing_subscriber::EnvFilter;
 
 use crate::args::{Cli, Command};
 
-/// Starts logging to standard error as the command line and `RUST_LOG` say.
+/// Starts logging at the level that `RUST_LOG` or the command line selects.
 pub fn start(cli: &Cli) {
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(default_level(cli)));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal() && output::Palette::stderr() != output::Palette::PLAIN);
-    // Starting fails only if the process has a subscriber already, which then is the one to keep.
+    // This fails only if a subscriber is already installed, which is then kept.
     let _ = match &cli.command {
         Command::Broker(args) if args.log_json => builder.json().try_init(),
         _ => builder.with_target(cli.common.verbose > 0).try_init(),
@@ -25,7 +25,7 @@ fn default_level(cli: &Cli) -> &'static str {
     let is_broker = matches!(cli.command, Command::Broker(_));
     match cli.common.verbose {
         0 if is_broker => "info,openraft=off",
-        // With the lines that end a warning or an error.
+        // Also log when a warning or an error is resolved.
         0 if matches!(cli.command, Command::Dev(_)) => "warn,openraft=off,quire_broker::findings=info",
         0 => "warn,openraft=off",
         1 if is_broker => "debug,quinn=info,rustls=info,openraft=warn",

@@ -3,8 +3,8 @@
 
 use std::process::ExitCode;
 
-/// Batches and datagrams come and go by the hundred kilobytes: the system's allocator gives such memory back to the
-/// kernel and faults it in again, for a sixth of the time of a stream.
+/// The system allocator returns large batch buffers to the kernel and faults them in again, which costs a
+/// sixth of streaming time.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! What keeps `quire produce` waiting: told once for each cause, and that it goes on.
+//! Reports why `quire produce` is stalled, once per cause, and when it resumes.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -7,11 +7,11 @@ use quire_client::{Error, ErrorCode, Obstacle, Producer};
 use quire_command::connect;
 use quire_command::output::counted;
 
-/// So long something may stand in the way without a word: a leader is elected in less.
+/// Shorter stalls are not reported: a leader election takes less.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Looks a few times a second what stands in the way, and tells.
+/// Polls the producer's obstacles and passes each new message to `report`.
 pub async fn watch(producer: &Producer, tell: impl Fn(&str)) -> Infallible {
     let mut told = Told::default();
     loop {
@@ -20,7 +20,7 @@ pub async fn watch(producer: &Producer, tell: impl Fn(&str)) -> Infallible {
     }
 }
 
-/// What obstacles have in common.
+/// The key by which obstacles are grouped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Answer(ErrorCode),
@@ -38,14 +38,14 @@ impl Cause {
     }
 }
 
-/// What the user knows.
+/// The causes already reported to the user.
 #[derive(Debug, Default)]
 struct Told {
     causes: Vec<Cause>,
 }
 
 impl Told {
-    /// What is to be told now.
+    /// Returns messages for new causes, or one message when the stall ends.
     fn look(&mut self, obstacles: &[Obstacle], now: Instant) -> Vec<String> {
         if obstacles.is_empty() && !self.causes.is_empty() {
             self.causes.clear();

@@ -1,5 +1,4 @@
-//! Standard output for a reader that takes its time: no write keeps the process from being stopped, and which records are out is
-//! known.
+//! Interruptible standard output that tracks which records were written, even if the reader is slow.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -11,47 +10,44 @@ use rustix::io::Errno;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-/// What a pipe that has any room takes without blocking (bytes): `PIPE_BUF`.
+/// `PIPE_BUF`: the number of bytes that a writable pipe accepts without blocking.
 const PIECE_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
-/// With so much it is let out (bytes): one piece, unless records are large, after which everything is out or nothing.
+/// The flush threshold. Unless records are large, a flush is then one atomic write.
 const ENOUGH_BYTES: usize = PIECE_BYTES / 2;
-/// How long the rest of a record that is out in part has once the process is to stop.
+/// How long to wait for room to finish a partly written record after a stop signal.
 const REST_TIME_MAX: Duration = Duration::from_secs(1);
-/// How long a thread waits for a reader that takes its time, before it looks whether anybody still wants to know.
+/// The timeout of one blocking poll, so that its thread ends soon after cancellation.
 const WAIT_TIME: Duration = Duration::from_millis(100);
 
-/// Records on their way to standard output.
+/// A buffer of records for standard output.
 #[derive(Debug, Default)]
 pub struct Outlet {
     pending: Pending,
 }
 
 impl Outlet {
-    /// What was written up to here is a record.
+    /// Marks the end of a record.
     pub fn end_record(&mut self) {
         self.pending.ends.push_back(self.pending.bytes.len());
     }
 
-    /// Records that are not out yet, or not wholly.
+    /// Returns the number of records not yet fully written.
     pub fn waiting(&self) -> u64 {
         self.pending.ends.len() as u64
     }
 
-    /// Whether there is enough to be let out.
+    /// Returns whether the buffer should be drained.
     pub fn is_full(&self) -> bool {
         self.pending.bytes.len() >= ENOUGH_BYTES
     }
 
-    /// Whether whoever reads has to read on before more can be let out.
+    /// Returns whether a write to standard output would block.
     pub fn would_block(&self) -> bool {
         !has_room(Duration::ZERO)
     }
 
-    /// Writes everything, unless the process is to stop before: then `false`, and records stay behind whole, but for one that
-    /// its reader does not take the rest of.
-    ///
-    /// # Errors
-    /// If nobody reads any more, or the system refuses.
+    /// Writes the whole buffer, or returns `false` on a stop signal. A partly written record is finished
+    /// first, unless the reader stalls.
     pub async fn let_out(&mut self, stop: &mut StopSignals) -> io::Result<bool> {
         while !self.pending.is_empty() {
             let is_stopped = tokio::select! {
@@ -85,14 +81,14 @@ impl Write for Outlet {
         Ok(bytes.len())
     }
 
-    /// Nothing: [`Outlet::let_out`] does.
+    /// Does nothing; use [`Outlet::let_out`].
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// Returns once a piece can be written, or writing it shows why not. The descriptor is others' too, and stays blocking: a thread
-/// waits for it.
+/// Waits until a write would not block. Polls on a thread, because the descriptor is shared and must stay
+/// blocking.
 async fn room() {
     while !has_room(Duration::ZERO) {
         if !matches!(spawn_blocking(|| has_room(WAIT_TIME)).await, Ok(false)) {
@@ -101,7 +97,7 @@ async fn room() {
     }
 }
 
-/// Whether a piece can be written, or can be after this time. A file always has room.
+/// Returns whether standard output becomes writable within `wait`. A file always is.
 fn has_room(wait: Duration) -> bool {
     let stdout = io::stdout();
     let mut watched = [PollFd::new(&stdout, PollFlags::OUT)];
@@ -109,15 +105,15 @@ fn has_room(wait: Duration) -> bool {
     poll(&mut watched, Some(&wait)).map_or_else(|error| error != Errno::INTR, |ready| ready > 0)
 }
 
-/// Bytes of records, and where each of these ends.
+/// Buffered bytes and their record boundaries.
 #[derive(Debug, Default)]
 struct Pending {
     bytes: Vec<u8>,
-    /// So many of them are out.
+    /// The number of bytes written.
     done: usize,
-    /// Of the records that are not out wholly.
+    /// The end positions of records not yet fully written.
     ends: VecDeque<usize>,
-    /// The last record that is out ends here.
+    /// The end position of the last fully written record.
     out_to: usize,
 }
 
@@ -130,7 +126,7 @@ impl Pending {
         self.done == self.out_to
     }
 
-    /// What is written next: as many whole records as fit, or a part of one that does not.
+    /// Returns the next chunk: as many whole records as fit, or part of an oversized one.
     fn piece(&self) -> &[u8] {
         let most = self.done + PIECE_BYTES;
         let whole = self.ends.iter().copied().take_while(|end| *end <= most).last();

@@ -1,4 +1,4 @@
-//! `quire ping`: whether brokers are there, and how far.
+//! `quire ping`: measures the connect time and round trip to each broker.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,6 @@ use tokio::time::timeout;
 
 /// Requests to each broker; the fastest counts.
 const ROUNDS: usize = 5;
-/// A broker that takes longer does not answer.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Ask every broker of the cluster for an answer.
@@ -25,16 +24,15 @@ pub struct PingArgs {
     output: JsonArg,
 }
 
-/// How long a broker took.
 struct Times {
     connect: Duration,
     round_trip: Duration,
 }
 
-/// Asks each broker that the profile's brokers know, at the address that they have for it.
+/// Pings every broker at its advertised address.
 ///
 /// # Errors
-/// If one of them does not answer.
+/// If any broker does not respond.
 pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
     let profile = choice.load()?;
     let client = connect::open(choice, &profile).await?;

@@ -1,4 +1,4 @@
-//! Positions, the same everywhere a command takes one: the client's, with an answer for slips of the finger.
+//! Parses log positions on the command line, with suggestions for typos.
 
 use std::str::FromStr;
 
@@ -6,20 +6,20 @@ use quire_client::{Offset, Position, moment};
 use quire_command::failure::Failure;
 use quire_command::time;
 
-/// A position from the command line. Ages count back from when the command line was read.
+/// A position from the command line. Ages are relative to the time of parsing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PositionArg(pub Position);
 
-/// A text that is no position.
+/// An invalid position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PositionError {
-    /// Close to a known word.
+    /// A typo of a known keyword.
     #[error("not a position; did you mean \"{0}\"?")]
     DidYouMean(&'static str),
-    /// It begins like a date but is none.
+    /// A malformed date or time.
     #[error("not a time; write 2013-06-13, 2013-06-13T08:00Z or 2013-06-13T08:00:00+02:00")]
     BadTime,
-    /// Nothing that is known.
+    /// Any other text.
     #[error(
         "use beginning, end, an offset (18422), -100 (the last hundred records of each partition), \
          a time (2013-06-13T08:00Z; UTC unless it says otherwise), a date (2013-06-13) or an age (2h, 2h ago)"
@@ -41,10 +41,10 @@ impl FromStr for PositionArg {
     }
 }
 
-/// Refuses an offset that reads as a time where no partition has it: `20130613` would be the end of each of them.
+/// Rejects an offset that looks like a time, such as `20130613`, if no partition reaches it.
 ///
 /// # Errors
-/// With that time, as it is to be written.
+/// A usage error that shows how to write that time.
 pub fn refuse_time_in_digits(
     position: Position,
     is_reached: impl FnOnce(Offset) -> bool,
@@ -59,10 +59,10 @@ pub fn refuse_time_in_digits(
     }
 }
 
-/// Refuses `--until` before `--from`.
+/// Rejects `--until` before `--from`.
 ///
 /// # Errors
-/// If that is so whatever the topic holds.
+/// If the range is reversed regardless of the topic's contents.
 pub fn refuse_reversed(from: PositionArg, until: Option<PositionArg>) -> Result<(), Failure> {
     let is_reversed = match (from.0, until.map(|until| until.0)) {
         (Position::Offset(from), Some(Position::Offset(until))) => until < from,
@@ -83,7 +83,7 @@ fn begins_like_a_date(text: &str) -> bool {
         && text.as_bytes().get(4) == Some(&b'-')
 }
 
-/// Words that other tools use, and slips of the finger.
+/// Suggests a keyword for a typo, or for another tool's synonym.
 fn nearest_word(text: &str) -> Option<&'static str> {
     match text.to_ascii_lowercase().as_str() {
         "first" => return Some("beginning"),

@@ -1,4 +1,4 @@
-//! `quire profile`: the clusters that this user can reach. Nothing here connects, and nothing prints a key.
+//! `quire profile`: manages connection profiles. It never connects to a broker or prints a key.
 
 use std::path::PathBuf;
 

@@ -1,24 +1,24 @@
-//! Progress of long work, on standard error and only where it is a terminal.
+//! Progress bars on standard error, shown only on a terminal.
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quire_command::output;
 
-/// Work shorter than this shows nothing.
+/// The bar's message appears only after this time.
 const PATIENCE: Duration = Duration::from_millis(400);
 const TICKS_PER_SECOND: u8 = 10;
-/// Width of the demo's bars, drawn and written alike (characters).
+/// The width of the demo's bars, in characters.
 const BAR_WIDTH: usize = 20;
 
-/// A bar that vanishes when the work is done. Clones are one bar.
+/// A progress bar that disappears when the work is done. Clones share the bar.
 #[derive(Clone)]
 pub struct Progress {
     bar: ProgressBar,
 }
 
 impl Progress {
-    /// Counts `noun` up to `total`, with the step's name in front.
+    /// Creates a bar labelled `name` that counts up to `total`.
     pub fn counting(name: &str, total: u64) -> Progress {
         let bar = new_bar(Some(total));
         let template =
@@ -28,7 +28,7 @@ impl Progress {
         Progress { bar }
     }
 
-    /// Follows an input of `total` stored bytes; of unknown length without it.
+    /// Creates a bar for an input of `total` bytes, or a spinner if the length is unknown.
     pub fn reading(total: Option<u64>) -> Progress {
         let bar = new_bar(total);
         bar.set_style(style(match total {
@@ -38,12 +38,12 @@ impl Progress {
         Progress { bar }
     }
 
-    /// Shows how far it has come.
+    /// Sets the position.
     pub fn at(&self, position: u64) {
         self.bar.set_position(position);
     }
 
-    /// Shows how far it has come and a word more.
+    /// Sets the position and the message.
     pub fn at_with(&self, position: u64, message: impl FnOnce() -> String) {
         self.bar.set_position(position);
         if !self.bar.is_hidden() && self.bar.elapsed() > PATIENCE {
@@ -56,19 +56,19 @@ impl Progress {
         self.bar.suspend(|| output::note(text));
     }
 
-    /// Takes it off the screen.
+    /// Removes the bar from the screen.
     pub fn clear(&self) {
         self.bar.finish_and_clear();
     }
 }
 
-/// The full bar that stays on the page when a step of the demo is done.
+/// Returns the full bar that the demo prints after a finished step.
 pub fn full_bar() -> String {
     "━".repeat(BAR_WIDTH)
 }
 
 fn new_bar(total: Option<u64>) -> ProgressBar {
-    // Not drawn at all where standard error is no terminal; indicatif looks by itself.
+    // indicatif hides the bar if standard error is not a terminal.
     ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr_with_hz(TICKS_PER_SECOND))
 }
 

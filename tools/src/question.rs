@@ -1,11 +1,11 @@
-//! Questions before something is deleted or reset: asked in a terminal only.
+//! Confirmation prompts for destructive commands, shown only on a terminal.
 
 use std::io::{self, BufRead, IsTerminal};
 
 use quire_command::failure::Failure;
 use quire_command::output;
 
-/// Whether somebody can answer.
+/// Returns whether standard input and standard error are terminals.
 pub fn can_be_asked() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
@@ -21,15 +21,12 @@ pub fn ask(question: &str) -> bool {
     read.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
-/// As [`ask`], where somebody can answer. In a script the answer is yes: commands that ask this way did not ask before.
+/// Like [`ask`], but returns true without a terminal, so that existing scripts keep working.
 pub fn is_confirmed(question: &str) -> bool {
     !can_be_asked() || ask(question)
 }
 
-/// As [`ask`]; in a script, `--yes` is needed. `what` is what did not happen if the answer is no.
-///
-/// # Errors
-/// If the answer is no, or nobody can be asked.
+/// Fails unless the user confirms on a terminal; scripts need `--yes`. The error starts with `what`.
 pub fn agree(question: &str, what: &str) -> Result<(), Failure> {
     if !can_be_asked() {
         return Err(Failure::failed(format!("{what}: there is no terminal to ask on"))

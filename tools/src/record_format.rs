@@ -1,4 +1,4 @@
-//! How consumed records are written: a template with kcat's letters, or one JSON object a line.
+//! Formats consumed records with a kcat-style template, or as one JSON object per line.
 
 use std::io::{self, Write};
 use std::str::FromStr;
@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::ser::{SerializeSeq, Serializer};
 use serde_json::value::RawValue;
 
-/// What there is to show of one record.
+/// A borrowed view of a record, for formatting.
 #[derive(Debug, Clone, Copy)]
 pub struct Shown<'a> {
     /// The topic's name.
@@ -46,21 +46,21 @@ enum Piece {
     Headers,
 }
 
-/// A `--format` that means nothing.
+/// An invalid `--format`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
-    /// A letter without a meaning.
+    /// An unknown `%` placeholder.
     #[error(
         "%{0} means nothing; use %t topic, %p partition, %o offset, %T timestamp (ms), %k key, %s value, %h headers, %% for a percent sign"
     )]
     UnknownField(char),
-    /// Text alone, the same for every record.
+    /// The template has no placeholder.
     #[error("it shows nothing of a record; use --json for JSON, or fields such as %k and %s: '%k %s\\n'")]
     NoField,
-    /// An escape without a meaning.
+    /// An unknown backslash escape.
     #[error("\\{0} means nothing; use \\n, \\t, \\r, \\0 or \\\\")]
     UnknownEscape(char),
-    /// It ends in the middle of something.
+    /// The template ends with `%` or a backslash.
     #[error("it ends after {0}; write {0}{0} for the sign itself")]
     CutShort(char),
 }
@@ -86,7 +86,7 @@ impl FromStr for Template {
             }
         }
         push_text(&mut pieces, &mut plain);
-        // A sign for each record is something to look at, or to count.
+        // Allow templates of only punctuation or whitespace, which are useful for counting records.
         let has_words =
             |piece: &Piece| matches!(piece, Piece::Text(text) if text.iter().any(u8::is_ascii_alphanumeric));
         let is_text = pieces.iter().all(|piece| matches!(piece, Piece::Text(_)));
@@ -129,20 +129,20 @@ fn escape(letter: Option<char>) -> Result<u8, TemplateError> {
 }
 
 impl Template {
-    /// Each value on a line of its own.
+    /// Returns the default template: one value per line.
     pub fn value_lines() -> Template {
         Template(vec![Piece::Value, Piece::Text(vec![b'\n'])])
     }
 
-    /// Whether what it writes ends with a line's end.
+    /// Returns whether the template ends with a newline.
     pub fn ends_lines(&self) -> bool {
         matches!(self.0.last(), Some(Piece::Text(text)) if text.ends_with(b"\n"))
     }
 
-    /// Writes one record. A missing key or value is nothing at all, as in kcat.
+    /// Writes one record. A null key or value prints nothing, as in kcat.
     ///
     /// # Errors
-    /// Those of `out`.
+    /// If the write fails.
     pub fn write(&self, record: &Shown<'_>, out: &mut impl Write) -> io::Result<()> {
         self.write_with(record, out, |bytes, out| out.write_all(bytes))
     }
@@ -191,7 +191,7 @@ fn write_headers<W: Write>(
 /// Writes one record as one line of JSON:
 /// `{"topic","partition","offset","timestamp","key","value","headers"}`.
 ///
-/// Bytes that are not UTF-8 stand under `key_base64` or `value_base64` instead. A value that is JSON is a string
+/// Bytes that are not UTF-8 go in `key_base64` or `value_base64` instead. A value that is JSON is a string
 /// unless `parse_json`, which puts objects, lists, numbers and booleans in as they are.
 ///
 /// # Errors
@@ -224,13 +224,13 @@ pub fn write_json(record: &Shown<'_>, parse_json: bool, out: &mut impl Write) ->
     out.write_all(b"\n")
 }
 
-/// Whether `quire produce` makes the same value of this JSON. It takes `null` for a tombstone and a string for the text in it,
-/// so that those values are written as text.
+/// Returns whether this JSON round-trips through `quire produce`, which reads `null` as a tombstone and
+/// unquotes strings.
 fn stays_itself(json: &str) -> bool {
     json != "null" && !json.starts_with('"')
 }
 
-/// Line breaks can stand in JSON only between its tokens, where a space is as good.
+/// Replaces line breaks with spaces. In JSON they can only occur between tokens.
 fn on_one_line(json: &[u8]) -> Vec<u8> {
     json.iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }).collect()
 }
@@ -259,7 +259,7 @@ enum ValueJson<'a> {
     Parsed(&'a RawValue),
 }
 
-/// `[{"key","value"}…]`: a list, since names may repeat and their order is kept.
+/// Serializes headers as a list, since names may repeat and order matters.
 struct HeadersJson<'a>(&'a [Header]);
 
 #[derive(Serialize)]
@@ -282,7 +282,7 @@ impl Serialize for HeadersJson<'_> {
     }
 }
 
-/// Text (null where there is nothing), or base64 where the bytes are no text.
+/// Returns the bytes as text (null if absent), or as base64 if they are not UTF-8.
 fn text_or_base64(bytes: Option<&[u8]>) -> (Option<Option<&str>>, Option<String>) {
     match bytes.map(|bytes| std::str::from_utf8(bytes).map_err(|_| bytes)) {
         None => (Some(None), None),

@@ -7,10 +7,10 @@ use std::path::Path;
 
 use quire_command::failure::Failure;
 
-/// Writes a new file that its owner alone may read.
+/// Creates a file that only its owner can read.
 ///
 /// # Errors
-/// If it is there already, or can not be written.
+/// If the file exists, or cannot be written.
 pub fn write(path: &Path, text: &str) -> Result<(), Failure> {
     let written = OpenOptions::new()
         .write(true)

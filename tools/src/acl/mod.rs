@@ -1,4 +1,4 @@
-//! `quire acl`: who may do what.
+//! `quire acl`: grants, lists and revokes permissions.
 
 pub mod spelling;
 
@@ -73,7 +73,7 @@ impl From<PermissionOperation> for AclOperation {
 }
 
 impl PermissionArgs {
-    /// The permission that is meant.
+    /// Returns the permission with its principal validated and its prefix normalized.
     fn acl(&self) -> Result<Acl, Failure> {
         let typed = self.as_typed()?;
         spelling::principal(&typed.principal)?;
@@ -85,7 +85,8 @@ impl PermissionArgs {
         Ok(Acl { prefix: prefix.to_owned(), ..typed })
     }
 
-    /// The permission to remove. A misspelled one that a program or an older version added is named as it is.
+    /// Returns the permission to remove. A misspelled one, added through the API or an older version, matches
+    /// verbatim.
     async fn existing(&self, client: &Client, typed: Acl) -> Result<Acl, Failure> {
         let is_empty = self.prefix.as_ref().or(self.group.as_ref()).is_some_and(String::is_empty);
         let meant = self.acl();
@@ -117,7 +118,7 @@ impl PermissionArgs {
         }
     }
 
-    /// A prefix of groups with a permission on topics, or the other way round.
+    /// Returns the error for `--group` on a topic permission, or `--prefix` on a group permission.
     fn misnamed(&self, operation: AclOperation, prefix: &str) -> Failure {
         let (given, permission) = (quoted(prefix), name(operation));
         match operation {
@@ -137,10 +138,10 @@ impl PermissionArgs {
     }
 }
 
-/// Does it.
+/// Runs an `acl` subcommand.
 ///
 /// # Errors
-/// If the prefix is not of what the permission is on, the broker cannot be reached or refuses, or the answer cannot be written.
+/// If the prefix flag does not fit the operation, a request fails, or the output cannot be written.
 pub async fn run(choice: &Choice, command: &AclCommand) -> Result<Exit, Failure> {
     let done = match command {
         AclCommand::Add(args) => {
@@ -213,7 +214,7 @@ pub(crate) fn name(operation: AclOperation) -> &'static str {
     }
 }
 
-/// What the permission is on, in a table.
+/// Describes the resources that a permission covers, for a table.
 fn with(acl: &Acl) -> String {
     match (acl.operation, acl.prefix.as_str()) {
         (AclOperation::Administer, _) => "everything".to_owned(),
@@ -222,7 +223,7 @@ fn with(acl: &Acl) -> String {
     }
 }
 
-/// What the names are of that a permission's prefix is of.
+/// Returns the kind of resource that an operation applies to.
 fn named(operation: AclOperation) -> &'static str {
     if operation == AclOperation::Join { "groups" } else { "topics" }
 }
@@ -245,9 +246,9 @@ pub(crate) fn sentence(acl: &Acl) -> String {
 struct AclJson<'a> {
     principal: &'a str,
     operation: &'static str,
-    /// Null of a permission to join.
+    /// Null for `join`.
     topic_prefix: Option<&'a str>,
-    /// Null of any other.
+    /// Null except for `join`.
     group_prefix: Option<&'a str>,
 }
 

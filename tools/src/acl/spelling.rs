@@ -1,12 +1,13 @@
-//! Principals and prefixes as other systems spell them. Brokers compare both exactly, so such a permission would match nothing.
+//! Detects principals and prefixes in other systems' syntax. Brokers compare exactly, so they would never
+//! match.
 
 use quire_command::failure::Failure;
 use quire_command::output::quoted;
 
-/// Refuses Kafka's `User:alice`, a certificate's `CN=alice,O=shop`, and blanks around a name.
+/// Rejects Kafka's `User:alice`, a certificate's `CN=alice,O=shop`, and spaces around a name.
 ///
 /// # Errors
-/// With the right spelling.
+/// A usage error that shows the correct spelling.
 pub fn principal(given: &str) -> Result<(), Failure> {
     let name = after("User:", given).unwrap_or(given);
     let common_name = name.split([',', '/']).find_map(|part| after("=", after("CN", part)?));
@@ -18,10 +19,10 @@ pub fn principal(given: &str) -> Result<(), Failure> {
     }
 }
 
-/// The prefix that `flag` means: `orders*` is `orders`. `all` is the flag for all names.
+/// Parses the prefix given to `flag`: `orders*` becomes `orders`. `all` is the flag that selects all names.
 ///
 /// # Errors
-/// If it is empty, as an unset shell variable is, or has a `*` before its end.
+/// If it is empty, like an unset shell variable, or has a `*` before its end.
 pub fn prefix<'a>(given: &'a str, flag: &str, all: &str) -> Result<&'a str, Failure> {
     match given.strip_suffix('*').unwrap_or(given) {
         "" => Err(Failure::usage(format!("{flag} '{given}' would match every name"))

@@ -1,4 +1,4 @@
-//! `quire cluster authority`: the authority that signs the cluster's certificates.
+//! `quire cluster authority`: shows or rotates the cluster's certificate authority.
 
 use clap::{Args, Subcommand};
 use quire_client::{Authority, Client};

@@ -1,4 +1,4 @@
-//! `quire cluster defaults`: what new topics get.
+//! `quire cluster defaults`: shows or changes the default settings of new topics.
 
 use clap::Args;
 use quire_client::Client;

@@ -1,5 +1,5 @@
-//! The second part of `quire cluster status`: each broker's part in the quorum, its version, disk, clock and certificate, and the
-//! brokers' findings.
+//! The second table of `quire cluster status`: each broker's quorum role, version, disk, clock and
+//! certificate.
 
 use quire_client::{BrokerDetails, BrokerId, ClusterReport, ClusterStatus, Finding};
 use quire_command::output::{self, Align, Palette, Table, counted};

@@ -1,7 +1,7 @@
-//! `quire cluster elect`: leaders for all partitions that have none, after damage or a restore from copies.
+//! `quire cluster elect`: unclean elections for all leaderless partitions, after damage or a restore.
 //!
-//! A replica never follows a leader that lacks records which it knows to be committed, and a damaged replica never leads. So a partition
-//! may have no leader until a person accepts the loss.
+//! A replica never follows a leader that lacks committed records, and a damaged replica never leads. A
+//! partition can therefore stay leaderless until an operator accepts the loss.
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
@@ -15,7 +15,6 @@ use serde::Serialize;
 use crate::election::{Election, ElectionJson};
 use crate::question;
 
-/// So many partitions are planned at the same time.
 const PLANS_AT_ONCE: usize = 8;
 
 /// Whether to ask, and how to answer.
@@ -65,7 +64,7 @@ pub(super) async fn run(client: &Client, args: &ElectArgs) -> Result<(), Failure
         }
         for election in &elections {
             match election.carry_out(client).await {
-                // It has got a leader meanwhile.
+                // The partition has gained a leader meanwhile.
                 Err(error) if error.code() == Some(ErrorCode::NotPossible) => {}
                 elected => elected?,
             }
@@ -84,7 +83,7 @@ pub(super) async fn run(client: &Client, args: &ElectArgs) -> Result<(), Failure
     }
 }
 
-/// The elections that are possible, and the reason for the first one that is not.
+/// Returns the possible elections, and the error of the first impossible one.
 async fn plan(client: &Client) -> Result<(Vec<Election>, Option<quire_client::Error>), Failure> {
     let offline = offline(client).await?;
     if !offline.is_empty() {
@@ -96,7 +95,7 @@ async fn plan(client: &Client) -> Result<(Vec<Election>, Option<quire_client::Er
     for planned in planned.buffered(PLANS_AT_ONCE).collect::<Vec<_>>().await {
         match planned {
             Ok(election) => elections.push(election),
-            // It has got a leader meanwhile.
+            // The partition has gained a leader meanwhile.
             Err(error) if error.code() == Some(ErrorCode::NotPossible) => {}
             Err(error) if error.code() == Some(ErrorCode::NotEnoughReplicas) => {
                 _ = impossible.get_or_insert(error)

@@ -1,4 +1,4 @@
-//! `quire cluster`: what concerns the brokers rather than the records.
+//! `quire cluster`: cluster administration.
 
 pub mod authority;
 pub mod defaults;
@@ -26,10 +26,10 @@ use quire_protocol::limits;
 use serde::Serialize;
 use tokio::time::timeout;
 
-/// The profile that is written unless another is named.
+/// The default name of the profile that `quire cluster profile` writes.
 const NAME: &str = "cluster";
 
-/// How long a new profile waits for the cluster to name its brokers.
+/// How long to wait for the broker list when writing a profile.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
 
 /// What to do with the cluster.
@@ -91,10 +91,10 @@ pub struct ProfileArgs {
     address: Option<String>,
 }
 
-/// Does it.
+/// Runs a `cluster` subcommand.
 ///
 /// # Errors
-/// If the cluster can not be reached or refuses, or a file not be read or written.
+/// If a request fails, or a file cannot be read or written.
 pub async fn run(choice: &Choice, command: &ClusterCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         ClusterCommand::Token(args) => token(client, args).await,
@@ -167,7 +167,7 @@ async fn write_profile(choice: &Choice, data: &Path, args: &ProfileArgs) -> Resu
     Ok(())
 }
 
-/// Brings the profile in use up to date.
+/// Updates the broker addresses in the current profile.
 async fn renew_profile(choice: &Choice) -> Result<(), Failure> {
     let profile = choice.load()?;
     let brokers = brokers_of(&profile)
@@ -181,7 +181,7 @@ async fn renew_profile(choice: &Choice) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Where clients reach each of the cluster's brokers.
+/// Fetches the client address of every broker.
 async fn brokers_of(profile: &Profile) -> Result<Vec<String>, quire_client::Error> {
     let client = Client::connect_with(profile.clone()).await?;
     let described = client.admin().describe_cluster().await;
@@ -193,8 +193,8 @@ async fn brokers_of(profile: &Profile) -> Result<Vec<String>, quire_client::Erro
     Ok(described?.brokers.into_iter().map(address).collect())
 }
 
-/// The address of a cluster that has these brokers now. What no broker has any more is left out, except where the profile
-/// calls all brokers by other addresses than they do themselves, of which nothing is known then.
+/// Returns a bootstrap list of `brokers`, known ones first. Stale addresses are dropped, unless none matches:
+/// the profile may then use external names.
 fn renewed(known: &str, brokers: &[String]) -> String {
     let is_there = |address: &&str| brokers.iter().any(|broker| broker == address);
     let kept: Vec<_> = addresses(known).filter(is_there).collect();
@@ -202,7 +202,7 @@ fn renewed(known: &str, brokers: &[String]) -> String {
     address_of(&known, brokers.iter().cloned())
 }
 
-/// The address of a cluster: those known, with commas between them, then the others, none twice.
+/// Joins `known` and `others` into one comma-separated bootstrap list without duplicates.
 pub(crate) fn address_of(known: &str, others: impl IntoIterator<Item = String>) -> String {
     let mut all: Vec<String> = Vec::new();
     for address in addresses(known).map(str::to_owned).chain(others) {
@@ -213,12 +213,12 @@ pub(crate) fn address_of(known: &str, others: impl IntoIterator<Item = String>) 
     format!("quire://{}", all.join(","))
 }
 
-/// The addresses of which a profile's consists.
+/// Splits a profile's bootstrap list.
 fn addresses(address: &str) -> impl Iterator<Item = &str> {
     address.trim_start_matches("quire://").split(',').map(str::trim)
 }
 
-/// With a new certificate, because the one in the data directory may have expired or been revoked.
+/// Gives the profile a new certificate, because the stored one may have expired or been revoked.
 fn signed_anew(profile: Profile, data: &Path) -> Profile {
     let passphrase = std::env::var("QUIRE_CA_PASSPHRASE").ok().filter(|text| !text.is_empty());
     match ClientCredentials::sign_in(data, passphrase.as_deref()) {
@@ -243,7 +243,7 @@ fn read_profile(data: &Path) -> Result<Profile, Failure> {
         return Err(Failure::failed(format!("{} holds no broker", data.display()))
             .hint("name the data directory of a broker that was started on this machine"));
     }
-    // Older versions wrote one for brokers of clusters only.
+    // Older versions did not write this file for standalone brokers.
     Err(Failure::failed(format!("{} is not there", file.display()))
         .hint(format!("start the broker once more, which writes it: quire broker --data {}", data.display())))
 }
@@ -265,7 +265,7 @@ mod tests {
     #[test]
     fn a_profile_brought_up_to_date_has_the_brokers_that_there_are() {
         assert_eq!(renewed("quire://b:1,gone:1", &brokers(&["a:1", "b:1", "c:1"])), "quire://b:1,a:1,c:1");
-        // From outside, where brokers have other names, what is known stays.
+        // If no address matches, the profile may use external names, so they are kept.
         assert_eq!(renewed("quire://outside:1", &brokers(&["a:1"])), "quire://outside:1,a:1");
     }
 }

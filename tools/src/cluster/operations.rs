@@ -1,4 +1,4 @@
-//! How the cluster is, and who is to leave.
+//! `quire cluster status`, `drain` and `remove`.
 
 use clap::Args;
 use quire_client::{
@@ -162,7 +162,7 @@ fn feature_level(level: &FeatureLevel) -> String {
     format!(" feature level {}   {rollback}\n", level.supported)
 }
 
-/// How far a clock is from the other brokers' clocks, in a unit that fits.
+/// Formats a clock offset, such as `2 hours behind`.
 fn wrong_by(ahead_ms: i64) -> String {
     const UNITS: [(u64, &str); 4] = [(24 * 3600, "days"), (3600, "hours"), (60, "minutes"), (1, "seconds")];
     let seconds = ahead_ms.unsigned_abs() / 1000;
@@ -170,8 +170,8 @@ fn wrong_by(ahead_ms: i64) -> String {
     format!("{} {name} {}", seconds / unit, if ahead_ms < 0 { "behind" } else { "ahead" })
 }
 
-/// Brokers that are not heard of, each with one that serves at its address: who lost its data directory and joined again got
-/// another number, and the old one keeps what it was given until it is removed.
+/// Pairs each fenced broker with a live one at the same address. A broker that lost its data directory
+/// rejoins under a new id, and the old id keeps its replicas until it is removed.
 fn replaced(brokers: &[BrokerStatus]) -> impl Iterator<Item = (&BrokerStatus, &BrokerStatus)> {
     let at = |status: &BrokerStatus| (status.broker.host.clone(), status.broker.port);
     let is_lost = |status: &&BrokerStatus| status.state == BrokerState::Fenced;
@@ -194,14 +194,14 @@ fn replacement(lost: &BrokerStatus, successor: &BrokerStatus) -> String {
 
 fn controller(status: &ClusterStatus, palette: Palette) -> String {
     match status.controller {
-        // A broker that is its own controller was never elected.
+        // A standalone broker is its own controller, without an election.
         Some(controller) if status.controller_term == 0 => format!("controller {controller}"),
         Some(controller) => format!("controller {controller} (term {})", status.controller_term),
         None => palette.warning("! no controller: nothing can be changed").into_owned(),
     }
 }
 
-/// `is_silent`: it did not answer, whatever the metadata say of it.
+/// `is_silent`: the broker did not respond, regardless of its state in the metadata.
 fn row(status: &BrokerStatus, is_silent: bool, palette: Palette) -> Vec<String> {
     let broker = &status.broker;
     let mut cells = vec![
@@ -235,15 +235,15 @@ fn state(state: BrokerState) -> &'static str {
 
 #[derive(Serialize)]
 struct StatusJson<'a> {
-    /// Whether nothing needs a person.
+    /// Whether no operator action is needed.
     is_well: bool,
-    /// That in a sentence, or what is wrong.
+    /// A one-sentence summary of the cluster's health.
     verdict: &'a str,
     cluster_id: &'a str,
-    /// Null while there is none.
+    /// Null while there is no controller.
     controller: Option<u32>,
     controller_term: u64,
-    /// Who elects it.
+    /// The voters of the metadata quorum.
     voters: Vec<u32>,
     learners: Vec<u32>,
     brokers: Vec<BrokerJson<'a>>,
@@ -254,9 +254,9 @@ struct StatusJson<'a> {
     reassigning: u32,
     not_on_preferred_leader: u32,
     suspect: u32,
-    /// The first of them, of each broker.
+    /// The first few suspect replicas of each broker.
     suspect_replicas: Vec<SuspectJson<'a>>,
-    /// Brokers whose replicas nobody could be asked about.
+    /// Brokers that did not respond, so the state of their replicas is unknown.
     not_asked: Vec<u32>,
     findings: Vec<FindingJson<'a>>,
     feature_level: Option<FeatureLevelJson<'a>>,
@@ -289,11 +289,11 @@ struct BrokerJson<'a> {
     preferred: u32,
     in_sync: u32,
     replicas: u32,
-    /// Why it cannot write records, and on which disk; null if it can, or did not answer.
+    /// Why the broker cannot write, and to which disk. Null if it can, or did not respond.
     cannot_write: Option<&'a str>,
-    /// How far its wall clock is ahead of the other brokers' clocks (less than 0 if it is behind); null while it is right.
+    /// The wall clock's offset from the other brokers (negative if behind). Null if the clock is correct.
     clock_ahead_ms: Option<i64>,
-    /// Null if it did not answer, or runs an older version.
+    /// Null if the broker did not respond, or runs an older version.
     details: Option<DetailsJson<'a>>,
 }
 
@@ -356,7 +356,7 @@ impl<'a> StatusJson<'a> {
 struct DrainJson {
     broker: u32,
     draining: bool,
-    /// What nobody else can lead yet.
+    /// The number of partitions whose leadership could not be moved.
     leads: Option<u32>,
 }
 

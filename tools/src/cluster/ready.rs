@@ -45,7 +45,7 @@ pub(super) async fn run(client: &Client, args: &ReadyArgs) -> Result<Exit, Failu
     Ok(exit)
 }
 
-/// The first yes, or the last answer within `wait`. The broker that is asked may restart meanwhile.
+/// Polls until the check passes or `wait` elapses. Retries errors, because the queried broker may restart.
 async fn check(client: &Client, wait: Duration) -> Result<InSyncCheck, Failure> {
     let (began, mut noted) = (Instant::now(), None);
     loop {

@@ -1,4 +1,4 @@
-//! Evening out who holds and leads what: looked at first, then carried out a few copies at a time.
+//! `quire cluster rebalance`: plans an even spread of replicas and leaders, and runs a few moves at a time.
 
 use std::time::{Duration, Instant};
 
@@ -12,9 +12,7 @@ use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 
-/// How often progress is looked at.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// How often progress is told.
 const TELL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How to rebalance.
@@ -62,7 +60,7 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
     Ok(())
 }
 
-/// So many moves at a time: each copies all records of a partition, beside what producers write meanwhile.
+/// Runs at most `--at-once` moves at a time, because each copies a whole partition alongside live traffic.
 async fn execute(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) -> Result<(), Failure> {
     let admin = client.admin();
     let mut done = Done { of: plan.len(), ..Done::default() };
@@ -76,7 +74,7 @@ async fn execute(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) 
             let Some(planned) = waiting.next() else { break };
             match admin.reassign(&planned.topic, planned.partition, Some(&planned.to)).await {
                 Ok(_) => under_way.push(Copying { planned, bytes: 0, of: 0 }),
-                // Deleted since it was planned: nothing is left to move.
+                // The topic was deleted after planning.
                 Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => done.moves += 1,
                 Err(error) => return Err(error.into()),
             }
@@ -112,7 +110,7 @@ async fn execute(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) 
     Ok(())
 }
 
-/// How long nothing new begins, after so many bytes in so long a time.
+/// Returns how long to delay the next move so that the average rate stays within the limit.
 fn pause(bytes: u64, bytes_a_second: u64, taken: Duration) -> Duration {
     let needed = Duration::from_secs_f64(bytes as f64 / bytes_a_second.max(1) as f64);
     needed.saturating_sub(taken)
@@ -136,22 +134,22 @@ impl Done {
     }
 }
 
-/// A move under way.
+/// A partition move in progress.
 #[derive(Debug)]
 struct Copying<'a> {
     planned: &'a PartitionMove,
-    /// What new replicas have, and what they are to have, as last seen (bytes).
+    /// Bytes that the new replicas had at the last poll; `of` is the total to copy.
     bytes: u64,
     of: u64,
 }
 
 impl Copying<'_> {
-    /// Answers whether it is still under way. A topic that was deleted meanwhile has nothing left to move.
+    /// Returns whether the move is still running. A move of a deleted topic counts as finished.
     async fn look(&mut self, client: &Client) -> Result<bool, Failure> {
         let topic = match client.admin().describe_topic(&self.planned.topic).await {
             Ok(topic) => topic,
             Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => return Ok(false),
-            // A leader that moves, a broker that restarts: the copy goes on without this command.
+            // The reassignment continues through leader changes and broker restarts.
             Err(error) if error.is_retriable() => return Ok(true),
             Err(error) => return Err(error.into()),
         };

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 
 use crate::question;
 
-/// How long a broker that would be removed may take to answer.
+/// How long to wait for a response from a supposedly lost broker.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The broker that becomes the cluster.
@@ -76,7 +76,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         false => output::print(&format!("broker {broker} is the cluster now\n"))?,
     }
     output::note("next: start the broker as before, then add others: quire cluster token");
-    // The topic of committed offsets gets its replicas by itself.
+    // The offsets topic regains its replicas automatically.
     let mut topics = report.topics.iter().filter(|topic| topic.topic != OFFSETS_TOPIC);
     if let Some(topic) = topics.find(|topic| topic.replicas_before > 1) {
         let alter = format!("quire topic alter {}", output::quoted(&topic.topic));
@@ -89,7 +89,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A broker that would be removed, and answers.
+/// Returns a supposedly lost broker that still responds, if there is one.
 async fn alive<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a LostBroker> {
     let profile = Profile::load_file(&dir.join(CLIENT_PROFILE)).ok()?;
     let ask = async |broker: &'a LostBroker| {
@@ -110,7 +110,7 @@ async fn alive<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a LostBroker>
     None
 }
 
-/// What will be lost, for people.
+/// Describes what the recovery will lose.
 fn page(recovery: &Recovery, palette: Palette) -> String {
     let (cluster, broker) = (palette.bold(recovery.cluster_id()), recovery.broker());
     if recovery.was_begun() {
@@ -193,7 +193,7 @@ fn remarks(topic: &RecoveredTopic, palette: Palette) -> String {
 struct Report {
     cluster_id: String,
     broker: u32,
-    /// It was interrupted before, and is finished now; the losses were listed then.
+    /// Whether this run finishes an interrupted recovery, which already listed the losses.
     was_begun: bool,
     metadata_changed_at: Option<i64>,
     metadata_intact: bool,

@@ -1,14 +1,12 @@
-//! The first sentence of `quire cluster status`: whether the cluster is well, and if not, what is wrong.
+//! The first line of `quire cluster status`: whether the cluster is healthy, and if not, why.
 
 use quire_client::{BrokerState, ClusterReport, ClusterStatus};
 use quire_command::output::{counted, list};
 
-/// How a cluster is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Verdict {
-    /// One sentence.
     pub(super) text: String,
-    /// Whether nothing needs a person: what is behind catches up by itself.
+    /// Whether no operator action is needed. Lagging replicas alone need none.
     pub(super) is_well: bool,
 }
 
@@ -43,13 +41,13 @@ fn with_warnings<'a>(text: String, warnings: impl IntoIterator<Item = &'a str>) 
     }
 }
 
-/// How many of the brokers that elect the controller answer, if those are too few to elect one.
+/// Returns the number of responding voters if they are not a majority.
 fn lost_quorum(status: &ClusterStatus) -> Option<usize> {
     let answering = status.voters.iter().filter(|voter| !status.unasked.contains(voter)).count();
     (!status.voters.is_empty() && 2 * answering <= status.voters.len()).then_some(answering)
 }
 
-/// What needs a person, the worst first.
+/// Lists the problems that need an operator, worst first.
 fn faults(report: &ClusterReport) -> Vec<String> {
     let status = &report.status;
     let mut faults = Vec::new();
@@ -152,7 +150,7 @@ mod tests {
         );
     }
 
-    /// Two of three brokers were dead, and the one that answered did not know it yet.
+    /// Two of three brokers are down, and the survivor's metadata does not show it yet.
     #[test]
     fn a_lost_quorum_is_seen_by_who_answers() {
         let (text, is_well) = told(|report| report.status.unasked = vec![BrokerId(2), BrokerId(3)]);

@@ -1,25 +1,24 @@
-//! Says once that everything was read and new records are waited for: a terminal that shows nothing looks like one that hangs.
+//! Prints a notice once the consumer has caught up, so that an idle terminal does not look hung.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use quire_command::output;
 
-/// Between two looks whether everything was read.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct AtEnd {
-    /// Whether somebody wants to be told and was not yet.
+    /// Whether the notice is wanted and not yet printed.
     is_untold: bool,
 }
 
 impl AtEnd {
-    /// `follows`: whether the command waits there. It is told on a terminal only.
+    /// The notice is enabled only if the command `follows` the topic on a terminal.
     pub(super) fn new(follows: bool) -> AtEnd {
         AtEnd { is_untold: follows && io::stderr().is_terminal() }
     }
 
-    /// Returns when it is time to look; never after it was told.
+    /// Waits until the next check is due. Never returns once the notice is printed or if it is disabled.
     pub(super) async fn look(&self) {
         match self.is_untold {
             true => tokio::time::sleep(LOOK_INTERVAL).await,

@@ -1,10 +1,10 @@
-//! Where a group stops that does not follow: once it has processed what was there at the start.
+//! The stop condition of `--group --no-follow`: the group has committed the end offsets seen at startup.
 
 use std::collections::BTreeMap;
 
 use quire_client::{Client, Error, Offset, PartitionIndex, Position, TopicDescription};
 
-/// The ends of a topic's partitions as they were at the start, of those that held records.
+/// The end offsets of a topic's non-empty partitions at startup.
 pub(super) struct Ends<'a> {
     client: &'a Client,
     group: &'a str,
@@ -13,8 +13,7 @@ pub(super) struct Ends<'a> {
 }
 
 impl<'a> Ends<'a> {
-    /// # Errors
-    /// If a partition's leader can not be asked.
+    /// Fetches the end offsets from the partition leaders.
     pub(super) async fn of(
         client: &'a Client,
         group: &'a str,
@@ -27,9 +26,10 @@ impl<'a> Ends<'a> {
         Ok(Ends { client, group, topic: topic.name.clone(), ends })
     }
 
-    /// Whether the group has processed everything up to there: also what other members read, who may not get to the end.
+    /// Returns whether the group has committed every end offset, including those of other members'
+    /// partitions.
     pub(super) async fn are_reached(&self) -> bool {
-        // Whoever can not be asked now is asked again.
+        // After an error, the caller polls again.
         let Ok(group) = self.client.admin().describe_group(self.group).await else {
             return self.ends.is_empty();
         };

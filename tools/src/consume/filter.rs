@@ -1,4 +1,4 @@
-//! Which records are written: those with a key, or with headers.
+//! Filters records by key and headers.
 
 use clap::Args;
 use quire_client::ConsumedRecord;

@@ -1,4 +1,4 @@
-//! Reading as a member of a group.
+//! `quire consume --group`: consumes as a member of a consumer group.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,19 +19,19 @@ use super::at_end::AtEnd;
 use super::ends::Ends;
 use super::{ConsumeArgs, Ending, Form, RECORDS_BETWEEN_LOOKS, RecordWriter, describe};
 
-/// Between two commits of a group, while records keep coming.
+/// The time between commits while records keep arriving.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
-/// The same, while whoever reads the output holds it up.
+/// The time between commits while standard output is blocked.
 const BLOCKED_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Between two looks whether a group has processed what there was.
+/// How often `--no-follow` checks whether the group has reached the end.
 const END_LOOK_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a member may take to leave after a second Ctrl-C.
 const LEAVE_TIME: Duration = Duration::from_secs(1);
 
-/// As a member of a group: until it is stopped, or has so many records. What was written is committed.
+/// Consumes until stopped or `--count` is reached, and commits the records written to standard output.
 pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) -> Result<Exit, Failure> {
-    // A name that nobody has would be waited for in silence.
+    // Without this check, the member would wait silently for an unknown topic.
     let topic = client.admin().describe_topic_metadata(&args.topic).await;
     let topic = topic.map_err(|error| connect::about_topic(&args.topic, error))?;
     if matches!(args.from.0, Position::Offset(_)) {
@@ -52,7 +52,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         .from(args.from.0)
         .session_timeout(args.session_timeout)
         .client_name("quire consume")
-        // Processed is what was written, and that is known here.
+        // A record counts as processed only once it is written.
         .commit_manually()
         .on_assigned(|partitions| output::note(&format!("reading {}", group_partitions(partitions))))
         .on_revoked(move |partitions| {
@@ -67,7 +67,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     if let Some(rack) = &args.rack {
         builder = builder.rack(rack);
     }
-    // Before it joins: whoever has joined leaves.
+    // Handle signals before joining, so that the member always leaves the group.
     let mut stop = StopSignals::listen_to_all()?;
     let mut consumer = builder.build()?;
     let form = Form::new(args.format.as_ref(), args.json, args.parse_json);
@@ -77,10 +77,10 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         Ok(Ending::Interrupted) => Ok(writer.out.waiting() == 0),
         _ => writer.out.let_out(&mut stop).await,
     };
-    // Ending takes as long as the coordinator lets it wait. Others wait for a member that does not leave.
+    // A slow coordinator can delay the exit. Allow time to leave, or the group waits for this member.
     stop.force_after(LEAVE_TIME);
     let had_lost = has_lost.load(Ordering::Relaxed);
-    // What is out is processed, whatever ended it; what is not is not, and how far that is was committed before it.
+    // Commit only if all output was written. Otherwise the previous commit stands.
     let committed = match let_out {
         Ok(true) => consumer.commit_sync().await,
         Ok(false) | Err(_) => Ok(()),
@@ -91,7 +91,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     let_out?;
     output::note(&format!("{written}, {}", describe(ending, args)));
     match committed {
-        // The last commit also reports those that were refused at an earlier loss, after which the member went on.
+        // The final commit also reports commits that were rejected when partitions were lost earlier.
         Err(error) if had_lost && is_fencing(error.code()) => {
             output::note("offsets of lost partitions were not committed: the group gets those records again");
         }
@@ -117,11 +117,11 @@ fn group_partitions(partitions: &[GroupPartition]) -> String {
     format!("{noun} {}", named.join(", "))
 }
 
-/// When what is out was committed last.
+/// Tracks the last commit, to decide when the next is due.
 struct CommitPace {
-    /// Or when it began, before the first.
+    /// The time of the last commit, or of the start.
     at: Instant,
-    /// So many records were out then.
+    /// The number of records read by then.
     records: u64,
 }
 
@@ -137,7 +137,7 @@ impl CommitPace {
     }
 }
 
-/// As [`pump`], of a group; an error of one partition that may not pass ends it.
+/// Like [`super::pump`], for a group. A non-retriable error on any partition ends it.
 async fn pump_group(
     consumer: &mut GroupConsumer,
     writer: &mut RecordWriter<Outlet>,
@@ -146,7 +146,7 @@ async fn pump_group(
     stop: &mut StopSignals,
 ) -> Result<Ending, Failure> {
     let mut pace = CommitPace { at: Instant::now(), records: 0 };
-    // Also those that are not wanted: they are processed too.
+    // Includes filtered records, whose offsets are committed too.
     let mut read = 0_u64;
     let mut at_end = AtEnd::new(ends.is_none());
     loop {
@@ -155,7 +155,7 @@ async fn pump_group(
             if !writer.out.let_out(stop).await? {
                 return Ok(Ending::Interrupted);
             }
-            // The next piece may wait for its reader for long.
+            // Commit early, because the next write may block for a long time.
             is_due |= writer.out.would_block() && pace.is_due(BLOCKED_COMMIT_INTERVAL, read);
         }
         if is_due {
@@ -194,14 +194,14 @@ async fn pump_group(
                     writer.out.end_record();
                 }
             }
-            // Told, and gone on behind.
+            // Warn and continue.
             Err(error) if error.is_retriable() || matches!(error, ConsumeError::OffsetOutOfRange { .. }) => {
                 let skipped = skipped(&error).map(|skipped| format!("\n  {skipped}"));
                 output::note(&format!("warning: {error}{}", skipped.unwrap_or_default()));
             }
             Err(error) => {
                 writer.skipped.note(error)?;
-                // The position behind the batch is committed like that of a record.
+                // Commit the position after the skipped batch too.
                 read += 1;
             }
         }
@@ -214,18 +214,18 @@ async fn pump_group(
     }
 }
 
-/// Looks a moment later whether the group has processed what there was; never where it follows.
+/// Waits briefly, then returns whether the group has reached `ends`. Never returns without `ends`.
 async fn is_over(ends: Option<&Ends<'_>>) -> bool {
     let Some(ends) = ends else { return std::future::pending().await };
     tokio::time::sleep(END_LOOK_INTERVAL).await;
     ends.are_reached().await
 }
 
-/// Where a group goes on that retention went ahead of, and what that cost it.
+/// Describes where the group resumes after an out-of-range offset, and how many records it missed.
 fn skipped(error: &ConsumeError) -> Option<String> {
     let ConsumeError::OffsetOutOfRange { offset, log_start, high_watermark, .. } = error else { return None };
     Some(match log_start.0.checked_sub(offset.0).filter(|skipped| *skipped > 0) {
-        // Compaction may have taken some of them before.
+        // "Up to", because compaction may have removed some offsets earlier.
         Some(skipped) => format!(
             "up to {} had been deleted before the group read them; going on at {log_start}",
             counted(skipped, "record")

@@ -1,4 +1,4 @@
-//! `quire consume`: records to standard output, from any position to any other.
+//! `quire consume`: writes a range of records to standard output.
 
 mod at_end;
 mod ends;
@@ -32,10 +32,10 @@ use filter::FilterArgs;
 pub(crate) use skipped::Skipped;
 use sources::{Sources, Watch};
 
-/// How long it may take to find out where partitions begin, which is for people.
+/// How long to wait for log start offsets, which are only used for a notice.
 const LOOK_TIME_MAX: Duration = Duration::from_secs(2);
 const OUTPUT_BUFFER_BYTES: usize = 64 * 1024;
-/// Records between two looks at whether Ctrl-C was pressed, while records keep coming.
+/// The number of records between checks for Ctrl-C while records keep arriving.
 pub(crate) const RECORDS_BETWEEN_LOOKS: u64 = 256;
 
 /// Read records from any offset or time.
@@ -112,7 +112,7 @@ pub struct ConsumeArgs {
     parse_json: bool,
 }
 
-/// `45s`, `2m`, or a bare number of seconds.
+/// Parses a session timeout: `45s`, `2m`, or a number of seconds.
 fn session(text: &str) -> Result<Duration, String> {
     let (min, max) = (limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX);
     let time = time::parse_span(text).ok_or("write a time such as 45s or 2m")?;
@@ -123,7 +123,7 @@ fn session(text: &str) -> Result<Duration, String> {
 }
 
 impl ConsumeArgs {
-    /// Whether there can be anything from the one position until the other.
+    /// Rejects `--until` before `--from`.
     fn check_range(&self) -> Result<(), Failure> {
         crate::position::refuse_reversed(self.from, self.until)
     }
@@ -142,10 +142,10 @@ enum Ending {
     Interrupted,
 }
 
-/// Writes records to standard output and, at the end, their number to standard error.
+/// Writes records to standard output, then their count to standard error.
 ///
 /// # Errors
-/// If the topic or the position does not exist, the broker cannot be asked, or what it sends is damaged.
+/// If the topic or position does not exist, a request fails, or the fetched data is corrupt.
 pub async fn run(choice: &Choice, args: &ConsumeArgs) -> Result<Exit, Failure> {
     args.check_range()?;
     connect::with_client(choice, async |client| consume(client, args).await).await
@@ -162,7 +162,7 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
         true => Sources::following(consumer, watch(client, args)),
         false => Sources::only(consumer),
     };
-    // Only now, so that Ctrl-C simply ends what waits for the broker.
+    // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
     let mut stop = StopSignals::listen()?;
     let mut writer = RecordWriter::new(Form::new(args.format.as_ref(), args.json, args.parse_json));
     let ending = pump(&mut sources, &mut writer, args, &mut stop).await;
@@ -205,8 +205,7 @@ async fn start(client: &Client, args: &ConsumeArgs, follows: bool) -> Result<Con
     consumer.build().await
 }
 
-/// The position to read from. Offset 0 is the beginning to everybody, also where the first records were deleted; then this says
-/// where the partitions begin.
+/// Resolves the start position. Offset 0 means the log start; if that is later, prints a notice.
 pub(crate) async fn start_of(
     client: &Client,
     topic: &str,
@@ -219,12 +218,12 @@ pub(crate) async fn start_of(
     let is_wanted = |index| {
         partitions.is_empty() || partitions.iter().flat_map(PartitionRange::partitions).any(|of| of == index)
     };
-    // A topic that cannot be asked is an error of reading it.
+    // Ignore an error here: the consumer will report it.
     if let Ok(described) = client.admin().describe_topic_metadata(topic).await {
         let wanted =
             described.partitions.iter().map(|partition| partition.partition).filter(|of| is_wanted(*of));
         let at = wanted.map(|partition| (partition, Position::Beginning));
-        // Reading itself waits for partitions without a leader.
+        // Do not wait for leaderless partitions here: the consumer does that.
         let begins = timeout(LOOK_TIME_MAX, client.admin().list_offsets(topic, at)).await;
         let begins = begins.ok().and_then(Result::ok).unwrap_or_default();
         let later: Vec<_> = begins.iter().filter(|at| at.log_start > Offset::ZERO).collect();
@@ -243,7 +242,7 @@ pub(crate) async fn start_of(
     Position::Beginning
 }
 
-/// Why `quire COMMAND TOPIC` cannot read it.
+/// Converts a consume error into a failure with a hint for `quire COMMAND TOPIC`.
 pub(crate) fn explain(command: &str, topic: &str, error: ConsumeError) -> Failure {
     match error {
         ConsumeError::Broker(error) if error.code() == Some(ErrorCode::UnknownTopic) => {
@@ -274,8 +273,8 @@ fn describe(ending: Ending, args: &ConsumeArgs) -> &'static str {
     }
 }
 
-/// Writes records as they come. Output is flushed whenever nothing more is ready, so that a reader behind a pipe sees
-/// each record at once and a busy stream is still written in large pieces.
+/// Writes records as they arrive. Flushes only when none is ready, so that pipes see records promptly and
+/// busy streams get large writes.
 async fn pump(
     sources: &mut Sources,
     writer: &mut RecordWriter,
@@ -333,14 +332,13 @@ pub(crate) struct RecordWriter<W = BufWriter<StdoutLock<'static>>> {
     pub(crate) skipped: Skipped,
 }
 
-/// How records are written.
 pub(crate) enum Form {
     Json { parse: bool },
     Template(Template),
 }
 
 impl Form {
-    /// What `--format`, `--json` and `--parse-json` say.
+    /// Chooses the format from `--format`, `--json` and `--parse-json`.
     pub(crate) fn new(format: Option<&Template>, json: bool, parse: bool) -> Form {
         match format {
             _ if json => Form::Json { parse },
@@ -349,7 +347,7 @@ impl Form {
         }
     }
 
-    /// Whether every record ends its line.
+    /// Returns whether each record ends with a newline.
     pub(crate) fn ends_lines(&self) -> bool {
         match self {
             Form::Json { .. } => true,
@@ -365,7 +363,7 @@ impl RecordWriter {
 }
 
 impl<W: Write> RecordWriter<W> {
-    /// To standard output through another buffer.
+    /// Creates a writer over `out`, which must lead to standard output.
     pub(crate) fn to(form: Form, out: W) -> RecordWriter<W> {
         RecordWriter {
             out,
@@ -388,7 +386,7 @@ impl<W: Write> RecordWriter<W> {
         })
     }
 
-    /// The same of a record from wherever.
+    /// Writes a record from any source, such as a log file.
     pub(crate) fn show(&mut self, record: &Shown<'_>) -> Result<(), Failure> {
         match &self.form {
             Form::Json { parse } if self.is_terminal => {

@@ -1,18 +1,15 @@
-//! Batches that a command could not read. It names each one, goes on behind it, and ends with exit code 1.
+//! Unreadable batches: a command reports each one, skips it, and exits with code 1.
 
 use quire_client::ConsumeError;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, thousands};
 
-/// Counts them.
+/// The number of skipped batches.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Skipped(u64);
 
 impl Skipped {
-    /// Warns of an unreadable batch.
-    ///
-    /// # Errors
-    /// Every other error.
+    /// Counts an unreadable batch and warns of it. Returns any other error.
     pub(crate) fn note(&mut self, error: ConsumeError) -> Result<(), Failure> {
         let ConsumeError::UnreadableBatch { last_offset, .. } = &error else { return Err(error.into()) };
         output::note(&format!("warning: {error}\n  going on at offset {}", last_offset.0 + 1));
@@ -20,7 +17,7 @@ impl Skipped {
         Ok(())
     }
 
-    /// The exit code of a command that would otherwise end with `exit`. Prints the total, if there is one.
+    /// Prints the total and turns success into failure if any batch was skipped.
     pub(crate) fn exit(self, exit: Exit) -> Exit {
         if self.0 == 0 {
             return exit;

@@ -1,5 +1,4 @@
-//! What is read without a group. A consume that follows reads partitions that are added meanwhile too, waits for brokers that are
-//! gone, and says so.
+//! Consumes without a group. When following, also reads newly added partitions and reports broker outages.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -15,42 +14,41 @@ use quire_command::output::{self, counted};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-/// Between two looks at the topic.
 const LOOK_INTERVAL: Duration = Duration::from_secs(3);
-/// Whoever does not answer in this time is taken for gone.
+/// Brokers that do not respond in this time are reported as unreachable.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
-/// A year: as long as anybody follows.
+/// One year, so in effect forever.
 pub(super) const PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// One consumer, and one more for each time that partitions were added.
 pub(super) struct Sources {
     consumers: Vec<Consumer>,
-    /// Which of them is asked first.
+    /// The index of the consumer to poll first (round robin).
     turn: usize,
     added: mpsc::Receiver<Consumer>,
-    /// Looks at the topic while there is no record.
+    /// Polls the topic's metadata while no record is ready.
     watch: Option<LocalBoxFuture<'static, Infallible>>,
 }
 
 impl Sources {
-    /// Only what this one reads.
+    /// Reads from one consumer, without watching the topic.
     pub(super) fn only(consumer: Consumer) -> Sources {
         Sources { consumers: vec![consumer], turn: 0, added: mpsc::channel(1).1, watch: None }
     }
 
-    /// The same, with an eye on the topic.
+    /// Reads from a consumer, and watches the topic for new partitions and outages.
     pub(super) fn following(consumer: Consumer, watch: Watch) -> Sources {
         let (adding, added) = mpsc::channel(1);
         let watch = watch.run(consumer.lag().len() as u32, adding).boxed_local();
         Sources { added, watch: Some(watch), ..Sources::only(consumer) }
     }
 
-    /// Whether records that come later are read too.
+    /// Returns whether the command waits for new records.
     pub(super) fn follow(&self) -> bool {
         self.watch.is_some()
     }
 
-    /// Whether everything was read that its brokers have. A partition that no broker sends may have more.
+    /// Returns whether every partition is being fetched from a broker and has no lag.
     pub(super) fn are_at_end(&self) -> bool {
         self.consumers.iter().all(|consumer| {
             let is_sent = consumer.sources().iter().all(|(_, broker)| broker.is_some());
@@ -58,7 +56,7 @@ impl Sources {
         })
     }
 
-    /// The next record; `None` at the end. Dropping the future loses nothing.
+    /// Returns the next record, or `None` at the end. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Result<ConsumedRecord, ConsumeError>> {
         std::future::poll_fn(|context| self.poll(context)).await
     }
@@ -91,12 +89,12 @@ impl Sources {
     }
 }
 
-/// Looks at the topic now and then.
+/// Polls a topic's metadata for new partitions and outages.
 pub(super) struct Watch {
     pub client: Client,
     pub topic: String,
     pub rack: Option<String>,
-    /// Whether partitions that are added are wanted.
+    /// Whether to read partitions that are added later.
     pub reads_all: bool,
 }
 
@@ -123,7 +121,7 @@ impl Watch {
                 let added = counted((count - partitions).into(), "partition");
                 output::note(&format!("{added} added to {}: read from the beginning", self.topic));
                 partitions = count;
-                // It is taken before anything else is looked at.
+                // `Sources::poll` receives it right after polling this future.
                 let _ = adding.send(consumer).await;
             }
         }
@@ -139,19 +137,19 @@ impl Watch {
     }
 }
 
-/// What the user knows of the brokers.
+/// The topic's availability as last reported to the user.
 #[derive(Debug, Default, PartialEq, Eq)]
 enum Told {
     #[default]
     Fine,
-    /// Nobody answers.
+    /// No broker responds.
     Gone,
-    /// So many partitions have no leader.
+    /// The number of leaderless partitions.
     Leaderless(u64),
 }
 
 impl Told {
-    /// What is to be told now.
+    /// Returns a message if the availability has changed.
     fn look(&mut self, topic: &str, looked: &Result<TopicDescription, Option<Error>>) -> Option<String> {
         let now = match looked {
             Ok(topic) => match topic.partitions.iter().filter(|partition| partition.leader.is_none()).count()
@@ -159,7 +157,7 @@ impl Told {
                 0 => Told::Fine,
                 leaderless => Told::Leaderless(leaderless as u64),
             },
-            // Reading ends with that by itself.
+            // The consumer reports this error itself.
             Err(Some(error)) if error.code() == Some(ErrorCode::UnknownTopic) => return None,
             Err(_) => Told::Gone,
         };

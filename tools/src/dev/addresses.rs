@@ -17,13 +17,13 @@ use quire_command::output;
 
 use super::DevArgs;
 
-/// Where Kafka's clients look by default.
+/// The default address of Kafka clients.
 pub(super) const KAFKA: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
 /// The port for Kafka's clients in other containers.
 const NETWORK_KAFKA_PORT: u16 = 19092;
 /// The default ports for other brokers and for Kafka's clients.
 const PORTS_SPOKEN_FOR: &[u16] = &[9441, KAFKA.port()];
-/// How far the next free port is looked for.
+/// How many ports are tried in the search for a free one.
 const PORTS_TRIED: u16 = 100;
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -71,7 +71,7 @@ impl Addresses {
         })
     }
 
-    /// These addresses, and those of `count` more brokers: the next free ports.
+    /// Returns these addresses, followed by the next free ports for `count` more brokers.
     pub(super) fn and_following(self, count: usize) -> Result<Vec<Addresses>, Failure> {
         let mut taken = PORTS_SPOKEN_FOR.to_vec();
         let own = [Some(self.listen), Some(self.admin), self.kafka, self.network_kafka];
@@ -93,7 +93,7 @@ impl Addresses {
         Ok(all)
     }
 
-    /// Makes a broker listen here.
+    /// Configures a broker to listen on these addresses.
     pub(super) fn apply(&self, builder: Builder, is_cluster: bool) -> Builder {
         let builder = builder.listen(self.listen).admin(Some(self.admin));
         let builder = match self.kafka {
@@ -107,7 +107,7 @@ impl Addresses {
         builder.kafka_listener("network", address, named)
     }
 
-    /// Another broker's advertised port is as far from the first broker's as its listener is.
+    /// Shifts the first broker's advertised port by the distance between the two brokers' listener ports.
     fn advertised_for(&self, kafka: Option<SocketAddr>) -> Result<Option<HostPort>, Failure> {
         let (Some(first), Some(own), Some(advertised)) = (self.kafka, kafka, &self.advertised) else {
             return Ok(None);
@@ -139,13 +139,13 @@ pub(super) async fn advertised(args: &DevArgs) -> Result<Option<HostPort>, Failu
     Ok(address)
 }
 
-/// Where a client on this machine reaches a listener.
+/// Returns the address at which local clients reach a listener.
 pub(super) fn host_port(address: SocketAddr) -> HostPort {
     let address = from_here(address);
     HostPort { host: address.ip().to_string(), port: address.port() }
 }
 
-/// In a container network, other containers can resolve this name.
+/// Returns the host name, which other containers on the same network can resolve.
 pub(super) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }

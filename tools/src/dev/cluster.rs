@@ -28,13 +28,13 @@ use super::{DevArgs, short};
 pub(super) const BROKERS_MAX: u8 = 9;
 /// The file that a broker writes once it is a member of a cluster.
 const IDENTITY: &str = "broker";
-/// The size of the metadata quorum in a cluster with at least so many brokers.
+/// The number of metadata voters, if the cluster has that many brokers.
 const VOTERS: usize = 3;
-/// A cluster that is not healthy after this time is announced with a warning, because its repair needs the profile.
+/// After this time an unhealthy cluster is announced with a warning, because repairing it needs the profile.
 const HEALTHY_TIME_MAX: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Running brokers with their data directories. The founder is first, and is always there.
+/// Running brokers with their data directories. Never empty; the founding broker is first.
 pub(super) struct Cluster {
     members: Vec<(Broker, PathBuf)>,
     /// In the order of `members`.
@@ -161,7 +161,7 @@ impl Cluster {
         let began = Instant::now();
         let mut brokers = self.members.into_iter().map(|(broker, _)| broker);
         let reports = match brokers.len() {
-            // Brokers of other processes may have joined it, and take over its partitions.
+            // Brokers in other processes may have joined, so hand leadership over.
             1 => join_all(brokers.next().map(Broker::shutdown)).await,
             _ => join_all(brokers.map(Broker::shutdown_without_handover)).await,
         };
@@ -184,7 +184,7 @@ impl Cluster {
         stop: &mut StopSignals,
     ) -> Result<bool, Failure> {
         for (builder, dir) in joining {
-            // A signal waits for the end of a join, so that the cluster never counts on a broker without a data directory.
+            // Never interrupt a join: it could register a broker that has no data directory.
             if stop.stop().now_or_never().is_some() {
                 return Ok(false);
             }
@@ -249,7 +249,7 @@ impl Cluster {
     }
 }
 
-/// Where a broker sends Kafka's clients, if it serves them.
+/// Returns the broker's advertised Kafka address, if it has a Kafka listener.
 pub(super) fn advertised_kafka(broker: &Broker, addresses: &Addresses) -> Option<HostPort> {
     let bound = broker.kafka_address()?;
     Some(addresses.advertised.clone().unwrap_or_else(|| host_port(bound)))

@@ -11,8 +11,8 @@ use super::DevArgs;
 
 const USE_BROKER: &str = "use 'quire broker'";
 
-/// Variables that `quire dev` does not apply, and what to use instead. They may be set for a real broker in the same shell, whose
-/// data and addresses must not get a listener on which everybody is an administrator.
+/// Ignored variables, each with its alternative. They may be meant for a production broker, whose data and
+/// addresses must not get a listener that makes every client an administrator.
 const IGNORED: &[(&str, &str)] = &[
     ("QUIRE_BROKER_DATA_DIR", "use --data"),
     ("QUIRE_NETWORK_LISTEN", "use --listen"),
@@ -41,10 +41,7 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    /// Warns of each variable that it ignores.
-    ///
-    /// # Errors
-    /// If a variable names no option, or its value is invalid.
+    /// Reads the variables and warns of ignored ones. Fails on an unknown option or an invalid value.
     pub(super) fn read(args: &DevArgs) -> Result<Environment, Failure> {
         let mut variables = vec![("QUIRE_KAFKA_GROUP_DELAY_MS".to_owned(), "0".to_owned())];
         if args.expose {
@@ -68,7 +65,7 @@ impl Environment {
         Ok(environment)
     }
 
-    /// A builder for each of so many brokers in this process.
+    /// Returns a builder for one of `brokers` brokers that share this process.
     pub(super) fn builder(&self, brokers: usize) -> Result<Builder, Failure> {
         Ok(Broker::builder().config(self.config(brokers)?))
     }

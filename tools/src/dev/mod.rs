@@ -1,4 +1,4 @@
-//! `quire dev`: a broker on this machine with everything made for it, so that the next command needs no flags.
+//! `quire dev`: runs a local broker and writes its profile, so that other commands need no flags.
 
 mod addresses;
 mod cluster;
@@ -27,7 +27,7 @@ use cluster::{BrokerJson, Cluster};
 use environment::Environment;
 use written::WrittenProfile;
 
-/// The profile that is written unless another is named, and the folder that data is kept in.
+/// The default name of the profile and of the data directory.
 const NAME: &str = "dev";
 
 /// Run a broker on this machine, everything made for you.
@@ -119,7 +119,7 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
         }
     };
     stop.stop().await;
-    // Before the shutdown, which a second Ctrl-C can cut short.
+    // Restore the profiles before the shutdown, which a second Ctrl-C can cut short.
     drop(profile);
     stop.force_and_remove(args.ephemeral.then(|| data.path().to_owned()));
     let report = cluster.shutdown().await;
@@ -127,7 +127,7 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
 }
 
-/// Where data is kept; a temporary folder goes with it.
+/// The data directory. A temporary one is deleted on drop.
 enum DataFolder {
     Kept(PathBuf),
     Temporary(tempfile::TempDir),
@@ -241,7 +241,7 @@ fn note_kafka(args: &DevArgs, cluster: &Cluster, kafka: Option<&str>) {
     }
 }
 
-/// A path with the user's home as `~`.
+/// Formats a path with the home directory as `~`.
 fn short(path: &Path) -> String {
     let home = directories::BaseDirs::new().map(|folders| folders.home_dir().to_owned());
     match home.and_then(|home| path.strip_prefix(home).ok().map(Path::to_owned)) {

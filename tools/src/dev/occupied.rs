@@ -1,4 +1,4 @@
-//! A data folder that another broker has: where that one is, instead of a wait for it to go.
+//! Detects a data directory that another broker has locked, and reports that broker's address.
 
 use std::io;
 use std::path::Path;
@@ -11,12 +11,11 @@ use tokio::time::{Instant, sleep};
 
 /// The file that a broker locks in its data folder.
 const LOCK: &str = "lock";
-/// One that is just stopping is gone in this time.
+/// How long to wait for a stopping broker to release the lock.
 const STOP_TIME_MAX: Duration = Duration::from_secs(1);
 const LOOK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// # Errors
-/// If a broker has the folder and a profile leads there.
+/// Fails if another broker holds the directory and a profile for that broker exists.
 pub(super) async fn check(data: &Path) -> Result<(), Failure> {
     let given_up = Instant::now() + STOP_TIME_MAX;
     while is_held(data) {
@@ -24,7 +23,7 @@ pub(super) async fn check(data: &Path) -> Result<(), Failure> {
             sleep(LOOK_INTERVAL).await;
             continue;
         }
-        // Where nothing leads there, the start says what it finds.
+        // Without a matching profile, the broker's own startup reports the lock.
         let Some((name, address)) = profile_of(data) else { return Ok(()) };
         let what = format!("{} is in use by another broker, which runs at {address}", data.display());
         return Err(Failure::failed(what).hint(format!(
@@ -36,11 +35,11 @@ pub(super) async fn check(data: &Path) -> Result<(), Failure> {
 
 fn is_held(data: &Path) -> bool {
     let lock = data.join(LOCK);
-    // Looking makes no file.
+    // Check for the file first, because locking would create it.
     lock.exists() && matches!(OsDisk.lock(&lock), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
 }
 
-/// The profile that trusts the folder's authority.
+/// Returns the name and address of a profile that trusts the directory's certificate authority.
 fn profile_of(data: &Path) -> Option<(String, String)> {
     let authority = std::fs::read_to_string(data.join("tls/authority.pem")).ok()?;
     let names = Profile::names().ok()?.into_iter();

@@ -1,5 +1,4 @@
-//! Which profile `quire dev` writes, and whether it becomes the default: never in the place of one that leads to another
-//! broker in use.
+//! Chooses the profile that `quire dev` writes. It never replaces the profile of another broker in use.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -11,26 +10,23 @@ use quire_command::failure::Failure;
 use super::NAME;
 use super::addresses::is_free_udp;
 
-/// Names tried where no name was given and the first are in use.
+/// The limit on numbered names to try: `dev-2`, `dev-3` and so on.
 const NAMES_TRIED: u32 = 100;
 /// The first line of a file that `--profile ./FILE.toml` has written.
 pub(super) const FILE_HEADER: &str = "# 'quire dev' replaces this file at each start.\n";
 
-/// What the profile of a name leads to.
+/// The broker that an existing profile points to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// Nothing that it would be a loss to replace: no profile, or one of a broker here that does not run.
+    /// Safe to replace: the profile is missing, or points to this broker or a stopped local one.
     Free,
-    /// Another broker on this machine, which runs.
+    /// Another running broker on this machine.
     Running(String),
     /// A broker that is not on this machine.
     Elsewhere(String),
 }
 
-/// The name to write, if the broker is at `ours` and `given` was asked for.
-///
-/// # Errors
-/// If the profile asked for leads to another broker in use.
+/// Returns the profile name for the broker at `ours`. Fails if `given` belongs to another broker in use.
 pub(super) fn name(given: Option<&str>, ours: SocketAddr) -> Result<String, Failure> {
     choose(given, |name| standing(name, ours))
 }
@@ -38,15 +34,12 @@ pub(super) fn name(given: Option<&str>, ours: SocketAddr) -> Result<String, Fail
 /// Whether `--profile` names a file, by the rule of [`Profile::load_name_or_file`].
 pub(super) fn is_file(given: &str) -> bool {
     let is_name = Profile::path(given).is_ok_and(|path| path.exists());
-    // Errors repeat a path, so the contents of a profile must not count as one.
+    // Errors echo a path, so a profile's contents must not be treated as one.
     let is_contents = given.contains('\n') || given.contains("-----BEGIN");
     !is_name && !is_contents && (given.contains(std::path::is_separator) || given.ends_with(".toml"))
 }
 
-/// The file to write, if the broker is at `ours`.
-///
-/// # Errors
-/// If the file holds something that must not be replaced.
+/// Returns the profile file for the broker at `ours`. Fails if the file must not be replaced.
 pub(super) fn file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
     let path = quire_broker::config::from_home(given.into());
     let path = std::path::absolute(&path).map_err(|error| Failure::file(&path, &error))?;
@@ -73,10 +66,7 @@ pub(super) fn file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
     Ok(path)
 }
 
-/// Whether a profile of this name becomes the default.
-///
-/// # Errors
-/// If what is the default can not be read.
+/// Returns whether the profile `name` should become the default.
 pub(super) fn becomes_default(name: &str, ours: SocketAddr) -> Result<bool, Failure> {
     match Profile::default_name() {
         Ok(default) => Ok(default == name || standing(&default, ours) == Standing::Free),
@@ -104,12 +94,12 @@ fn choose(given: Option<&str>, standing: impl Fn(&str) -> Standing) -> Result<St
 }
 
 fn standing(name: &str, ours: SocketAddr) -> Standing {
-    // A profile that can not be used is no loss.
+    // An unreadable profile is safe to replace.
     let Ok(profile) = Profile::load(Some(name)) else { return Standing::Free };
     standing_of(profile.address(), ours, |place| is_free_udp(place).is_ok())
 }
 
-/// `addresses` are those of a profile: several, once other brokers have joined.
+/// `addresses` is a profile's comma-separated bootstrap list.
 fn standing_of(addresses: &str, ours: SocketAddr, is_free: impl Fn(SocketAddr) -> bool) -> Standing {
     let local = |address: &str| {
         let address = address.trim();
@@ -134,7 +124,7 @@ mod tests {
         assert_eq!(choose(Some("mine"), |_| Standing::Free), Ok("mine".to_owned()));
     }
 
-    /// After `quire cluster profile` the profile counted as another machine's, and `quire dev` wrote `dev-2`.
+    /// `quire cluster profile` can add addresses to a local profile, which must not make it count as remote.
     #[test]
     fn a_profile_with_several_addresses_is_judged_by_all_of_them() {
         let ours = SocketAddr::from(([127, 0, 0, 1], 9440));

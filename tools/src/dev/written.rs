@@ -11,7 +11,7 @@ use quire_command::{choice, embedded, output};
 use super::cluster::Cluster;
 use super::profile;
 
-/// How clients reach the broker. Dropping that of an ephemeral broker undoes the changes.
+/// The profile that `quire dev` wrote. For an ephemeral broker, dropping it undoes the changes.
 pub(super) struct WrittenProfile {
     /// The value for `--profile`: a name or a file.
     pub(super) name: String,

@@ -1,5 +1,5 @@
-//! Why what can only be done to a group without members can not be done, and when it can: static members that left keep a
-//! group for the rest of their session.
+//! Explains why a group with members cannot be reset or deleted. Departed static members count until their
+//! session expires.
 
 use std::time::Duration;
 
@@ -10,13 +10,12 @@ use quire_command::time;
 
 use super::explain::member_name;
 
-/// How long a member that left is still waited for.
+/// Returns the time until a departed member's session expires.
 pub(super) fn left(member: &GroupMember) -> Duration {
     member.session_timeout.saturating_sub(member.silent_for.unwrap_or_default())
 }
 
-/// The failure of what was to be done to a group that has members: `then` says what that was, as in "stop its consumers,
-/// then reset it".
+/// Returns the error for a non-empty group. `then` names the rejected action, such as "reset it".
 pub(super) fn has_members(group: &GroupDescription, then: &str) -> Failure {
     let name = output::one_line(&group.summary.name);
     let (away, present): (Vec<_>, Vec<_>) = group.members.iter().partition(|member| member.is_away);

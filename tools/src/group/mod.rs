@@ -24,10 +24,10 @@ use crate::question;
 
 use explain::{Finding, Look, Weight};
 
-/// Between the two looks of an explanation.
+/// The time between the two snapshots that `explain` compares.
 const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Groups that are looked at side by side for a list, and how long all of them may take.
+/// How many groups `list` describes at once; `LIST_TIME` limits the total time.
 const LOOKS: usize = 32;
 const LIST_TIME: Duration = Duration::from_secs(5);
 
@@ -78,10 +78,7 @@ pub struct DeleteArgs {
     output: JsonArg,
 }
 
-/// Reads the name of a group that may come to be: one that breaks no line.
-///
-/// # Errors
-/// If it is empty or has control characters.
+/// Parses the name of a new group, which must not be empty or contain control characters.
 pub(crate) fn name(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("a group needs a name".to_owned());
@@ -92,10 +89,10 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Does it.
+/// Runs a `group` subcommand.
 ///
 /// # Errors
-/// If no broker can be reached, not every one of them answers for its groups, there is no such group, or the answer cannot be written.
+/// If a request to any coordinator fails, the group does not exist, or the output cannot be written.
 pub async fn run(choice: &Choice, command: &GroupCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         GroupCommand::List(args) => list(client, args.json).await,
@@ -122,7 +119,7 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     Err(missing.hint("see which brokers are there: quire cluster status"))
 }
 
-/// Groups without members name no topics: theirs are those of which they have committed something.
+/// Fills in the topics of empty groups from their committed offsets.
 async fn name_topics(client: &Client, groups: &mut [GroupSummary]) {
     let admin = client.admin();
     let until = Instant::now() + LIST_TIME;
@@ -177,12 +174,12 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The topics of a group that are compacted: of which not every offset holds a record.
+/// Returns the group's compacted topics, in which offsets can have gaps.
 async fn compacted(client: &Client, look: &Look) -> BTreeSet<String> {
     let topics: BTreeSet<&str> = look.progress.iter().map(|progress| progress.topic.as_str()).collect();
     let mut compacted = BTreeSet::new();
     for topic in topics {
-        // Where nobody says, the lag is shown as it is.
+        // On an error, assume that the topic is not compacted.
         let Ok(described) = client.admin().describe_topic_metadata(topic).await else { continue };
         if described.config.get("cleanup.policy").is_some_and(|policy| policy.contains("compact")) {
             compacted.insert(topic.to_owned());
@@ -193,7 +190,7 @@ async fn compacted(client: &Client, look: &Look) -> BTreeSet<String> {
 
 async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failure> {
     let earlier = look(client, &args.group).await?;
-    // Pace is seen in two looks, and is no matter where nothing waits.
+    // Rates need a second snapshot, and matter only if there is lag.
     let has_lag = earlier.progress.iter().any(|progress| progress.log.as_ref().is_ok_and(|log| log.lag > 0));
     let now = match has_lag && !earlier.group.members.is_empty() {
         true => {
@@ -209,7 +206,6 @@ async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failur
     output::print(&explanation(&now, &findings, Palette::stdout()))
 }
 
-/// One look at a group.
 async fn look(client: &Client, name: &str) -> Result<Look, Failure> {
     let admin = client.admin();
     let report = admin.group_report(name).await.map_err(|error| about_group(name, error))?;
@@ -252,7 +248,7 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Why a group is still there, with the members that keep it.
+/// Explains a failed deletion, listing the members that prevent it.
 async fn not_deleted(client: &Client, name: &str, error: Error) -> Failure {
     if error.code() == Some(ErrorCode::GroupNotEmpty)
         && let Ok(group) = client.admin().describe_group(name).await
@@ -263,7 +259,7 @@ async fn not_deleted(client: &Client, name: &str, error: Error) -> Failure {
     about_group(name, error)
 }
 
-/// An error about a group that the user named.
+/// Converts an error into a failure, with a hint if the group is unknown.
 fn about_group(group: &str, error: Error) -> Failure {
     match error.code() {
         Some(ErrorCode::UnknownGroup) => {
@@ -299,7 +295,7 @@ fn explanation(look: &Look, findings: &[Finding], palette: Palette) -> String {
     text
 }
 
-/// The total of what waits; of compacted topics there may be less.
+/// Formats the total lag, which is an upper bound for compacted topics.
 fn total_lag(look: &Look, compacted: &BTreeSet<String>) -> String {
     if look.progress.is_empty() {
         return "lag unknown: it has committed nothing".to_owned();

@@ -1,4 +1,4 @@
-//! `quire group reset`: where a group goes on.
+//! `quire group reset`: changes a group's committed offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,13 +59,13 @@ fn shift(text: &str) -> Result<i64, String> {
     digits.parse().map_err(|_| "write a number of records, e.g. -1000 or +1".to_owned())
 }
 
-/// One partition's way.
+/// The planned offset change of one partition.
 struct Move {
     topic: String,
     id: TopicPartition,
     from: Option<Offset>,
     to: Offset,
-    /// The offset that was asked for, where the partition does not have it.
+    /// The requested offset, if it was out of range.
     asked: Option<Offset>,
 }
 
@@ -100,7 +100,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
     Ok(())
 }
 
-/// The question, with how much is read again and how much never.
+/// Returns the confirmation prompt, with the number of records that would be reread or skipped.
 fn costs(args: &ResetArgs, moves: &[Move], exists: bool) -> String {
     let sum = |by: fn(Offset, Offset) -> u64| -> u64 {
         moves.iter().filter_map(|to| Some(by(to.from?, to.to))).sum()
@@ -163,7 +163,7 @@ async fn plan_topic(
         true => all.collect(),
         false => args.partition.iter().copied().map(PartitionIndex).collect(),
     };
-    // An offset that a partition does not have is no reason to move none of them: it goes as far as it can.
+    // An out-of-range offset is clamped, so that it does not fail the whole reset.
     let position = match (&args.to, args.shift) {
         (Some(PositionArg(Position::Offset(_))), _) | (None, _) => Position::End,
         (Some(PositionArg(position)), _) => *position,
@@ -194,7 +194,7 @@ async fn plan_topic(
     Ok(planned)
 }
 
-/// The offset, or the nearest that the partition has.
+/// Clamps `offset` to the partition's log start and high watermark.
 fn within(offset: Offset, partition: &PartitionOffset) -> Offset {
     Offset(offset.0.clamp(partition.log_start.0, partition.high_watermark.0.max(partition.log_start.0)))
 }

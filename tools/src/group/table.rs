@@ -1,4 +1,4 @@
-//! Shows a group as a page, and as JSON.
+//! Formats a group as text or JSON.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -25,7 +25,7 @@ pub(super) fn headline(look: &Look, palette: Palette) -> String {
     .join("   ")
 }
 
-/// The page. `compacted` are the topics in which some offsets have no record.
+/// Formats the output of `quire group describe`. `compacted` lists the topics with offset gaps.
 pub(super) fn page(look: &Look, compacted: &BTreeSet<String>, palette: Palette) -> String {
     let topics: BTreeSet<_> = look.progress.iter().map(|progress| progress.topic.as_str()).collect();
     let mut text = format!("{}\n", headline(look, palette));
@@ -108,7 +108,7 @@ fn row(look: &Look, progress: &GroupProgress) -> Vec<String> {
     cells
 }
 
-/// A long time, shortened: `6d23h`, `4h10m`, `12m`, `41s`.
+/// Formats a duration coarsely: `6d23h`, `4h10m`, `12m`, `41s`.
 fn coarse(time: Duration) -> String {
     let seconds = time.as_secs();
     match seconds {
@@ -120,7 +120,6 @@ fn coarse(time: Duration) -> String {
     }
 }
 
-/// A group as `--json` gives it.
 #[derive(Serialize)]
 pub(super) struct GroupJson {
     name: String,
@@ -130,7 +129,7 @@ pub(super) struct GroupJson {
     assignor: String,
     protocol: String,
     since_ms: Option<u64>,
-    /// Null: as long as their topics.
+    /// Null if offsets are kept as long as their topics.
     offsets_retention_ms: Option<u64>,
     members: Vec<MemberJson>,
     partitions: Vec<PartitionJson>,

@@ -22,10 +22,10 @@ use tokio::time::timeout;
 use crate::user::password;
 use snippets::Library;
 
-/// Stands in settings where the password belongs.
+/// Replaces the password in printed settings.
 const PLACEHOLDER: &str = "PASSWORD";
 
-/// How long `client-config` waits for the list of brokers, which the settings also work without.
+/// How long `client-config` waits for the broker list, which is optional.
 const BROKERS_WAIT: Duration = Duration::from_secs(3);
 
 const ADD_ROOT: &str = "give the root with --ca-file ROOT.pem, or append it to tls.certificate and to 'authority' in the profile";
@@ -86,10 +86,10 @@ pub struct CheckArgs {
     output: JsonArg,
 }
 
-/// Does it.
+/// Runs a `kafka` subcommand.
 ///
 /// # Errors
-/// If the flags contradict each other, the profile cannot be read, or the listener does not serve the client.
+/// If the flags conflict, the profile cannot be read, or the connection to the listener fails.
 pub async fn run(choice: &Choice, command: &KafkaCommand) -> Result<Exit, Failure> {
     match command {
         KafkaCommand::ClientConfig(args) => client_config(choice, args).await.map(|()| Exit::Done),
@@ -141,7 +141,7 @@ async fn bootstrap_servers(choice: &Choice, args: &ConfigArgs) -> Result<Vec<Str
 async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
     let (mut probe, first) =
         (args.target.access(choice, || args.password.read_known())?, &args.target.listener);
-    // The chains that the brokers show decide whether a root is missing.
+    // The brokers' certificate chains determine below whether a root is missing.
     probe.add_system_roots();
     let view = probe.look(first).await.map_err(|why| {
         Failure::failed(format!("{first}: {why}")).hint(match first.port {

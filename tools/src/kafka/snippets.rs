@@ -1,4 +1,4 @@
-//! The settings of each client library, as its users paste them.
+//! Ready-to-paste configuration for each Kafka client library.
 
 use clap::ValueEnum;
 use quire_broker::KafkaProbe;
@@ -133,7 +133,7 @@ fn kafkajs(servers: &[String], access: &KafkaProbe) -> Value {
     all
 }
 
-/// Texts in JSON are valid in Go.
+/// JSON string literals are valid Go string literals.
 fn franz_go(servers: &[String], access: &KafkaProbe) -> String {
     let seeds: Vec<_> = servers.iter().map(|server| json!(server).to_string()).collect();
     let mut lines = vec![format!("opts := []kgo.Opt{{kgo.SeedBrokers({})}}", seeds.join(", "))];

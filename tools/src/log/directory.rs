@@ -1,7 +1,7 @@
-//! Which logs lie in a directory.
+//! Finds the logs in a data directory.
 //!
 //! ```text
-//! DATA/metadata/                     the metadata log of a broker that stands alone
+//! DATA/metadata/                     the metadata log of a standalone broker
 //! DATA/metadata/journal/             the metadata log of a cluster's broker
 //! DATA/topics/<topic id>/<number>/   one log per partition
 //! ```
@@ -20,7 +20,7 @@ const METADATA: &str = "metadata";
 const JOURNAL: &str = "journal";
 const TOPICS: &str = "topics";
 const LOCK: &str = "lock";
-/// Characters of a topic's id that tell two topics apart by eye.
+/// How many characters of a topic id are shown.
 const ID_SHOWN: usize = 4;
 
 /// The logs of a directory.
@@ -29,23 +29,22 @@ pub(super) struct Logs {
     pub(super) found: Vec<FoundLog>,
     /// Whether a running broker holds the data directory.
     pub(super) in_use: bool,
-    /// What the metadata says of them.
+    /// The topics and partitions according to the metadata log.
     pub(super) catalog: Catalog,
 }
 
-/// One log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct FoundLog {
-    /// What it is called: its path from the data directory, or as it was given.
+    /// The path relative to the data directory, or as given.
     pub(super) name: String,
     pub(super) path: PathBuf,
-    /// Whose log it must be, by its place.
+    /// The partition that its path implies.
     pub(super) partition: Option<TopicPartition>,
-    /// The name of its topic, where the metadata tells.
+    /// The topic's name, if the metadata has it.
     pub(super) topic: Option<String>,
-    /// Whether the metadata says that it must be there.
+    /// Whether the metadata requires this log to exist.
     pub(super) is_held: bool,
-    /// Whether the metadata knows no topic that owns it.
+    /// Whether its topic is missing from the metadata.
     pub(super) is_orphan: bool,
 }
 
@@ -54,7 +53,7 @@ impl FoundLog {
         FoundLog { name, path, partition, topic: None, is_held: false, is_orphan: false }
     }
 
-    /// What to call it where people read it.
+    /// Returns the name to display.
     pub(super) fn title(&self) -> String {
         match (&self.topic, self.partition) {
             (Some(topic), Some(TopicPartition { topic: id, partition })) => {
@@ -75,7 +74,7 @@ impl FoundLog {
     }
 }
 
-/// Finds every log of a data directory, or takes `dir` as one partition's.
+/// Finds every log in a data directory, or treats `dir` as one partition's directory.
 pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Logs, Failure> {
     let entries = disk.list(dir).map_err(|error| unreadable(dir, &error))?;
     let has = |name: &str| entries.iter().any(|entry| entry == name);
@@ -108,10 +107,8 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Logs, Failure> {
     Ok(Logs { found, in_use: has(LOCK) && is_held(disk, &dir.join(LOCK)), catalog })
 }
 
-/// Keeps brokers out of a data directory until it is dropped; `None` where none was ever in, or nothing can be locked.
-///
-/// # Errors
-/// If a broker runs in it.
+/// Locks a data directory against brokers until the guard is dropped. Returns `None` if there is no lock file
+/// or locking is impossible, and fails if a broker is running.
 pub(super) fn hold(disk: &dyn Disk, dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> {
     let names = disk.list(dir).map_err(|error| unreadable(dir, &error))?;
     if !names.iter().any(|name| name == LOCK) {
@@ -129,7 +126,7 @@ pub(super) fn hold(disk: &dyn Disk, dir: &Path) -> Result<Option<Box<dyn Send + 
     }
 }
 
-/// What the data directory around a partition's directory knows, if it lies in one.
+/// Reads the catalog of the data directory that contains a partition's directory, if any.
 fn catalog_above(disk: &dyn Disk, dir: &Path) -> Result<Catalog, Failure> {
     let absolute = std::path::absolute(dir).map_err(|error| unreadable(dir, &error))?;
     let data = absolute.ancestors().nth(3);
@@ -160,7 +157,7 @@ fn of_partition(topics: &Path, id: TopicPartition) -> FoundLog {
     FoundLog::new(format!("{TOPICS}/{topic}/{partition}"), path, Some(id))
 }
 
-/// Whose log a directory holds by its place, if that can be told.
+/// Parses the topic id and partition number from a directory's path.
 fn partition_of(dir: &Path) -> Option<TopicPartition> {
     let dir = std::path::absolute(dir).ok()?;
     let number = dir.file_name()?.to_str()?.parse().ok()?;

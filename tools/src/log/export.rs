@@ -55,7 +55,7 @@ pub struct ExportArgs {
     parse_json: bool,
 }
 
-/// Writes them. Exit code 1 if a wanted log is damaged or missing, or a batch is unreadable.
+/// Exports the records. Exits with 1 if a selected log is damaged or missing, or a batch is unreadable.
 pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
     refuse_reversed(args.from, Some(args.until))?;
     let _held = directory::hold(disk, &args.dir)?;

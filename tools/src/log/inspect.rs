@@ -1,4 +1,4 @@
-//! `quire log inspect`: what a log's small files say.
+//! `quire log inspect`: shows a log's manifest, checkpoint, leader epochs and segments.
 
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Align, Palette, Table, thousands};
@@ -56,14 +56,14 @@ pub(super) fn run(
     Ok(exit)
 }
 
-/// The report with one segment, by the name of its file.
+/// Reduces the report to the segment with this file name.
 fn only(mut report: LogReport, file_name: &str) -> Result<LogReport, Failure> {
     segment_at(&report, file_name)?;
     report.segments.retain(|segment| segment.file_name == file_name);
     Ok(report)
 }
 
-/// Indexes, checkpoint and epochs are rebuilt; the manifest and the segments are not.
+/// Returns whether the manifest is intact and all segments exist. The other files can be rebuilt.
 fn is_sound(report: &LogReport) -> bool {
     let is_listed = report.manifest.is_intact() || report.is_unwritten;
     is_listed && report.segments.iter().all(|segment| segment.file_bytes.is_some())

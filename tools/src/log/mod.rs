@@ -60,10 +60,10 @@ pub struct LogArgs {
     output: JsonArg,
 }
 
-/// Does it.
+/// Runs a `log` subcommand.
 ///
 /// # Errors
-/// If there is no log there, or it can not be read. Damage is an answer, with exit code 1.
+/// If there is no log, or it cannot be read. Damage is not an error, but gives exit code 1.
 pub fn run(command: &LogCommand) -> Result<Exit, Failure> {
     let disk = OsDisk;
     match command {
@@ -85,7 +85,7 @@ pub fn run(command: &LogCommand) -> Result<Exit, Failure> {
     }
 }
 
-/// The logs of a directory that may be in use.
+/// Finds the logs in a directory, and warns if a broker is using it.
 fn look(disk: &OsDisk, dir: &Path) -> Result<Vec<directory::FoundLog>, Failure> {
     let logs = directory::find(disk, dir)?;
     if logs.in_use {
@@ -94,7 +94,7 @@ fn look(disk: &OsDisk, dir: &Path) -> Result<Vec<directory::FoundLog>, Failure> 
     Ok(logs.found)
 }
 
-/// A partition that was made and never opened, among others that are whole.
+/// Describes a partition that was created but never written.
 fn never_written(name: &str) -> String {
     format!("{name}: no log yet: it was made and never written\n")
 }
@@ -107,7 +107,7 @@ fn is_absent(error: &InspectError) -> bool {
     }
 }
 
-/// A partition that the metadata knows, and whose log the broker had on disk.
+/// Describes a missing log that the metadata records as stored on this broker.
 fn missing(log: &directory::FoundLog) -> String {
     format!(
         "{}: its log is missing\n  The broker noted that it has this partition on disk, and {} holds no log. The broker \
@@ -117,7 +117,7 @@ fn missing(log: &directory::FoundLog) -> String {
     )
 }
 
-/// A directory that the metadata knows nothing of.
+/// Describes a log directory whose topic is not in the metadata.
 fn orphan(log: &directory::FoundLog) -> String {
     format!(
         "{}: no topic owns this directory: its topic was deleted, or the metadata is not that of this data\n",
@@ -129,7 +129,7 @@ fn hex(chain: &Chain) -> String {
     chain.0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// As much of a chain as tells two apart by eye.
+/// Abbreviates a chain hash for display.
 fn short_hex(chain: &Chain) -> String {
     hex(chain).chars().take(12).collect()
 }

@@ -1,4 +1,4 @@
-//! The records in a log's files, written as `quire consume` does.
+//! Reads records from a log's files and writes them as `quire consume` does.
 
 use std::io::{self, Write};
 use std::ops::Range;
@@ -49,14 +49,14 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], segment: Option<&str>) -> 
     Ok(writer.skipped.exit(exit))
 }
 
-/// The offsets in a segment, by the name of its file.
+/// Returns the offset range of the segment with this file name.
 fn segment_range(report: &LogReport, file_name: &str) -> Result<Range<Position>, Failure> {
     let at = segment_at(report, file_name)?;
     let end = report.segments.get(at + 1).map_or(Position::End, |next| Position::Offset(next.base_offset));
     Ok(Position::Offset(report.segments[at].base_offset)..end)
 }
 
-/// Which segment has this file.
+/// Returns the index of the segment with this file name.
 pub(super) fn segment_at(report: &LogReport, file_name: &str) -> Result<usize, Failure> {
     let found = report.segments.iter().position(|segment| segment.file_name == file_name);
     found.ok_or_else(|| {
@@ -69,16 +69,13 @@ pub(super) fn segment_at(report: &LogReport, file_name: &str) -> Result<usize, F
 pub(super) struct LogRecords<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) log: &'a FoundLog,
-    /// What its records call their topic.
+    /// The topic name to print with each record.
     pub(super) topic: &'a str,
     pub(super) partition: PartitionIndex,
 }
 
 impl LogRecords<'_> {
-    /// Writes the records from one position up to the other. Returns whether the log is intact.
-    ///
-    /// # Errors
-    /// If a file or the output fails.
+    /// Writes the records in `wanted`, and returns whether the log is intact.
     pub(super) fn write(&self, wanted: Range<Position>, writer: &mut RecordWriter) -> Result<bool, Failure> {
         match self.write_wanted(wanted, writer) {
             Ok(read) => Ok(self.tell(&read)),
@@ -121,7 +118,7 @@ impl LogRecords<'_> {
                     value: record.value.as_deref(),
                     headers: &record.headers,
                 })?;
-                // The rest of the batch is not wanted, readable or not.
+                // Stop before decoding the rest of the batch, which may be malformed.
                 if record.offset.0 + 1 == range.end.0 && record.offset < header.last_offset() {
                     break;
                 }
@@ -141,7 +138,8 @@ impl LogRecords<'_> {
         }
     }
 
-    /// The positions as offsets of this log. Times, and positions counted from the end, take a reading of their own.
+    /// Resolves positions to offsets. Timestamps and positions relative to the end need an extra pass over
+    /// the log.
     fn range(&self, from: Position, until: Position) -> Result<Range<Offset>, Stopped> {
         let is_known = |position| matches!(position, Position::Beginning | Position::Offset(_));
         let mut times = [(from, None), (until, None)].map(|(position, found)| match position {
@@ -198,7 +196,8 @@ impl LogRecords<'_> {
         }
     }
 
-    /// Includes the segments that a replica has set aside while it is fetched again: they may hold the only copy of some records.
+    /// Includes segments that a replica set aside during a refetch: they may hold the only copy of some
+    /// records.
     fn each_frame(
         &self,
         each: &mut dyn FnMut(&FrameHeader, Bytes) -> io::Result<()>,
@@ -232,8 +231,8 @@ impl LogRecords<'_> {
     }
 }
 
-/// The offset of the batch's first record with this timestamp or a later one. As in the broker, that is the first unreadable
-/// offset if the max timestamp is late enough.
+/// Returns the batch's first offset with a timestamp at or after `time`. As in the broker, an unreadable
+/// record matches if the batch's max timestamp does.
 fn first_at_time(header: &BatchHeader, batch: &Bytes, time: Timestamp) -> Option<Offset> {
     let is_late_enough = header.max_timestamp >= time;
     if !is_late_enough && header.max_timestamp != Timestamp::NONE {
@@ -251,10 +250,10 @@ fn first_at_time(header: &BatchHeader, batch: &Bytes, time: Timestamp) -> Option
     None
 }
 
-/// A log that was read to its end.
+/// The result of reading a whole log.
 struct Read {
     report: VerifyReport,
-    /// Every record before this offset was committed, as its frames say.
+    /// The frame headers show that every record before this offset was committed.
     committed: Offset,
 }
 

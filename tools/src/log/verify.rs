@@ -1,4 +1,4 @@
-//! `quire log verify`: every frame of a log, and the first bad byte.
+//! `quire log verify`: checks every frame of a log, and reports the first bad byte.
 
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
@@ -51,7 +51,7 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit
     Ok(if verdict.damaged == 0 { Exit::Done } else { Exit::Failed })
 }
 
-/// What was found over all logs.
+/// The totals and findings of all logs.
 struct Verdict {
     table: Table,
     findings: Vec<String>,
@@ -163,7 +163,7 @@ fn mark(report: &VerifyReport, palette: Palette) -> String {
     }
 }
 
-/// What is wrong with a log, where, and what that means.
+/// Formats a finding with its location and consequences.
 pub(super) fn describe(log: &FoundLog, finding: &Finding, palette: Palette) -> String {
     let place = format!(
         "{}/{} at byte {}, offset {}",
@@ -191,7 +191,6 @@ struct VerifyJson<'a> {
     finding: Option<FindingJson<'a>>,
 }
 
-/// A log that must be there and is not.
 #[derive(Serialize)]
 struct MissingJson<'a> {
     log: &'a str,

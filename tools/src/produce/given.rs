@@ -1,4 +1,4 @@
-//! What the command line itself gives: a record's value, and the key and headers of every record.
+//! The value, key and headers given on the command line.
 
 use bytes::Bytes;
 use clap::Args;
@@ -19,7 +19,7 @@ pub(super) struct Given {
 }
 
 impl Given {
-    /// The record with what it lacks.
+    /// Adds the headers, and the key if the record has none.
     pub(super) fn complete(&self, mut input: InputRecord) -> InputRecord {
         let record = &mut input.record;
         if let (None, Some(key)) = (&record.key, &self.key) {
@@ -33,7 +33,7 @@ impl Given {
     }
 }
 
-/// The only record, of which the command line has the value.
+/// Builds the single record whose value is on the command line.
 pub(super) fn record(value: &str) -> InputRecord {
     let value = Some(Bytes::copy_from_slice(value.as_bytes()));
     InputRecord { line: 1, record: Record { value, ..Record::default() }, note: None }

@@ -1,7 +1,7 @@
-//! `quire produce`: records from lines, pipelined, with an account of what was acknowledged.
+//! `quire produce`: produces lines as records, pipelined, and reports what was acknowledged.
 //!
 //! ```text
-//! reading thread ──records, bounded──► enqueue ──► deliveries, awaited in the order of the lines ──► account
+//! reading thread ──records, bounded──► enqueue ──► deliveries, awaited in the order of the lines ──► summary
 //! ```
 
 mod given;
@@ -38,9 +38,9 @@ use crate::record_input::{InputError, InputRecord, LineFormat, RecordInput};
 use given::Given;
 use trace::Trace;
 
-/// Longest time from handing over a record to its acknowledgement.
+/// The longest time from enqueueing a record to its acknowledgement.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// A run that ends early waits this long for what is on its way before it says so.
+/// How long an aborted run waits for in-flight records before it prints a notice.
 const SILENT_WAIT: Duration = Duration::from_millis(500);
 
 /// Write one record, or those of standard input or a file.
@@ -123,7 +123,7 @@ impl From<CompressionArg> for Compression {
     }
 }
 
-/// A text that is not empty, where `\t` and `\0` are what they are in `--format`. A backslash before anything else is one.
+/// Parses a non-empty separator. Only `\t` and `\0` are escapes; other backslashes are literal.
 fn separator(text: &str) -> Result<String, String> {
     match text {
         "" => Err("write what stands between key and value, e.g. : or '\\t'".to_owned()),
@@ -132,7 +132,7 @@ fn separator(text: &str) -> Result<String, String> {
 }
 
 impl ProduceArgs {
-    /// The value of the only record, if the command line has it.
+    /// Returns the record value given on the command line, if any.
     fn typed_value(&self) -> Option<&str> {
         self.value.as_deref().filter(|value| *value != "-")
     }
@@ -162,10 +162,10 @@ impl ProduceArgs {
     }
 }
 
-/// Writes every record of the input and says what was acknowledged.
+/// Produces every record of the input, and prints what was acknowledged.
 ///
 /// # Errors
-/// If a line is no record or a record is not acknowledged; both say from which line to resume.
+/// If a line is invalid or a record is not acknowledged. The error names the line to resume from.
 pub async fn run(choice: &Choice, args: &ProduceArgs) -> Result<Exit, Failure> {
     let format = args.format()?;
     connect::with_client(choice, async |client| produce(client, args, format).await).await
@@ -178,7 +178,7 @@ async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Res
     }
     let producer = client.producer().compression(args.compression.into()).delivery_timeout(DELIVERY_TIMEOUT);
     let mut run = Run::start(args, format, producer.build())?;
-    // Only now, so that Ctrl-C simply ends what waits for the broker or for the first input.
+    // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker or first input.
     let mut stop = StopSignals::listen()?;
     let (watched, progress) = (run.producer.clone(), run.progress.clone());
     let mut watch = pin!(obstacles::watch(&watched, |text| progress.note(text)));
@@ -222,7 +222,7 @@ async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Res
     }
 }
 
-/// Before anything is read, so that nobody types into the void.
+/// Checks the topic and partition before reading, so that typed input is not wasted.
 async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure> {
     let described = client.admin().describe_topic_metadata(&args.topic).await;
     let topic = described.map_err(|error| connect::about_topic(&args.topic, error))?;
@@ -236,7 +236,7 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure>
     }
 }
 
-/// Why no more is read.
+/// Why the run stopped reading its input.
 enum Stopped {
     BadInput(InputError),
     NotDelivered(NotDelivered),
@@ -249,7 +249,7 @@ struct NotDelivered {
 }
 
 impl NotDelivered {
-    /// Whether the record will be refused as long as it, or its topic, is what it is.
+    /// Returns whether the record exceeds a limit, so that a retry would fail too.
     fn is_unfit(&self) -> bool {
         matches!(self.error, SendError::RecordTooLarge { .. } | SendError::TooManyHeaders { .. })
     }
@@ -275,14 +275,14 @@ impl NotDelivered {
     }
 }
 
-/// One run: what is on its way, and what has arrived.
+/// The state of one `quire produce`: in-flight and acknowledged records.
 struct Run<'a> {
     args: &'a ProduceArgs,
     producer: Producer,
     trace: Option<Trace>,
     records: mpsc::Receiver<Result<Read, InputError>>,
     outstanding: VecDeque<(u64, Delivery)>,
-    /// The line after the last one handed over.
+    /// The line after the last one enqueued.
     next_line: u64,
     account: Account,
     progress: Progress,
@@ -290,7 +290,7 @@ struct Run<'a> {
     started: Instant,
 }
 
-/// A record read ahead, with the memory it may take.
+/// A record that was read ahead, with its share of the memory budget.
 struct Read {
     input: InputRecord,
     _room: OwnedSemaphorePermit,
@@ -327,8 +327,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Hands records over and takes acknowledgements until the input ends or something is wrong. May be dropped
-    /// between records; what is outstanding stays so.
+    /// Enqueues records and collects acknowledgements until the input ends or fails. Cancelling it keeps the
+    /// in-flight deliveries.
     async fn pump(&mut self) -> Result<(), Stopped> {
         loop {
             let has_room = self.outstanding.len() < limits::PRODUCE_OUTSTANDING_RECORDS;
@@ -371,8 +371,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits for everything on its way, and says so if that takes long after an early end. May be dropped; what is
-    /// outstanding stays so.
+    /// Waits for all in-flight records, with a notice if an aborted run takes long. Cancel safe.
     async fn finish(&mut self, ended_early: bool) {
         if ended_early && tokio::time::timeout(SILENT_WAIT, self.drain()).await.is_err() {
             self.progress.note(&waiting(self.outstanding.len() as u64));
@@ -380,7 +379,7 @@ impl<'a> Run<'a> {
         self.drain().await;
     }
 
-    /// Takes what has arrived, in whatever order, and waits for nothing.
+    /// Collects the completed deliveries, in any order, without waiting.
     fn settle(&mut self) {
         for (line, mut delivery) in std::mem::take(&mut self.outstanding) {
             match (&mut delivery).now_or_never() {
@@ -390,8 +389,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The last words of a run that was told to stop: where to go on, before the first line that is not known to be
-    /// written.
+    /// Returns the message for an interrupted run, with the first unacknowledged line to resume from.
     fn interrupted(&self) -> String {
         let unknown = match self.outstanding.len() as u64 {
             0 => String::new(),
@@ -403,7 +401,7 @@ impl<'a> Run<'a> {
         format!("interrupted{unknown}{}", resume.unwrap_or_default())
     }
 
-    /// Waits for everything on its way. May be dropped; what is outstanding stays so.
+    /// Waits for all in-flight records. Cancel safe.
     async fn drain(&mut self) {
         while !self.outstanding.is_empty() {
             let (line, arrived) = first_arrival(&mut self.outstanding).await;
@@ -429,7 +427,7 @@ fn waiting(records: u64) -> String {
     format!("waiting up to {DELIVERY_TIMEOUT:?} for {records} on the way; Ctrl-C again gives up")
 }
 
-/// Waits for the oldest delivery; forever while there is none. Dropping the future loses nothing.
+/// Waits for the oldest delivery, or forever if there is none. Cancel safe.
 async fn first_arrival(
     outstanding: &mut VecDeque<(u64, Delivery)>,
 ) -> (u64, Result<RecordMetadata, SendError>) {
@@ -439,7 +437,7 @@ async fn first_arrival(
     arrived
 }
 
-/// Reads on a thread of its own, since standard input can only be waited for, not called back.
+/// Reads the input on its own thread, because a read of standard input cannot be cancelled.
 fn read_ahead(
     input: impl Iterator<Item = Result<InputRecord, InputError>> + Send + 'static,
     from_line: u64,
@@ -473,7 +471,7 @@ fn bytes_of(input: &InputRecord) -> usize {
     length(&input.record.key) + length(&input.record.value)
 }
 
-/// What arrived where.
+/// Acknowledged records per partition, and the first failure.
 #[derive(Default)]
 struct Account {
     records: u64,
@@ -492,11 +490,11 @@ struct PartitionAccount {
     replicas_on_disk: u32,
 }
 
-/// From where a run that ended early is to be taken up again.
+/// Where to resume an aborted run.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Resume {
     acknowledged: u64,
-    /// Acknowledged although a line before was not.
+    /// Records acknowledged after an earlier line had failed.
     acknowledged_after_failure: u64,
     failed_line: Option<u64>,
 }
@@ -521,7 +519,7 @@ impl Account {
         partition.replicas_on_disk = partition.replicas_on_disk.min(metadata.replicas_on_disk);
     }
 
-    /// Only the first counts: what failed after it is beyond the line to resume from anyway.
+    /// Records the first failure only: later ones are past the resume line.
     fn not_delivered(&mut self, failed: NotDelivered) {
         if self.resume.failed_line.is_none() {
             self.resume.failed_line = Some(failed.line);
@@ -529,7 +527,7 @@ impl Account {
         }
     }
 
-    /// `had_input`: whether there was anything to be acknowledged.
+    /// Prints the summary. `had_input` is false if the input had no records.
     fn print(&self, args: &ProduceArgs, took: Duration, had_input: bool) -> Result<(), Failure> {
         if args.output.json {
             return self.partitions.values().try_for_each(output::print_json);

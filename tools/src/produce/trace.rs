@@ -7,7 +7,7 @@ use quire_broker::traces::{Exporter, TraceParent};
 use quire_command::output;
 use quire_protocol::batch::{Header, Record};
 
-/// How long the end of the command waits for the collector.
+/// How long the command waits for the trace collector before it exits.
 const EXPORT_TIME_MAX: Duration = Duration::from_secs(3);
 
 pub(super) struct Trace {
@@ -45,7 +45,7 @@ impl Trace {
         Trace { headers, span: span.identified(own, parent), exporter }
     }
 
-    /// A record that belongs to a trace stays in it.
+    /// Adds the trace headers, unless the record already has a `traceparent`.
     pub(super) fn mark(&self, record: &mut Record) {
         if !record.headers.iter().any(|header| header.key.eq_ignore_ascii_case(TraceParent::HEADER)) {
             record.headers.extend_from_slice(&self.headers);
@@ -56,7 +56,7 @@ impl Trace {
         let Some(exporter) = self.exporter else { return };
         self.span.end(has_failed.then_some("not every record was acknowledged"));
         exporter.add(self.span);
-        // The export ends first, and says why it failed.
+        // Wait longer than the export's own timeout, so that it can report its error.
         exporter.finish(2 * EXPORT_TIME_MAX).await;
     }
 }

@@ -9,8 +9,8 @@ use quire_protocol::batch::{Header, Record};
 use serde::de::{Error, IgnoredAny, Visitor};
 use serde::{Deserialize, Deserializer};
 
-/// The position is required, so that a user's own object with a `payload` is not mistaken for a dump. Unknown fields are
-/// refused: kcat adds some when it has decoded Avro, and then the original bytes are gone.
+/// Topic, partition and offset are required, so that other objects with a `payload` do not match. Unknown
+/// fields are rejected: kcat adds some when it decodes Avro, which loses the original bytes.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line {
@@ -24,7 +24,7 @@ struct Line {
     _broker: IgnoredAny,
     tstype: Option<String>,
     ts: Option<i64>,
-    /// Names and values in turn.
+    /// Alternating names and values.
     #[serde(default)]
     headers: Vec<Option<ByteString>>,
     key: Option<ByteString>,

@@ -23,25 +23,25 @@ use crate::input_kind::Invocation;
 pub enum LineFormat {
     /// The line is the value, or the key and the value around the first separator.
     Lines {
-        /// What stands between key and value.
+        /// The text between key and value.
         key_separator: Option<String>,
     },
     /// `{"key","value","timestamp","headers"}`
     Ndjson,
 }
 
-/// A record and where it came from.
+/// A record and its line number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InputRecord {
-    /// Its line, from 1.
+    /// The line number, from 1.
     pub line: u64,
     /// The record.
     pub record: Record,
-    /// What its user may not have meant.
+    /// A warning about a likely mistake in the input.
     pub note: Option<String>,
 }
 
-/// A line that is no record, or an input that cannot be read further.
+/// An invalid line, or a read error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{source_name}:{line}: {what}")]
 pub struct InputError {
@@ -49,17 +49,17 @@ pub struct InputError {
     pub source_name: String,
     /// The line, from 1.
     pub line: u64,
-    /// What is wrong with it.
+    /// The problem.
     pub what: String,
-    /// What to do.
+    /// The suggested fix.
     pub advice: String,
 }
 
-/// Reads records from lines, stopping for good at the first bad one.
+/// An iterator that parses lines into records, and ends after the first error.
 pub struct RecordInput {
     source_name: String,
     invocation: Invocation,
-    /// One note about timestamps is enough.
+    /// Whether the one warning about timestamps was given.
     has_noted_time: bool,
     format: LineFormat,
     reader: Box<dyn BufRead + Send>,
@@ -70,7 +70,7 @@ pub struct RecordInput {
 }
 
 impl RecordInput {
-    /// Reads from `reader`, which errors call `source_name`.
+    /// Creates a parser for `reader`. Errors refer to it as `source_name`.
     pub fn new(source_name: String, format: LineFormat, reader: Box<dyn BufRead + Send>) -> RecordInput {
         let invocation = Invocation::default();
         RecordInput {
@@ -86,14 +86,14 @@ impl RecordInput {
         }
     }
 
-    /// Shows this command line where another one would help.
+    /// Sets the command line that hints repeat.
     #[must_use]
     pub fn invoked_by(mut self, invocation: Invocation) -> RecordInput {
         self.invocation = invocation;
         self
     }
 
-    /// Whether a carriage return before a line's end belongs to the line.
+    /// Sets whether a carriage return before a newline is kept as data.
     #[must_use]
     pub fn keep_cr(mut self, keep_cr: bool) -> RecordInput {
         self.keep_cr = keep_cr;
@@ -116,7 +116,7 @@ impl RecordInput {
         }
     }
 
-    /// What may be another thing than its user meant. Only a first line, or the first timestamp, is worth one.
+    /// Returns a warning about a likely mistake in the first line, or the first suspicious timestamp.
     fn note(&mut self, record: &Record) -> Option<String> {
         match &self.format {
             LineFormat::Lines { key_separator } if self.line == 1 => {
@@ -163,7 +163,7 @@ impl RecordInput {
         }
     }
 
-    /// Puts the next line into the buffer, without its end; false at the end of the input.
+    /// Reads the next line into the buffer, without its terminator. Returns false at the end of the input.
     fn next_line(&mut self) -> Result<bool, Problem> {
         self.buffer.clear();
         self.line += 1;
@@ -218,9 +218,9 @@ struct Problem {
 
 enum Remedy {
     Advice(&'static str),
-    /// What another program in front does, and that program.
+    /// Pipe the input through a program: the purpose, then the command.
     Through(&'static str, &'static str),
-    /// Taking lines for what they are.
+    /// Use `--input lines`.
     AsLines,
 }
 
@@ -230,7 +230,7 @@ impl Problem {
     }
 }
 
-/// `None` for a blank line where there are to be keys.
+/// Parses a plain line. Returns `None` for a blank line that lacks the key separator.
 fn plain(line: &[u8], key_separator: Option<&str>) -> Result<Option<Record>, Problem> {
     let Some(separator) = key_separator else {
         return Ok(Some(Record { value: Some(Bytes::copy_from_slice(line)), ..Record::default() }));
@@ -252,14 +252,14 @@ fn plain(line: &[u8], key_separator: Option<&str>) -> Result<Option<Record>, Pro
     }))
 }
 
-/// Where `needle`, which is not empty, first stands in `line`.
+/// Returns the first position of `needle`, which must not be empty.
 fn find(line: &[u8], needle: &[u8]) -> Option<usize> {
     line.windows(needle.len()).position(|window| window == needle)
 }
 
 const NDJSON_ADVICE: &str = r#"a line is {"key": …, "value": …, "timestamp": …, "headers": {…}}; only value must be there (null is a tombstone)"#;
 
-/// A mark before JSON says nothing.
+/// Strips a byte-order mark from the first line.
 fn without_mark(text: &[u8], line: u64) -> &[u8] {
     text.strip_prefix(BYTE_ORDER_MARK).filter(|_| line == 1).unwrap_or(text)
 }
@@ -274,7 +274,7 @@ fn ndjson(line: &[u8]) -> Result<Option<Record>, Problem> {
         .map(Some)
 }
 
-/// The error in a line, if kcat seems to have written it.
+/// Returns a kcat-specific error if the line looks like kcat's output.
 fn of_kcat(line: &[u8], error: &serde_json::Error) -> Option<Problem> {
     let object: BTreeMap<String, serde::de::IgnoredAny> =
         serde_json::from_str(&String::from_utf8_lossy(line)).ok()?;
@@ -305,7 +305,7 @@ fn own_ndjson(line: &[u8]) -> Result<Record, Problem> {
     })
 }
 
-/// Why a line is no record: it may be a part of one JSON text, or a whole object of its user's own.
+/// Diagnoses a line that failed to parse, such as multi-line JSON or an object with other fields.
 fn no_record(text: &str, error: &serde_json::Error) -> Problem {
     if text.trim_start().starts_with('[') {
         let remedy = Remedy::Through("to make a line of each of its elements", "jq -c '.[]'");
@@ -332,13 +332,13 @@ fn no_record(text: &str, error: &serde_json::Error) -> Problem {
     }
 }
 
-/// Whether a field is the one that every record has, maybe mistyped.
+/// Returns whether a field name is `value` or `value_base64`, allowing for typos.
 fn is_like_value(name: &str) -> bool {
     name.len() < 20
         && ["value", "value_base64"].iter().any(|known| strsim::damerau_levenshtein(known, name) <= 2)
 }
 
-/// What `quire consume --json` writes is read too, so that one topic pipes into another.
+/// The fields of an ndjson line. Accepts the output of `quire consume --json`, so that topics can be piped.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Fields<'a> {
@@ -360,12 +360,12 @@ struct Fields<'a> {
     _offset: serde::de::IgnoredAny,
 }
 
-/// Tells a null, which is there, from a field that is not.
+/// Distinguishes an explicit null from a missing field.
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
     <&RawValue>::deserialize(deserializer).map(Some)
 }
 
-/// A string's text, any other JSON's own text, nothing for null.
+/// Decodes a key or value: a string is unquoted, other JSON is kept verbatim, and null gives `None`.
 fn bytes_of(name: &str, json: Option<&RawValue>, base64: Option<&str>) -> Result<Option<Bytes>, Problem> {
     match (json, base64) {
         (None, None) => Ok(None),
@@ -475,7 +475,7 @@ impl<'de> Deserialize<'de> for NamedHeaders {
     }
 }
 
-/// serde_json's sentence with the column only, since each line is parsed alone.
+/// Formats a JSON error without its line number, since each line is parsed alone.
 fn describe_json(error: &serde_json::Error) -> String {
     error.to_string().replace(" at line 1 column ", " at column ")
 }

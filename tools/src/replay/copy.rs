@@ -1,4 +1,4 @@
-//! Replaying into a topic: each record is produced again, and carries along where and when it was recorded.
+//! `--into`: produces replayed records to a topic, with headers that record their origin.
 
 use std::collections::VecDeque;
 
@@ -8,32 +8,31 @@ use quire_command::connect;
 use quire_command::failure::Failure;
 use quire_protocol::limits;
 
-/// Headers that a replayed record has behind those it was recorded with. A record that is replayed again has one more of
-/// each, the latest replay's last.
+/// The source topic. These four headers are appended to a record's own each time it is replayed.
 pub const TOPIC_HEADER: &str = "quire.replay.topic";
-/// The partition that it was replayed from (decimal).
+/// The source partition (decimal).
 pub const PARTITION_HEADER: &str = "quire.replay.partition";
-/// Its offset there (decimal).
+/// The source offset (decimal).
 pub const OFFSET_HEADER: &str = "quire.replay.offset";
-/// Its timestamp there (milliseconds since 1970 UTC, decimal).
+/// The original timestamp (milliseconds since 1970 UTC, decimal).
 pub const TIMESTAMP_HEADER: &str = "quire.replay.timestamp";
 
-/// Produces what is replayed, and keeps account.
+/// Produces replayed records and counts the outcomes.
 pub struct Copy {
     topic: String,
     producer: Producer,
     outstanding: VecDeque<Delivery>,
     /// Records acknowledged.
     pub acknowledged: u64,
-    /// Records handed over that were refused, or not acknowledged in time.
+    /// Records that were rejected, or not acknowledged in time.
     pub failed: u64,
 }
 
 impl Copy {
-    /// Into this topic, which must be there.
+    /// Creates a producer for an existing topic.
     ///
     /// # Errors
-    /// If it is not, or can not be asked about.
+    /// If the topic does not exist or cannot be described.
     pub async fn start(client: &Client, topic: &str) -> Result<Copy, Failure> {
         let described = client.admin().describe_topic_metadata(topic).await;
         let topic = described.map_err(|error| connect::about_topic(topic, error))?.name;
@@ -41,10 +40,10 @@ impl Copy {
         Ok(Copy { topic, producer, outstanding: VecDeque::new(), acknowledged: 0, failed: 0 })
     }
 
-    /// Hands the record over, as soon as there is room for it. Once dropped half-way, nobody knows whether it was.
+    /// Enqueues the record once there is room. If cancelled, the record may or may not be sent.
     ///
     /// # Errors
-    /// If it, or one before it, is not delivered.
+    /// If this record or an earlier one is not delivered.
     pub async fn hand_over(&mut self, record: ConsumedRecord) -> Result<(), SendError> {
         while self.outstanding.len() >= limits::PRODUCE_OUTSTANDING_RECORDS {
             self.acknowledgement().await?;
@@ -61,7 +60,7 @@ impl Copy {
         }
     }
 
-    /// Waits for the next acknowledgement; for ever where none is to come. Dropping the future loses nothing.
+    /// Waits for the next acknowledgement, or forever if no record is in flight. Cancel safe.
     ///
     /// # Errors
     /// If the record is not delivered.
@@ -72,10 +71,10 @@ impl Copy {
         self.arrived(arrived)
     }
 
-    /// Waits for every acknowledgement that is to come. Dropping the future loses nothing.
+    /// Waits for all in-flight records, even after a failure. Cancel safe.
     ///
     /// # Errors
-    /// The first failure; the others are waited for all the same.
+    /// The first failure.
     pub async fn finish(&mut self) -> Result<(), SendError> {
         let mut first_failure = Ok(());
         while !self.outstanding.is_empty() {
@@ -84,7 +83,7 @@ impl Copy {
         first_failure
     }
 
-    /// Records on their way.
+    /// Returns the number of in-flight records.
     pub fn outstanding(&self) -> u64 {
         self.outstanding.len() as u64
     }
@@ -98,7 +97,7 @@ impl Copy {
     }
 }
 
-/// The record to be produced. Its own timestamp is that of the replay.
+/// Builds the record to produce. It gets a new timestamp.
 fn replayed(record: ConsumedRecord) -> Record {
     let origin = |key: &str, value: Bytes| Header { key: key.to_owned(), value: Some(value) };
     let mut headers = record.headers;

@@ -1,4 +1,4 @@
-//! `--dry-run`: how many records over what time a replay would be, and how long it would take.
+//! `--dry-run`: reports a replay's record count, time range and duration.
 
 use std::time::Duration;
 
@@ -11,7 +11,6 @@ use serde::Serialize;
 use super::ReplayArgs;
 use super::status;
 
-/// What `--dry-run --json` answers.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Answer<'a> {
     topic: &'a str,
@@ -19,14 +18,14 @@ struct Answer<'a> {
     is_exact: bool,
     first: Option<i64>,
     last: Option<i64>,
-    /// Null flat out: that depends on who reads and writes.
+    /// Null with `--flat-out`, where the duration depends on throughput.
     takes_ms: Option<u64>,
 }
 
-/// Answers from offsets where they say enough, and by reading everything where they do not.
+/// Estimates from offsets, or reads every record if a filter, `--max-gap` or `--count` requires it.
 ///
 /// # Errors
-/// If topic or position do not exist, or it can not be read; and, within, if standard output can not be written.
+/// The outer error if the topic cannot be read, the inner one if the output cannot be written.
 pub async fn run(builder: &ReplayBuilder, args: &ReplayArgs) -> Result<Result<Exit, Failure>, ConsumeError> {
     let must_read = args.is_filtered() || args.max_gap.is_some() || args.count.is_some();
     let answer = match must_read {
@@ -64,7 +63,7 @@ fn estimate<'a>(args: &'a ReplayArgs, extent: &Extent) -> Answer<'a> {
     }
 }
 
-/// Two lines: what it is, and how long it takes.
+/// Formats two lines: the range, and the duration.
 fn text(answer: &Answer<'_>, args: &ReplayArgs) -> String {
     let records = counted(answer.records, "record");
     let (Some(first), Some(last)) = (answer.first, answer.last) else {

@@ -1,4 +1,4 @@
-//! Keys, one by one, from a terminal that waits for no Enter; and the terminal as it was, however the command ends.
+//! Reads single key presses from the terminal, and restores its mode on exit.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -13,32 +13,32 @@ use rustix::termios::{tcgetattr, tcgetpgrp, tcsetattr};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 
-/// Bytes read at a time; what is typed ahead of them waits in the terminal.
+/// The most bytes per read; the rest stay in the terminal's buffer.
 const BYTES_AT_A_TIME: usize = 64;
-/// How often it looks for keys, or in the background whether it has the terminal again. Reading would have to wait on a thread,
-/// and whoever waits so when the shell takes the terminal away is stopped for it.
+/// How often to poll for keys, or for a return to the foreground. A blocking read would get the process
+/// stopped when the shell takes the terminal.
 const LOOK_INTERVAL: Duration = Duration::from_millis(30);
 
-/// What a key asks for.
+/// The action of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Key {
-    /// Pause, or go on.
+    /// Pause or resume.
     Pause,
-    /// The next record.
+    /// Advance by one record.
     Step,
     /// The next higher speed.
     Faster,
     /// The next lower speed.
     Slower,
-    /// The end.
+    /// Quit.
     Stop,
 }
 
-/// A terminal whose keys are read. Dropped, it is as it was before.
+/// A terminal that delivers single key presses. Dropping it restores the previous mode.
 pub struct Keyboard {
     terminal: OwnedFd,
     before: Termios,
-    /// Whether keys come at once; not in the background, where the terminal is somebody else's.
+    /// Whether the terminal is in non-canonical mode. False while the process is in the background.
     is_listening: bool,
     decoder: Decoder,
     keys: VecDeque<Key>,
@@ -48,11 +48,11 @@ pub struct Keyboard {
 }
 
 impl Keyboard {
-    /// Takes the terminal, also if standard input is something else; `None` where there is none, where this process does not have
-    /// it at the moment, or where standard output goes to another process, which may want the keys itself: a pager does.
+    /// Opens the terminal, even if standard input is redirected. Returns `None` without a terminal, in the
+    /// background, or if the output is piped: a pager needs the keys itself.
     ///
     /// # Panics
-    /// If it is not called on a tokio runtime.
+    /// Outside a tokio runtime.
     pub fn take() -> Option<Keyboard> {
         let stdin = io::stdin();
         let terminal = match stdin.is_terminal() {
@@ -72,9 +72,8 @@ impl Keyboard {
         Some(keyboard).filter(|keyboard| keyboard.is_listening)
     }
 
-    /// The next key; for ever where none can come any more. Ctrl-Z is dealt with meanwhile: the process stops with the
-    /// terminal as it was, and takes it again when it goes on, or comes back from the background. Dropping the future loses
-    /// nothing.
+    /// Waits for the next key. Restores the terminal on Ctrl-Z, and takes it again in the foreground. Cancel
+    /// safe.
     pub async fn key(&mut self) -> Key {
         loop {
             if let Some(key) = self.keys.pop_front() {
@@ -94,8 +93,7 @@ impl Keyboard {
         }
     }
 
-    /// Takes what was typed. Whoever reads in the background is stopped by the system, and whoever reads a terminal in its usual
-    /// mode waits for Enter.
+    /// Reads pending keys, unless that would stop the process (background) or block (canonical mode).
     fn read(&mut self) {
         self.is_listening =
             is_foreground(&self.terminal) && tcgetattr(&self.terminal).is_ok_and(is_immediate);
@@ -103,28 +101,28 @@ impl Keyboard {
             return;
         }
         let mut bytes = [0; BYTES_AT_A_TIME];
-        // One that is gone has no more keys.
+        // A closed terminal has no keys.
         let count = rustix::io::read(&self.terminal, &mut bytes).unwrap_or(0);
         self.keys.extend(bytes[..count].iter().filter_map(|byte| self.decoder.take(*byte)));
     }
 
-    /// Keys come at once and are not shown, while this process is in the foreground; Ctrl-C and Ctrl-Z stay signals.
+    /// Turns off line buffering and echo, if in the foreground. Ctrl-C and Ctrl-Z still send signals.
     fn listen(&mut self) {
         if !is_foreground(&self.terminal) {
             return;
         }
         let mut mode = self.before.clone();
         mode.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
-        // Reading waits for nothing.
+        // Make reads non-blocking.
         mode.special_codes[SpecialCodeIndex::VMIN] = 0;
         mode.special_codes[SpecialCodeIndex::VTIME] = 0;
         self.is_listening = tcsetattr(&self.terminal, OptionalActions::Now, &mode).is_ok();
     }
 
     fn restore(&mut self) {
-        // Whoever changes it from the background is stopped by the system, and has changed nothing.
+        // Changing the mode from the background would stop the process.
         if std::mem::take(&mut self.is_listening) && is_foreground(&self.terminal) {
-            // One that is gone has nothing to be restored.
+            // This fails only if the terminal is gone.
             let _ = tcsetattr(&self.terminal, OptionalActions::Now, &self.before);
         }
     }
@@ -136,12 +134,12 @@ impl Drop for Keyboard {
     }
 }
 
-/// Whether reading takes what is there, and waits for nothing.
+/// Returns whether reads are non-blocking in this mode.
 fn is_immediate(mode: Termios) -> bool {
     !mode.local_modes.contains(LocalModes::ICANON) && mode.special_codes[SpecialCodeIndex::VMIN] == 0
 }
 
-/// Whoever is not in the foreground is stopped by the system for reading keys.
+/// Returns whether this process is in the foreground. A background read would stop it.
 fn is_foreground(terminal: &OwnedFd) -> bool {
     tcgetpgrp(terminal).is_ok_and(|group| group == getpgrp())
 }
@@ -152,7 +150,7 @@ pub fn is_piped() -> bool {
     kind.is_ok_and(|kind| matches!(kind, FileType::Fifo | FileType::Socket))
 }
 
-/// Understands keys byte by byte; an arrow is three of them.
+/// Decodes keys byte by byte, including the escape sequences of arrow keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Decoder {
     Plain,

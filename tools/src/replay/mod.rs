@@ -1,4 +1,4 @@
-//! `quire replay`: history again, to standard output or into a topic, at its own pace or another.
+//! `quire replay`: replays records to standard output or a topic, at the original or a scaled speed.
 //!
 //! ```text
 //! keys ──► ReplayControl ─┐
@@ -35,7 +35,7 @@ use copy::Copy;
 use keyboard::{Key, Keyboard};
 use status::{DRAW_INTERVAL, Outline, Status};
 
-/// Speeds that the keys go through, and on from there by tens.
+/// The speeds that `+` and `-` step through, in each power of ten.
 const RUNGS: [f64; 3] = [1.0, 2.0, 5.0];
 
 /// Play history again: as recorded, N times faster, or flat out.
@@ -120,7 +120,7 @@ impl ReplayArgs {
         }
     }
 
-    /// Whether not everything in its range is replayed.
+    /// Returns whether a key or header filter is set.
     fn is_filtered(&self) -> bool {
         !self.key.is_empty() || !self.header.is_empty()
     }
@@ -147,7 +147,7 @@ impl ReplayArgs {
     }
 }
 
-/// A number above 0, maybe with the × that speeds are written with.
+/// Parses a positive speed factor, with an optional `x` or `×` suffix.
 fn speed(text: &str) -> Result<f64, String> {
     match quantity::number(text.trim().trim_end_matches(['x', 'X', '×'])) {
         Some(factor) if factor.is_finite() && factor > 0.0 => Ok(factor),
@@ -163,7 +163,7 @@ enum Ending {
     Interrupted,
 }
 
-/// What `--into --json` answers.
+/// The output of `--into --json`.
 #[derive(Debug, Serialize)]
 struct CopyAnswer<'a> {
     topic: &'a str,
@@ -175,11 +175,11 @@ struct CopyAnswer<'a> {
     took_ms: u64,
 }
 
-/// Replays, and says at the end how many records that were.
+/// Runs the replay, and prints the record count.
 ///
 /// # Errors
-/// If topic or position do not exist, a broker cannot be asked, what it sends is damaged, or a record that was to be
-/// produced was not acknowledged.
+/// If the topic or position does not exist, a request fails, fetched data is corrupt, or a record produced
+/// with `--into` is not acknowledged.
 pub async fn run(choice: &Choice, args: &ReplayArgs) -> Result<Exit, Failure> {
     crate::position::refuse_reversed(args.from, args.until)?;
     connect::with_client(choice, async |client| match &args.into_profile {
@@ -229,13 +229,12 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
     run.end(ending).await.map(|exit| skipped.exit(exit))
 }
 
-/// Where records go.
 enum Sink {
     Output(RecordWriter),
     Copy(Copy),
 }
 
-/// One replay that is played.
+/// The state of a running replay.
 struct Run<'a> {
     args: &'a ReplayArgs,
     sink: Sink,
@@ -249,12 +248,12 @@ struct Run<'a> {
     skipped: consume::Skipped,
 }
 
-/// What happened while a record was waited for.
+/// An event that occurs while waiting for the next record.
 enum Event {
     Key(Key),
     Interrupted,
     Acknowledged(Result<(), SendError>),
-    /// It is time to look after what nobody tells of.
+    /// A timer tick, to redraw the status and check for closed output.
     Tick,
 }
 
@@ -265,7 +264,7 @@ impl<'a> Run<'a> {
         outline: Outline,
         copy: Option<Copy>,
     ) -> Result<Run<'a>, Failure> {
-        // Only now, so that Ctrl-C simply ends what waits for the broker.
+        // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
         let stop = StopSignals::listen()?;
         let keyboard = if status::has_line() { Keyboard::take() } else { None };
         if status::has_line() && keyboard::is_piped() {
@@ -297,7 +296,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Takes what is due until there is no more. Output is flushed whenever nothing more is ready.
+    /// Emits each record when it is due, until the end. Flushes whenever none is ready.
     async fn play(&mut self, replay: &mut Replay) -> Result<Ending, Failure> {
         let mut taken = 0u64;
         loop {
@@ -337,7 +336,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// What there is to see to between records that keep coming.
+    /// Updates the status and handles a pending event, without waiting.
     fn look(&mut self) -> Result<Option<Ending>, Failure> {
         self.tell_if_due();
         match self.event().now_or_never() {
@@ -346,7 +345,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits for something to see to. Dropping the future loses nothing.
+    /// Waits for the next event. Cancel safe.
     async fn event(&mut self) -> Event {
         let Run { keyboard, stop, sink, .. } = self;
         let key = async {
@@ -379,7 +378,7 @@ impl<'a> Run<'a> {
                 self.status.tell(&self.control.position());
             }
             Event::Acknowledged(acknowledged) => acknowledged?,
-            // The next record may be days away.
+            // Do not wait for a write to fail: the next record may be days away.
             Event::Tick if matches!(self.sink, Sink::Output(_)) && output::is_closed() => {
                 return Err(Failure::OutputClosed);
             }
@@ -388,7 +387,7 @@ impl<'a> Run<'a> {
         Ok(None)
     }
 
-    /// Passes the record on, which may have to wait for room.
+    /// Sends the record to the sink, waiting for room if necessary.
     async fn take(&mut self, record: ConsumedRecord) -> Result<Option<Ending>, Failure> {
         let timestamp = record.timestamp.0;
         match &mut self.sink {
@@ -420,10 +419,10 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits for what is on its way, and says what it came to.
+    /// Waits for in-flight records, and prints the summary.
     async fn end(mut self, ending: Result<Ending, Failure>) -> Result<Exit, Failure> {
         self.status.clear();
-        // The terminal is as it was, whatever comes now.
+        // Restore the terminal before anything can fail.
         self.keyboard = None;
         let took = self.started.elapsed();
         match &mut self.sink {
@@ -501,7 +500,7 @@ fn press(control: &ReplayControl, key: Key) {
         Key::Pause => control.pause(),
         Key::Step => control.step(1),
         Key::Faster | Key::Slower => {
-            // Every rung of the ladder is a speed.
+            // `next_speed` returns only valid speeds.
             let _ = control.set_speed(next_speed(position.speed, key == Key::Faster));
         }
         Key::Stop => {}
@@ -518,7 +517,7 @@ fn next_speed(speed: Speed, is_faster: bool) -> Speed {
     if !is_faster {
         rungs.reverse();
     }
-    // Rungs below 1 are no round numbers to a computer.
+    // Allow for rounding: steps below 1 are not exact in floating point.
     let is_next = |rung: &f64| if is_faster { *rung > factor * 1.001 } else { *rung < factor * 0.999 };
     rungs.into_iter().find(is_next).map_or(speed, Speed::Times)
 }

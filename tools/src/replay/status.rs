@@ -1,4 +1,4 @@
-//! How far a replay is: one line that stays at the foot of a terminal, a line now and then elsewhere.
+//! Shows replay progress: a status line on a terminal, or periodic log lines otherwise.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
@@ -7,37 +7,37 @@ use quire_client::{Extent, ReplayPosition, Speed, Timestamp};
 use quire_command::output::{self, Palette, counted, thousands};
 use quire_command::time;
 
-/// How often the line on a terminal is drawn anew.
+/// How often the status line is redrawn.
 pub const DRAW_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a line is written where there is no terminal.
+/// How often a line is logged without a terminal.
 const NOTE_INTERVAL: Duration = Duration::from_secs(10);
-/// Where a terminal does not say how wide it is (characters).
+/// The width in characters if the terminal reports none.
 const WIDTH_DEFAULT: usize = 80;
 
-/// What is known of the replay as a whole.
+/// The overall size and limits of a replay.
 #[derive(Debug, Clone, Copy)]
 pub struct Outline {
-    /// What lies in its range.
+    /// The record count and time span of the range.
     pub extent: Extent,
-    /// At most so many records are handed out.
+    /// An upper bound on the records to replay.
     pub records_max: u64,
-    /// Whether that is all that is wanted, of maybe more.
+    /// Whether `--count` limits the replay, so that progress is measured in records.
     pub is_counted: bool,
-    /// Whether silences are cut short.
+    /// Whether `--max-gap` shortens pauses.
     pub has_longest_gap: bool,
 }
 
-/// Tells how far it is, on standard error.
+/// Reports progress on standard error.
 pub struct Status {
     outline: Outline,
     place: Place,
-    /// Whether keys do something.
+    /// Whether keyboard controls are active.
     has_keys: bool,
     told_at: Instant,
 }
 
 enum Place {
-    /// A line of its own. Whether data goes to a terminal too, and whether the line is on it now.
+    /// A status line that is redrawn in place.
     Line {
         shares_terminal: bool,
         is_shown: bool,
@@ -47,8 +47,8 @@ enum Place {
 }
 
 impl Status {
-    /// `shares_terminal`: data is written to a terminal as well, probably to the same one. `is_in_the_way`: it leaves lines
-    /// unfinished there, so that nothing can be written between.
+    /// Creates the display. `shares_terminal`: records also go to a terminal. `is_in_the_way`: they do not
+    /// end with a newline there, so no status is shown.
     pub fn new(outline: Outline, has_keys: bool, shares_terminal: bool, is_in_the_way: bool) -> Status {
         let place = match has_line() {
             _ if is_in_the_way => Place::Nowhere,
@@ -58,7 +58,7 @@ impl Status {
         Status { outline, place, has_keys, told_at: Instant::now() }
     }
 
-    /// Whether it is time to tell again.
+    /// Returns whether an update is due.
     pub fn is_due(&self) -> bool {
         match self.place {
             Place::Line { is_shown: false, .. } => true,
@@ -68,7 +68,7 @@ impl Status {
         }
     }
 
-    /// Tells how far it is.
+    /// Shows the current position.
     pub fn tell(&mut self, position: &ReplayPosition) {
         self.told_at = Instant::now();
         match &mut self.place {
@@ -82,14 +82,14 @@ impl Status {
         }
     }
 
-    /// Makes way for data, if that goes to the same terminal.
+    /// Erases the status line if records go to the same terminal.
     pub fn make_way(&mut self) {
         if matches!(self.place, Place::Line { shares_terminal: true, .. }) {
             self.clear();
         }
     }
 
-    /// Takes the line off the terminal.
+    /// Erases the status line.
     pub fn clear(&mut self) {
         if let Place::Line { is_shown, .. } = &mut self.place
             && std::mem::take(is_shown)
@@ -101,17 +101,17 @@ impl Status {
 
 const KEYS: &str = "   space pause  n step  + - speed  q stop";
 
-/// Whether standard error is a terminal on which a line can be drawn again.
+/// Returns whether standard error is a terminal that can redraw a line.
 pub fn has_line() -> bool {
     io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
 fn erase_line() {
-    // A standard error that is closed is nothing to fail for.
+    // A closed standard error is not a failure.
     let _ = write!(io::stderr().lock(), "\r\x1b[2K");
 }
 
-/// No wider than the terminal: what is wrapped can not be taken off again.
+/// Truncates to the terminal's width, because a wrapped line cannot be erased.
 fn write_line(text: &str, keys: &str) {
     let width = rustix::termios::tcgetwinsize(io::stderr()).map_or(0, |size| usize::from(size.ws_col));
     let width = if width == 0 { WIDTH_DEFAULT } else { width } - 1;
@@ -152,7 +152,7 @@ fn note(position: &ReplayPosition, outline: &Outline) -> String {
     format!("at {}: {} of at most {records}", moment(position), thousands(position.handed_out))
 }
 
-/// The recorded moment in seconds: parts of them would only flicker.
+/// Formats the record time in whole seconds, because fractions would flicker.
 fn moment(position: &ReplayPosition) -> String {
     let in_seconds = |timestamp: Timestamp| Timestamp(timestamp.0 - timestamp.0.rem_euclid(1000));
     position.timestamp.map_or("the beginning".to_owned(), |timestamp| time::show(in_seconds(timestamp)))
@@ -170,7 +170,7 @@ pub fn show_speed(speed: Speed) -> String {
     }
 }
 
-/// How much is done, from 0 to 1: of the records where they are counted, of recorded time else.
+/// Returns the progress from 0 to 1: by records with `--count`, otherwise by record time.
 fn share(position: &ReplayPosition, outline: &Outline) -> Option<f64> {
     if outline.is_counted {
         return Some((position.handed_out as f64 / outline.records_max.max(1) as f64).min(1.0));
@@ -189,7 +189,7 @@ fn left(position: &ReplayPosition, outline: &Outline) -> Option<Duration> {
     Duration::try_from_secs_f64((recorded_ms / factor / 1000.0).ceil()).ok()
 }
 
-/// Recorded time in each moment of ours; `None` flat out.
+/// Returns the speed as a multiple of real time, or `None` for flat out.
 pub fn factor(speed: Speed) -> Option<f64> {
     match speed {
         Speed::Recorded => Some(1.0),

@@ -1,4 +1,4 @@
-//! `quire topic alter`: other settings, more partitions, more or fewer replicas.
+//! `quire topic alter`: changes a topic's settings, partition count or replication factor.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,9 +15,9 @@ use quire_command::output::{self, Palette};
 use super::{TopicJson, headline, setting, setting_of};
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
-/// A topic of at least so many replicas gets `min.insync.replicas` 2, as one that is created with them.
+/// From this replication factor on, `min.insync.replicas` becomes 2, as for new topics.
 const MIN_IN_SYNC_FROM_REPLICAS: usize = 3;
-/// Between two looks whether new replicas are in sync.
+/// How often to check whether new replicas are in sync.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Changes to a topic.
@@ -69,7 +69,7 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
     output::print(&format!("altered {}\n", headline(&altered, Palette::stdout())))
 }
 
-/// Gives every partition so many replicas, and waits until they are in sync.
+/// Sets the replication factor of every partition, and waits until the replicas are in sync.
 async fn set_replicas(client: &Client, args: &AlterArgs, wanted: usize) -> Result<(), Failure> {
     let (admin, about) = (client.admin(), |error| connect::about_topic(&args.topic, error));
     let topic = admin.describe_topic_metadata(&args.topic).await.map_err(about)?;
@@ -97,7 +97,7 @@ async fn set_replicas(client: &Client, args: &AlterArgs, wanted: usize) -> Resul
         );
         until_in_sync(client, &args.topic, &changed, wanted).await.map_err(about)?;
     }
-    // Before, appends would wait for replicas that are still copied.
+    // Raise the minimum only now, or appends would wait for replicas that are still copying.
     let is_default = !topic.overrides.contains_key(MIN_IN_SYNC);
     if wanted >= MIN_IN_SYNC_FROM_REPLICAS && min_in_sync == 1 && is_default {
         set_min_in_sync(client, args, 2).await?;
@@ -108,7 +108,7 @@ async fn set_replicas(client: &Client, args: &AlterArgs, wanted: usize) -> Resul
 async fn set_min_in_sync(client: &Client, args: &AlterArgs, replicas: usize) -> Result<(), Failure> {
     let alteration = TopicAlteration::new(&args.topic);
     let alteration = match replicas {
-        // The default: more replicas later bring their own.
+        // Unset it, so that adding replicas later raises it again.
         1 => alteration.unset(MIN_IN_SYNC),
         _ => alteration.set(MIN_IN_SYNC, replicas.to_string()),
     };
@@ -117,8 +117,8 @@ async fn set_min_in_sync(client: &Client, args: &AlterArgs, replicas: usize) -> 
     Ok(())
 }
 
-/// Waits until the partitions that were changed have so many replicas. The broker that answers may not know of the change yet: then
-/// nothing moves, and they have as many as before.
+/// Waits until the reassignments finish. Also checks the replica count, because stale metadata shows no
+/// reassignment.
 async fn until_in_sync(
     client: &Client,
     topic: &str,
@@ -142,14 +142,13 @@ fn is_moving(partition: &PartitionDescription) -> bool {
     !partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty()
 }
 
-/// The replicas of a partition once a reassignment under way is done.
+/// Returns the replicas that a partition will have after its current reassignment.
 fn target(partition: &PartitionDescription) -> Vec<BrokerId> {
     let stays = |id: &&BrokerId| !partition.removing_replicas.contains(id);
     partition.replicas.iter().filter(stays).copied().collect()
 }
 
-/// Chooses brokers for replicas, as the controller does for new topics: those that serve, on as many racks as there are, the
-/// least loaded first.
+/// Places replicas as the controller does: prefers unfenced brokers, then distinct racks, then low load.
 struct Placement<'a> {
     brokers: &'a [BrokerStatus],
     loads: BTreeMap<BrokerId, u32>,
@@ -161,7 +160,7 @@ impl<'a> Placement<'a> {
         Placement { brokers, loads }
     }
 
-    /// So many replicas for a partition, with as many of those that it has as possible, and its leader.
+    /// Chooses `wanted` replicas, keeping the leader and as many current replicas as possible.
     fn place(&mut self, partition: &PartitionDescription, wanted: usize) -> Vec<BrokerId> {
         let mut chosen = target(partition);
         while chosen.len() > wanted {
@@ -178,7 +177,7 @@ impl<'a> Placement<'a> {
         chosen
     }
 
-    /// What speaks against a replica on this broker, beside the others that are chosen: the first difference counts.
+    /// Ranks a broker as a host for another replica. Tuples compare in order, and lower is better.
     fn cost(&self, chosen: &[BrokerId], id: BrokerId) -> (u8, usize, u32, BrokerId) {
         let status = |id: BrokerId| self.brokers.iter().find(|status| status.broker.id == id);
         let state = match status(id).map(|status| status.state) {

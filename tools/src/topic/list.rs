@@ -1,4 +1,4 @@
-//! `quire topic list`: every topic with what is in it.
+//! `quire topic list`: lists topics with their record counts and sizes.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{records, told_records_short};
 
-/// Topics that are looked at side by side.
+/// How many topics are described at once.
 const LOOKS: usize = 32;
-/// How long all of them may take: what is not known by then is left out.
+/// The time limit for describing all topics. Figures that arrive later are omitted.
 const LOOK_TIME: Duration = Duration::from_secs(5);
 
 /// Which topics to list.
@@ -29,7 +29,7 @@ pub struct ListArgs {
     output: JsonArg,
 }
 
-/// A topic, and what is in it as far as its leaders answered.
+/// A topic, with its description if that arrived in time.
 struct Listed {
     summary: TopicSummary,
     description: Option<TopicDescription>,
@@ -40,7 +40,7 @@ impl Listed {
         is_internal_topic(&self.summary.name)
     }
 
-    /// `None` if a partition's leader did not answer.
+    /// Returns the description if every partition's leader responded.
     fn complete(&self) -> Option<&TopicDescription> {
         let is_known = |topic: &&TopicDescription| {
             topic.partitions.iter().all(|partition| {

@@ -24,10 +24,9 @@ use serde::Serialize;
 use crate::election::{Election, ElectionJson};
 use crate::question;
 
-/// Columns of a topic's page that need explaining.
+/// Expert columns, shown only with `-v`.
 const EPOCHS: &[&str] = &["ELR", "EPOCH", "PART EPOCH"];
 
-/// The setting that says how old records go.
 const CLEANUP: &str = "cleanup.policy";
 
 /// What to do with topics.
@@ -145,10 +144,10 @@ pub struct ElectArgs {
     output: JsonArg,
 }
 
-/// Does it.
+/// Runs a `topic` subcommand.
 ///
 /// # Errors
-/// If the broker cannot be reached or refuses, or the answer cannot be written.
+/// If a request fails, or the output cannot be written.
 pub async fn run(choice: &Choice, command: &TopicCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         TopicCommand::Create(args) => create(client, args).await,
@@ -176,7 +175,7 @@ async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
 
 async fn default_partitions(client: &Client) -> Result<u32, Failure> {
     match client.admin().topic_defaults().await {
-        // An older broker knows no defaults.
+        // Older brokers do not support topic defaults.
         Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => Ok(1),
         defaults => Ok(defaults?.values.get("partitions").and_then(|count| count.parse().ok()).unwrap_or(1)),
     }
@@ -203,7 +202,7 @@ async fn create_one(client: &Client, args: &CreateArgs, name: &str, partitions: 
     output::print(&format!("{verb} {}\n", headline(&created, Palette::stdout())))
 }
 
-/// Says how the topic is that was to be created, and where that is not as it was to be.
+/// Prints the existing topic, and how it differs from the requested one.
 async fn already_there(client: &Client, args: &CreateArgs, name: &str) -> Result<(), Failure> {
     let topic = client.admin().describe_topic(name).await?;
     for difference in differences(args, &topic) {
@@ -255,7 +254,7 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
 
 async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     let is_asked = !args.yes && question::can_be_asked();
-    // A slip in one of several names deletes none of them.
+    // Check all names first, so that a typo in one deletes nothing.
     if is_asked || args.topics.len() > 1 {
         let mut found = Vec::new();
         for name in &args.topics {
@@ -279,12 +278,12 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether it was there.
+/// Deletes a topic, and returns whether it existed.
 async fn delete_one(client: &Client, args: &DeleteArgs, name: &str) -> Result<bool, Failure> {
     let deleted = match client.admin().delete_topic(name).await {
         Ok(()) => true,
         Err(error) if args.if_exists && is_unknown(&error) => false,
-        // A description knows the nearest name.
+        // The error of a describe request suggests the nearest name.
         Err(error) if is_unknown(&error) => {
             let described = client.admin().describe_topic_metadata(name).await;
             return Err(connect::about_unwanted_topic(name, described.err().unwrap_or(error)));
@@ -358,7 +357,7 @@ async fn elect(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
     output::print(&format!("{}: {} with another leader\n", args.topic, counted(elected.into(), "partition")))
 }
 
-/// `flights   8 partitions   1 replica   sync always   retention 7d`, and what else was set.
+/// Formats `flights   8 partitions   1 replica   sync always   retention 7d`, then other overrides.
 fn headline(topic: &TopicDescription, palette: Palette) -> String {
     let partitions = counted(topic.partitions.len() as u64, "partition");
     let mut parts =
@@ -383,7 +382,6 @@ fn headline(topic: &TopicDescription, palette: Palette) -> String {
     parts.join("   ")
 }
 
-/// Whether not every offset holds a record.
 fn is_compacted(topic: &TopicDescription) -> bool {
     setting_of(topic, CLEANUP).contains("compact")
 }
@@ -401,7 +399,7 @@ fn retention(topic: &TopicDescription) -> String {
     }
 }
 
-/// `is_verbose`: with what counts elections and changes of replicas.
+/// Formats the output of `quire topic describe`. `is_verbose` adds the ELR and epoch columns.
 fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String {
     let mut table = Table::new(&[
         ("PART", Align::Right),
@@ -434,7 +432,8 @@ fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String 
     )
 }
 
-/// Warns of brokers that count as leaders or in sync, and did not answer. Without a quorum the metadata never show their loss.
+/// Warns of leaders and ISR members that did not respond. Without a quorum, the metadata never shows their
+/// loss.
 fn silent_brokers(topic: &TopicDescription) -> Option<String> {
     let is_doubtful = |partition: &&PartitionDescription| {
         let has_answered = |id: &BrokerId| partition.logs.iter().any(|log| log.broker == *id);
@@ -496,7 +495,7 @@ fn row(partition: &PartitionDescription, palette: Palette) -> Vec<String> {
     cells
 }
 
-/// What is known of a replica that is not in sync.
+/// Describes the lag of an out-of-sync replica.
 fn behind(partition: &PartitionDescription, broker: BrokerId) -> String {
     match partition.behind(broker) {
         Some(records) => format!("broker {broker} is {} behind", thousands(records)),
@@ -515,12 +514,12 @@ fn has_figures(partition: &PartitionDescription) -> bool {
     partition.leader.is_some_and(|leader| partition.error.is_none() || has_answered(leader))
 }
 
-/// Whether the records of every partition are known.
+/// Returns whether every partition's record count is known.
 fn is_counted(topic: &TopicDescription) -> bool {
     topic.partitions.iter().all(has_figures)
 }
 
-/// `78,504 records`, or that there are at most or at least so many.
+/// Formats `78,504 records`, with "at most" or "at least" if the count is inexact.
 fn told_records(topic: &TopicDescription) -> String {
     let records = records(topic);
     let bound = match (is_counted(topic), is_compacted(topic) && records > 0) {
@@ -532,7 +531,7 @@ fn told_records(topic: &TopicDescription) -> String {
     format!("{bound}{}", counted(records, "record"))
 }
 
-/// The same for a table.
+/// Formats the record count for a table: `~` marks an upper bound, `+` a lower one.
 fn told_records_short(topic: &TopicDescription) -> String {
     let records = records(topic);
     let at_most = if is_compacted(topic) && records > 0 { "~" } else { "" };
@@ -580,7 +579,7 @@ struct PartitionJson {
     log_end: u64,
     size_bytes: u64,
     error: Option<String>,
-    /// Of each replica whose broker answered.
+    /// One entry per replica whose broker responded.
     logs: Vec<LogJson>,
 }
 
@@ -590,7 +589,7 @@ struct LogJson {
     log_start: u64,
     high_watermark: u64,
     log_end: u64,
-    /// Records that the leader has beyond its end; null if the leader did not answer.
+    /// The replica's lag behind the leader in records. Null if the leader did not respond.
     behind: Option<u64>,
     size_bytes: u64,
     error: Option<String>,
@@ -708,7 +707,7 @@ pub(crate) mod tests {
         assert_eq!(headings, Some(" PART  LEADER  ISR    LOG START  HIGH WATERMARK     SIZE"), "{brief}");
     }
 
-    /// A topic without leaders showed 0 records, also in the question before it is deleted.
+    /// A count of 0 would mislead, especially in the prompt before a deletion.
     #[test]
     fn records_of_partitions_without_a_leader_are_not_counted_as_none() {
         let mut topic = topic();

@@ -71,11 +71,11 @@ pub(super) async fn run(client: &Client, args: &TrimArgs) -> Result<(), Failure>
     Ok(())
 }
 
-/// What is deleted of each partition.
+/// The planned trim of each partition.
 struct Plan<'a> {
-    /// Where each is asked to start.
+    /// The requested log start offsets.
     wanted: &'a [PartitionOffset],
-    /// Where those start that change.
+    /// The new log start offsets of the partitions that change.
     starts: &'a BTreeMap<PartitionIndex, Offset>,
 }
 
@@ -92,13 +92,13 @@ impl Plan<'_> {
         self.wanted.iter().filter(|at| self.start(at) > at.log_start).count() as u64
     }
 
-    /// Records before the position that stay.
+    /// Counts the records before the position that stay because they share a batch with later ones.
     fn kept(&self) -> u64 {
         self.wanted.iter().map(|at| at.offset.since(self.start(at))).sum()
     }
 }
 
-/// Where each partition is to start; one that does not have the offset asked for, at its beginning or end.
+/// Resolves `--before` in each partition, clamping an out-of-range offset.
 async fn wanted(client: &Client, args: &TrimArgs) -> Result<Vec<PartitionOffset>, Failure> {
     let about = |error| connect::about_unwanted_topic(&args.topic, error);
     let described = client.admin().describe_topic_metadata(&args.topic).await.map_err(about)?;

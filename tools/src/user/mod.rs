@@ -1,4 +1,4 @@
-//! `quire user`: who may log in.
+//! `quire user`: manages users, their profiles and their passwords.
 
 mod destination;
 pub(crate) mod password;
@@ -100,10 +100,10 @@ pub struct EndArgs {
     yes: bool,
 }
 
-/// Does it.
+/// Runs a `user` subcommand.
 ///
 /// # Errors
-/// If the cluster cannot be reached or refuses, or the answer cannot be written.
+/// If a request fails, or the output cannot be written.
 pub async fn run(choice: &Choice, command: &UserCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         UserCommand::Create(args) => create(client, args).await,
@@ -189,7 +189,7 @@ async fn set_password(client: &Client, name: &str, password: Password) -> Result
     Ok(())
 }
 
-/// Reads `consume:flights`. A missing prefix is refused, because an empty shell variable would grant every topic.
+/// Parses `consume:flights`. Rejects a missing prefix, or an empty shell variable would grant every topic.
 fn permission(user: &str, given: &str) -> Result<Acl, Failure> {
     let refuse = |why: &str| Failure::usage(format!("--may {}: {why}", output::quoted(given)));
     let (operation, prefix) = given.split_once(':').unwrap_or((given, ""));

@@ -1,4 +1,4 @@
-//! Where a password comes from: a file, the terminal, or the system's randomness. Never an argument, which process lists show.
+//! Reads a password from a file or the terminal, or generates one. Never from an argument, which `ps` shows.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -17,7 +17,7 @@ use crate::question;
 
 /// A shorter password causes a warning.
 pub(super) const STRONG_CHARS_MIN: usize = 12;
-/// So does one with fewer different characters.
+/// A password with fewer distinct characters causes a warning.
 const DISTINCT_CHARS_MIN: usize = 5;
 
 #[derive(Debug, Args)]
@@ -46,7 +46,7 @@ impl Source {
         self.password_file.is_some()
     }
 
-    /// A password that exists already.
+    /// Reads an existing password; never generates one.
     pub(crate) fn read_known(&self) -> Result<String, Failure> {
         if self.is_given() {
             return Ok(self.read()?.text);
@@ -78,7 +78,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Without the byte-order mark and the line ends that editors add.
+/// Validates a password, and strips the byte-order mark and newlines that editors add.
 fn checked(given: &[u8]) -> Result<&str, &'static str> {
     let text = str::from_utf8(given).ok().filter(|text| !text.contains('\0'));
     match text

@@ -1,4 +1,4 @@
-//! Says why a group is stuck or slow, and what to do. Plain code that compares two descriptions of the group.
+//! Diagnoses why a group is stuck or slow by comparing two snapshots of it. Does no I/O.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use quire_command::time;
 
 /// A member that is alive sends a heartbeat within this time.
 const SILENT_FROM: Duration = Duration::from_secs(8);
-/// A partition with waiting records is reported if its member commits nothing for so long.
+/// A lagging partition is reported if its member has not committed for this long.
 const UNCOMMITTED_FROM: Duration = Duration::from_secs(10);
-/// Retention is reported if it reaches the group's position in less time.
+/// Retention is reported if it will reach the group's position within this time.
 const RETENTION_SOON: Duration = Duration::from_secs(24 * 60 * 60);
-/// A removed member, or an offset that was moved back, is reported for so long.
+/// How long a removed member or a rewound offset is reported.
 const REMOVED_FOR: Duration = Duration::from_secs(60 * 60);
-/// How many partitions a sentence names.
+/// The most partitions listed in one message.
 const NAMED_MAX: usize = 4;
 
 /// How serious a finding is.
@@ -27,7 +27,7 @@ pub enum Weight {
     Stuck,
     /// Records are processed too slowly, or will not be soon.
     Slow,
-    /// Good to know.
+    /// Informational.
     Note,
 }
 
@@ -42,37 +42,37 @@ impl Weight {
     }
 }
 
-/// A finding.
+/// A diagnosed problem and its remedy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// How serious it is.
     pub weight: Weight,
-    /// What it is.
+    /// The problem.
     pub what: String,
-    /// What to do.
+    /// The suggested remedy.
     pub todo: String,
 }
 
-/// A description of a group at one time.
+/// A snapshot of a group.
 #[derive(Debug, Clone)]
 pub struct Look {
     /// The group.
     pub group: GroupDescription,
     /// Partitions that no member can read.
     pub unassigned: Vec<MemberPartition>,
-    /// How long its offsets are kept without members; `None`: as long as their topics.
+    /// How long offsets are kept once the group is empty; `None` means as long as their topics.
     pub offsets_retention: Option<Duration>,
-    /// Members that were removed lately.
+    /// Recently removed members.
     pub removed: Vec<RemovedMember>,
-    /// Committed offsets that members moved back lately.
+    /// Committed offsets that members recently moved back.
     pub rewound: Vec<RewoundOffset>,
     /// The progress of its partitions.
     pub progress: Vec<GroupProgress>,
-    /// When.
+    /// When the snapshot was taken.
     pub at: Timestamp,
 }
 
-/// All findings, the worst first. `earlier` is a description from some time before.
+/// Returns all findings, worst first. `earlier` is a previous snapshot, used to measure rates.
 pub fn explain(earlier: &Look, now: &Look) -> Vec<Finding> {
     let mut findings = Vec::new();
     lost(now, &mut findings);
@@ -97,12 +97,13 @@ fn name(group: &Look) -> &str {
     &group.group.summary.name
 }
 
-/// A member as people know it.
+/// Returns a member's instance id, or else its shortened member id.
 pub fn member_name(member: &GroupMember) -> String {
     quire_command::output::one_line(&member.instance_id.clone().unwrap_or_else(|| short(&member.id)))
 }
 
-/// As much of a member's id as distinguishes it. That of a classic member is its client's name, which many share, and 32 drawn digits.
+/// Shortens a member id. A classic id is a shared client name plus 32 random digits, so only the digits are
+/// used.
 fn short(id: &str) -> String {
     let drawn = id.rsplit_once('-').map(|(_, drawn)| drawn).filter(|drawn| drawn.len() == 32);
     drawn.unwrap_or(id).chars().take(8).collect()
@@ -112,7 +113,7 @@ fn who(member: &GroupMember) -> String {
     format!("{} ({} at {})", member_name(member), member.client_name, member.host)
 }
 
-/// `partition 3`, or `partitions 1, 2, 3, 4 and 12 more` of so many topics.
+/// Formats `partition 3` or `partitions 1, 2, 3, 4 and 12 more`, with topic names if there are several.
 fn listed(partitions: &[(&str, u32)]) -> String {
     let topics: std::collections::BTreeSet<_> = partitions.iter().map(|(topic, _)| *topic).collect();
     let one = |(topic, partition): &(&str, u32)| match topics.len() {
@@ -226,7 +227,7 @@ fn nobody(now: &Look, findings: &mut Vec<Finding>) {
     add(findings, weight, format!("the group has had no members{since}: {waiting}"), todo);
 }
 
-/// What becomes of a group that is done.
+/// Returns the advice for an empty group without lag.
 fn continues(now: &Look) -> String {
     let next = "nothing to do: a consumer that joins continues with the next record";
     match (now.offsets_retention, now.group.since) {
@@ -238,7 +239,7 @@ fn continues(now: &Look) -> String {
     }
 }
 
-/// Members that are gone, and that nobody sees among the members any more.
+/// Reports recently removed members that have not rejoined.
 fn removed(now: &Look, findings: &mut Vec<Finding>) {
     let is_back = |gone: &&RemovedMember| now.group.members.iter().any(|member| member.id == gone.id);
     for gone in now.removed.iter().filter(|gone| gone.ago < REMOVED_FOR && !is_back(gone)) {
@@ -325,7 +326,7 @@ fn members(now: &Look, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Why the partitions of a classic group's members say nothing.
+/// Explains why a classic group has no meaningful assignment, if that is so.
 fn without_assignment(now: &Look) -> Option<Finding> {
     let group = Some(&now.group).filter(|group| group.protocol == "classic")?;
     let since = group.since.unwrap_or_default();
@@ -416,10 +417,10 @@ fn partitions(now: &Look, findings: &mut Vec<Finding>) {
             );
         }
     }
-    // The partitions of one member are one finding.
+    // Report one finding per member.
     for (index, member) in now.group.members.iter().enumerate() {
         let stale = |progress: &&GroupProgress| {
-            // Earlier commits cannot contain a record that was appended just now.
+            // Ignore lag from records too new to have been committed.
             let waits = |log: &ProgressLog| log.behind.is_none_or(|behind| behind >= UNCOMMITTED_FROM);
             let has_lag = progress.log.as_ref().is_ok_and(|log| log.lag > 0 && waits(log));
             progress.member == Some(index) && has_lag && uncommitted_for(progress, now) >= UNCOMMITTED_FROM
@@ -456,7 +457,7 @@ fn partitions(now: &Look, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Whether it sends no heartbeats at the moment.
+/// Returns whether the member has stopped sending heartbeats.
 fn is_silent(member: &GroupMember) -> bool {
     member.is_away || member.silent_for.is_some_and(|silent| silent >= SILENT_FROM)
 }
@@ -468,7 +469,7 @@ fn uncommitted_for(progress: &GroupProgress, now: &Look) -> Duration {
     }
 }
 
-/// Compares the records that were appended between the two descriptions with those that were committed.
+/// Compares the produce rate with the commit rate between the two snapshots.
 fn pace(earlier: &Look, now: &Look, findings: &mut Vec<Finding>) {
     let seconds = now.at.0.saturating_sub(earlier.at.0).max(1) as f64 / 1000.0;
     let (mut came, mut done, mut behind) = (0, 0, Vec::new());

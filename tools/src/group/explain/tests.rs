@@ -29,7 +29,7 @@ fn member(name: &str, partitions: &[u32]) -> GroupMember {
     }
 }
 
-/// Of so many records, this many committed, this many seconds ago.
+/// A partition that ends at `end`, with offset `committed` committed `seconds` ago.
 fn progress(partition: u32, end: u64, committed: u64, seconds: i64, member: Option<usize>) -> GroupProgress {
     GroupProgress {
         topic: "flights".into(),
@@ -185,7 +185,6 @@ fn a_member_that_commits_nothing_is_told_with_what_it_holds_up() {
     );
 }
 
-/// Of a member that had been killed it was said, truly, that it is silent, and then that one should look what it is stuck on.
 #[test]
 fn nothing_is_to_be_looked_for_in_a_member_that_is_silent() {
     let todo = |silent_for: u64| {
@@ -201,7 +200,7 @@ fn nothing_is_to_be_looked_for_in_a_member_that_is_silent() {
     assert_eq!(todo(1).as_deref(), Some("check whether it is stuck on a record, or lacks a manual commit"));
 }
 
-/// A topic with a record every ten minutes was said to be behind whenever one had just come.
+/// A quiet topic must not look behind each time a record arrives.
 #[test]
 fn a_record_that_has_just_come_is_nothing_to_be_explained() {
     let of_age = |seconds| {
