@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_command_or_flag_is_answered_with_the_nearest() {
+    fn typo_suggests_nearest_command_or_flag() {
         for (line, nearest) in [
             ("quire prodce", "produce"),
             ("quire topic lst", "list"),
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn a_profile_is_refused_where_it_means_nothing() {
+    fn unused_profile_flag_is_rejected() {
         let ignoring = |line: &str| {
             let matches = command().try_get_matches_from(line.split(' ')).expect("valid");
             ignoring_profile(&matches).map(str::to_owned)

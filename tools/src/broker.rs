@@ -201,7 +201,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     }
     let mut stop = StopSignals::listen()?;
     signals::ignore_hangup()?;
-    let (data, listens_as_told) = (config.data_dir.clone(), config.network.advertise.clone());
+    let (data, advertised) = (config.data_dir.clone(), config.network.advertise.clone());
     let is_new = embedded::is_new(&data);
     let progress = StartProgress::default();
     let starting = Broker::from_config_with_progress(config, progress.clone());
@@ -214,24 +214,24 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
         let absolute = std::path::absolute(&data).unwrap_or_else(|_| data.clone());
         output::note(&format!("new data directory created at {}", absolute.display()));
     }
-    let address = listens_as_told
-        .map_or_else(|| embedded::from_here(broker.address()).to_string(), |at| at.to_string());
-    let profile = KeptProfile::save(&broker, &data, &address);
+    let address =
+        advertised.map_or_else(|| embedded::from_here(broker.address()).to_string(), |at| at.to_string());
+    let profile = LocalProfile::save(&broker, &data, &address);
     announce(args, &broker, &data, &address).await?;
     if let Some(kafka) = broker.kafka_address() {
         output::note(&format!(
             "Kafka's clients are served on {kafka}; 'quire acl add' gives them permissions"
         ));
     }
-    tell_service_manager(&[NotifyState::Ready, NotifyState::Status(&progress.phase().to_string())]);
+    notify_systemd(&[NotifyState::Ready, NotifyState::Status(&progress.phase().to_string())]);
     let mut failure = None;
     tokio::select! {
         why = broker.failed() => failure = Some(why),
         () = stop.stop() => {}
         () = end_of_input(), if args.stop_on_eof => {}
-        () = KeptProfile::keep(profile) => {}
+        () = LocalProfile::keep(profile) => {}
     }
-    tell_service_manager(&[NotifyState::Stopping]);
+    notify_systemd(&[NotifyState::Stopping]);
     stop.force_on_next();
     let report = broker.shutdown().await;
     output::note(&embedded::stopping(&report));
@@ -252,10 +252,7 @@ async fn report_start(progress: &StartProgress) -> Infallible {
     loop {
         tokio::time::sleep(INTERVAL).await;
         let phase = progress.phase().to_string();
-        tell_service_manager(&[
-            NotifyState::Status(&phase),
-            NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS),
-        ]);
+        notify_systemd(&[NotifyState::Status(&phase), NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS)]);
     }
 }
 
@@ -265,7 +262,7 @@ async fn end_of_input() {
 }
 
 /// The client profile in the data directory, with which local tools reach the cluster.
-struct KeptProfile {
+struct LocalProfile {
     file: PathBuf,
     profile: Profile,
     /// This broker's client address.
@@ -274,10 +271,10 @@ struct KeptProfile {
     written: Vec<HostPort>,
 }
 
-impl KeptProfile {
-    fn save(broker: &Broker, data: &Path, address: &str) -> KeptProfile {
+impl LocalProfile {
+    fn save(broker: &Broker, data: &Path, address: &str) -> LocalProfile {
         let addresses = broker.client_addresses();
-        let kept = KeptProfile {
+        let kept = LocalProfile {
             file: data.join(CLIENT_PROFILE),
             profile: embedded::profile(broker),
             address: address.to_owned(),
@@ -290,12 +287,12 @@ impl KeptProfile {
 
     fn write(&self) {
         let others = self.written.iter().map(ToString::to_string);
-        let profile = self.profile.clone().at(cluster::address_of(&self.address, others));
+        let profile = self.profile.clone().at(cluster::bootstrap_list(&self.address, others));
         embedded::keep_profile(&profile, &self.file);
     }
 
     /// Rewrites the file whenever the brokers' addresses change. Never returns.
-    async fn keep(mut kept: KeptProfile) {
+    async fn keep(mut kept: LocalProfile) {
         loop {
             kept.written = kept.addresses.others_than(&kept.written).await;
             kept.write();
@@ -339,7 +336,7 @@ async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str
 }
 
 /// Notifies systemd, if present. A failure is only logged.
-fn tell_service_manager(states: &[NotifyState<'_>]) {
+fn notify_systemd(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify the service manager");
     }
@@ -373,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mistyped_option_is_a_usage_error_with_the_nearest() {
+    fn mistyped_option_suggests_nearest_name() {
         let (_dir, args) = args("[network]\nlissten = \"127.0.0.1:1\"\n", &[]);
         let failure = args.config().expect_err("mistyped");
         assert_eq!(failure.exit(), Exit::Usage);

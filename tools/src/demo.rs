@@ -45,7 +45,7 @@ pub async fn run(args: &DemoArgs) -> Result<Exit, Failure> {
     let builder = Broker::builder().data_dir(folder.path()).listen(([127, 0, 0, 1], 0).into());
     let broker = embedded::start_temporary(builder).await?;
     let outcome = tokio::select! {
-        outcome = tell(args, &broker) => outcome,
+        outcome = run_steps(args, &broker) => outcome,
         () = stop.stop() => Ok(Exit::Interrupted),
     };
     stop.force_and_remove(Some(folder.path().to_owned()));
@@ -58,7 +58,7 @@ pub fn sample() -> Box<dyn BufRead + Send> {
     Box::new(BufReader::new(GzDecoder::new(SAMPLE)))
 }
 
-async fn tell(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
+async fn run_steps(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
     let ready = time::show_took(broker.ready_in());
     step(
         "broker",
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_day_or_total_is_seen() {
+    fn wrong_day_or_total_is_detected() {
         assert!(!OneDay { departures: 907, in_order: true }.is_as_expected());
         assert!(!OneDay { departures: 908, in_order: false }.is_as_expected());
         let short = Totals::default();

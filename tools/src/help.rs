@@ -116,7 +116,7 @@ mod tests {
     use crate::args::Cli;
 
     #[test]
-    fn every_command_stands_in_one_group() {
+    fn every_command_is_in_one_help_group() {
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         grouped.sort_unstable();
         let command = Cli::command();

@@ -6,7 +6,7 @@ use quire_command::output;
 
 /// An input format that another program must convert first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Foreign {
+pub struct NonText {
     /// The format's description, worded to follow "it is".
     pub what: &'static str,
     /// The command that converts a named file, if a common one exists.
@@ -15,20 +15,20 @@ pub struct Foreign {
     of_pipe: Option<&'static str>,
 }
 
-const fn filter(what: &'static str, program: &'static str) -> Foreign {
-    Foreign { what, of_file: Some(program), of_pipe: Some(program) }
+const fn filter(what: &'static str, program: &'static str) -> NonText {
+    NonText { what, of_file: Some(program), of_pipe: Some(program) }
 }
 
-const fn archive(what: &'static str, of_file: &'static str, of_pipe: Option<&'static str>) -> Foreign {
-    Foreign { what, of_file: Some(of_file), of_pipe }
+const fn archive(what: &'static str, of_file: &'static str, of_pipe: Option<&'static str>) -> NonText {
+    NonText { what, of_file: Some(of_file), of_pipe }
 }
 
-const fn document(what: &'static str) -> Foreign {
-    Foreign { what, of_file: None, of_pipe: None }
+const fn document(what: &'static str) -> NonText {
+    NonText { what, of_file: None, of_pipe: None }
 }
 
 /// Magic numbers of non-text formats. Longer ones precede their prefixes.
-const BEGINNINGS: &[(&[u8], Foreign)] = &[
+const MAGIC_NUMBERS: &[(&[u8], NonText)] = &[
     (b"\xfd7zXZ\0", filter("compressed with xz", "xzcat")),
     (b"\x5d\0\0", filter("compressed with lzma", "xzcat")),
     (b"\x04\x22\x4d\x18", filter("compressed with lz4", "lz4 -dc")),
@@ -55,9 +55,9 @@ const TAR_MAGIC_AT: usize = 257;
 /// The number of bytes examined to detect UTF-16 without a byte-order mark.
 const SAMPLE_BYTES: usize = 1024;
 
-impl Foreign {
+impl NonText {
     /// Detects the format from the first bytes. Returns `None` if they may be text in an 8-bit encoding.
-    pub fn of_bytes(head: &[u8]) -> Option<Foreign> {
+    pub fn of_bytes(head: &[u8]) -> Option<NonText> {
         // Text could start with "BZh", so check the block magic too.
         if head.starts_with(b"BZh") && head.get(4..10) == Some(b"1AY&SY") {
             return Some(filter("compressed with bzip2", "bzcat"));
@@ -65,13 +65,13 @@ impl Foreign {
         if head.get(TAR_MAGIC_AT..).is_some_and(|rest| rest.starts_with(b"ustar")) {
             return Some(archive("a tar archive", "tar -xOf", Some("tar -xO")));
         }
-        let known = BEGINNINGS.iter().find(|(beginning, _)| head.starts_with(beginning));
-        known.map(|(_, foreign)| *foreign).or_else(|| unmarked_utf16(head))
+        let known = MAGIC_NUMBERS.iter().find(|(beginning, _)| head.starts_with(beginning));
+        known.map(|(_, format)| *format).or_else(|| unmarked_utf16(head))
     }
 }
 
 /// Detects UTF-16 without a byte-order mark. In mostly ASCII text, every second byte is zero.
-fn unmarked_utf16(head: &[u8]) -> Option<Foreign> {
+fn unmarked_utf16(head: &[u8]) -> Option<NonText> {
     let units = head.len().min(SAMPLE_BYTES) / 2;
     let zeros = |at: usize| head.iter().skip(at).step_by(2).take(units).filter(|byte| **byte == 0).count();
     let is_most = |zeros: usize| units >= 2 && zeros * 2 > units;
@@ -149,14 +149,14 @@ impl Invocation {
     }
 
     /// Suggests how to convert a non-text input. `unpacked` is the decompressor to run first, if any.
-    pub fn advice(&self, foreign: Foreign, unpacked: Option<&str>) -> String {
+    pub fn advice(&self, format: NonText, unpacked: Option<&str>) -> String {
         let program = match (unpacked, &self.path) {
-            (None, Some(_)) => foreign.of_file.map(str::to_owned),
-            (None, None) => foreign.of_pipe.map(str::to_owned),
-            (Some(first), None) => foreign.of_pipe.map(|then| format!("{first} | {then}")),
+            (None, Some(_)) => format.of_file.map(str::to_owned),
+            (None, None) => format.of_pipe.map(str::to_owned),
+            (Some(first), None) => format.of_pipe.map(|then| format!("{first} | {then}")),
             (Some(first), Some(path)) => {
                 let path = output::quoted(&path.display().to_string());
-                let piped = foreign
+                let piped = format
                     .of_pipe
                     .map(|then| format!("{first} {path} | {then} | {}{}", self.command, self.input));
                 return piped.unwrap_or_else(|| UNREADABLE.to_owned());
@@ -183,8 +183,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_known_by_its_first_bytes() {
-        let what = |head: &[u8]| Foreign::of_bytes(head).map(|foreign| foreign.what);
+    fn non_text_is_detected_by_magic_number() {
+        let what = |head: &[u8]| NonText::of_bytes(head).map(|format| format.what);
         assert_eq!(what(b"\xfd7zXZ\0\0\x04"), Some("compressed with xz"));
         assert_eq!(what(b"BZh91AY&SY\0"), Some("compressed with bzip2"));
         assert_eq!(what(b"PK\x03\x04\x14"), Some("a zip archive"));
@@ -199,14 +199,14 @@ mod tests {
     }
 
     #[test]
-    fn utf16_without_a_mark_is_known_in_any_script() {
+    fn utf16_without_bom_is_detected_in_any_script() {
         for text in ["Привет мир\n", "日本語のテキスト\r\n二行目", "the number 一 größer\n"]
         {
-            let program = |bytes| Foreign::of_bytes(&utf16(text, bytes)).and_then(|foreign| foreign.of_pipe);
+            let program = |bytes| NonText::of_bytes(&utf16(text, bytes)).and_then(|format| format.of_pipe);
             assert_eq!(program(u16::to_le_bytes), Some("iconv -f UTF-16LE -t UTF-8"), "{text}");
             assert_eq!(program(u16::to_be_bytes), Some("iconv -f UTF-16BE -t UTF-8"), "{text}");
         }
-        assert_eq!(Foreign::of_bytes(b"ab\0\ncd\0\n"), None, "lines that end with a zero byte");
+        assert_eq!(NonText::of_bytes(b"ab\0\ncd\0\n"), None, "lines that end with a zero byte");
     }
 
     #[test]
@@ -222,7 +222,7 @@ mod tests {
             b"7z",
         ];
         for text in texts {
-            assert_eq!(Foreign::of_bytes(text), None, "{text:?}");
+            assert_eq!(NonText::of_bytes(text), None, "{text:?}");
         }
     }
 
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn the_advice_is_a_command_to_copy() {
-        let xz = Foreign::of_bytes(b"\xfd7zXZ\0").expect("xz");
+        let xz = NonText::of_bytes(b"\xfd7zXZ\0").expect("xz");
         let tar = archive("a tar archive", "tar -xOf", Some("tar -xO"));
         let piped = Invocation { command: "quire produce t".into(), ..Invocation::default() };
         assert_eq!(piped.advice(xz, None), "… | xzcat | quire produce t");

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quire_command::failure::Failure;
 
-use crate::input_kind::{Foreign, Invocation};
+use crate::input_kind::{Invocation, NonText};
 
 const BUFFER_BYTES: usize = 256 * 1024;
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
@@ -121,15 +121,15 @@ impl Origin {
 
     /// Rejects non-text input, whose fragments would otherwise become records.
     fn check_text(&self, unpacked: Compression, head: &[u8]) -> Result<(), Failure> {
-        let Some(foreign) = Foreign::of_bytes(head) else { return Ok(()) };
+        let Some(format) = NonText::of_bytes(head) else { return Ok(()) };
         let unpacked = match unpacked {
             Compression::None => None,
             Compression::Gzip => Some("zcat"),
             Compression::Zstd => Some("zstdcat"),
         };
         let within = if unpacked.is_some() { "what is compressed in it" } else { "it" };
-        Err(Failure::failed(format!("{}: {within} is {}", self.name(), foreign.what))
-            .hint(self.invocation.advice(foreign, unpacked)))
+        Err(Failure::failed(format!("{}: {within} is {}", self.name(), format.what))
+            .hint(self.invocation.advice(format, unpacked)))
     }
 
     fn check_name(&self, found: Compression, is_empty: bool) -> Result<(), Failure> {
@@ -205,8 +205,8 @@ mod tests {
 
     fn gzip(bytes: &[u8]) -> Vec<u8> {
         let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        encoder.write_all(bytes).expect("memory takes it");
-        encoder.finish().expect("memory takes it")
+        encoder.write_all(bytes).expect("in-memory write");
+        encoder.finish().expect("in-memory write")
     }
 
     fn open(path: &Path) -> Result<InputSource, Failure> {
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn every_compression_gives_the_same_text_whatever_the_name() {
-        let zstd = zstd::encode_all(TEXT, 1).expect("memory takes it");
+        let zstd = zstd::encode_all(TEXT, 1).expect("in-memory write");
         // A skippable frame with four bytes of payload.
         let parallel = [b"\x50\x2a\x4d\x18\x04\0\0\0\x41\0\0\0".to_vec(), zstd.clone()].concat();
         let two_members = [gzip(b"one\n"), gzip(b"two\n")].concat();
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_promises_what_the_bytes_are_not_is_an_error() {
+    fn extension_must_match_compression() {
         let (_dir, path) = file("a.gz", TEXT);
         let failure = read(&path).expect_err("it is plain text");
         assert!(failure.to_string().contains("its name says Gzip"), "{failure}");
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_is_refused_also_inside_a_compressed_file() {
+    fn non_text_is_rejected_even_if_compressed() {
         let utf16 = b"\xff\xfeh\0i\0\n\0";
         for (name, bytes, what, program) in [
             ("a.log", utf16.to_vec(), "it is text in UTF-16", "iconv -f UTF-16 -t UTF-8 "),
@@ -272,13 +272,13 @@ mod tests {
             ("a.bz2", b"BZh91AY&SY\0".to_vec(), "it is compressed with bzip2", "bzcat "),
         ] {
             let (_dir, path) = file(name, &bytes);
-            let told = open(&path).err().expect("no lines").to_string();
-            assert!(told.contains(what) && told.contains(&format!("\n  {program}")), "{told}");
+            let message = open(&path).err().expect("no lines").to_string();
+            assert!(message.contains(what) && message.contains(&format!("\n  {program}")), "{message}");
         }
     }
 
     #[test]
-    fn what_can_not_be_read_says_why() {
+    fn unreadable_input_reports_the_cause() {
         let missing = open(Path::new("/nowhere/at.all")).err().expect("missing");
         assert!(missing.to_string().contains("no such file"), "{missing}");
         let dir = tempfile::tempdir().expect("a temporary folder");

@@ -37,8 +37,8 @@ pub mod user;
 
 mod logging;
 mod obstacles;
-mod outlet;
 mod question;
+mod stdout_buffer;
 
 pub use quire_bench as bench;
 pub use quire_command::{choice, failure, flags, output, random, schedule, signals, time};

@@ -9,21 +9,21 @@ use quire_command::output::counted;
 
 /// Shorter stalls are not reported: a leader election takes less.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Polls the producer's obstacles and passes each new message to `report`.
-pub async fn watch(producer: &Producer, tell: impl Fn(&str)) -> Infallible {
-    let mut told = Told::default();
+pub async fn watch(producer: &Producer, report: impl Fn(&str)) -> Infallible {
+    let mut reported = ReportedCauses::default();
     loop {
-        tokio::time::sleep(LOOK_INTERVAL).await;
-        told.look(&producer.obstacles(), Instant::now()).iter().for_each(|text| tell(text));
+        tokio::time::sleep(POLL_INTERVAL).await;
+        reported.update(&producer.obstacles(), Instant::now()).iter().for_each(|text| report(text));
     }
 }
 
 /// The key by which obstacles are grouped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Cause {
-    Answer(ErrorCode),
+    Rejected(ErrorCode),
     Unreachable,
     Other,
 }
@@ -31,7 +31,7 @@ enum Cause {
 impl Cause {
     fn of(error: &Error) -> Cause {
         match error.code() {
-            Some(code) => Cause::Answer(code),
+            Some(code) => Cause::Rejected(code),
             None if error.is_unreachable() => Cause::Unreachable,
             None => Cause::Other,
         }
@@ -40,13 +40,13 @@ impl Cause {
 
 /// The causes already reported to the user.
 #[derive(Debug, Default)]
-struct Told {
+struct ReportedCauses {
     causes: Vec<Cause>,
 }
 
-impl Told {
+impl ReportedCauses {
     /// Returns messages for new causes, or one message when the stall ends.
-    fn look(&mut self, obstacles: &[Obstacle], now: Instant) -> Vec<String> {
+    fn update(&mut self, obstacles: &[Obstacle], now: Instant) -> Vec<String> {
         if obstacles.is_empty() && !self.causes.is_empty() {
             self.causes.clear();
             return vec!["it goes on: records are acknowledged, or have failed".to_owned()];
@@ -84,31 +84,31 @@ mod tests {
     }
 
     #[test]
-    fn each_cause_is_told_once_and_that_it_goes_on() {
+    fn each_cause_and_recovery_is_reported_once() {
         let since = Instant::now();
         let later = since + SILENT_TIME_MAX;
-        let mut told = Told::default();
+        let mut reported = ReportedCauses::default();
         let full = [refused(ErrorCode::DiskFull, 0, since), refused(ErrorCode::DiskFull, 1, later)];
-        assert_eq!(told.look(&full, since), [""; 0], "it may pass");
+        assert_eq!(reported.update(&full, since), [""; 0], "it may pass");
         let expected = "waiting to write to 2 partitions of \"t\": refused (DISK_FULL, retriable)\n  \
                         free space on the broker's disk, or lower retention; produce resumes by itself";
-        assert_eq!(told.look(&full, later), [expected]);
-        assert_eq!(told.look(&full, later + SILENT_TIME_MAX), [""; 0], "it was told");
+        assert_eq!(reported.update(&full, later), [expected]);
+        assert_eq!(reported.update(&full, later + SILENT_TIME_MAX), [""; 0], "already reported");
         let lacking = [refused(ErrorCode::NotEnoughReplicas, 0, since)];
-        let text = &told.look(&lacking, later)[0];
+        let text = &reported.update(&lacking, later)[0];
         assert!(text.contains("partition 0 of \"t\"") && text.contains("min.insync.replicas"), "{text}");
-        assert_eq!(told.look(&[], later), ["it goes on: records are acknowledged, or have failed"]);
-        assert_eq!(told.look(&[], later), [""; 0]);
-        assert_eq!(told.look(&full, later).len(), 1, "it is told anew");
+        assert_eq!(reported.update(&[], later), ["it goes on: records are acknowledged, or have failed"]);
+        assert_eq!(reported.update(&[], later), [""; 0]);
+        assert_eq!(reported.update(&full, later).len(), 1, "reported again after recovery");
     }
 
     #[test]
-    fn brokers_that_are_gone_in_different_ways_are_one_cause() {
+    fn connection_errors_share_one_cause() {
         let since = Instant::now();
         let (address, why) = ("a:1".to_owned(), "gone".to_owned());
         let lost = Error::ConnectionLost { address: address.clone(), why: why.clone() };
         let obstacles = [obstacle(lost, 0, since), obstacle(Error::Unreachable { address, why }, 1, since)];
-        assert_eq!(Told::default().look(&obstacles, since + SILENT_TIME_MAX).len(), 1);
+        assert_eq!(ReportedCauses::default().update(&obstacles, since + SILENT_TIME_MAX).len(), 1);
     }
 
     fn obstacle(error: Error, partition: u32, since: Instant) -> Obstacle {

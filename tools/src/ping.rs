@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 /// Requests to each broker; the fastest counts.
 const ROUNDS: usize = 5;
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Ask every broker of the cluster for an answer.
 #[derive(Debug, Args)]
@@ -57,10 +57,10 @@ pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
 }
 
 async fn ping(profile: &Profile, broker: &Broker) -> Result<Times, String> {
-    let asked = timeout(ANSWER_TIME_MAX, ask(profile.clone().at(format!("quire://{}", address(broker)))));
+    let asked = timeout(RESPONSE_TIMEOUT, ask(profile.clone().at(format!("quire://{}", address(broker)))));
     match asked.await {
         Ok(answer) => answer.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("no answer in {ANSWER_TIME_MAX:?} on UDP port {}", broker.port)),
+        Err(_) => Err(format!("no answer in {RESPONSE_TIMEOUT:?} on UDP port {}", broker.port)),
     }
 }
 

@@ -45,7 +45,7 @@ impl FromStr for PositionArg {
 ///
 /// # Errors
 /// A usage error that shows how to write that time.
-pub fn refuse_time_in_digits(
+pub fn reject_time_as_offset(
     position: Position,
     is_reached: impl FnOnce(Offset) -> bool,
 ) -> Result<(), Failure> {
@@ -63,7 +63,7 @@ pub fn refuse_time_in_digits(
 ///
 /// # Errors
 /// If the range is reversed regardless of the topic's contents.
-pub fn refuse_reversed(from: PositionArg, until: Option<PositionArg>) -> Result<(), Failure> {
+pub fn reject_reversed(from: PositionArg, until: Option<PositionArg>) -> Result<(), Failure> {
     let is_reversed = match (from.0, until.map(|until| until.0)) {
         (Position::Offset(from), Some(Position::Offset(until))) => until < from,
         (Position::Timestamp(from), Some(Position::Timestamp(until))) => until < from,
@@ -122,13 +122,15 @@ mod tests {
     }
 
     #[test]
-    fn a_time_in_digits_is_refused_only_where_no_partition_reaches_it() {
+    fn time_like_offset_is_rejected_only_if_out_of_range() {
         let refused = |text: &str, end: u64| {
             let position = parsed(text).expect("an offset");
-            refuse_time_in_digits(position, |offset| offset <= Offset(end)).err().map(|told| told.to_string())
+            reject_time_as_offset(position, |offset| offset <= Offset(end))
+                .err()
+                .map(|message| message.to_string())
         };
-        let told = refused("20130613", 18_422).expect("no partition is that long");
-        assert!(told.ends_with("if it is a time, write 2013-06-13T00:00:00Z"), "{told}");
+        let message = refused("20130613", 18_422).expect("no partition is that long");
+        assert!(message.ends_with("if it is a time, write 2013-06-13T00:00:00Z"), "{message}");
         assert_eq!(refused("20130613", 30_000_000), None);
         assert_eq!(refused("50000", 18_422), None, "no time has that number");
     }
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_gets_the_nearest_word_and_nonsense_gets_the_forms() {
+    fn invalid_position_suggests_keyword_or_syntax() {
         assert_eq!(parsed("begining"), Err(PositionError::DidYouMean("beginning")));
         assert_eq!(parsed("first"), Err(PositionError::DidYouMean("beginning")));
         assert_eq!(parsed("2013-13-13"), Err(PositionError::BadTime));

@@ -6,7 +6,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quire_command::output;
 
 /// The bar's message appears only after this time.
-const PATIENCE: Duration = Duration::from_millis(400);
+const MESSAGE_DELAY: Duration = Duration::from_millis(400);
 const TICKS_PER_SECOND: u8 = 10;
 /// The width of the demo's bars, in characters.
 const BAR_WIDTH: usize = 20;
@@ -46,7 +46,7 @@ impl Progress {
     /// Sets the position and the message.
     pub fn at_with(&self, position: u64, message: impl FnOnce() -> String) {
         self.bar.set_position(position);
-        if !self.bar.is_hidden() && self.bar.elapsed() > PATIENCE {
+        if !self.bar.is_hidden() && self.bar.elapsed() > MESSAGE_DELAY {
             self.bar.set_message(message());
         }
     }

@@ -6,7 +6,7 @@ use quire_command::failure::Failure;
 use quire_command::output;
 
 /// Returns whether standard input and standard error are terminals.
-pub fn can_be_asked() -> bool {
+pub fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
@@ -23,12 +23,12 @@ pub fn ask(question: &str) -> bool {
 
 /// Like [`ask`], but returns true without a terminal, so that existing scripts keep working.
 pub fn is_confirmed(question: &str) -> bool {
-    !can_be_asked() || ask(question)
+    !is_interactive() || ask(question)
 }
 
 /// Fails unless the user confirms on a terminal; scripts need `--yes`. The error starts with `what`.
 pub fn agree(question: &str, what: &str) -> Result<(), Failure> {
-    if !can_be_asked() {
+    if !is_interactive() {
         return Err(Failure::failed(format!("{what}: there is no terminal to ask on"))
             .hint("to agree without a question: --yes"));
     }

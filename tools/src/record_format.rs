@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 
 /// A borrowed view of a record, for formatting.
 #[derive(Debug, Clone, Copy)]
-pub struct Shown<'a> {
+pub struct RecordView<'a> {
     /// The topic's name.
     pub topic: &'a str,
     /// The partition's number.
@@ -143,18 +143,18 @@ impl Template {
     ///
     /// # Errors
     /// If the write fails.
-    pub fn write(&self, record: &Shown<'_>, out: &mut impl Write) -> io::Result<()> {
+    pub fn write(&self, record: &RecordView<'_>, out: &mut impl Write) -> io::Result<()> {
         self.write_with(record, out, |bytes, out| out.write_all(bytes))
     }
 
     /// As [`Template::write`], with the record's control characters escaped. Those of the template stay.
-    pub(crate) fn write_printable(&self, record: &Shown<'_>, out: &mut impl Write) -> io::Result<()> {
+    pub(crate) fn write_printable(&self, record: &RecordView<'_>, out: &mut impl Write) -> io::Result<()> {
         self.write_with(record, out, printable::write_bytes)
     }
 
     fn write_with<W: Write>(
         &self,
-        record: &Shown<'_>,
+        record: &RecordView<'_>,
         out: &mut W,
         field: impl Fn(&[u8], &mut W) -> io::Result<()>,
     ) -> io::Result<()> {
@@ -196,12 +196,12 @@ fn write_headers<W: Write>(
 ///
 /// # Errors
 /// Those of `out`.
-pub fn write_json(record: &Shown<'_>, parse_json: bool, out: &mut impl Write) -> io::Result<()> {
+pub fn write_json(record: &RecordView<'_>, parse_json: bool, out: &mut impl Write) -> io::Result<()> {
     let compact;
     let parsed = match record.value {
         Some(value) if parse_json => {
             compact = on_one_line(value);
-            serde_json::from_slice::<&RawValue>(&compact).ok().filter(|json| stays_itself(json.get()))
+            serde_json::from_slice::<&RawValue>(&compact).ok().filter(|json| round_trips(json.get()))
         }
         _ => None,
     };
@@ -226,7 +226,7 @@ pub fn write_json(record: &Shown<'_>, parse_json: bool, out: &mut impl Write) ->
 
 /// Returns whether this JSON round-trips through `quire produce`, which reads `null` as a tombstone and
 /// unquotes strings.
-fn stays_itself(json: &str) -> bool {
+fn round_trips(json: &str) -> bool {
     json != "null" && !json.starts_with('"')
 }
 
@@ -306,7 +306,7 @@ mod tests {
     }
     use proptest::prelude::*;
 
-    const RECORD: Shown<'_> = Shown {
+    const RECORD: RecordView<'_> = RecordView {
         topic: "flights",
         partition: 4,
         offset: 18422,
@@ -316,16 +316,16 @@ mod tests {
         headers: &[],
     };
 
-    fn formatted(template: &str, record: &Shown<'_>) -> String {
+    fn formatted(template: &str, record: &RecordView<'_>) -> String {
         let mut out = Vec::new();
         let template: Template = template.parse().expect("a valid template");
-        template.write(record, &mut out).expect("memory takes it");
+        template.write(record, &mut out).expect("in-memory write");
         String::from_utf8(out).expect("text")
     }
 
-    fn json(record: &Shown<'_>, parse_json: bool) -> String {
+    fn json(record: &RecordView<'_>, parse_json: bool) -> String {
         let mut out = Vec::new();
-        write_json(record, parse_json, &mut out).expect("memory takes it");
+        write_json(record, parse_json, &mut out).expect("in-memory write");
         String::from_utf8(out).expect("JSON is text")
     }
 
@@ -333,16 +333,16 @@ mod tests {
     fn every_letter_and_escape_stands_for_its_field() {
         let headers =
             [Header { key: "a".into(), value: Some("1".into()) }, Header { key: "b".into(), value: None }];
-        let record = Shown { headers: &headers, value: Some(b"v"), ..RECORD };
+        let record = RecordView { headers: &headers, value: Some(b"v"), ..RECORD };
         assert_eq!(
             formatted(r"%t %p:%o\t%T %k|%s|%h 100%% \\é\n", &record),
             "flights 4:18422\t1371081600000 N14228|v|a=1,b= 100% \\é\n"
         );
-        assert_eq!(formatted("%k%s", &Shown { key: None, value: None, ..RECORD }), "");
+        assert_eq!(formatted("%k%s", &RecordView { key: None, value: None, ..RECORD }), "");
     }
 
     #[test]
-    fn a_template_without_meaning_says_which_part() {
+    fn invalid_template_names_the_problem() {
         for text in ["json", "", "value\\n", "100%%"] {
             assert_eq!(text.parse::<Template>(), Err(TemplateError::NoField), "{text}");
         }
@@ -354,23 +354,24 @@ mod tests {
     }
 
     #[test]
-    fn json_keeps_a_value_as_a_string_unless_told() {
+    fn json_value_is_a_string_without_parse_json() {
         assert_eq!(
             json(&RECORD, false),
             "{\"topic\":\"flights\",\"partition\":4,\"offset\":18422,\"timestamp\":1371081600000,\"key\":\"N14228\",\
              \"value\":\"{\\\"carrier\\\": \\\"UA\\\",\\n\\\"delay\\\":1.0}\",\"headers\":[]}\n"
         );
         assert!(json(&RECORD, true).contains(r#""value":{"carrier": "UA", "delay":1.0},"headers""#));
-        let plain = Shown { value: Some(b"not json"), ..RECORD };
+        let plain = RecordView { value: Some(b"not json"), ..RECORD };
         assert!(json(&plain, true).contains(r#""value":"not json""#));
     }
 
     #[test]
-    fn nothing_is_null_and_no_text_is_base64() {
-        let nothing = Shown { key: None, value: None, ..RECORD };
+    fn absent_is_null_and_binary_is_base64() {
+        let nothing = RecordView { key: None, value: None, ..RECORD };
         assert!(json(&nothing, true).contains(r#""key":null,"value":null,"headers":[]"#));
         let headers = [Header { key: "h".into(), value: Some(vec![0xff].into()) }];
-        let binary = Shown { key: Some(&[0xff, 0xfe]), value: Some(&[0x80]), headers: &headers, ..RECORD };
+        let binary =
+            RecordView { key: Some(&[0xff, 0xfe]), value: Some(&[0x80]), headers: &headers, ..RECORD };
         let json = json(&binary, false);
         assert!(json.contains(r#""key_base64":"//4=","value_base64":"gA==""#), "{json}");
         assert!(json.contains(r#""headers":[{"key":"h","value_base64":"/w=="}]"#), "{json}");
@@ -383,13 +384,13 @@ mod tests {
             value in proptest::option::of(any::<Vec<u8>>()),
             parse in any::<bool>(),
         ) {
-            let line = json(&Shown { key: key.as_deref(), value: value.as_deref(), ..RECORD }, parse);
+            let line = json(&RecordView { key: key.as_deref(), value: value.as_deref(), ..RECORD }, parse);
             prop_assert_eq!(line.matches('\n').count(), 1);
             prop_assert!(serde_json::from_str::<serde_json::Value>(&line).is_ok());
         }
 
         #[test]
-        fn text_without_signs_is_itself(text in "[^%\\\\]{0,40}") {
+        fn plain_template_text_is_unchanged(text in "[^%\\\\]{0,40}") {
             prop_assert_eq!(formatted(&format!("{text}%p"), &RECORD), format!("{text}4"));
         }
     }

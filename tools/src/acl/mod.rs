@@ -100,7 +100,7 @@ impl PermissionArgs {
         let operation = AclOperation::from(self.operation);
         let is_all_of_other = if operation == AclOperation::Join { self.all_topics } else { self.all_groups };
         if is_all_of_other {
-            let (operation, names) = (name(operation), named(operation));
+            let (operation, names) = (name(operation), resource_kind(operation));
             return Err(Failure::usage(format!("'{operation}' is a permission on {names}"))
                 .hint(format!("use --all-{names}")));
         }
@@ -109,7 +109,7 @@ impl PermissionArgs {
             _ => (&self.prefix, &self.group),
         };
         match other {
-            Some(other) => Err(self.misnamed(operation, other)),
+            Some(other) => Err(self.wrong_prefix_flag(operation, other)),
             None => Ok(Acl {
                 principal: self.principal.clone(),
                 operation,
@@ -119,7 +119,7 @@ impl PermissionArgs {
     }
 
     /// Returns the error for `--group` on a topic permission, or `--prefix` on a group permission.
-    fn misnamed(&self, operation: AclOperation, prefix: &str) -> Failure {
+    fn wrong_prefix_flag(&self, operation: AclOperation, prefix: &str) -> Failure {
         let (given, permission) = (quoted(prefix), name(operation));
         match operation {
             AclOperation::Join => {
@@ -218,20 +218,20 @@ pub(crate) fn name(operation: AclOperation) -> &'static str {
 fn with(acl: &Acl) -> String {
     match (acl.operation, acl.prefix.as_str()) {
         (AclOperation::Administer, _) => "everything".to_owned(),
-        (operation, "") => format!("all {}", named(operation)),
-        (operation, prefix) => format!("{} {prefix}*", named(operation)),
+        (operation, "") => format!("all {}", resource_kind(operation)),
+        (operation, prefix) => format!("{} {prefix}*", resource_kind(operation)),
     }
 }
 
 /// Returns the kind of resource that an operation applies to.
-fn named(operation: AclOperation) -> &'static str {
+fn resource_kind(operation: AclOperation) -> &'static str {
     if operation == AclOperation::Join { "groups" } else { "topics" }
 }
 
 pub(crate) fn sentence(acl: &Acl) -> String {
     let names = match acl.prefix.as_str() {
-        "" => format!("all {}", named(acl.operation)),
-        prefix => format!("{} that begin with \"{prefix}\"", named(acl.operation)),
+        "" => format!("all {}", resource_kind(acl.operation)),
+        prefix => format!("{} that begin with \"{prefix}\"", resource_kind(acl.operation)),
     };
     match acl.operation {
         AclOperation::Produce => format!("produce to {names}"),

@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_principal_is_refused_with_its_right_spelling() {
+    fn foreign_principal_syntax_is_rejected_with_a_hint() {
         for given in [
             "User:alice",
             "user: alice",

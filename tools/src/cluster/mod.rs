@@ -30,7 +30,7 @@ use tokio::time::timeout;
 const NAME: &str = "cluster";
 
 /// How long to wait for the broker list when writing a profile.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What to do with the cluster.
 #[derive(Debug, Subcommand)]
@@ -120,7 +120,7 @@ pub async fn run(choice: &Choice, command: &ClusterCommand) -> Result<Exit, Fail
     if let ClusterCommand::Profile(args) = command {
         let written = match &args.data {
             Some(data) => write_profile(choice, data, args).await,
-            None => renew_profile(choice).await,
+            None => refresh_profile(choice).await,
         };
         return written.map(|()| Exit::Done);
     }
@@ -145,14 +145,14 @@ async fn token(client: &Client, args: &TokenArgs) -> Result<(), Failure> {
 }
 
 async fn write_profile(choice: &Choice, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {
-    let profile = signed_anew(read_profile(data)?, data);
+    let profile = with_new_certificate(read_profile(data)?, data);
     let profile = match args.address.as_ref().or(choice.broker_address.as_ref()) {
         Some(address) => profile.at(format!("quire://{}", address.trim_start_matches("quire://"))),
         None => profile,
     };
-    let profile = match timeout(ANSWER_TIME_MAX, brokers_of(&profile)).await {
+    let profile = match timeout(RESPONSE_TIMEOUT, brokers_of(&profile)).await {
         Ok(Ok(brokers)) => {
-            let address = address_of(profile.address(), brokers);
+            let address = bootstrap_list(profile.address(), brokers);
             profile.at(address)
         }
         _ => {
@@ -168,12 +168,12 @@ async fn write_profile(choice: &Choice, data: &Path, args: &ProfileArgs) -> Resu
 }
 
 /// Updates the broker addresses in the current profile.
-async fn renew_profile(choice: &Choice) -> Result<(), Failure> {
+async fn refresh_profile(choice: &Choice) -> Result<(), Failure> {
     let profile = choice.load()?;
     let brokers = brokers_of(&profile)
         .await
         .map_err(|error| connect::about_profile(&profile, error).hint(choice.in_use()))?;
-    let address = renewed(profile.address(), &brokers);
+    let address = refreshed_address(profile.address(), &brokers);
     let profile = profile.at(address);
     let path = profile.file().expect("it was loaded");
     profile.save(path)?;
@@ -195,15 +195,15 @@ async fn brokers_of(profile: &Profile) -> Result<Vec<String>, quire_client::Erro
 
 /// Returns a bootstrap list of `brokers`, known ones first. Stale addresses are dropped, unless none matches:
 /// the profile may then use external names.
-fn renewed(known: &str, brokers: &[String]) -> String {
+fn refreshed_address(known: &str, brokers: &[String]) -> String {
     let is_there = |address: &&str| brokers.iter().any(|broker| broker == address);
     let kept: Vec<_> = addresses(known).filter(is_there).collect();
     let known = if kept.is_empty() { known.to_owned() } else { kept.join(",") };
-    address_of(&known, brokers.iter().cloned())
+    bootstrap_list(&known, brokers.iter().cloned())
 }
 
 /// Joins `known` and `others` into one comma-separated bootstrap list without duplicates.
-pub(crate) fn address_of(known: &str, others: impl IntoIterator<Item = String>) -> String {
+pub(crate) fn bootstrap_list(known: &str, others: impl IntoIterator<Item = String>) -> String {
     let mut all: Vec<String> = Vec::new();
     for address in addresses(known).map(str::to_owned).chain(others) {
         if !all.contains(&address) {
@@ -219,7 +219,7 @@ fn addresses(address: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Gives the profile a new certificate, because the stored one may have expired or been revoked.
-fn signed_anew(profile: Profile, data: &Path) -> Profile {
+fn with_new_certificate(profile: Profile, data: &Path) -> Profile {
     let passphrase = std::env::var("QUIRE_CA_PASSPHRASE").ok().filter(|text| !text.is_empty());
     match ClientCredentials::sign_in(data, passphrase.as_deref()) {
         Ok(new) => {
@@ -258,14 +258,17 @@ mod tests {
 
     #[test]
     fn an_address_has_every_broker_once() {
-        let all = address_of("quire://a:1, b:1", brokers(&["b:1", "c:1"]));
+        let all = bootstrap_list("quire://a:1, b:1", brokers(&["b:1", "c:1"]));
         assert_eq!(all, "quire://a:1,b:1,c:1");
     }
 
     #[test]
-    fn a_profile_brought_up_to_date_has_the_brokers_that_there_are() {
-        assert_eq!(renewed("quire://b:1,gone:1", &brokers(&["a:1", "b:1", "c:1"])), "quire://b:1,a:1,c:1");
+    fn refreshed_profile_lists_current_brokers() {
+        assert_eq!(
+            refreshed_address("quire://b:1,gone:1", &brokers(&["a:1", "b:1", "c:1"])),
+            "quire://b:1,a:1,c:1"
+        );
         // If no address matches, the profile may use external names, so they are kept.
-        assert_eq!(renewed("quire://outside:1", &brokers(&["a:1"])), "quire://outside:1,a:1");
+        assert_eq!(refreshed_address("quire://outside:1", &brokers(&["a:1"])), "quire://outside:1,a:1");
     }
 }

@@ -11,7 +11,7 @@ use quire_protocol::BrokerId;
 use serde::Serialize;
 
 use super::details::{self, DetailsJson, FindingJson};
-use super::verdict::{Verdict, verdict};
+use super::verdict::{HealthSummary, verdict};
 
 /// A broker to drain.
 #[derive(Debug, Args)]
@@ -128,8 +128,10 @@ fn page(report: &ClusterReport, palette: Palette) -> String {
         page.push_str(&format!(" {}\n", palette.warning(&line)));
     }
     for WrongClock { broker, ahead_ms, .. } in &report.wrong_clocks {
-        let line =
-            format!("! broker {broker}: its wall clock is {}: check NTP on its machine", wrong_by(*ahead_ms));
+        let line = format!(
+            "! broker {broker}: its wall clock is {}: check NTP on its machine",
+            clock_offset(*ahead_ms)
+        );
         page.push_str(&format!(" {}\n", palette.warning(&line)));
     }
     for suspect in &status.suspects {
@@ -163,7 +165,7 @@ fn feature_level(level: &FeatureLevel) -> String {
 }
 
 /// Formats a clock offset, such as `2 hours behind`.
-fn wrong_by(ahead_ms: i64) -> String {
+fn clock_offset(ahead_ms: i64) -> String {
     const UNITS: [(u64, &str); 4] = [(24 * 3600, "days"), (3600, "hours"), (60, "minutes"), (1, "seconds")];
     let seconds = ahead_ms.unsigned_abs() / 1000;
     let (unit, name) = UNITS.into_iter().find(|(unit, _)| seconds >= 2 * unit).unwrap_or((1, "seconds"));
@@ -298,7 +300,7 @@ struct BrokerJson<'a> {
 }
 
 impl<'a> StatusJson<'a> {
-    fn new(verdict: &'a Verdict, report: &'a ClusterReport) -> StatusJson<'a> {
+    fn new(verdict: &'a HealthSummary, report: &'a ClusterReport) -> StatusJson<'a> {
         let status = &report.status;
         let why = |id| report.unwritable.iter().find(|it| it.broker == id).map(|it| it.why.as_str());
         let ahead_ms = |id| report.wrong_clocks.iter().find(|it| it.broker == id).map(|it| it.ahead_ms);
@@ -377,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_shows_what_needs_a_look() {
+    fn status_page_shows_warnings() {
         let brokers = vec![
             broker(0, BrokerState::Unfenced, 8),
             broker(1, BrokerState::Unfenced, 7),

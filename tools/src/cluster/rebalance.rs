@@ -12,8 +12,8 @@ use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-const TELL_INTERVAL: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How to rebalance.
 #[derive(Debug, Args)]
@@ -66,34 +66,34 @@ async fn execute(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) 
     let mut done = Done { of: plan.len(), ..Done::default() };
     let began = Instant::now();
     let mut waiting = plan.iter();
-    let mut under_way: Vec<Copying<'_>> = Vec::new();
-    let mut told = Instant::now();
+    let mut running: Vec<RunningMove<'_>> = Vec::new();
+    let mut reported_at = Instant::now();
     loop {
         let pause = args.pace.map_or(Duration::ZERO, |pace| pause(done.bytes, pace, began.elapsed()));
-        while pause.is_zero() && under_way.len() < args.at_once as usize {
+        while pause.is_zero() && running.len() < args.at_once as usize {
             let Some(planned) = waiting.next() else { break };
             match admin.reassign(&planned.topic, planned.partition, Some(&planned.to)).await {
-                Ok(_) => under_way.push(Copying { planned, bytes: 0, of: 0 }),
+                Ok(_) => running.push(RunningMove { planned, bytes: 0, of: 0 }),
                 // The topic was deleted after planning.
                 Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => done.moves += 1,
                 Err(error) => return Err(error.into()),
             }
         }
-        if under_way.is_empty() && waiting.len() == 0 {
+        if running.is_empty() && waiting.len() == 0 {
             break;
         }
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let mut still = Vec::new();
-        for mut copying in under_way {
-            match copying.look(client).await? {
+        for mut copying in running {
+            match copying.poll(client).await? {
                 true => still.push(copying),
                 false => done.note(&copying),
             }
         }
-        under_way = still;
-        if told.elapsed() >= TELL_INTERVAL {
-            told = Instant::now();
-            under_way.iter().for_each(|copying| output::note(&copying.line()));
+        running = still;
+        if reported_at.elapsed() >= REPORT_INTERVAL {
+            reported_at = Instant::now();
+            running.iter().for_each(|copying| output::note(&copying.line()));
         }
     }
     let elected = admin.elect_preferred_leaders(None).await?;
@@ -124,7 +124,7 @@ struct Done {
 }
 
 impl Done {
-    fn note(&mut self, copying: &Copying<'_>) {
+    fn note(&mut self, copying: &RunningMove<'_>) {
         self.moves += 1;
         self.bytes += copying.bytes;
         let PartitionMove { topic, partition, .. } = copying.planned;
@@ -136,16 +136,16 @@ impl Done {
 
 /// A partition move in progress.
 #[derive(Debug)]
-struct Copying<'a> {
+struct RunningMove<'a> {
     planned: &'a PartitionMove,
     /// Bytes that the new replicas had at the last poll; `of` is the total to copy.
     bytes: u64,
     of: u64,
 }
 
-impl Copying<'_> {
+impl RunningMove<'_> {
     /// Returns whether the move is still running. A move of a deleted topic counts as finished.
-    async fn look(&mut self, client: &Client) -> Result<bool, Failure> {
+    async fn poll(&mut self, client: &Client) -> Result<bool, Failure> {
         let topic = match client.admin().describe_topic(&self.planned.topic).await {
             Ok(topic) => topic,
             Err(error) if error.code() == Some(ErrorCode::UnknownTopic) => return Ok(false),
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_tells_copies_from_moves_of_the_leader() {
+    fn plan_distinguishes_copies_from_leader_moves() {
         let planned = |to: &[u32]| PartitionMove {
             topic: "flights".into(),
             partition: PartitionIndex(3),

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use crate::question;
 
 /// How long to wait for a response from a supposedly lost broker.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The broker that becomes the cluster.
 #[derive(Debug, Args)]
@@ -62,7 +62,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
         output::print(&page(&recovery, Palette::stdout()))?;
     }
     if !args.yes {
-        if !question::can_be_asked() {
+        if !question::is_interactive() {
             return Err(Failure::failed("nothing changed: there is no terminal to ask on")
                 .hint("to accept the losses listed above, add --yes"));
         }
@@ -101,7 +101,7 @@ async fn alive<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a LostBroker>
         (described.ok()?.cluster_id == recovery.cluster_id()).then_some(broker)
     };
     let mut asked: FuturesUnordered<_> =
-        recovery.lost_brokers().iter().map(|broker| timeout(ANSWER_TIME_MAX, ask(broker))).collect();
+        recovery.lost_brokers().iter().map(|broker| timeout(RESPONSE_TIMEOUT, ask(broker))).collect();
     while let Some(answer) = asked.next().await {
         if let Ok(Some(broker)) = answer {
             return Some(broker);

@@ -4,13 +4,13 @@ use quire_client::{BrokerState, ClusterReport, ClusterStatus};
 use quire_command::output::{counted, list};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct HealthSummary {
     pub(super) text: String,
     /// Whether no operator action is needed. Lagging replicas alone need none.
     pub(super) is_well: bool,
 }
 
-pub(super) fn verdict(report: &ClusterReport) -> Verdict {
+pub(super) fn verdict(report: &ClusterReport) -> HealthSummary {
     let status = &report.status;
     let faults = faults(report);
     if let Some(answering) = lost_quorum(status) {
@@ -18,10 +18,10 @@ pub(super) fn verdict(report: &ClusterReport) -> Verdict {
         let text = format!(
             "no quorum: {answering} of {voters} controllers {verb}, so nothing can be changed, and what follows may be out of date; start the brokers that are down, or check the network"
         );
-        return Verdict { text, is_well: false };
+        return HealthSummary { text, is_well: false };
     }
     if !faults.is_empty() {
-        return Verdict { text: faults.join(", "), is_well: false };
+        return HealthSummary { text: faults.join(", "), is_well: false };
     }
     let text = match status.under_replicated {
         0 => "all well".to_owned(),
@@ -30,7 +30,7 @@ pub(super) fn verdict(report: &ClusterReport) -> Verdict {
         }
     };
     let warnings = report.findings.iter().map(|finding| finding.summary.as_str());
-    Verdict { text: with_warnings(text, warnings), is_well: true }
+    HealthSummary { text: with_warnings(text, warnings), is_well: true }
 }
 
 /// Appends findings that need no action yet, so that the first line does not contradict the warnings below it.
@@ -122,22 +122,22 @@ mod tests {
         })
     }
 
-    fn told(change: impl FnOnce(&mut ClusterReport)) -> (String, bool) {
+    fn summarize(change: impl FnOnce(&mut ClusterReport)) -> (String, bool) {
         let mut report = cluster();
         change(&mut report);
-        let Verdict { text, is_well } = verdict(&report);
+        let HealthSummary { text, is_well } = verdict(&report);
         (text, is_well)
     }
 
     #[test]
-    fn a_cluster_is_well_if_nothing_needs_a_person() {
-        assert_eq!(told(|_| {}), ("all well".to_owned(), true));
+    fn cluster_is_healthy_unless_action_is_needed() {
+        assert_eq!(summarize(|_| {}), ("all well".to_owned(), true));
         assert_eq!(
-            told(|report| report.status.under_replicated = 1),
+            summarize(|report| report.status.under_replicated = 1),
             ("all brokers serve, and 1 partition catches up".to_owned(), true)
         );
-        assert!(told(|report| report.status.brokers[1].state = BrokerState::Draining).1);
-        let alone = told(|report| report.status.voters = Vec::new());
+        assert!(summarize(|report| report.status.brokers[1].state = BrokerState::Draining).1);
+        let alone = summarize(|report| report.status.voters = Vec::new());
         assert_eq!(alone, ("all well".to_owned(), true), "a broker that is its own controller");
     }
 
@@ -152,22 +152,22 @@ mod tests {
 
     /// Two of three brokers are down, and the survivor's metadata does not show it yet.
     #[test]
-    fn a_lost_quorum_is_seen_by_who_answers() {
-        let (text, is_well) = told(|report| report.status.unasked = vec![BrokerId(2), BrokerId(3)]);
+    fn lost_quorum_is_detected_from_responses() {
+        let (text, is_well) = summarize(|report| report.status.unasked = vec![BrokerId(2), BrokerId(3)]);
         assert!(text.starts_with("no quorum: 1 of 3 controllers answers, ") && !is_well, "{text}");
-        let (text, is_well) = told(|report| report.status.unasked = vec![BrokerId(3)]);
+        let (text, is_well) = summarize(|report| report.status.unasked = vec![BrokerId(3)]);
         assert_eq!((text.as_str(), is_well), ("broker 3 does not answer", false));
     }
 
     #[test]
-    fn a_fenced_broker_that_answers_is_not_called_silent() {
-        let (text, is_well) = told(|report| report.status.brokers[0].state = BrokerState::Fenced);
+    fn fenced_broker_is_distinguished_from_unreachable() {
+        let (text, is_well) = summarize(|report| report.status.brokers[0].state = BrokerState::Fenced);
         assert_eq!((text.as_str(), is_well), ("broker 1 is starting or cut off from the controller", false));
     }
 
     #[test]
     fn every_fault_is_named_the_worst_first() {
-        let (text, is_well) = told(|report| {
+        let (text, is_well) = summarize(|report| {
             report.status.brokers[1].state = BrokerState::Fenced;
             report.status.unasked = vec![BrokerId(2)];
             report.status.offline = 1;

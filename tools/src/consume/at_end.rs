@@ -5,31 +5,31 @@ use std::time::Duration;
 
 use quire_command::output;
 
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-pub(super) struct AtEnd {
+pub(super) struct CaughtUpNotice {
     /// Whether the notice is wanted and not yet printed.
-    is_untold: bool,
+    is_pending: bool,
 }
 
-impl AtEnd {
+impl CaughtUpNotice {
     /// The notice is enabled only if the command `follows` the topic on a terminal.
-    pub(super) fn new(follows: bool) -> AtEnd {
-        AtEnd { is_untold: follows && io::stderr().is_terminal() }
+    pub(super) fn new(follows: bool) -> CaughtUpNotice {
+        CaughtUpNotice { is_pending: follows && io::stderr().is_terminal() }
     }
 
     /// Waits until the next check is due. Never returns once the notice is printed or if it is disabled.
-    pub(super) async fn look(&self) {
-        match self.is_untold {
-            true => tokio::time::sleep(LOOK_INTERVAL).await,
+    pub(super) async fn tick(&self) {
+        match self.is_pending {
+            true => tokio::time::sleep(POLL_INTERVAL).await,
             false => std::future::pending().await,
         }
     }
 
-    pub(super) fn tell_if(&mut self, is_at_end: bool) {
-        if self.is_untold && is_at_end {
+    pub(super) fn notify_if(&mut self, is_at_end: bool) {
+        if self.is_pending && is_at_end {
             output::note("reached the end: waiting for new records, Ctrl-C stops");
-            self.is_untold = false;
+            self.is_pending = false;
         }
     }
 }

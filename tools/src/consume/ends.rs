@@ -5,25 +5,25 @@ use std::collections::BTreeMap;
 use quire_client::{Client, Error, Offset, PartitionIndex, Position, TopicDescription};
 
 /// The end offsets of a topic's non-empty partitions at startup.
-pub(super) struct Ends<'a> {
+pub(super) struct EndOffsets<'a> {
     client: &'a Client,
     group: &'a str,
     topic: String,
     ends: BTreeMap<PartitionIndex, Offset>,
 }
 
-impl<'a> Ends<'a> {
+impl<'a> EndOffsets<'a> {
     /// Fetches the end offsets from the partition leaders.
     pub(super) async fn of(
         client: &'a Client,
         group: &'a str,
         topic: &TopicDescription,
-    ) -> Result<Ends<'a>, Error> {
+    ) -> Result<EndOffsets<'a>, Error> {
         let at = topic.partitions.iter().map(|partition| (partition.partition, Position::End));
         let ends = client.admin().list_offsets(&topic.name, at).await?;
         let ends = ends.into_iter().filter(|end| end.offset > end.log_start);
         let ends = ends.map(|end| (end.partition, end.offset)).collect();
-        Ok(Ends { client, group, topic: topic.name.clone(), ends })
+        Ok(EndOffsets { client, group, topic: topic.name.clone(), ends })
     }
 
     /// Returns whether the group has committed every end offset, including those of other members'

@@ -12,12 +12,12 @@ use quire_command::output::{self, counted};
 use quire_command::signals::StopSignals;
 use quire_protocol::ErrorCode;
 
-use crate::outlet::Outlet;
-use crate::position::refuse_time_in_digits;
+use crate::position::reject_time_as_offset;
+use crate::stdout_buffer::StdoutBuffer;
 
-use super::at_end::AtEnd;
-use super::ends::Ends;
-use super::{ConsumeArgs, Ending, Form, RECORDS_BETWEEN_LOOKS, RecordWriter, describe};
+use super::at_end::CaughtUpNotice;
+use super::ends::EndOffsets;
+use super::{ConsumeArgs, OutputFormat, RECORDS_PER_CHECK, RecordWriter, StopReason, describe};
 
 /// The time between commits while records keep arriving.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +25,7 @@ const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 const BLOCKED_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How often `--no-follow` checks whether the group has reached the end.
-const END_LOOK_INTERVAL: Duration = Duration::from_millis(200);
+const END_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a member may take to leave after a second Ctrl-C.
 const LEAVE_TIME: Duration = Duration::from_secs(1);
 
@@ -37,10 +37,10 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     if matches!(args.from.0, Position::Offset(_)) {
         let ends = topic.partitions.iter().map(|partition| (partition.partition, Position::End));
         let ends = client.admin().list_offsets(&args.topic, ends).await?;
-        refuse_time_in_digits(args.from.0, |from| ends.iter().any(|end| end.offset >= from))?;
+        reject_time_as_offset(args.from.0, |from| ends.iter().any(|end| end.offset >= from))?;
     }
     let ends = match args.no_follow {
-        true => Some(Ends::of(client, group, &topic).await?),
+        true => Some(EndOffsets::of(client, group, &topic).await?),
         false => None,
     };
     let has_lost = Arc::new(AtomicBool::new(false));
@@ -70,25 +70,25 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     // Handle signals before joining, so that the member always leaves the group.
     let mut stop = StopSignals::listen_to_all()?;
     let mut consumer = builder.build()?;
-    let form = Form::new(args.format.as_ref(), args.json, args.parse_json);
-    let mut writer = RecordWriter::to(form, Outlet::default());
+    let form = OutputFormat::new(args.format.as_ref(), args.json, args.parse_json);
+    let mut writer = RecordWriter::to(form, StdoutBuffer::default());
     let ending = pump_group(&mut consumer, &mut writer, args, ends.as_ref(), &mut stop).await;
-    let let_out = match ending {
-        Ok(Ending::Interrupted) => Ok(writer.out.waiting() == 0),
-        _ => writer.out.let_out(&mut stop).await,
+    let drained = match ending {
+        Ok(StopReason::Interrupted) => Ok(writer.out.waiting() == 0),
+        _ => writer.out.drain(&mut stop).await,
     };
     // A slow coordinator can delay the exit. Allow time to leave, or the group waits for this member.
     stop.force_after(LEAVE_TIME);
     let had_lost = has_lost.load(Ordering::Relaxed);
     // Commit only if all output was written. Otherwise the previous commit stands.
-    let committed = match let_out {
+    let committed = match drained {
         Ok(true) => consumer.commit_sync().await,
         Ok(false) | Err(_) => Ok(()),
     };
     let left = consumer.leave().await;
     let written = counted(writer.records - writer.out.waiting(), "record");
     let ending = ending?;
-    let_out?;
+    drained?;
     output::note(&format!("{written}, {}", describe(ending, args)));
     match committed {
         // The final commit also reports commits that were rejected when partitions were lost earlier.
@@ -101,7 +101,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     if let Err(error) = left {
         output::note(&format!("could not leave the group: {error}"));
     }
-    Ok(writer.skipped.exit(if ending == Ending::Interrupted { Exit::Interrupted } else { Exit::Done }))
+    Ok(writer.skipped.exit(if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done }))
 }
 
 fn is_fencing(code: Option<ErrorCode>) -> bool {
@@ -118,14 +118,14 @@ fn group_partitions(partitions: &[GroupPartition]) -> String {
 }
 
 /// Tracks the last commit, to decide when the next is due.
-struct CommitPace {
+struct LastCommit {
     /// The time of the last commit, or of the start.
     at: Instant,
     /// The number of records read by then.
     records: u64,
 }
 
-impl CommitPace {
+impl LastCommit {
     fn is_due(&self, interval: Duration, records: u64) -> bool {
         let has_waited = self.at.elapsed() >= interval || (self.records == 0 && interval < COMMIT_INTERVAL);
         records != self.records && has_waited
@@ -133,27 +133,27 @@ impl CommitPace {
 
     fn commit(&mut self, consumer: &mut GroupConsumer, records: u64) {
         consumer.commit();
-        *self = CommitPace { at: Instant::now(), records };
+        *self = LastCommit { at: Instant::now(), records };
     }
 }
 
 /// Like [`super::pump`], for a group. A non-retriable error on any partition ends it.
 async fn pump_group(
     consumer: &mut GroupConsumer,
-    writer: &mut RecordWriter<Outlet>,
+    writer: &mut RecordWriter<StdoutBuffer>,
     args: &ConsumeArgs,
-    ends: Option<&Ends<'_>>,
+    ends: Option<&EndOffsets<'_>>,
     stop: &mut StopSignals,
-) -> Result<Ending, Failure> {
-    let mut pace = CommitPace { at: Instant::now(), records: 0 };
+) -> Result<StopReason, Failure> {
+    let mut pace = LastCommit { at: Instant::now(), records: 0 };
     // Includes filtered records, whose offsets are committed too.
     let mut read = 0_u64;
-    let mut at_end = AtEnd::new(ends.is_none());
+    let mut at_end = CaughtUpNotice::new(ends.is_none());
     loop {
         let mut is_due = pace.is_due(COMMIT_INTERVAL, read);
         if is_due || writer.out.is_full() {
-            if !writer.out.let_out(stop).await? {
-                return Ok(Ending::Interrupted);
+            if !writer.out.drain(stop).await? {
+                return Ok(StopReason::Interrupted);
             }
             // Commit early, because the next write may block for a long time.
             is_due |= writer.out.would_block() && pace.is_due(BLOCKED_COMMIT_INTERVAL, read);
@@ -164,23 +164,23 @@ async fn pump_group(
         let next = match consumer.next().now_or_never() {
             Some(next) => next,
             None => {
-                if !writer.out.let_out(stop).await? {
-                    return Ok(Ending::Interrupted);
+                if !writer.out.drain(stop).await? {
+                    return Ok(StopReason::Interrupted);
                 }
                 if pace.records != read {
                     pace.commit(consumer, read);
                 }
                 tokio::select! {
                     next = consumer.next() => next,
-                    () = stop.stop() => return Ok(Ending::Interrupted),
+                    () = stop.stop() => return Ok(StopReason::Interrupted),
                     () = output::closed() => return Err(Failure::OutputClosed),
                     is_over = is_over(ends) => match is_over {
-                        true => return Ok(Ending::End),
+                        true => return Ok(StopReason::End),
                         false => continue,
                     },
-                    () = at_end.look() => {
+                    () = at_end.tick() => {
                         let lag = consumer.lag();
-                        at_end.tell_if(!lag.is_empty() && lag.iter().all(|lag| lag.records == 0));
+                        at_end.notify_if(!lag.is_empty() && lag.iter().all(|lag| lag.records == 0));
                         continue;
                     }
                 }
@@ -206,18 +206,18 @@ async fn pump_group(
             }
         }
         if args.count == Some(writer.records) {
-            return Ok(Ending::Count);
+            return Ok(StopReason::Count);
         }
-        if read.is_multiple_of(RECORDS_BETWEEN_LOOKS) && stop.stop().now_or_never().is_some() {
-            return Ok(Ending::Interrupted);
+        if read.is_multiple_of(RECORDS_PER_CHECK) && stop.stop().now_or_never().is_some() {
+            return Ok(StopReason::Interrupted);
         }
     }
 }
 
 /// Waits briefly, then returns whether the group has reached `ends`. Never returns without `ends`.
-async fn is_over(ends: Option<&Ends<'_>>) -> bool {
+async fn is_over(ends: Option<&EndOffsets<'_>>) -> bool {
     let Some(ends) = ends else { return std::future::pending().await };
-    tokio::time::sleep(END_LOOK_INTERVAL).await;
+    tokio::time::sleep(END_POLL_INTERVAL).await;
     ends.are_reached().await
 }
 
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_is_told_how_much_it_missed() {
+    fn out_of_range_warning_counts_missed_records() {
         let out_of_range = |offset| ConsumeError::OffsetOutOfRange {
             topic: "t".into(),
             partition: PartitionIndex(0),
@@ -249,15 +249,15 @@ mod tests {
             log_start: Offset(1_500),
             high_watermark: Offset(2_000),
         };
-        let told = |offset| skipped(&out_of_range(offset)).expect("it is of that kind");
+        let message = |offset| skipped(&out_of_range(offset)).expect("it is of that kind");
         assert_eq!(
-            told(0),
+            message(0),
             "up to 1,500 records had been deleted before the group read them; going on at 1500"
         );
         assert_eq!(
-            told(1_499),
+            message(1_499),
             "up to 1 record had been deleted before the group read them; going on at 1500"
         );
-        assert_eq!(told(2_001), "the log ends before that; going on at 2000");
+        assert_eq!(message(2_001), "the log ends before that; going on at 2000");
     }
 }

@@ -25,18 +25,18 @@ use quire_protocol::limits;
 use tokio::time::timeout;
 
 use crate::position::PositionArg;
-use crate::record_format::{self, Shown, Template};
+use crate::record_format::{self, RecordView, Template};
 
-use at_end::AtEnd;
+use at_end::CaughtUpNotice;
 use filter::FilterArgs;
 pub(crate) use skipped::Skipped;
-use sources::{Sources, Watch};
+use sources::{Sources, TopicWatch};
 
 /// How long to wait for log start offsets, which are only used for a notice.
-const LOOK_TIME_MAX: Duration = Duration::from_secs(2);
+const LIST_OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 const OUTPUT_BUFFER_BYTES: usize = 64 * 1024;
 /// The number of records between checks for Ctrl-C while records keep arriving.
-pub(crate) const RECORDS_BETWEEN_LOOKS: u64 = 256;
+pub(crate) const RECORDS_PER_CHECK: u64 = 256;
 
 /// Read records from any offset or time.
 #[derive(Debug, Args)]
@@ -125,7 +125,7 @@ fn session(text: &str) -> Result<Duration, String> {
 impl ConsumeArgs {
     /// Rejects `--until` before `--from`.
     fn check_range(&self) -> Result<(), Failure> {
-        crate::position::refuse_reversed(self.from, self.until)
+        crate::position::reject_reversed(self.from, self.until)
     }
 
     fn follows(&self, on_terminal: bool) -> bool {
@@ -136,7 +136,7 @@ impl ConsumeArgs {
 
 /// Why reading ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ending {
+enum StopReason {
     Count,
     End,
     Interrupted,
@@ -164,7 +164,7 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
     };
     // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
     let mut stop = StopSignals::listen()?;
-    let mut writer = RecordWriter::new(Form::new(args.format.as_ref(), args.json, args.parse_json));
+    let mut writer = RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.json, args.parse_json));
     let ending = pump(&mut sources, &mut writer, args, &mut stop).await;
     writer.out.flush()?;
     let written = counted(writer.records, "record");
@@ -173,11 +173,11 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
         _ => failure.hint(format!("before it, {written} came through")),
     })?;
     output::note(&format!("{written}, {}", describe(ending, args)));
-    Ok(writer.skipped.exit(if ending == Ending::Interrupted { Exit::Interrupted } else { Exit::Done }))
+    Ok(writer.skipped.exit(if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done }))
 }
 
-fn watch(client: &Client, args: &ConsumeArgs) -> Watch {
-    Watch {
+fn watch(client: &Client, args: &ConsumeArgs) -> TopicWatch {
+    TopicWatch {
         client: client.clone(),
         topic: args.topic.clone(),
         rack: args.rack.clone(),
@@ -199,7 +199,7 @@ async fn start(client: &Client, args: &ConsumeArgs, follows: bool) -> Result<Con
         consumer = consumer.rack(rack);
     }
     consumer = match follows {
-        true => consumer.retry_timeout(sources::PATIENCE),
+        true => consumer.retry_timeout(sources::RETRY_TIMEOUT),
         false => consumer.until(args.until.map_or(Position::End, |until| until.0)),
     };
     consumer.build().await
@@ -224,7 +224,7 @@ pub(crate) async fn start_of(
             described.partitions.iter().map(|partition| partition.partition).filter(|of| is_wanted(*of));
         let at = wanted.map(|partition| (partition, Position::Beginning));
         // Do not wait for leaderless partitions here: the consumer does that.
-        let begins = timeout(LOOK_TIME_MAX, client.admin().list_offsets(topic, at)).await;
+        let begins = timeout(LIST_OFFSETS_TIMEOUT, client.admin().list_offsets(topic, at)).await;
         let begins = begins.ok().and_then(Result::ok).unwrap_or_default();
         let later: Vec<_> = begins.iter().filter(|at| at.log_start > Offset::ZERO).collect();
         if let Some(first) = later.first() {
@@ -264,12 +264,12 @@ pub(crate) fn explain(command: &str, topic: &str, error: ConsumeError) -> Failur
     }
 }
 
-fn describe(ending: Ending, args: &ConsumeArgs) -> &'static str {
+fn describe(ending: StopReason, args: &ConsumeArgs) -> &'static str {
     match ending {
-        Ending::Count => "stopped by -n",
-        Ending::End if args.until.is_some() => "stopped by --until",
-        Ending::End => "reached the end",
-        Ending::Interrupted => "interrupted",
+        StopReason::Count => "stopped by -n",
+        StopReason::End if args.until.is_some() => "stopped by --until",
+        StopReason::End => "reached the end",
+        StopReason::Interrupted => "interrupted",
     }
 }
 
@@ -280,9 +280,9 @@ async fn pump(
     writer: &mut RecordWriter,
     args: &ConsumeArgs,
     stop: &mut StopSignals,
-) -> Result<Ending, Failure> {
+) -> Result<StopReason, Failure> {
     let mut read = 0_u64;
-    let mut at_end = AtEnd::new(sources.follow());
+    let mut at_end = CaughtUpNotice::new(sources.follow());
     loop {
         let ready = match sources.next().now_or_never() {
             Some(next) => Some(next),
@@ -292,15 +292,15 @@ async fn pump(
                     next = sources.next() => Some(next),
                     () = stop.stop() => None,
                     () = output::closed() => return Err(Failure::OutputClosed),
-                    () = at_end.look() => {
-                        at_end.tell_if(sources.are_at_end());
+                    () = at_end.tick() => {
+                        at_end.notify_if(sources.are_at_end());
                         continue;
                     }
                 }
             }
         };
-        let Some(next) = ready else { return Ok(Ending::Interrupted) };
-        let Some(record) = next else { return Ok(Ending::End) };
+        let Some(next) = ready else { return Ok(StopReason::Interrupted) };
+        let Some(record) = next else { return Ok(StopReason::End) };
         let record = match record {
             Ok(record) => record,
             Err(error) => {
@@ -314,10 +314,10 @@ async fn pump(
             writer.write(&record)?;
         }
         if args.count == Some(writer.records) {
-            return Ok(Ending::Count);
+            return Ok(StopReason::Count);
         }
-        if read.is_multiple_of(RECORDS_BETWEEN_LOOKS) && stop.stop().now_or_never().is_some() {
-            return Ok(Ending::Interrupted);
+        if read.is_multiple_of(RECORDS_PER_CHECK) && stop.stop().now_or_never().is_some() {
+            return Ok(StopReason::Interrupted);
         }
     }
 }
@@ -325,46 +325,46 @@ async fn pump(
 /// Writes records to standard output, and counts them.
 pub(crate) struct RecordWriter<W = BufWriter<StdoutLock<'static>>> {
     pub(crate) out: W,
-    form: Form,
+    form: OutputFormat,
     /// Control characters are escaped on a terminal. Pipes and files get the bytes.
     is_terminal: bool,
     pub(crate) records: u64,
     pub(crate) skipped: Skipped,
 }
 
-pub(crate) enum Form {
+pub(crate) enum OutputFormat {
     Json { parse: bool },
     Template(Template),
 }
 
-impl Form {
+impl OutputFormat {
     /// Chooses the format from `--format`, `--json` and `--parse-json`.
-    pub(crate) fn new(format: Option<&Template>, json: bool, parse: bool) -> Form {
+    pub(crate) fn new(format: Option<&Template>, json: bool, parse: bool) -> OutputFormat {
         match format {
-            _ if json => Form::Json { parse },
-            Some(template) => Form::Template(template.clone()),
-            None => Form::Template(Template::value_lines()),
+            _ if json => OutputFormat::Json { parse },
+            Some(template) => OutputFormat::Template(template.clone()),
+            None => OutputFormat::Template(Template::value_lines()),
         }
     }
 
     /// Returns whether each record ends with a newline.
     pub(crate) fn ends_lines(&self) -> bool {
         match self {
-            Form::Json { .. } => true,
-            Form::Template(template) => template.ends_lines(),
+            OutputFormat::Json { .. } => true,
+            OutputFormat::Template(template) => template.ends_lines(),
         }
     }
 }
 
 impl RecordWriter {
-    pub(crate) fn new(form: Form) -> RecordWriter {
+    pub(crate) fn new(form: OutputFormat) -> RecordWriter {
         RecordWriter::to(form, BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, io::stdout().lock()))
     }
 }
 
 impl<W: Write> RecordWriter<W> {
     /// Creates a writer over `out`, which must lead to standard output.
-    pub(crate) fn to(form: Form, out: W) -> RecordWriter<W> {
+    pub(crate) fn to(form: OutputFormat, out: W) -> RecordWriter<W> {
         RecordWriter {
             out,
             form,
@@ -375,7 +375,7 @@ impl<W: Write> RecordWriter<W> {
     }
 
     pub(crate) fn write(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {
-        self.show(&Shown {
+        self.show(&RecordView {
             topic: &record.topic,
             partition: record.partition.0,
             offset: record.offset.0,
@@ -387,18 +387,18 @@ impl<W: Write> RecordWriter<W> {
     }
 
     /// Writes a record from any source, such as a log file.
-    pub(crate) fn show(&mut self, record: &Shown<'_>) -> Result<(), Failure> {
+    pub(crate) fn show(&mut self, record: &RecordView<'_>) -> Result<(), Failure> {
         match &self.form {
-            Form::Json { parse } if self.is_terminal => {
+            OutputFormat::Json { parse } if self.is_terminal => {
                 let mut line = Vec::new();
                 record_format::write_json(record, *parse, &mut line)?;
                 self.out.write_all(printable::json(&String::from_utf8_lossy(&line)).as_bytes())?;
             }
-            Form::Template(template) if self.is_terminal => {
+            OutputFormat::Template(template) if self.is_terminal => {
                 template.write_printable(record, &mut self.out)?
             }
-            Form::Json { parse } => record_format::write_json(record, *parse, &mut self.out)?,
-            Form::Template(template) => template.write(record, &mut self.out)?,
+            OutputFormat::Json { parse } => record_format::write_json(record, *parse, &mut self.out)?,
+            OutputFormat::Template(template) => template.write(record, &mut self.out)?,
         }
         self.records += 1;
         Ok(())
@@ -419,7 +419,7 @@ mod tests {
     }
 
     #[test]
-    fn a_terminal_follows_unless_bounded_or_told() {
+    fn terminal_follows_by_default_unless_bounded() {
         for (line, on_terminal, follows) in [
             ("consume t", true, true),
             ("consume t", false, false),
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_that_ends_before_it_begins_is_refused() {
+    fn reversed_range_is_rejected() {
         let is_range = |line| args(line).expect("valid").check_range().is_ok();
         for line in [
             "consume t --from 5 --until 2",
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn more_partitions_than_possible_are_answered_with_a_range_that_is() {
+    fn too_many_partitions_suggests_a_range() {
         let error = ConsumeError::TooManyPartitions { partitions: 10_000, limit: 736 };
         assert_eq!(
             explain("consume", "t", error).to_string(),

@@ -14,11 +14,11 @@ use quire_command::output::{self, counted};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Brokers that do not respond in this time are reported as unreachable.
-const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// One year, so in effect forever.
-pub(super) const PATIENCE: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// One consumer, and one more for each time that partitions were added.
 pub(super) struct Sources {
@@ -37,7 +37,7 @@ impl Sources {
     }
 
     /// Reads from a consumer, and watches the topic for new partitions and outages.
-    pub(super) fn following(consumer: Consumer, watch: Watch) -> Sources {
+    pub(super) fn following(consumer: Consumer, watch: TopicWatch) -> Sources {
         let (adding, added) = mpsc::channel(1);
         let watch = watch.run(consumer.lag().len() as u32, adding).boxed_local();
         Sources { added, watch: Some(watch), ..Sources::only(consumer) }
@@ -90,7 +90,7 @@ impl Sources {
 }
 
 /// Polls a topic's metadata for new partitions and outages.
-pub(super) struct Watch {
+pub(super) struct TopicWatch {
     pub client: Client,
     pub topic: String,
     pub rack: Option<String>,
@@ -98,21 +98,21 @@ pub(super) struct Watch {
     pub reads_all: bool,
 }
 
-impl Watch {
+impl TopicWatch {
     async fn run(self, mut partitions: u32, adding: mpsc::Sender<Consumer>) -> Infallible {
-        let mut told = Told::default();
+        let mut reported = Availability::default();
         loop {
-            sleep(LOOK_INTERVAL).await;
-            let looked =
-                timeout(ANSWER_TIME_MAX, self.client.admin().describe_topic_metadata(&self.topic)).await;
-            let looked = match looked {
-                Ok(looked) => looked.map_err(Some),
+            sleep(POLL_INTERVAL).await;
+            let described =
+                timeout(RESPONSE_TIMEOUT, self.client.admin().describe_topic_metadata(&self.topic)).await;
+            let described = match described {
+                Ok(described) => described.map_err(Some),
                 Err(_) => Err(None),
             };
-            if let Some(text) = told.look(&self.topic, &looked) {
+            if let Some(text) = reported.update(&self.topic, &described) {
                 output::note(&text);
             }
-            let Ok(topic) = looked else { continue };
+            let Ok(topic) = described else { continue };
             let count = topic.partitions.len() as u32;
             if !self.reads_all || count <= partitions {
                 continue;
@@ -129,7 +129,7 @@ impl Watch {
 
     async fn read(&self, partitions: std::ops::Range<u32>) -> Result<Consumer, ConsumeError> {
         let consumer = self.client.consumer().topic(&self.topic).partitions(partitions.map(PartitionIndex));
-        let consumer = consumer.follow(true).retry_timeout(PATIENCE);
+        let consumer = consumer.follow(true).retry_timeout(RETRY_TIMEOUT);
         match &self.rack {
             Some(rack) => consumer.rack(rack).build().await,
             None => consumer.build().await,
@@ -139,36 +139,36 @@ impl Watch {
 
 /// The topic's availability as last reported to the user.
 #[derive(Debug, Default, PartialEq, Eq)]
-enum Told {
+enum Availability {
     #[default]
     Fine,
     /// No broker responds.
-    Gone,
+    Unreachable,
     /// The number of leaderless partitions.
     Leaderless(u64),
 }
 
-impl Told {
+impl Availability {
     /// Returns a message if the availability has changed.
-    fn look(&mut self, topic: &str, looked: &Result<TopicDescription, Option<Error>>) -> Option<String> {
-        let now = match looked {
+    fn update(&mut self, topic: &str, described: &Result<TopicDescription, Option<Error>>) -> Option<String> {
+        let now = match described {
             Ok(topic) => match topic.partitions.iter().filter(|partition| partition.leader.is_none()).count()
             {
-                0 => Told::Fine,
-                leaderless => Told::Leaderless(leaderless as u64),
+                0 => Availability::Fine,
+                leaderless => Availability::Leaderless(leaderless as u64),
             },
             // The consumer reports this error itself.
             Err(Some(error)) if error.code() == Some(ErrorCode::UnknownTopic) => return None,
-            Err(_) => Told::Gone,
+            Err(_) => Availability::Unreachable,
         };
         if now == *self {
             return None;
         }
-        let text = match (&now, looked) {
-            (Told::Fine, _) => "brokers answer again: reading goes on".to_owned(),
-            (Told::Gone, Err(Some(error))) => format!("waiting: {error}"),
-            (Told::Gone, _) => "waiting: no broker answers".to_owned(),
-            (Told::Leaderless(partitions), _) => {
+        let text = match (&now, described) {
+            (Availability::Fine, _) => "brokers answer again: reading goes on".to_owned(),
+            (Availability::Unreachable, Err(Some(error))) => format!("waiting: {error}"),
+            (Availability::Unreachable, _) => "waiting: no broker answers".to_owned(),
+            (Availability::Leaderless(partitions), _) => {
                 format!("waiting: {} of {topic} without a leader", counted(*partitions, "partition"))
             }
         };
@@ -182,16 +182,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_waited_for_is_told_once_and_that_it_is_over() {
-        let mut told = Told::default();
+    fn availability_change_is_reported_once() {
+        let mut reported = Availability::default();
         let gone =
             || Err(Some(Error::Unreachable { address: "a:1".into(), why: "nothing listens there".into() }));
-        let text = told.look("t", &gone()).expect("it is news");
+        let text = reported.update("t", &gone()).expect("a change");
         assert!(text.starts_with("waiting: ") && text.contains("a:1"), "{text}");
-        assert_eq!(told.look("t", &gone()), None);
-        assert_eq!(told.look("t", &Err(None)), None, "it is the same to the user");
+        assert_eq!(reported.update("t", &gone()), None);
+        assert_eq!(reported.update("t", &Err(None)), None, "it is the same to the user");
         let there = crate::topic::tests::topic();
-        let text = told.look("t", &Ok(there)).expect("it is news");
+        let text = reported.update("t", &Ok(there)).expect("a change");
         assert_eq!(text, "waiting: 1 partition of t without a leader");
     }
 }

@@ -22,7 +22,7 @@ pub(super) const KAFKA: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALH
 /// The port for Kafka's clients in other containers.
 const NETWORK_KAFKA_PORT: u16 = 19092;
 /// The default ports for other brokers and for Kafka's clients.
-const PORTS_SPOKEN_FOR: &[u16] = &[9441, KAFKA.port()];
+const RESERVED_PORTS: &[u16] = &[9441, KAFKA.port()];
 /// How many ports are tried in the search for a free one.
 const PORTS_TRIED: u16 = 100;
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(25);
@@ -73,7 +73,7 @@ impl Addresses {
 
     /// Returns these addresses, followed by the next free ports for `count` more brokers.
     pub(super) fn and_following(self, count: usize) -> Result<Vec<Addresses>, Failure> {
-        let mut taken = PORTS_SPOKEN_FOR.to_vec();
+        let mut taken = RESERVED_PORTS.to_vec();
         let own = [Some(self.listen), Some(self.admin), self.kafka, self.network_kafka];
         taken.extend(own.iter().flatten().map(SocketAddr::port));
         let mut all = vec![self.clone()];
@@ -177,7 +177,7 @@ fn next_free(
     first: u16,
     is_free: fn(SocketAddr) -> io::Result<()>,
 ) -> Result<SocketAddr, Failure> {
-    let ports = (first..first.saturating_add(PORTS_TRIED)).filter(|port| !PORTS_SPOKEN_FOR.contains(port));
+    let ports = (first..first.saturating_add(PORTS_TRIED)).filter(|port| !RESERVED_PORTS.contains(port));
     let mut addresses = ports.map(|port| SocketAddr::new(ip, port));
     addresses.find(|address| is_free(*address).is_ok()).ok_or_else(|| {
         Failure::failed(format!("no free port from {first} on"))
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_passed_over() {
+    fn used_port_is_skipped() {
         let taken = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         let address = taken.local_addr().expect("it is bound");
         let next = next_free(KAFKA.ip(), address.port(), is_free_udp).expect("one of a hundred is free");
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_of_others_are_left_to_them() {
+    fn reserved_ports_are_skipped() {
         let free = |_| Ok(());
         assert_eq!(next_free(KAFKA.ip(), 9441, free).map(|address| address.port()), Ok(9442));
         assert!(next_free(KAFKA.ip(), 9440, |_| Err(io::ErrorKind::AddrInUse.into())).is_err());

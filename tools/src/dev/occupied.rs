@@ -13,14 +13,14 @@ use tokio::time::{Instant, sleep};
 const LOCK: &str = "lock";
 /// How long to wait for a stopping broker to release the lock.
 const STOP_TIME_MAX: Duration = Duration::from_secs(1);
-const LOOK_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Fails if another broker holds the directory and a profile for that broker exists.
 pub(super) async fn check(data: &Path) -> Result<(), Failure> {
     let given_up = Instant::now() + STOP_TIME_MAX;
     while is_held(data) {
         if Instant::now() < given_up {
-            sleep(LOOK_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         }
         // Without a matching profile, the broker's own startup reports the lock.

@@ -17,18 +17,18 @@ pub(super) const FILE_HEADER: &str = "# 'quire dev' replaces this file at each s
 
 /// The broker that an existing profile points to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum ProfileTarget {
     /// Safe to replace: the profile is missing, or points to this broker or a stopped local one.
     Free,
     /// Another running broker on this machine.
     Running(String),
     /// A broker that is not on this machine.
-    Elsewhere(String),
+    Remote(String),
 }
 
 /// Returns the profile name for the broker at `ours`. Fails if `given` belongs to another broker in use.
 pub(super) fn name(given: Option<&str>, ours: SocketAddr) -> Result<String, Failure> {
-    choose(given, |name| standing(name, ours))
+    choose(given, |name| target(name, ours))
 }
 
 /// Whether `--profile` names a file, by the rule of [`Profile::load_name_or_file`].
@@ -62,54 +62,54 @@ pub(super) fn file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
         return Err(Failure::usage(format!("{given} holds a profile that 'quire dev' has not written"))
             .hint("choose another file with --profile ./FILE.toml, or delete this one"));
     }
-    choose(Some(given), |_| standing_of(profile.address(), ours, |place| is_free_udp(place).is_ok()))?;
+    choose(Some(given), |_| target_of(profile.address(), ours, |place| is_free_udp(place).is_ok()))?;
     Ok(path)
 }
 
 /// Returns whether the profile `name` should become the default.
 pub(super) fn becomes_default(name: &str, ours: SocketAddr) -> Result<bool, Failure> {
     match Profile::default_name() {
-        Ok(default) => Ok(default == name || standing(&default, ours) == Standing::Free),
+        Ok(default) => Ok(default == name || target(&default, ours) == ProfileTarget::Free),
         Err(ProfileError::NoDefault { .. }) => Ok(true),
         Err(error) => Err(error.into()),
     }
 }
 
-fn choose(given: Option<&str>, standing: impl Fn(&str) -> Standing) -> Result<String, Failure> {
+fn choose(given: Option<&str>, target: impl Fn(&str) -> ProfileTarget) -> Result<String, Failure> {
     let Some(name) = given else {
         let numbered = (2..NAMES_TRIED).map(|number| format!("{NAME}-{number}"));
         let mut names = std::iter::once(NAME.to_owned()).chain(numbered);
-        return names.find(|name| standing(name) == Standing::Free).ok_or_else(|| {
+        return names.find(|name| target(name) == ProfileTarget::Free).ok_or_else(|| {
             Failure::failed(format!("every profile from {NAME} to {NAME}-{} is in use", NAMES_TRIED - 1))
                 .hint("choose a name with --profile NAME")
         });
     };
-    let in_use = match standing(name) {
-        Standing::Free => return Ok(name.to_owned()),
-        Standing::Running(address) => format!("the broker at {address}, which runs"),
-        Standing::Elsewhere(address) => format!("{address}, which is not on this machine"),
+    let in_use = match target(name) {
+        ProfileTarget::Free => return Ok(name.to_owned()),
+        ProfileTarget::Running(address) => format!("the broker at {address}, which runs"),
+        ProfileTarget::Remote(address) => format!("{address}, which is not on this machine"),
     };
     Err(Failure::usage(format!("profile {name} leads to {in_use}"))
         .hint("choose another name with --profile NAME: it would be replaced"))
 }
 
-fn standing(name: &str, ours: SocketAddr) -> Standing {
+fn target(name: &str, ours: SocketAddr) -> ProfileTarget {
     // An unreadable profile is safe to replace.
-    let Ok(profile) = Profile::load(Some(name)) else { return Standing::Free };
-    standing_of(profile.address(), ours, |place| is_free_udp(place).is_ok())
+    let Ok(profile) = Profile::load(Some(name)) else { return ProfileTarget::Free };
+    target_of(profile.address(), ours, |place| is_free_udp(place).is_ok())
 }
 
 /// `addresses` is a profile's comma-separated bootstrap list.
-fn standing_of(addresses: &str, ours: SocketAddr, is_free: impl Fn(SocketAddr) -> bool) -> Standing {
+fn target_of(addresses: &str, ours: SocketAddr, is_free: impl Fn(SocketAddr) -> bool) -> ProfileTarget {
     let local = |address: &str| {
         let address = address.trim();
         let place: SocketAddr = address.strip_prefix("quire://").unwrap_or(address).parse().ok()?;
         (place == ours || place.ip().is_loopback()).then_some(place)
     };
     match addresses.split(',').map(local).collect::<Option<Vec<_>>>() {
-        None => Standing::Elsewhere(addresses.to_owned()),
-        Some(places) if places.contains(&ours) || places.iter().copied().all(is_free) => Standing::Free,
-        Some(_) => Standing::Running(addresses.to_owned()),
+        None => ProfileTarget::Remote(addresses.to_owned()),
+        Some(places) if places.contains(&ours) || places.iter().copied().all(is_free) => ProfileTarget::Free,
+        Some(_) => ProfileTarget::Running(addresses.to_owned()),
     }
 }
 
@@ -120,38 +120,38 @@ mod tests {
 
     #[test]
     fn a_name_that_is_free_is_taken() {
-        assert_eq!(choose(None, |_| Standing::Free), Ok("dev".to_owned()));
-        assert_eq!(choose(Some("mine"), |_| Standing::Free), Ok("mine".to_owned()));
+        assert_eq!(choose(None, |_| ProfileTarget::Free), Ok("dev".to_owned()));
+        assert_eq!(choose(Some("mine"), |_| ProfileTarget::Free), Ok("mine".to_owned()));
     }
 
     /// `quire cluster profile` can add addresses to a local profile, which must not make it count as remote.
     #[test]
     fn a_profile_with_several_addresses_is_judged_by_all_of_them() {
         let ours = SocketAddr::from(([127, 0, 0, 1], 9440));
-        let standing = |addresses| standing_of(addresses, ours, |place| place.port() > 9450);
+        let target = |addresses| target_of(addresses, ours, |place| place.port() > 9450);
         for free in ["quire://127.0.0.1:9440", "127.0.0.1:9450, 127.0.0.1:9440", "127.0.0.1:9460,[::1]:9470"]
         {
-            assert_eq!(standing(free), Standing::Free, "{free}");
+            assert_eq!(target(free), ProfileTarget::Free, "{free}");
         }
-        assert!(matches!(standing("127.0.0.1:9460,127.0.0.1:9450"), Standing::Running(_)));
-        assert!(matches!(standing("127.0.0.1:9440,log-2.example.org:9440"), Standing::Elsewhere(_)));
+        assert!(matches!(target("127.0.0.1:9460,127.0.0.1:9450"), ProfileTarget::Running(_)));
+        assert!(matches!(target("127.0.0.1:9440,log-2.example.org:9440"), ProfileTarget::Remote(_)));
     }
 
     #[test]
     fn a_second_broker_gets_a_profile_of_its_own() {
         let running = |name: &str| match name {
-            "dev" | "dev-2" => Standing::Running("quire://127.0.0.1:9440".to_owned()),
-            _ => Standing::Free,
+            "dev" | "dev-2" => ProfileTarget::Running("quire://127.0.0.1:9440".to_owned()),
+            _ => ProfileTarget::Free,
         };
         assert_eq!(choose(None, running), Ok("dev-3".to_owned()));
-        assert!(choose(None, |_| Standing::Running(String::new())).is_err());
+        assert!(choose(None, |_| ProfileTarget::Running(String::new())).is_err());
     }
 
     #[test]
-    fn a_profile_asked_for_by_name_is_not_taken_from_a_broker_in_use() {
-        let running = choose(Some("mine"), |_| Standing::Running("quire://127.0.0.1:9440".to_owned()));
+    fn named_profile_in_use_is_not_replaced() {
+        let running = choose(Some("mine"), |_| ProfileTarget::Running("quire://127.0.0.1:9440".to_owned()));
         assert_eq!(running.expect_err("it runs").exit(), Exit::Usage);
-        let elsewhere = choose(Some("production"), |_| Standing::Elsewhere("quire://far:9440".to_owned()));
+        let elsewhere = choose(Some("production"), |_| ProfileTarget::Remote("quire://far:9440".to_owned()));
         assert!(format!("{:?}", elsewhere.expect_err("it is another's")).contains("quire://far:9440"));
     }
 }

@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_left_is_named_with_the_time_it_is_waited_for() {
+    fn error_shows_remaining_session_of_departed_member() {
         let failure = has_members(&group(vec![member("k", true)]), "reset it");
         assert_eq!(
             failure.to_string(),
@@ -98,10 +98,12 @@ mod tests {
     }
 
     #[test]
-    fn one_that_runs_is_to_be_stopped() {
+    fn error_suggests_stopping_live_members() {
         let failure = has_members(&group(vec![member("k", true), member("l", false)]), "delete it");
-        let told = failure.to_string();
-        assert!(told.contains("has 2 members") && told.contains("stop its consumers first, then delete it"));
-        assert!(told.contains("static member k left") && !told.contains("\n  wait"), "{told}");
+        let message = failure.to_string();
+        assert!(
+            message.contains("has 2 members") && message.contains("stop its consumers first, then delete it")
+        );
+        assert!(message.contains("static member k left") && !message.contains("\n  wait"), "{message}");
     }
 }

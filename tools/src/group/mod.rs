@@ -22,13 +22,13 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::question;
 
-use explain::{Finding, Look, Weight};
+use explain::{Finding, Severity, Snapshot};
 
 /// The time between the two snapshots that `explain` compares.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// How many groups `list` describes at once; `LIST_TIME` limits the total time.
-const LOOKS: usize = 32;
+const DESCRIBES_AT_ONCE: usize = 32;
 const LIST_TIME: Duration = Duration::from_secs(5);
 
 /// What to do with groups.
@@ -124,13 +124,13 @@ async fn name_topics(client: &Client, groups: &mut [GroupSummary]) {
     let admin = client.admin();
     let until = Instant::now() + LIST_TIME;
     let idle = groups.iter_mut().filter(|group| group.topics.is_empty());
-    let looks = idle.map(async |group| {
+    let describes = idle.map(async |group| {
         if let Ok(Ok(described)) = timeout_at(until, admin.describe_group(&group.name)).await {
             let topics: BTreeSet<_> = described.offsets.into_iter().map(|offset| offset.topic).collect();
             group.topics = topics.into_iter().collect();
         }
     });
-    stream::iter(looks).buffer_unordered(LOOKS).collect::<()>().await;
+    stream::iter(describes).buffer_unordered(DESCRIBES_AT_ONCE).collect::<()>().await;
 }
 
 fn print_list(groups: &Groups) -> Result<(), Failure> {
@@ -162,21 +162,21 @@ fn print_list(groups: &Groups) -> Result<(), Failure> {
 
 async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
     for (index, name) in args.groups.iter().enumerate() {
-        let look = look(client, name).await?;
+        let snapshot = snapshot(client, name).await?;
         if args.output.json {
-            output::print_json(&table::json(&look))?;
+            output::print_json(&table::json(&snapshot))?;
             continue;
         }
-        let compacted = compacted(client, &look).await;
+        let compacted = compacted(client, &snapshot).await;
         let gap = if index == 0 { "" } else { "\n" };
-        output::print(&format!("{gap}{}", table::page(&look, &compacted, Palette::stdout())))?;
+        output::print(&format!("{gap}{}", table::page(&snapshot, &compacted, Palette::stdout())))?;
     }
     Ok(())
 }
 
 /// Returns the group's compacted topics, in which offsets can have gaps.
-async fn compacted(client: &Client, look: &Look) -> BTreeSet<String> {
-    let topics: BTreeSet<&str> = look.progress.iter().map(|progress| progress.topic.as_str()).collect();
+async fn compacted(client: &Client, snapshot: &Snapshot) -> BTreeSet<String> {
+    let topics: BTreeSet<&str> = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect();
     let mut compacted = BTreeSet::new();
     for topic in topics {
         // On an error, assume that the topic is not compacted.
@@ -189,13 +189,13 @@ async fn compacted(client: &Client, look: &Look) -> BTreeSet<String> {
 }
 
 async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failure> {
-    let earlier = look(client, &args.group).await?;
+    let earlier = snapshot(client, &args.group).await?;
     // Rates need a second snapshot, and matter only if there is lag.
     let has_lag = earlier.progress.iter().any(|progress| progress.log.as_ref().is_ok_and(|log| log.lag > 0));
     let now = match has_lag && !earlier.group.members.is_empty() {
         true => {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            look(client, &args.group).await?
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            snapshot(client, &args.group).await?
         }
         false => earlier.clone(),
     };
@@ -206,11 +206,11 @@ async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failur
     output::print(&explanation(&now, &findings, Palette::stdout()))
 }
 
-async fn look(client: &Client, name: &str) -> Result<Look, Failure> {
+async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> {
     let admin = client.admin();
     let report = admin.group_report(name).await.map_err(|error| about_group(name, error))?;
     let progress = admin.group_progress(&report.description).await?;
-    Ok(Look {
+    Ok(Snapshot {
         group: report.description,
         unassigned: report.unassigned,
         offsets_retention: report.offsets_retention,
@@ -222,7 +222,7 @@ async fn look(client: &Client, name: &str) -> Result<Look, Failure> {
 }
 
 async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
-    if !args.yes && question::can_be_asked() {
+    if !args.yes && question::is_interactive() {
         let mut committed = 0;
         for name in &args.groups {
             let group =
@@ -278,17 +278,17 @@ fn state_name(state: GroupState) -> &'static str {
     }
 }
 
-fn explanation(look: &Look, findings: &[Finding], palette: Palette) -> String {
-    let mut text = format!("{}\n", table::headline(look, palette));
+fn explanation(snapshot: &Snapshot, findings: &[Finding], palette: Palette) -> String {
+    let mut text = format!("{}\n", table::headline(snapshot, palette));
     if findings.is_empty() {
         text.push_str(&format!("{}\n", palette.good("nothing is wrong")));
         return text;
     }
     for finding in findings {
         let mark = match finding.weight {
-            Weight::Stuck => palette.bad("✗"),
-            Weight::Slow => palette.warning("!"),
-            Weight::Note => palette.dim("·"),
+            Severity::Stuck => palette.bad("✗"),
+            Severity::Slow => palette.warning("!"),
+            Severity::Note => palette.dim("·"),
         };
         text.push_str(&format!("{mark} {}\n    → {}\n", finding.what, finding.todo));
     }
@@ -296,17 +296,17 @@ fn explanation(look: &Look, findings: &[Finding], palette: Palette) -> String {
 }
 
 /// Formats the total lag, which is an upper bound for compacted topics.
-fn total_lag(look: &Look, compacted: &BTreeSet<String>) -> String {
-    if look.progress.is_empty() {
+fn total_lag(snapshot: &Snapshot, compacted: &BTreeSet<String>) -> String {
+    if snapshot.progress.is_empty() {
         return "lag unknown: it has committed nothing".to_owned();
     }
-    if look.progress.iter().any(explain::is_beyond_end) {
+    if snapshot.progress.iter().any(explain::is_beyond_end) {
         return "lag unknown: it has committed beyond the end".to_owned();
     }
-    let logs = || look.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
+    let logs = || snapshot.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
     let lag: u64 = logs().map(|log| log.lag).sum();
-    let is_exact = look.progress.iter().all(|progress| !compacted.contains(&progress.topic));
-    let bound = match look.progress.len() - logs().count() {
+    let is_exact = snapshot.progress.iter().all(|progress| !compacted.contains(&progress.topic));
+    let bound = match snapshot.progress.len() - logs().count() {
         0 if is_exact || lag == 0 => "",
         0 => "at most ",
         _ if is_exact && lag > 0 => "at least ",
@@ -355,15 +355,15 @@ struct FindingJson<'a> {
 }
 
 impl<'a> ExplanationJson<'a> {
-    fn new(look: &'a Look, findings: &'a [Finding]) -> ExplanationJson<'a> {
+    fn new(snapshot: &'a Snapshot, findings: &'a [Finding]) -> ExplanationJson<'a> {
         let finding = |finding: &'a Finding| FindingJson {
             weight: finding.weight.name(),
             what: &finding.what,
             todo: &finding.todo,
         };
         ExplanationJson {
-            name: &look.group.summary.name,
-            state: state_name(look.group.summary.state),
+            name: &snapshot.group.summary.name,
+            state: state_name(snapshot.group.summary.state),
             findings: findings.iter().map(finding).collect(),
         }
     }

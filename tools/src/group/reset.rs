@@ -12,7 +12,7 @@ use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 
-use crate::position::{PositionArg, refuse_time_in_digits};
+use crate::position::{PositionArg, reject_time_as_offset};
 use crate::question;
 
 use super::{about_group, away, name};
@@ -145,7 +145,7 @@ async fn plan(
         moves.extend(plan_topic(client, args, &topic, &committed).await?);
     }
     if let Some(PositionArg(to)) = args.to {
-        refuse_time_in_digits(to, |asked| moves.iter().any(|planned| planned.to >= asked))?;
+        reject_time_as_offset(to, |asked| moves.iter().any(|planned| planned.to >= asked))?;
     }
     Ok(moves)
 }
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_offset_that_a_partition_lacks_becomes_the_nearest_that_it_has() {
+    fn out_of_range_offset_is_clamped() {
         let partition = PartitionOffset {
             partition: PartitionIndex(0),
             offset: Offset(3),

@@ -8,12 +8,12 @@ use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
 use serde::Serialize;
 
-use super::explain::{Look, explain, member_name};
+use super::explain::{Snapshot, explain, member_name};
 use super::{state_name, total_lag};
 
 /// `billing   stable   generation 7   coordinator broker 2   sticky   protocol native`
-pub(super) fn headline(look: &Look, palette: Palette) -> String {
-    let group = &look.group;
+pub(super) fn headline(snapshot: &Snapshot, palette: Palette) -> String {
+    let group = &snapshot.group;
     [
         palette.bold(&output::one_line(&group.summary.name)).into_owned(),
         state_name(group.summary.state).to_owned(),
@@ -26,9 +26,9 @@ pub(super) fn headline(look: &Look, palette: Palette) -> String {
 }
 
 /// Formats the output of `quire group describe`. `compacted` lists the topics with offset gaps.
-pub(super) fn page(look: &Look, compacted: &BTreeSet<String>, palette: Palette) -> String {
-    let topics: BTreeSet<_> = look.progress.iter().map(|progress| progress.topic.as_str()).collect();
-    let mut text = format!("{}\n", headline(look, palette));
+pub(super) fn page(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: Palette) -> String {
+    let topics: BTreeSet<_> = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect();
+    let mut text = format!("{}\n", headline(snapshot, palette));
     let several = topics.len() > 1;
     if let (false, Some(topic)) = (several, topics.first()) {
         let compacted =
@@ -49,19 +49,19 @@ pub(super) fn page(look: &Look, compacted: &BTreeSet<String>, palette: Palette) 
         columns.insert(0, ("TOPIC", Align::Left));
     }
     let mut table = Table::new(&columns).spare(&["HOST", "EXPIRES IN", "COMMITTED", "END", "BEHIND"]);
-    for progress in &look.progress {
-        let mut cells = row(look, progress);
+    for progress in &snapshot.progress {
+        let mut cells = row(snapshot, progress);
         if several {
             cells.insert(0, progress.topic.clone());
         }
         table.row(cells);
     }
-    if !look.progress.is_empty() {
+    if !snapshot.progress.is_empty() {
         text.push_str(&table.render(palette));
     }
-    let members = look.group.members.len() as u64;
-    text.push_str(&format!(" {}   {}\n", counted(members, "member"), total_lag(look, compacted)));
-    text.push_str(&match look.offsets_retention {
+    let members = snapshot.group.members.len() as u64;
+    text.push_str(&format!(" {}   {}\n", counted(members, "member"), total_lag(snapshot, compacted)));
+    text.push_str(&match snapshot.offsets_retention {
         None => " committed offsets are kept as long as their topics\n".to_owned(),
         Some(time) => {
             format!(
@@ -71,19 +71,19 @@ pub(super) fn page(look: &Look, compacted: &BTreeSet<String>, palette: Palette) 
         }
     });
     // A static member that left for a while keeps its partitions.
-    let idle = look.group.members.iter().filter(|member| member.assigned.is_empty() && !member.is_away);
+    let idle = snapshot.group.members.iter().filter(|member| member.assigned.is_empty() && !member.is_away);
     for member in idle {
         text.push_str(&format!(" {} at {} has no partition\n", member_name(member), member.host));
     }
-    if let Some(first) = explain(look, look).first() {
-        let name = output::quoted(&output::one_line(&look.group.summary.name));
+    if let Some(first) = explain(snapshot, snapshot).first() {
+        let name = output::quoted(&output::one_line(&snapshot.group.summary.name));
         text.push_str(&format!(" {} → quire group explain {name}\n", first.what));
     }
     text
 }
 
-fn row(look: &Look, progress: &GroupProgress) -> Vec<String> {
-    let member = progress.member.and_then(|index| look.group.members.get(index));
+fn row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
+    let member = progress.member.and_then(|index| snapshot.group.members.get(index));
     let dash = || "-".to_owned();
     let mut cells = vec![
         progress.id.partition.to_string(),
@@ -176,9 +176,9 @@ struct PartitionJson {
     error: Option<String>,
 }
 
-pub(super) fn json(look: &Look) -> GroupJson {
-    let group = &look.group;
-    let logs = || look.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
+pub(super) fn json(snapshot: &Snapshot) -> GroupJson {
+    let group = &snapshot.group;
+    let logs = || snapshot.progress.iter().filter_map(|progress| progress.log.as_ref().ok());
     GroupJson {
         name: group.summary.name.clone(),
         state: state_name(group.summary.state),
@@ -187,10 +187,10 @@ pub(super) fn json(look: &Look) -> GroupJson {
         assignor: group.assignor.clone(),
         protocol: group.protocol.clone(),
         since_ms: group.since.map(millis),
-        offsets_retention_ms: look.offsets_retention.map(millis),
+        offsets_retention_ms: snapshot.offsets_retention.map(millis),
         members: group.members.iter().map(member_json).collect(),
-        partitions: look.progress.iter().map(|progress| partition_json(look, progress)).collect(),
-        lag: (!look.progress.is_empty()).then(|| logs().map(|log| log.lag).sum()),
+        partitions: snapshot.progress.iter().map(|progress| partition_json(snapshot, progress)).collect(),
+        lag: (!snapshot.progress.is_empty()).then(|| logs().map(|log| log.lag).sum()),
         behind_ms: logs().filter_map(|log| log.behind).max().map(millis),
     }
 }
@@ -219,12 +219,12 @@ fn member_json(member: &quire_client::GroupMember) -> MemberJson {
     }
 }
 
-fn partition_json(look: &Look, progress: &GroupProgress) -> PartitionJson {
+fn partition_json(snapshot: &Snapshot, progress: &GroupProgress) -> PartitionJson {
     let log = progress.log.as_ref().ok();
     PartitionJson {
         topic: progress.topic.clone(),
         partition: progress.id.partition.0,
-        member: progress.member.and_then(|index| Some(look.group.members.get(index)?.id.clone())),
+        member: progress.member.and_then(|index| Some(snapshot.group.members.get(index)?.id.clone())),
         committed: progress.committed.map(|offset| offset.0),
         committed_at: progress.committed_at.map(|at| at.0),
         log_start: log.map(|log| log.log_start.0),
@@ -250,7 +250,7 @@ mod tests {
 
     use super::*;
 
-    fn look(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Look {
+    fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snapshot {
         let summary = GroupSummary {
             name: "sp ace".into(),
             state: if members.is_empty() { GroupState::Empty } else { GroupState::Stable },
@@ -267,7 +267,7 @@ mod tests {
             offsets: Vec::new(),
             since: None,
         };
-        Look {
+        Snapshot {
             rewound: Vec::new(),
             group,
             unassigned: Vec::new(),
@@ -318,8 +318,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_is_not_told_as_nothing() {
-        let nothing = look(Vec::new(), Vec::new());
+    fn unknown_lag_is_not_shown_as_zero() {
+        let nothing = snapshot(Vec::new(), Vec::new());
         let page = page(&nothing, &BTreeSet::new(), Palette::PLAIN);
         assert!(page.contains("0 members   lag unknown: it has committed nothing"), "{page}");
         assert!(!page.contains("waiting record"), "{page}");
@@ -330,14 +330,15 @@ mod tests {
 
     #[test]
     fn an_offset_beyond_the_end_is_marked_and_has_no_known_lag() {
-        let beyond = look(Vec::new(), vec![GroupProgress { committed: Some(Offset(1000)), ..progress() }]);
+        let beyond =
+            snapshot(Vec::new(), vec![GroupProgress { committed: Some(Offset(1000)), ..progress() }]);
         let page = page(&beyond, &BTreeSet::new(), Palette::PLAIN);
         assert!(page.contains("! committed beyond the end") && page.contains("   lag unknown: "), "{page}");
     }
 
     #[test]
     fn the_lag_in_a_compacted_topic_is_a_bound() {
-        let behind = look(Vec::new(), vec![progress()]);
+        let behind = snapshot(Vec::new(), vec![progress()]);
         let plain = page(&behind, &BTreeSet::new(), Palette::PLAIN);
         assert!(plain.contains("topic flights\n") && plain.contains("   lag 20 records\n"), "{plain}");
         let compacted = page(&behind, &BTreeSet::from(["flights".to_owned()]), Palette::PLAIN);
@@ -349,8 +350,8 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_away_is_not_said_to_have_nothing() {
-        let page = page(&look(vec![away()], vec![progress()]), &BTreeSet::new(), Palette::PLAIN);
+    fn departed_static_member_is_not_shown_as_idle() {
+        let page = page(&snapshot(vec![away()], vec![progress()]), &BTreeSet::new(), Palette::PLAIN);
         assert!(!page.contains("has no partition"), "{page}");
         assert!(page.contains("static member k"), "{page}");
     }

@@ -64,7 +64,7 @@ impl FoundLog {
         }
     }
 
-    fn told_by(mut self, catalog: &Catalog) -> FoundLog {
+    fn with_catalog(mut self, catalog: &Catalog) -> FoundLog {
         if let Some(id) = self.partition.filter(|id| *id != catalog::METADATA) {
             self.topic = catalog.topic(id.topic).map(str::to_owned);
             self.is_held = catalog.is_held(id);
@@ -82,7 +82,7 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Logs, Failure> {
         let partition = partition_of(dir);
         let found = FoundLog::new(dir.display().to_string(), dir.to_owned(), partition);
         let catalog = catalog_above(disk, dir)?;
-        return Ok(Logs { found: vec![found.told_by(&catalog)], in_use: false, catalog });
+        return Ok(Logs { found: vec![found.with_catalog(&catalog)], in_use: false, catalog });
     }
     let mut found = Vec::new();
     let mut catalog = Catalog::default();
@@ -103,7 +103,7 @@ pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Logs, Failure> {
     let is_found = |id: &TopicPartition| found.iter().any(|log| log.partition == Some(*id));
     let absent: Vec<_> = catalog.held().filter(|id| !is_found(id)).collect();
     found.extend(absent.into_iter().map(|id| of_partition(&topics, id)));
-    let found = found.into_iter().map(|log| log.told_by(&catalog)).collect();
+    let found = found.into_iter().map(|log| log.with_catalog(&catalog)).collect();
     Ok(Logs { found, in_use: has(LOCK) && is_held(disk, &dir.join(LOCK)), catalog })
 }
 

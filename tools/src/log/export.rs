@@ -12,8 +12,8 @@ use quire_storage::disk::Disk;
 
 use super::directory::{self, FoundLog, Logs};
 use super::records::LogRecords;
-use crate::consume::{Form, RecordWriter};
-use crate::position::{PositionArg, refuse_reversed, refuse_time_in_digits};
+use crate::consume::{OutputFormat, RecordWriter};
+use crate::position::{PositionArg, reject_reversed, reject_time_as_offset};
 use crate::record_format::Template;
 
 /// Which records to write.
@@ -57,7 +57,7 @@ pub struct ExportArgs {
 
 /// Exports the records. Exits with 1 if a selected log is damaged or missing, or a batch is unreadable.
 pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
-    refuse_reversed(args.from, Some(args.until))?;
+    reject_reversed(args.from, Some(args.until))?;
     let _held = directory::hold(disk, &args.dir)?;
     let logs = directory::find(disk, &args.dir)?;
     let id = topic_id(&logs, args)?;
@@ -68,14 +68,14 @@ pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
         return Err(Failure::failed(format!("no partition {unknown}: topic \"{topic}\" has {count}")));
     }
     let is_wanted = |index: PartitionIndex| wanted.is_empty() || wanted.contains(&index);
-    tell_absent(&logs, id, args, is_wanted);
+    report_absent(&logs, id, args, is_wanted);
     let is_own = |log: &&FoundLog| log.partition.is_some_and(|found| found.topic == id);
     let own: Vec<&FoundLog> = logs.found.iter().filter(is_own).collect();
     for position in [args.from.0, args.until.0] {
-        refuse_time_in_digits(position, |offset| own.iter().any(|log| may_reach(disk, log, offset)))?;
+        reject_time_as_offset(position, |offset| own.iter().any(|log| may_reach(disk, log, offset)))?;
     }
     let mut writer =
-        RecordWriter::new(Form::new(args.format.as_ref(), args.format.is_none(), args.parse_json));
+        RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.format.is_none(), args.parse_json));
     let mut exit = Exit::Done;
     for log in &logs.found {
         let Some(partition) = log.partition.filter(|found| found.topic == id && is_wanted(found.partition))
@@ -123,7 +123,7 @@ fn topic_id(logs: &Logs, args: &ExportArgs) -> Result<TopicId, Failure> {
 }
 
 /// Reports partitions that have no log here.
-fn tell_absent(logs: &Logs, id: TopicId, args: &ExportArgs, is_wanted: impl Fn(PartitionIndex) -> bool) {
+fn report_absent(logs: &Logs, id: TopicId, args: &ExportArgs, is_wanted: impl Fn(PartitionIndex) -> bool) {
     let found = |index| {
         logs.found.iter().any(|log| log.partition.is_some_and(|f| (f.topic, f.partition) == (id, index)))
     };

@@ -74,19 +74,19 @@ pub fn run(command: &LogCommand) -> Result<Exit, Failure> {
                 Some(_) => args.path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new(".")),
                 None => &args.path,
             };
-            let logs = look(&disk, dir)?;
+            let logs = find_logs(&disk, dir)?;
             match args.records {
                 true => records::run(&disk, &logs, segment),
                 false => inspect::run(&disk, &logs, segment, args.output.json),
             }
         }
-        LogCommand::Verify(args) => verify::run(&disk, &look(&disk, &args.dir)?, args.output.json),
+        LogCommand::Verify(args) => verify::run(&disk, &find_logs(&disk, &args.dir)?, args.output.json),
         LogCommand::Export(args) => export::run(&disk, args),
     }
 }
 
 /// Finds the logs in a directory, and warns if a broker is using it.
-fn look(disk: &OsDisk, dir: &Path) -> Result<Vec<directory::FoundLog>, Failure> {
+fn find_logs(disk: &OsDisk, dir: &Path) -> Result<Vec<directory::FoundLog>, Failure> {
     let logs = directory::find(disk, dir)?;
     if logs.in_use {
         output::note("a broker has this directory open: what it is just writing may look torn");

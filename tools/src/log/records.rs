@@ -17,12 +17,12 @@ use quire_storage::inspect::{InspectError, LogReport, VerifyReport, inspect, ver
 
 use super::directory::FoundLog;
 use super::{is_absent, missing, verify};
-use crate::consume::{Form, RecordWriter};
-use crate::record_format::Shown;
+use crate::consume::{OutputFormat, RecordWriter};
+use crate::record_format::RecordView;
 
 /// Writes the records of each log, or those in one segment. Exit code 1 if a log is damaged or missing, or a batch is unreadable.
 pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], segment: Option<&str>) -> Result<Exit, Failure> {
-    let mut writer = RecordWriter::new(Form::Json { parse: false });
+    let mut writer = RecordWriter::new(OutputFormat::Json { parse: false });
     let mut exit = Exit::Done;
     for log in logs.iter().filter(|log| log.partition != Some(catalog::METADATA)) {
         let report = match inspect(disk, &log.path) {
@@ -78,7 +78,7 @@ impl LogRecords<'_> {
     /// Writes the records in `wanted`, and returns whether the log is intact.
     pub(super) fn write(&self, wanted: Range<Position>, writer: &mut RecordWriter) -> Result<bool, Failure> {
         match self.write_wanted(wanted, writer) {
-            Ok(read) => Ok(self.tell(&read)),
+            Ok(read) => Ok(self.report(&read)),
             Err(Stopped::Log(error)) if is_absent(&error) => {
                 if self.log.is_held {
                     output::note(missing(self.log).trim_end());
@@ -109,7 +109,7 @@ impl LogRecords<'_> {
                 if record.offset < range.start {
                     continue;
                 }
-                writer.show(&Shown {
+                writer.show(&RecordView {
                     topic: self.topic,
                     partition: self.partition.0,
                     offset: record.offset.0,
@@ -214,7 +214,7 @@ impl LogRecords<'_> {
     }
 
     /// Reports damage, and records that may not be committed. Returns whether the log is intact.
-    fn tell(&self, Read { report, committed }: &Read) -> bool {
+    fn report(&self, Read { report, committed }: &Read) -> bool {
         if let Some(finding) = &report.finding {
             output::note(verify::describe(self.log, finding, Palette::stderr()).trim_end());
         }

@@ -14,7 +14,7 @@ use crate::progress::Progress;
 /// Reads each log whole. Exit code 1 if any is damaged.
 pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit, Failure> {
     let progress = Progress::counting("verify", logs.len() as u64);
-    let mut verdict = Verdict::default();
+    let mut verdict = Summary::default();
     let palette = Palette::stdout();
     for (index, log) in logs.iter().enumerate() {
         progress.at(index as u64);
@@ -52,7 +52,7 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit
 }
 
 /// The totals and findings of all logs.
-struct Verdict {
+struct Summary {
     table: Table,
     findings: Vec<String>,
     empty: Vec<String>,
@@ -63,8 +63,8 @@ struct Verdict {
     damaged: u64,
 }
 
-impl Default for Verdict {
-    fn default() -> Verdict {
+impl Default for Summary {
+    fn default() -> Summary {
         let table = Table::new(&[
             ("LOG", Align::Left),
             ("SEGMENTS", Align::Right),
@@ -74,7 +74,7 @@ impl Default for Verdict {
             ("CHAIN", Align::Left),
             ("", Align::Left),
         ]);
-        Verdict {
+        Summary {
             table,
             findings: Vec::new(),
             empty: Vec::new(),
@@ -87,7 +87,7 @@ impl Default for Verdict {
     }
 }
 
-impl Verdict {
+impl Summary {
     fn add(&mut self, log: &FoundLog, report: &VerifyReport, palette: Palette) {
         self.logs += 1;
         self.records += report.records;

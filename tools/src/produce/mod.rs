@@ -250,7 +250,7 @@ struct NotDelivered {
 
 impl NotDelivered {
     /// Returns whether the record exceeds a limit, so that a retry would fail too.
-    fn is_unfit(&self) -> bool {
+    fn exceeds_limit(&self) -> bool {
         matches!(self.error, SendError::RecordTooLarge { .. } | SendError::TooManyHeaders { .. })
     }
 
@@ -284,7 +284,7 @@ struct Run<'a> {
     outstanding: VecDeque<(u64, Delivery)>,
     /// The line after the last one enqueued.
     next_line: u64,
-    account: Account,
+    account: Summary,
     progress: Progress,
     stored_bytes_read: Arc<AtomicU64>,
     started: Instant,
@@ -320,7 +320,7 @@ impl<'a> Run<'a> {
             trace: args.trace.then(|| Trace::begin(&args.topic)),
             outstanding: VecDeque::new(),
             next_line: args.from_line,
-            account: Account::default(),
+            account: Summary::default(),
             progress,
             stored_bytes_read,
             started: Instant::now(),
@@ -334,21 +334,21 @@ impl<'a> Run<'a> {
             let has_room = self.outstanding.len() < limits::PRODUCE_OUTSTANDING_RECORDS;
             tokio::select! {
                 biased;
-                arrived = first_arrival(&mut self.outstanding) => {
+                arrived = next_delivery(&mut self.outstanding) => {
                     self.arrived(arrived.0, arrived.1);
                     if let Some(failed) = self.account.failed.take() {
                         return Err(Stopped::NotDelivered(failed));
                     }
                 }
                 read = self.records.recv(), if has_room => match read {
-                    Some(read) => self.hand_over(read.map_err(Stopped::BadInput)?).await?,
+                    Some(read) => self.enqueue(read.map_err(Stopped::BadInput)?).await?,
                     None => return Ok(()),
                 },
             }
         }
     }
 
-    async fn hand_over(&mut self, read: Read) -> Result<(), Stopped> {
+    async fn enqueue(&mut self, read: Read) -> Result<(), Stopped> {
         let InputRecord { line, mut record, note } = self.args.given.complete(read.input);
         if let Some(trace) = &self.trace {
             trace.mark(&mut record);
@@ -404,7 +404,7 @@ impl<'a> Run<'a> {
     /// Waits for all in-flight records. Cancel safe.
     async fn drain(&mut self) {
         while !self.outstanding.is_empty() {
-            let (line, arrived) = first_arrival(&mut self.outstanding).await;
+            let (line, arrived) = next_delivery(&mut self.outstanding).await;
             self.arrived(line, arrived);
         }
     }
@@ -428,7 +428,7 @@ fn waiting(records: u64) -> String {
 }
 
 /// Waits for the oldest delivery, or forever if there is none. Cancel safe.
-async fn first_arrival(
+async fn next_delivery(
     outstanding: &mut VecDeque<(u64, Delivery)>,
 ) -> (u64, Result<RecordMetadata, SendError>) {
     let Some((line, delivery)) = outstanding.front_mut() else { return std::future::pending().await };
@@ -473,15 +473,15 @@ fn bytes_of(input: &InputRecord) -> usize {
 
 /// Acknowledged records per partition, and the first failure.
 #[derive(Default)]
-struct Account {
+struct Summary {
     records: u64,
-    partitions: BTreeMap<u32, PartitionAccount>,
+    partitions: BTreeMap<u32, PartitionSummary>,
     resume: Resume,
     failed: Option<NotDelivered>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-struct PartitionAccount {
+struct PartitionSummary {
     topic: String,
     partition: u32,
     records: u64,
@@ -499,13 +499,13 @@ struct Resume {
     failed_line: Option<u64>,
 }
 
-impl Account {
+impl Summary {
     fn acknowledged(&mut self, metadata: &RecordMetadata) {
         self.records += 1;
         self.resume.acknowledged += 1;
         self.resume.acknowledged_after_failure += u64::from(self.resume.failed_line.is_some());
         let offset = metadata.offset.0;
-        let partition = self.partitions.entry(metadata.partition.0).or_insert_with(|| PartitionAccount {
+        let partition = self.partitions.entry(metadata.partition.0).or_insert_with(|| PartitionSummary {
             topic: metadata.topic.to_string(),
             partition: metadata.partition.0,
             records: 0,
@@ -581,7 +581,7 @@ impl Resume {
                     None => format!("line {} was not acknowledged", failed.line),
                 };
                 let line = failed.line;
-                if failed.is_unfit() {
+                if failed.exceeds_limit() {
                     skipping = format!(", or without it with --from-line {}", line + 1);
                 }
                 let failure = failed.explain(args).context(&what);
@@ -627,8 +627,8 @@ mod tests {
     }
 
     #[test]
-    fn the_account_has_each_partitions_range_and_its_worst_safety() {
-        let mut account = Account::default();
+    fn summary_has_offsets_and_minimum_durability() {
+        let mut account = Summary::default();
         for (partition, offset, replicas) in [(1, 7, 2), (0, 0, 1), (1, 8, 1)] {
             account.acknowledged(&metadata(partition, offset, replicas));
         }
@@ -653,7 +653,7 @@ mod tests {
 
     #[test]
     fn a_failure_names_the_line_to_resume_from() {
-        let mut account = Account::default();
+        let mut account = Summary::default();
         account.acknowledged(&metadata(0, 0, 1));
         account.not_delivered(NotDelivered { line: 2, error: SendError::Closed });
         account.acknowledged(&metadata(1, 0, 1));
@@ -671,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_line_keeps_its_place_and_its_advice() {
+    fn input_error_keeps_line_number_and_hint() {
         let error =
             InputError { source_name: "in".into(), line: 9, what: "odd".into(), advice: "fix it".into() };
         let failure = Resume::default().explain(Stopped::BadInput(error), &args("produce flights"));

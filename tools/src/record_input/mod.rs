@@ -107,7 +107,7 @@ impl RecordInput {
             }
             let record = match &self.format {
                 LineFormat::Lines { key_separator } => plain(&self.buffer, key_separator.as_deref())?,
-                LineFormat::Ndjson => ndjson(without_mark(&self.buffer, self.line))?,
+                LineFormat::Ndjson => ndjson(strip_bom(&self.buffer, self.line))?,
             };
             if let Some(record) = record {
                 let note = self.note(&record);
@@ -260,7 +260,7 @@ fn find(line: &[u8], needle: &[u8]) -> Option<usize> {
 const NDJSON_ADVICE: &str = r#"a line is {"key": …, "value": …, "timestamp": …, "headers": {…}}; only value must be there (null is a tombstone)"#;
 
 /// Strips a byte-order mark from the first line.
-fn without_mark(text: &[u8], line: u64) -> &[u8] {
+fn strip_bom(text: &[u8], line: u64) -> &[u8] {
     text.strip_prefix(BYTE_ORDER_MARK).filter(|_| line == 1).unwrap_or(text)
 }
 
@@ -292,7 +292,7 @@ fn own_ndjson(line: &[u8]) -> Result<Record, Problem> {
             "put bytes that are not text into \"value_base64\"; convert text from Windows: iconv -f WINDOWS-1252 -t UTF-8",
         )
     })?;
-    let fields: Fields<'_> = serde_json::from_str(text).map_err(|error| no_record(text, &error))?;
+    let fields: Fields<'_> = serde_json::from_str(text).map_err(|error| diagnose(text, &error))?;
     let timestamp = fields.timestamp.map(|raw| timestamp(raw.get())).transpose()?;
     if fields.value.is_none() && fields.value_base64.is_none() {
         return Err(Problem::new("no \"value\" in it", NDJSON_ADVICE));
@@ -306,7 +306,7 @@ fn own_ndjson(line: &[u8]) -> Result<Record, Problem> {
 }
 
 /// Diagnoses a line that failed to parse, such as multi-line JSON or an object with other fields.
-fn no_record(text: &str, error: &serde_json::Error) -> Problem {
+fn diagnose(text: &str, error: &serde_json::Error) -> Problem {
     if text.trim_start().starts_with('[') {
         let remedy = Remedy::Through("to make a line of each of its elements", "jq -c '.[]'");
         return Problem { what: "this is a JSON array, not an object a line".to_owned(), remedy };
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_separator_parts_key_and_value() {
+    fn first_separator_splits_key_and_value() {
         let format = LineFormat::Lines { key_separator: Some("::".into()) };
         let records = read(format, b"a::b::c\n::d\nno\nnever read\n");
         let first = records[0].as_ref().expect("a record");
@@ -531,15 +531,15 @@ mod tests {
     }
 
     #[test]
-    fn a_first_line_that_is_more_than_it_seems_is_written_with_a_note() {
+    fn suspicious_first_line_causes_a_warning() {
         let note = |key_separator: Option<&str>, text: &[u8]| {
             let format = LineFormat::Lines { key_separator: key_separator.map(str::to_owned) };
             let first = read(format, text).remove(0).expect("a record");
             (first.record, first.note.unwrap_or_default())
         };
-        let (record, told) = note(Some(":"), b"\xef\xbb\xbf1001:Anna\n");
+        let (record, message) = note(Some(":"), b"\xef\xbb\xbf1001:Anna\n");
         assert_eq!(record.key, bytes("\u{feff}1001"), "the bytes stay");
-        assert!(told.starts_with("a byte-order mark is part of the first key\n"), "{told}");
+        assert!(message.starts_with("a byte-order mark is part of the first key\n"), "{message}");
         assert!(note(None, b"{\n  \"a\": 1\n}\n").1.contains("jq -c ."));
         assert!(note(None, b"one\rtwo\r").1.contains(r"tr '\r' '\n'"));
         for usual in [&b"one\r\ntwo\r\n"[..], b"{}\n", b"gr\xf6\xdfer\n", b""] {
@@ -553,12 +553,15 @@ mod tests {
     }
 
     #[test]
-    fn a_timestamp_in_seconds_is_written_with_one_note_and_microseconds_are_refused() {
+    fn seconds_warn_once_and_microseconds_are_rejected() {
         let lines = b"{\"timestamp\":1357035420,\"value\":1}\n{\"timestamp\":1357035421,\"value\":2}\n";
         let records = read(LineFormat::Ndjson, lines);
         let notes: Vec<_> = records.iter().flatten().map(|record| record.note.as_deref()).collect();
-        let told = notes[0].expect("a note");
-        assert!(told.contains("1970-01-16T16:57:15.42Z") && told.contains("2013-01-01T10:17:00Z"), "{told}");
+        let message = notes[0].expect("a note");
+        assert!(
+            message.contains("1970-01-16T16:57:15.42Z") && message.contains("2013-01-01T10:17:00Z"),
+            "{message}"
+        );
         assert_eq!(notes[1..], [None]);
         let error = one(r#"{"timestamp":1357035420000000,"value":1}"#).expect_err("the year 44972");
         assert!(error.to_string().contains("after the year 9999"), "{error}");
@@ -568,7 +571,7 @@ mod tests {
     }
 
     #[test]
-    fn json_in_another_shape_is_answered_with_the_command_for_it() {
+    fn other_json_layouts_suggest_a_converter() {
         for (text, what, advice) in [
             ("[{\"value\":1}]", "this is a JSON array", "jq -c '.[]'"),
             ("[\n{\"value\":1}\n]", "this is a JSON array", "jq -c '.[]'"),
@@ -661,7 +664,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_refused_at_the_limit() {
+    fn overlong_line_is_rejected() {
         let endless = std::io::BufReader::new(std::io::repeat(b'x'));
         let format = LineFormat::Lines { key_separator: None };
         let mut input = RecordInput::new("in".into(), format, Box::new(endless));
@@ -673,7 +676,7 @@ mod tests {
     #[test]
     fn values_that_were_written_as_json_are_read_back_as_they_were() {
         for value in ["null", "\"text\"", "text", "{\"a\": 1}", "1.50", "true", "[null]", " null "] {
-            let shown = crate::record_format::Shown {
+            let shown = crate::record_format::RecordView {
                 topic: "t",
                 partition: 0,
                 offset: 0,
@@ -683,7 +686,7 @@ mod tests {
                 headers: &[],
             };
             let mut line = Vec::new();
-            crate::record_format::write_json(&shown, true, &mut line).expect("memory takes it");
+            crate::record_format::write_json(&shown, true, &mut line).expect("in-memory write");
             let record = one(std::str::from_utf8(&line).expect("text")).expect("valid");
             assert_eq!(record.value, bytes(value));
         }
@@ -698,19 +701,19 @@ mod tests {
         }
 
         #[test]
-        fn what_consume_writes_is_read_back(
+        fn consume_output_round_trips(
             key in proptest::option::of(any::<Vec<u8>>()),
             value in proptest::option::of(any::<Vec<u8>>()),
             name in "[a-z]{0,5}",
             parse in any::<bool>(),
         ) {
             let headers = vec![Header { key: name, value: value.clone().map(Bytes::from) }];
-            let shown = crate::record_format::Shown {
+            let shown = crate::record_format::RecordView {
                 topic: "t", partition: 3, offset: 9, timestamp: 77,
                 key: key.as_deref(), value: value.as_deref(), headers: &headers,
             };
             let mut line = Vec::new();
-            crate::record_format::write_json(&shown, parse, &mut line).expect("memory takes it");
+            crate::record_format::write_json(&shown, parse, &mut line).expect("in-memory write");
             let record = one(std::str::from_utf8(&line).expect("text")).expect("valid");
             prop_assert_eq!(record.key, key.map(Bytes::from));
             prop_assert_eq!(record.value, value.map(Bytes::from));

@@ -44,7 +44,7 @@ impl Copy {
     ///
     /// # Errors
     /// If this record or an earlier one is not delivered.
-    pub async fn hand_over(&mut self, record: ConsumedRecord) -> Result<(), SendError> {
+    pub async fn enqueue(&mut self, record: ConsumedRecord) -> Result<(), SendError> {
         while self.outstanding.len() >= limits::PRODUCE_OUTSTANDING_RECORDS {
             self.acknowledgement().await?;
         }

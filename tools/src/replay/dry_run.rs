@@ -12,7 +12,7 @@ use super::ReplayArgs;
 use super::status;
 
 #[derive(Debug, PartialEq, Eq, Serialize)]
-struct Answer<'a> {
+struct DryRunJson<'a> {
     topic: &'a str,
     records: u64,
     is_exact: bool,
@@ -39,8 +39,8 @@ pub async fn run(builder: &ReplayBuilder, args: &ReplayArgs) -> Result<Result<Ex
     Ok(printed.map(|()| Exit::Done))
 }
 
-fn exact<'a>(args: &'a ReplayArgs, rehearsal: &Rehearsal) -> Answer<'a> {
-    Answer {
+fn exact<'a>(args: &'a ReplayArgs, rehearsal: &Rehearsal) -> DryRunJson<'a> {
+    DryRunJson {
         topic: &args.topic,
         records: rehearsal.records,
         is_exact: true,
@@ -50,10 +50,10 @@ fn exact<'a>(args: &'a ReplayArgs, rehearsal: &Rehearsal) -> Answer<'a> {
     }
 }
 
-fn estimate<'a>(args: &'a ReplayArgs, extent: &Extent) -> Answer<'a> {
+fn estimate<'a>(args: &'a ReplayArgs, extent: &Extent) -> DryRunJson<'a> {
     let (first, last) = (extent.first.map(|first| first.0), extent.last.map(|last| last.0));
     let recorded_ms = first.zip(last).map_or(0, |(first, last)| last.abs_diff(first));
-    Answer {
+    DryRunJson {
         topic: &args.topic,
         records: extent.records_max,
         is_exact: false,
@@ -64,7 +64,7 @@ fn estimate<'a>(args: &'a ReplayArgs, extent: &Extent) -> Answer<'a> {
 }
 
 /// Formats two lines: the range, and the duration.
-fn text(answer: &Answer<'_>, args: &ReplayArgs) -> String {
+fn text(answer: &DryRunJson<'_>, args: &ReplayArgs) -> String {
     let records = counted(answer.records, "record");
     let (Some(first), Some(last)) = (answer.first, answer.last) else {
         return format!("{}   nothing to replay\n", answer.topic);

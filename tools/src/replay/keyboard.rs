@@ -17,7 +17,7 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 const BYTES_AT_A_TIME: usize = 64;
 /// How often to poll for keys, or for a return to the foreground. A blocking read would get the process
 /// stopped when the shell takes the terminal.
-const LOOK_INTERVAL: Duration = Duration::from_millis(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 /// The action of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct Keyboard {
     is_listening: bool,
     decoder: Decoder,
     keys: VecDeque<Key>,
-    looks: Interval,
+    ticks: Interval,
     /// Ctrl-Z.
     suspend: unix::Signal,
 }
@@ -64,10 +64,10 @@ impl Keyboard {
         }
         let before = tcgetattr(&terminal).ok()?;
         let suspend = unix::signal(SignalKind::from_raw(Signal::TSTP.as_raw())).ok()?;
-        let mut looks = interval(LOOK_INTERVAL);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut ticks = interval(POLL_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (decoder, keys) = (Decoder::Plain, VecDeque::new());
-        let mut keyboard = Keyboard { terminal, before, is_listening: false, decoder, keys, looks, suspend };
+        let mut keyboard = Keyboard { terminal, before, is_listening: false, decoder, keys, ticks, suspend };
         keyboard.listen();
         Some(keyboard).filter(|keyboard| keyboard.is_listening)
     }
@@ -80,7 +80,7 @@ impl Keyboard {
                 return key;
             }
             tokio::select! {
-                _ = self.looks.tick() => match self.is_listening {
+                _ = self.ticks.tick() => match self.is_listening {
                     true => self.read(),
                     false => self.listen(),
                 },
@@ -185,7 +185,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_and_arrows_are_understood_and_others_passed_over() {
+    fn known_keys_are_decoded_and_others_ignored() {
         let mut decoder = Decoder::Plain;
         let typed = b" n+=-_x\x1b[C\x1bOC\x1b[A\x1b[1;5C\x1b[B\x1b\x1b[C\x1bq\x1b[3~q";
         let keys: Vec<_> = typed.iter().filter_map(|byte| decoder.take(*byte)).collect();

@@ -27,16 +27,16 @@ use quire_command::time::{self, span};
 use quire_protocol::quantity;
 use serde::Serialize;
 
-use crate::consume::{self, Form, RECORDS_BETWEEN_LOOKS, RecordWriter};
+use crate::consume::{self, OutputFormat, RECORDS_PER_CHECK, RecordWriter};
 use crate::position::PositionArg;
 use crate::record_format::Template;
 
 use copy::Copy;
 use keyboard::{Key, Keyboard};
-use status::{DRAW_INTERVAL, Outline, Status};
+use status::{DRAW_INTERVAL, ReplayBounds, Status};
 
 /// The speeds that `+` and `-` step through, in each power of ten.
-const RUNGS: [f64; 3] = [1.0, 2.0, 5.0];
+const SPEED_STEPS: [f64; 3] = [1.0, 2.0, 5.0];
 
 /// Play history again: as recorded, N times faster, or flat out.
 #[derive(Debug, Args)]
@@ -157,7 +157,7 @@ fn speed(text: &str) -> Result<f64, String> {
 
 /// Why a replay ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ending {
+enum StopReason {
     End,
     Quit,
     Interrupted,
@@ -165,7 +165,7 @@ enum Ending {
 
 /// The output of `--into --json`.
 #[derive(Debug, Serialize)]
-struct CopyAnswer<'a> {
+struct CopyJson<'a> {
     topic: &'a str,
     into: &'a str,
     records: u64,
@@ -181,7 +181,7 @@ struct CopyAnswer<'a> {
 /// If the topic or position does not exist, a request fails, fetched data is corrupt, or a record produced
 /// with `--into` is not acknowledged.
 pub async fn run(choice: &Choice, args: &ReplayArgs) -> Result<Exit, Failure> {
-    crate::position::refuse_reversed(args.from, args.until)?;
+    crate::position::reject_reversed(args.from, args.until)?;
     connect::with_client(choice, async |client| match &args.into_profile {
         Some(other) => {
             let other = Choice { profile: Some(other.clone()), broker_address: None };
@@ -217,13 +217,13 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
             counted(replay.records_max(), "record")
         ));
     }
-    let outline = Outline {
+    let bounds = ReplayBounds {
         extent,
         records_max: replay.records_max(),
         is_counted: args.count.is_some() && !args.is_filtered(),
-        has_longest_gap: args.max_gap.is_some(),
+        has_max_gap: args.max_gap.is_some(),
     };
-    let mut run = Run::start(args, &replay, outline, copy)?;
+    let mut run = Run::start(args, &replay, bounds, copy)?;
     let ending = run.play(&mut replay).await;
     let skipped = run.skipped;
     run.end(ending).await.map(|exit| skipped.exit(exit))
@@ -261,7 +261,7 @@ impl<'a> Run<'a> {
     fn start(
         args: &'a ReplayArgs,
         replay: &Replay,
-        outline: Outline,
+        bounds: ReplayBounds,
         copy: Option<Copy>,
     ) -> Result<Run<'a>, Failure> {
         // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
@@ -272,10 +272,10 @@ impl<'a> Run<'a> {
                 "keys go to the command that reads the output, not to this replay; Ctrl-C stops both",
             );
         }
-        let form = Form::new(args.format.as_ref(), args.json, args.parse_json);
+        let form = OutputFormat::new(args.format.as_ref(), args.json, args.parse_json);
         let shares_terminal = copy.is_none() && io::stdout().is_terminal();
-        let is_in_the_way = shares_terminal && !form.ends_lines();
-        let status = Status::new(outline, keyboard.is_some(), shares_terminal, is_in_the_way);
+        let has_partial_lines = shares_terminal && !form.ends_lines();
+        let status = Status::new(bounds, keyboard.is_some(), shares_terminal, has_partial_lines);
         let sink = match copy {
             Some(copy) => Sink::Copy(copy),
             None => Sink::Output(RecordWriter::new(form)),
@@ -297,14 +297,14 @@ impl<'a> Run<'a> {
     }
 
     /// Emits each record when it is due, until the end. Flushes whenever none is ready.
-    async fn play(&mut self, replay: &mut Replay) -> Result<Ending, Failure> {
+    async fn play(&mut self, replay: &mut Replay) -> Result<StopReason, Failure> {
         let mut taken = 0u64;
         loop {
             let next = match replay.next().now_or_never() {
                 Some(next) => next,
                 None => {
                     self.flush()?;
-                    self.tell_if_due();
+                    self.show_if_due();
                     tokio::select! {
                         next = replay.next() => next,
                         event = self.event() => match self.apply(event)? {
@@ -314,7 +314,7 @@ impl<'a> Run<'a> {
                     }
                 }
             };
-            let Some(record) = next else { return Ok(Ending::End) };
+            let Some(record) = next else { return Ok(StopReason::End) };
             match record {
                 Ok(record) => {
                     if let Some(ending) = self.take(record).await? {
@@ -328,8 +328,8 @@ impl<'a> Run<'a> {
                 }
             }
             taken += 1;
-            if taken.is_multiple_of(RECORDS_BETWEEN_LOOKS)
-                && let Some(ending) = self.look()?
+            if taken.is_multiple_of(RECORDS_PER_CHECK)
+                && let Some(ending) = self.poll_event()?
             {
                 return Ok(ending);
             }
@@ -337,8 +337,8 @@ impl<'a> Run<'a> {
     }
 
     /// Updates the status and handles a pending event, without waiting.
-    fn look(&mut self) -> Result<Option<Ending>, Failure> {
-        self.tell_if_due();
+    fn poll_event(&mut self) -> Result<Option<StopReason>, Failure> {
+        self.show_if_due();
         match self.event().now_or_never() {
             Some(event) => self.apply(event),
             None => Ok(None),
@@ -369,13 +369,13 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn apply(&mut self, event: Event) -> Result<Option<Ending>, Failure> {
+    fn apply(&mut self, event: Event) -> Result<Option<StopReason>, Failure> {
         match event {
-            Event::Interrupted => return Ok(Some(Ending::Interrupted)),
-            Event::Key(Key::Stop) => return Ok(Some(Ending::Quit)),
+            Event::Interrupted => return Ok(Some(StopReason::Interrupted)),
+            Event::Key(Key::Stop) => return Ok(Some(StopReason::Quit)),
             Event::Key(key) => {
                 press(&self.control, key);
-                self.status.tell(&self.control.position());
+                self.status.show(&self.control.position());
             }
             Event::Acknowledged(acknowledged) => acknowledged?,
             // Do not wait for a write to fail: the next record may be days away.
@@ -388,17 +388,17 @@ impl<'a> Run<'a> {
     }
 
     /// Sends the record to the sink, waiting for room if necessary.
-    async fn take(&mut self, record: ConsumedRecord) -> Result<Option<Ending>, Failure> {
+    async fn take(&mut self, record: ConsumedRecord) -> Result<Option<StopReason>, Failure> {
         let timestamp = record.timestamp.0;
         match &mut self.sink {
             Sink::Output(writer) => {
-                self.status.make_way();
+                self.status.clear_for_output();
                 writer.write(&record)?;
             }
             Sink::Copy(copy) => tokio::select! {
                 biased;
-                handed_over = copy.hand_over(record) => handed_over?,
-                () = self.stop.stop() => return Ok(Some(Ending::Interrupted)),
+                enqueued = copy.enqueue(record) => enqueued?,
+                () = self.stop.stop() => return Ok(Some(StopReason::Interrupted)),
             },
         }
         self.first.get_or_insert(timestamp);
@@ -413,14 +413,14 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn tell_if_due(&mut self) {
+    fn show_if_due(&mut self) {
         if self.status.is_due() {
-            self.status.tell(&self.control.position());
+            self.status.show(&self.control.position());
         }
     }
 
     /// Waits for in-flight records, and prints the summary.
-    async fn end(mut self, ending: Result<Ending, Failure>) -> Result<Exit, Failure> {
+    async fn end(mut self, ending: Result<StopReason, Failure>) -> Result<Exit, Failure> {
         self.status.clear();
         // Restore the terminal before anything can fail.
         self.keyboard = None;
@@ -442,7 +442,11 @@ impl<'a> Run<'a> {
         }
     }
 
-    async fn end_copy(mut self, ending: Result<Ending, Failure>, took: Duration) -> Result<Exit, Failure> {
+    async fn end_copy(
+        mut self,
+        ending: Result<StopReason, Failure>,
+        took: Duration,
+    ) -> Result<Exit, Failure> {
         let pace = self.pace(took);
         let Run { args, sink, stop, first, last, .. } = &mut self;
         let (Sink::Copy(copy), Some(into)) = (sink, &args.into) else { return Ok(Exit::Done) };
@@ -451,15 +455,15 @@ impl<'a> Run<'a> {
             () = stop.stop() => None,
         };
         let (acknowledged, failed, on_the_way) = (copy.acknowledged, copy.failed, copy.outstanding());
-        let mut told = format!("{} acknowledged by \"{into}\"", counted(acknowledged, "record"));
+        let mut summary = format!("{} acknowledged by \"{into}\"", counted(acknowledged, "record"));
         if failed > 0 {
-            told += &format!(", {} not", thousands(failed));
+            summary += &format!(", {} not", thousands(failed));
         }
         if on_the_way > 0 {
-            told += &format!(", {} on the way may be written or not", thousands(on_the_way));
+            summary += &format!(", {} on the way may be written or not", thousands(on_the_way));
         }
         if args.json {
-            output::print_json(&CopyAnswer {
+            output::print_json(&CopyJson {
                 topic: &args.topic,
                 into,
                 records: acknowledged + failed + on_the_way,
@@ -473,12 +477,12 @@ impl<'a> Run<'a> {
             (Err(failure), _) => failure,
             (Ok(_), Some(Err(error))) => error.into(),
             (Ok(ending), finished) => {
-                let ending = if finished.is_none() { Ending::Interrupted } else { ending };
-                output::note(&format!("{told}, {}{pace}", describe(ending, args, acknowledged)));
+                let ending = if finished.is_none() { StopReason::Interrupted } else { ending };
+                output::note(&format!("{summary}, {}{pace}", describe(ending, args, acknowledged)));
                 return Ok(exit(ending));
             }
         };
-        Err(failure.hint(format!("before it, {told}")))
+        Err(failure.hint(format!("before it, {summary}")))
     }
 
     /// `; 23 h 55 min in 24 s`
@@ -512,7 +516,7 @@ fn next_speed(speed: Speed, is_faster: bool) -> Speed {
     let Some(factor) = status::factor(speed) else {
         return if is_faster { speed } else { Speed::Times(1e6) };
     };
-    let rungs = (-2..=6).flat_map(|tens| RUNGS.map(|rung| rung * 10f64.powi(tens)));
+    let rungs = (-2..=6).flat_map(|tens| SPEED_STEPS.map(|rung| rung * 10f64.powi(tens)));
     let mut rungs: Vec<f64> = rungs.collect();
     if !is_faster {
         rungs.reverse();
@@ -522,18 +526,18 @@ fn next_speed(speed: Speed, is_faster: bool) -> Speed {
     rungs.into_iter().find(is_next).map_or(speed, Speed::Times)
 }
 
-fn describe(ending: Ending, args: &ReplayArgs, records: u64) -> &'static str {
+fn describe(ending: StopReason, args: &ReplayArgs, records: u64) -> &'static str {
     match ending {
-        Ending::End if args.count == Some(records) => "stopped by -n",
-        Ending::End if args.until.is_some() => "stopped by --until",
-        Ending::End => "reached the end",
-        Ending::Quit => "stopped by q",
-        Ending::Interrupted => "interrupted",
+        StopReason::End if args.count == Some(records) => "stopped by -n",
+        StopReason::End if args.until.is_some() => "stopped by --until",
+        StopReason::End => "reached the end",
+        StopReason::Quit => "stopped by q",
+        StopReason::Interrupted => "interrupted",
     }
 }
 
-fn exit(ending: Ending) -> Exit {
-    if ending == Ending::Interrupted { Exit::Interrupted } else { Exit::Done }
+fn exit(ending: StopReason) -> Exit {
+    if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done }
 }
 
 #[cfg(test)]
@@ -564,7 +568,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_a_usage_error() {
+    fn invalid_flags_are_usage_errors() {
         for line in [
             "replay t --speed 0",
             "replay t --speed -1",
@@ -588,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_go_up_and_down_a_ladder_of_speeds() {
+    fn speed_keys_step_through_1_2_5() {
         let speeds = |mut speed: Speed, is_faster: bool, presses: usize| -> Vec<Speed> {
             let press = |_| {
                 speed = next_speed(speed, is_faster);

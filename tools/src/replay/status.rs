@@ -16,7 +16,7 @@ const WIDTH_DEFAULT: usize = 80;
 
 /// The overall size and limits of a replay.
 #[derive(Debug, Clone, Copy)]
-pub struct Outline {
+pub struct ReplayBounds {
     /// The record count and time span of the range.
     pub extent: Extent,
     /// An upper bound on the records to replay.
@@ -24,19 +24,19 @@ pub struct Outline {
     /// Whether `--count` limits the replay, so that progress is measured in records.
     pub is_counted: bool,
     /// Whether `--max-gap` shortens pauses.
-    pub has_longest_gap: bool,
+    pub has_max_gap: bool,
 }
 
 /// Reports progress on standard error.
 pub struct Status {
-    outline: Outline,
-    place: Place,
+    bounds: ReplayBounds,
+    mode: StatusMode,
     /// Whether keyboard controls are active.
     has_keys: bool,
-    told_at: Instant,
+    shown_at: Instant,
 }
 
-enum Place {
+enum StatusMode {
     /// A status line that is redrawn in place.
     Line {
         shares_terminal: bool,
@@ -47,51 +47,56 @@ enum Place {
 }
 
 impl Status {
-    /// Creates the display. `shares_terminal`: records also go to a terminal. `is_in_the_way`: they do not
+    /// Creates the display. `shares_terminal`: records also go to a terminal. `has_partial_lines`: they do not
     /// end with a newline there, so no status is shown.
-    pub fn new(outline: Outline, has_keys: bool, shares_terminal: bool, is_in_the_way: bool) -> Status {
-        let place = match has_line() {
-            _ if is_in_the_way => Place::Nowhere,
-            true => Place::Line { shares_terminal, is_shown: false },
-            false => Place::Notes,
+    pub fn new(
+        bounds: ReplayBounds,
+        has_keys: bool,
+        shares_terminal: bool,
+        has_partial_lines: bool,
+    ) -> Status {
+        let mode = match has_line() {
+            _ if has_partial_lines => StatusMode::Nowhere,
+            true => StatusMode::Line { shares_terminal, is_shown: false },
+            false => StatusMode::Notes,
         };
-        Status { outline, place, has_keys, told_at: Instant::now() }
+        Status { bounds, mode, has_keys, shown_at: Instant::now() }
     }
 
     /// Returns whether an update is due.
     pub fn is_due(&self) -> bool {
-        match self.place {
-            Place::Line { is_shown: false, .. } => true,
-            Place::Line { .. } => self.told_at.elapsed() >= DRAW_INTERVAL,
-            Place::Notes => self.told_at.elapsed() >= NOTE_INTERVAL,
-            Place::Nowhere => false,
+        match self.mode {
+            StatusMode::Line { is_shown: false, .. } => true,
+            StatusMode::Line { .. } => self.shown_at.elapsed() >= DRAW_INTERVAL,
+            StatusMode::Notes => self.shown_at.elapsed() >= NOTE_INTERVAL,
+            StatusMode::Nowhere => false,
         }
     }
 
     /// Shows the current position.
-    pub fn tell(&mut self, position: &ReplayPosition) {
-        self.told_at = Instant::now();
-        match &mut self.place {
-            Place::Line { is_shown, .. } => {
+    pub fn show(&mut self, position: &ReplayPosition) {
+        self.shown_at = Instant::now();
+        match &mut self.mode {
+            StatusMode::Line { is_shown, .. } => {
                 let keys = if self.has_keys { KEYS } else { "" };
-                write_line(&text(position, &self.outline), keys);
+                write_line(&text(position, &self.bounds), keys);
                 *is_shown = true;
             }
-            Place::Notes => output::note(&note(position, &self.outline)),
-            Place::Nowhere => {}
+            StatusMode::Notes => output::note(&note(position, &self.bounds)),
+            StatusMode::Nowhere => {}
         }
     }
 
     /// Erases the status line if records go to the same terminal.
-    pub fn make_way(&mut self) {
-        if matches!(self.place, Place::Line { shares_terminal: true, .. }) {
+    pub fn clear_for_output(&mut self) {
+        if matches!(self.mode, StatusMode::Line { shares_terminal: true, .. }) {
             self.clear();
         }
     }
 
     /// Erases the status line.
     pub fn clear(&mut self) {
-        if let Place::Line { is_shown, .. } = &mut self.place
+        if let StatusMode::Line { is_shown, .. } = &mut self.mode
             && std::mem::take(is_shown)
         {
             erase_line();
@@ -122,24 +127,22 @@ fn write_line(text: &str, keys: &str) {
 }
 
 /// `▶ 2013-06-13T14:32:10Z   3,600×   412 of 908 records   58 %   10 s left`
-fn text(position: &ReplayPosition, outline: &Outline) -> String {
+fn text(position: &ReplayPosition, bounds: &ReplayBounds) -> String {
     let sign = if position.is_paused { "⏸" } else { "▶" };
     let moment = moment(position);
     let mut text = format!("{sign} {moment}   {}", show_speed(position.speed));
-    text += &match outline.is_counted {
+    text += &match bounds.is_counted {
         true => {
-            format!("   {} of {}", thousands(position.handed_out), counted(outline.records_max, "record"))
+            format!("   {} of {}", thousands(position.handed_out), counted(bounds.records_max, "record"))
         }
         false => format!("   {}", counted(position.handed_out, "record")),
     };
-    if let Some(share) = share(position, outline) {
+    if let Some(share) = share(position, bounds) {
         text += &format!("   {:.0} %", (share * 100.0).floor());
     }
-    match left(position, outline) {
+    match left(position, bounds) {
         _ if position.is_paused => text += "   paused",
-        Some(left) if outline.has_longest_gap => {
-            text += &format!("   at most {} left", time::show_length(left))
-        }
+        Some(left) if bounds.has_max_gap => text += &format!("   at most {} left", time::show_length(left)),
         Some(left) => text += &format!("   {} left", time::show_length(left)),
         None => {}
     }
@@ -147,8 +150,8 @@ fn text(position: &ReplayPosition, outline: &Outline) -> String {
 }
 
 /// `at 2013-06-13T14:32:10Z: 412 of at most 908 records`
-fn note(position: &ReplayPosition, outline: &Outline) -> String {
-    let records = counted(outline.records_max, "record");
+fn note(position: &ReplayPosition, bounds: &ReplayBounds) -> String {
+    let records = counted(bounds.records_max, "record");
     format!("at {}: {} of at most {records}", moment(position), thousands(position.handed_out))
 }
 
@@ -171,20 +174,20 @@ pub fn show_speed(speed: Speed) -> String {
 }
 
 /// Returns the progress from 0 to 1: by records with `--count`, otherwise by record time.
-fn share(position: &ReplayPosition, outline: &Outline) -> Option<f64> {
-    if outline.is_counted {
-        return Some((position.handed_out as f64 / outline.records_max.max(1) as f64).min(1.0));
+fn share(position: &ReplayPosition, bounds: &ReplayBounds) -> Option<f64> {
+    if bounds.is_counted {
+        return Some((position.handed_out as f64 / bounds.records_max.max(1) as f64).min(1.0));
     }
-    let (first, last) = outline.extent.first.zip(outline.extent.last)?;
+    let (first, last) = bounds.extent.first.zip(bounds.extent.last)?;
     let whole = (last.0 as f64 - first.0 as f64).max(1.0);
     let done = position.timestamp.map_or(0.0, |timestamp| timestamp.0 as f64 - first.0 as f64);
     Some((done / whole).clamp(0.0, 1.0))
 }
 
 /// The time until the last record, at this speed.
-fn left(position: &ReplayPosition, outline: &Outline) -> Option<Duration> {
-    let factor = factor(position.speed).filter(|_| !outline.is_counted)?;
-    let (timestamp, last) = position.timestamp.zip(outline.extent.last)?;
+fn left(position: &ReplayPosition, bounds: &ReplayBounds) -> Option<Duration> {
+    let factor = factor(position.speed).filter(|_| !bounds.is_counted)?;
+    let (timestamp, last) = position.timestamp.zip(bounds.extent.last)?;
     let recorded_ms = (last.0 as f64 - timestamp.0 as f64).max(0.0);
     Duration::try_from_secs_f64((recorded_ms / factor / 1000.0).ceil()).ok()
 }
@@ -204,10 +207,10 @@ mod tests {
 
     const MINUTE: i64 = 60_000;
 
-    fn outline() -> Outline {
+    fn bounds() -> ReplayBounds {
         let extent =
             Extent { records_max: 908, first: Some(Timestamp(0)), last: Some(Timestamp(100 * MINUTE)) };
-        Outline { extent, records_max: 908, is_counted: false, has_longest_gap: false }
+        ReplayBounds { extent, records_max: 908, is_counted: false, has_max_gap: false }
     }
 
     fn position(minutes: i64) -> ReplayPosition {
@@ -221,29 +224,29 @@ mod tests {
     }
 
     #[test]
-    fn it_tells_the_recorded_moment_the_speed_and_what_is_left() {
+    fn status_shows_time_speed_and_remainder() {
         assert_eq!(
-            text(&position(58), &outline()),
+            text(&position(58), &bounds()),
             "▶ 1970-01-01T00:58:00Z   60×   412 records   58 %   42 s left"
         );
         let paused = ReplayPosition { is_paused: true, speed: Speed::FlatOut, ..position(100) };
         assert_eq!(
-            text(&paused, &outline()),
+            text(&paused, &bounds()),
             "⏸ 1970-01-01T01:40:00Z   flat out   412 records   100 %   paused"
         );
-        let gap = Outline { has_longest_gap: true, ..outline() };
+        let gap = ReplayBounds { has_max_gap: true, ..bounds() };
         assert!(text(&position(58), &gap).ends_with("at most 42 s left"));
-        let counted = Outline { is_counted: true, records_max: 824, ..outline() };
+        let counted = ReplayBounds { is_counted: true, records_max: 824, ..bounds() };
         assert_eq!(text(&position(3), &counted), "▶ 1970-01-01T00:03:00Z   60×   412 of 824 records   50 %");
     }
 
     #[test]
-    fn what_is_not_known_is_left_out() {
-        assert_eq!(note(&position(58), &outline()), "at 1970-01-01T00:58:00Z: 412 of at most 908 records");
+    fn unknown_figures_are_omitted() {
+        assert_eq!(note(&position(58), &bounds()), "at 1970-01-01T00:58:00Z: 412 of at most 908 records");
         let unknown = Extent { records_max: 908, first: None, last: None };
         let nothing = ReplayPosition { timestamp: None, handed_out: 0, ..position(0) };
         assert_eq!(
-            text(&nothing, &Outline { extent: unknown, ..outline() }),
+            text(&nothing, &ReplayBounds { extent: unknown, ..bounds() }),
             "▶ the beginning   60×   0 records"
         );
     }

@@ -18,7 +18,7 @@ const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// From this replication factor on, `min.insync.replicas` becomes 2, as for new topics.
 const MIN_IN_SYNC_FROM_REPLICAS: usize = 3;
 /// How often to check whether new replicas are in sync.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Changes to a topic.
 #[derive(Debug, Args)]
@@ -133,7 +133,7 @@ async fn until_in_sync(
         match client.admin().describe_topic_metadata(topic).await {
             Ok(topic) if topic.partitions.iter().all(is_done) => return Ok(()),
             Err(error) if !error.is_retriable() => return Err(error),
-            _ => tokio::time::sleep(LOOK_INTERVAL).await,
+            _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 }

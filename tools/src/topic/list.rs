@@ -12,12 +12,12 @@ use quire_protocol::is_internal_topic;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::{records, told_records_short};
+use super::{record_count_cell, records};
 
 /// How many topics are described at once.
-const LOOKS: usize = 32;
+const DESCRIBES_AT_ONCE: usize = 32;
 /// The time limit for describing all topics. Figures that arrive later are omitted.
-const LOOK_TIME: Duration = Duration::from_secs(5);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Which topics to list.
 #[derive(Debug, Args)]
@@ -61,13 +61,13 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
         topics.retain(|topic| !is_internal_topic(&topic.name));
     }
     let admin = client.admin();
-    let until = Instant::now() + LOOK_TIME;
-    let looks = topics.into_iter().map(async |summary| {
+    let until = Instant::now() + DESCRIBE_TIMEOUT;
+    let describes = topics.into_iter().map(async |summary| {
         let description =
             timeout_at(until, admin.describe_topic_at_leaders(&summary.name)).await.ok().and_then(Result::ok);
         Listed { summary, description }
     });
-    let topics: Vec<Listed> = stream::iter(looks).buffered(LOOKS).collect().await;
+    let topics: Vec<Listed> = stream::iter(describes).buffered(DESCRIBES_AT_ONCE).collect().await;
     if args.output.json {
         return topics.iter().try_for_each(|topic| output::print_json(&ListedJson::from(topic)));
     }
@@ -100,7 +100,7 @@ fn table(topics: &[Listed]) -> Table {
             topic.summary.name.clone(),
             thousands(topic.summary.partitions.into()),
             topic.summary.replicas.to_string(),
-            topic.complete().map_or_else(|| "-".to_owned(), told_records_short),
+            topic.complete().map_or_else(|| "-".to_owned(), record_count_cell),
             topic.size_bytes().map_or_else(|| "-".to_owned(), output::bytes),
         ]);
     }

@@ -253,13 +253,13 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
 }
 
 async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
-    let is_asked = !args.yes && question::can_be_asked();
+    let is_asked = !args.yes && question::is_interactive();
     // Check all names first, so that a typo in one deletes nothing.
     if is_asked || args.topics.len() > 1 {
         let mut found = Vec::new();
         for name in &args.topics {
             match client.admin().describe_topic_at_leaders(name).await {
-                Ok(topic) => found.push(format!("{} and its {}", topic.name, told_records(&topic))),
+                Ok(topic) => found.push(format!("{} and its {}", topic.name, record_count(&topic))),
                 Err(error) if args.if_exists && is_unknown(&error) => {}
                 Err(error) => return Err(connect::about_unwanted_topic(name, error)),
             }
@@ -426,7 +426,7 @@ fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String 
         "{}\n{} {}   {} under-replicated   {} offline\n",
         headline(topic, palette),
         table.render(palette),
-        told_records(topic),
+        record_count(topic),
         thousands(under_replicated),
         thousands(offline),
     )
@@ -520,7 +520,7 @@ fn is_counted(topic: &TopicDescription) -> bool {
 }
 
 /// Formats `78,504 records`, with "at most" or "at least" if the count is inexact.
-fn told_records(topic: &TopicDescription) -> String {
+fn record_count(topic: &TopicDescription) -> String {
     let records = records(topic);
     let bound = match (is_counted(topic), is_compacted(topic) && records > 0) {
         (true, false) => "",
@@ -532,7 +532,7 @@ fn told_records(topic: &TopicDescription) -> String {
 }
 
 /// Formats the record count for a table: `~` marks an upper bound, `+` a lower one.
-fn told_records_short(topic: &TopicDescription) -> String {
+fn record_count_cell(topic: &TopicDescription) -> String {
     let records = records(topic);
     let at_most = if is_compacted(topic) && records > 0 { "~" } else { "" };
     format!("{at_most}{}{}", thousands(records), if is_counted(topic) { "" } else { "+" })
@@ -711,9 +711,9 @@ pub(crate) mod tests {
     #[test]
     fn records_of_partitions_without_a_leader_are_not_counted_as_none() {
         let mut topic = topic();
-        assert_eq!(told_records_short(&topic), "39,252+");
+        assert_eq!(record_count_cell(&topic), "39,252+");
         topic.partitions = vec![PartitionDescription { high_watermark: Offset(10), ..partition(0, None) }];
-        assert_eq!(told_records(&topic), "unknown number of records");
+        assert_eq!(record_count(&topic), "unknown number of records");
     }
 
     /// Without a quorum the metadata still name a dead broker as leader.
@@ -724,17 +724,17 @@ pub(crate) mod tests {
         let silent = PartitionDescription { error, ..partition(0, Some(1)) };
         assert_eq!(row(&silent, Palette::PLAIN)[6..9], ["-"; 3]);
         let topic = TopicDescription { partitions: vec![silent], ..topic() };
-        assert_eq!(told_records(&topic), "unknown number of records");
+        assert_eq!(record_count(&topic), "unknown number of records");
     }
 
     #[test]
-    fn what_is_compacted_has_at_most_so_many_records() {
+    fn compacted_record_count_is_an_upper_bound() {
         let with = |policy: &str| {
             let mut topic = topic();
             topic.partitions[1].leader = Some(BrokerId(2));
             topic.overrides = BTreeMap::from([(CLEANUP.to_owned(), policy.to_owned())]);
             topic.config.insert(CLEANUP.to_owned(), policy.to_owned());
-            (headline(&topic, Palette::PLAIN), told_records(&topic))
+            (headline(&topic, Palette::PLAIN), record_count(&topic))
         };
         let (compacted, records) = with("compact");
         assert!(compacted.ends_with("   sync always   compacted"), "{compacted}");
@@ -745,7 +745,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_replica_out_of_sync_is_named_with_what_it_lacks() {
+    fn out_of_sync_replica_is_shown_with_its_lag() {
         let log = |broker: u32, end: u64| ReplicaLog {
             broker: BrokerId(broker),
             log_start: Offset(10),
@@ -774,7 +774,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn settings_tell_what_was_set_from_defaults() {
+    fn settings_table_marks_overrides() {
         let shown = settings(&topic(), Palette::PLAIN);
         assert!(shown.contains(" segment.ms                      604800000\n"), "{shown}");
         assert!(
@@ -792,7 +792,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn json_has_every_number_bare() {
+    fn json_numbers_are_unformatted() {
         let json = serde_json::to_value(TopicJson::from(&topic())).expect("it serialises");
         assert_eq!(json["id"], "07".repeat(16));
         assert_eq!(json["partitions"][0]["high_watermark"], 39_262);

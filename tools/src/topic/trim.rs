@@ -10,7 +10,7 @@ use quire_command::flags::{JsonArg, PartitionRange};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use serde::Serialize;
 
-use crate::position::{PositionArg, refuse_time_in_digits};
+use crate::position::{PositionArg, reject_time_as_offset};
 use crate::question;
 
 /// What to delete of a topic.
@@ -112,7 +112,7 @@ async fn wanted(client: &Client, args: &TrimArgs) -> Result<Vec<PartitionOffset>
     };
     let at = partitions.into_iter().map(|partition| (partition, position));
     let mut found = client.admin().list_offsets(&args.topic, at).await.map_err(about)?;
-    refuse_time_in_digits(args.before.0, |asked| found.iter().any(|at| at.high_watermark >= asked))?;
+    reject_time_as_offset(args.before.0, |asked| found.iter().any(|at| at.high_watermark >= asked))?;
     if let Some(asked) = asked {
         for partition in &mut found {
             partition.offset =

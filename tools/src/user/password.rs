@@ -51,7 +51,7 @@ impl Source {
         if self.is_given() {
             return Ok(self.read()?.text);
         }
-        if !question::can_be_asked() {
+        if !question::is_interactive() {
             return Err(Failure::usage("a password is needed").hint("give --password-file FILE"));
         }
         ask("password: ").map_err(|error| Failure::failed(format!("no password was read: {error}")))
@@ -60,7 +60,7 @@ impl Source {
     pub(super) fn read(&self) -> Result<Password, Failure> {
         let given = match &self.password_file {
             Some(path) => read_file(path).map_err(|error| Failure::file(path, &error))?,
-            None if question::can_be_asked() => match ask_twice()? {
+            None if question::is_interactive() => match ask_twice()? {
                 typed if typed.is_empty() => return generate(),
                 typed => typed,
             },

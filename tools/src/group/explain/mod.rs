@@ -22,7 +22,7 @@ const NAMED_MAX: usize = 4;
 
 /// How serious a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Weight {
+pub enum Severity {
     /// Records were lost, or no records are processed.
     Stuck,
     /// Records are processed too slowly, or will not be soon.
@@ -31,13 +31,13 @@ pub enum Weight {
     Note,
 }
 
-impl Weight {
+impl Severity {
     /// The name in JSON.
     pub fn name(self) -> &'static str {
         match self {
-            Weight::Stuck => "stuck",
-            Weight::Slow => "slow",
-            Weight::Note => "note",
+            Severity::Stuck => "stuck",
+            Severity::Slow => "slow",
+            Severity::Note => "note",
         }
     }
 }
@@ -46,7 +46,7 @@ impl Weight {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// How serious it is.
-    pub weight: Weight,
+    pub weight: Severity,
     /// The problem.
     pub what: String,
     /// The suggested remedy.
@@ -55,7 +55,7 @@ pub struct Finding {
 
 /// A snapshot of a group.
 #[derive(Debug, Clone)]
-pub struct Look {
+pub struct Snapshot {
     /// The group.
     pub group: GroupDescription,
     /// Partitions that no member can read.
@@ -73,12 +73,12 @@ pub struct Look {
 }
 
 /// Returns all findings, worst first. `earlier` is a previous snapshot, used to measure rates.
-pub fn explain(earlier: &Look, now: &Look) -> Vec<Finding> {
+pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
     lost(now, &mut findings);
     beyond_end(now, &mut findings);
     rewound(now, &mut findings);
-    nobody(now, &mut findings);
+    empty_group(now, &mut findings);
     removed(now, &mut findings);
     unassigned(now, &mut findings);
     members(now, &mut findings);
@@ -89,11 +89,11 @@ pub fn explain(earlier: &Look, now: &Look) -> Vec<Finding> {
     findings
 }
 
-fn add(findings: &mut Vec<Finding>, weight: Weight, what: String, todo: impl Into<String>) {
+fn add(findings: &mut Vec<Finding>, weight: Severity, what: String, todo: impl Into<String>) {
     findings.push(Finding { weight, what, todo: todo.into() });
 }
 
-fn name(group: &Look) -> &str {
+fn name(group: &Snapshot) -> &str {
     &group.group.summary.name
 }
 
@@ -109,7 +109,7 @@ fn short(id: &str) -> String {
     drawn.unwrap_or(id).chars().take(8).collect()
 }
 
-fn who(member: &GroupMember) -> String {
+fn member_label(member: &GroupMember) -> String {
     format!("{} ({} at {})", member_name(member), member.client_name, member.host)
 }
 
@@ -137,14 +137,14 @@ fn of_member(partitions: &[MemberPartition]) -> String {
     listed(&named)
 }
 
-fn lost(now: &Look, findings: &mut Vec<Finding>) {
+fn lost(now: &Snapshot, findings: &mut Vec<Finding>) {
     for progress in &now.progress {
         let Ok(log) = &progress.log else { continue };
         if log.lost > 0 {
             let (topic, partition) = (&progress.topic, progress.id.partition);
             add(
                 findings,
-                Weight::Stuck,
+                Severity::Stuck,
                 format!(
                     "partition {partition} of {topic}: retention removed {} before the group had processed them",
                     counted(log.lost, "record")
@@ -162,13 +162,13 @@ pub fn is_beyond_end(progress: &GroupProgress) -> bool {
     progress.log.as_ref().is_ok_and(|log| progress.committed.is_some_and(|committed| committed > log.end))
 }
 
-fn beyond_end(now: &Look, findings: &mut Vec<Finding>) {
+fn beyond_end(now: &Snapshot, findings: &mut Vec<Finding>) {
     for progress in now.progress.iter().filter(|progress| is_beyond_end(progress)) {
         let (Some(committed), Ok(log)) = (progress.committed, &progress.log) else { continue };
         let (topic, partition) = (&progress.topic, progress.id.partition);
         add(
             findings,
-            Weight::Stuck,
+            Severity::Stuck,
             format!(
                 "partition {partition} of {topic}: the committed offset {} is beyond the end of the log, {}; it was copied from \
                  another cluster, or the log lost records",
@@ -185,13 +185,13 @@ fn beyond_end(now: &Look, findings: &mut Vec<Finding>) {
     }
 }
 
-fn rewound(now: &Look, findings: &mut Vec<Finding>) {
+fn rewound(now: &Snapshot, findings: &mut Vec<Finding>) {
     for RewoundOffset { topic, partition, from, to, ago } in
         now.rewound.iter().filter(|it| it.ago < REMOVED_FOR)
     {
         add(
             findings,
-            Weight::Note,
+            Severity::Note,
             format!(
                 "partition {partition} of {topic}: a member moved the committed offset back from {} to {}, {} ago",
                 thousands(from.0),
@@ -203,11 +203,11 @@ fn rewound(now: &Look, findings: &mut Vec<Finding>) {
     }
 }
 
-fn lag(now: &Look) -> u64 {
+fn lag(now: &Snapshot) -> u64 {
     now.progress.iter().filter_map(|progress| progress.log.as_ref().ok()).map(|log| log.lag).sum()
 }
 
-fn nobody(now: &Look, findings: &mut Vec<Finding>) {
+fn empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
     if now.group.summary.state != GroupState::Empty {
         return;
     }
@@ -216,19 +216,19 @@ fn nobody(now: &Look, findings: &mut Vec<Finding>) {
     let is_known = now.progress.iter().all(|progress| progress.log.is_ok() && !is_beyond_end(progress));
     let start = || format!("start its consumers, e.g. quire consume {topic} --group {}", quoted(name(now)));
     let (weight, waiting, todo) = match lag(now) {
-        _ if now.progress.is_empty() => (Weight::Stuck, "it has committed nothing".to_owned(), start()),
-        0 if is_known => (Weight::Note, "it has processed all records".to_owned(), continues(now)),
-        0 => (Weight::Stuck, "it is not known whether records wait".to_owned(), start()),
+        _ if now.progress.is_empty() => (Severity::Stuck, "it has committed nothing".to_owned(), start()),
+        0 if is_known => (Severity::Note, "it has processed all records".to_owned(), idle_advice(now)),
+        0 => (Severity::Stuck, "it is not known whether records wait".to_owned(), start()),
         lag => {
             let waiting = counted(lag, "waiting record");
-            (Weight::Stuck, format!("no member processes its {waiting}"), start())
+            (Severity::Stuck, format!("no member processes its {waiting}"), start())
         }
     };
     add(findings, weight, format!("the group has had no members{since}: {waiting}"), todo);
 }
 
 /// Returns the advice for an empty group without lag.
-fn continues(now: &Look) -> String {
+fn idle_advice(now: &Snapshot) -> String {
     let next = "nothing to do: a consumer that joins continues with the next record";
     match (now.offsets_retention, now.group.since) {
         (Some(kept), Some(since)) => {
@@ -240,7 +240,7 @@ fn continues(now: &Look) -> String {
 }
 
 /// Reports recently removed members that have not rejoined.
-fn removed(now: &Look, findings: &mut Vec<Finding>) {
+fn removed(now: &Snapshot, findings: &mut Vec<Finding>) {
     let is_back = |gone: &&RemovedMember| now.group.members.iter().any(|member| member.id == gone.id);
     for gone in now.removed.iter().filter(|gone| gone.ago < REMOVED_FOR && !is_back(gone)) {
         let why = match gone.kept_partitions {
@@ -254,11 +254,11 @@ fn removed(now: &Look, findings: &mut Vec<Finding>) {
                 "the other members have its partitions; if it should still run, see its log, and start it again"
             }
         };
-        add(findings, Weight::Note, format!("member {id} was removed {ago} ago: {why}"), todo);
+        add(findings, Severity::Note, format!("member {id} was removed {ago} ago: {why}"), todo);
     }
 }
 
-fn unassigned(now: &Look, findings: &mut Vec<Finding>) {
+fn unassigned(now: &Snapshot, findings: &mut Vec<Finding>) {
     let (partitions, members) = (&now.unassigned, now.group.members.len() as u64);
     if partitions.is_empty() {
         return;
@@ -267,7 +267,7 @@ fn unassigned(now: &Look, findings: &mut Vec<Finding>) {
         partitions.iter().map(|partition| partition.topic.as_str()).collect();
     add(
         findings,
-        Weight::Stuck,
+        Severity::Stuck,
         format!(
             "{} of {}: not assigned to a member, because the group's {} can read no more partitions of one broker",
             of_member(partitions),
@@ -278,7 +278,7 @@ fn unassigned(now: &Look, findings: &mut Vec<Finding>) {
     );
 }
 
-fn members(now: &Look, findings: &mut Vec<Finding>) {
+fn members(now: &Snapshot, findings: &mut Vec<Finding>) {
     let members = &now.group.members;
     for member in members {
         one_member(now, member, findings);
@@ -290,7 +290,7 @@ fn members(now: &Look, findings: &mut Vec<Finding>) {
         let since = now.group.since.map(|since| format!(" for {}", time::show_took(since)));
         add(
             findings,
-            Weight::Note,
+            Severity::Note,
             format!(
                 "partitions have been changing hands{} (generation {})",
                 since.unwrap_or_default(),
@@ -305,7 +305,7 @@ fn members(now: &Look, findings: &mut Vec<Finding>) {
         let names: Vec<_> = idle.iter().take(NAMED_MAX).map(|member| member_name(member)).collect();
         add(
             findings,
-            Weight::Note,
+            Severity::Note,
             format!(
                 "{} of {} have no partition ({})",
                 thousands(idle.len() as u64),
@@ -319,7 +319,7 @@ fn members(now: &Look, findings: &mut Vec<Finding>) {
         let topics = now.group.summary.topics.join(", ");
         add(
             findings,
-            Weight::Stuck,
+            Severity::Stuck,
             format!("no member has a partition; they subscribe to {topics}"),
             "check that the topics exist: quire topic list",
         );
@@ -327,28 +327,28 @@ fn members(now: &Look, findings: &mut Vec<Finding>) {
 }
 
 /// Explains why a classic group has no meaningful assignment, if that is so.
-fn without_assignment(now: &Look) -> Option<Finding> {
+fn without_assignment(now: &Snapshot) -> Option<Finding> {
     let group = Some(&now.group).filter(|group| group.protocol == "classic")?;
     let since = group.since.unwrap_or_default();
     match group.summary.state {
 GroupState::Reconciling => Some(Finding {
-weight: if since >= UNCOMMITTED_FROM { Weight::Slow } else { Weight::Note },
+weight: if since >= UNCOMMITTED_FROM { Severity::Slow } else { Severity::Note },
 what: format!("the group has been rebalancing for {}: all members must join again", time::show_took(since)),
 todo: "a member joins at its next poll, or is removed after its max.poll.interval.ms: check which one is busy".into(), }),
 GroupState::Stable if group.summary.topics.is_empty() => Some(Finding {
-weight: Weight::Note,
+weight: Severity::Note,
 what: "its members are not consumers, or subscribe to no topic".into(),
 todo: "nothing to do if they share other work, as Kafka Connect's workers do".into(), }),
 _ => None, }
 }
 
-fn one_member(now: &Look, member: &GroupMember, findings: &mut Vec<Finding>) {
+fn one_member(now: &Snapshot, member: &GroupMember, findings: &mut Vec<Finding>) {
     if member.is_away {
         let left = member.session_timeout.saturating_sub(member.silent_for.unwrap_or_default());
         add(
             findings,
-            Weight::Slow,
-            format!("static member {} left for a while and keeps its partitions", who(member)),
+            Severity::Slow,
+            format!("static member {} left for a while and keeps its partitions", member_label(member)),
             format!("start it again, or wait {}: then others take over", time::show_took(left)),
         );
         return;
@@ -371,8 +371,12 @@ fn one_member(now: &Look, member: &GroupMember, findings: &mut Vec<Finding>) {
         };
         add(
             findings,
-            Weight::Stuck,
-            format!("member {} has sent no heartbeat for {}{unread}", who(member), time::show_took(silent)),
+            Severity::Stuck,
+            format!(
+                "member {} has sent no heartbeat for {}{unread}",
+                member_label(member),
+                time::show_took(silent)
+            ),
             format!("check whether it still runs; in {left} the group removes it, and {next}"),
         );
     }
@@ -381,10 +385,10 @@ fn one_member(now: &Look, member: &GroupMember, findings: &mut Vec<Finding>) {
         let left = member.rebalance_timeout.saturating_sub(since);
         add(
             findings,
-            if since >= UNCOMMITTED_FROM { Weight::Stuck } else { Weight::Note },
+            if since >= UNCOMMITTED_FROM { Severity::Stuck } else { Severity::Note },
             format!(
                 "member {} was asked {} ago to give up {}, and has not",
-                who(member),
+                member_label(member),
                 time::show_took(since),
                 of_member(&member.revoking)
             ),
@@ -399,19 +403,23 @@ fn one_member(now: &Look, member: &GroupMember, findings: &mut Vec<Finding>) {
         let owner: String = owner.chars().take(8).collect();
         add(
             findings,
-            Weight::Note,
-            format!("member {} waits for {}, which {owner} still has", who(member), of_member(&partitions)),
+            Severity::Note,
+            format!(
+                "member {} waits for {}, which {owner} still has",
+                member_label(member),
+                of_member(&partitions)
+            ),
             "see the entry of that member",
         );
     }
 }
 
-fn partitions(now: &Look, findings: &mut Vec<Finding>) {
+fn partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     for progress in &now.progress {
         if let Err(error) = &progress.log {
             add(
                 findings,
-                Weight::Stuck,
+                Severity::Stuck,
                 format!("partition {} of {}: {error}", progress.id.partition, progress.topic),
                 format!("quire topic describe {}; quire cluster status", progress.topic),
             );
@@ -442,11 +450,11 @@ fn partitions(now: &Look, findings: &mut Vec<Finding>) {
         };
         add(
             findings,
-            Weight::Slow,
+            Severity::Slow,
             format!(
                 "{}: member {} {since}, and {} wait",
                 listed(&named),
-                who(member),
+                member_label(member),
                 counted(records, "record")
             ),
             match is_silent(member) {
@@ -462,7 +470,7 @@ fn is_silent(member: &GroupMember) -> bool {
     member.is_away || member.silent_for.is_some_and(|silent| silent >= SILENT_FROM)
 }
 
-fn uncommitted_for(progress: &GroupProgress, now: &Look) -> Duration {
+fn uncommitted_for(progress: &GroupProgress, now: &Snapshot) -> Duration {
     match progress.committed_at {
         Some(at) => Duration::from_millis(now.at.0.saturating_sub(at.0).max(0) as u64),
         None => Duration::MAX,
@@ -470,7 +478,7 @@ fn uncommitted_for(progress: &GroupProgress, now: &Look) -> Duration {
 }
 
 /// Compares the produce rate with the commit rate between the two snapshots.
-fn pace(earlier: &Look, now: &Look, findings: &mut Vec<Finding>) {
+fn pace(earlier: &Snapshot, now: &Snapshot, findings: &mut Vec<Finding>) {
     let seconds = now.at.0.saturating_sub(earlier.at.0).max(1) as f64 / 1000.0;
     let (mut came, mut done, mut behind) = (0, 0, Vec::new());
     for progress in &now.progress {
@@ -493,7 +501,7 @@ fn pace(earlier: &Look, now: &Look, findings: &mut Vec<Finding>) {
     let rate = |count: u64| thousands((count as f64 / seconds).round() as u64);
     add(
         findings,
-        Weight::Slow,
+        Severity::Slow,
         format!(
             "{}: {} records/s come in and {}/s are processed: the group falls behind",
             listed(&behind),
@@ -504,7 +512,7 @@ fn pace(earlier: &Look, now: &Look, findings: &mut Vec<Finding>) {
     );
 }
 
-fn retention(now: &Look, findings: &mut Vec<Finding>) {
+fn retention(now: &Snapshot, findings: &mut Vec<Finding>) {
     let soon = now.progress.iter().filter_map(|progress| {
         let left = progress.log.as_ref().ok().filter(|log| log.lost == 0)?.retention_in?;
         (left < RETENTION_SOON).then_some((left, progress))
@@ -512,7 +520,7 @@ fn retention(now: &Look, findings: &mut Vec<Finding>) {
     let Some((left, progress)) = soon.min_by_key(|(left, _)| *left) else { return };
     add(
         findings,
-        Weight::Slow,
+        Severity::Slow,
         format!(
             "partition {} of {}: in {} retention removes records that the group has not processed",
             progress.id.partition,

@@ -48,7 +48,7 @@ fn progress(partition: u32, end: u64, committed: u64, seconds: i64, member: Opti
     }
 }
 
-fn look(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Look {
+fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snapshot {
     let state = if members.is_empty() { GroupState::Empty } else { GroupState::Stable };
     let summary = GroupSummary {
         name: "billing".into(),
@@ -67,7 +67,7 @@ fn look(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Look {
         since: Some(Duration::from_secs(190)),
     };
     let (unassigned, removed) = (Vec::new(), Vec::new());
-    Look {
+    Snapshot {
         group,
         unassigned,
         offsets_retention: None,
@@ -78,48 +78,48 @@ fn look(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Look {
     }
 }
 
-fn told(look: &Look) -> Vec<String> {
-    explain(look, look).into_iter().map(|finding| finding.what).collect()
+fn problems(snapshot: &Snapshot) -> Vec<String> {
+    explain(snapshot, snapshot).into_iter().map(|finding| finding.what).collect()
 }
 
 #[test]
-fn a_group_that_keeps_up_has_nothing_to_be_explained() {
-    let look = look(
+fn healthy_group_has_no_findings() {
+    let snapshot = snapshot(
         vec![member("a", &[0, 1])],
         vec![progress(0, 100, 100, 400, Some(0)), progress(1, 100, 90, 1, Some(0))],
     );
-    assert_eq!(told(&look), [""; 0]);
+    assert_eq!(problems(&snapshot), [""; 0]);
 }
 
 #[test]
-fn partitions_that_nobody_can_read_are_named() {
-    let mut look = look(vec![member("a", &[0])], vec![progress(0, 100, 100, 400, Some(0))]);
-    look.unassigned = member("b", &[1, 2]).assigned;
+fn unassigned_partitions_are_reported() {
+    let mut snapshot = snapshot(vec![member("a", &[0])], vec![progress(0, 100, 100, 400, Some(0))]);
+    snapshot.unassigned = member("b", &[1, 2]).assigned;
     let what = "partitions 1, 2 of flights: not assigned to a member, because the group's 1 member can read no more partitions of one broker";
-    assert_eq!(told(&look), [what]);
+    assert_eq!(problems(&snapshot), [what]);
 }
 
 #[test]
-fn a_group_without_members_is_said_to_be_one_with_what_waits() {
-    let look = look(vec![], vec![progress(0, 100, 60, 9, None), progress(1, 10, 10, 9, None)]);
+fn empty_group_is_reported_with_its_lag() {
+    let snapshot = snapshot(vec![], vec![progress(0, 100, 60, 9, None), progress(1, 10, 10, 9, None)]);
     assert_eq!(
-        told(&look),
+        problems(&snapshot),
         ["the group has had no members for 3 m 10 s: no member processes its 40 waiting records"]
     );
     assert_eq!(
-        explain(&look, &look)[0].todo,
+        explain(&snapshot, &snapshot)[0].todo,
         "start its consumers, e.g. quire consume flights --group billing"
     );
 }
 
 #[test]
 fn a_group_without_members_that_has_processed_everything_is_not_stuck() {
-    let look = look(vec![], vec![progress(0, 100, 100, 9, None)]);
-    let findings = explain(&look, &look);
+    let snapshot = snapshot(vec![], vec![progress(0, 100, 100, 9, None)]);
+    let findings = explain(&snapshot, &snapshot);
     assert_eq!(findings[0].what, "the group has had no members for 3 m 10 s: it has processed all records");
-    assert_eq!((findings.len(), findings[0].weight), (1, Weight::Note));
+    assert_eq!((findings.len(), findings[0].weight), (1, Severity::Note));
     assert_eq!(findings[0].todo, "nothing to do: a consumer that joins continues with the next record");
-    let limited = Look { offsets_retention: Some(Duration::from_secs(250)), ..look };
+    let limited = Snapshot { offsets_retention: Some(Duration::from_secs(250)), ..snapshot };
     let todo = &explain(&limited, &limited)[0].todo;
     assert!(
         todo.ends_with("unless none joins within 1 m 0 s: then the group's offsets are deleted"),
@@ -128,12 +128,12 @@ fn a_group_without_members_that_has_processed_everything_is_not_stuck() {
 }
 
 #[test]
-fn a_silent_member_is_named_with_the_time_that_it_has_left() {
+fn silent_member_is_reported_with_remaining_session() {
     let mut silent = member("worker-b", &[1]);
     silent.silent_for = Some(Duration::from_secs(40));
-    let look = look(vec![member("a", &[0]), silent], vec![]);
-    let findings = explain(&look, &look);
-    assert_eq!(findings[0].weight, Weight::Stuck);
+    let snapshot = snapshot(vec![member("a", &[0]), silent], vec![]);
+    let findings = explain(&snapshot, &snapshot);
+    assert_eq!(findings[0].weight, Severity::Stuck);
     assert_eq!(
         findings[0].what,
         "member worker-b (billing/1.0 at 10.0.0.11) has sent no heartbeat for 40.0 s, and no member reads its partition 1"
@@ -143,11 +143,11 @@ fn a_silent_member_is_named_with_the_time_that_it_has_left() {
 }
 
 #[test]
-fn nobody_takes_over_from_the_only_member() {
+fn silent_sole_member_needs_a_replacement() {
     let mut silent = member("worker-b", &[1]);
     silent.silent_for = Some(Duration::from_secs(40));
-    let look = look(vec![silent], vec![]);
-    let todo = &explain(&look, &look)[0].todo;
+    let snapshot = snapshot(vec![silent], vec![]);
+    let todo = &explain(&snapshot, &snapshot)[0].todo;
     assert!(todo.ends_with("wait for a new one: quire consume flights --group billing"), "{todo}");
 }
 
@@ -158,19 +158,19 @@ fn a_member_that_was_removed_is_named_until_it_is_back() {
         ago: Duration::from_secs(seconds),
         kept_partitions: false,
     };
-    let mut look = look(vec![member("a", &[0])], vec![]);
-    look.removed = vec![gone("long-ago", 4000), gone("a-0123456789", 20), gone("killed-0123", 12)];
+    let mut snapshot = snapshot(vec![member("a", &[0])], vec![]);
+    snapshot.removed = vec![gone("long-ago", 4000), gone("a-0123456789", 20), gone("killed-0123", 12)];
     assert_eq!(
-        told(&look),
+        problems(&snapshot),
         ["member killed-0 was removed 12.0 s ago: it sent no heartbeat for its whole session"]
     );
 }
 
 #[test]
-fn a_member_that_commits_nothing_is_told_with_what_it_holds_up() {
+fn member_without_commits_is_reported_with_its_lag() {
     let held = vec![progress(3, 20_000, 2000, 41, Some(0)), progress(4, 10, 10, 41, Some(0))];
     assert_eq!(
-        told(&look(vec![member("a", &[3, 4])], held)),
+        problems(&snapshot(vec![member("a", &[3, 4])], held)),
         [
             "partition 3: member a (billing/1.0 at 10.0.0.11) has committed nothing for 41.0 s, and 18,000 records wait"
         ]
@@ -178,7 +178,7 @@ fn a_member_that_commits_nothing_is_told_with_what_it_holds_up() {
     let mut never = progress(3, 20, 0, 0, Some(0));
     (never.committed, never.committed_at) = (None, None);
     assert_eq!(
-        told(&look(vec![member("a", &[3])], vec![never])),
+        problems(&snapshot(vec![member("a", &[3])], vec![never])),
         [
             "partition 3: member a (billing/1.0 at 10.0.0.11) has not committed anything yet, and 20 records wait"
         ]
@@ -186,13 +186,13 @@ fn a_member_that_commits_nothing_is_told_with_what_it_holds_up() {
 }
 
 #[test]
-fn nothing_is_to_be_looked_for_in_a_member_that_is_silent() {
+fn silent_member_is_not_called_stuck_on_a_record() {
     let todo = |silent_for: u64| {
         let mut member = member("a", &[3]);
         member.silent_for = Some(Duration::from_secs(silent_for));
         let findings = explain(
-            &look(vec![member.clone()], vec![progress(3, 20, 10, 41, Some(0))]),
-            &look(vec![member], vec![progress(3, 20, 10, 41, Some(0))]),
+            &snapshot(vec![member.clone()], vec![progress(3, 20, 10, 41, Some(0))]),
+            &snapshot(vec![member], vec![progress(3, 20, 10, 41, Some(0))]),
         );
         findings.last().map(|finding| finding.todo.clone())
     };
@@ -202,11 +202,11 @@ fn nothing_is_to_be_looked_for_in_a_member_that_is_silent() {
 
 /// A quiet topic must not look behind each time a record arrives.
 #[test]
-fn a_record_that_has_just_come_is_nothing_to_be_explained() {
+fn fresh_record_is_not_reported_as_lag() {
     let of_age = |seconds| {
         let mut progress = progress(3, 11, 10, 600, Some(0));
         progress.log.as_mut().expect("known").behind = Some(Duration::from_secs(seconds));
-        told(&look(vec![member("a", &[3])], vec![progress]))
+        problems(&snapshot(vec![member("a", &[3])], vec![progress]))
     };
     assert_eq!(of_age(1), [""; 0]);
     assert_eq!(of_age(30).len(), 1);
@@ -217,93 +217,99 @@ fn lag_behind_a_partition_without_a_leader_is_unknown_and_not_zero() {
     let mut offline = progress(5, 10, 5, 1, None);
     offline.log =
         Err(Error::NoLeader { topic: "flights".into(), partition: PartitionIndex(5), leader: None });
-    let lag = |look: &Look| crate::group::total_lag(look, &Default::default());
-    let mut alone = look(Vec::new(), vec![offline.clone()]);
+    let lag = |snapshot: &Snapshot| crate::group::total_lag(snapshot, &Default::default());
+    let mut alone = snapshot(Vec::new(), vec![offline.clone()]);
     alone.group.summary.state = GroupState::Empty;
     assert_eq!(lag(&alone), "lag unknown: no answer for 1 partition");
-    assert!(told(&alone).iter().any(|what| what.ends_with("it is not known whether records wait")));
-    let beside = look(Vec::new(), vec![offline, progress(6, 10, 5, 1, None)]);
+    assert!(problems(&alone).iter().any(|what| what.ends_with("it is not known whether records wait")));
+    let beside = snapshot(Vec::new(), vec![offline, progress(6, 10, 5, 1, None)]);
     assert!(lag(&beside).starts_with("lag at least "), "{}", lag(&beside));
 }
 
 #[test]
-fn a_partition_without_a_leader_is_told() {
+fn leaderless_partition_is_reported() {
     let mut progress = progress(5, 10, 5, 1, Some(0));
     let error = Error::NoLeader { topic: "flights".into(), partition: PartitionIndex(5), leader: None };
     progress.log = Err(error);
     assert_eq!(
-        told(&look(vec![member("a", &[5])], vec![progress])),
+        problems(&snapshot(vec![member("a", &[5])], vec![progress])),
         ["partition 5 of flights: partition 5 of \"flights\" has no reachable leader"]
     );
 }
 
 #[test]
-fn who_holds_up_a_rebalance_is_told_and_who_waits_for_it() {
+fn slow_revocation_reports_owner_and_waiter() {
     let mut slow = member("a", &[0, 1]);
     slow.revoking = vec![MemberPartition { topic: "flights".into(), id: id(1) }];
     slow.revoking_for = Some(Duration::from_secs(12));
     let mut waiting = member("b", &[]);
     waiting.target = slow.revoking.clone();
     waiting.awaited = vec![(slow.revoking[0].clone(), "a-012345".into())];
-    let mut look = look(vec![slow, waiting], vec![]);
-    look.group.summary.state = GroupState::Reconciling;
-    let told = told(&look);
+    let mut snapshot = snapshot(vec![slow, waiting], vec![]);
+    snapshot.group.summary.state = GroupState::Reconciling;
+    let problems = problems(&snapshot);
     assert!(
-        told[0].contains("a (billing/1.0 at 10.0.0.11) was asked 12.0 s ago to give up partition 1"),
-        "{told:?}"
+        problems[0].contains("a (billing/1.0 at 10.0.0.11) was asked 12.0 s ago to give up partition 1"),
+        "{problems:?}"
     );
     assert!(
-        told.iter().any(|what| what.contains("waits for partition 1, which a-012345 still has")),
-        "{told:?}"
+        problems.iter().any(|what| what.contains("waits for partition 1, which a-012345 still has")),
+        "{problems:?}"
     );
-    assert!(told.iter().any(|what| what.contains("changing hands for 3 m 10 s (generation 7)")), "{told:?}");
+    assert!(
+        problems.iter().any(|what| what.contains("changing hands for 3 m 10 s (generation 7)")),
+        "{problems:?}"
+    );
 }
 
 #[test]
-fn a_group_that_falls_behind_is_told_with_both_rates() {
-    let earlier = look(vec![member("a", &[0])], vec![progress(0, 10_000, 1000, 1, Some(0))]);
-    let mut now = look(vec![member("a", &[0])], vec![progress(0, 14_000, 2000, 1, Some(0))]);
+fn growing_lag_is_reported_with_both_rates() {
+    let earlier = snapshot(vec![member("a", &[0])], vec![progress(0, 10_000, 1000, 1, Some(0))]);
+    let mut now = snapshot(vec![member("a", &[0])], vec![progress(0, 14_000, 2000, 1, Some(0))]);
     now.at = Timestamp(earlier.at.0 + 2000);
     now.progress[0].committed_at = Some(now.at);
-    let told: Vec<_> = explain(&earlier, &now).into_iter().map(|finding| finding.what).collect();
+    let problems: Vec<_> = explain(&earlier, &now).into_iter().map(|finding| finding.what).collect();
     assert_eq!(
-        told,
+        problems,
         ["partition 0: 2,000 records/s come in and 500/s are processed: the group falls behind"]
     );
 }
 
 #[test]
-fn what_retention_took_or_will_take_is_told() {
+fn past_and_imminent_retention_loss_is_reported() {
     let mut gone = progress(0, 100, 50, 1, Some(0));
     let mut soon = progress(1, 100, 50, 1, Some(0));
     if let (Ok(gone), Ok(soon)) = (&mut gone.log, &mut soon.log) {
         gone.lost = 10;
         soon.retention_in = Some(Duration::from_secs(600));
     }
-    let told = told(&look(vec![member("a", &[0, 1])], vec![gone, soon]));
+    let problems = problems(&snapshot(vec![member("a", &[0, 1])], vec![gone, soon]));
     assert_eq!(
-        told[0],
+        problems[0],
         "partition 0 of flights: retention removed 10 records before the group had processed them"
     );
-    assert!(told[1].starts_with("partition 1 of flights: in 10 m 0 s retention removes records"), "{told:?}");
+    assert!(
+        problems[1].starts_with("partition 1 of flights: in 10 m 0 s retention removes records"),
+        "{problems:?}"
+    );
 }
 
 #[test]
-fn more_members_than_partitions_is_told() {
-    let told = told(&look(vec![member("a", &[0]), member("b", &[])], vec![]));
-    assert_eq!(told, ["1 of 2 members have no partition (b)"]);
+fn idle_members_are_reported() {
+    let problems = problems(&snapshot(vec![member("a", &[0]), member("b", &[])], vec![]));
+    assert_eq!(problems, ["1 of 2 members have no partition (b)"]);
 }
 
 #[test]
 fn an_offset_beyond_the_end_is_reported_before_and_after_a_member_goes_back() {
     let beyond = GroupProgress { committed: Some(Offset(100)), ..progress(0, 2, 2, 9, None) };
-    let before = told(&look(vec![], vec![beyond]));
+    let before = problems(&snapshot(vec![], vec![beyond]));
     assert!(before[0].contains("the committed offset 100 is beyond the end of the log, 2;"), "{before:?}");
     assert!(before[1].ends_with("it is not known whether records wait"), "{before:?}");
-    let mut after = look(vec![member("a", &[0])], vec![progress(0, 2, 2, 1, Some(0))]);
+    let mut after = snapshot(vec![member("a", &[0])], vec![progress(0, 2, 2, 1, Some(0))]);
     let (partition, ago) = (PartitionIndex(0), Duration::from_secs(190));
     after.rewound =
         vec![RewoundOffset { topic: "flights".into(), partition, from: Offset(100), to: Offset(0), ago }];
     let what = "partition 0 of flights: a member moved the committed offset back from 100 to 0, 3 m 10 s ago";
-    assert_eq!(told(&after), [what]);
+    assert_eq!(problems(&after), [what]);
 }

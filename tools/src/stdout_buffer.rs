@@ -11,9 +11,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 /// `PIPE_BUF`: the number of bytes that a writable pipe accepts without blocking.
-const PIECE_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
+const CHUNK_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
 /// The flush threshold. Unless records are large, a flush is then one atomic write.
-const ENOUGH_BYTES: usize = PIECE_BYTES / 2;
+const FLUSH_BYTES: usize = CHUNK_BYTES / 2;
 /// How long to wait for room to finish a partly written record after a stop signal.
 const REST_TIME_MAX: Duration = Duration::from_secs(1);
 /// The timeout of one blocking poll, so that its thread ends soon after cancellation.
@@ -21,11 +21,11 @@ const WAIT_TIME: Duration = Duration::from_millis(100);
 
 /// A buffer of records for standard output.
 #[derive(Debug, Default)]
-pub struct Outlet {
+pub struct StdoutBuffer {
     pending: Pending,
 }
 
-impl Outlet {
+impl StdoutBuffer {
     /// Marks the end of a record.
     pub fn end_record(&mut self) {
         self.pending.ends.push_back(self.pending.bytes.len());
@@ -38,7 +38,7 @@ impl Outlet {
 
     /// Returns whether the buffer should be drained.
     pub fn is_full(&self) -> bool {
-        self.pending.bytes.len() >= ENOUGH_BYTES
+        self.pending.bytes.len() >= FLUSH_BYTES
     }
 
     /// Returns whether a write to standard output would block.
@@ -48,7 +48,7 @@ impl Outlet {
 
     /// Writes the whole buffer, or returns `false` on a stop signal. A partly written record is finished
     /// first, unless the reader stalls.
-    pub async fn let_out(&mut self, stop: &mut StopSignals) -> io::Result<bool> {
+    pub async fn drain(&mut self, stop: &mut StopSignals) -> io::Result<bool> {
         while !self.pending.is_empty() {
             let is_stopped = tokio::select! {
                 () = room() => false,
@@ -56,17 +56,17 @@ impl Outlet {
             };
             if is_stopped {
                 while !self.pending.is_between_records() && timeout(REST_TIME_MAX, room()).await.is_ok() {
-                    self.write_piece()?;
+                    self.write_chunk()?;
                 }
                 return Ok(false);
             }
-            self.write_piece()?;
+            self.write_chunk()?;
         }
         Ok(true)
     }
 
-    fn write_piece(&mut self) -> io::Result<()> {
-        match rustix::io::write(io::stdout(), self.pending.piece()) {
+    fn write_chunk(&mut self) -> io::Result<()> {
+        match rustix::io::write(io::stdout(), self.pending.chunk()) {
             Ok(written) => self.pending.advance(written),
             Err(Errno::INTR | Errno::AGAIN) => {}
             Err(error) => return Err(error.into()),
@@ -75,13 +75,13 @@ impl Outlet {
     }
 }
 
-impl Write for Outlet {
+impl Write for StdoutBuffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.pending.bytes.extend_from_slice(bytes);
         Ok(bytes.len())
     }
 
-    /// Does nothing; use [`Outlet::let_out`].
+    /// Does nothing; use [`StdoutBuffer::drain`].
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -127,8 +127,8 @@ impl Pending {
     }
 
     /// Returns the next chunk: as many whole records as fit, or part of an oversized one.
-    fn piece(&self) -> &[u8] {
-        let most = self.done + PIECE_BYTES;
+    fn chunk(&self) -> &[u8] {
+        let most = self.done + CHUNK_BYTES;
         let whole = self.ends.iter().copied().take_while(|end| *end <= most).last();
         &self.bytes[self.done..whole.unwrap_or(most).min(self.bytes.len())]
     }
@@ -160,25 +160,25 @@ mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux's PIPE_BUF")]
-    fn a_piece_is_whole_records_as_long_as_they_fit() {
+    fn chunks_end_at_record_boundaries() {
         let mut pending = pending(&[1000, 3000, 90, 5, 2, 10_000, 7]);
         let mut pieces = Vec::new();
         while !pending.is_empty() {
-            pieces.push((pending.piece().len(), pending.is_between_records()));
-            pending.advance(pending.piece().len());
+            pieces.push((pending.chunk().len(), pending.is_between_records()));
+            pending.advance(pending.chunk().len());
         }
         assert_eq!(pieces, [(4095, true), (2, true), (4096, true), (4096, false), (1815, false)]);
         assert!(pending.is_between_records() && pending.ends.is_empty() && pending.bytes.is_empty());
     }
 
     #[test]
-    fn a_part_of_a_piece_may_be_taken() {
+    fn partial_write_is_tracked() {
         let mut pending = pending(&[10, 10]);
         pending.advance(4);
         assert!(!pending.is_between_records());
-        assert_eq!((pending.piece().len(), pending.ends.len()), (16, 2));
+        assert_eq!((pending.chunk().len(), pending.ends.len()), (16, 2));
         pending.advance(6);
         assert!(pending.is_between_records());
-        assert_eq!((pending.piece().len(), pending.ends.len()), (10, 1));
+        assert_eq!((pending.chunk().len(), pending.ends.len()), (10, 1));
     }
 }
