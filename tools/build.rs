@@ -1,11 +1,11 @@
-//! What `quire --version` says: with the commit that a release was built from, where that is known.
+//! Sets the text of `quire --version`, with the commit of a release build if it is known.
 
 use std::process::Command;
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     let version = std::env::var("CARGO_PKG_VERSION").unwrap_or_default();
-    // While developing, every commit would build the command line again.
+    // Debug builds omit the commit, or every commit would trigger a rebuild.
     let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
     let commit = packaged_commit().or_else(|| checkout_commit().filter(|_| is_release));
     let version = match commit {
@@ -18,15 +18,14 @@ fn main() {
     }
 }
 
-/// A package says which commit it was made from.
+/// Returns the commit that `cargo package` recorded.
 fn packaged_commit() -> Option<String> {
     let info = std::fs::read_to_string(".cargo_vcs_info.json").ok()?;
     let (_, hash) = info.split_once("\"sha1\": \"")?;
     hash.get(..10).map(str::to_owned)
 }
 
-/// The commit of the checkout that this file belongs to, and of no other repository that the sources lie in, as a copy among
-/// somebody's dependencies does.
+/// Returns the commit of Quire's own checkout, but not that of a repository that vendors the sources.
 fn checkout_commit() -> Option<String> {
     git(&["ls-files", "--error-unmatch", "build.rs"])?;
     git(&["rev-parse", "--show-prefix"]).filter(|place| place == "tools/")?;

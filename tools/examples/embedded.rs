@@ -1,6 +1,6 @@
 //! A broker and its client in one process: `cargo run --example embedded`
 //!
-//! Everything is as over the network: TLS, acknowledgements that are on disk, verified reads.
+//! As with a remote broker, TLS is on, acknowledged records are on disk, and reads are verified.
 
 use quire_broker::Broker;
 use quire_client::{Client, NewTopic, Position, Profile, Record};
@@ -11,7 +11,7 @@ async fn main() -> anyhow::Result<()> {
     let broker = Broker::builder().data_dir(data.path()).start().await?;
     println!("ready in {:?} on {}", broker.ready_in(), broker.address());
 
-    // The broker made an authority and a client certificate; with the address they are all a client needs.
+    // A client needs only the address and the certificates that the broker generated.
     let credentials = broker.credentials();
     let profile = Profile::new(format!("quire://{}", broker.address()))
         .authority_pem(credentials.authority_pem)

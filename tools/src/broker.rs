@@ -214,8 +214,8 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
         let absolute = std::path::absolute(&data).unwrap_or_else(|_| data.clone());
         output::note(&format!("new data directory created at {}", absolute.display()));
     }
-    let address =
-        advertised.map_or_else(|| embedded::from_here(broker.address()).to_string(), |at| at.to_string());
+    let address = advertised
+        .map_or_else(|| embedded::connect_address(broker.address()).to_string(), |at| at.to_string());
     let profile = LocalProfile::save(&broker, &data, &address);
     announce(args, &broker, &data, &address).await?;
     if let Some(kafka) = broker.kafka_address() {
@@ -288,7 +288,7 @@ impl LocalProfile {
     fn write(&self) {
         let others = self.written.iter().map(ToString::to_string);
         let profile = self.profile.clone().at(cluster::bootstrap_list(&self.address, others));
-        embedded::keep_profile(&profile, &self.file);
+        embedded::save_profile(&profile, &self.file);
     }
 
     /// Rewrites the file whenever the brokers' addresses change. Never returns.

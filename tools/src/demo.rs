@@ -40,7 +40,7 @@ pub struct DemoArgs {
 /// # Errors
 /// If a step fails, or the totals do not match the sample.
 pub async fn run(args: &DemoArgs) -> Result<Exit, Failure> {
-    let mut stop = StopSignals::listen_to_all()?;
+    let mut stop = StopSignals::listen_with_hangup()?;
     let folder = embedded::temporary_folder()?;
     let builder = Broker::builder().data_dir(folder.path()).listen(([127, 0, 0, 1], 0).into());
     let broker = embedded::start_temporary(builder).await?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::Args;
 use quire_broker::config::listen_address;
 use quire_command::admin::get;
-use quire_command::embedded::from_here;
+use quire_command::embedded::connect_address;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::output;
 
@@ -31,7 +31,7 @@ pub struct HealthArgs {
 /// # Errors
 /// If the broker is not ready or does not respond.
 pub async fn run(args: &HealthArgs) -> Result<Exit, Failure> {
-    let admin = from_here(args.admin);
+    let admin = connect_address(args.admin);
     match get(admin, "/readyz", RESPONSE_TIME_MAX).await {
         Ok(response) => check(admin, response.status().as_u16(), response.body())?,
         Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(not_a_broker(admin)),

@@ -1,4 +1,4 @@
-//! Acknowledged means on disk, watched from outside: the system calls of a real broker process under strace.
+//! Checks with strace that a real broker syncs a record before it acknowledges it.
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,8 +21,8 @@ fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("it is after 1970")
 }
 
-/// Reads lines such as `1234 1700000000.123456 fdatasync(7</data/0-0.log>) = 0 <0.000123>`. Calls that strace split
-/// into "unfinished" and "resumed" are joined by their thread.
+/// Parses lines such as `1234 1700000000.123456 fdatasync(7</data/0-0.log>) = 0 <0.000123>`. Joins
+/// "unfinished" and "resumed" calls by thread.
 fn parse(trace: &str, topics: &Path) -> Vec<Call> {
     let mut calls = Vec::new();
     let mut unfinished = std::collections::HashMap::new();
@@ -59,7 +59,7 @@ fn parse(trace: &str, topics: &Path) -> Vec<Call> {
     calls
 }
 
-/// The trace, once strace has written its last line; it ends a moment after the process it traced.
+/// Reads the trace once it is complete: strace exits shortly after the traced process.
 async fn finished_trace(path: &Path) -> Result<String> {
     for _ in 0..500 {
         let trace = std::fs::read_to_string(path)?;
@@ -73,13 +73,13 @@ async fn finished_trace(path: &Path) -> Result<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs strace"]
-async fn no_acknowledgement_arrives_before_fdatasync_covered_the_batch() -> Result<()> {
+async fn ack_follows_fdatasync() -> Result<()> {
     require_strace()?;
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
     let trace = folder.path().join("trace");
     let trace_path = trace.to_str().context("a plain path")?;
-    // -D: the broker is our child and strace its, so that signals reach the broker.
+    // With -D the broker, not strace, is our direct child, so it receives our signals.
     let strace = [
         "strace",
         "-D",

@@ -1,4 +1,4 @@
-//! A cluster that is started from copies of its data directories: they were made one after the other while it served.
+//! Restoring a cluster from data directories that were copied one by one while it was serving.
 
 use std::fs;
 use std::io;
@@ -17,15 +17,14 @@ use tokio::time::{Instant, sleep};
 const PARTITIONS: u32 = 4;
 const BROKERS: u32 = 3;
 const GROUP: &str = "billing";
-/// Records of each partition that are acknowledged before the first directory is copied, and between two copies.
+/// Records acknowledged per partition before the first copy, and between two copies.
 const ACKNOWLEDGED: (u64, u64) = (2_000, 500);
-/// Records that the group reads and commits before.
+/// Records that the group commits before the backup.
 const COMMITTED: usize = 700;
-const TIME_MAX: Duration = Duration::from_secs(60);
-/// How often another process is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// As `cp -r` does it: a file that is gone when its turn comes is left out.
+/// Copies like `cp -r`, skipping files that disappear meanwhile.
 fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -43,7 +42,7 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The copies as brokers of their own, on other ports, which find each other by `network.moved_peers`.
+/// Starts brokers from the copies on new ports, connected by `network.moved_peers`.
 async fn restore(folder: &Path) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     for number in 1..=BROKERS {
@@ -71,7 +70,7 @@ async fn restore(folder: &Path) -> Result<Vec<Node>> {
     Ok(nodes)
 }
 
-/// `quire` on the machine of the first restored broker.
+/// Runs `quire` with `copies` as its home directory.
 fn quire(copies: &Path, args: &[&str]) -> Result<()> {
     let mut command = Command::new(quire_binary()?);
     command.args(args).env("HOME", copies).env("XDG_CONFIG_HOME", copies).env_remove("QUIRE_PROFILE");
@@ -80,11 +79,12 @@ fn quire(copies: &Path, args: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until every replica is in sync. Partitions lose their leaders when others report that they lack records, and get another.
-async fn whole(client: &Client, copies: &Path) -> Result<()> {
+/// Waits until every replica is in sync. Elects leaders for partitions that went offline because replicas
+/// reported missing records.
+async fn wait_in_sync(client: &Client, copies: &Path) -> Result<()> {
     let data = copies.join("broker-1");
     quire(copies, &["cluster", "profile", "--data", &data.to_string_lossy()])?;
-    let deadline = Instant::now() + TIME_MAX;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let status = client.admin().cluster_status().await;
         if let Ok(status) = &status
@@ -97,11 +97,11 @@ async fn whole(client: &Client, copies: &Path) -> Result<()> {
             }
         }
         ensure!(Instant::now() < deadline, "a replica is not in sync: {status:?}");
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Reads some records as the group and commits them; where it is then.
+/// Consumes and commits some records. Returns the committed offsets.
 async fn commit(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
     let mut member =
         client.consumer().group(GROUP).topics([TOPIC]).from(Position::Beginning).commit_manually().build()?;
@@ -114,14 +114,14 @@ async fn commit(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
 }
 
 async fn committed(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
-    let deadline = Instant::now() + TIME_MAX;
+    let deadline = Instant::now() + TIMEOUT;
     let group = loop {
         match client.admin().describe_group(GROUP).await {
             Ok(group) => break group,
-            // Its coordinator may still be reading its log.
+            // The coordinator may still be loading.
             Err(error) => ensure!(Instant::now() < deadline, "{error}"),
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     };
     let mut offsets: Vec<_> =
         group.offsets.iter().map(|offset| (offset.id.partition, offset.offset.0)).collect();
@@ -138,7 +138,7 @@ async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
         (folder.path().join("original"), folder.path().join("copies"));
     let mut cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, &original, BROKERS)).await?;
     let client = Client::connect_with(cluster.profile()?).await?;
-    // Small segments, so that files come and go while they are copied.
+    // Small segments, so that files are created and removed during the copy.
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "65536");
     client.admin().create_topic(topic).await?;
     let producers = Producers::start(&client, PARTITIONS);
@@ -159,7 +159,7 @@ async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
 
     let mut restored = restore(&copies).await?;
     let client = Client::connect_with(restored[0].profile()?).await?;
-    whole(&client, &copies).await?;
+    wait_in_sync(&client, &copies).await?;
     for ((partition, account), before) in (0..PARTITIONS).zip(&mut accounts).zip(&before) {
         account.acknowledged.truncate(*before as usize);
         load::check(partition, account, &load::read(&client, partition).await?)?;

@@ -1,4 +1,4 @@
-//! Years pass, by libfaketime: brokers, the administrator, a service and a copy of its profile go on without a person.
+//! Certificates of brokers and users renew automatically over years simulated with libfaketime.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 const DAY: i64 = 86_400;
 
-/// Brokers and clients with one clock.
+/// Brokers and clients that share a fake clock.
 struct World<'a> {
     cluster: Cluster,
     clock: FakeClock,
@@ -44,14 +44,14 @@ impl World<'_> {
         Ok(String::from_utf8(done.stdout)?)
     }
 
-    /// Everything is off until that day.
+    /// Kills all brokers and restarts them on `day`.
     async fn restart_on(&mut self, day: i64) -> Result<()> {
         self.cluster.nodes_mut().iter_mut().try_for_each(|node| node.kill())?;
         self.clock.set(day * DAY)?;
         Ok(self.cluster.heal().await?)
     }
 
-    /// Restarts one broker with a clock of its own, until it has renewed its certificate by that clock.
+    /// Runs one broker with its clock ahead until it has renewed its certificate.
     async fn start_one_ahead(&mut self, days: i64) -> Result<()> {
         let folder = tempfile::tempdir()?;
         let ahead = FakeClock::new(folder.path())?;
@@ -71,7 +71,7 @@ impl World<'_> {
         Ok(self.cluster.heal().await?)
     }
 
-    /// Uses each profile; gives the number of records.
+    /// Uses each profile. Returns the number of records in the topic.
     fn work(&self) -> Result<usize> {
         self.quire("./service.toml", "produce t one")?;
         self.quire("./copy.toml", "produce t two")?;
@@ -82,9 +82,9 @@ impl World<'_> {
         Ok(serde_json::from_str(&self.quire("./admin.toml", "cluster authority show --json")?)?)
     }
 
-    async fn until(&self, what: &str, is_so: impl Fn(&Value) -> bool) -> Result<()> {
+    async fn until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Result<()> {
         let began = Instant::now();
-        while !is_so(&self.authority()?) {
+        while !condition(&self.authority()?) {
             ensure!(began.elapsed() < Duration::from_secs(60), "{what}: {}", self.authority()?);
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
@@ -94,7 +94,7 @@ impl World<'_> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs libfaketime"]
-async fn a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority() -> Result<()> {
+async fn ca_rotates_across_400_day_outages() -> Result<()> {
     let home = tempfile::tempdir()?;
     let mut world = World::start(home.path(), 3).await?;
     let first = world.authority()?["name"].clone();
@@ -103,7 +103,7 @@ async fn a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority() -
     let first_files =
         ["authority.pem", "broker.pem", "broker.key"].map(|name| (tls.join(name), fs::read(tls.join(name))));
     for round in 1..=11 {
-        // As if this broker had been unable to store anything that it renewed.
+        // Simulates a broker that failed to store its renewed certificates.
         for (path, bytes) in first_files.iter().filter(|_| round == 9) {
             fs::write(path, bytes.as_ref().expect("it was read"))?;
         }
@@ -121,7 +121,7 @@ async fn a_cluster_that_is_off_for_400_days_at_a_time_outlives_its_authority() -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs libfaketime"]
-async fn a_standalone_broker_outlives_wrong_clocks_and_eleven_years_on_a_shelf() -> Result<()> {
+async fn standalone_survives_wrong_clocks_and_eleven_years_offline() -> Result<()> {
     let home = tempfile::tempdir()?;
     let mut world = World::start(home.path(), 1).await?;
     for day in [400, 0, 740] {

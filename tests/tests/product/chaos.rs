@@ -1,5 +1,5 @@
-//! Clusters of real processes on loopback are killed, paused, cut off, slowed down and restarted under load. Each test then
-//! checks everything that clients saw and replicas hold. `QUIRE_CHAOS=full` runs all rounds.
+//! Kills, pauses, partitions, slows and restarts real brokers under load, then checks the client history and
+//! the replicas. `QUIRE_CHAOS=full` runs all rounds.
 
 use std::time::Duration;
 
@@ -15,26 +15,26 @@ use tokio::time::{Instant, sleep};
 
 const MIB: u64 = 1024 * 1024;
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
-/// Longer than a broker's session, in which it is not missed.
-const BEYOND_THE_SESSION: Duration = Duration::from_millis(2500);
+/// Long enough for a broker's session to expire.
+const SESSION_EXPIRY: Duration = Duration::from_millis(2500);
 
 fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Cuts everything that one broker sends to the others, or lets it through again.
-fn set_outwards(trial: &Trial, broker: BrokerId, conditions: Conditions) {
+/// Sets the links from `broker` to the other brokers.
+fn set_outbound(trial: &Trial, broker: BrokerId, conditions: Conditions) {
     let others = BROKERS.into_iter().filter(|other| *other != broker);
     others.for_each(|other| trial.cluster.set_link(broker, other, conditions));
 }
 
-/// Cuts everything that the others send to one broker, or lets it through again.
-fn set_inwards(trial: &Trial, broker: BrokerId, conditions: Conditions) {
+/// Sets the links from the other brokers to `broker`.
+fn set_inbound(trial: &Trial, broker: BrokerId, conditions: Conditions) {
     let others = BROKERS.into_iter().filter(|other| *other != broker);
     others.for_each(|other| trial.cluster.set_link(other, broker, conditions));
 }
 
-/// kill -9 of random brokers, also of all at once, again and again.
+/// Repeatedly kills a random subset of the brokers, possibly all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn kill_random_brokers() -> Result<()> {
@@ -42,7 +42,7 @@ async fn kill_random_brokers() -> Result<()> {
     let (kills, mut killed, mut round) = (rounds(75, 300), 0, 0);
     let mut restarts = Vec::new();
     while killed < kills {
-        // One bit for each.
+        // One bit per broker.
         let drawn = 1 + trial.draw(7);
         let subset: Vec<BrokerId> =
             BROKERS.into_iter().filter(|broker| drawn & (1 << (broker.0 - 1)) != 0).collect();
@@ -56,7 +56,7 @@ async fn kill_random_brokers() -> Result<()> {
         for broker in &subset {
             trial.node(*broker)?.start()?;
         }
-        // Every other time the next kill comes whether they serve, and writes have resumed, or not.
+        // In every second round, the next kill does not wait for recovery.
         match round % 2 {
             0 => {
                 for broker in &subset {
@@ -79,7 +79,7 @@ async fn kill_random_brokers() -> Result<()> {
     Ok(())
 }
 
-/// How long writes stand still when a leader is killed and everything else is well.
+/// Measures how long writes stall when a leader is killed in a healthy cluster.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn failover_time_after_a_leader_is_killed() -> Result<()> {
@@ -100,8 +100,8 @@ async fn failover_time_after_a_leader_is_killed() -> Result<()> {
     Ok(())
 }
 
-/// The leader is out, a second broker loses power, the third stops, the first two come back: the second one has all
-/// that was acknowledged, and leads.
+/// Broker 1 pauses, broker 2 loses power, broker 3 pauses, then 1 and 2 return. Broker 2 must have every
+/// acknowledged record, and lead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and loop devices"]
 async fn power_loss_of_one() -> Result<()> {
@@ -113,10 +113,10 @@ async fn power_loss_of_one() -> Result<()> {
     })
     .await?;
     for _ in 0..rounds(2, 30) {
-        trial.fault("broker 1 stands still");
+        trial.fault("broker 1 is paused");
         trial.node(first)?.pause()?;
         trial.resumed().await?;
-        trial.fault("broker 2 loses power, broker 3 stands still; 1 and 2 come back");
+        trial.fault("broker 2 loses power, broker 3 is paused; 1 and 2 come back");
         disk.cut_power()?;
         trial.node(second)?.kill()?;
         disk.restore_power()?;
@@ -132,7 +132,7 @@ async fn power_loss_of_one() -> Result<()> {
     Ok(())
 }
 
-/// All lose power at one instant, and start again in a random order.
+/// All brokers lose power at once and restart in a random order.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and loop devices"]
 async fn power_loss_of_all() -> Result<()> {
@@ -174,8 +174,8 @@ async fn power_loss_of_all() -> Result<()> {
     Ok(())
 }
 
-/// Syncs of one broker fail while it leads. Nothing is acknowledged on them, others lead what failed, and it is fetched
-/// again; then the broker is killed, started, and loses power.
+/// A leader's syncs fail: the affected writes are not acknowledged, leadership moves, and the logs are
+/// refetched. Then the broker is killed, restarts, and loses power.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root, loop devices and strace"]
 async fn failed_syncs() -> Result<()> {
@@ -190,14 +190,14 @@ async fn failed_syncs() -> Result<()> {
     let mut failed = 0;
     for _ in 0..rounds(1, 10) {
         let leads = trial.partitions().await?.iter().filter(|found| found.leader == Some(failing)).count();
-        ensure!(leads > 0, "broker {failing} leads nothing: this shows nothing");
+        ensure!(leads > 0, "broker {failing} leads nothing: the test is vacuous");
         trial.fault("a sync of each of broker 2's threads fails");
         let process = trial.node(failing)?.process().context("it runs")?;
         let before = trial.logged("a write or sync failed");
         let syncs = FailingSyncs::of(process)?;
         let end = Instant::now() + Duration::from_secs(10);
         while trial.logged("a write or sync failed") == before {
-            ensure!(Instant::now() < end, "no sync failed: this shows nothing");
+            ensure!(Instant::now() < end, "no sync failed: the test is vacuous");
             sleep(ms(20)).await;
         }
         trial.resumed().await?;
@@ -224,11 +224,11 @@ async fn failed_syncs() -> Result<()> {
     Ok(())
 }
 
-/// The followers are gone until the leader alone is in sync; it refuses, and then it is killed.
+/// The ISR shrinks to the leader, which must reject writes. Then the leader is killed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn shrink_then_lose_the_leader() -> Result<()> {
-    // Brokers 1 and 2 hold nothing and, with 3, decide about the metadata.
+    // Brokers 1 and 2 hold no replicas. With broker 3 they form the metadata quorum.
     let [leader, one, other] = [BrokerId(3), BrokerId(4), BrokerId(5)];
     let mut trial = Trial::start("shrink, then lose the leader", 11, |setup, load| {
         setup.brokers = 5;
@@ -246,7 +246,7 @@ async fn shrink_then_lose_the_leader() -> Result<()> {
         .await?;
     trial.client.admin().elect_preferred_leaders(None).await?;
     for _ in 0..rounds(1, 10) {
-        trial.fault("the followers stand still");
+        trial.fault("the followers are paused");
         trial.node(one)?.pause()?;
         trial.node(other)?.pause()?;
         trial
@@ -264,7 +264,7 @@ async fn shrink_then_lose_the_leader() -> Result<()> {
         trial.node(leader)?.kill()?;
         trial.node(one)?.resume()?;
         trial.node(other)?.resume()?;
-        sleep(BEYOND_THE_SESSION).await;
+        sleep(SESSION_EXPIRY).await;
         trial.cluster.heal().await?;
         trial.resumed().await?;
         trial.whole().await?;
@@ -274,7 +274,7 @@ async fn shrink_then_lose_the_leader() -> Result<()> {
     Ok(())
 }
 
-/// Two replicas go, the last one writes on alone and dies; the two come back first, and do not lead.
+/// Two replicas die, the last accepts writes alone and dies. The two return first and must not lead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn the_last_replica_standing() -> Result<()> {
@@ -283,7 +283,7 @@ async fn the_last_replica_standing() -> Result<()> {
     let mut trial = Trial::start("last replica standing", 12, |setup, load| {
         setup.brokers = 5;
         load.partitions = 2;
-        // So that the last one acknowledges alone: what the two others lack then is acknowledged.
+        // Lets the last replica acknowledge records that the other two lack.
         load.in_sync_min = 1;
     })
     .await?;
@@ -306,11 +306,11 @@ async fn the_last_replica_standing() -> Result<()> {
         for broker in [first, second] {
             trial.node(broker)?.ready().await?;
         }
-        let end = Instant::now() + BEYOND_THE_SESSION;
+        let end = Instant::now() + SESSION_EXPIRY;
         while Instant::now() < end {
             let partitions = trial.partitions().await?;
             let led = partitions.iter().find(|found| found.leader.is_some_and(|leader| leader != last));
-            ensure!(led.is_none(), "who lacks acknowledged records leads: {led:?}");
+            ensure!(led.is_none(), "a replica that lacks acknowledged records leads: {led:?}");
             sleep(ms(50)).await;
         }
         trial
@@ -326,7 +326,7 @@ async fn the_last_replica_standing() -> Result<()> {
     Ok(())
 }
 
-/// A leader that stood still, or is not heard, believes that it leads.
+/// A paused or partitioned leader still acts as leader after it was replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn zombie_leader() -> Result<()> {
@@ -335,34 +335,34 @@ async fn zombie_leader() -> Result<()> {
         let leader = trial.leader(0).await?;
         trial.fault(&format!("SIGSTOP broker {leader}"));
         trial.node(leader)?.pause()?;
-        sleep(BEYOND_THE_SESSION).await;
+        sleep(SESSION_EXPIRY).await;
         trial.node(leader)?.resume()?;
         trial.resumed().await?;
         trial.whole().await?;
 
-        // What it says does not arrive, but it hears the others, and its clients.
+        // Only its outgoing packets to other brokers are dropped.
         let leader = trial.leader(0).await?;
-        trial.fault(&format!("broker {leader} is not heard by the others"));
-        set_outwards(&trial, leader, Conditions::CUT);
+        trial.fault(&format!("broker {leader} cannot send to the others"));
+        set_outbound(&trial, leader, Conditions::CUT);
         trial.moved_away(leader).await?;
         trial.resumed().await?;
-        set_outwards(&trial, leader, Conditions::default());
+        set_outbound(&trial, leader, Conditions::default());
         trial.whole().await?;
 
-        // It is heard, and hears nothing.
+        // Only its incoming packets from other brokers are dropped.
         let leader = trial.leader(0).await?;
-        trial.fault(&format!("broker {leader} does not hear the others"));
-        set_inwards(&trial, leader, Conditions::CUT);
+        trial.fault(&format!("broker {leader} cannot receive from the others"));
+        set_inbound(&trial, leader, Conditions::CUT);
         trial.moved_away(leader).await?;
         trial.resumed().await?;
-        set_inwards(&trial, leader, Conditions::default());
+        set_inbound(&trial, leader, Conditions::default());
         trial.whole().await?;
     }
     trial.finish().await?;
     Ok(())
 }
 
-/// Leaders change every 50 to 300 ms, of partitions that are written to and of one that is not.
+/// Leaders of busy and idle partitions change every 50 to 300 ms.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn failover_storm() -> Result<()> {
@@ -382,7 +382,7 @@ async fn failover_storm() -> Result<()> {
             let partition = PartitionIndex(trial.draw(partitions) as u32);
             let mut order = BROKERS;
             order.rotate_left(trial.draw(3) as usize);
-            // The same replicas, of which another is preferred.
+            // The same replicas with another preferred leader.
             let admin = trial.client.admin();
             admin.reassign(topic, partition, Some(&order)).await?;
             admin.elect_preferred_leaders(Some(topic)).await?;
@@ -399,20 +399,20 @@ async fn failover_storm() -> Result<()> {
     Ok(())
 }
 
-/// Shapes of partitions between three brokers.
+/// Minority, bridge, one-way and flapping network partitions between three brokers.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn partition_shapes() -> Result<()> {
+async fn network_partitions() -> Result<()> {
     let mut trial = Trial::start("partition shapes", 15, |setup, _| setup.peer_relays = Some(15)).await?;
     for round in 0..rounds(1, 10) {
         let alone = BROKERS[(round % 3) as usize];
         trial.fault(&format!("minority: broker {alone} and the others do not reach each other"));
-        set_outwards(&trial, alone, Conditions::CUT);
-        set_inwards(&trial, alone, Conditions::CUT);
+        set_outbound(&trial, alone, Conditions::CUT);
+        set_inbound(&trial, alone, Conditions::CUT);
         trial.moved_away(alone).await?;
         trial.resumed().await?;
-        set_outwards(&trial, alone, Conditions::default());
-        set_inwards(&trial, alone, Conditions::default());
+        set_outbound(&trial, alone, Conditions::default());
+        set_inbound(&trial, alone, Conditions::default());
         trial.whole().await?;
 
         let (one, other) = (BROKERS[((round + 1) % 3) as usize], BROKERS[((round + 2) % 3) as usize]);
@@ -420,14 +420,14 @@ async fn partition_shapes() -> Result<()> {
         trial.cluster.set_link(one, other, Conditions::CUT);
         trial.cluster.set_link(other, one, Conditions::CUT);
         trial.resumed().await?;
-        sleep(BEYOND_THE_SESSION).await;
+        sleep(SESSION_EXPIRY).await;
         trial.cluster.heal().await?;
         trial.whole().await?;
 
-        trial.fault(&format!("one way: broker {one} is not heard by {other}"));
+        trial.fault(&format!("one way: broker {one} cannot send to {other}"));
         trial.cluster.set_link(one, other, Conditions::CUT);
         trial.resumed().await?;
-        sleep(BEYOND_THE_SESSION).await;
+        sleep(SESSION_EXPIRY).await;
         trial.cluster.heal().await?;
         trial.whole().await?;
 
@@ -450,7 +450,7 @@ async fn partition_shapes() -> Result<()> {
     Ok(())
 }
 
-/// One broker's disk is full; it stays up, and goes on by itself.
+/// A broker with a full disk stays up and recovers automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and tmpfs mounts"]
 async fn disk_full_on_one_broker() -> Result<()> {
@@ -459,7 +459,7 @@ async fn disk_full_on_one_broker() -> Result<()> {
     let full = BROKERS[1];
     let mut trial = Trial::start("disk full on one broker", 17, |setup, load| {
         setup.data.insert(full, disk.path().join("broker"));
-        // What is allocated ahead is soon used up.
+        // Uses up the preallocated space quickly.
         load.rate = 800.0;
     })
     .await?;
@@ -479,8 +479,7 @@ async fn disk_full_on_one_broker() -> Result<()> {
     Ok(())
 }
 
-/// Every broker is stopped in order and started again, one after the other: no write is given up, and nothing has
-/// to be recovered.
+/// A graceful rolling restart fails no write and needs no log recovery.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn rolling_restart() -> Result<()> {
@@ -503,17 +502,17 @@ async fn rolling_restart() -> Result<()> {
 }
 
 /// A topic that the slow broker has no replica of.
-const ELSEWHERE: &str = "elsewhere";
+const UNAFFECTED: &str = "elsewhere";
 
-/// The 99th percentile of the time until a record of [`ELSEWHERE`] is acknowledged, one in flight, over 5 s.
-async fn acknowledged_within(trial: &Trial) -> Result<Duration> {
+/// Measures the p99 produce latency of [`UNAFFECTED`] over 5 s, with one record in flight.
+async fn produce_p99(trial: &Trial) -> Result<Duration> {
     let producer = trial.client.producer().build();
     let end = Instant::now() + Duration::from_secs(5);
     let mut times = Vec::new();
     while Instant::now() < end {
         let begun = Instant::now();
         let record = Record { value: Some("elsewhere".into()), ..Record::default() };
-        producer.send_to(ELSEWHERE, PartitionIndex(0), record).await?;
+        producer.send_to(UNAFFECTED, PartitionIndex(0), record).await?;
         times.push(begun.elapsed());
         sleep(ms(5)).await;
     }
@@ -522,8 +521,8 @@ async fn acknowledged_within(trial: &Trial) -> Result<Duration> {
     percentile(&times, 0.99).context("something was sent")
 }
 
-/// The longest time in which the broker of this admin address says that it lives, over 5 s.
-async fn slowest_answer(node: &Node) -> Result<Duration> {
+/// Measures the slowest response of a broker's metrics endpoint over 5 s.
+async fn slowest_response(node: &Node) -> Result<Duration> {
     let end = Instant::now() + Duration::from_secs(5);
     let mut slowest = Duration::ZERO;
     while Instant::now() < end {
@@ -535,7 +534,7 @@ async fn slowest_answer(node: &Node) -> Result<Duration> {
     Ok(slowest)
 }
 
-/// One broker's syncs take long; it leaves the in-sync replicas, and the others go on as before.
+/// A broker with slow syncs leaves the ISR and does not slow down the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs strace"]
 async fn slow_disk() -> Result<()> {
@@ -548,16 +547,16 @@ async fn slow_disk() -> Result<()> {
             found.iter().all(|found| found.leader.is_some_and(|leader| leader != slow))
         })
         .await?;
-    // What the slow broker has no replica of is not to notice.
-    let elsewhere = NewTopic::new(ELSEWHERE).partitions(1).replicas(2).config("min.insync.replicas", "2");
+    // A topic without a replica on the slow broker must be unaffected.
+    let elsewhere = NewTopic::new(UNAFFECTED).partitions(1).replicas(2).config("min.insync.replicas", "2");
     trial.client.admin().create_topic(elsewhere).await?;
-    trial.client.admin().reassign(ELSEWHERE, PartitionIndex(0), Some(&BROKERS[..2])).await?;
+    trial.client.admin().reassign(UNAFFECTED, PartitionIndex(0), Some(&BROKERS[..2])).await?;
     trial
-        .wait_for_topic(ELSEWHERE, "it is not where it should be", |found| {
+        .wait_for_topic(UNAFFECTED, "it is not where it should be", |found| {
             found.iter().all(|found| found.in_sync_replicas.len() == 2 && found.replicas == BROKERS[..2])
         })
         .await?;
-    let usual = acknowledged_within(&trial).await?;
+    let usual = produce_p99(&trial).await?;
     trial.fault("syncs of broker 3 take 7 s");
     trial.node(slow)?.terminate().await?;
     let inject = "inject=fdatasync:delay_exit=7s";
@@ -572,12 +571,12 @@ async fn slow_disk() -> Result<()> {
         .await?;
     trial.node(slow)?.ready().await?;
     trial.fault("the others go on");
-    // Its own threads go on too: whoever waits for its disk is no worker that serves.
+    // The slow broker must stay responsive: serving threads do not block on the disk.
     let (answer, now) = tokio::join!(
-        slowest_answer(
+        slowest_response(
             trial.cluster.nodes().iter().find(|node| node.id() == slow).context("it is one of three")?
         ),
-        acknowledged_within(&trial)
+        produce_p99(&trial)
     );
     let (answer, now) = (answer?, now?);
     let gap = trial.resumed().await?;

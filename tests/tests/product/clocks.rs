@@ -1,4 +1,4 @@
-//! Brokers whose wall clock is wrong, by libfaketime.
+//! Brokers with a wrong wall clock, set by libfaketime.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,28 +11,27 @@ use quire_tests::load::{self, Load, TOPIC};
 use quire_tests::process::{FakeClock, quire_binary, standalone};
 use tokio::time::{Instant, sleep, timeout};
 
-/// A topic that only the broker with the wrong clock has.
+/// A topic whose only replica is on the broker with the wrong clock.
 const LONE: &str = "lone";
-/// Another one, which keeps no more than a record.
+/// Like [`LONE`], with a `retention.bytes` of about one record.
 const SMALL: &str = "small";
 const PARTITIONS: u32 = 2;
-/// Records acknowledged at least, over all.
+/// Minimum number of acknowledged records across all partitions.
 const ACKNOWLEDGED_MIN: u64 = 5_000;
-/// How long something that has to happen may take.
-const TIME_MAX: Duration = Duration::from_secs(60);
-/// A broker looks every ten seconds at what is to be deleted.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Covers one retention check, which runs every ten seconds.
 const RETENTION_ROUND: Duration = Duration::from_secs(12);
 const WRONG: BrokerId = BrokerId(2);
 const TEN_DAYS_MS: i64 = 10 * 24 * 3600 * 1000;
 
-/// Asks again until it is so.
-async fn until(what: &str, mut is_so: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + TIME_MAX;
+/// Polls until the condition holds.
+async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        match is_so().await {
+        match condition().await {
             Ok(true) => return Ok(()),
             Ok(false) | Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
-            Ok(false) => bail!("{what}: not within {TIME_MAX:?}"),
+            Ok(false) => bail!("{what}: not within {TIMEOUT:?}"),
             Err(error) => return Err(error.context(what.to_owned())),
         }
     }
@@ -46,23 +45,23 @@ async fn leads(client: &Client) -> Result<usize> {
     Ok(partitions(client).await?.iter().filter(|found| found.leader == Some(WRONG)).count())
 }
 
-/// How far the cluster says that the clock is ahead (ms).
+/// Returns the clock skew that the cluster reports.
 async fn ahead_ms(client: &Client) -> Result<Option<i64>> {
     let report = client.admin().cluster_report().await?;
     ensure!(report.wrong_clocks.iter().all(|wrong| wrong.broker == WRONG), "{:?}", report.wrong_clocks);
     Ok(report.wrong_clocks.first().map(|wrong| wrong.ahead_ms))
 }
 
-/// Everything on the broker with the wrong clock, whose leader it is and stays.
+/// Returns the log start offset of [`LONE`].
 async fn lone_start(client: &Client) -> Result<Offset> {
     let described = client.admin().describe_topic(LONE).await?;
     Ok(described.partitions.first().context("it has a partition")?.log_start)
 }
 
-/// It deletes nothing for that, hands its leaderships over, and leads again once the clock is right.
+/// The broker deletes nothing by age, gives up leadership, and leads again once its clock is right.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs libfaketime"]
-async fn a_clock_ten_days_ahead_costs_no_record() -> Result<()> {
+async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let clock = FakeClock::new(folder.path())?;
     let mut setup = ClusterSetup::new(&quire_binary()?, folder.path(), 3);
@@ -99,22 +98,22 @@ async fn a_clock_ten_days_ahead_costs_no_record() -> Result<()> {
     let produce = |partition| tokio::spawn(load::produce(client.clone(), partition, Arc::clone(&load)));
     let producers: Vec<_> = (0..PARTITIONS).map(produce).collect();
     let producer = client.producer().build();
-    // Each in a segment of its own.
+    // Each record gets its own segment.
     let record = || Record { value: Some(vec![7; 60_000].into()), ..Record::default() };
     for _ in 0..3 {
         producer.send(LONE, record()).await?;
         producer.send(SMALL, record()).await?;
     }
-    timeout(TIME_MAX, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN / 2)).await??;
+    timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN / 2)).await??;
 
-    // It jumps while the broker leads.
+    // The clock jumps while the broker leads.
     clock.set(10 * 24 * 3600)?;
-    until("nobody sees that the clock is wrong", async || {
+    until("the wrong clock is not reported", async || {
         Ok(ahead_ms(&client).await?.is_some_and(|ahead| (ahead - TEN_DAYS_MS).abs() < 30_000))
     })
     .await?;
     until("it still leads", async || Ok(leads(&client).await? == 0)).await?;
-    // There is no event for what is not to happen.
+    // Sleeps, because there is no event for a deletion that does not happen.
     sleep(RETENTION_ROUND).await;
     ensure!(lone_start(&client).await? == Offset(0), "records were deleted for a wrong clock");
     let node = cluster.node(WRONG).context("it runs")?;
@@ -127,26 +126,26 @@ async fn a_clock_ten_days_ahead_costs_no_record() -> Result<()> {
         log.contains("wall clock differs from the other brokers' clocks"),
         "the log does not name the clock"
     );
-    // For their size records are deleted by any clock, and the log says which.
+    // Size-based retention ignores the clock, and logs what it deleted.
     let deletion = log.lines().find(|line| line.contains("records were deleted"));
     let deletion = deletion.context("nothing was deleted, or the log does not say so")?;
     for part in [&format!("partition={SMALL}-0"), "from=0", "to=", "size"] {
         ensure!(deletion.contains(part), "{part} is missing in: {deletion}");
     }
 
-    // It is wrong from the start.
+    // The broker starts with the wrong clock.
     let node = cluster.node(WRONG).context("it runs")?;
     node.kill()?;
     node.start()?;
     node.ready().await?;
     let count = *acknowledged.borrow_and_update();
-    timeout(TIME_MAX, acknowledged.wait_for(|now| *now >= count + ACKNOWLEDGED_MIN / 2)).await??;
+    timeout(TIMEOUT, acknowledged.wait_for(|now| *now >= count + ACKNOWLEDGED_MIN / 2)).await??;
     sleep(RETENTION_ROUND).await;
     ensure!(lone_start(&client).await? == Offset(0), "records were deleted for a clock wrong from the start");
     ensure!(leads(&client).await? == 0, "it leads again with a wrong clock");
 
     clock.set(0)?;
-    until("the clock is right, and nobody sees it", async || Ok(ahead_ms(&client).await?.is_none())).await?;
+    until("the corrected clock is still reported", async || Ok(ahead_ms(&client).await?.is_none())).await?;
     until("it does not lead again", async || {
         client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
         Ok(leads(&client).await? == PARTITIONS as usize)
@@ -175,10 +174,10 @@ async fn a_clock_ten_days_ahead_costs_no_record() -> Result<()> {
     Ok(())
 }
 
-/// Its certificates were not valid for twenty years, so that no client could connect, and append times stayed ahead for as long.
+/// Regression: certificates and append times stayed twenty years ahead, so no client could connect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs libfaketime"]
-async fn a_standalone_broker_whose_clock_was_wrong_at_one_start_works_at_the_next() -> Result<()> {
+async fn standalone_recovers_from_start_with_wrong_clock() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let clock = FakeClock::new(folder.path())?;
     clock.set(20 * 365 * 24 * 3600)?;
@@ -188,13 +187,13 @@ async fn a_standalone_broker_whose_clock_was_wrong_at_one_start_works_at_the_nex
     let load = Arc::new(Load::default());
     let mut acknowledged = load.acknowledged.subscribe();
     let producer = tokio::spawn(load::produce(client, 0, Arc::clone(&load)));
-    timeout(TIME_MAX, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN / 2)).await??;
+    timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN / 2)).await??;
 
     broker.terminate().await?;
     clock.set(0)?;
     broker.start()?;
     let client = broker.client().await.context("it does not work with the right clock")?;
-    timeout(TIME_MAX, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN)).await??;
+    timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN)).await??;
     load.stop.store(true, Ordering::Relaxed);
     let account = producer.await??;
     load::check(0, &account, &load::read(&client, 0).await?)?;

@@ -1,5 +1,5 @@
-//! Compacted topics of a cluster: the last record of every key is read from whoever leads, and replicas that fetched what was
-//! left by compaction lead as well as those that compacted it themselves.
+//! Compaction in a cluster: any leader serves the last record of every key, whether it compacted its log
+//! itself or fetched a compacted one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,13 +16,13 @@ use tokio::time::{Instant, sleep};
 const TOPIC: &str = "state";
 const PARTITION: PartitionIndex = PartitionIndex(0);
 const KEYS: u64 = 400;
-/// Records of each round, so many that most of them are overwritten.
+/// Records per round; most are overwritten.
 const RECORDS: u64 = 20_000;
-/// What a log of 400 keys takes once it is compacted, with what is not compacted yet behind it.
+/// Maximum size of the compacted log, including its uncompacted tail.
 const COMPACTED_BYTES: u64 = 600_000;
-const TIME_MAX: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
-/// The latest value of each key; a key that was taken away has none.
+/// The latest value of each key; `None` if the key was deleted.
 type State = BTreeMap<String, Option<String>>;
 
 async fn produce(client: &Client, random: &mut SplitMix64, state: &mut State, round: u32) -> Result<()> {
@@ -43,7 +43,7 @@ async fn produce(client: &Client, random: &mut SplitMix64, state: &mut State, ro
     Ok(())
 }
 
-/// Reads everything, and answers how many offsets hold no record any more.
+/// Compares the topic with `expected`. Returns the number of offsets removed by compaction.
 async fn check(client: &Client, expected: &State, when: &str) -> Result<u64> {
     let consumer = client.consumer().topic(TOPIC).from(Position::Beginning).until(Position::End);
     let mut consumer = consumer.build().await?;
@@ -58,7 +58,7 @@ async fn check(client: &Client, expected: &State, when: &str) -> Result<u64> {
         found.insert(key, record.value.map(text));
     }
     for (key, value) in expected {
-        // A tombstone may be there still, or gone with all that it took away.
+        // A deleted key may have a tombstone or be absent.
         let is_right = found.get(key).unwrap_or(&None) == value;
         ensure!(is_right, "{when}: {key} is {:?} and not {value:?}", found.get(key));
     }
@@ -68,21 +68,21 @@ async fn check(client: &Client, expected: &State, when: &str) -> Result<u64> {
 async fn wait_for(
     client: &Client,
     what: &str,
-    mut is_so: impl FnMut(&PartitionDescription) -> bool,
+    mut condition: impl FnMut(&PartitionDescription) -> bool,
 ) -> Result<()> {
-    let end = Instant::now() + TIME_MAX;
+    let end = Instant::now() + TIMEOUT;
     loop {
         let described: Option<TopicDescription> = client.admin().describe_topic(TOPIC).await.ok();
         let partition = described.and_then(|topic| topic.partitions.into_iter().next());
         match partition {
-            Some(partition) if is_so(&partition) => return Ok(()),
+            Some(partition) if condition(&partition) => return Ok(()),
             found if Instant::now() > end => bail!("{what}: {found:?}"),
             _ => sleep(Duration::from_millis(100)).await,
         }
     }
 }
 
-/// Every replica by itself, whoever leads.
+/// Waits until every replica has compacted its log.
 async fn all_compacted(client: &Client, replicas: usize) -> Result<()> {
     wait_for(client, "not every replica was compacted", |partition| {
         partition.logs.len() == replicas && partition.logs.iter().all(|log| log.size_bytes < COMPACTED_BYTES)
@@ -92,7 +92,7 @@ async fn all_compacted(client: &Client, replicas: usize) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_compacted_log_is_read_from_every_replica_whoever_compacted_it() -> Result<()> {
+async fn every_replica_serves_the_compacted_log() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, folder.path(), 3)).await?;
     let addresses: Vec<_> = cluster.nodes().iter().map(|node| node.address().to_string()).collect();
@@ -109,7 +109,7 @@ async fn a_compacted_log_is_read_from_every_replica_whoever_compacted_it() -> Re
     let gaps = check(&client, &state, "compacted by each replica").await?;
     ensure!(gaps > RECORDS / 2, "{gaps} offsets hold nothing any more");
 
-    // Another broker fetches what compaction left, and leads.
+    // A new replica fetches the compacted log and becomes leader.
     let held = admin.describe_topic(TOPIC).await?.partitions.remove(0).replicas;
     let other =
         (1..=3).map(BrokerId).find(|broker| !held.contains(broker)).context("two of three hold it")?;
@@ -121,16 +121,16 @@ async fn a_compacted_log_is_read_from_every_replica_whoever_compacted_it() -> Re
     .await?;
     admin.elect_preferred_leaders(Some(TOPIC)).await?;
     wait_for(&client, "it does not lead", |partition| partition.leader == Some(other)).await?;
-    check(&client, &state, "led by who fetched it").await?;
+    check(&client, &state, "led by the new replica").await?;
 
-    // It takes records and compacts on; its follower does by itself.
+    // Leader and follower each compact the new records.
     produce(&client, &mut random, &mut state, 2).await?;
     all_compacted(&client, 2).await?;
     check(&client, &state, "compacted on").await?;
 
-    // And after kill -9, from the one that is left, and from the one that comes back.
+    // After kill -9, the survivor leads, then the restarted broker.
     cluster.node(other).context("it is one of three")?.kill()?;
-    wait_for(&client, "nobody else leads", |partition| {
+    wait_for(&client, "no other broker leads", |partition| {
         partition.leader.is_some_and(|leader| leader != other)
     })
     .await?;
@@ -141,16 +141,16 @@ async fn a_compacted_log_is_read_from_every_replica_whoever_compacted_it() -> Re
     wait_for(&client, "it is not in sync", |partition| partition.in_sync_replicas.len() == 2).await?;
     admin.elect_preferred_leaders(Some(TOPIC)).await?;
     wait_for(&client, "it does not lead again", |partition| partition.leader == Some(other)).await?;
-    check(&client, &state, "led by who was killed").await?;
+    check(&client, &state, "led by the restarted broker").await?;
     client.close().await;
     cluster.terminate().await?;
     Ok(())
 }
 
-/// The replica that was away had the values, and never hears of the tombstones if these go while it is away.
+/// An offline replica would keep deleted values if the tombstones were removed before it fetched them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn what_was_deleted_while_a_replica_was_away_does_not_come_back_with_it() -> Result<()> {
+async fn offline_replica_does_not_resurrect_deleted_keys() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, folder.path(), 3)).await?;
     let client = Client::connect_with(cluster.profile()?).await?;
@@ -165,7 +165,7 @@ async fn what_was_deleted_while_a_replica_was_away_does_not_come_back_with_it() 
         producer.send_to(TOPIC, PARTITION, record).await
     };
     let padding = "x".repeat(600);
-    // More than a segment, several times: what is before gets compacted.
+    // Fills several segments, so that earlier records get compacted.
     let fill = async |round: u32| -> Result<()> {
         for number in 0..300 {
             send(&format!("filler-{number}"), Some(&format!("{round}{padding}"))).await?;
@@ -176,7 +176,7 @@ async fn what_was_deleted_while_a_replica_was_away_does_not_come_back_with_it() 
         send(&format!("gone-{number}"), Some("deleted later")).await?;
     }
     fill(0).await?;
-    wait_for(&client, "not everybody is in sync", |found| found.in_sync_replicas.len() == 3).await?;
+    wait_for(&client, "a replica is not in sync", |found| found.in_sync_replicas.len() == 3).await?;
     let away =
         *admin.describe_topic(TOPIC).await?.partitions[0].in_sync_replicas.iter().max().context("3")?;
     let preferred: Vec<_> = (1..=3).rev().map(BrokerId).collect();
@@ -184,7 +184,7 @@ async fn what_was_deleted_while_a_replica_was_away_does_not_come_back_with_it() 
     for number in 0..20 {
         send(&format!("gone-{number}"), None).await?;
     }
-    // Compacted twice with them in it: the second time they are due.
+    // Tombstones become removable in the second compaction that sees them.
     let emptied = async |what: &str| {
         wait_for(&client, what, |found| {
             let others = found.logs.iter().filter(|log| log.broker != away);
@@ -204,11 +204,11 @@ async fn what_was_deleted_while_a_replica_was_away_does_not_come_back_with_it() 
     admin.elect_preferred_leaders(Some(TOPIC)).await?;
     wait_for(&client, "it does not lead", |found| found.leader == Some(away)).await?;
     let expected = (0..20).map(|number| (format!("gone-{number}"), None)).collect();
-    check(&client, &expected, "led by who was away").await?;
+    check(&client, &expected, "led by the returned replica").await?;
 
-    // Everybody has them now, and they go.
+    // Every replica has the tombstones now, so they are removed.
     let mut is_gone = false;
-    let end = Instant::now() + TIME_MAX;
+    let end = Instant::now() + TIMEOUT;
     for round in 5.. {
         if is_gone || Instant::now() > end {
             break;
@@ -216,7 +216,7 @@ async fn what_was_deleted_while_a_replica_was_away_does_not_come_back_with_it() 
         fill(round).await?;
         is_gone = !holds_tombstones(&client).await?;
     }
-    ensure!(is_gone, "tombstones that every replica has stay for ever");
+    ensure!(is_gone, "tombstones that every replica has are never removed");
     producer.close().await?;
     client.close().await;
     cluster.terminate().await?;

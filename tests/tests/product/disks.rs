@@ -1,5 +1,5 @@
-//! The real broker on file systems of the real kernel that lose power, fail to write back, and are full: what was
-//! acknowledged is there, and the broker goes on by itself where it can.
+//! A real broker on real file systems that lose power, fail write-back, or fill up. Acknowledged records
+//! survive, and the broker recovers automatically where it can.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -17,24 +17,22 @@ use quire_tests::process::standalone;
 
 const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 4;
-/// How often the power goes.
 const POWER_LOSSES: u32 = 8;
-/// Records acknowledged between two power losses, at most.
+/// Maximum number of records acknowledged between two power losses.
 const ACKNOWLEDGED_MAX: u64 = 6_000;
-/// How long something that has to happen may take.
-const TIME_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn record(counter: u64, bytes: usize) -> Record {
     let value = format!("{counter}:{}", "y".repeat(bytes));
     Record { value: Some(value.into()), ..Record::default() }
 }
 
-/// The numbers of the records in partition 0, by offset, once a broker that has just started has recovered its log.
+/// Reads the record numbers of partition 0 by offset, waiting for log recovery.
 async fn numbers(client: &Client, topic: &str) -> Result<BTreeMap<Offset, u64>> {
-    let deadline = tokio::time::Instant::now() + TIME_MAX;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     loop {
         match read(client, topic).await {
-            // The broker tells when a log is open to who asks, and asking is reading.
+            // Only a successful read shows that the log is open.
             Err(_) if tokio::time::Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -67,7 +65,7 @@ fn ensure_all_there(acknowledged: &[(u64, Offset)], found: &BTreeMap<Offset, u64
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and loop devices"]
-async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
+async fn acked_records_survive_power_loss() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::new(folder.path(), 512 * MIB)?;
     let data = disk.path().to_owned();
@@ -84,10 +82,10 @@ async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
     let mut acknowledged = load.acknowledged.subscribe();
     for loss in 0..POWER_LOSSES {
         let enough = *acknowledged.borrow() + 1 + random.next_u64() % ACKNOWLEDGED_MAX;
-        tokio::time::timeout(TIME_MAX, acknowledged.wait_for(|count| *count >= enough)).await.with_context(
+        tokio::time::timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= enough)).await.with_context(
             || format!("loss {loss}: nothing was acknowledged any more\n{}", broker.log_tail()),
         )??;
-        // Every other time the process goes first: what it left in the page cache is lost with the power.
+        // Alternates whether the power or the process goes first. The page cache is lost either way.
         if loss % 2 == 0 {
             disk.cut_power()?;
         }
@@ -113,10 +111,10 @@ async fn no_power_loss_under_load_loses_what_was_acknowledged() -> Result<()> {
     Ok(())
 }
 
-/// The harness loses what was not synced, and keeps what was: a test on a disk that loses nothing shows nothing.
+/// Tests the harness: a disk that loses nothing would prove nothing.
 #[test]
 #[ignore = "slow; needs root and loop devices"]
-fn what_was_not_synced_is_gone_after_a_power_loss() -> Result<()> {
+fn power_loss_drops_unsynced_data() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::new(folder.path(), 64 * MIB)?;
     std::fs::write(disk.path().join("synced"), b"kept")?;
@@ -131,11 +129,11 @@ fn what_was_not_synced_is_gone_after_a_power_loss() -> Result<()> {
     Ok(())
 }
 
-/// After a sync that found no space, the log resumes by itself once there is space. After a kill and after a power loss it holds
-/// every acknowledged record. That needs a new file: this file system loses later writes to the file whose sync failed.
+/// After a sync fails for lack of space, the log resumes once there is space, and survives a kill and a power
+/// loss. That needs a new file: this file system loses later writes to the file whose sync failed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and loop devices"]
-async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() -> Result<()> {
+async fn acked_records_survive_failed_write_back() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::with_small_device(folder.path(), 256 * MIB, 160 * MIB)?;
     let data = disk.path().to_owned();
@@ -160,7 +158,7 @@ async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() ->
     let (at, error) = refused.context("the device is full, and every record was acknowledged")?;
     ensure!(at >= 200, "refused before the device was full: {error}");
     disk.free_device()?;
-    let (before, end) = (acknowledged.len(), Instant::now() + TIME_MAX);
+    let (before, end) = (acknowledged.len(), Instant::now() + TIMEOUT);
     let mut counter = 10_000;
     while acknowledged.len() < before + 100 {
         ensure!(Instant::now() < end, "it did not go on\n{}", broker.log_tail());
@@ -189,7 +187,7 @@ async fn after_a_failed_write_back_nothing_is_acknowledged_that_is_not_kept() ->
     Ok(broker.kill()?)
 }
 
-/// The broker stays up, refuses with an error that may be retried, serves reads, and resumes by itself.
+/// Writes fail with a retriable error while the disk is full.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and tmpfs mounts"]
 async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<()> {
@@ -219,7 +217,7 @@ async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<
         ensure_all_there(&acknowledged, &numbers(&client, "full").await?)
             .with_context(|| broker.log_tail())?;
         drop(filler);
-        let metadata = tokio::time::timeout(TIME_MAX, async {
+        let metadata = tokio::time::timeout(TIMEOUT, async {
             loop {
                 let sent =
                     producer.send_to("full", PartitionIndex(0), record(round * 10_000 + 9_999, 10)).await;
@@ -235,11 +233,11 @@ async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<
     Ok(broker.kill()?)
 }
 
-/// Of files that came back from a backup as another user's the kernel says that every page is in memory: reads of them would
-/// have stalled whoever is not to wait for a disk.
+/// For another user's files (say, from a backup), the kernel reports every page as cached. Trusting that
+/// would block threads that must not wait for the disk.
 #[test]
 #[ignore = "needs root"]
-fn files_of_another_user_are_not_taken_to_be_in_memory() -> Result<()> {
+fn files_of_another_user_do_not_count_as_cached() -> Result<()> {
     ensure!(rustix::process::geteuid().is_root(), "this test needs root to become another user");
     let folder = tempfile::tempdir()?;
     std::fs::set_permissions(folder.path(), std::fs::Permissions::from_mode(0o755))?;
@@ -256,6 +254,6 @@ fn files_of_another_user_are_not_taken_to_be_in_memory() -> Result<()> {
         rustix::thread::set_thread_res_uid(nobody, nobody, nobody)?;
         is_resident()
     });
-    ensure!(!as_nobody.join().expect("it does not panic")?, "nobody can know");
+    ensure!(!as_nobody.join().expect("it does not panic")?, "residency is unknown to another user");
     Ok(())
 }

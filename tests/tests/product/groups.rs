@@ -1,5 +1,5 @@
-//! Groups of real processes on a cluster of real processes. Members and brokers are killed, stopped and paused while
-//! departures are produced. In the end each group must have processed exactly those departures.
+//! Consumer groups of real processes while members and brokers are killed, stopped and paused. In the end
+//! each group must have processed exactly the produced departures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -26,11 +26,10 @@ use tokio::time::{Instant, sleep};
 const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 8;
 const GROUPS: [&str; 2] = ["billing", "audit"];
-/// The departures are produced in this many pieces, ten a second, which leaves time for faults.
+/// Number of chunks to produce, at ten per second, which leaves time for faults.
 const PIECES: usize = 220;
-/// How long a member that was killed keeps its partitions.
+/// The members' session timeout.
 const SESSION: &str = "3s";
-/// How long the groups may take to process what is left.
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(90);
 
 #[derive(Deserialize)]
@@ -48,7 +47,7 @@ struct Value {
 
 type Totals = BTreeMap<String, (u64, i64)>;
 
-/// One `quire consume --group`, which writes what it is given into a file of its own.
+/// A `quire consume --group` process that writes its records to a file.
 struct Member {
     child: Child,
     output: PathBuf,
@@ -59,12 +58,12 @@ impl Member {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
-    /// It leaves; what it wrote it has committed.
+    /// Interrupts the member, which commits its output and leaves.
     fn leave(mut self) -> Result<PathBuf> {
         self.signal(Signal::INT)?;
         let status = self.child.wait()?;
-        let said = std::fs::read_to_string(self.output.with_extension("err"))?;
-        ensure!(status.code() == Some(130), "a member that is interrupted ends with {status}: {said}");
+        let stderr = std::fs::read_to_string(self.output.with_extension("err"))?;
+        ensure!(status.code() == Some(130), "a member that is interrupted ends with {status}: {stderr}");
         Ok(self.output.clone())
     }
 
@@ -82,7 +81,7 @@ impl Drop for Member {
     }
 }
 
-/// A group's members, those that are and those that were.
+/// A group's current members and the output files of former ones.
 struct Group {
     name: &'static str,
     folder: PathBuf,
@@ -114,7 +113,7 @@ impl Group {
     }
 }
 
-/// The departures of a file, and each carrier's totals.
+/// Reads the departures of a file and sums them by carrier.
 fn read_departures(file: &Path) -> Result<(Vec<Record>, Totals)> {
     let (mut records, mut totals) = (Vec::new(), Totals::new());
     for line in BufReader::new(GzDecoder::new(File::open(file)?)).lines() {
@@ -151,12 +150,12 @@ async fn produce(client: Client, records: Vec<Record>, produced: Arc<AtomicU64>)
     Ok(())
 }
 
-/// Looks again and again at what the groups have committed, and at who has what.
+/// Checks continuously that offsets never go back and no partition has two owners.
 async fn watch(client: Client) -> Result<()> {
     let mut committed: BTreeMap<(&str, TopicPartition), Offset> = BTreeMap::new();
     loop {
         for group in GROUPS {
-            // There is none yet, or its coordinator is away.
+            // The group does not exist yet, or its coordinator is unavailable.
             let Ok(described) = client.admin().describe_group(group).await else { continue };
             for offset in described.offsets {
                 let known = committed.entry((group, offset.id)).or_default();
@@ -174,7 +173,7 @@ async fn watch(client: Client) -> Result<()> {
     }
 }
 
-/// Has this broker coordinate every group, while nobody loses a connection.
+/// Moves every group's coordinator to broker `to` without closing a connection.
 async fn move_coordinators(client: &Client, to: BrokerId) -> Result<()> {
     let order: Vec<BrokerId> = (0..3).map(|next| BrokerId(1 + (to.0 - 1 + next) % 3)).collect();
     for partition in (0..limits::OFFSETS_PARTITIONS).map(PartitionIndex) {
@@ -213,7 +212,7 @@ async fn caught_up(client: &Client, events: u64) -> Result<()> {
     bail!("the groups did not process everything in {CATCH_UP_TIME_MAX:?}: {left}")
 }
 
-/// What a group's members were given: each record once, however often it came, and how many came again.
+/// Returns the totals of the distinct records in `outputs`, and the number of duplicates.
 fn tally(outputs: &[PathBuf]) -> Result<(Totals, u64)> {
     let (mut seen, mut totals, mut again) = (BTreeSet::new(), Totals::new(), 0);
     for output in outputs {
@@ -222,7 +221,7 @@ fn tally(outputs: &[PathBuf]) -> Result<(Totals, u64)> {
             let mut parts = line.splitn(3, ' ');
             let place = (parts.next().and_then(|part| part.parse::<u32>().ok()))
                 .zip(parts.next().and_then(|part| part.parse::<u64>().ok()));
-            // What was being written when its member was killed is cut off, and was not committed.
+            // A killed member may leave a partial line, which it did not commit.
             let (Some(place), Some(value)) = (place, parts.next()) else { continue };
             let Ok(value) = serde_json::from_str::<Value>(value) else { continue };
             match seen.insert(place) {
@@ -287,7 +286,7 @@ async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<
         sleep(Duration::from_millis(500 + random.next_u64() % 1500)).await;
         let broker = BrokerId(1 + (random.next_u64() % 3) as u32);
         let group = &mut groups[random.next_u64() as usize % 2];
-        // Each kind comes, in an order that the seed chooses within every six rounds.
+        // Cycles through the kinds of fault, with a random shift.
         let what = match (round + random.next_u64() as u32 % 2) % 6 {
             0 => {
                 let member = group.take(&mut random);
@@ -302,7 +301,7 @@ async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<
                 "member left"
             }
             2 => {
-                // Longer than its session: others take over, and it has to notice.
+                // Longer than the session timeout: the member must detect that it lost its partitions.
                 let member = group.take(&mut random);
                 member.signal(Signal::STOP)?;
                 sleep(Duration::from_secs(4)).await;

@@ -1,6 +1,5 @@
-//! The files of one broker of three, damaged: bits flipped in its logs, running and stopped, are detected, the replica is
-//! fetched again from its leader, and nobody is ever given a byte that was not produced; small files that are damaged or
-//! gone are made again, or the replica is.
+//! Corruption on one broker of three, running or stopped. Flipped bits are detected and never served, and the
+//! replica is refetched. Damaged or missing auxiliary files are rebuilt, or the replica is.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,14 +21,13 @@ use tokio::time::{Instant, sleep};
 
 const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 2;
-/// Records of each partition before anything is damaged.
+/// Records per partition before the first corruption.
 const RECORDS: u64 = 300;
 const RUNNING_ROUNDS: usize = 3;
 const STOPPED_ROUNDS: usize = 2;
-/// How long something that has to happen may take.
-const TIME_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One broker of the cluster, and what it is started with.
+/// A broker and its configuration.
 struct Node {
     dir: TempDir,
     config: Config,
@@ -51,7 +49,7 @@ impl Node {
         config
     }
 
-    /// Keeps the addresses of a running broker for its later starts.
+    /// Records the addresses of a running broker for restarts.
     fn of((broker, dir): (Broker, TempDir)) -> Result<Node> {
         let mut config = Node::config(dir.path(), FirstStart::Alone);
         config.network.listen = broker.address();
@@ -59,7 +57,7 @@ impl Node {
         Ok(Node { dir, config, broker: Some(broker) })
     }
 
-    async fn start_again(&mut self) -> Result<()> {
+    async fn restart(&mut self) -> Result<()> {
         self.broker = Some(Broker::from_config(self.config.clone()).await?);
         Ok(())
     }
@@ -73,7 +71,6 @@ impl Node {
         self.broker.as_ref().context("it runs")
     }
 
-    /// The values that the broker counts.
     async fn metric(&self, name: &str) -> Result<f64> {
         let mut stream = TcpStream::connect(self.broker()?.admin_address().context("it has one")?).await?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: broker\r\nConnection: close\r\n\r\n").await?;
@@ -103,13 +100,13 @@ impl Three {
         Ok(Three { nodes, client: Client::connect_with(profile).await? })
     }
 
-    /// With records of which each replica has some segments.
+    /// Starts a cluster with several segments in each replica.
     async fn filled() -> Result<Three> {
         let three = Three::start().await?;
         let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replicas(3).config("segment.bytes", "65536");
         three.client.admin().create_topic(topic).await?;
         produce(&three.client, 0, RECORDS).await?;
-        three.until_well(0).await?;
+        three.until_healthy(0).await?;
         Ok(three)
     }
 
@@ -117,10 +114,10 @@ impl Three {
         &self,
         what: &str,
         node: usize,
-        is_so: impl AsyncFn(&Three) -> Result<bool>,
+        condition: impl AsyncFn(&Three) -> Result<bool>,
     ) -> Result<()> {
-        let deadline = Instant::now() + TIME_MAX;
-        while !is_so(self).await.unwrap_or(false) {
+        let deadline = Instant::now() + TIMEOUT;
+        while !condition(self).await.unwrap_or(false) {
             ensure!(Instant::now() < deadline, "not in time: {what} (broker {node})");
             sleep(Duration::from_millis(50)).await;
         }
@@ -132,8 +129,8 @@ impl Three {
         Ok(topic.partitions.iter().all(|partition| partition.in_sync_replicas.len() == 3))
     }
 
-    /// Waits until the broker's replicas are all well, and in sync.
-    async fn until_well(&self, node: usize) -> Result<()> {
+    /// Waits until the broker's replicas are healthy and in sync.
+    async fn until_healthy(&self, node: usize) -> Result<()> {
         self.until("its replicas are in sync", node, async |three| {
             let impaired = three.nodes[node].metric("quire_partitions_impaired").await?;
             Ok(impaired == 0.0 && three.is_in_sync().await?)
@@ -141,11 +138,11 @@ impl Three {
         .await
     }
 
-    /// Adds some records to so many, and reads all of them.
-    async fn go_on(&self, records: &mut u64) -> Result<()> {
+    /// Produces five more records per partition and reads everything back.
+    async fn produce_and_verify(&self, records: &mut u64) -> Result<()> {
         produce(&self.client, *records, *records + 5).await?;
         *records += 5;
-        let deadline = Instant::now() + TIME_MAX;
+        let deadline = Instant::now() + TIMEOUT;
         for partition in 0..PARTITIONS {
             loop {
                 match read(&self.client, partition).await {
@@ -153,8 +150,8 @@ impl Three {
                         ensure!(found == *records, "{found} of {records} are there");
                         break;
                     }
-                    // Somebody else leads by now.
-                    Err(error) if is_refused(&error) && Instant::now() < deadline => {
+                    // The leader may have changed.
+                    Err(error) if is_read_failure(&error) && Instant::now() < deadline => {
                         sleep(Duration::from_millis(50)).await;
                     }
                     Err(error) => return Err(error),
@@ -164,7 +161,8 @@ impl Three {
         Ok(())
     }
 
-    /// Waits until the broker has fetched whole partitions again since it had fetched `before`, and all are in sync.
+    /// Waits until the broker has refetched its logs and is in sync. `before` is its earlier count of fetched
+    /// bytes.
     async fn until_repaired(&self, node: usize, before: f64) -> Result<()> {
         let log_bytes = self.nodes[(node + 1) % 3].metric("quire_log_bytes").await?;
         self.until("what is damaged is fetched again", node, async |three| {
@@ -181,11 +179,11 @@ fn value(partition: u32, number: u64) -> String {
     format!("{partition}:{number}:{}", "x".repeat(500 + (number % 700) as usize))
 }
 
-/// Adds records to every partition; `from` is the number of the first.
+/// Produces the records numbered `from..to` to every partition.
 async fn produce(client: &Client, from: u64, to: u64) -> Result<()> {
-    let producer = client.producer().delivery_timeout(TIME_MAX).build();
+    let producer = client.producer().delivery_timeout(TIMEOUT).build();
     for partition in 0..PARTITIONS {
-        // Few at a time, or one batch fills a segment.
+        // Small batches, or one batch would fill a segment.
         for from in (from..to).step_by(10) {
             let numbers = from..to.min(from + 10);
             let mut sent = Vec::new();
@@ -201,14 +199,14 @@ async fn produce(client: &Client, from: u64, to: u64) -> Result<()> {
     Ok(())
 }
 
-/// Reads a partition as far as it can be read; how far. What is read is what was produced.
+/// Reads and verifies a partition. Returns the number of records.
 async fn read(client: &Client, partition: u32) -> Result<u64> {
     let consumer = client.consumer().topic(TOPIC).partitions([PartitionIndex(partition)]);
     let built = consumer.from(Position::Beginning).until(Position::End).build().await;
-    let mut consumer = built.context(RefusedToServe)?;
+    let mut consumer = built.context(ReadFailed)?;
     let mut next = 0;
     while let Some(record) = consumer.next().await {
-        let record = record.context(RefusedToServe)?;
+        let record = record.context(ReadFailed)?;
         ensure!(record.offset.0 == next, "offset {} after {next} records", record.offset);
         ensure!(
             record.value.as_deref() == Some(value(partition, next).as_bytes()),
@@ -219,29 +217,29 @@ async fn read(client: &Client, partition: u32) -> Result<u64> {
     Ok(next)
 }
 
-/// What is damaged may be refused for a while, and so may what another broker leads by then.
+/// A read error, which is allowed during a repair or a leader change.
 #[derive(Debug)]
-struct RefusedToServe;
+struct ReadFailed;
 
-impl std::fmt::Display for RefusedToServe {
+impl std::fmt::Display for ReadFailed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("refused")
     }
 }
 
-fn is_refused(error: &anyhow::Error) -> bool {
-    error.downcast_ref::<RefusedToServe>().is_some()
+fn is_read_failure(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<ReadFailed>().is_some()
 }
 
-/// Reads everything again and again; the number of complete reads.
-async fn read_on(client: Client, stop: Arc<AtomicBool>, reads: Arc<AtomicU64>) -> Result<()> {
+/// Reads in a loop until stopped, counting the complete reads.
+async fn read_loop(client: Client, stop: Arc<AtomicBool>, reads: Arc<AtomicU64>) -> Result<()> {
     while !stop.load(Ordering::Relaxed) {
         for partition in 0..PARTITIONS {
             match read(&client, partition).await {
                 Ok(_) => {
                     reads.fetch_add(1, Ordering::Relaxed);
                 }
-                Err(error) if is_refused(&error) => {}
+                Err(error) if is_read_failure(&error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -261,7 +259,7 @@ fn files_below(dir: &Path, found: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// Flips two bits of every segment that holds records, frame headers and batches alike; how many segments.
+/// Flips two random bits in every non-empty segment. Returns the number of segments.
 fn flip_bits(dir: &Path, random: &mut SplitMix64) -> Result<usize> {
     use std::os::unix::fs::FileExt;
     let mut files = Vec::new();
@@ -270,7 +268,7 @@ fn flip_bits(dir: &Path, random: &mut SplitMix64) -> Result<usize> {
     let mut damaged = 0;
     for path in files.iter().filter(|path| path.extension().is_some_and(|extension| extension == "log")) {
         let bytes = std::fs::read(path)?;
-        // What follows is space that was made ahead.
+        // Trailing zeros are preallocated space.
         let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { continue };
         let file = std::fs::OpenOptions::new().write(true).open(path)?;
         let mut flipped = BTreeMap::new();
@@ -288,10 +286,10 @@ fn flip_bits(dir: &Path, random: &mut SplitMix64) -> Result<usize> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn bits_flipped_in_one_brokers_files_are_found_and_mended_and_never_served() -> Result<()> {
+async fn flipped_bits_are_repaired_and_never_served() -> Result<()> {
     let mut three = Three::filled().await?;
     let (stop, reads) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-    let reading = tokio::spawn(read_on(three.client.clone(), Arc::clone(&stop), Arc::clone(&reads)));
+    let reading = tokio::spawn(read_loop(three.client.clone(), Arc::clone(&stop), Arc::clone(&reads)));
     let mut random = SplitMix64::new(9);
     let mut records = RECORDS;
     for round in 0..RUNNING_ROUNDS + STOPPED_ROUNDS {
@@ -306,13 +304,13 @@ async fn bits_flipped_in_one_brokers_files_are_found_and_mended_and_never_served
             false => {
                 three.nodes[node].stop().await?;
                 ensure!(flip_bits(three.nodes[node].dir.path(), &mut random)? > 4, "many segments");
-                three.nodes[node].start_again().await?;
+                three.nodes[node].restart().await?;
                 0.0
             }
         };
         three.until_repaired(node, before).await?;
-        // Nothing is left of it: all is taken and read on.
-        three.go_on(&mut records).await?;
+        // After the repair, produce and consume work again.
+        three.produce_and_verify(&mut records).await?;
     }
     stop.store(true, Ordering::Relaxed);
     reading.await??;
@@ -324,25 +322,25 @@ async fn bits_flipped_in_one_brokers_files_are_found_and_mended_and_never_served
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Harm {
+enum Damage {
     Delete,
     Truncate,
     Zero,
 }
 
-/// Does harm to one file of each partition, the one of this name or kind; whether there was any.
-fn harm(dir: &Path, harm: Harm, is_meant: impl Fn(&str) -> bool) -> Result<bool> {
+/// Damages every log file whose name matches. Returns whether any did.
+fn damage(dir: &Path, damage: Damage, is_target: impl Fn(&str) -> bool) -> Result<bool> {
     let mut files = Vec::new();
     files_below(&dir.join("topics"), &mut files)?;
-    files.retain(|path| path.file_name().and_then(|name| name.to_str()).is_some_and(&is_meant));
+    files.retain(|path| path.file_name().and_then(|name| name.to_str()).is_some_and(&is_target));
     for path in &files {
-        match harm {
-            Harm::Delete => std::fs::remove_file(path)?,
-            Harm::Truncate => {
+        match damage {
+            Damage::Delete => std::fs::remove_file(path)?,
+            Damage::Truncate => {
                 let len = std::fs::metadata(path)?.len();
                 std::fs::OpenOptions::new().write(true).open(path)?.set_len(len / 2)?;
             }
-            Harm::Zero => std::fs::write(path, vec![0; std::fs::metadata(path)?.len() as usize])?,
+            Damage::Zero => std::fs::write(path, vec![0; std::fs::metadata(path)?.len() as usize])?,
         }
     }
     Ok(!files.is_empty())
@@ -350,24 +348,24 @@ fn harm(dir: &Path, harm: Harm, is_meant: impl Fn(&str) -> bool) -> Result<bool>
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn small_files_of_one_broker_that_are_damaged_or_gone_cost_nothing() -> Result<()> {
+async fn damaged_auxiliary_files_lose_no_record() -> Result<()> {
     let mut three = Three::filled().await?;
     let mut records = RECORDS;
     let kinds = ["manifest", "checkpoint", "epochs", "producers", "clean", ".index", ".timeindex"];
     let mut found = Vec::new();
-    for (round, kind) in [Harm::Delete, Harm::Truncate, Harm::Zero].into_iter().enumerate() {
-        // Half of the kinds at once, so that each has to do without others too.
+    for (round, kind) in [Damage::Delete, Damage::Truncate, Damage::Zero].into_iter().enumerate() {
+        // Damages several kinds at once, so that recovery cannot rely on the others.
         for names in [&kinds[..1], &kinds[1..4], &kinds[4..]] {
             let node = &mut three.nodes[round];
             node.stop().await?;
             for name in names {
-                if harm(node.dir.path(), kind, |file| file == *name || file.ends_with(name))? {
+                if damage(node.dir.path(), kind, |file| file == *name || file.ends_with(name))? {
                     found.push(*name);
                 }
             }
-            node.start_again().await?;
-            three.until_well(round).await?;
-            three.go_on(&mut records).await?;
+            node.restart().await?;
+            three.until_healthy(round).await?;
+            three.produce_and_verify(&mut records).await?;
         }
     }
     for name in kinds {

@@ -1,4 +1,4 @@
-//! kill -9 at random moments under load: what was acknowledged is there, in order, at its offset; nothing else is.
+//! After kill -9 under load, the log holds exactly the acknowledged records, in order, at their offsets.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,18 +12,16 @@ use quire_tests::load::{Load, TOPIC, check, produce, read};
 use quire_tests::process::standalone;
 
 const PARTITIONS: u32 = 4;
-/// Most records acknowledged between two kills.
 const ACKNOWLEDGED_BEFORE_KILL_MAX: u64 = 10_000;
-/// How long the load may take to go on after a kill.
 const RESUME_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kills_under_load_lose_nothing_that_was_acknowledged() -> Result<()> {
+async fn acked_records_survive_kills() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
     let mut broker = standalone(&data, Vec::new()).await?;
     let client = broker.client().await?;
-    // Small segments, so that kills also meet rolls.
+    // Small segments, so that some kills hit a segment roll.
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
     client.admin().create_topic(topic).await?;
 
@@ -34,7 +32,7 @@ async fn kills_under_load_lose_nothing_that_was_acknowledged() -> Result<()> {
     let mut acknowledged = load.acknowledged.subscribe();
     let kills = quick_or_usual(5, 50);
     for kill in 0..kills {
-        // Every process that is killed has acknowledged something of its own first: between one record and many.
+        // Each process acknowledges at least one record before it is killed.
         let enough = *acknowledged.borrow() + 1 + random.next_u64() % ACKNOWLEDGED_BEFORE_KILL_MAX;
         tokio::time::timeout(RESUME_TIME_MAX, acknowledged.wait_for(|count| *count >= enough))
             .await

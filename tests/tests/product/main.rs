@@ -1,4 +1,4 @@
-//! The product as its users run it: brokers as processes and embedded, killed, cut off and filled up.
+//! End-to-end tests of real and embedded brokers under kills, network partitions and full disks.
 
 mod acks;
 mod backups;
@@ -13,12 +13,12 @@ mod disks;
 mod groups;
 mod integrity;
 mod kill;
+mod leader_handover;
 mod membership;
 mod monitoring;
 mod operator;
 mod pages;
 mod readers;
-mod relieved_leaders;
 mod retries;
 mod traces;
 mod turmoil;

@@ -38,7 +38,7 @@ async fn write_orders(operator: &Operator, replicas: u32) -> Result<()> {
 #[ignore = "slow"]
 async fn the_controller_leaves_twice_under_load_and_nothing_is_lost() -> Result<()> {
     let _alone = alone().await;
-    // A busy machine lengthens a pause now and then; a slow handover does so each time.
+    // Retries, because a busy machine lengthens some pauses. A slow handover lengthens all.
     let mut pauses = Vec::new();
     while pauses.last().is_none_or(|pause| *pause >= Duration::from_secs(2)) {
         ensure!(pauses.len() < 3, "the producer's longest pauses: {pauses:?}");
@@ -72,7 +72,7 @@ async fn longest_pause_while_shrinking() -> Result<Duration> {
     Ok(longest)
 }
 
-/// From three brokers to one, after a group has committed five records.
+/// Shrinks from three brokers to one, after a group has committed five records.
 async fn shrink(operator: &mut Operator) -> Result<()> {
     operator.run("consume orders --group billing --from beginning --count 5").await?;
     let drained = controller(operator).await?;
@@ -103,7 +103,7 @@ async fn shrink(operator: &mut Operator) -> Result<()> {
     Ok(())
 }
 
-/// Removes a broker, which keeps running and sends its clients to the others.
+/// Removes a running broker, which must redirect its clients.
 async fn remove_running(operator: &mut Operator, broker: u64, remaining: usize) -> Result<()> {
     let address = operator.node(broker).address().to_string();
     let client = Client::connect_with(operator.cluster.profile()?.at(&address)).await?;
@@ -130,7 +130,7 @@ async fn remove_running(operator: &mut Operator, broker: u64, remaining: usize) 
     Ok(())
 }
 
-/// One exchange of Kafka's `ApiVersions`, in version 0.
+/// Sends Kafka's `ApiVersions` v0 and reads the response.
 async fn ask_versions(stream: &mut TcpStream) -> Result<()> {
     stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0]).await?;
     let mut answer = vec![0; stream.read_u32().await? as usize];
@@ -143,23 +143,23 @@ async fn ask_versions(stream: &mut TcpStream) -> Result<()> {
 async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Result<()> {
     let mut operator = Operator::of_three(&["QUIRE_CLUSTER_REBUILD_AFTER_MS=4000"], None).await?;
     write_orders(&operator, 3).await?;
-    // At this pace a record takes 15 s, which is a stall.
+    // At the throttle below, one record takes 15 s, which counts as a stall.
     fs::write(operator.folder.path().join("large"), ("x".repeat(1_000_000) + "\n").repeat(5))?;
     operator.run("produce orders --file large --partition 0").await?;
     operator.run("topic alter orders --config catch.up.bytes.per.second=65536").await?;
     operator.node(2).kill()?;
     let blocked =
         "replicas of broker 2 cannot be rebuilt: for 3 of 3, every serving broker has a replica already";
-    println!("{}", operator.status_says(blocked).await?);
+    println!("{}", operator.status_contains(blocked).await?);
     let token = operator.run("cluster token").await?.lines().next().context("no token")?.to_owned();
     let at = operator.node(1).address();
     let mut fourth = operator.new_node(4, FirstStart::Join { at, token }).await?;
     fourth.start()?;
     operator
-        .status_says("the rebuild of replicas has stalled: orders-0 on broker 4 made no progress")
+        .status_contains("the rebuild of replicas has stalled: orders-0 on broker 4 made no progress")
         .await?;
     operator.run("topic alter orders --config catch.up.bytes.per.second=-1").await?;
-    operator.status_says("broker 2 is lost and holds no replicas").await?;
+    operator.status_contains("broker 2 is lost and holds no replicas").await?;
     operator.run("cluster remove 2").await?;
     let status = operator
         .status_where(|status| status["verdict"].as_str().is_some_and(|it| it.starts_with("all well")))
@@ -189,8 +189,8 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_cluster_stops_at_once_and_meets_again_on_new_addresses() -> Result<()> {
-    // A broker that waited for another to take over would outlast the patience of `terminate`.
+async fn cluster_stops_and_restarts_on_new_addresses() -> Result<()> {
+    // With this drain time, a broker that waited for a handover would make `terminate` time out.
     let mut operator = Operator::of_three(&["QUIRE_BROKER_DRAIN_MS=600000"], None).await?;
     write_orders(&operator, 3).await?;
     // At least one of the brokers has no replica of this topic, and nothing to wait for.
@@ -227,7 +227,7 @@ async fn a_cluster_stops_at_once_and_meets_again_on_new_addresses() -> Result<()
     }
     try_join_all(nodes.iter_mut().map(Node::ready)).await?;
     operator.run(&format!("cluster profile --data broker-1 --address {}", nodes[0].address())).await?;
-    operator.status_says("all well").await?;
+    operator.status_contains("all well").await?;
     nodes.truncate(1);
     is_not_ready(&nodes[0], "no controller answers").await
 }
@@ -240,7 +240,7 @@ async fn round_trips_of_150_ms_are_reported_and_work_with_the_setting() -> Resul
     for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
         operator.cluster.set_link(BrokerId(from), BrokerId(to), slow);
     }
-    operator.status_says("cluster.round_trip_ms_max is 75").await?;
+    operator.status_contains("cluster.round_trip_ms_max is 75").await?;
     for node in operator.cluster.nodes_mut() {
         node.kill()?;
         node.set_wrapper(environment(&["QUIRE_CLUSTER_ROUND_TRIP_MS_MAX=200"]));
@@ -271,12 +271,12 @@ async fn a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again() -> R
     ensure!(status.code() == Some(5), "{status}");
     drop(syncs);
     operator.node(2).start()?;
-    operator.status_says("all well").await.map(drop)
+    operator.status_contains("all well").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn each_outage_is_one_error_and_its_end_one_info() -> Result<()> {
+async fn outage_logs_one_error_and_one_recovery() -> Result<()> {
     // Long sessions, so that a busy machine causes no outage of its own.
     let mut operator = Operator::of_three(&["QUIRE_CLUSTER_SESSION_MS=3000"], None).await?;
     write_orders(&operator, 1).await?;

@@ -1,4 +1,4 @@
-//! The rules and the dashboard of `config/monitoring`, against Prometheus itself.
+//! Tests the rules and the dashboard in `config/monitoring` with a real Prometheus.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -44,21 +44,21 @@ fn every_alert_has_instructions_and_a_test() -> Result<()> {
 
 #[test]
 #[ignore = "needs Prometheus"]
-fn every_alert_fires_only_in_trouble() -> Result<()> {
+fn alert_rules_pass_promtool_tests() -> Result<()> {
     require_prometheus()?;
     passes(Command::new("promtool").args(["test", "rules"]).arg(shipped("rules.test.yml")))
 }
 
-/// Scrapes of a real cluster, as a test of `promtool`. Each is held for half an hour, because alerts wait for up to 15 minutes.
+/// Scrapes of a real cluster as a `promtool` test. Each lasts 30 minutes, because alerts wait up to 15.
 #[derive(Default)]
 struct Recording {
-    /// The value of each series in each stage that has it.
+    /// The values of each series, by stage.
     series: BTreeMap<String, BTreeMap<usize, String>>,
     stages: Vec<Value>,
 }
 
 impl Recording {
-    /// Scrapes the brokers that run. Exactly these alerts must fire.
+    /// Scrapes the running brokers. Exactly these alerts must fire.
     async fn stage(&mut self, operator: &Operator, alerts: &[&str]) -> Result<()> {
         let stage = self.stages.len();
         for node in operator.cluster.nodes().iter().filter(|node| node.process().is_some()) {
@@ -134,7 +134,7 @@ impl Prometheus {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs Prometheus"]
-async fn prometheus_sees_a_cluster_in_trouble() -> Result<()> {
+async fn broker_failures_fire_alerts() -> Result<()> {
     require_prometheus()?;
     let mut operator = Operator::of_three(&[], None).await?;
     let prometheus = Prometheus::scraping(&operator)?;
@@ -152,10 +152,10 @@ async fn prometheus_sees_a_cluster_in_trouble() -> Result<()> {
     prometheus.finds(r#"group_partition:quire_lag_records:max{group="billing",topic="orders"} == 6"#).await?;
     prometheus.finds(r#"absent(ALERTS{severity="critical"})"#).await?;
     prometheus.finds(r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#).await?;
-    // A scrape wrote to the groups' log.
+    // Regression: a scrape wrote to the offsets topic.
     prometheus.finds("count(idelta(quire_log_bytes[1m]) == 0) == 3").await?;
     let mut recording = Recording::default();
-    operator.status_says("all well").await?;
+    operator.status_contains("all well").await?;
     recording.stage(&operator, &[]).await?;
     operator.node(2).kill()?;
     operator.run("produce orders --file records").await?;

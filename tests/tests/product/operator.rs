@@ -1,4 +1,4 @@
-//! A cluster of processes, and an operator with the command line and the admin servers.
+//! A cluster of processes, driven through the command line and the admin servers.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-const TIME_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Operator {
     pub cluster: Cluster,
@@ -21,7 +21,7 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Three voters with these environment variables.
+    /// Starts three voters with these environment variables.
     pub async fn of_three(settings: &[&str], peer_relays: Option<u64>) -> Result<Operator> {
         let folder = tempfile::tempdir()?;
         let wrappers = (1..=3).map(|id| (BrokerId(id), environment(settings))).collect();
@@ -33,7 +33,7 @@ impl Operator {
         Ok(operator)
     }
 
-    /// One broker with these environment variables.
+    /// Starts one broker with these environment variables.
     pub async fn of_one(settings: &[&str]) -> Result<Operator> {
         let folder = tempfile::tempdir()?;
         let wrappers = [(BrokerId(1), environment(settings))].into();
@@ -43,7 +43,7 @@ impl Operator {
         Ok(operator)
     }
 
-    /// Waits until a broker has logged this, and checks that it did so once.
+    /// Waits until a broker has logged `line`, and checks that it did so only once.
     pub async fn logs_once(&mut self, broker: u64, line: &str) -> Result<()> {
         let path = self.node(broker).log();
         let log = eventually(async || containing(std::fs::read_to_string(&path)?, line)).await?;
@@ -55,7 +55,7 @@ impl Operator {
         &mut self.cluster.nodes_mut()[broker as usize - 1]
     }
 
-    /// A broker on new ports, not started.
+    /// Creates a broker on new ports without starting it.
     pub async fn new_node(&self, broker: u32, first_start: FirstStart) -> Result<Node> {
         let (binary, folder, id) = (quire_binary()?, self.folder.path().to_owned(), BrokerId(broker));
         let setup = NodeSetup {
@@ -71,7 +71,8 @@ impl Operator {
         Ok(Node::new(setup).await?)
     }
 
-    /// The exit code of a `quire` command, and its output followed by its errors. The line may begin with variables.
+    /// Runs a `quire` command, which may start with `NAME=value` variables. Returns its exit code, and stdout
+    /// followed by stderr.
     pub async fn attempt(&self, line: &str) -> Result<(Option<i32>, String)> {
         let home = self.folder.path();
         let mut command = Command::new(quire_binary()?);
@@ -83,7 +84,7 @@ impl Operator {
             .env("HOME", home)
             .current_dir(home)
             .kill_on_drop(true);
-        let output = timeout(TIME_MAX, command.output()).await.with_context(|| line.to_owned())??;
+        let output = timeout(TIMEOUT, command.output()).await.with_context(|| line.to_owned())??;
         Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
     }
 
@@ -93,30 +94,30 @@ impl Operator {
         Ok(text)
     }
 
-    pub async fn status_where(&self, is_so: impl Fn(&Value) -> bool) -> Result<Value> {
+    pub async fn status_where(&self, condition: impl Fn(&Value) -> bool) -> Result<Value> {
         eventually(async || {
             let (_, text) = self.attempt("cluster status --json").await?;
             let status = serde_json::from_str(text.lines().next().unwrap_or_default()).context(text)?;
-            ensure!(is_so(&status), "{status}");
+            ensure!(condition(&status), "{status}");
             Ok(status)
         })
         .await
     }
 
-    /// Waits until `quire cluster status` prints this, and returns all that it printed.
-    pub async fn status_says(&self, expected: &str) -> Result<String> {
+    /// Waits until `quire cluster status` prints `expected`, and returns the output.
+    pub async fn status_contains(&self, expected: &str) -> Result<String> {
         eventually(async || containing(self.attempt("cluster status").await?.1, expected)).await
     }
 }
 
-/// A wrapper that sets variables.
+/// Returns an `env` command prefix that sets these variables.
 pub fn environment(settings: &[&str]) -> Vec<String> {
     ["env"].iter().chain(settings).map(|word| (*word).to_owned()).collect()
 }
 
-/// Retries until it succeeds.
+/// Retries until success or the timeout.
 pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + TIME_MAX;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match attempt().await {
             Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
@@ -130,12 +131,12 @@ pub fn containing(text: String, expected: &str) -> Result<String> {
     Ok(text)
 }
 
-/// The body of an answer, which must have this status.
+/// Sends an HTTP GET, checks the status and returns the body.
 pub async fn get(address: SocketAddr, path: &str, status: u16) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
     let mut answer = String::new();
-    timeout(TIME_MAX, stream.read_to_string(&mut answer)).await??;
+    timeout(TIMEOUT, stream.read_to_string(&mut answer)).await??;
     ensure!(answer.split(' ').nth(1) == Some(&status.to_string()), "{path}: {answer}");
     Ok(answer.split_once("\r\n\r\n").context("no body")?.1.to_owned())
 }

@@ -1,8 +1,8 @@
-//! The pages are true: the commands of each are run in the order they stand, in a home of their own, and print what the page says.
+//! Runs the commands of each documentation page in order, in a fresh home directory, and checks their output.
 //!
-//! Each `sh` block is one script; a `text` block right behind it is what its standard output ends with. A block that is one command of
-//! `quire dev` or `quire broker` runs in the background until the next such block, or `<!-- test: stop -->`. `cargo` is a
-//! stand-in that knows the pages' commands and runs the binary that this test run built.
+//! Each `sh` block is one script; a `text` block directly after it is the expected end of its stdout. A block
+//! with a single `quire dev` or `quire broker` command runs in the background until the next such block, or
+//! `<!-- test: stop -->`. `cargo` is a stub that runs the binary under test.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,9 +20,8 @@ use quire_tests::repository::root;
 
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
 const BLOCK_SECONDS_MAX: &str = "300";
-/// Where brokers of the pages listen; the test's take a free port in the place of each.
+/// The prefix of the addresses whose ports are replaced by free ones.
 const LOOPBACK: &str = "127.0.0.1:";
-/// The port that clients use unless told otherwise.
 const DEFAULT_PORT: &str = "9440";
 const STOP: &str = "<!-- test: stop -->";
 
@@ -35,7 +34,6 @@ case "$*" in
 esac
 "#;
 
-/// A step of a page.
 #[derive(Debug, PartialEq)]
 enum Step {
     Run { line: usize, script: String, prints: Option<String> },
@@ -72,11 +70,11 @@ fn is_server(script: &str) -> bool {
     is_one_command && serves && !script.ends_with("--check")
 }
 
-/// The place where a page is tried out.
+/// The temporary environment in which a page runs.
 struct Scratch {
     page: &'static str,
     folder: tempfile::TempDir,
-    /// By the port that stands on the page.
+    /// Free addresses, keyed by the port on the page.
     addresses: BTreeMap<String, String>,
 }
 
@@ -119,7 +117,7 @@ impl Scratch {
         command
     }
 
-    /// The script, with free ports for those that it names.
+    /// Replaces the ports in a script with free ones.
     fn on_free_ports(&mut self, script: &str) -> Result<String> {
         let mut parts = script.split(LOOPBACK);
         let mut freed = parts.next().unwrap_or_default().to_owned();
@@ -153,7 +151,7 @@ impl Scratch {
     fn start(&mut self, line: usize, command: &str) -> Result<Server> {
         let mut command = self.on_free_ports(command)?;
         if let Some(rest) = command.strip_prefix("quire dev") {
-            // Where it listens unless told otherwise, and where the page says that it is.
+            // The page relies on the default address.
             command = format!("quire dev --listen {}{rest}", self.addresses[DEFAULT_PORT]);
         }
         let socket = self.path("notify");
@@ -162,27 +160,27 @@ impl Scratch {
         notified.set_read_timeout(Some(READY_TIME_MAX))?;
         let mut words: Vec<_> = command.split_whitespace().collect();
         if words[1] == "dev" {
-            // It would take the port that Kafka's clients look for, which may be somebody's.
+            // Kafka's default port may be in use.
             words.push("--no-kafka");
-            // The pages run at the same time, and would race for the default port.
+            // Pages run concurrently and would race for the default port.
             words.extend(["--admin", "127.0.0.1:0"]);
         }
         let child = self.command(&words).env("NOTIFY_SOCKET", &socket).stderr(Stdio::piped()).spawn()?;
         let mut server = Server { child, place: format!("{}:{line}", self.page) };
-        let says = server.read_stderr();
+        let stderr_lines = server.read_stderr();
         if words[1] == "broker" {
             let mut message = [0; 256];
             // A slow start reports its progress first.
             let began = std::time::Instant::now();
             while !message.starts_with(b"READY=1") {
-                ensure!(began.elapsed() < READY_TIME_MAX, "the service manager is told {message:?}");
-                notified.recv(&mut message).with_context(|| server.failed(&says))?;
+                ensure!(began.elapsed() < READY_TIME_MAX, "the last notification was {message:?}");
+                notified.recv(&mut message).with_context(|| server.failed(&stderr_lines))?;
             }
         } else {
             // A nearly full disk is the machine's fault, not the page's.
-            let mut lines = std::iter::from_fn(|| says.recv_timeout(READY_TIME_MAX).ok());
+            let mut lines = std::iter::from_fn(|| stderr_lines.recv_timeout(READY_TIME_MAX).ok());
             let ready = lines.find(|line| !line.contains("WARN the disk of broker")).unwrap_or_default();
-            ensure!(ready.starts_with("ready in "), "{}\n{ready}", server.failed(&says));
+            ensure!(ready.starts_with("ready in "), "{}\n{ready}", server.failed(&stderr_lines));
         }
         Ok(server)
     }
@@ -191,30 +189,30 @@ impl Scratch {
 /// A broker in the background. Killed when dropped.
 struct Server {
     child: Child,
-    /// Where it stands on its page.
+    /// The page and line of its command.
     place: String,
 }
 
 impl Server {
-    /// What it says on standard error, line by line; read on, so that it never waits for a reader.
+    /// Drains stderr into a channel, so that the broker never blocks on it.
     fn read_stderr(&mut self) -> mpsc::Receiver<String> {
         let stderr = self.child.stderr.take().expect("it is piped");
         let (sender, receiver) = mpsc::channel();
         std::thread::spawn(move || {
             for line in BufReader::new(stderr).lines().map_while(Result::ok) {
-                // The test may be past caring; the broker still must not block.
+                // Keeps draining after the receiver is dropped.
                 let _ = sender.send(line);
             }
         });
         receiver
     }
 
-    fn failed(&self, says: &mpsc::Receiver<String>) -> String {
-        let said: Vec<_> = says.try_iter().collect();
-        format!("{} does not start:\n{}", self.place, said.join("\n"))
+    fn failed(&self, stderr_lines: &mpsc::Receiver<String>) -> String {
+        let lines: Vec<_> = stderr_lines.try_iter().collect();
+        format!("{} does not start:\n{}", self.place, lines.join("\n"))
     }
 
-    /// What Ctrl-C does, and that it ends well.
+    /// Sends SIGINT and expects a successful exit.
     fn stop(mut self) -> Result<()> {
         let pid = rustix::process::Pid::from_child(&self.child);
         rustix::process::kill_process(pid, rustix::process::Signal::INT)?;
@@ -226,7 +224,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // It may have ended already; there is nobody left to tell.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -267,7 +265,7 @@ fn every_command_for_operators_works() -> Result<()> {
 }
 
 #[test]
-fn every_command_on_the_page_of_users_works() -> Result<()> {
+fn every_command_of_the_security_page_works() -> Result<()> {
     every_command_works("docs/security.md")
 }
 
@@ -277,7 +275,7 @@ fn the_commands_for_kafkas_clients_work() -> Result<()> {
 }
 
 #[test]
-fn the_readme_begins_with_what_the_gate_runs() -> Result<()> {
+fn ci_runs_the_first_readme_commands() -> Result<()> {
     let readme = fs::read_to_string(root().join("README.md"))?;
     let Some(Step::Run { script, .. }) = steps(&readme).into_iter().next() else { bail!("no sh block") };
     assert_eq!(script, "cargo run -- demo\ncargo test --workspace");
@@ -290,7 +288,7 @@ fn the_readme_begins_with_what_the_gate_runs() -> Result<()> {
 }
 
 #[test]
-fn blocks_are_read_as_they_stand() {
+fn code_blocks_parse_into_steps() {
     let page = "a\n```sh\none\ntwo\n```\n```text\nout\n```\n\n```sh\nquire dev\n```\n```text\nx\n```\n<!-- test: stop -->\n";
     let run = Step::Run { line: 3, script: "one\ntwo".into(), prints: Some("out\n".into()) };
     let server = Step::Background { line: 11, command: "quire dev".into() };
@@ -299,8 +297,8 @@ fn blocks_are_read_as_they_stand() {
 }
 
 #[test]
-fn what_the_readme_points_to_is_there() {
-    // Links are held by tidy.rs; this is what scripts read.
+fn files_used_by_the_readme_exist() {
+    // tidy.rs checks links; scripts read these files.
     for path in ["config/quire.toml", "config/samples/flights.ndjson.gz", "tools/Cargo.toml"] {
         assert!(Path::new(&root()).join(path).is_file(), "{path}");
     }

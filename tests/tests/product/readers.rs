@@ -1,4 +1,4 @@
-//! Consumers of a cluster whose leaders are lost in ways that nobody tells them.
+//! Consumers whose partition leader is replaced without notice to them.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use tokio::time::timeout;
 
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
 const PARTITION: PartitionIndex = PartitionIndex(0);
-/// How soon a consumer has found its partition's next leader, once there is one. Well below the idle timeout, after which
-/// the connection to a broker that stands still is lost by itself.
+/// Time for a consumer to find the new leader. Well below the idle timeout, which would close the connection
+/// to a paused broker anyway.
 const FOUND_WITHIN: Duration = Duration::from_secs(6);
 
-/// Cuts a broker off from the others, both ways, and from no client; or lets it through again.
+/// Sets the links between `broker` and the other brokers, in both directions.
 fn set_links(trial: &Trial, broker: BrokerId, conditions: Conditions) {
     for other in BROKERS.into_iter().filter(|other| *other != broker) {
         trial.cluster.set_link(broker, other, conditions);
@@ -22,7 +22,7 @@ fn set_links(trial: &Trial, broker: BrokerId, conditions: Conditions) {
     }
 }
 
-/// Reads on until a record of this offset or a later one comes.
+/// Reads until a record at or after `offset` arrives.
 async fn read_to(consumer: &mut Consumer, offset: Offset) -> Result<()> {
     loop {
         let record = consumer.next().await.context("a consumer that follows has no end")??;
@@ -32,22 +32,26 @@ async fn read_to(consumer: &mut Consumer, offset: Offset) -> Result<()> {
     }
 }
 
-/// Follows the partition through the loss of its leader, up to what the next leader has taken.
-async fn goes_on(trial: &mut Trial, consumer: &mut Consumer, topic: &str, lost: BrokerId) -> Result<()> {
+/// Checks that the consumer reaches the new leader's log end after the failover.
+async fn follows_failover(
+    trial: &mut Trial,
+    consumer: &mut Consumer,
+    topic: &str,
+    lost: BrokerId,
+) -> Result<()> {
     trial.moved_away(lost).await?;
     trial.resumed().await?;
     let ends = trial.client.admin().list_offsets(topic, [(PARTITION, Position::End)]).await?;
     let end = ends.first().context("one was asked for")?.offset;
     let found = timeout(FOUND_WITHIN, read_to(consumer, end)).await;
-    found.with_context(|| format!("the consumer still reads from broker {lost}, which leads no more"))?
+    found.with_context(|| format!("the consumer still reads from broker {lost}, which was deposed"))?
 }
 
-/// A leader that the others do not reach goes on serving its clients, and says nothing that is new. One that stands still
-/// says nothing at all. Consumers waited for either: for the first until the end of the fault, for the second until
-/// its connection was lost.
+/// An isolated leader keeps responding without new records, and a paused leader does not respond. The
+/// consumer must wait neither for the fault to end nor for the connection to time out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_consumer_leaves_a_leader_that_leads_no_more() -> Result<()> {
+async fn consumer_leaves_deposed_leader() -> Result<()> {
     let mut topic = String::new();
     let mut trial = Trial::start("readers of a lost leader", 0x131, |setup, load| {
         setup.peer_relays = Some(0x131);
@@ -62,14 +66,14 @@ async fn a_consumer_leaves_a_leader_that_leads_no_more() -> Result<()> {
     let leader = trial.leader(0).await?;
     trial.fault(&format!("broker {leader} and the others do not reach each other"));
     set_links(&trial, leader, Conditions::CUT);
-    goes_on(&mut trial, &mut consumer, &topic, leader).await?;
+    follows_failover(&mut trial, &mut consumer, &topic, leader).await?;
     set_links(&trial, leader, Conditions::default());
     trial.whole().await?;
 
     let leader = trial.leader(0).await?;
     trial.fault(&format!("SIGSTOP broker {leader}"));
     trial.node(leader)?.pause()?;
-    goes_on(&mut trial, &mut consumer, &topic, leader).await?;
+    follows_failover(&mut trial, &mut consumer, &topic, leader).await?;
     trial.node(leader)?.resume()?;
     trial.whole().await?;
 
@@ -79,8 +83,7 @@ async fn a_consumer_leaves_a_leader_that_leads_no_more() -> Result<()> {
     Ok(())
 }
 
-/// Reads the partition as a member of a group until a record of this offset or a later one comes, commits and leaves;
-/// answers the first offset that it was given.
+/// Reads up to `offset` as a group member, commits and leaves. Returns the first offset read.
 async fn read_in_group(mut member: GroupConsumer, offset: Offset) -> Result<Offset> {
     let mut first = None;
     loop {
@@ -96,11 +99,11 @@ async fn read_in_group(mut member: GroupConsumer, offset: Offset) -> Result<Offs
     first.context("a record was read")
 }
 
-/// A member that asked a leader which did not know yet that it was deposed for what its group had committed since was told
-/// that the log ends before that: it began again where that log ends, and its group was given records a second time.
+/// Regression: a deposed leader reported the committed offset as out of range, so the member reset to that
+/// leader's log end and consumed records twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
-async fn a_group_is_not_sent_back_by_a_leader_that_leads_no_more() -> Result<()> {
+async fn deposed_leader_does_not_rewind_group() -> Result<()> {
     let mut topic = String::new();
     let mut trial = Trial::start("a group of a lost leader", 0x133, |setup, load| {
         setup.peer_relays = Some(0x133);
@@ -128,7 +131,7 @@ async fn a_group_is_not_sent_back_by_a_leader_that_leads_no_more() -> Result<()>
     let end = ends.first().context("one was asked for")?.offset;
     timeout(FOUND_WITHIN, read_in_group(member(&client, &group)?, end)).await.context("not read")??;
 
-    // Whom it asks first is the broker that was cut off.
+    // This client bootstraps from the isolated broker.
     let late = Client::connect_with(trial.node(leader)?.profile()?).await?;
     let first = timeout(FOUND_WITHIN, read_in_group(member(&late, &group)?, end)).await;
     let first = first.context("the group does not go on")??;
@@ -142,7 +145,7 @@ async fn a_group_is_not_sent_back_by_a_leader_that_leads_no_more() -> Result<()>
     Ok(())
 }
 
-/// A consumer that was built while its partition had no leader failed at once, though it was told to retry for a minute.
+/// Regression: building a consumer failed at once without a leader, despite its retry timeout.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_consumer_that_is_built_during_a_failover_waits_for_the_leader() -> Result<()> {
@@ -159,7 +162,7 @@ async fn a_consumer_that_is_built_during_a_failover_waits_for_the_leader() -> Re
     let client = Client::connect_with(trial.cluster.profile()?).await?;
     let until_end = || client.consumer().topic("alone").until(Position::End);
     let given_up = until_end().retry_timeout(Duration::from_millis(300)).build().await;
-    ensure!(given_up.is_err(), "nobody knows where it ends");
+    ensure!(given_up.is_err(), "the log end is unknown without a leader");
     let building = tokio::spawn(until_end().build());
     trial.node(alone)?.start()?;
     let consumer = timeout(Duration::from_secs(20), building).await.context("no answer")??;

@@ -18,7 +18,7 @@ use crate::operator::{Operator, containing, get};
 
 type Spans = Arc<Mutex<Vec<Span>>>;
 
-/// Returns the variables that lead to it, and the spans that it receives.
+/// Starts a mock collector. Returns its environment variables and the spans it receives.
 async fn collector() -> Result<(String, Spans)> {
     let (listener, spans) = (TcpListener::bind("127.0.0.1:0").await?, Spans::default());
     let variables =
@@ -52,7 +52,7 @@ async fn produce_as_kafka(broker: SocketAddr, topic: &str, parents: &[String]) -
         batch.push(&Record { headers, ..Record::default() }, Timestamp(1))?;
     }
     let batch = batch.finish()?;
-    // Key, version, correlation, no client, no transaction, all acks, a timeout, one topic.
+    // API key, version, correlation id, no client id, no transaction, acks=all, timeout, one topic.
     let head = [0, 3, 0, 1, -1, -1, -1, 0, 30_000, 0, 1, topic.len() as i16].map(i16::to_be_bytes).concat();
     let partition = [1, 0, batch.len() as i32].map(i32::to_be_bytes).concat();
     let request = [&head, topic.as_bytes(), &partition, &batch].concat();
@@ -62,7 +62,7 @@ async fn produce_as_kafka(broker: SocketAddr, topic: &str, parents: &[String]) -
     Ok(stream.read_i32().await.map(drop)?)
 }
 
-/// A broker with the topic `orders`, and its address for Kafka's clients.
+/// Starts a broker with the topic `orders`. Also returns its Kafka address.
 async fn broker(variables: &str) -> Result<(Operator, SocketAddr)> {
     let kafka = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
     let variables = format!("{variables} QUIRE_KAFKA_LISTEN=local={kafka}");
@@ -100,7 +100,7 @@ async fn the_broker_continues_each_sampled_trace() -> Result<()> {
         &[unsampled.to_string(), of_kafka.to_string(), "nonsense".into(), of_kafka.to_string()],
     )
     .await?;
-    // A stop exports the spans that wait.
+    // Shutdown exports the queued spans.
     operator.node(1).terminate().await?;
 
     let spans = spans.lock().expect("no panic");
@@ -123,13 +123,13 @@ async fn the_broker_continues_each_sampled_trace() -> Result<()> {
 }
 
 #[tokio::test]
-async fn a_silent_collector_costs_spans_and_no_records() -> Result<()> {
+async fn hung_collector_drops_spans_but_no_records() -> Result<()> {
     let silent = TcpListener::bind("127.0.0.1:0").await?;
     let variables =
         format!("~ENDPOINT=http://{} ~TIMEOUT=200 OTEL_BSP_MAX_QUEUE_SIZE=4", silent.local_addr()?);
     let (mut operator, kafka) = broker(&variables.replace('~', "OTEL_EXPORTER_OTLP_")).await?;
     produce_as_kafka(kafka, "orders", &[(); 10].map(|()| TraceParent::root().to_string())).await?;
-    containing(operator.status_says("does not answer in time").await?, "all well, but ")?;
+    containing(operator.status_contains("does not answer in time").await?, "all well, but ")?;
     assert_eq!(operator.node(1).metric("quire_spans_dropped_total").await?, 10.0);
     assert_eq!(operator.node(1).metric("quire_log_appended_records_total").await?, 11.0);
     Ok(())
@@ -146,7 +146,7 @@ async fn a_program_has_spans_for_sending_and_receiving() -> Result<()> {
         .with_ansi(false)
         .with_span_events(FmtSpan::CLOSE)
         .with_writer(File::create(&log)?);
-    // With one subscriber, `tracing` lets the thread that comes first decide for all whether a span is enabled.
+    // With only one subscriber, `tracing` lets the first thread decide for all whether a span is enabled.
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _default = tracing::subscriber::set_default(subscriber.finish());
     let client = Client::connect_with(operator.cluster.profile()?).await?;

@@ -1,11 +1,10 @@
-//! Whole brokers, with Raft, replication and the client crate, on a network by turmoil and on simulated disks: datagrams
-//! are lost and late, a broker is cut off, and the leader loses power. In the end whatever was acknowledged is read once
-//! and in order. (That replicas are the same byte for byte is not looked at here: `chaos.rs` does.)
+//! Whole brokers and the client on a turmoil network and simulated disks, with lost and delayed datagrams, a
+//! network partition and a power loss. Every acknowledged record must be read once and in order. (`chaos.rs`
+//! checks that replicas are identical.)
 //!
-//! A seed is **not** one run here. Brokers own threads and take the machine's time, which turmoil's clock does not reach;
-//! so its steps keep pace with the machine's clock, and its hosts carry datagrams for brokers that live outside of
-//! it. What a seed fixes is which datagram, counted in the order they come, is lost and by how much it is late, and what the
-//! disk loses. Runs that repeat exactly are the simulator's (`tests/sim.rs`).
+//! Runs are **not** deterministic, unlike those of `tests/sim.rs`. Brokers use their own threads and the real
+//! clock, so turmoil steps in real time and only carries their datagrams. A seed fixes the loss and delay of
+//! the n-th datagram, and what the disk loses.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -30,25 +29,25 @@ use tokio::time::{Instant, sleep};
 
 const TOPIC: &str = "flights";
 const BROKERS: u8 = 3;
-/// The host that the client runs on; brokers are hosts 1 to 3.
+/// The client's host; brokers are hosts 1 to 3.
 const CLIENT: u8 = 4;
 const CLIENT_PORT: u16 = 9440;
 const PEER_PORT: u16 = 9441;
 const TICK: Duration = Duration::from_millis(1);
-const TIME_MAX: Duration = Duration::from_secs(40);
+const TIMEOUT: Duration = Duration::from_secs(40);
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Of the addresses that are kept for documentation: nothing is ever sent there on a real network.
+/// Returns an address from the range reserved for documentation, which is never routed.
 fn ip(host: u8) -> IpAddr {
     Ipv4Addr::new(192, 0, 2, host).into()
 }
 
 type Datagrams = VecDeque<(SocketAddr, Vec<u8>)>;
 
-/// A socket of quinn's; a host in the simulation carries what is in it.
+/// A quinn socket whose datagrams a simulated host carries.
 struct Port {
     address: SocketAddr,
     outgoing: Mutex<Datagrams>,
@@ -78,7 +77,7 @@ impl AsyncUdpSocket for Port {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let mut outgoing = lock(&self.outgoing);
-        // Under the lock: what is cut off sends nothing any more.
+        // Checked under the lock, so that nothing is queued after a cut.
         if !self.is_cut.load(Ordering::SeqCst) {
             outgoing.push_back((transmit.destination, transmit.contents.to_vec()));
         }
@@ -129,7 +128,7 @@ impl Ports {
         Ok(port)
     }
 
-    /// Nothing leaves the host's sockets from now on, and nothing comes to them.
+    /// Disconnects the host's current sockets in both directions.
     fn cut(&self) {
         for port in lock(&self.bound).drain(..).filter_map(|port| port.upgrade()) {
             let mut outgoing = lock(&port.outgoing);
@@ -138,7 +137,7 @@ impl Ports {
         }
     }
 
-    /// What runs on the host inside of the simulation.
+    /// Moves datagrams between the ports and turmoil's sockets. Runs inside the simulation.
     async fn carry(self: Arc<Self>) -> turmoil::Result {
         let mut sockets = BTreeMap::<u16, (Weak<Port>, turmoil::net::UdpSocket)>::new();
         let mut buffer = vec![0; 1 << 16];
@@ -152,7 +151,7 @@ impl Ports {
                     entry.insert((Arc::downgrade(&port), socket));
                 }
                 let socket = &sockets[&number].1;
-                // A datagram to a host that does not listen is lost, as any may be.
+                // Send errors count as packet loss.
                 for (to, bytes) in lock(&port.outgoing).drain(..) {
                     let _ = socket.try_send_to(&bytes, to);
                 }
@@ -174,7 +173,7 @@ enum Order {
     Repair(u8),
 }
 
-/// The simulated network, which a thread drives at the pace of the machine's clock.
+/// The simulated network, which a thread steps in real time.
 struct Network {
     hosts: BTreeMap<u8, Arc<Ports>>,
     orders: Option<mpsc::Sender<Order>>,
@@ -239,7 +238,7 @@ struct Node {
     broker: Option<Broker>,
 }
 
-/// Puts a broker on its host of the network, and on its disk.
+/// Configures a broker to use a simulated host and disk.
 fn on_host(builder: Builder, network: &Network, host: u8, disk: &SimDisk) -> Builder {
     let ports = Arc::clone(&network.hosts[&host]);
     builder
@@ -251,15 +250,15 @@ fn on_host(builder: Builder, network: &Network, host: u8, disk: &SimDisk) -> Bui
 }
 
 impl Node {
-    async fn start_again(&mut self, network: &Network) -> Result<()> {
+    async fn restart(&mut self, network: &Network) -> Result<()> {
         let builder = Broker::builder().data_dir(self.dir.path()).shards(1);
         let broker = on_host(builder, network, self.host, &self.disk).start();
-        self.broker = Some(tokio::time::timeout(TIME_MAX, broker).await.context("it starts in time")??);
+        self.broker = Some(tokio::time::timeout(TIMEOUT, broker).await.context("it starts in time")??);
         Ok(())
     }
 
-    /// Loses power: nothing is sent any more, and of the disk remains what a power loss leaves of it. The old process
-    /// goes on in the void, on a disk that nobody looks at.
+    /// Cuts the host's sockets and crashes a fork of its disk. The old broker continues unobserved on the old
+    /// disk.
     fn lose_power(&mut self, network: &Network, seed: u64) -> Result<()> {
         network.hosts[&self.host].cut();
         self.disk = self.disk.fork(seed);
@@ -302,9 +301,9 @@ impl Cluster {
         Ok(Cluster { nodes, client, network })
     }
 
-    async fn until(&self, what: &str, is_so: impl AsyncFn() -> Result<bool>) -> Result<()> {
-        let deadline = Instant::now() + TIME_MAX;
-        while !is_so().await.unwrap_or(false) {
+    async fn until(&self, what: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        while !condition().await.unwrap_or(false) {
             ensure!(Instant::now() < deadline, "not in time: {what}");
             sleep(Duration::from_millis(20)).await;
         }
@@ -312,14 +311,14 @@ impl Cluster {
     }
 
     async fn in_sync(&self, count: usize) -> Result<()> {
-        let is_so = async || {
+        let condition = async || {
             let topic = self.client.admin().describe_topic(TOPIC).await?;
             Ok(topic.partitions[0].in_sync_replicas.len() == count)
         };
-        self.until(&format!("{count} replicas in sync"), is_so).await
+        self.until(&format!("{count} replicas in sync"), condition).await
     }
 
-    /// The place of the broker that leads.
+    /// Returns the index of the leader's node.
     async fn leader(&self) -> Result<usize> {
         let topic = self.client.admin().describe_topic(TOPIC).await?;
         let leader = topic.partitions[0].leader.context("there is a leader")?;
@@ -327,11 +326,11 @@ impl Cluster {
         self.nodes.iter().position(is_it).context("it is one of these")
     }
 
-    /// Everything, as a consumer reads it.
+    /// Consumes the whole topic.
     async fn read(&self) -> Result<Vec<(u64, String)>> {
         let mut consumer = self.client.consumer().topic(TOPIC).build().await?;
         let mut records = Vec::new();
-        while let Some(record) = tokio::time::timeout(TIME_MAX, consumer.next()).await? {
+        while let Some(record) = tokio::time::timeout(TIMEOUT, consumer.next()).await? {
             let record = record?;
             records.push((record.offset.0, String::from_utf8(record.value.context("a value")?.to_vec())?));
         }
@@ -339,7 +338,7 @@ impl Cluster {
     }
 }
 
-/// A producer that goes on until it is told to stop, and what it was told of each record.
+/// A producer that runs until stopped and returns each acknowledged offset and value.
 struct Load {
     acknowledged: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
@@ -352,7 +351,7 @@ impl Load {
         let (acknowledged, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
         let (count, stopped) = (Arc::clone(&acknowledged), Arc::clone(&stop));
         let task = tokio::spawn(async move {
-            let mut told = Vec::new();
+            let mut acked = Vec::new();
             let mut waiting = VecDeque::new();
             let mut number = 0_u64;
             loop {
@@ -364,16 +363,16 @@ impl Load {
                     waiting.push_back((value, producer.enqueue_to(TOPIC, PartitionIndex(0), record).await?));
                 }
                 let Some((value, delivery)) = waiting.pop_front() else { break };
-                told.push((delivery.await?.offset.0, value));
+                acked.push((delivery.await?.offset.0, value));
                 count.fetch_add(1, Ordering::SeqCst);
             }
             producer.close().await?;
-            Ok(told)
+            Ok(acked)
         });
         Load { acknowledged, stop, task }
     }
 
-    async fn goes_on(&self, cluster: &Cluster) -> Result<()> {
+    async fn makes_progress(&self, cluster: &Cluster) -> Result<()> {
         let goal = self.acknowledged.load(Ordering::SeqCst) + 100;
         cluster.until("writes go on", async || Ok(self.acknowledged.load(Ordering::SeqCst) >= goal)).await
     }
@@ -384,27 +383,27 @@ async fn run(seed: u64) -> Result<()> {
     let mut cluster = Cluster::start(seed).await?;
     cluster.in_sync(3).await?;
     let load = Load::start(&cluster.client);
-    load.goes_on(&cluster).await?;
+    load.makes_progress(&cluster).await?;
 
     let cut_off = (cluster.leader().await? as u8 + 1) % BROKERS + 1;
     cluster.network.order(Order::Partition(cut_off))?;
     cluster.in_sync(2).await.context("cut off")?;
-    load.goes_on(&cluster).await.context("cut off")?;
+    load.makes_progress(&cluster).await.context("cut off")?;
     cluster.network.order(Order::Repair(cut_off))?;
     cluster.in_sync(3).await.context("together again")?;
 
     let leader = cluster.leader().await?;
     cluster.nodes[leader].lose_power(&cluster.network, seed)?;
-    load.goes_on(&cluster).await.context("without the leader")?;
-    cluster.nodes[leader].start_again(&cluster.network).await?;
+    load.makes_progress(&cluster).await.context("without the leader")?;
+    cluster.nodes[leader].restart(&cluster.network).await?;
     cluster.in_sync(3).await.context("after the power loss")?;
-    load.goes_on(&cluster).await?;
+    load.makes_progress(&cluster).await?;
 
     load.stop.store(true, Ordering::SeqCst);
-    let told = tokio::time::timeout(TIME_MAX, load.task).await???;
+    let acked = tokio::time::timeout(TIMEOUT, load.task).await???;
     let records = cluster.read().await?;
-    ensure!(records == told, "other records are read than were acknowledged");
-    println!("seed {seed}: {} records, {:?}", told.len(), began.elapsed());
+    ensure!(records == acked, "other records are read than were acknowledged");
+    println!("seed {seed}: {} records, {:?}", acked.len(), began.elapsed());
     cluster.client.close().await;
     for node in &mut cluster.nodes {
         drop(node.broker.take());

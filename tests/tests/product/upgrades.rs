@@ -1,6 +1,6 @@
-//! A cluster of a released version whose brokers are replaced one by one by this version, and one of them back, while it serves.
+//! A rolling upgrade from a released version under load, with the rollback of one broker.
 //!
-//! `QUIRE_RELEASED` names the `quire` binary of the release. The gate builds the last release and sets it.
+//! `QUIRE_RELEASED` names the `quire` binary of the release. CI builds the last release and sets it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -19,13 +19,12 @@ const VARIABLE: &str = "QUIRE_RELEASED";
 const PARTITIONS: u32 = 4;
 const BROKERS: u32 = 3;
 const GROUP: &str = "billing";
-/// Records of each partition that are acknowledged after each step.
+/// Records acknowledged per partition after each step.
 const ACKNOWLEDGED: u64 = 1_000;
-const TIME_MAX: Duration = Duration::from_secs(60);
-/// How often another process is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Every record that the group was given, by partition, until all those that were acknowledged in the end are.
+/// Consumes up to the offsets in `ends`, counting how often each record is delivered.
 async fn read_as_group(
     client: Client,
     mut ends: watch::Receiver<Option<Vec<Offset>>>,
@@ -54,8 +53,8 @@ async fn read_as_group(
 }
 
 /// Waits until every replica of all topics is in sync.
-async fn whole(client: &Client, step: &str) -> Result<()> {
-    let deadline = Instant::now() + TIME_MAX;
+async fn wait_in_sync(client: &Client, step: &str) -> Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let status = client.admin().cluster_status().await;
         let topics = client.admin().list_topics().await;
@@ -70,11 +69,11 @@ async fn whole(client: &Client, step: &str) -> Result<()> {
             return Ok(());
         }
         ensure!(Instant::now() < deadline, "{step}: a replica is not in sync: {status:?}");
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// What administrators do meanwhile: each is a record in the metadata that every broker has to read.
+/// Creates, alters and deletes topics, which writes metadata records that both versions must read.
 async fn administer(client: &Client, step: usize) -> Result<()> {
     let admin = client.admin();
     let name = format!("during-{step}");
@@ -112,7 +111,7 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
         node.start()?;
         node.ready().await.context(name.clone())?;
         administer(&client, step).await.context(name.clone())?;
-        whole(&client, &name).await?;
+        wait_in_sync(&client, &name).await?;
         producers.acknowledged(ACKNOWLEDGED).await.context(name)?;
     }
     let accounts = producers.stop().await?;

@@ -133,7 +133,7 @@ pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failur
             "this binary is not optimized, so its figures are too low: use 'cargo install' or 'cargo run --release'",
         );
     }
-    let explain = |failure| if args.cluster { connect::naming_profile(choice, failure) } else { failure };
+    let explain = |failure| if args.cluster { connect::with_profile_hint(choice, failure) } else { failure };
     match outcome.map_err(explain)? {
         Exit::Done => shown.map(|()| session.verdict()),
         interrupted => Ok(interrupted),
@@ -183,10 +183,10 @@ impl<'a> Session<'a> {
             self.clean_up(plan).await;
             match measured {
                 Ok(report) => self.take(report)?,
-                Err(Failure::Told { exit: Exit::Failed, what, hints }) if self.args.matrix => {
+                Err(Failure::Error { exit: Exit::Failed, what, hints }) if self.args.matrix => {
                     self.missing
                         .push(FailedCombination { settings: plan.settings.clone(), why: what.clone() });
-                    output::report(&Failure::Told { exit: Exit::Failed, what, hints });
+                    output::report(&Failure::Error { exit: Exit::Failed, what, hints });
                 }
                 Err(failure) => return Err(failure),
             }

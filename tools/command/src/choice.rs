@@ -1,11 +1,12 @@
-//! Which cluster a command uses: `--profile`, else `QUIRE_PROFILE`, else the default profile; `--broker` replaces its addresses.
+//! Selects the profile: `--profile`, else `QUIRE_PROFILE`, else the default. `--broker` replaces its
+//! addresses.
 
 use clap::Args;
 use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError};
 
 /// The heading of the options that every command takes.
 pub const GLOBAL: &str = "Global options";
-/// How the line of [`Choice::in_use`] begins.
+/// The prefix of the line that [`Choice::in_use`] returns.
 pub const IN_USE: &str = "profile in use:";
 
 /// The cluster that the user chose.
@@ -22,20 +23,20 @@ pub struct Choice {
 }
 
 impl Choice {
-    /// The profile that was named, by flag or in the environment.
+    /// Returns the profile named by the flag or the environment.
     pub fn named(&self) -> Option<String> {
         self.profile.clone().or_else(from_environment)
     }
 
-    /// The name of the profile in use, or its file.
+    /// Returns the name or file of the profile in use.
     ///
     /// # Errors
-    /// If none was named and none is the default.
+    /// If no profile is named and there is no default.
     pub fn name(&self) -> Result<String, ProfileError> {
         self.named().map_or_else(Profile::default_name, Ok)
     }
 
-    /// The flag that chose a cluster, if any. The environment does not count: it is set for other commands too.
+    /// Returns the flag that selected a cluster. Ignores the environment, which other commands share.
     pub fn flag(&self) -> Option<&'static str> {
         self.profile.as_ref().map(|_| "--profile").or(self.broker_address.as_ref().map(|_| "--broker"))
     }
@@ -52,7 +53,7 @@ impl Choice {
         })
     }
 
-    /// A line for errors: the profile in use, and how to choose another.
+    /// Returns an error hint that names the profile in use and how to choose another.
     pub fn in_use(&self) -> String {
         let name = self.name().unwrap_or_default();
         let (chosen_by, change) = match (&self.profile, from_environment()) {
@@ -64,13 +65,13 @@ impl Choice {
     }
 }
 
-/// The profile that the environment names. An empty variable is unset.
+/// Returns `QUIRE_PROFILE` unless it is unset or empty.
 pub fn from_environment() -> Option<String> {
     std::env::var(PROFILE_VARIABLE).ok().filter(|name| !name.is_empty())
 }
 
 fn addresses(text: &str) -> Result<String, String> {
-    // The resolver would read a broker's id as an IPv4 address.
+    // The resolver would parse a broker id as an IPv4 address.
     if text.split(',').any(|part| part.trim().parse::<u32>().is_ok()) {
         return Err("write host and port, e.g. 127.0.0.1:9440".into());
     }

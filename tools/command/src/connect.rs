@@ -1,4 +1,4 @@
-//! The way to a broker, and what its refusals mean for the user and the exit code: the one place that decides.
+//! Connects to a cluster, and maps client errors to messages, hints and exit codes.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -15,11 +15,10 @@ const SERVICE_DATA: &str = "/var/lib/quire";
 /// The usual TCP ports of Kafka's listeners.
 const KAFKA_PORTS: &[u16] = &[9092, 9093, 9094, 19092, 29092];
 
-/// Connects with the profile named, or the default one, does the work, and takes leave of the broker however the work
-/// went: a broker that was not told waits for the client when it stops.
+/// Connects, runs `work`, and always closes the client: a stopping broker waits for open connections.
 ///
 /// # Errors
-/// If there is no such profile, or its broker can not be reached or refuses; and those of the work.
+/// If the profile is missing, connecting fails, or `work` fails.
 pub async fn with_client<T>(
     choice: &Choice,
     work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
@@ -27,13 +26,13 @@ pub async fn with_client<T>(
     let client = open(choice, &choice.load()?).await?;
     let outcome = work(&client).await;
     client.close().await;
-    outcome.map_err(|failure| naming_profile(choice, failure))
+    outcome.map_err(|failure| with_profile_hint(choice, failure))
 }
 
-/// Connects with the profile that was loaded for this choice.
+/// Connects with an already loaded profile.
 ///
 /// # Errors
-/// If its brokers cannot be reached or refuse the client.
+/// If its brokers are unreachable or reject the client.
 pub async fn open(choice: &Choice, profile: &Profile) -> Result<Client, Failure> {
     Client::connect_with(profile.clone())
         .await
@@ -41,21 +40,21 @@ pub async fn open(choice: &Choice, profile: &Profile) -> Result<Client, Failure>
 }
 
 /// Adds the profile in use to a failure that the wrong profile would explain.
-pub fn naming_profile(choice: &Choice, failure: Failure) -> Failure {
-    let Failure::Told { exit, what, hints } = &failure else { return failure };
+pub fn with_profile_hint(choice: &Choice, failure: Failure) -> Failure {
+    let Failure::Error { exit, what, hints } = &failure else { return failure };
     let unknown = [ErrorCode::UnknownTopic, ErrorCode::UnknownGroup, ErrorCode::UnknownBroker];
     let has_others =
         || Profile::names().is_ok_and(|all| all.into_iter().any(|name| choice.name() != Ok(name)));
     let may_be_wrong = matches!(exit, Exit::Unreachable | Exit::Refused)
         || unknown.iter().any(|code| what.contains(code.name())) && has_others();
-    // With two clusters, the failure may name its own profile already.
+    // A command that uses two clusters may have named the profile already.
     match may_be_wrong && !hints.iter().any(|hint| hint.starts_with(IN_USE)) {
         true => failure.hint(choice.in_use()),
         false => failure,
     }
 }
 
-/// An error at connecting with this profile: where nobody answers, how there could be one who does.
+/// Converts a connection error, adding troubleshooting hints if the broker is unreachable.
 pub fn about_profile(profile: &Profile, error: Error) -> Failure {
     if !matches!(error, Error::Unreachable { .. }) {
         return error.into();
@@ -65,7 +64,7 @@ pub fn about_profile(profile: &Profile, error: Error) -> Failure {
     let ports: BTreeSet<u16> = addresses.iter().map(|address| address.port).collect();
     let failure = Failure::from(error);
     if let Some(wrong) = ports.iter().find_map(|port| other_service(*port)) {
-        return failure.instead(format!(
+        return failure.replace_hints(format!(
             "{wrong}; this command needs the broker's UDP port, by default {DEFAULT_PORT}"
         ));
     }
@@ -73,16 +72,16 @@ pub fn about_profile(profile: &Profile, error: Error) -> Failure {
     let firewall = format!("firewalls must allow UDP to port {ports}; TCP is not enough");
     if addresses.len() > 1 {
         return failure
-            .instead(format!("the profile names {address}: check that one of them runs"))
+            .replace_hints(format!("the profile names {address}: check that one of them runs"))
             .hint(firewall);
     }
-    failure.instead("check that the broker runs and that the address is right").hint(firewall).hint(
+    failure.replace_hints("check that the broker runs and that the address is right").hint(firewall).hint(
         "'quire dev' starts one on this machine; if it is one of a cluster, 'quire cluster profile --data DIR' names the \
          others too",
     )
 }
 
-/// Names the service that usually has this port, if it is not Quire's protocol.
+/// Describes the service that usually has this port, unless it is Quire's protocol.
 fn other_service(port: u16) -> Option<String> {
     match port {
         ADMIN_PORT => Some(format!("{port} is the port of metrics and health")),
@@ -114,7 +113,7 @@ impl From<ProfileError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        Failure::Told { exit: exit(&error), what: error.to_string(), hints: hints(&error.advice()) }
+        Failure::Error { exit: exit(&error), what: error.to_string(), hints: hints(&error.advice()) }
     }
 }
 
@@ -122,7 +121,7 @@ impl From<SendError> for Failure {
     fn from(error: SendError) -> Failure {
         let what = with_code(error.to_string(), error.code());
         let hints = hints(&error.advice());
-        Failure::Told { exit: exit(&error.into()), what, hints }
+        Failure::Error { exit: exit(&error.into()), what, hints }
     }
 }
 
@@ -130,11 +129,11 @@ impl From<ConsumeError> for Failure {
     fn from(error: ConsumeError) -> Failure {
         let what = with_code(error.to_string(), error.code());
         let hints = hints(&error.advice());
-        Failure::Told { exit: exit(&error.into()), what, hints }
+        Failure::Error { exit: exit(&error.into()), what, hints }
     }
 }
 
-/// What the client found out by itself is called by the same names as what a broker answers.
+/// Appends the error code, so that client-side errors read like broker errors.
 fn with_code(what: String, code: Option<ErrorCode>) -> String {
     match code.filter(|code| !what.contains(code.name())) {
         Some(code) if code.is_retriable() => format!("{what} ({code}, retriable)"),
@@ -153,13 +152,13 @@ fn exit(error: &Error) -> Exit {
     }
 }
 
-/// The advice as hints; none where it only says that the message says it.
+/// Converts advice to hints, dropping advice that only refers back to the message.
 fn hints(advice: &str) -> Vec<String> {
     let hint = hint(advice);
     if hint.is_empty() || hint.contains("the message names") { Vec::new() } else { vec![hint] }
 }
 
-/// A sentence of advice in the form of a hint: no capital, no full stop.
+/// Formats a sentence as a hint: no initial capital, no full stop.
 pub fn hint(advice: &str) -> String {
     let advice = advice.strip_suffix('.').unwrap_or(advice);
     let mut chars = advice.chars();
@@ -171,27 +170,27 @@ pub fn hint(advice: &str) -> String {
 
 const SEE_TOPICS: &str = "see what there is: quire topic list";
 
-/// An error about a topic that the user named: where there is none, the nearest name and how to create it.
+/// Converts an error. For an unknown topic, suggests the nearest name and how to create it.
 pub fn about_topic(topic: &str, error: Error) -> Failure {
     let create = format!("quire topic create {topic}");
-    unless_unknown(topic, error, |nearest| match nearest {
+    explain_unknown(topic, error, |nearest| match nearest {
         Some(nearest) => format!("did you mean \"{nearest}\"?   or: {create}"),
         None => format!("create it: {create}   or {SEE_TOPICS}"),
     })
 }
 
-/// The same where creating it is nothing that the user can have wanted.
-pub fn about_unwanted_topic(topic: &str, error: Error) -> Failure {
-    unless_unknown(topic, error, |nearest| match nearest {
+/// Like [`about_topic`], but does not suggest creating the topic.
+pub fn about_existing_topic(topic: &str, error: Error) -> Failure {
+    explain_unknown(topic, error, |nearest| match nearest {
         Some(nearest) => format!("did you mean \"{nearest}\"?   or {SEE_TOPICS}"),
         None => SEE_TOPICS.to_owned(),
     })
 }
 
-fn unless_unknown(topic: &str, error: Error, next: impl FnOnce(Option<&str>) -> String) -> Failure {
+fn explain_unknown(topic: &str, error: Error, next: impl FnOnce(Option<&str>) -> String) -> Failure {
     let Error::Broker { code: ErrorCode::UnknownTopic, suggestion, .. } = &error else { return error.into() };
     let next = next(suggestion.as_deref());
-    // The broker's sentence may carry the suggestion too, which is said once.
+    // Replaces the broker's message, which may repeat the suggestion.
     Failure::failed(with_code(format!("no topic \"{topic}\""), error.code())).hint(next)
 }
 
@@ -205,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_topic_gets_its_nearest_and_the_way_to_create_it() {
+    fn unknown_topic_suggests_nearest_name_or_create() {
         let failure = about_topic("fligths", refused(ErrorCode::UnknownTopic, Some("flights")));
         assert_eq!(
             failure.to_string(),
@@ -221,12 +220,12 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_deletes_a_topic_is_told_to_create_it() {
+    fn existing_topic_error_does_not_suggest_create() {
         for (suggestion, hint) in [
             (None, "see what there is: quire topic list"),
             (Some("flights"), "did you mean \"flights\"?   or see what there is: quire topic list"),
         ] {
-            let failure = about_unwanted_topic("fligths", refused(ErrorCode::UnknownTopic, suggestion));
+            let failure = about_existing_topic("fligths", refused(ErrorCode::UnknownTopic, suggestion));
             assert_eq!(
                 failure.to_string(),
                 format!("error: no topic \"fligths\" (UNKNOWN_TOPIC, not retriable)\n  {hint}")
@@ -235,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn exit_codes_tell_unreachable_from_refused_from_failed() {
+    fn errors_map_to_exit_codes() {
         let address = String::from("127.0.0.1:9440");
         let why = String::from("it is so");
         let unreachable = Error::Unreachable { address: address.clone(), why: why.clone() };
@@ -247,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_who_has_a_cluster_is_told_to_start_a_broker_of_his_own() {
+    fn unreachable_cluster_does_not_suggest_dev() {
         let unreachable = || Error::Unreachable { address: "a:1".into(), why: "gone".into() };
         let one = about_profile(&Profile::new("quire://a:1"), unreachable()).to_string();
         assert!(
@@ -259,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_client_refuses_has_the_protocols_name_too() {
+    fn client_side_errors_include_the_error_code() {
         let failure = Failure::from(SendError::RecordTooLarge { bytes: 9, limit: 8 });
         assert!(failure.to_string().contains("(RECORD_TOO_LARGE, not retriable)\n  send smaller records"));
         let broker = SendError::Broker(refused(ErrorCode::DiskFull, None));
@@ -276,16 +275,16 @@ mod tests {
 
     #[test]
     fn an_unreachable_broker_is_explained_by_its_port() {
-        let said = |address: &str| {
+        let message = |address: &str| {
             let error = Error::Unreachable { address: address.into(), why: "no answer".into() };
             let failure = about_profile(&Profile::new(address), error);
             assert_eq!(failure.exit(), Exit::Unreachable);
             failure.to_string()
         };
         let kafka = "9092 is Kafka's port; this command needs the broker's UDP port, by default 9440";
-        assert!(said("localhost:9092").ends_with(kafka) && said("a:9092,b:9092").ends_with(kafka));
-        assert!(said("a:9644").contains("9644 is the port of metrics"));
-        assert!(said("a:9440").contains("allow UDP to port 9440;"));
-        assert!(said("a:9440,b:9440,[::1]:9450").contains("allow UDP to port 9440, 9450;"));
+        assert!(message("localhost:9092").ends_with(kafka) && message("a:9092,b:9092").ends_with(kafka));
+        assert!(message("a:9644").contains("9644 is the port of metrics"));
+        assert!(message("a:9440").contains("allow UDP to port 9440;"));
+        assert!(message("a:9440,b:9440,[::1]:9450").contains("allow UDP to port 9440, 9450;"));
     }
 }

@@ -1,4 +1,4 @@
-//! A broker inside this process, as `dev`, `demo` and `broker` run one.
+//! Runs a broker in this process, for `dev`, `demo` and `broker`.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,21 +14,20 @@ use crate::time;
 
 /// The default port of metrics and health.
 pub const ADMIN_PORT: u16 = 9644;
-/// The file in a data directory with what clients need.
+/// The name of the client profile in a data directory.
 pub const CLIENT_PROFILE: &str = "client-profile.toml";
-/// The part of a data directory that every broker has.
+/// A subdirectory of every broker's data directory.
 const METADATA: &str = "metadata";
 
-/// Starts a broker, unless it is to stop before that is done: then `None`. A log that is being recovered is left as it
-/// is, for the next start.
+/// Starts a broker. Returns `None` if a stop signal comes first; log recovery is then left to the next start.
 ///
 /// # Errors
-/// If it does not start.
+/// If the broker fails to start.
 pub async fn start(
     starting: impl Future<Output = Result<Broker, StartError>> + Send + 'static,
     stop: &mut StopSignals,
 ) -> Result<Option<Broker>, Failure> {
-    // On a task of its own: whatever it is doing, the signal is heard.
+    // A separate task, so that a blocked start cannot delay the signal.
     let mut starting = tokio::spawn(starting);
     tokio::select! {
         started = &mut starting => match started {
@@ -43,32 +42,32 @@ pub async fn start(
     }
 }
 
-/// Starts a broker in an empty temporary folder. A signal waits for the end of this short start, because the threads of an
-/// aborted one would write into the folder while it is removed.
+/// Starts a broker in an empty temporary folder. Signals do not abort this short start, because its threads
+/// would write into the folder while it is removed.
 ///
 /// # Errors
-/// If it does not start.
+/// If the broker fails to start.
 pub async fn start_temporary(builder: Builder) -> Result<Broker, Failure> {
     builder.start().await.map_err(|error| explain_start(&error))
 }
 
-/// A profile that reaches `broker` with the certificates it made.
+/// Returns a profile with the address and credentials of `broker`.
 pub fn profile(broker: &Broker) -> Profile {
     let credentials = broker.credentials();
-    Profile::new(format!("quire://{}", from_here(broker.address())))
+    Profile::new(format!("quire://{}", connect_address(broker.address())))
         .authority_pem(credentials.authority_pem)
         .identity_pem(credentials.certificate_pem, credentials.key_pem)
 }
 
-/// Writes the profile in a data directory. A failure is no reason to stop: a broker on a full disk serves what it has.
-pub fn keep_profile(profile: &Profile, file: &Path) {
+/// Saves the profile. A failure is only logged, so that a broker with a full disk still serves reads.
+pub fn save_profile(profile: &Profile, file: &Path) {
     if let Err(error) = profile.save(file) {
         tracing::warn!(%error, "cannot write the client profile in the data directory; the next start tries again");
     }
 }
 
-/// Where a client on this machine reaches a broker that listens at `address`, which may stand for all of its addresses.
-pub fn from_here(address: SocketAddr) -> SocketAddr {
+/// Replaces a wildcard listen address with loopback.
+pub fn connect_address(address: SocketAddr) -> SocketAddr {
     let host = match address.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
@@ -77,10 +76,10 @@ pub fn from_here(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(host, address.port())
 }
 
-/// A folder that is removed when dropped.
+/// Creates a folder that is removed on drop.
 ///
 /// # Errors
-/// If the system's temporary folder cannot be written.
+/// If the system's temporary folder is not writable.
 pub fn temporary_folder() -> Result<tempfile::TempDir, Failure> {
     tempfile::Builder::new().prefix("quire-").tempdir().map_err(|error| {
         Failure::failed(format!("no temporary folder: {}", describe_io(&error)))
@@ -88,7 +87,7 @@ pub fn temporary_folder() -> Result<tempfile::TempDir, Failure> {
     })
 }
 
-/// Why a broker did not start.
+/// Converts a start error to a failure with a hint.
 pub fn explain_start(error: &StartError) -> Failure {
     let what = match error {
         StartError::DataDirectory(DataDirectoryError::Io { path, source }) => {
@@ -110,7 +109,7 @@ pub fn explain_start(error: &StartError) -> Failure {
     Failure::failed(what).hint(next)
 }
 
-/// Whether no broker ever ran in a data directory: its path may be mistyped.
+/// Whether no broker has ever run in this directory, which may mean a mistyped path.
 pub fn is_new(data: &Path) -> bool {
     !data.join(METADATA).exists()
 }
@@ -133,21 +132,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_line_says_what_was_stopped() {
+    fn formats_shutdown_summary() {
         let report =
             ShutdownReport { connections: 2, partitions: 1, clean: true, took: Duration::from_millis(41) };
         assert_eq!(stopping(&report), "stopping: 2 clients told, 1 partition synced, clean (41 ms)");
     }
 
     #[test]
-    fn a_folder_that_may_not_be_written_is_named_with_a_way_out() {
+    fn unwritable_folder_error_has_hint() {
         let error = DataDirectoryError::Io { path: "/data".into(), source: io::Error::from_raw_os_error(13) };
-        let said = explain_start(&StartError::DataDirectory(error)).to_string();
-        assert!(said.contains("/data: permission denied\n  run as a user who may write there"), "{said}");
+        let message = explain_start(&StartError::DataDirectory(error)).to_string();
+        assert!(
+            message.contains("/data: permission denied\n  run as a user who may write there"),
+            "{message}"
+        );
     }
 
     #[test]
-    fn a_taken_port_is_named_with_a_way_out() {
+    fn port_in_use_error_has_hint() {
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 9440));
         let source = io::Error::from_raw_os_error(98);
         let failure = explain_start(&StartError::Listen { address, source });

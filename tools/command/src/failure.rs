@@ -1,4 +1,4 @@
-//! How a command ends when it does not succeed: an exit code, what was wrong and where, and what to do next.
+//! A failed command's exit code, error message and hints.
 //!
 //! ```text
 //! error: no topic "fligths" (UNKNOWN_TOPIC, not retriable)
@@ -13,21 +13,21 @@ use quire_broker::DataDirectoryError;
 use quire_broker::recovery::RecoveryError;
 use quire_storage::inspect::InspectError;
 
-/// What the process tells its caller. The numbers are stable.
+/// The exit code of the process. The numbers are stable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
-    /// Everything asked for was done.
+    /// Success.
     Done = 0,
-    /// Something failed, or a check gave an unclean verdict.
+    /// An operation failed, or a check found a problem.
     Failed = 1,
-    /// The command line or a configuration makes no sense.
+    /// The command line or the configuration is invalid.
     Usage = 2,
     /// No broker could be reached.
     Unreachable = 3,
-    /// A broker refused who was asking.
+    /// Authentication or authorization failed.
     Refused = 4,
-    /// The broker's metadata log failed: it must be started again.
+    /// The broker's metadata log failed, and the broker must be restarted.
     Restart = 5,
     /// Ctrl-C.
     Interrupted = 130,
@@ -42,8 +42,8 @@ impl From<Exit> for ExitCode {
 /// Why a command ended early.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// Something to tell the user, and the exit code.
-    Told {
+    /// An error to print, with its exit code.
+    Error {
         /// The process's exit code.
         exit: Exit,
         /// One sentence: what was wrong, and where.
@@ -51,46 +51,46 @@ pub enum Failure {
         /// What to do next, one line each.
         hints: Vec<String>,
     },
-    /// Whoever read standard output has gone (`| head`): nothing is wrong and nobody is listening.
+    /// The reader of stdout exited (`| head`). The command ends silently and successfully.
     OutputClosed,
 }
 
 impl Failure {
-    /// A failure of the work itself (exit code 1).
+    /// Creates a failure with exit code 1.
     pub fn failed(what: impl Into<String>) -> Failure {
-        Failure::Told { exit: Exit::Failed, what: what.into(), hints: Vec::new() }
+        Failure::Error { exit: Exit::Failed, what: what.into(), hints: Vec::new() }
     }
 
-    /// A command line or configuration that makes no sense (exit code 2).
+    /// Creates a usage error, with exit code 2.
     pub fn usage(what: impl Into<String>) -> Failure {
-        Failure::Told { exit: Exit::Usage, what: what.into(), hints: Vec::new() }
+        Failure::Error { exit: Exit::Usage, what: what.into(), hints: Vec::new() }
     }
 
-    /// The same with one more line of what to do next.
+    /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> Failure {
-        if let Failure::Told { hints, .. } = &mut self {
+        if let Failure::Error { hints, .. } = &mut self {
             hints.push(hint.into());
         }
         self
     }
 
-    /// The same with `hint` in the place of what it said to do next.
-    pub fn instead(mut self, hint: impl Into<String>) -> Failure {
-        if let Failure::Told { hints, .. } = &mut self {
+    /// Replaces all hints with `hint`.
+    pub fn replace_hints(mut self, hint: impl Into<String>) -> Failure {
+        if let Failure::Error { hints, .. } = &mut self {
             *hints = vec![hint.into()];
         }
         self
     }
 
-    /// The same with `context` before what was wrong.
+    /// Prefixes the message with `context`.
     pub fn context(mut self, context: &str) -> Failure {
-        if let Failure::Told { what, .. } = &mut self {
+        if let Failure::Error { what, .. } = &mut self {
             *what = format!("{context}: {what}");
         }
         self
     }
 
-    /// A failed read or write of `path`.
+    /// Describes a failed read or write of the file `path`.
     pub fn file(path: &std::path::Path, error: &io::Error) -> Failure {
         let failure = Failure::failed(format!("{}: {}", path.display(), describe_io(error)));
         match error.kind() {
@@ -100,7 +100,7 @@ impl Failure {
         }
     }
 
-    /// A folder that could not be made, or written in.
+    /// Describes a failure to create or write to the folder `path`.
     pub fn folder(path: &std::path::Path, error: &io::Error) -> Failure {
         let what = match error.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
@@ -117,16 +117,16 @@ impl Failure {
         }
     }
 
-    /// The process's exit code.
+    /// Returns the exit code.
     pub fn exit(&self) -> Exit {
         match self {
-            Failure::Told { exit, .. } => *exit,
+            Failure::Error { exit, .. } => *exit,
             Failure::OutputClosed => Exit::Done,
         }
     }
 }
 
-/// An I/O error in words, without Rust's "(os error 2)".
+/// Formats an I/O error without the "(os error 2)" suffix.
 pub fn describe_io(error: &io::Error) -> String {
     let text = error.to_string();
     match text.find(" (os error") {
@@ -135,7 +135,7 @@ pub fn describe_io(error: &io::Error) -> String {
     }
 }
 
-/// A failed write to standard output; every writer of data goes through this.
+/// Treats the error as a failed write to stdout.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Failure {
         match error.kind() {
@@ -178,7 +178,7 @@ impl From<RecoveryError> for Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Failure::Told { what, hints, .. } = self else { return Ok(()) };
+        let Failure::Error { what, hints, .. } = self else { return Ok(()) };
         write!(f, "error: {what}")?;
         hints.iter().try_for_each(|hint| write!(f, "\n  {hint}"))
     }
@@ -199,14 +199,14 @@ mod tests {
     }
 
     #[test]
-    fn what_was_wrong_comes_first_then_what_to_do() {
+    fn message_precedes_hints() {
         let failure = Failure::usage("too odd").hint("be even").hint("or leave it").context("--number");
         assert_eq!(failure.to_string(), "error: --number: too odd\n  be even\n  or leave it");
         assert_eq!(failure.exit(), Exit::Usage);
     }
 
     #[test]
-    fn a_missing_file_is_named_without_the_systems_numbers() {
+    fn file_error_omits_os_error_number() {
         let error = io::Error::from_raw_os_error(2);
         let failure = Failure::file(std::path::Path::new("/nowhere"), &error);
         assert_eq!(failure.to_string(), "error: /nowhere: no such file or directory\n  check the path");

@@ -7,12 +7,12 @@ use clap::Args;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use quire_protocol::{PartitionIndex, limits};
 
-/// Reads a path; `~` before it is the home folder.
+/// Parses a path, expanding a leading `~`.
 pub fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(quire_broker::config::from_home)
 }
 
-/// Reads `key=value`.
+/// Parses `key=value`.
 pub fn setting(text: &str) -> Result<(String, String), String> {
     let parted = text.split_once('=').filter(|(key, _)| !key.is_empty());
     let (key, value) = parted.ok_or("write KEY=VALUE, e.g. retention.ms=3600000")?;
@@ -27,7 +27,7 @@ pub struct JsonArg {
     pub json: bool,
 }
 
-/// One partition, or all from one to another.
+/// One partition or an inclusive range of partitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionRange {
     first: u32,
@@ -49,7 +49,7 @@ impl FromStr for PartitionRange {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let range = number(first).zip(number(last)).filter(|(first, last)| first <= last);
         let (first, last) = range.ok_or("write a partition, e.g. 3, or a range of them, e.g. 0-99")?;
-        // No topic has more, and a list is made of what is asked for.
+        // Bounds the list that callers build from the range.
         if last - first >= limits::TOPIC_PARTITIONS_MAX {
             return Err(format!("a topic has at most {} partitions", limits::TOPIC_PARTITIONS_MAX));
         }
@@ -62,7 +62,7 @@ impl FromStr for PartitionRange {
 pub struct HeaderArg {
     /// The header's key.
     pub name: String,
-    /// The value that it must have.
+    /// The required value.
     pub value: String,
 }
 

@@ -1,4 +1,4 @@
-//! Standard output is for data, standard error for everything else; both are written here.
+//! Writes data to stdout and messages to stderr, and formats numbers and tables.
 
 use std::borrow::Cow;
 use std::io::{self, IsTerminal, Write};
@@ -11,10 +11,9 @@ use serde::Serialize;
 use crate::failure::Failure;
 use crate::printable;
 
-/// Between two looks whether standard output is still read.
-const CLOSED_LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const CLOSED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Colours, only where a terminal shows them and nobody said no (`NO_COLOR`).
+/// Colours text, only on a terminal and unless `NO_COLOR` is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Palette {
     coloured: bool,
@@ -24,37 +23,37 @@ impl Palette {
     /// Never coloured.
     pub const PLAIN: Palette = Palette { coloured: false };
 
-    /// For what is written to standard output.
+    /// Returns the palette for stdout.
     pub fn stdout() -> Palette {
         Palette { coloured: wants_colour(io::stdout().is_terminal()) }
     }
 
-    /// For what is written to standard error.
+    /// Returns the palette for stderr.
     pub fn stderr() -> Palette {
         Palette { coloured: wants_colour(io::stderr().is_terminal()) }
     }
 
-    /// What stands out.
+    /// Styles emphasized text.
     pub fn bold<'a>(self, text: &'a str) -> Cow<'a, str> {
         self.painted("1", text)
     }
 
-    /// What may be passed over.
+    /// Styles secondary text.
     pub fn dim<'a>(self, text: &'a str) -> Cow<'a, str> {
         self.painted("2", text)
     }
 
-    /// What went well.
+    /// Styles a success, in green.
     pub fn good<'a>(self, text: &'a str) -> Cow<'a, str> {
         self.painted("32", text)
     }
 
-    /// What needs a look.
+    /// Styles a warning, in yellow.
     pub fn warning<'a>(self, text: &'a str) -> Cow<'a, str> {
         self.painted("33", text)
     }
 
-    /// What went wrong.
+    /// Styles an error, in red.
     pub fn bad<'a>(self, text: &'a str) -> Cow<'a, str> {
         self.painted("1;31", text)
     }
@@ -71,12 +70,12 @@ fn wants_colour(is_terminal: bool) -> bool {
 
 static IS_VERBOSE: AtomicBool = AtomicBool::new(false);
 
-/// Whether tables have the columns that few need, too: `-v`.
+/// Sets whether tables show their extra columns (`-v`).
 pub fn set_verbose(is_verbose: bool) {
     IS_VERBOSE.store(is_verbose, Ordering::Relaxed);
 }
 
-/// What [`set_verbose`] was told.
+/// Returns the value of [`set_verbose`].
 pub fn is_verbose() -> bool {
     IS_VERBOSE.load(Ordering::Relaxed)
 }
@@ -84,9 +83,9 @@ pub fn is_verbose() -> bool {
 /// Writes text to standard output.
 ///
 /// # Errors
-/// If whoever reads it has gone, or it can not be written.
+/// If the pipe is closed or the write fails.
 pub fn print(text: &str) -> Result<(), Failure> {
-    let text = shown(text, has_symbols());
+    let text = ascii_fallback(text, has_symbols());
     if io::stdout().is_terminal() { print_as_is(&printable::page(&text)) } else { print_as_is(&text) }
 }
 
@@ -107,7 +106,7 @@ pub fn print_json(object: &impl Serialize) -> Result<(), Failure> {
     print_as_is(&if io::stdout().is_terminal() { printable::json(&line) } else { line })
 }
 
-/// Whether whoever read standard output has gone, as far as that shows without writing to it.
+/// Checks, without writing, whether the reader of stdout has exited.
 pub fn is_closed() -> bool {
     let stdout = io::stdout();
     // macOS reports a closed pipe only if an event is requested, and `NVAL` for open devices that it cannot poll.
@@ -117,27 +116,27 @@ pub fn is_closed() -> bool {
     poll(&mut watched, Some(&at_once)).is_ok() && watched[0].revents().intersects(gone)
 }
 
-/// Returns once whoever read standard output has gone.
+/// Waits until the reader of stdout has exited.
 pub async fn closed() {
     while !is_closed() {
-        tokio::time::sleep(CLOSED_LOOK_INTERVAL).await;
+        tokio::time::sleep(CLOSED_POLL_INTERVAL).await;
     }
 }
 
-/// Writes one line to standard error. A standard error that is closed is nothing to fail for.
+/// Writes one line to stderr, ignoring errors.
 pub fn note(line: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", printable::page(&shown(line, has_symbols())));
+    let _ = writeln!(io::stderr().lock(), "{}", printable::page(&ascii_fallback(line, has_symbols())));
 }
 
-/// Whether the terminal is one that shows more than ASCII: the language is not `C`.
+/// Whether the locale allows non-ASCII symbols: it is neither `C` nor `POSIX`.
 pub fn has_symbols() -> bool {
     let variables = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter();
     let language = variables.filter_map(std::env::var_os).find(|value| !value.is_empty());
     language.is_none_or(|language| language != "C" && language != "POSIX")
 }
 
-/// The text, without our own symbols where they are not shown. Names and values stay what they are.
-fn shown(text: &str, has_symbols: bool) -> Cow<'_, str> {
+/// Replaces Quire's own symbols with ASCII if needed. Other characters are kept.
+fn ascii_fallback(text: &str, has_symbols: bool) -> Cow<'_, str> {
     if has_symbols || text.is_ascii() {
         return Cow::Borrowed(text);
     }
@@ -161,14 +160,14 @@ fn shown(text: &str, has_symbols: bool) -> Cow<'_, str> {
     Cow::Owned(plain)
 }
 
-/// How many characters fit into a line of standard output, where it is a terminal.
+/// Returns the terminal's width, if stdout is a terminal.
 pub fn line_width() -> Option<usize> {
     let stdout = io::stdout();
     let size = stdout.is_terminal().then(|| rustix::termios::tcgetwinsize(&stdout).ok())??;
     Some(usize::from(size.ws_col)).filter(|columns| *columns > 0)
 }
 
-/// Tells the user why a command failed.
+/// Prints a failure to stderr.
 pub fn report(failure: &Failure) {
     let text = failure.to_string();
     if let Some(rest) = text.strip_prefix("error:") {
@@ -176,7 +175,7 @@ pub fn report(failure: &Failure) {
     }
 }
 
-/// 11045 as `11,045`.
+/// Formats 11045 as `11,045`.
 pub fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::with_capacity(digits.len() + digits.len() / 3);
@@ -189,18 +188,18 @@ pub fn thousands(number: u64) -> String {
     text
 }
 
-/// The same for numbers below zero.
+/// Like [`thousands`], for signed numbers.
 pub fn thousands_signed(number: i64) -> String {
     let sign = if number < 0 { "-" } else { "" };
     format!("{sign}{}", thousands(number.unsigned_abs()))
 }
 
-/// `8.1 MiB`
+/// Formats a size: `8.1 MiB`.
 pub fn bytes(count: u64) -> String {
     bytesize::ByteSize::b(count).display().iec().to_string()
 }
 
-/// `1,2,3`, or `-` for nothing.
+/// Formats a list as `1,2,3`, or `-` if it is empty.
 pub fn list<T: ToString>(items: &[T]) -> String {
     if items.is_empty() {
         return "-".to_owned();
@@ -208,12 +207,12 @@ pub fn list<T: ToString>(items: &[T]) -> String {
     items.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// `1 record`, `2 records`: the count with its noun, made plural by an s.
+/// Formats a count with its noun: `1 record`, `2 records`.
 pub fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", thousands(count), if count == 1 { "" } else { "s" })
 }
 
-/// A name as a shell takes it, in quotes where it needs them: for commands that are to be copied.
+/// Shell-quotes a name if needed, for commands that users copy.
 pub fn quoted(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
     match !name.is_empty() && name.chars().all(is_plain) && !name.starts_with('-') {
@@ -222,7 +221,7 @@ pub fn quoted(name: &str) -> String {
     }
 }
 
-/// A name as it can stand in a line or a table: what would break it is escaped.
+/// Escapes control characters, so that a name fits on one line.
 pub fn one_line(name: &str) -> String {
     let escaped = |c: char| match c.is_control() {
         true => c.escape_default().to_string(),
@@ -231,31 +230,31 @@ pub fn one_line(name: &str) -> String {
     name.chars().map(escaped).collect()
 }
 
-/// How a column stands.
+/// The alignment of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Align {
-    /// Text.
+    /// For text.
     Left,
-    /// Numbers.
+    /// For numbers.
     Right,
 }
 
-/// Columns under headings, two spaces apart, one space in from the left, no line longer than it must be.
+/// A text table: columns two spaces apart, indented by one space, without trailing spaces.
 #[derive(Debug, Clone)]
 pub struct Table {
     columns: Vec<(&'static str, Align)>,
     rows: Vec<Vec<String>>,
-    /// Columns that are left out where lines are too short, the first one first.
-    spared: &'static [&'static str],
+    /// Columns to drop, in this order, if the terminal is too narrow.
+    optional: &'static [&'static str],
 }
 
 impl Table {
-    /// A table with these columns and no rows.
+    /// Creates an empty table.
     pub fn new(columns: &[(&'static str, Align)]) -> Table {
-        Table { columns: columns.to_vec(), rows: Vec::new(), spared: &[] }
+        Table { columns: columns.to_vec(), rows: Vec::new(), optional: &[] }
     }
 
-    /// Leaves out this column.
+    /// Removes a column.
     #[must_use]
     pub fn without(mut self, column: &str) -> Table {
         if let Some(at) = self.columns.iter().position(|(heading, _)| *heading == column) {
@@ -265,42 +264,42 @@ impl Table {
         self
     }
 
-    /// Leaves out these columns, one after another, where the terminal is too narrow for all.
+    /// Sets the columns to drop, in this order, if the terminal is too narrow.
     #[must_use]
-    pub fn spare(mut self, columns: &'static [&'static str]) -> Table {
-        self.spared = columns;
+    pub fn optional(mut self, columns: &'static [&'static str]) -> Table {
+        self.optional = columns;
         self
     }
 
-    /// Adds a row. Cells beyond the columns are remarks and follow the last column as they are.
+    /// Adds a row. Extra cells are remarks, printed unchanged after the last column.
     pub fn row(&mut self, mut cells: Vec<String>) {
         cells.iter_mut().take(self.columns.len()).for_each(|cell| *cell = printable::cell(cell));
         self.rows.push(cells);
     }
 
-    /// The table as lines, headings first.
+    /// Renders the headings and rows.
     pub fn render(&self, palette: Palette) -> String {
         match line_width() {
-            Some(width) if !self.spared.is_empty() => self.within(width).render_whole(palette),
-            _ => self.render_whole(palette),
+            Some(width) if !self.optional.is_empty() => self.within(width).render_all(palette),
+            _ => self.render_all(palette),
         }
     }
 
-    /// With as many columns as fit, if enough can be spared.
+    /// Drops optional columns until the table fits in `line` characters.
     fn within(&self, line: usize) -> Table {
         let mut table = self.clone();
-        for spared in self.spared {
+        for optional in self.optional {
             let width: usize =
                 (0..table.columns.len()).map(|at| table.width(at, table.columns[at].0) + 2).sum();
             if width <= line + 1 {
                 break;
             }
-            table = table.without(spared);
+            table = table.without(optional);
         }
         table
     }
 
-    fn render_whole(&self, palette: Palette) -> String {
+    fn render_all(&self, palette: Palette) -> String {
         let widths: Vec<usize> =
             self.columns.iter().enumerate().map(|(index, column)| self.width(index, column.0)).collect();
         let headings: Vec<String> = self.columns.iter().map(|(heading, _)| (*heading).to_owned()).collect();
@@ -369,23 +368,23 @@ mod tests {
     #[test]
     fn a_narrow_terminal_gets_fewer_columns() {
         let columns = [("TOPIC", Align::Left), ("PARTITIONS", Align::Right), ("REPLICAS", Align::Right)];
-        let mut table = Table::new(&columns).spare(&["REPLICAS", "PARTITIONS"]);
+        let mut table = Table::new(&columns).optional(&["REPLICAS", "PARTITIONS"]);
         table.row(vec!["flights".into(), "8".into(), "3".into(), "! remark".into()]);
         let headings = |width| {
-            let text = table.within(width).render_whole(Palette::PLAIN);
+            let text = table.within(width).render_all(Palette::PLAIN);
             text.lines().next().map(str::to_owned).expect("headings")
         };
         assert_eq!(headings(30), " TOPIC    PARTITIONS  REPLICAS");
         assert_eq!(headings(29), " TOPIC    PARTITIONS");
         assert_eq!(headings(5), " TOPIC");
-        assert!(table.within(5).render_whole(Palette::PLAIN).contains(" flights  ! remark"));
+        assert!(table.within(5).render_all(Palette::PLAIN).contains(" flights  ! remark"));
     }
 
     #[test]
-    fn our_symbols_are_ascii_where_the_language_is_c() {
-        assert_eq!(shown("done ✓ → a…", false), "done ok -> a...");
-        assert_eq!(shown("grün ✓", false), "grün ok", "names stay");
-        assert_eq!(shown("✓", true), "✓");
+    fn symbols_are_ascii_in_c_locale() {
+        assert_eq!(ascii_fallback("done ✓ → a…", false), "done ok -> a...");
+        assert_eq!(ascii_fallback("grün ✓", false), "grün ok", "names stay");
+        assert_eq!(ascii_fallback("✓", true), "✓");
     }
 
     #[test]
@@ -409,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_are_only_where_they_are_wanted() {
+    fn plain_palette_adds_no_colour() {
         assert_eq!(Palette::PLAIN.bad("x"), "x");
         assert_eq!(Palette { coloured: true }.bad("x"), "\x1b[1;31mx\x1b[0m");
     }

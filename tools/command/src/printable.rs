@@ -1,5 +1,5 @@
-//! Text from records and clients, made safe for a terminal: control characters are shown as escapes, so that they cannot move
-//! the cursor, change the title or write to the clipboard.
+//! Escapes control characters in untrusted text, so that it cannot move a terminal's cursor, change its title
+//! or write to the clipboard.
 
 use std::io::{self, Write};
 
@@ -8,7 +8,7 @@ use unicode_width::UnicodeWidthStr;
 /// The sequences that `output::Palette` writes.
 const COLOURS: [&str; 6] = ["\x1b[0m", "\x1b[1m", "\x1b[2m", "\x1b[32m", "\x1b[33m", "\x1b[1;31m"];
 
-/// Line feeds and tabs only lay text out.
+/// Line feeds and tabs are safe.
 fn is_unsafe(c: char) -> bool {
     c.is_control() && c != '\n' && c != '\t'
 }
@@ -22,7 +22,7 @@ pub fn write_bytes(bytes: &[u8], out: &mut impl Write) -> io::Result<()> {
     Ok(())
 }
 
-/// The same JSON. Serializers leave DEL and the C1 controls unescaped, and those can only occur in strings.
+/// Escapes DEL and the C1 controls in JSON. Serializers leave them unescaped, and they occur only in strings.
 pub fn json(json: &str) -> String {
     let mut safe = String::with_capacity(json.len());
     for c in json.chars() {
@@ -34,17 +34,17 @@ pub fn json(json: &str) -> String {
     safe
 }
 
-/// A page or message. The palette's colours stay.
+/// Escapes multi-line text, keeping the palette's colours.
 pub fn page(text: &str) -> String {
     runs(text).map(|(run, colour)| escaped(run, is_unsafe) + colour).collect()
 }
 
-/// A cell of a table, on one line. The palette's colours stay.
+/// Escapes a table cell to one line, keeping the palette's colours.
 pub fn cell(text: &str) -> String {
     runs(text).map(|(run, colour)| escaped(run, char::is_control) + colour).collect()
 }
 
-/// The columns that a cell takes on a terminal: two for a wide character, none for a combining mark or a colour.
+/// Returns the display width: two for a wide character, zero for a combining mark or a colour.
 pub fn width(cell: &str) -> usize {
     runs(cell).map(|(run, _)| run.width()).sum()
 }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_keeps_its_text_and_layout_and_nothing_else() {
+    fn value_escapes_control_characters_and_invalid_utf8() {
         let mut out = Vec::new();
         write_bytes(b"\x1b[1m\xc3\xa4\t\r\n\x07\xc2\x9b\x9b\xff", &mut out).expect("memory takes it");
         assert_eq!(str::from_utf8(&out), Ok("\\u{1b}[1mä\t\\r\n\\u{7}\\u{9b}\\x9b\\xff"));

@@ -1,8 +1,8 @@
-//! When records are due, whatever the broker does: the load is open, and lateness counts as latency.
+//! An open-loop load schedule: send times do not depend on the broker, and delays count as latency.
 
 use std::time::Duration;
 
-/// A steady rate over all producers, who take turns: record `n` of all is due `n / rate` after the start.
+/// A steady rate shared round-robin by producers: record `n` overall is due `n / rate` after the start.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Schedule {
     rate: f64,
@@ -10,24 +10,24 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// So many records a second over so many producers. Both are above 0.
+    /// Creates a schedule of `rate` records per second in total. Both arguments must be positive.
     pub fn new(rate: f64, producers: u32) -> Schedule {
-        assert!(rate > 0.0 && producers > 0, "a schedule has a rate and somebody to keep it");
+        assert!(rate > 0.0 && producers > 0, "rate and producers must be positive");
         Schedule { rate, producers }
     }
 
-    /// When a producer's record of this number is due, after the start.
+    /// Returns when a producer's record `number` is due, relative to the start.
     pub fn due(&self, producer: u32, number: u64) -> Duration {
         let place = number as f64 * f64::from(self.producers) + f64::from(producer);
         Duration::from_secs_f64(place / self.rate)
     }
 
-    /// How many of a producer's records are due at this time after the start, or were before.
+    /// Returns how many of a producer's records are due by `elapsed`.
     pub fn due_count(&self, producer: u32, elapsed: Duration) -> u64 {
         let places = elapsed.as_secs_f64() * self.rate;
         let turns = (places - f64::from(producer)) / f64::from(self.producers);
         let mut count = if turns < 0.0 { 0 } else { turns as u64 + 1 };
-        // Rounding in either direction must not make a record due early, nor forget one.
+        // Corrects floating-point rounding in either direction.
         while count > 0 && self.due(producer, count - 1) > elapsed {
             count -= 1;
         }
@@ -37,12 +37,12 @@ impl Schedule {
         count
     }
 
-    /// How many records of all producers are due at this time after the start, or were before.
+    /// Returns how many records of all producers are due by `elapsed`.
     pub fn due_total(&self, elapsed: Duration) -> u64 {
         Schedule { producers: 1, ..*self }.due_count(0, elapsed)
     }
 
-    /// When the next record of any producer is due, after this time.
+    /// Returns the first due time of any producer after `elapsed`.
     pub fn next_after(&self, elapsed: Duration) -> Duration {
         let place = (elapsed.as_secs_f64() * self.rate).floor() + 1.0;
         Duration::from_secs_f64(place / self.rate)
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_due_is_counted_to_the_record() {
+    fn due_count_is_exact() {
         let schedule = Schedule::new(1000.0, 4);
         let counts =
             |ms| [0, 1, 2, 3].map(|producer| schedule.due_count(producer, Duration::from_millis(ms)));

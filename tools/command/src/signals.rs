@@ -9,12 +9,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// What stops a process by one Ctrl-C may arrive twice: from the terminal, and from a wrapper that passes it on.
-const SAME_TIME: Duration = Duration::from_millis(100);
-/// A process that stops for longer than this says how to end it.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// Signals this close count as one: both the terminal and a wrapper may deliver a Ctrl-C.
+const DEBOUNCE: Duration = Duration::from_millis(100);
+/// How long a shutdown runs before the hint to press Ctrl-C again appears.
+const HINT_DELAY: Duration = Duration::from_secs(1);
 
-/// Waits for a wish to stop. The second Ctrl-C ends the process at once, whatever it is doing.
+/// Waits for stop signals. A second Ctrl-C can force the process to exit.
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
@@ -23,10 +23,10 @@ pub struct StopSignals {
 }
 
 impl StopSignals {
-    /// From here on, signals are waited for and no longer end the process by themselves.
+    /// Installs handlers for SIGINT and SIGTERM.
     ///
     /// # Errors
-    /// If the system refuses the handlers.
+    /// If a handler cannot be installed.
     pub fn listen() -> Result<StopSignals, Failure> {
         let refused = |error| Failure::failed(format!("signals cannot be handled: {error}"));
         Ok(StopSignals {
@@ -37,12 +37,12 @@ impl StopSignals {
         })
     }
 
-    /// The same, for what others wait for if it just disappears: a terminal that is closed is a wish to stop too, unless it is to
-    /// be outlived (`nohup`).
+    /// Also stops on SIGHUP, except under `nohup`. For processes that must leave cleanly, such as group
+    /// members.
     ///
     /// # Errors
     /// As [`StopSignals::listen`].
-    pub fn listen_to_all() -> Result<StopSignals, Failure> {
+    pub fn listen_with_hangup() -> Result<StopSignals, Failure> {
         let mut signals = StopSignals::listen()?;
         if !is_hangup_ignored() {
             signals.hangup = signal(SignalKind::hangup()).ok();
@@ -50,8 +50,8 @@ impl StopSignals {
         Ok(signals)
     }
 
-    /// Waits for Ctrl-C or SIGTERM. Once one came, only a further Ctrl-C counts: `timeout` and other wrappers send SIGTERM twice.
-    /// Dropping the future loses nothing.
+    /// Waits for a stop signal. After the first, only Ctrl-C counts, because wrappers such as `timeout` send
+    /// SIGTERM twice. Cancel safe.
     pub async fn stop(&mut self) {
         match self.stopped_at {
             None => tokio::select! {
@@ -61,7 +61,7 @@ impl StopSignals {
             },
             Some(at) => loop {
                 let _ = self.interrupt.recv().await;
-                if at.elapsed() >= SAME_TIME {
+                if at.elapsed() >= DEBOUNCE {
                     return;
                 }
             },
@@ -69,43 +69,43 @@ impl StopSignals {
         self.stopped_at = Some(Instant::now());
     }
 
-    /// As [`StopSignals::stop`], for a process that stops already: if that takes long, a terminal is told how to end it.
-    async fn stop_at_once(&mut self) {
+    /// Like [`StopSignals::stop`], but prints a hint on a terminal if a running shutdown is slow.
+    async fn forced_stop(&mut self) {
         let is_stopping = self.stopped_at.is_some();
-        let patience = async {
-            tokio::time::sleep(PATIENCE).await;
+        let hint = async {
+            tokio::time::sleep(HINT_DELAY).await;
             if is_stopping && io::stderr().is_terminal() {
                 output::note("still stopping: Ctrl-C again ends it at once");
             }
             std::future::pending().await
         };
         tokio::select! {
-            () = patience => {}
+            () = hint => {}
             () = self.stop() => {}
         }
     }
 
-    /// Lets a further Ctrl-C end the process at once while it drains.
+    /// Exits the process immediately on the next Ctrl-C.
     pub fn force_on_next(self) {
         self.force_after(Duration::ZERO);
     }
 
-    /// The same, and this folder, which is to go with the process, goes all the same.
+    /// Like [`StopSignals::force_on_next`], but removes `folder` first.
     pub fn force_and_remove(mut self, folder: Option<PathBuf>) {
         tokio::spawn(async move {
-            self.stop_at_once().await;
+            self.forced_stop().await;
             if let Some(folder) = folder {
-                // What cannot be removed is left to the system, as its temporary folder is.
+                // Best effort: the folder is temporary.
                 let _ = std::fs::remove_dir_all(folder);
             }
             std::process::exit(Exit::Interrupted as i32);
         });
     }
 
-    /// The same, with this much time after it for what others would wait for.
+    /// Like [`StopSignals::force_on_next`], but allows `grace` for cleanup.
     pub fn force_after(mut self, grace: Duration) {
         tokio::spawn(async move {
-            self.stop_at_once().await;
+            self.forced_stop().await;
             tokio::time::sleep(grace).await;
             std::process::exit(Exit::Interrupted as i32);
         });
@@ -131,10 +131,10 @@ fn is_hangup_ignored() -> bool {
     }
 }
 
-/// Keeps SIGHUP from ending the process: a broker that outlives its terminal goes on.
+/// Ignores SIGHUP, so that a broker outlives its terminal.
 ///
 /// # Errors
-/// If the system refuses the handler.
+/// If the handler cannot be installed.
 pub fn ignore_hangup() -> Result<(), Failure> {
     let mut hangup = signal(SignalKind::hangup())
         .map_err(|error| Failure::failed(format!("signals cannot be handled: {error}")))?;

@@ -1,4 +1,4 @@
-//! Moments as users write and read them: RFC 3339, UTC unless it says otherwise.
+//! Parses and formats durations and timestamps (RFC 3339, UTC by default).
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -6,13 +6,13 @@ use quire_protocol::{Timestamp, quantity};
 
 pub use quire_client::moment::{parse_time as parse, show};
 
-/// Now, by this machine's clock.
+/// Returns the current wall-clock time.
 pub fn now() -> Timestamp {
     let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     Timestamp(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// A duration in the unit that reads best: `61 ms`, `0.21 s` or `3 m 12 s`; from an hour on as [`show_length`].
+/// Formats an elapsed time: `61 ms`, `0.21 s` or `3 m 12 s`; from an hour on like [`show_length`].
 pub fn show_took(took: Duration) -> String {
     let seconds = took.as_secs_f64();
     if seconds < 0.1 {
@@ -30,7 +30,7 @@ pub fn show_took(took: Duration) -> String {
     show_length(took)
 }
 
-/// A time of whatever length in its two largest units: `23 h 55 min`, `3 d 4 h`, `24 s`, `350 ms`.
+/// Formats a duration in its two largest units: `23 h 55 min`, `3 d 4 h`, `24 s`, `350 ms`.
 pub fn show_length(length: Duration) -> String {
     let seconds = length.as_secs();
     let in_two = |unit: u64, name: &str, smaller_unit: u64, smaller: &str| {
@@ -46,7 +46,7 @@ pub fn show_length(length: Duration) -> String {
     }
 }
 
-/// A span of configuration in its largest unit that divides it: `7d`, `36h`, `90s`, `1500ms`.
+/// Formats a configured duration in the largest unit that divides it: `7d`, `36h`, `90s`, `1500ms`.
 pub fn show_span(span: Duration) -> String {
     let millis = span.as_millis();
     let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
@@ -54,7 +54,7 @@ pub fn show_span(span: Duration) -> String {
     fitting.map_or_else(|| format!("{millis}ms"), |(name, unit)| format!("{}{name}", millis / unit))
 }
 
-/// How far a moment is from now, roughly: `in 364 days`, `5 hours ago`.
+/// Formats a timestamp relative to now: `in 364 days`, `5 hours ago`.
 pub fn show_distance(moment: Timestamp) -> String {
     let ahead_ms = moment.0.saturating_sub(now().0);
     let distance = match ahead_ms.unsigned_abs() / 3_600_000 {
@@ -65,16 +65,16 @@ pub fn show_distance(moment: Timestamp) -> String {
     if ahead_ms > 0 { format!("in {distance}") } else { format!("{distance} ago") }
 }
 
-/// Reads a duration that has a unit, as [`quantity::duration`] does; only 0 has none.
+/// Parses a duration with [`quantity::duration`]. A unit is required, except for 0.
 ///
 /// # Errors
-/// If it is no duration.
+/// If the text is not a duration.
 pub fn span(text: &str) -> Result<Duration, String> {
     quantity::duration(text, None)
         .ok_or_else(|| "write a time with its unit: 5ms, 10s, 2m (minutes), 1h30m or 7d".to_owned())
 }
 
-/// The same, or a bare number of seconds; `None` for anything else.
+/// Like [`span`], but also accepts a bare number of seconds.
 pub fn parse_span(text: &str) -> Option<Duration> {
     quantity::duration(text, Some(Duration::from_secs(1)))
 }
@@ -85,7 +85,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn moments_are_utc_unless_they_say_otherwise() {
+    fn timestamps_default_to_utc() {
         let noon = Some(Timestamp(1_357_646_400_000));
         assert_eq!(parse("2013-01-08T12:00:00Z"), noon);
         assert_eq!(parse("2013-01-08T12:00Z"), noon);
@@ -97,14 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_moment_is_refused() {
+    fn rejects_invalid_timestamps() {
         for text in ["", "2013", "20130108", "2013-13-01", "2013-01-08T25:00Z", "yesterday", "2h", "1é13-"] {
             assert_eq!(parse(text), None, "{text}");
         }
     }
 
     #[test]
-    fn spans_and_durations_read_well() {
+    fn formats_durations() {
         let lengths = [
             (350, "350 ms"),
             (24_400, "24 s"),
@@ -130,7 +130,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_shown_moment_parses_to_itself(millis in -62_135_596_800_000i64..253_402_300_799_999) {
+        fn timestamp_round_trips(millis in -62_135_596_800_000i64..253_402_300_799_999) {
             prop_assert_eq!(parse(&show(Timestamp(millis))), Some(Timestamp(millis)));
         }
 

@@ -68,7 +68,7 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         builder = builder.rack(rack);
     }
     // Handle signals before joining, so that the member always leaves the group.
-    let mut stop = StopSignals::listen_to_all()?;
+    let mut stop = StopSignals::listen_with_hangup()?;
     let mut consumer = builder.build()?;
     let form = OutputFormat::new(args.format.as_ref(), args.json, args.parse_json);
     let mut writer = RecordWriter::to(form, StdoutBuffer::default());

@@ -256,7 +256,7 @@ pub(crate) fn explain(command: &str, topic: &str, error: ConsumeError) -> Failur
             limit.saturating_sub(1)
         )),
         ConsumeError::OffsetOutOfRange { offset, log_start, partition, .. } if offset < log_start => {
-            Failure::from(error).instead(format!(
+            Failure::from(error).replace_hints(format!(
                 "older records were deleted: --from beginning reads what there is; partition {partition} begins at {log_start}"
             ))
         }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use quire_broker::Builder;
 use quire_broker::config::HostPort;
 use quire_client::DEFAULT_PORT;
-use quire_command::embedded::{ADMIN_PORT, from_here};
+use quire_command::embedded::{ADMIN_PORT, connect_address};
 use quire_command::failure::Failure;
 use quire_command::output;
 
@@ -141,7 +141,7 @@ pub(super) async fn advertised(args: &DevArgs) -> Result<Option<HostPort>, Failu
 
 /// Returns the address at which local clients reach a listener.
 pub(super) fn host_port(address: SocketAddr) -> HostPort {
-    let address = from_here(address);
+    let address = connect_address(address);
     HostPort { host: address.ip().to_string(), port: address.port() }
 }
 

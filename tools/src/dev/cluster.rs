@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, Builder, ClusterError, KafkaProbe, ShutdownReport, StartError};
 use quire_client::{BrokerState, Client, ClusterStatus, Profile};
-use quire_command::embedded::{self, from_here};
+use quire_command::embedded::{self, connect_address};
 use quire_command::failure::Failure;
 use quire_command::output::{self, counted};
 use quire_command::signals::StopSignals;
@@ -123,15 +123,15 @@ impl Cluster {
 
     /// An administrator's profile with the addresses of all brokers.
     pub(super) fn profile(&self) -> Profile {
-        let addresses: Vec<_> = self.brokers().map(|it| from_here(it.address()).to_string()).collect();
+        let addresses: Vec<_> = self.brokers().map(|it| connect_address(it.address()).to_string()).collect();
         embedded::profile(self.first()).at(format!("quire://{}", addresses.join(",")))
     }
 
     pub(super) fn json(&self) -> Vec<BrokerJson> {
         let json = |((broker, data), at): (&(Broker, PathBuf), &Addresses)| BrokerJson {
             id: broker.id().0,
-            address: format!("quire://{}", from_here(broker.address())),
-            admin: broker.admin_address().map(|address| format!("http://{}", from_here(address))),
+            address: format!("quire://{}", connect_address(broker.address())),
+            admin: broker.admin_address().map(|address| format!("http://{}", connect_address(address))),
             kafka: advertised_kafka(broker, at).map(|address| address.to_string()),
             data: data.clone(),
         };
@@ -282,9 +282,8 @@ async fn start_together(brokers: Vec<(Builder, PathBuf)>) -> Result<Vec<(Broker,
                 if subdirectories.contains(&dir) =>
             {
                 let failure = embedded::explain_start(&error).context(&short(&dir));
-                return Err(
-                    failure.instead("if this broker was removed from the cluster, delete its subdirectory")
-                );
+                return Err(failure
+                    .replace_hints("if this broker was removed from the cluster, delete its subdirectory"));
             }
             (Err(error), dir) if is_cluster => {
                 return Err(embedded::explain_start(&error).context(&short(&dir)));

@@ -106,7 +106,7 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     let in_data = data.path().join(CLIENT_PROFILE);
     // If --profile names this file, it is checked and written below.
     if name.map(Path::new) != Some(in_data.as_path()) {
-        embedded::keep_profile(&cluster.profile(), &in_data);
+        embedded::save_profile(&cluster.profile(), &in_data);
     }
     let announced = WrittenProfile::of(name, &cluster, args.ephemeral)
         .and_then(|profile| announce(args, &cluster, data.path(), is_new, &profile).map(|()| profile));
@@ -180,8 +180,9 @@ fn announce(
     profile: &WrittenProfile,
 ) -> Result<(), Failure> {
     let broker = cluster.first();
-    let address = format!("quire://{}", embedded::from_here(broker.address()));
-    let admin = broker.admin_address().map(|address| format!("http://{}", embedded::from_here(address)));
+    let address = format!("quire://{}", embedded::connect_address(broker.address()));
+    let admin =
+        broker.admin_address().map(|address| format!("http://{}", embedded::connect_address(address)));
     let kafka =
         cluster::advertised_kafka(broker, cluster.first_addresses()).map(|address| address.to_string());
     if args.output.json {

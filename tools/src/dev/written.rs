@@ -35,7 +35,7 @@ impl WrittenProfile {
         cluster: &Cluster,
         is_ephemeral: bool,
     ) -> Result<WrittenProfile, Failure> {
-        let ours = embedded::from_here(cluster.first().address());
+        let ours = embedded::connect_address(cluster.first().address());
         let file = given.filter(|given| profile::is_file(given));
         let (name, path, is_default) = match file {
             Some(file) => (file.to_owned(), profile::file(file, ours)?, false),

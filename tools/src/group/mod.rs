@@ -147,7 +147,7 @@ fn print_list(groups: &Groups) -> Result<(), Failure> {
         ("GENERATION", Align::Right),
         ("TOPICS", Align::Left),
     ])
-    .spare(&["GENERATION", "MEMBERS", "STATE"]);
+    .optional(&["GENERATION", "MEMBERS", "STATE"]);
     for group in &groups.groups {
         table.row(vec![
             output::one_line(&group.name),

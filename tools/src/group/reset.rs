@@ -156,7 +156,7 @@ async fn plan_topic(
     topic: &str,
     committed: &BTreeMap<TopicPartition, Offset>,
 ) -> Result<Vec<Move>, Failure> {
-    let about = |error| connect::about_unwanted_topic(topic, error);
+    let about = |error| connect::about_existing_topic(topic, error);
     let described = client.admin().describe_topic_metadata(topic).await.map_err(about)?;
     let all = described.partitions.iter().map(|partition| partition.partition);
     let chosen: Vec<PartitionIndex> = match args.partition.is_empty() {

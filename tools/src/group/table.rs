@@ -48,7 +48,7 @@ pub(super) fn page(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: P
     if several {
         columns.insert(0, ("TOPIC", Align::Left));
     }
-    let mut table = Table::new(&columns).spare(&["HOST", "EXPIRES IN", "COMMITTED", "END", "BEHIND"]);
+    let mut table = Table::new(&columns).optional(&["HOST", "EXPIRES IN", "COMMITTED", "END", "BEHIND"]);
     for progress in &snapshot.progress {
         let mut cells = row(snapshot, progress);
         if several {

@@ -258,14 +258,14 @@ impl NotDelivered {
         match self.error {
             SendError::Broker(error) => connect::about_topic(&args.topic, error),
             SendError::RecordTooLarge { bytes, .. } if bytes > limits::BATCH_BYTES_MAX => {
-                Failure::from(self.error).instead(format!(
+                Failure::from(self.error).replace_hints(format!(
                     "no topic takes records of more than {}; split it",
                     output::bytes(limits::BATCH_BYTES_MAX as u64)
                 ))
             }
             SendError::RecordTooLarge { bytes, .. } => {
                 let topic = output::quoted(&args.topic);
-                Failure::from(self.error).instead(format!(
+                Failure::from(self.error).replace_hints(format!(
                     "to raise the topic's limit: quire topic alter {topic} --config max.message.bytes={}",
                     bytes.next_multiple_of(1024)
                 ))

@@ -94,7 +94,7 @@ fn table(topics: &[Listed]) -> Table {
         ("RECORDS", Align::Right),
         ("SIZE", Align::Right),
     ])
-    .spare(&["REPLICAS", "PARTITIONS", "SIZE"]);
+    .optional(&["REPLICAS", "PARTITIONS", "SIZE"]);
     for topic in topics {
         table.row(vec![
             topic.summary.name.clone(),

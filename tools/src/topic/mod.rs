@@ -261,7 +261,7 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
             match client.admin().describe_topic_at_leaders(name).await {
                 Ok(topic) => found.push(format!("{} and its {}", topic.name, record_count(&topic))),
                 Err(error) if args.if_exists && is_unknown(&error) => {}
-                Err(error) => return Err(connect::about_unwanted_topic(name, error)),
+                Err(error) => return Err(connect::about_existing_topic(name, error)),
             }
         }
         if is_asked && !found.is_empty() && !question::ask(&format!("delete {}?", found.join(", "))) {
@@ -286,7 +286,7 @@ async fn delete_one(client: &Client, args: &DeleteArgs, name: &str) -> Result<bo
         // The error of a describe request suggests the nearest name.
         Err(error) if is_unknown(&error) => {
             let described = client.admin().describe_topic_metadata(name).await;
-            return Err(connect::about_unwanted_topic(name, described.err().unwrap_or(error)));
+            return Err(connect::about_existing_topic(name, described.err().unwrap_or(error)));
         }
         Err(error) => return Err(error.into()),
     };
@@ -412,7 +412,7 @@ fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String 
         ("HIGH WATERMARK", Align::Right),
         ("SIZE", Align::Right),
     ])
-    .spare(&["LOG START", "SIZE", "ISR"]);
+    .optional(&["LOG START", "SIZE", "ISR"]);
     for partition in &topic.partitions {
         table.row(row(partition, palette));
     }

@@ -45,7 +45,7 @@ pub struct TrimArgs {
 }
 
 pub(super) async fn run(client: &Client, args: &TrimArgs) -> Result<(), Failure> {
-    let about = |error| connect::about_unwanted_topic(&args.topic, error);
+    let about = |error| connect::about_existing_topic(&args.topic, error);
     let wanted = wanted(client, args).await?;
     let older = wanted.iter().filter(|at| at.offset > at.log_start).map(|at| (at.partition, at.offset));
     let mut starts = client.admin().plan_trim(&args.topic, older.clone()).await.map_err(about)?;
@@ -100,7 +100,7 @@ impl Plan<'_> {
 
 /// Resolves `--before` in each partition, clamping an out-of-range offset.
 async fn wanted(client: &Client, args: &TrimArgs) -> Result<Vec<PartitionOffset>, Failure> {
-    let about = |error| connect::about_unwanted_topic(&args.topic, error);
+    let about = |error| connect::about_existing_topic(&args.topic, error);
     let described = client.admin().describe_topic_metadata(&args.topic).await.map_err(about)?;
     let partitions: Vec<PartitionIndex> = match args.partition.is_empty() {
         true => described.partitions.iter().map(|partition| partition.partition).collect(),

@@ -1,4 +1,4 @@
-//! `quire bench`: tiny benchmarks of every kind, whose figures must agree with each other.
+//! `quire bench`: tiny benchmarks of every kind, whose figures must be consistent.
 
 use std::path::Path;
 
@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use crate::support::{Dev, Home, path, text};
 
-/// Short enough for a test.
 const TINY: &[&str] =
     &["--count", "2000", "--repeat", "1", "--warm-up", "0", "--no-page-cache-warm-up", "--json"];
 
@@ -25,7 +24,7 @@ fn sum(items: &Value, field: &str) -> u64 {
     items.as_array().expect("a list").iter().map(|item| item[field].as_u64().expect(field)).sum()
 }
 
-/// What a repetition says in one place it must say in all.
+/// Checks that the counts, rates and latencies of a run are consistent.
 fn check(run: &Value) {
     let seconds = number(&run["seconds"]);
     for (flow, in_seconds) in [("produced", "produced_records"), ("consumed", "consumed_records")] {
@@ -51,7 +50,6 @@ fn latency_kinds(run: &Value) -> Vec<&str> {
     latencies.map(|latency| latency["kind"].as_str().expect("a word")).collect()
 }
 
-/// No broker, no data, no topic is left.
 fn assert_nothing_left(home: &Home) {
     let left: Vec<_> =
         std::fs::read_dir(home.path()).expect("it is there").flatten().map(|e| e.file_name()).collect();
@@ -81,7 +79,7 @@ fn produce_counts_every_record_once() {
 }
 
 #[test]
-fn consume_reads_what_was_written_before_in_every_repetition() {
+fn consume_reads_prefill_in_every_repetition() {
     let home = Home::new();
     let flags = ["bench", "consume", "--partitions", "4", "--consumers", "2", "--verify", "--repeat", "2"];
     let tiny = ["--count", "2000", "--warm-up", "0", "--no-page-cache-warm-up", "--json"];
@@ -91,7 +89,7 @@ fn consume_reads_what_was_written_before_in_every_repetition() {
     for run in runs {
         check(run);
         assert_eq!((&run["consumed"]["records"], &run["produced"]), (&2000.into(), &Value::Null));
-        assert!(latency_kinds(run).is_empty(), "nothing tells how old a record should be");
+        assert!(latency_kinds(run).is_empty(), "consume measures no latency");
         assert_eq!(run["verification"]["is_clean"], true);
     }
     assert_nothing_left(&home);
@@ -117,7 +115,7 @@ fn end_to_end_times_every_record_until_its_consumer_has_it() {
 }
 
 #[test]
-fn mixed_produces_while_what_was_there_is_read() {
+fn mixed_produces_while_reading_prefill() {
     let report = bench(&Home::new(), &["mixed", "--prefill", "3000", "--verify", "--record-size", "100"]);
     let run = &report["runs"][0];
     check(run);
@@ -168,10 +166,10 @@ fn a_matrix_is_a_report_for_each_combination_and_one_table() {
 }
 
 #[test]
-fn a_combination_that_fails_takes_no_other_along() {
+fn matrix_continues_after_failed_combination() {
     let dev = Dev::start();
     let page = dev.home.path().join("page.html");
-    // One broker can not keep three replicas.
+    // One broker cannot hold three replicas.
     let flags = ["bench", "produce", "--cluster", "--matrix", "--replicas", "3,1", "--count", "200"];
     let more = ["--repeat", "1", "--warm-up", "0", "--report", path(&page)];
     let ran = dev.home.quire(&[&flags[..], &more].concat()).assert().code(1);
@@ -196,13 +194,13 @@ fn three_replicas_are_measured_on_a_cluster_of_three_brokers() {
     let run = &report["runs"][0];
     check(run);
     assert!(report["title"].as_str().expect("a title").contains(", 3 replicas, "), "{report}");
-    // All three sync what is acknowledged.
+    // All three brokers sync acknowledged records.
     assert!(run["syncs"].as_u64() > Some(2), "{run}");
     assert!(number(&run["broker"]["cpu_seconds"]) > 0.0, "{run}");
 }
 
 #[test]
-fn people_get_a_line_for_each_repetition_a_table_and_a_page() {
+fn prints_progress_table_and_html_report() {
     let home = Home::new();
     let page = home.path().join("page.html");
     let flags = ["bench", "produce", "--count", "500", "--repeat", "2", "--warm-up", "0"];
@@ -239,7 +237,7 @@ fn a_running_broker_is_loaded_and_left_as_it_was() {
 }
 
 #[test]
-fn what_does_not_go_together_is_refused_with_a_way_out() {
+fn conflicting_flags_are_rejected_with_hint() {
     let home = Home::new();
     for (flags, hint) in [
         (&["consume", "--consumers", "2"][..], "--partitions 2"),
@@ -261,13 +259,13 @@ fn what_does_not_go_together_is_refused_with_a_way_out() {
 }
 
 #[test]
-fn a_folder_that_is_not_there_is_named() {
+fn missing_data_folder_is_reported() {
     let failure = Home::new().failure(&["bench", "produce", "--data", "/nowhere/at/all"], 1);
     assert!(failure.contains("/nowhere/at/all") && failure.contains("--data DIR"), "{failure}");
 }
 
 #[test]
-fn ctrl_c_ends_a_benchmark_and_removes_what_it_made() {
+fn ctrl_c_stops_benchmark_and_cleans_up() {
     let home = Home::new();
     let flags = ["bench", "produce", "--duration", "60s", "--rate", "100", "--no-page-cache-warm-up"];
     let mut running = home.spawn(&[&flags[..], &["--repeat", "1", "--warm-up", "0"]].concat());
@@ -279,7 +277,7 @@ fn ctrl_c_ends_a_benchmark_and_removes_what_it_made() {
 }
 
 #[test]
-fn a_matrix_that_is_interrupted_shows_what_it_has() {
+fn interrupted_matrix_prints_partial_results() {
     let home = Home::new();
     let flags =
         ["bench", "produce", "--matrix", "--sync", "interval,always", "--rate", "100", "--warm-up", "0"];
@@ -297,13 +295,13 @@ fn a_matrix_that_is_interrupted_shows_what_it_has() {
 }
 
 #[test]
-fn a_killed_benchmark_takes_its_broker_along() {
+fn broker_exits_when_benchmark_is_killed() {
     let home = Home::new();
     let flags = ["bench", "produce", "--duration", "60s", "--rate", "100", "--no-page-cache-warm-up"];
     let mut running = home.spawn(&[&flags[..], &["--repeat", "1", "--warm-up", "0"]].concat());
     assert!(running.error_line().starts_with("produce: "), "the title comes first");
     running.signal(Signal::KILL);
-    // The broker holds the other end of this until it has removed its data.
+    // The broker keeps the output pipe open until it has removed its data.
     running.end();
     assert_nothing_left(&home);
 }

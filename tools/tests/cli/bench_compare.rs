@@ -1,10 +1,10 @@
-//! `quire bench compare` over files that a benchmark wrote, and over files that none did.
+//! `quire bench compare` with valid and invalid reports.
 
 use serde_json::Value;
 
 use crate::support::{Home, path, text};
 
-/// The path of a report kept for tests: a produce of three repetitions under that `sync`.
+/// Returns the path of a stored produce report with three repetitions and this `sync` policy.
 pub fn fixture(sync: &str) -> String {
     format!("{}/tests/fixtures/bench/produce-{sync}.json", env!("CARGO_MANIFEST_DIR"))
 }
@@ -16,7 +16,7 @@ fn compared(home: &Home, files: &[&str]) -> Value {
 }
 
 #[test]
-fn two_reports_stand_beside_each_other() {
+fn compares_two_reports() {
     let page = Home::new().stdout(&["bench", "compare", &fixture("always"), &fixture("interval")]);
     let differ = page.find("SETTINGS THAT DIFFER").expect("they differ");
     let figures = page.find("FIGURE").expect("there are figures");
@@ -27,7 +27,7 @@ fn two_reports_stand_beside_each_other() {
 }
 
 #[test]
-fn the_ratio_is_of_the_medians_and_to_the_first() {
+fn ratio_is_relative_to_first_median() {
     let answer = compared(&Home::new(), &[&fixture("always"), &fixture("interval")]);
     let medians: Vec<f64> = ["always", "interval"]
         .iter()
@@ -74,20 +74,20 @@ fn a_page_is_written_and_can_be_compared_again() {
 }
 
 #[test]
-fn files_that_are_no_reports_are_named_with_what_is_wrong() {
+fn invalid_reports_are_rejected_with_reason() {
     let home = Home::new();
     let newer = home.file("newer.json", r#"{"format":99,"version":"7.0.0"}"#);
     let foreign = home.file("foreign.json", r#"{"a":1}"#);
     let cut = home.file("cut.json", &std::fs::read(fixture("always")).expect("it is there")[..500]);
     let page = home.file("other.html", "<!doctype html><title>x</title>");
-    for (file, told) in [
+    for (file, expected) in [
         (&newer, "written by Quire 7.0.0 in format 99; this Quire reads up to format 1"),
         (&foreign, "not a report of 'quire bench'"),
         (&cut, "not JSON: EOF"),
         (&page, "a page, but not one of 'quire bench'"),
     ] {
         let err = home.failure(&["bench", "compare", &fixture("always"), path(file)], 1);
-        assert!(err.starts_with(&format!("error: {}: {told}", path(file))), "{err}");
+        assert!(err.starts_with(&format!("error: {}: {expected}", path(file))), "{err}");
         assert!(err.contains("quire bench … --json"), "{err}");
     }
     let err = home.failure(&["bench", "compare", "nowhere.json"], 1);

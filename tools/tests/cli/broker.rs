@@ -21,7 +21,7 @@ fn config(home: &Home) -> std::path::PathBuf {
 }
 
 #[test]
-fn a_broker_tells_the_service_manager_and_drains_on_sigterm() {
+fn broker_notifies_systemd_and_drains_on_sigterm() {
     let home = Home::new();
     let socket_path = home.path().join("notify");
     let socket = UnixDatagram::bind(&socket_path).expect("a socket in a temporary folder");
@@ -29,20 +29,20 @@ fn a_broker_tells_the_service_manager_and_drains_on_sigterm() {
     let broker =
         home.spawn_with(&["broker", "--config", path(&config(&home))], &[("NOTIFY_SOCKET", &socket_path)]);
     // A slow start reports its progress first.
-    let ready = std::iter::repeat_with(|| told(&socket)).find(|state| !state.starts_with("STATUS="));
+    let ready = std::iter::repeat_with(|| notification(&socket)).find(|state| !state.starts_with("STATUS="));
     assert_eq!(ready.as_deref(), Some("READY=1\nSTATUS=serving"));
     broker.signal(Signal::HUP);
     broker.signal(Signal::TERM);
-    assert_eq!(told(&socket), "STOPPING=1");
+    assert_eq!(notification(&socket), "STOPPING=1");
     let ended = broker.end();
     let err = text(&ended.stderr);
     assert!(ended.status.success(), "{err}");
     assert!(err.contains("stopping: 0 clients told, 0 partitions synced, clean ("), "{err}");
 }
 
-fn told(socket: &UnixDatagram) -> String {
+fn notification(socket: &UnixDatagram) -> String {
     let mut buffer = [0; 256];
-    let length = socket.recv(&mut buffer).expect("the broker tells in time");
+    let length = socket.recv(&mut buffer).expect("a notification arrives");
     text(&buffer[..length]).trim_end().to_owned()
 }
 
@@ -76,9 +76,9 @@ fn dev_on_every_address_writes_a_profile_that_connects() {
     assert_eq!(home.stdout(&["topic", "list"]), "");
 }
 
-/// Whoever connects there is an administrator.
+/// Every client of that listener is an administrator.
 #[test]
-fn dev_serves_kafkas_clients_on_this_machine_alone() {
+fn dev_kafka_listener_is_loopback_only() {
     let dev = Dev::start();
     let address = dev.ready["kafka"].as_str().expect("it says where");
     assert!(std::net::TcpStream::connect(address).is_ok(), "{address}");
@@ -86,9 +86,10 @@ fn dev_serves_kafkas_clients_on_this_machine_alone() {
     assert!(refused.contains("other machines can connect to 0.0.0.0:9092"), "{refused}");
 }
 
-/// A mistyped --data started another broker without a word, and nothing led to a standalone one.
+/// Regression: a mistyped --data silently created a broker, and a standalone broker printed no way to
+/// connect.
 #[test]
-fn a_new_data_directory_is_named_and_leads_clients_to_its_broker() {
+fn new_data_directory_is_logged_and_provides_profile() {
     let home = Home::new();
     let (config, data) = (config(&home), home.path().join("broker-data"));
     let profile = ["cluster", "profile", "--data", path(&data)];
@@ -109,7 +110,7 @@ fn a_new_data_directory_is_named_and_leads_clients_to_its_broker() {
         assert_eq!(home.stdout(&["topic", "list"]), "");
         let running = home.failure(&["cluster", "recover", path(&data)], 1);
         assert!(running.contains("nothing changed: a broker runs in "), "{running}");
-        // As `timeout` does.
+        // `timeout` sends SIGTERM twice.
         broker.signal(Signal::TERM);
         broker.signal(Signal::TERM);
         let ended = broker.end();
@@ -117,12 +118,12 @@ fn a_new_data_directory_is_named_and_leads_clients_to_its_broker() {
     }
 }
 
-/// A broker whose disk was full ended, though it could have served what it had.
+/// Regression: a broker with a full disk exited instead of serving reads.
 #[test]
-fn a_broker_that_cannot_write_its_profile_serves_all_the_same() {
+fn broker_starts_despite_unwritable_profile() {
     let home = Home::new();
     let config = config(&home);
-    // A file never takes the place of a folder with something in it.
+    // A file cannot replace a non-empty directory.
     let occupied = home.path().join("broker-data/client-profile.toml/occupied");
     std::fs::create_dir_all(occupied).expect("a temporary folder has room");
     let mut broker = home.spawn(&["broker", "--config", path(&config)]);
@@ -140,7 +141,7 @@ fn a_broker_that_cannot_write_its_profile_serves_all_the_same() {
 }
 
 #[test]
-fn variables_of_kubernetes_and_empty_ones_keep_no_broker_from_starting() {
+fn kubernetes_and_empty_variables_are_ignored() {
     let home = Home::new();
     let check = || home.quire(&["broker", "--check", "--config", path(&config(&home))]);
     let variables = [
@@ -152,12 +153,12 @@ fn variables_of_kubernetes_and_empty_ones_keep_no_broker_from_starting() {
         ("QUIRE_NETWORK_LISTEN", ""),
     ];
     check().envs(variables).assert().success();
-    // A person meant this one, and there is no such option.
+    // This value does not come from Kubernetes, so the unknown option is an error.
     check().env("QUIRE_BROKER_PORT", "9440").assert().code(2);
 }
 
 #[test]
-fn dev_logs_the_end_of_a_warning() -> std::io::Result<()> {
+fn dev_logs_when_a_warning_clears() -> std::io::Result<()> {
     let (home, collector) = (Home::new(), TcpListener::bind("127.0.0.1:0")?);
     let endpoint = format!("http://{}", collector.local_addr()?);
     let args = "dev --json --ephemeral --listen 127.0.0.1:0 --admin 127.0.0.1:0 --kafka 127.0.0.1:0";

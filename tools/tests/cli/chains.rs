@@ -11,7 +11,7 @@ fn named(name: &str, is_ca: IsCa) -> (CertificateParams, KeyPair) {
     (params, KeyPair::generate().expect("a key"))
 }
 
-/// The root, and a file with the key and the certificate of `localhost` and its intermediate.
+/// Returns the root's PEM, and a PEM with the key, certificate and intermediate for `localhost`.
 fn company() -> (String, String) {
     let authority = IsCa::Ca(BasicConstraints::Unconstrained);
     let (params, key) = named("top", authority);
@@ -23,7 +23,7 @@ fn company() -> (String, String) {
     (root.pem(), key.serialize_pem() + &leaf.pem() + &middle.pem())
 }
 
-/// The check passed, and librdkafka then failed with the printed settings.
+/// Regression: the check passed, but librdkafka failed with the printed settings.
 #[test]
 fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
     let (home, (root_pem, identity)) = (Home::new(), company());

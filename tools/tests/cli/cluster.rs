@@ -1,4 +1,4 @@
-//! The commands that make a cluster, with the example in `config/cluster`; and profiles that reach it.
+//! Creating a cluster from the example in `config/cluster`, and profiles for it.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -8,8 +8,7 @@ use rustix::process::Signal;
 use crate::support::{Home, Running, path, text};
 use crate::three::Three;
 
-/// Nothing here takes this long; a test that waits for it has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn data(home: &Home, broker: u32) -> PathBuf {
     home.path().join(format!("broker-{broker}"))
@@ -29,12 +28,12 @@ fn start(home: &Home, broker: u32, flags: &[&str]) -> Running {
 fn wait_for(file: &Path) {
     let began = Instant::now();
     while !file.exists() {
-        assert!(began.elapsed() < PATIENCE, "{} does not come", file.display());
+        assert!(began.elapsed() < TIMEOUT, "{} does not come", file.display());
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// Where clients reach a broker, once it serves.
+/// Waits until a broker serves, and returns its client address.
 fn address(home: &Home, broker: u32) -> String {
     let profile = data(home, broker).join("client-profile.toml");
     wait_for(&profile);
@@ -44,27 +43,27 @@ fn address(home: &Home, broker: u32) -> String {
     all.split(',').next().expect("its own comes first").to_owned()
 }
 
-/// How many brokers `quire cluster profile` says it wrote. On a slow machine, a warning before that names addresses too.
-fn reached(said: &str) -> usize {
-    said.split_once(" reaches ").expect(said).1.matches("127.0.0.1:").count()
+/// Counts the brokers that `quire cluster profile` reports. Skips warnings, which may name addresses too.
+fn reached(message: &str) -> usize {
+    message.split_once(" reaches ").expect(message).1.matches("127.0.0.1:").count()
 }
 
-/// How many brokers the profile in the data directory of this one names.
+/// Counts the addresses in the profile in a broker's data directory.
 fn named(home: &Home, broker: u32) -> usize {
     let profile = std::fs::read_to_string(data(home, broker).join("client-profile.toml"));
     profile.expect("it is there").matches("127.0.0.1:").count()
 }
 
 #[test]
-fn a_profile_names_every_broker_so_that_none_of_them_is_needed() {
+fn profile_lists_all_brokers_for_failover() {
     let mut three = Three::start();
-    // Each broker tells the tools on its machine of those that came after it.
+    // Each broker adds later brokers to the profile in its data directory.
     let began = Instant::now();
     while (1..=3).any(|broker| named(&three.home, broker) < 3) {
-        assert!(began.elapsed() < PATIENCE, "the profiles in the data directories lack brokers");
+        assert!(began.elapsed() < TIMEOUT, "the profiles in the data directories lack brokers");
         std::thread::sleep(Duration::from_millis(20));
     }
-    // It was written when there was one, and is brought up to date.
+    // A profile from when the cluster had one broker is updated.
     let home = &three.home;
     let founder = address(home, 1);
     let old = home.path().join("config/quire/profiles/cluster.toml");
@@ -74,8 +73,8 @@ fn a_profile_names_every_broker_so_that_none_of_them_is_needed() {
     std::fs::write(&old, whole.replace(line, &format!("address = \"quire://{founder}\"")))
         .expect("it is ours");
     let renewed = home.quire(&["--profile", "cluster", "cluster", "profile"]).assert().success();
-    let told = text(&renewed.get_output().stderr);
-    assert_eq!(reached(&told), 3, "{told}");
+    let stderr = text(&renewed.get_output().stderr);
+    assert_eq!(reached(&stderr), 3, "{stderr}");
     assert_eq!(text_of(&old).matches("127.0.0.1:").count(), 3);
 
     three.kill(1);
@@ -84,14 +83,14 @@ fn a_profile_names_every_broker_so_that_none_of_them_is_needed() {
     home.stdout(&["--profile", "again", "cluster", "profile", "--data", path(&data(home, 1))]);
     home.stdout(&["--profile", "again", "topic", "list"]);
 
-    // Nor is a list of groups whole that most brokers did not answer for.
+    // Listing groups fails if most brokers do not respond.
     three.kill(2);
     let partial = three.home.failure(&["--profile", "broker-3", "group", "list", "--json"], 1);
     assert!(partial.contains("groups may be missing") && !partial.contains("no groups yet"), "{partial}");
 }
 
 #[test]
-fn three_commands_make_a_cluster_that_keeps_every_record_three_times() {
+fn init_and_two_joins_form_a_replicated_cluster() {
     let home = Home::new();
     let mut brokers = vec![start(&home, 1, &["--init"])];
     let token_file = data(&home, 1).join("join-token");
@@ -127,7 +126,7 @@ fn three_commands_make_a_cluster_that_keeps_every_record_three_times() {
 
     let ran = home.quire(&["cluster", "profile", "--data", path(&data(&home, 3))]).assert().success();
     let noted = text(&ran.get_output().stderr).to_owned();
-    assert_eq!(reached(&noted), 3, "whoever of them is gone: {noted}");
+    assert_eq!(reached(&noted), 3, "{noted}");
 
     home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "3"]);
     let records: String = (0..300).map(|number| format!("{number}\n")).collect();
@@ -135,7 +134,7 @@ fn three_commands_make_a_cluster_that_keeps_every_record_three_times() {
     let consumed = home.stdout(&["consume", "flights", "--from", "beginning", "--until", "end"]);
     assert_eq!(consumed.lines().count(), 300);
 
-    // The last one to stop has nobody to move its leaderships to.
+    // The last broker to stop cannot hand over leadership.
     while let Some(broker) = brokers.pop() {
         broker.signal(Signal::TERM);
         let ended = broker.end();

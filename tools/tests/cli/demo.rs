@@ -24,7 +24,7 @@ fn the_demo_succeeds_with_the_samples_totals_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn the_demos_answer_is_also_json() {
+fn demo_prints_json() {
     let answers = Home::new().json(&["demo", "--json"]);
     let [answer] = answers.as_slice() else { panic!("one object: {answers:?}") };
     assert_eq!(answer["departures"], 11_045);
@@ -66,7 +66,7 @@ fn ctrl_c_interrupts_the_demo() {
     );
 }
 
-/// The folder was removed while the broker's start still wrote into it.
+/// Regression: the folder was removed while the starting broker still wrote into it.
 #[test]
 fn a_signal_during_the_start_leaves_no_folder() {
     for file in ["lock", "tls", "broker", "metadata", "metadata/journal", "metadata/vote"] {

@@ -13,7 +13,7 @@ fn records(home: &Home) -> usize {
     home.stdout(&["consume", "orders", "--from", "beginning", "--until", "end"]).lines().count()
 }
 
-/// Checks without waiting that native clients and Kafka's see three healthy brokers.
+/// Checks without waiting that native and Kafka clients see three healthy brokers.
 fn assert_three_are_ready(dev: &Dev) {
     let kafka = brokers(dev).iter().map(|broker| broker["kafka"].as_str().expect("an address"));
     let kafka: Vec<_> = kafka.collect();
@@ -36,7 +36,7 @@ fn assert_three_are_ready(dev: &Dev) {
 }
 
 #[test]
-fn a_temporary_cluster_is_ready_when_it_says_so_and_leaves_no_data() {
+fn ephemeral_cluster_starts_ready_and_leaves_no_data() {
     let dev = Dev::start_in(Home::new(), &["--ephemeral", "--brokers", "3"]);
     assert_three_are_ready(&dev);
     dev.home.stdout(&["topic", "create", "orders", "--replicas", "3"]);
@@ -63,7 +63,7 @@ fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink()
     let refusal = home.failure(&["dev", "--brokers", "1", "--no-kafka"], 2);
     assert!(refusal.contains("holds a cluster of 3 brokers") && refusal.contains("--brokers 3"), "{refusal}");
 
-    // Every start has other ports.
+    // Every start uses new ports.
     let dev = Dev::start_in(home, &[]);
     assert_three_are_ready(&dev);
     assert_eq!(records(&dev.home), 3);

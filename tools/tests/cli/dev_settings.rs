@@ -9,7 +9,7 @@ use crate::support::{Dev, Home, path, text};
 
 const DEV: [&str; 7] = ["dev", "--json", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"];
 
-/// An ephemeral broker deleted the profile `dev` and left no default.
+/// Regression: an ephemeral broker deleted the profile `dev` and left no default.
 #[test]
 fn an_ephemeral_broker_restores_profiles_and_the_default() {
     let dev = Dev::start_in(Home::new(), &[]);
@@ -50,8 +50,8 @@ fn a_profile_file_is_written_and_the_default_is_not_changed() {
     let user = dev.home.stdout(&["user", "create", "billing", "--profile", path(&file)]);
     let billing = dev.home.file("billing.toml", &user);
     let (home, _) = dev.stop();
-    let said = home.failure(&[&DEV[..], &["--profile", path(&billing)]].concat(), 2);
-    assert!(said.contains("has not written"), "{said}");
+    let message = home.failure(&[&DEV[..], &["--profile", path(&billing)]].concat(), 2);
+    assert!(message.contains("has not written"), "{message}");
     assert!(fs::read_to_string(billing).expect("it exists") == user, "a user's only key is kept");
     let kept = fs::read(&file).expect("a broker that keeps its data keeps its profile");
     home.quire(&DEV).env("QUIRE_PROFILE", &file).assert().code(2);
@@ -59,8 +59,8 @@ fn a_profile_file_is_written_and_the_default_is_not_changed() {
 
     let other = home.file("Cargo.toml", "[package]\n");
     for (given, why) in [(path(&other), "is not a profile"), ("a b", "cannot be a profile's name")] {
-        let said = home.failure(&[&DEV[..], &["--ephemeral", "--profile", given]].concat(), 2);
-        assert!(said.contains(why) && !said.contains("sync"), "{said}");
+        let message = home.failure(&[&DEV[..], &["--ephemeral", "--profile", given]].concat(), 2);
+        assert!(message.contains(why) && !message.contains("sync"), "{message}");
     }
     assert_eq!(fs::read_to_string(other).expect("it exists"), "[package]\n");
 }

@@ -1,4 +1,4 @@
-//! `quire drill`: a broker that is killed again and again loses nothing, and nothing of a drill stays.
+//! `quire drill`: killed brokers lose no records, and the drill cleans up after itself.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use crate::support::{Dev, Home, path, text};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waits for something that another process does.
+/// Polls until `look` returns a value.
 fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         if let Some(found) = look() {
             return found;
@@ -22,7 +22,7 @@ fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// The processes that a process started and that still run.
+/// Returns the running child processes of `parent`.
 fn children(parent: u32) -> Vec<Pid> {
     let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
     let ids: String =
@@ -38,7 +38,7 @@ fn folders(home: &Home) -> Vec<PathBuf> {
 
 #[test]
 #[ignore = "slow"]
-fn a_broker_that_is_killed_loses_nothing_that_it_acknowledged() {
+fn killed_brokers_lose_no_acked_record() {
     let home = Home::new();
     let kept = home.path().join("kept");
     let args = ["drill", "--duration", "6s", "--rate", "500", "--seed", "7", "--json", "--keep", path(&kept)];
@@ -64,9 +64,8 @@ fn a_broker_that_is_killed_loses_nothing_that_it_acknowledged() {
     assert!(history.contains(" ok frame "), "what replicas hold stands there too");
 }
 
-/// A broker alone is away while it starts again, and loses nothing either.
 #[test]
-fn a_broker_alone_is_drilled_too() {
+fn drills_a_standalone_broker() {
     let home = Home::new();
     let args = ["drill", "--kill-all", "--brokers", "1", "--duration", "4s", "--rate", "200", "--json"];
     let report = home.json(&args).remove(0);
@@ -76,7 +75,7 @@ fn a_broker_alone_is_drilled_too() {
 
 #[test]
 #[ignore = "slow"]
-fn a_running_cluster_is_put_under_load_and_left_alone() {
+fn existing_cluster_gets_load_but_no_faults() {
     let dev = Dev::start();
     let args = ["drill", "--cluster", "--duration", "4s", "--rate", "200", "--json"];
     let report = dev.home.json(&args).remove(0);
@@ -86,7 +85,6 @@ fn a_running_cluster_is_put_under_load_and_left_alone() {
     assert_eq!(dev.home.stdout(&["topic", "list"]), "", "its topic is gone");
 }
 
-/// What does not run as long as the drill has no use: Ctrl-C ends the brokers too, and removes what they wrote.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn ctrl_c_leaves_no_process_and_no_file() {
@@ -101,7 +99,7 @@ fn ctrl_c_leaves_no_process_and_no_file() {
     assert_eq!(folders(&home), Vec::<PathBuf>::new());
 }
 
-/// A drill that is killed itself can clean up nothing; its brokers see the end of their input.
+/// A killed drill cannot clean up, so its brokers exit when their stdin closes.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "reads /proc")]
 fn no_broker_outlives_a_drill_that_is_killed() {
@@ -114,7 +112,7 @@ fn no_broker_outlives_a_drill_that_is_killed() {
     for broker in brokers {
         wait_for("it ends", || {
             test_kill_process(broker).err().or_else(|| {
-                // A zombie is a process that nobody waits for any more: it runs no longer.
+                // A zombie process has exited too.
                 let stat = std::fs::read_to_string(format!("/proc/{}/stat", broker.as_raw_nonzero())).ok()?;
                 stat.contains(") Z ").then_some(rustix::io::Errno::SRCH)
             })
@@ -123,7 +121,7 @@ fn no_broker_outlives_a_drill_that_is_killed() {
 }
 
 #[test]
-fn what_makes_no_sense_is_refused() {
+fn invalid_flags_are_rejected() {
     let home = Home::new();
     for (args, what) in [
         (&["drill", "--cluster", "--kill-all"][..], "cannot be used with"),

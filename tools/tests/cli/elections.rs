@@ -17,7 +17,7 @@ use crate::three::Three;
 const VALUES: [&str; 5] = ["first", "second", "DAMAGED", "fourth", "fifth"];
 const INTACT: &str = "0 first\n1 second\n3 fourth\n4 fifth\n";
 
-/// Each value becomes a batch of its own.
+/// Produces each value in its own batch.
 fn fill(home: &Home, options: &[&str]) {
     home.stdout(&[&["topic", "create", "orders", "--partitions", "1"], options].concat());
     for value in VALUES {
@@ -56,7 +56,7 @@ fn consumed(home: &Home, count: &str) -> String {
     home.answer(&["consume", "orders", "--from", "beginning", "-n", count, "--format", "%o %s\\n"])
 }
 
-/// The leader's log is damaged, and the other two replicas have lost their files. Returns the leader, which starts last.
+/// Corrupts the leader's log and deletes the other two replicas. Returns the leader, which restarts last.
 fn lose_two_and_damage_one(three: &mut Three, options: &[&str]) -> u32 {
     fill(&three.home, &[&["--replicas", "3"], options].concat());
     let leader =
@@ -70,12 +70,12 @@ fn lose_two_and_damage_one(three: &mut Three, options: &[&str]) -> u32 {
     damage(&three.data(leader));
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
     others.into_iter().for_each(|broker| three.restart(broker));
-    others.into_iter().for_each(|broker| three.wait_for_answer(broker));
+    others.into_iter().for_each(|broker| three.wait_responsive(broker));
     three.wait_for_status(others[0], "the leader is fenced", |status| {
         status["brokers"][leader as usize - 1]["state"] == "fenced"
     });
     three.restart(leader);
-    three.wait_for_answer(leader);
+    three.wait_responsive(leader);
     leader
 }
 
@@ -85,7 +85,7 @@ fn check_repaired(three: &Three) {
     assert_eq!(consumed(&three.home, "5"), format!("{INTACT}5 sixth\n"));
 }
 
-/// An empty replica was elected, and the damaged one deleted its log to follow it.
+/// Regression: an empty replica was elected, and the damaged one deleted its log to follow it.
 #[test]
 #[ignore = "slow"]
 fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
@@ -112,7 +112,7 @@ fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
 
 #[test]
 #[ignore = "slow"]
-fn a_topic_that_allows_unclean_elections_gets_the_fullest_suspect_too() {
+fn automatic_unclean_election_picks_fullest_replica() {
     let mut three = Three::start();
     let leader = lose_two_and_damage_one(&mut three, &["-c", "unclean.leader.election.enable=true"]);
     three.wait_for_status(leader, "all have started again", |status| {
@@ -123,7 +123,7 @@ fn a_topic_that_allows_unclean_elections_gets_the_fullest_suspect_too() {
 
 #[test]
 #[ignore = "slow"]
-fn the_plan_names_the_brokers_that_may_hold_what_would_be_lost() {
+fn plan_lists_brokers_that_may_hold_lost_records() {
     let mut three = Three::start();
     fill(&three.home, &["--replicas", "3"]);
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
@@ -156,7 +156,7 @@ fn the_plan_names_the_brokers_that_may_hold_what_would_be_lost() {
     };
 
     (1..=3).for_each(|broker| three.restart(broker));
-    (1..=3).for_each(|broker| three.wait_for_answer(broker));
+    (1..=3).for_each(|broker| three.wait_responsive(broker));
     three.wait_for_status(1, "all serve, and the partition is offline", is_offline(3));
     plan(&three, "broker 2 holds some of the lost records");
     three.kill(2);
@@ -165,7 +165,7 @@ fn the_plan_names_the_brokers_that_may_hold_what_would_be_lost() {
 }
 
 #[test]
-fn the_only_replica_takes_records_again_once_its_damage_is_given_up() {
+fn damaged_sole_replica_accepts_writes_after_unclean_election() {
     let home = Home::new();
     let data = home.path().join("data");
     let dev = Dev::start_in(home, &["--data", path(&data)]);
@@ -182,7 +182,7 @@ fn the_only_replica_takes_records_again_once_its_damage_is_given_up() {
     assert!(dev.home.failure(&consume, 1).contains("damaged"));
     assert!(dev.home.failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
 
-    // Damage that a reader had found was forgotten at a restart, except that the log still refused records.
+    // Regression: after a restart, damage found by a reader was no longer reported, but writes still failed.
     dev.broker.signal(Signal::INT);
     dev.broker.end();
     let dev = Dev::start_in(dev.home, &["--data", path(&data)]);
@@ -200,7 +200,7 @@ fn the_only_replica_takes_records_again_once_its_damage_is_given_up() {
     home.answer(&["log", "verify", path(&data)]);
 }
 
-/// A replica that was being fetched again exported nothing, although the plan of an election counted its records.
+/// Regression: a replica being refetched exported nothing, although the election plan counted its records.
 #[test]
 fn export_reads_the_segments_that_a_reset_has_set_aside() {
     let home = Home::new();

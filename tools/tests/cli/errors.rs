@@ -1,9 +1,9 @@
-//! What goes wrong says what was wrong, where, and what to do next.
+//! Error messages state the problem, its location and the next step.
 
 use crate::support::{Dev, Home, path, text};
 
 #[test]
-fn an_unknown_topic_is_answered_with_the_nearest() {
+fn unknown_topic_suggests_nearest_name() {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "flights"]);
     let expected = "error: no topic \"fligths\" (UNKNOWN_TOPIC, not retriable)\n  \
@@ -15,7 +15,7 @@ fn an_unknown_topic_is_answered_with_the_nearest() {
 }
 
 #[test]
-fn a_command_that_fails_takes_leave_of_the_broker() {
+fn failed_command_closes_its_connection() {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
     dev.home.failure(&["consume", "t", "--from", "99"], 1);
@@ -36,7 +36,7 @@ fn an_offset_out_of_range_names_the_range() {
 }
 
 #[test]
-fn a_partition_that_is_not_there_names_those_that_are() {
+fn unknown_partition_error_lists_valid_range() {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t", "--partitions", "2"]);
     for command in [["produce", "t", "--partition", "5"], ["consume", "t", "--partition", "5"]] {
@@ -49,7 +49,7 @@ fn a_partition_that_is_not_there_names_those_that_are() {
 }
 
 #[test]
-fn a_bad_line_says_where_and_from_where_to_resume() {
+fn bad_input_line_reports_where_to_resume() {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
     let file = dev.home.file("in.ndjson", "{\"value\":1}\n{\"value\":2}\n{\"valeu\":3}\n{\"value\":4}\n");
@@ -78,7 +78,7 @@ fn a_record_that_is_too_large_is_not_retriable() {
 }
 
 #[test]
-fn without_a_profile_the_way_to_one_is_said() {
+fn missing_profile_error_has_hint() {
     let failure = Home::new().failure(&["topic", "list"], 2);
     assert!(failure.starts_with("error: no profile is set up on this machine"), "{failure}");
     assert!(failure.contains("'quire dev'"), "{failure}");
@@ -87,8 +87,8 @@ fn without_a_profile_the_way_to_one_is_said() {
 }
 
 #[test]
-fn a_broker_that_is_not_there_is_exit_code_3() {
-    // One that keeps its data keeps its profile.
+fn unreachable_broker_exits_with_3() {
+    // A broker with persistent data keeps its profile after it stops.
     let (home, _) = Dev::start_in(Home::new(), &[]).stop();
     let (gone, _) = Dev::start().stop();
     assert!(gone.failure(&["topic", "list"], 2).contains("no profile is set up"));
@@ -111,7 +111,7 @@ fn a_certificate_of_another_cluster_is_refused_with_exit_code_4() {
 #[test]
 fn usage_errors_suggest_what_was_meant() {
     let home = Home::new();
-    for (args, said) in [
+    for (args, expected) in [
         (&["prodce"][..], "produce"),
         (&["consume", "t", "--form", "end"], "--from"),
         (&["consume", "t", "--from", "begining"], "did you mean \"beginning\"?"),
@@ -120,13 +120,13 @@ fn usage_errors_suggest_what_was_meant() {
         (&["topic", "create", "t", "-c", "sync"], "KEY=VALUE"),
         (&["produce", "t", "-i", "ndjson", "-k", ":"], "--key-separator goes with --input lines only"),
     ] {
-        // The last is found out by the command itself, before any broker is asked.
+        // The command, not clap, detects the last case, before it connects.
         let failure = home.failure(args, 2);
-        assert!(failure.contains(said), "{args:?}: {failure}");
+        assert!(failure.contains(expected), "{args:?}: {failure}");
     }
 }
 
-/// A socket that never answers behaves like a firewall that drops UDP.
+/// A silent socket behaves like a firewall that drops UDP.
 #[test]
 fn dropped_datagrams_are_explained_with_udp_and_the_port() {
     let dev = Dev::start();

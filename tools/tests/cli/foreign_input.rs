@@ -23,8 +23,8 @@ fn escape_sequences_are_text_on_a_terminal_and_bytes_in_a_pipe() {
 
 #[test]
 fn an_error_shows_escape_sequences_as_text() {
-    let told = Home::new().failure(&["bench", "compare", "a\x1b[2J", "b"], 1);
-    assert!(told.contains(r"a\u{1b}[2J"), "{told:?}");
+    let stderr = Home::new().failure(&["bench", "compare", "a\x1b[2J", "b"], 1);
+    assert!(stderr.contains(r"a\u{1b}[2J"), "{stderr:?}");
 }
 
 #[test]
@@ -42,10 +42,10 @@ fn a_huge_or_endless_file_is_refused_by_its_size() {
     let home = Home::new();
     let huge = home.file("huge", "");
     std::fs::File::create(&huge).and_then(|file| file.set_len(1 << 30)).expect("a sparse file");
-    let told = home.failure(&["bench", "compare", path(&huge), path(&huge)], 1);
-    assert!(told.contains("huge: it is larger than 256 MiB"), "{told}");
+    let stderr = home.failure(&["bench", "compare", path(&huge), path(&huge)], 1);
+    assert!(stderr.contains("huge: it is larger than 256 MiB"), "{stderr}");
     for file in [path(&huge), "/dev/zero"] {
-        let told = home.failure(&["broker", "--check", "--config", file], 2);
-        assert!(told.contains(file) && told.contains("it is larger than 1 MiB"), "{told}");
+        let stderr = home.failure(&["broker", "--check", "--config", file], 2);
+        assert!(stderr.contains(file) && stderr.contains("it is larger than 1 MiB"), "{stderr}");
     }
 }

@@ -13,7 +13,7 @@ fn filled(dev: &Dev) {
 }
 
 #[test]
-fn a_group_goes_on_where_it_was_and_is_moved_and_deleted() {
+fn group_resumes_resets_and_is_deleted() {
     let dev = Dev::start();
     let home = &dev.home;
     filled(&dev);
@@ -43,10 +43,10 @@ fn a_group_goes_on_where_it_was_and_is_moved_and_deleted() {
     assert_eq!(lag(home), 0, "a dry run changes nothing");
     home.stdout(&["group", "reset", "billing", "--shift", "-10"]);
     assert_eq!(lag(home), 20);
-    let told = home.stdout(&["group", "explain", "billing"]);
+    let output = home.stdout(&["group", "explain", "billing"]);
     assert!(
-        told.contains("no member processes its 20 waiting records") && told.contains("    → start its"),
-        "{told}"
+        output.contains("no member processes its 20 waiting records") && output.contains("    → start its"),
+        "{output}"
     );
     let findings = &home.json(&["group", "explain", "billing", "--json"])[0]["findings"];
     assert_eq!(findings[0]["weight"], "stuck");
@@ -60,7 +60,7 @@ fn a_group_goes_on_where_it_was_and_is_moved_and_deleted() {
 }
 
 #[test]
-fn what_can_not_be_says_why() {
+fn invalid_group_commands_are_rejected() {
     let dev = Dev::start();
     let home = &dev.home;
     let gone = home.failure(&["group", "reset", "nobody", "--to", "end"], 2);
@@ -83,7 +83,7 @@ fn what_can_not_be_says_why() {
     }
 }
 
-/// Stops it as Ctrl-C does once it has partitions.
+/// Waits until the consumer has partitions, then sends SIGINT.
 fn stop_when_it_reads(mut consumer: Running) {
     loop {
         let line = consumer.error_line();
@@ -97,7 +97,7 @@ fn stop_when_it_reads(mut consumer: Running) {
 }
 
 #[test]
-fn a_group_has_a_lag_once_it_has_begun_and_no_place_to_be_shifted_from_before() {
+fn new_group_has_lag_and_shift_needs_committed_offsets() {
     let dev = Dev::start();
     let home = &dev.home;
     home.stdout(&["topic", "create", "t", "--partitions", "2"]);
@@ -130,7 +130,7 @@ fn a_group_has_a_lag_once_it_has_begun_and_no_place_to_be_shifted_from_before() 
 }
 
 #[test]
-fn a_static_member_that_left_is_named_to_who_would_move_its_group() {
+fn departed_static_member_blocks_reset_and_delete() {
     let dev = Dev::start();
     let home = &dev.home;
     filled(&dev);
@@ -144,9 +144,9 @@ fn a_static_member_that_left_is_named_to_who_would_move_its_group() {
     assert!(!page.contains("has no partition"), "{page}");
 }
 
-/// Its reader takes a few lines and then nothing more.
+/// The test reads a few lines and then lets the pipe fill up.
 #[test]
-fn a_member_whose_output_is_not_read_commits_what_is_out_and_can_be_stopped() {
+fn member_with_full_stdout_commits_and_stops() {
     let dev = Dev::start();
     let home = &dev.home;
     let lines: String = (0..40_000).map(|number| format!("line-{number:06}\n")).collect();
@@ -166,7 +166,7 @@ fn a_member_whose_output_is_not_read_commits_what_is_out_and_can_be_stopped() {
     let ended = consumer.end_unread();
     let out = text(&ended.stdout);
     assert!(out.ends_with('\n'), "records are written whole");
-    // What a pipe and its reader hold.
+    // Bounded by the buffers of the pipe and its reader.
     let read = 10 + out.lines().count() as u64;
     assert!(read < 20_000, "{read}");
     let shown = committed().expect("it was committed");
@@ -176,7 +176,7 @@ fn a_member_whose_output_is_not_read_commits_what_is_out_and_can_be_stopped() {
 }
 
 #[test]
-fn a_group_can_end_at_the_end() {
+fn no_follow_stops_group_at_log_end() {
     let dev = Dev::start();
     let home = &dev.home;
     filled(&dev);
@@ -187,9 +187,9 @@ fn a_group_can_end_at_the_end() {
     assert_eq!((&described["lag"], &described["state"]), (&0.into(), &"empty".into()));
 }
 
-/// A member that just disappeared was waited for by others for its whole session.
+/// Regression: the member exited without leaving, so the group waited for its session timeout.
 #[test]
-fn a_member_leaves_when_nobody_reads_its_output_or_its_terminal_is_closed() {
+fn member_leaves_on_closed_stdout_or_hangup() {
     let dev = Dev::start();
     let home = &dev.home;
     filled(&dev);
@@ -198,12 +198,12 @@ fn a_member_leaves_when_nobody_reads_its_output_or_its_terminal_is_closed() {
     for _ in 0..100 {
         consumer.line();
     }
-    // Nothing more comes that could not be written.
+    // No records remain, so no failed write can reveal the closed pipe.
     consumer.close_stdout();
     assert!(consumer.end().status.success());
     assert_eq!(members(), Some(0));
 
-    // As under nohup: then it is to outlive its terminal.
+    // Under nohup, the member ignores SIGHUP.
     let signal = if ignores(Signal::HUP) { Signal::TERM } else { Signal::HUP };
     let mut consumer = home.spawn(&["consume", "flights", "--group", "g"]);
     while !consumer.error_line().starts_with("reading ") {}

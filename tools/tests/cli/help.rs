@@ -49,7 +49,7 @@ fn the_help_is_one_page_in_groups() {
 }
 
 #[test]
-fn every_command_has_help_and_says_what_it_takes() {
+fn every_command_has_help() {
     for command in [
         "demo",
         "dev",
@@ -93,18 +93,18 @@ fn completions_name_every_command() {
 }
 
 #[test]
-fn the_version_is_the_packages() {
+fn version_matches_package() {
     let version = Home::new().stdout(&["--version"]);
-    // A release says which commit it is, too.
+    // A release build also prints its commit.
     assert!(version.starts_with(concat!("quire ", env!("CARGO_PKG_VERSION"))), "{version}");
 }
 
-/// The fields of every object in a command's answer, however deep.
+/// Collects the field names of a JSON value recursively.
 fn fields(answer: &serde_json::Value, known: &mut Vec<String>) {
     match answer {
         serde_json::Value::Object(object) => object.iter().for_each(|(name, value)| {
             known.push(name.clone());
-            // What users name themselves is not documented field by field.
+            // The keys of these maps are settings, which are not documented as fields.
             if !matches!(name.as_str(), "config" | "overrides") {
                 fields(value, known);
             }
@@ -115,7 +115,7 @@ fn fields(answer: &serde_json::Value, known: &mut Vec<String>) {
 }
 
 #[test]
-fn every_field_of_every_answer_is_documented() {
+fn every_json_field_is_documented() {
     let readme = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/json.md"))
         .expect("it is there");
     let data = Home::new();

@@ -1,4 +1,4 @@
-//! What Kafka's clients cost a broker's process, and what the commands show of them.
+//! The resources that Kafka clients use in a broker, and the commands that deal with them.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -23,7 +23,7 @@ fn send(mut stream: &TcpStream, key: u8, fields: &[&[u8]]) {
     stream.write_all(&bytes(&request)).expect("it reads");
 }
 
-/// The body of the next answer.
+/// Reads the body of the next response.
 fn receive(mut stream: &TcpStream) -> Vec<u8> {
     let mut length = [0; 4];
     stream.read_exact(&mut length).expect("it answers");
@@ -45,7 +45,7 @@ fn bytes(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
 
-/// The broker's memory without files (KiB), and its processor time (hundredths of a second).
+/// Returns the broker's anonymous memory (KiB) and CPU time (hundredths of a second).
 fn usage(dev: &Dev) -> (u64, u64) {
     let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", dev.broker.id())).expect("it runs");
     let number = |word: &str| word.parse::<u64>().expect("a number");
@@ -56,7 +56,7 @@ fn usage(dev: &Dev) -> (u64, u64) {
     )
 }
 
-/// Processor time in the quieter of two seconds: metrics are summed up now and then.
+/// Returns the CPU time of the quieter of two seconds, because metrics are aggregated periodically.
 fn busy_ms(dev: &Dev) -> u64 {
     let one_second = || {
         let before = usage(dev).1;
@@ -88,11 +88,11 @@ fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
     let (busy_ms, fastest) = (busy_ms(&dev), waits[1..].iter().min());
     println!("{each} bytes a connection; {busy_ms} ms a second, {alone_ms} without; answered in {fastest:?}");
     assert!(each < 32 * 1024 && busy_ms <= alone_ms + 30);
-    // The fastest, so that a busy machine does not count.
+    // Uses the fastest response, to tolerate a busy machine.
     assert!(fastest < Some(&Duration::from_millis(10)));
 }
 
-/// Idle connections took all descriptors, and no log could start a segment.
+/// Regression: idle connections used all descriptors, so no log could create a segment.
 #[test]
 fn idle_connections_leave_descriptors_for_the_logs() {
     let (home, free) = (Home::new(), "127.0.0.1:0");
@@ -115,7 +115,7 @@ fn group_commands_work_on_classic_groups() {
     let (stream, one) = (connect(&dev), &1_u32.to_be_bytes()[..]);
     let subscription = [&[0, 0], one, &text("flights")].concat();
     let assignment = [&subscription, one, &[0; 4]].concat();
-    // Joins, and assigns itself the partition; returns the member's id with its length.
+    // Joins and assigns itself the partition. Returns the length-prefixed member id.
     let enter = |group: &str, kind: &str| {
         let group = text(group);
         let mut tries = (0..3000).map(|_| {
@@ -184,7 +184,7 @@ fn new_topics_get_the_clusters_defaults() {
     assert!(crate::support::text(&refused.get_output().stderr).contains("did you mean \"retention.ms\""));
 }
 
-/// A broker with these lines under `[kafka]`, a profile for it, and the address of its listener.
+/// Starts a broker with these `[kafka]` settings and writes its profile. Also returns the Kafka address.
 fn broker(lines: &str) -> (Home, Running, String) {
     let home = Home::new();
     let (config, data) = (home.file("quire.toml", format!("[kafka]\n{lines}")), home.path().join("broker"));
@@ -216,13 +216,13 @@ fn kafka_address(broker: &mut Running) -> String {
 }
 
 #[test]
-fn check_says_what_a_client_lacks_and_client_config_has_it() {
+fn check_and_client_config_cover_tls_and_sasl() {
     let (home, mut broker, at) = broker("listen = ['127.0.0.1:0']\nsecurity = ['sasl_tls']");
     let (right, wrong) = (home.file("right", "pencil"), home.file("wrong", "pen"));
     home.stdout(&["user", "create", "billing", "--password-file", path(&right)]);
     let checked = home.stdout(&["kafka", "check", &at, "--user", "billing", "--password-file", path(&right)]);
     assert_eq!(checked, format!("broker 1 at {at}: answers\n"));
-    for (flags, said, logged) in [
+    for (flags, expected, logged) in [
         (&[][..], "may need TLS", "this listener needs TLS"),
         (
             &["--security", "tls"],
@@ -236,7 +236,7 @@ fn check_says_what_a_client_lacks_and_client_config_has_it() {
         ),
     ] {
         let refused = home.failure(&[&["kafka", "check", &at], flags].concat(), 1);
-        assert!(refused.contains(said), "{refused}");
+        assert!(refused.contains(expected), "{refused}");
         let line = (0..1000)
             .map(|_| broker.error_line())
             .find(|line| line.contains("Kafka listener kafka:"))
@@ -296,7 +296,7 @@ fn client_config_names_every_broker() {
 }
 
 #[test]
-fn dev_creates_topics_for_kafkas_clients_as_the_environment_says() {
+fn environment_controls_dev_topic_auto_creation() {
     for (creates, topics) in [("true", 1), ("false", 0)] {
         let (home, free) = (Home::new(), "127.0.0.1:0");
         let args = ["dev", "--json", "--ephemeral", "--listen", free, "--admin", free, "--kafka", free];

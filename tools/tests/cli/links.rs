@@ -1,4 +1,4 @@
-//! Two brokers that reach the controller but not each other. `cluster status` said that their partitions catch up.
+//! `cluster status` reports two brokers that reach the controller but not each other.
 
 use quire::drill::relay::Conditions;
 use serde_json::Value;

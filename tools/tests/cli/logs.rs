@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::support::{Dev, Home, path, sample};
 
-/// A home, and the data of a broker that took the sample and was stopped.
+/// Returns a home, and the data directory of a stopped broker that holds the sample.
 fn stopped() -> (Home, Home) {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
@@ -95,7 +95,7 @@ fn a_flipped_bit_is_found_at_its_byte_and_is_exit_code_1() {
 }
 
 #[test]
-fn what_holds_no_log_is_said_so() {
+fn directory_without_logs_is_an_error() {
     let home = Home::new();
     let failure = home.failure(&["log", "verify", path(home.path())], 1);
     assert!(failure.contains("holds no log") && failure.contains("data directory"), "{failure}");
@@ -113,7 +113,7 @@ fn a_running_brokers_directory_is_warned_about() {
 }
 
 #[test]
-fn logs_are_called_by_their_topic() {
+fn logs_are_labelled_with_topic_name() {
     let (home, data) = stopped();
     for command in ["inspect", "verify"] {
         for (dir, of_topic) in [(data.path().to_owned(), 2), (partition(data.path()), 1)] {
@@ -126,7 +126,7 @@ fn logs_are_called_by_their_topic() {
 }
 
 #[test]
-fn a_log_that_the_metadata_knows_and_that_is_missing_is_damage() {
+fn missing_log_is_reported_as_damage() {
     let (home, data) = stopped();
     let lost = partition(data.path()).with_file_name("0");
     std::fs::remove_dir_all(&lost).expect("it was there");
@@ -149,7 +149,7 @@ fn a_log_that_the_metadata_knows_and_that_is_missing_is_damage() {
 }
 
 #[test]
-fn a_directory_that_no_topic_owns_is_pointed_out() {
+fn orphaned_directory_is_reported() {
     let (home, data) = stopped();
     let topic = partition(data.path()).with_file_name("");
     let stray = data.path().join("topics").join("ab".repeat(16)).join("0");
@@ -226,7 +226,7 @@ fn records_are_exported_as_they_are_consumed() {
 }
 
 #[test]
-fn what_is_behind_damage_is_exported_too() {
+fn export_continues_after_corruption() {
     let (home, data) = stopped();
     let file = segment(&partition(data.path()));
     let segment = std::fs::OpenOptions::new().read(true).write(true).open(&file).expect("it is there");

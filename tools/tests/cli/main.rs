@@ -1,4 +1,4 @@
-//! The `quire` binary as users run it, against real brokers on ports that the system picks, each with a home of its own.
+//! Tests the `quire` binary against real brokers, each on free ports and in its own home directory.
 #![cfg(unix)]
 
 mod bench;
@@ -30,8 +30,8 @@ mod support;
 mod terminal;
 mod three;
 mod topics;
-mod typed;
 mod unreadable;
+mod user_input;
 mod users;
 mod waiting;
 mod year;

@@ -8,7 +8,7 @@ use crate::support::{Dev, Home, path};
 use crate::three::Three;
 
 #[test]
-fn an_operator_sees_the_cluster_and_who_may_do_what() {
+fn cluster_and_acl_commands_work_on_one_broker() {
     let dev = Dev::start();
     let home = &dev.home;
     home.stdout(&["topic", "create", "flights", "--partitions", "3"]);
@@ -62,7 +62,7 @@ fn an_operator_sees_the_cluster_and_who_may_do_what() {
 }
 
 #[test]
-fn a_right_to_join_is_of_groups() {
+fn join_permission_applies_to_groups() {
     let dev = Dev::start();
     let home = &dev.home;
     let added = home.stdout(&["acl", "add", "billing-service", "join", "--group", "billing"]);
@@ -100,8 +100,8 @@ fn a_right_to_join_is_of_groups() {
     assert!(odd.contains("control characters"), "{odd}");
     let remove = ["acl", "remove", "billing-service", "join", "--group", "billing"];
     let removed = home.quire(&remove).assert().success().get_output().clone();
-    let told = crate::support::text(&removed.stdout);
-    assert_eq!(told, "revoked: billing-service may join groups that begin with \"billing\"\n");
+    let revoked = crate::support::text(&removed.stdout);
+    assert_eq!(revoked, "revoked: billing-service may join groups that begin with \"billing\"\n");
     assert!(crate::support::text(&removed.stderr).contains("at their next heartbeat"));
     assert_eq!(home.json(&["acl", "list", "--json"]).len(), 3);
 }
@@ -112,22 +112,22 @@ fn numbers(value: &Value) -> Vec<u64> {
 
 #[test]
 #[ignore = "slow"]
-fn whoever_is_asked_names_the_controller_and_what_a_dead_broker_leaves() {
+fn status_agrees_across_brokers_and_shows_dead_broker() {
     let mut three = Three::start();
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
     let records: String = (0..600).map(|number| format!("{number}\n")).collect();
     three.home.pipe(&["produce", "flights"], records);
 
     let vote = |status: &Value| numbers(&status["voters"]) == [1, 2, 3] && status["controller"].is_u64();
-    let told = [1, 2, 3].map(|broker| three.wait_for_status(broker, "all of them vote", vote));
-    let controller = told[0]["controller"].as_u64().expect("there is one");
-    for status in &told {
-        assert_eq!(status["controller"], controller, "alike whoever answers");
+    let statuses = [1, 2, 3].map(|broker| three.wait_for_status(broker, "all of them vote", vote));
+    let controller = statuses[0]["controller"].as_u64().expect("there is one");
+    for status in &statuses {
+        assert_eq!(status["controller"], controller, "all brokers agree");
         assert_eq!((&status["suspect"], &status["not_asked"]), (&0.into(), &Value::Array(Vec::new())));
         let leads: u64 = (0..3).filter_map(|at| status["brokers"][at]["leads"].as_u64()).sum();
         assert_eq!(leads, 6);
     }
-    // Every log is looked at where it is, not only what the one that answers leads.
+    // The description covers every replica, not only those of the responding broker.
     let topic = &three.home.json(&["topic", "describe", "flights", "--json"])[0];
     let partitions = topic["partitions"].as_array().expect("a list");
     let total: u64 = partitions.iter().filter_map(|p| p["high_watermark"].as_u64()).sum();
@@ -162,14 +162,14 @@ fn whoever_is_asked_names_the_controller_and_what_a_dead_broker_leaves() {
     assert!(page.contains("600 records   6 under-replicated   0 offline"), "{page}");
 }
 
-/// Leaderships by broker, 1 to 3.
+/// Returns the leader counts of brokers 1 to 3.
 fn leads(status: &Value) -> Vec<u64> {
     (0..3).filter_map(|at| status["brokers"][at]["leads"].as_u64()).collect()
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_broker_that_came_back_leads_again_by_itself() {
+fn restarted_broker_regains_leadership() {
     let mut three = Three::start_with(&["QUIRE_CLUSTER_LEADER_RETURN_MS=500"]);
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
     three.wait_for_status(1, "leaderships are even", |status| leads(status) == [2, 2, 2]);
@@ -183,7 +183,7 @@ fn a_broker_that_came_back_leads_again_by_itself() {
 }
 
 #[test]
-fn a_rebalancing_is_shown_first_and_moves_everything_off_a_broker_that_is_to_leave() {
+fn rebalance_plans_then_empties_a_broker() {
     let mut three = Three::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "flights", "--replicas", "2", "--partitions", "6"]);
@@ -210,9 +210,9 @@ fn a_rebalancing_is_shown_first_and_moves_everything_off_a_broker_that_is_to_lea
     assert_eq!(consumed.lines().count(), 600);
 
     assert!(home.stdout(&["cluster", "remove", "3"]).contains("its number is not given again"));
-    // It is told so, now and when it is started again.
+    // A removed broker cannot restart.
     three.kill(3);
-    let [why] = three.restart_in_vain([3]);
+    let [why] = three.restart_failing([3]);
     assert!(why.contains("was removed from the cluster") && why.contains("quire cluster token"), "{why}");
 }
 
@@ -241,7 +241,7 @@ fn a_topic_gets_more_replicas_and_fewer() {
 
 #[test]
 #[ignore = "slow"]
-fn a_consumer_reads_in_its_rack_and_elsewhere_once_the_broker_there_is_dead() {
+fn rack_aware_consumer_fails_over_to_another_rack() {
     let mut three = Three::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "3"]);

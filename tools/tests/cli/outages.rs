@@ -1,4 +1,4 @@
-//! Commands beside a broker that restarts, is paused or is cut off.
+//! Commands while a broker restarts, is paused or is partitioned away.
 
 use std::io::Write;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use crate::support::Dev;
 use crate::three::Three;
 
-/// Whether a page of an admin server has status 200, and its body.
+/// Fetches an admin page. Returns whether the status is 200, and the body.
 fn page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, String)> {
     let mut stream = TcpStream::connect(admin).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").ok()?;
@@ -17,7 +17,7 @@ fn page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, String)> {
     Some((answer.starts_with("HTTP/1.1 200"), answer.split_once("\r\n\r\n")?.1.to_owned()))
 }
 
-/// `/readyz` answered 200 while the broker was still copying, and stopping the next broker then stopped all writes.
+/// Regression: `/readyz` returned 200 during catch-up, so stopping the next broker blocked all writes.
 #[test]
 fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
     let mut three = Three::start();
@@ -35,7 +35,7 @@ fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
     assert!(ready["warnings"][0].as_str().is_some_and(|it| it.ends_with(": single")), "{ready}");
 
     three.kill(3);
-    // Before the controller has noticed.
+    // Checked before the controller fences the broker.
     let (is_ok, why) = page(three.admin(1), "/readyz?in_sync").expect("it runs");
     assert!(!is_ok, "{why}");
     three.wait_for_status(1, "broker 3 is fenced", |status| status["brokers"][2]["state"] == "fenced");
@@ -57,7 +57,7 @@ fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
     three.home.stdout(&["produce", "t", "written"]);
 }
 
-/// The status showed the old metadata of the broker that was asked first, in which that broker served and led.
+/// Regression: the status showed the isolated broker's stale metadata, in which it still led.
 #[test]
 fn commands_are_not_misled_by_a_broker_that_is_cut_off() {
     let three = Three::start_with_relays();
@@ -76,7 +76,7 @@ fn commands_are_not_misled_by_a_broker_that_is_cut_off() {
     three.home.stdout(&["--profile", "broker-1", "topic", "create", "newer", "--replicas", "2"]);
 }
 
-/// Each of these waited two seconds for the answer of a broker that the cluster had given up.
+/// Regression: each command waited two seconds for the fenced broker.
 #[test]
 fn no_command_waits_for_a_fenced_broker() {
     let mut three = Three::start();
@@ -96,18 +96,18 @@ fn no_command_waits_for_a_fenced_broker() {
             three.home.quire(&[&["--profile", "broker-1"], command].concat()).assert().code(code);
             began.elapsed()
         };
-        // The fastest counts, so that a busy machine does not.
+        // Uses the fastest run, to tolerate a busy machine.
         assert!((0..5).any(|_| took() < Duration::from_secs(2)), "{command:?}");
     }
 }
 
-/// A command waited for its handshake with a coordinator to time out, seconds after another broker had taken over.
+/// Regression: a command waited for the handshake with the old coordinator to time out.
 #[test]
 fn a_client_stops_connecting_to_a_broker_that_is_fenced_meanwhile() {
     let mut three = Three::start();
     three.home.stdout(&["topic", "create", "t", "--replicas", "3"]);
     three.home.stdout(&["produce", "t", "one"]);
-    // Enough for each broker to coordinate one.
+    // Enough groups for each broker to coordinate one.
     let groups = ["a", "b", "c", "d", "e", "f", "g", "h"];
     for group in groups {
         three.home.stdout(&["consume", "t", "--group", group, "-n", "1"]);

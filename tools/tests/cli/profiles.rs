@@ -80,11 +80,11 @@ fn a_join_token_is_in_no_log_and_no_error() {
 
     let check = |flags: &[&str], variable: &str, code: i32| {
         let args = [&["broker", "--check", "--data", path(&data)], flags].concat();
-        let said = text(
+        let message = text(
             &home.quire(&args).env("QUIRE_JOIN_TOKEN", variable).assert().code(code).get_output().stderr,
         );
-        assert!(!said.contains(secret), "{said}");
-        said
+        assert!(!message.contains(secret), "{message}");
+        message
     };
     let (join, cut) = ("--join=127.0.0.1:1", &token[..token.len() - 1]);
     check(&[], "", 0);
@@ -98,12 +98,12 @@ fn a_join_token_is_in_no_log_and_no_error() {
 }
 
 #[test]
-fn permissions_are_spelled_as_brokers_compare_them() {
+fn acl_principals_and_prefixes_are_validated() {
     let dev = Dev::start();
     let home = &dev.home;
     assert!(home.failure(&["acl", "add", "User:alice", "consume"], 2).ends_with(": alice\n"));
-    for (prefix, said) in [("", "--all-topics"), ("*", "--all-topics"), ("*.eu", "not a pattern")] {
-        assert!(home.failure(&["acl", "add", "alice", "consume", "--prefix", prefix], 2).contains(said));
+    for (prefix, message) in [("", "--all-topics"), ("*", "--all-topics"), ("*.eu", "not a pattern")] {
+        assert!(home.failure(&["acl", "add", "alice", "consume", "--prefix", prefix], 2).contains(message));
     }
     for flag in ["--group=", "--all-topics"] {
         assert!(home.failure(&["acl", "add", "alice", "join", flag], 2).contains("--all-groups"));
@@ -114,7 +114,7 @@ fn permissions_are_spelled_as_brokers_compare_them() {
         home.stdout(&["acl", "remove", "alice", "consume", flag]);
     }
 
-    // As the first release accepted it.
+    // The first release accepted this spelling.
     tokio::runtime::Runtime::new().expect("a runtime").block_on(async {
         use quire_client::{Acl, AclOperation, Client, Profile};
         let profile =

@@ -12,7 +12,7 @@ fn topic(dev: &Dev, name: &str, partitions: &str) {
 }
 
 #[test]
-fn lines_with_keys_come_back_as_they_went() {
+fn keyed_lines_round_trip() {
     let dev = Dev::start();
     topic(&dev, "users", "1");
     let acknowledged = dev.home.pipe(&["produce", "users", "--key-separator", ":"], "ann:1:2\nbob:\n");
@@ -77,7 +77,7 @@ fn files_are_read_plain_gzip_and_zstd() {
 }
 
 #[test]
-fn positions_choose_what_is_read() {
+fn from_and_until_select_records() {
     let dev = Dev::start();
     topic(&dev, "t", "2");
     for (partition, first) in [("0", 0), ("1", 10)] {
@@ -139,7 +139,7 @@ fn records_spread_by_key_and_keys_stay_together() {
 }
 
 #[test]
-fn a_reader_that_leaves_ends_consume_quietly() {
+fn consume_exits_quietly_on_closed_stdout() {
     let dev = Dev::start();
     topic(&dev, "t", "1");
     dev.home.pipe(&["produce", "t"], "x".repeat(100).add_lines(20_000));
@@ -161,7 +161,7 @@ impl Lines for String {
 }
 
 #[test]
-fn produce_acknowledges_what_comes_through_an_open_pipe() {
+fn produce_sends_lines_before_stdin_closes() {
     let dev = Dev::start();
     topic(&dev, "t", "1");
     let mut produce = dev.home.spawn(&["produce", "t"]);
@@ -183,7 +183,7 @@ fn one_record_is_produced_from_the_command_line() {
     assert_eq!((&record["key"], &record["value"]), (&json!("ann"), &json!("{\"name\": \"Ann\"}")));
     let headers = json!([{"key":"source","value":"sign=up"},{"key":"a","value":""}]);
     assert_eq!(record["headers"], headers);
-    // Of lines it is the key of each, and '-' is standard input.
+    // `--key` applies to every line, and '-' means stdin.
     dev.home.pipe(&["produce", "users", "-", "--key", "bob"], "1\n2\n");
     let read = dev.home.stdout(&["consume", "users", "--key", "bob", "--format", "%k=%s "]);
     assert_eq!(read, "bob=1 bob=2 ");

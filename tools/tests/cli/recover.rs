@@ -1,11 +1,11 @@
-//! `quire cluster recover`: two of three machines are gone for good.
+//! `quire cluster recover`: two of three machines are permanently lost.
 
 use std::time::{Duration, Instant};
 
 use crate::support::{Home, path, text};
 use crate::three::Three;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn lines(count: u32) -> String {
     (0..count).map(|number| format!("{number}\n")).collect()
@@ -13,7 +13,7 @@ fn lines(count: u32) -> String {
 
 #[test]
 #[ignore = "slow"]
-fn one_machine_of_three_is_left_and_becomes_the_cluster() {
+fn cluster_recovers_from_one_surviving_broker() {
     let mut three = Three::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "orders", "--partitions", "4", "--replicas", "3"]);
@@ -28,7 +28,7 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
     let cluster = home.status(&[])["cluster_id"].clone();
     let consumed = home.consume_each("orders", 4);
 
-    // Not while others are there, nor where one runs.
+    // Recovery is rejected while other brokers respond or the directory is in use.
     three.kill(3);
     let (home, dir) = (&three.home, three.data(3));
     let recover = ["cluster", "recover", path(&dir)];
@@ -37,8 +37,8 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
     let used = home.failure(&["cluster", "recover", path(&three.data(1)), "--yes"], 1);
     assert!(used.contains("a broker runs in"), "{used}");
     three.kill(2);
-    let told = three.home.quire(&["cluster", "status"]).assert().code(1).get_output().stdout.clone();
-    assert!(text(&told).starts_with("no quorum: 1 of 3 controllers answers, "), "{}", text(&told));
+    let output = three.home.quire(&["cluster", "status"]).assert().code(1).get_output().stdout.clone();
+    assert!(text(&output).starts_with("no quorum: 1 of 3 controllers answers, "), "{}", text(&output));
     three.kill(1);
     let home = &three.home;
     let exported = home.stdout(&["log", "export", path(&dir), "orders"]);
@@ -86,8 +86,8 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
     let rest = home.stdout(&["consume", "orders", "--group", "billing", "-n", "1600"]);
     assert_eq!(rest.lines().count(), 1_600, "the group goes on where it was");
 
-    // The lost brokers would be a quorum of the old cluster: both are refused. A new broker joins.
-    for why in three.restart_in_vain([1, 2]) {
+    // The lost brokers would form a quorum of the old cluster, so both are rejected. A new broker joins.
+    for why in three.restart_failing([1, 2]) {
         assert!(why.contains("join with a new data directory and a new token"), "{why}");
     }
     three.grow(3);
@@ -104,16 +104,16 @@ fn one_machine_of_three_is_left_and_becomes_the_cluster() {
     home.pipe(&["produce", "orders"], lines(100));
 }
 
-fn wait(home: &Home, what: &str, is_so: impl Fn(&Home) -> bool) {
+fn wait(home: &Home, what: &str, condition: impl Fn(&Home) -> bool) {
     let began = Instant::now();
-    while !is_so(home) {
-        assert!(began.elapsed() < PATIENCE, "it does not come true that {what}");
+    while !condition(home) {
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 #[test]
-fn what_is_no_member_of_a_cluster_is_not_recovered() {
+fn recover_rejects_empty_and_standalone_directories() {
     let (home, data) = (Home::new(), Home::new());
     let nothing = home.failure(&["cluster", "recover", path(data.path()), "--yes"], 1);
     assert!(nothing.contains("holds no broker"), "{nothing}");

@@ -11,7 +11,8 @@ fn topic(dev: &Dev, name: &str, partitions: &str) {
     dev.home.stdout(&["topic", "create", name, "--partitions", partitions]);
 }
 
-/// Ten records in two partitions: number n, at n seconds and a bit, its key its parity, its header its half.
+/// Starts a broker with ten records in two partitions. Record n has timestamp n s + 7 ms, key n % 2, and a
+/// `half` header.
 fn with_ten() -> Dev {
     let dev = Dev::start();
     topic(&dev, "t", "2");
@@ -29,7 +30,7 @@ fn with_ten() -> Dev {
 }
 
 #[test]
-fn history_comes_in_one_stream_in_the_order_of_time() {
+fn replay_merges_partitions_by_timestamp() {
     let dev = Dev::start();
     topic(&dev, "flights", "8");
     dev.home.stdout(&["produce", "flights", "--file", path(&sample()), "--input", "ndjson"]);
@@ -40,15 +41,15 @@ fn history_comes_in_one_stream_in_the_order_of_time() {
     let times: Vec<i64> = text(&output.stdout).lines().map(|line| line.parse().expect(line)).collect();
     assert_eq!(times.len(), 908);
     assert!(times.is_sorted());
-    let told = text(&output.stderr);
-    assert!(told.starts_with("908 records, stopped by --until; 23 h 5"), "{told}");
+    let stderr = text(&output.stderr);
+    assert!(stderr.starts_with("908 records, stopped by --until; 23 h 5"), "{stderr}");
     let everything = dev.home.json(&["replay", "flights", "--flat-out", "--json"]);
     assert_eq!(everything.len(), 11_045);
     assert!(everything.is_sorted_by_key(|record| record["timestamp"].as_i64()));
 }
 
 #[test]
-fn filters_and_bounds_choose_what_is_replayed() {
+fn filters_and_bounds_select_records() {
     let dev = with_ten();
     let replay = |flags: &[&str]| {
         let out = dev.home.stdout(&[&["replay", "t", "--flat-out", "--format", "%s "], flags].concat());
@@ -65,12 +66,12 @@ fn filters_and_bounds_choose_what_is_replayed() {
     assert_eq!(replay(&["--header", "half=second", "--key", "1"]), "5 7 9");
     assert_eq!(replay(&["--header", "half=second", "--header", "half=first"]), "");
     let stopped = dev.home.quire(&["replay", "t", "--flat-out", "-n", "2"]).assert().success();
-    let told = text(&stopped.get_output().stderr);
-    assert!(told.starts_with("2 records, stopped by -n; 1 s in "), "{told}");
+    let stderr = text(&stopped.get_output().stderr);
+    assert!(stderr.starts_with("2 records, stopped by -n; 1 s in "), "{stderr}");
 }
 
 #[test]
-fn the_pace_is_the_recorded_one_or_the_one_asked_for() {
+fn pace_follows_timestamps_speed_and_max_gap() {
     let dev = with_ten();
     let took = |flags: &[&str]| {
         let start = Instant::now();
@@ -87,7 +88,7 @@ fn the_pace_is_the_recorded_one_or_the_one_asked_for() {
 }
 
 #[test]
-fn a_dry_run_says_what_it_would_be() {
+fn dry_run_estimates_records_and_duration() {
     let dev = with_ten();
     let dry_run = |flags: &[&str]| dev.home.stdout(&[&["replay", "t", "--dry-run"], flags].concat());
     assert_eq!(
@@ -112,7 +113,7 @@ fn a_dry_run_says_what_it_would_be() {
     );
 }
 
-/// Nearly all of them went to one or two of the partitions.
+/// Regression: nearly all records went to one or two partitions.
 #[test]
 fn records_without_a_key_are_spread_over_all_partitions() {
     const RECORDS: u64 = 12_000;
@@ -133,7 +134,7 @@ fn records_without_a_key_are_spread_over_all_partitions() {
 }
 
 #[test]
-fn a_topic_is_replayed_into_another_with_where_and_when_it_was_recorded() {
+fn replay_into_topic_adds_origin_headers() {
     let dev = with_ten();
     topic(&dev, "copy", "1");
     let started = quire::time::now().0;
@@ -160,12 +161,12 @@ fn a_topic_is_replayed_into_another_with_where_and_when_it_was_recorded() {
     );
 
     let again = dev.home.quire(&["replay", "copy", "--into", "copy", "--flat-out"]).assert().success();
-    let told = text(&again.get_output().stderr);
+    let stderr = text(&again.get_output().stderr);
     assert!(
-        told.contains("\"copy\" is replayed into itself: at most the 4 records that it has now\n"),
-        "{told}"
+        stderr.contains("\"copy\" is replayed into itself: at most the 4 records that it has now\n"),
+        "{stderr}"
     );
-    assert!(told.contains("4 records acknowledged by \"copy\", reached the end; "), "{told}");
+    assert!(stderr.contains("4 records acknowledged by \"copy\", reached the end; "), "{stderr}");
     assert_eq!(text(&again.get_output().stdout), "");
     assert_eq!(dev.home.json(&["consume", "copy", "--json"]).len(), 8);
 }
@@ -174,7 +175,7 @@ fn a_topic_is_replayed_into_another_with_where_and_when_it_was_recorded() {
 fn a_topic_is_replayed_into_another_cluster() {
     let dev = with_ten();
     let (other, _) = Dev::spawn(&dev.home, &["--ephemeral", "--profile", "other"]);
-    // Written last, it would be the default otherwise.
+    // Explicit, because the profile written last may be the default.
     let first = ["--profile", "dev"];
     let failure = dev
         .home
@@ -183,15 +184,15 @@ fn a_topic_is_replayed_into_another_cluster() {
     dev.home.stdout(&["topic", "create", "t", "--profile", "other"]);
     let flat_out = ["replay", "t", "--into", "t", "--into-profile", "other", "--flat-out"];
     let replayed = dev.home.quire(&[&flat_out[..], &first].concat()).assert().success();
-    let told = text(&replayed.get_output().stderr);
-    assert!(told.starts_with("10 records acknowledged by \"t\", reached the end"), "{told}");
+    let stderr = text(&replayed.get_output().stderr);
+    assert!(stderr.starts_with("10 records acknowledged by \"t\", reached the end"), "{stderr}");
     assert_eq!(dev.home.json(&["consume", "t", "--json", "--profile", "other"]).len(), 10);
     assert_eq!(dev.home.json(&["consume", "t", "--json", "--profile", "dev"]).len(), 10);
     drop(other);
 }
 
 #[test]
-fn what_is_not_acknowledged_is_told_and_fails() {
+fn unacknowledged_records_fail_the_replay() {
     let dev = Dev::start();
     topic(&dev, "t", "1");
     dev.home.stdout(&["topic", "create", "small", "--config", "max.message.bytes=1024"]);
@@ -204,12 +205,12 @@ fn what_is_not_acknowledged_is_told_and_fails() {
 }
 
 #[test]
-fn mistakes_are_told_before_anything_is_replayed() {
+fn invalid_arguments_fail_before_replay() {
     let dev = with_ten();
     let failure = |args: &[&str], code: i32| dev.home.failure(&[&["replay"], args].concat(), code);
     for speed in ["0", "-1", "nan", "inf", "fast"] {
-        let told = failure(&["t", "--speed", speed], 2);
-        assert!(told.contains("a number above 0"), "{told}");
+        let stderr = failure(&["t", "--speed", speed], 2);
+        assert!(stderr.contains("a number above 0"), "{stderr}");
     }
     failure(&["t", "--speed", "2", "--flat-out"], 2);
     assert!(failure(&["t", "--header", "half"], 2).contains("carrier=UA"));
@@ -229,12 +230,12 @@ fn ctrl_c_ends_a_replay_with_its_count() {
     replay.signal(Signal::INT);
     let ended = replay.end();
     assert_eq!(ended.status.code(), Some(130));
-    let told = text(&ended.stderr);
-    assert!(told.starts_with("1 record, interrupted; 0 ms in "), "{told}");
+    let stderr = text(&ended.stderr);
+    assert!(stderr.starts_with("1 record, interrupted; 0 ms in "), "{stderr}");
 }
 
 #[test]
-fn a_reader_that_leaves_ends_a_replay_though_nothing_is_due() {
+fn idle_replay_exits_on_closed_stdout() {
     let dev = with_ten();
     let mut replay = dev.home.spawn(&["replay", "t", "--speed", "0.00001"]);
     assert_eq!(replay.line(), "0");

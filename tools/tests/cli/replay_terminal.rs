@@ -6,7 +6,7 @@ use std::process::Stdio;
 use crate::support::Dev;
 use crate::terminal::Terminal;
 
-/// Four records, an hour from one to the next.
+/// Starts a broker with four records, one hour apart.
 fn with_four() -> Dev {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
@@ -23,7 +23,7 @@ fn keys_pause_step_and_change_the_speed() {
     assert_eq!(terminal.data(), "0");
     terminal.shows("▶ 1970-01-01T00:00:00Z   1×   1 record   0 %   3 h left");
     terminal.shows("space pause");
-    assert!(!terminal.is_as_usual(), "keys come at once");
+    assert!(!terminal.is_canonical(), "keys come at once");
     terminal.press(b" ");
     terminal.shows("⏸");
     terminal.press(b"n");
@@ -43,28 +43,28 @@ fn keys_pause_step_and_change_the_speed() {
     assert_eq!(terminal.data(), "3", "an hour goes by at a hundred thousand times its pace, and more");
     assert_eq!(terminal.ends(), Some(0));
     terminal.shows("4 records, reached the end; 3 h in ");
-    assert!(terminal.is_as_usual());
+    assert!(terminal.is_canonical());
 }
 
 #[test]
-fn the_terminal_is_as_it_was_however_a_replay_ends() {
+fn terminal_mode_is_restored_on_exit() {
     let dev = with_four();
-    for (key, code, told) in
+    for (key, code, summary) in
         [(&b"q"[..], 0, "1 record, stopped by q"), (b"\x03", 130, "1 record, interrupted")]
     {
         let mut terminal = Terminal::start(&dev.home, &["replay", "t"]);
         assert_eq!(terminal.data(), "0");
         terminal.shows("space pause");
-        assert!(!terminal.is_as_usual());
+        assert!(!terminal.is_canonical());
         terminal.press(key);
         assert_eq!(terminal.ends(), Some(code));
-        terminal.shows(told);
-        assert!(terminal.is_as_usual(), "after {key:?}");
+        terminal.shows(summary);
+        assert!(terminal.is_canonical(), "after {key:?}");
     }
 }
 
 #[test]
-fn keys_work_where_standard_input_is_something_else() {
+fn keys_work_with_redirected_stdin() {
     let dev = with_four();
     let mut terminal = Terminal::start_without_input(&dev.home, &["replay", "t"]);
     assert_eq!(terminal.data(), "0");
@@ -72,12 +72,12 @@ fn keys_work_where_standard_input_is_something_else() {
     terminal.press(b"q");
     assert_eq!(terminal.ends(), Some(0));
     terminal.shows("1 record, stopped by q");
-    assert!(terminal.is_as_usual());
+    assert!(terminal.is_canonical());
 }
 
-/// A pager reads its keys from the same terminal: two that change how it behaves leave it to the shell without an echo.
+/// A pager uses the same terminal. If both changed its mode, the shell could be left without echo.
 #[test]
-fn whoever_reads_the_output_may_have_the_keys() {
+fn piped_replay_leaves_terminal_mode_unchanged() {
     let dev = with_four();
     let nothing = tempfile::tempfile().expect("a temporary file");
     let mut terminal =
@@ -88,9 +88,9 @@ fn whoever_reads_the_output_may_have_the_keys() {
     assert_eq!(line, "0\n");
     terminal.shows("keys go to the command that reads the output");
     terminal.shows("▶ 1970-01-01T00:00:00Z");
-    assert!(terminal.is_as_usual(), "{:?}", terminal.screen);
+    assert!(terminal.is_canonical(), "{:?}", terminal.screen);
     terminal.press(b"\x03");
     assert_eq!(terminal.ends(), Some(130));
     terminal.shows("1 record, interrupted");
-    assert!(terminal.is_as_usual());
+    assert!(terminal.is_canonical());
 }

@@ -1,4 +1,4 @@
-//! Ctrl-C, SIGTERM and what stays afterwards.
+//! The effects of Ctrl-C and SIGTERM.
 
 use std::time::{Duration, Instant};
 
@@ -63,7 +63,7 @@ fn ctrl_c_ends_a_following_consume_with_its_count() {
 }
 
 #[test]
-fn ctrl_c_ends_a_produce_with_what_was_acknowledged() {
+fn ctrl_c_ends_a_produce_with_its_count() {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
     let mut produce = dev.home.spawn(&["produce", "t"]);
@@ -82,7 +82,7 @@ fn ctrl_c_ends_a_produce_that_waits_for_its_first_line() {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
     let produce = dev.home.spawn_interruptible(&["produce", "t"]);
-    // Long enough that it usually waits for input by now; if it does not yet, the signal ends it just the same.
+    // Usually long enough to reach the read. An earlier signal has the same effect.
     std::thread::sleep(Duration::from_millis(500));
     produce.signal(Signal::INT);
     let status = produce.end().status;
@@ -94,7 +94,7 @@ fn sigterm_ends_a_broker_that_is_still_starting() {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
     let (home, _) = dev.stop();
-    // A start that takes as long as it likes: nobody ever writes to this pipe.
+    // The start blocks forever on reading this FIFO.
     let authority = data.path().join("tls/authority.pem");
     std::fs::remove_file(&authority).expect("the first start made it");
     let made = std::process::Command::new("mkfifo").arg(&authority).status().expect("it is installed");
@@ -114,9 +114,9 @@ fn sigterm_ends_a_broker_that_is_still_starting() {
         let inspected = home.quire(&["log", "inspect", path(data.path())]).assert().success();
         text(&inspected.get_output().stderr).contains("a broker has this directory open")
     };
-    let given_up = Instant::now() + Duration::from_secs(30);
+    let deadline = Instant::now() + Duration::from_secs(30);
     while !has_begun() {
-        assert!(Instant::now() < given_up, "it never takes its data folder");
+        assert!(Instant::now() < deadline, "it never takes its data folder");
     }
     starting.signal(Signal::TERM);
     let ended = starting.end();
@@ -125,15 +125,15 @@ fn sigterm_ends_a_broker_that_is_still_starting() {
 }
 
 #[test]
-fn an_interrupted_produce_says_what_it_waits_for_and_that_it_need_not() {
-    // Nothing tells when a line is taken that nobody answers: a busy machine gets more time.
+fn interrupted_produce_reports_in_flight_records() {
+    // Nothing shows when the producer has read the line, so the test retries with longer pauses.
     let mut pauses = [500, 2_000, 8_000].map(Duration::from_millis).into_iter();
-    assert!(pauses.any(interrupts_what_waits), "the line is never taken");
+    assert!(pauses.any(interrupt_in_flight), "the line is never taken");
 }
 
-/// Produces a line that reaches the log and one that nobody answers, and interrupts after `pause`. Whether the second
-/// was taken by then: what was said then is checked.
-fn interrupts_what_waits(pause: Duration) -> bool {
+/// Produces one line, pauses the broker, produces another, and interrupts after `pause`. Checks the output,
+/// or returns false if the second line was not read yet.
+fn interrupt_in_flight(pause: Duration) -> bool {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
     let mut produce = dev.home.spawn(&["produce", "t"]);
@@ -164,7 +164,7 @@ fn interrupts_what_waits(pause: Duration) -> bool {
     let last = format!("interrupted; {on_the_way} on the way may be written or not\n");
     match on_the_way {
         "1 record" => assert!(out.contains("1 record acknowledged") && err == last, "{out}{err}"),
-        // The consumer saw the first line, the producer not yet its acknowledgement.
+        // The consumer received the first line, but the producer had no acknowledgement yet.
         "2 records" => {
             assert!(out.is_empty() && err == format!("nothing acknowledged\n{last}"), "{out}{err}")
         }
@@ -173,9 +173,9 @@ fn interrupts_what_waits(pause: Duration) -> bool {
     true
 }
 
-/// A client that was killed confirms nothing, and was waited for as long as one that is slow.
+/// Regression: the broker waited for a killed client as long as for a slow one.
 #[test]
-fn a_broker_that_stops_does_not_wait_for_a_client_that_is_gone() {
+fn shutdown_does_not_wait_for_killed_client() {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
     dev.home.stdout(&["produce", "t", "one"]);
@@ -186,5 +186,5 @@ fn a_broker_that_stops_does_not_wait_for_a_client_that_is_gone() {
     let begun = Instant::now();
     let (_, last) = dev.stop();
     assert!(last.contains("clean ("), "{last}");
-    assert!(begun.elapsed() < Duration::from_secs(8), "it waits for the dead: {last}");
+    assert!(begun.elapsed() < Duration::from_secs(8), "it waited for the killed client: {last}");
 }

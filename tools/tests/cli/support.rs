@@ -1,4 +1,4 @@
-//! A home of its own, and a `quire dev` that runs in it.
+//! Test helpers: a temporary home directory, and a `quire dev` that runs in it.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A user's home without anything in it.
+/// An empty temporary home directory.
 pub struct Home(tempfile::TempDir);
 
 impl Home {
@@ -22,7 +22,7 @@ impl Home {
         self.0.path()
     }
 
-    /// Writes a file into it.
+    /// Writes a file in the home directory.
     pub fn file(&self, name: &str, bytes: impl AsRef<[u8]>) -> PathBuf {
         let path = self.path().join(name);
         std::fs::write(&path, bytes).expect("a file in a temporary folder can be written");
@@ -32,7 +32,7 @@ impl Home {
     fn environment(&self) -> Vec<(&'static str, PathBuf)> {
         let home = self.path();
         vec![
-            // What a killed broker leaves behind goes with the home.
+            // Temporary files of a killed broker are removed with the home.
             ("TMPDIR", home.to_owned()),
             ("HOME", home.to_owned()),
             ("XDG_CONFIG_HOME", home.join("config")),
@@ -40,22 +40,22 @@ impl Home {
         ]
     }
 
-    /// The binary, to be run to its end.
+    /// Returns a `quire` command to run to completion.
     pub fn quire(&self, args: &[&str]) -> assert_cmd::Command {
         let mut command = assert_cmd::Command::new(env!("CARGO_BIN_EXE_quire"));
-        command.args(args).envs(self.environment()).timeout(PATIENCE);
+        command.args(args).envs(self.environment()).timeout(TIMEOUT);
         command.env_remove("QUIRE_PROFILE").env_remove("RUST_LOG").env_remove("NOTIFY_SOCKET");
         command
     }
 
-    /// Any program, to be started in this home.
+    /// Returns a command for any program, with this home's environment.
     pub fn command(&self, program: &str) -> Command {
         let mut command = Command::new(program);
         command.envs(self.environment()).env_remove("QUIRE_PROFILE").env_remove("RUST_LOG");
         command
     }
 
-    /// The binary, started and left running.
+    /// Starts `quire` in the background.
     pub fn spawn(&self, args: &[&str]) -> Running {
         self.spawn_with(args, &[])
     }
@@ -92,35 +92,35 @@ impl Home {
         Running { child, stdout: Some(BufReader::new(stdout)), stderr }
     }
 
-    /// The records of a topic as JSON, one partition after the other.
+    /// Consumes a topic as JSON, partition by partition.
     pub fn consume_each(&self, topic: &str, partitions: u32) -> String {
         let partitions = (0..partitions).map(|index| index.to_string());
         let consume = |index: String| self.stdout(&["consume", topic, "--no-follow", "--json", "-p", &index]);
         partitions.map(consume).collect()
     }
 
-    /// What a successful run wrote to standard output.
+    /// Expects success and returns stdout.
     pub fn stdout(&self, args: &[&str]) -> String {
         text(&self.quire(args).assert().success().get_output().stdout)
     }
 
-    /// What a run wrote to standard output whose exit code is part of its answer.
+    /// Returns stdout, whatever the exit code.
     pub fn answer(&self, args: &[&str]) -> String {
         text(&self.quire(args).assert().get_output().stdout)
     }
 
-    /// What `quire cluster status` answers, whether all is well or not.
+    /// Returns the JSON of `quire cluster status`, even if the cluster is unhealthy.
     pub fn status(&self, flags: &[&str]) -> Value {
         let answer = self.answer(&[flags, &["cluster", "status", "--json"]].concat());
         serde_json::from_str(&answer).unwrap_or_else(|error| panic!("{error} in {answer:?}"))
     }
 
-    /// The lines of JSON that a successful run wrote.
+    /// Expects success and parses each line of stdout as JSON.
     pub fn json(&self, args: &[&str]) -> Vec<Value> {
         self.stdout(args).lines().map(|line| serde_json::from_str(line).expect(line)).collect()
     }
 
-    /// What a run that failed with `code` wrote to standard error.
+    /// Expects exit code `code` and returns stderr.
     pub fn failure(&self, args: &[&str], code: i32) -> String {
         text(&self.quire(args).assert().failure().code(code).get_output().stderr)
     }
@@ -140,13 +140,13 @@ pub fn ignores(signal: Signal) -> bool {
     if !cfg!(target_os = "linux") {
         return true;
     }
-    let status = std::fs::read_to_string("/proc/self/status").expect("the kernel tells");
+    let status = std::fs::read_to_string("/proc/self/status").expect("procfs is readable");
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:")).expect("it is a line of it");
     let ignored = u64::from_str_radix(ignored.trim(), 16).expect("a mask of signals");
     ignored & (1 << (signal.as_raw() - 1)) != 0
 }
 
-/// A process that is ended when the test is.
+/// A child process that is killed on drop.
 pub struct Running {
     child: Child,
     stdout: Option<BufReader<ChildStdout>>,
@@ -154,12 +154,11 @@ pub struct Running {
 }
 
 impl Running {
-    /// The id of its process.
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// The next line of its standard output, without its end.
+    /// Reads a line from stdout, without the line ending.
     pub fn line(&mut self) -> String {
         let mut line = String::new();
         let stdout = self.stdout.as_mut().expect("standard output was not closed");
@@ -167,7 +166,7 @@ impl Running {
         line.trim_end().to_owned()
     }
 
-    /// The next line of its standard error, without its end.
+    /// Reads a line from stderr, without the line ending.
     pub fn error_line(&mut self) -> String {
         let mut line = String::new();
         self.stderr.read_line(&mut line).expect("a line of text");
@@ -189,17 +188,17 @@ impl Running {
         kill_process(id, signal).expect("it still runs");
     }
 
-    /// Waits for its end without reading on; then what was left to be read.
+    /// Waits for the exit without reading, then returns the remaining output.
     pub fn end_unread(mut self) -> Output {
         let deadline = Instant::now() + Duration::from_secs(30);
         while self.child.try_wait().expect("it is a child").is_none() {
-            assert!(Instant::now() < deadline, "it does not end while nobody reads its output");
+            assert!(Instant::now() < deadline, "it does not exit while its stdout is full");
             std::thread::sleep(Duration::from_millis(10));
         }
         self.end()
     }
 
-    /// Waits for its end.
+    /// Reads the remaining output and waits for the exit.
     pub fn end(mut self) -> Output {
         let mut out = Vec::new();
         if let Some(mut stdout) = self.stdout.take() {
@@ -213,13 +212,13 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Whatever has ended already can not be killed, which is as well.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// A broker in a home, as `quire dev` makes it.
+/// A running `quire dev` and its home.
 pub struct Dev {
     pub home: Home,
     pub broker: Running,
@@ -227,7 +226,7 @@ pub struct Dev {
 }
 
 impl Dev {
-    /// With data in a temporary folder.
+    /// Starts an ephemeral broker.
     pub fn start() -> Dev {
         Dev::start_in(Home::new(), &["--ephemeral"])
     }
@@ -237,7 +236,7 @@ impl Dev {
         Dev { home, broker, ready }
     }
 
-    /// Another broker in the same home.
+    /// Starts a broker in an existing home.
     pub fn spawn(home: &Home, flags: &[&str]) -> (Running, Value) {
         let mut args = vec!["dev", "--json"];
         args.extend(
@@ -252,7 +251,7 @@ impl Dev {
         }
     }
 
-    /// Stops the broker as Ctrl-C does and returns its last words.
+    /// Sends SIGINT and returns the home and the remaining stderr.
     pub fn stop(self) -> (Home, String) {
         self.broker.signal(Signal::INT);
         let ended = self.broker.end();
@@ -262,7 +261,7 @@ impl Dev {
     }
 }
 
-/// The sample in the repository.
+/// Returns the path of the sample data.
 pub fn sample() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/samples/flights.ndjson.gz")
 }

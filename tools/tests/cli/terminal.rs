@@ -1,4 +1,4 @@
-//! A terminal of a test's own, with the binary on it.
+//! Runs the binary on a pseudoterminal.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -12,12 +12,12 @@ use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
 
 use crate::support::Home;
 
-/// A terminal with a process on it, whose standard output goes into a file.
+/// A pseudoterminal with a process whose stdout goes to a file.
 pub struct Terminal {
     keys: File,
-    /// The process's side, kept open so that its state can be looked at.
+    /// The process's side, kept open to inspect the terminal modes.
     line: File,
-    /// What was written to it, piece by piece, and what of it was not waited for yet.
+    /// Chunks of terminal output. `screen` buffers those not matched yet.
     written: mpsc::Receiver<Vec<u8>>,
     pub screen: String,
     pub child: Child,
@@ -31,7 +31,7 @@ impl Terminal {
         Terminal::start_into(home, args, out, file.into_file().into())
     }
 
-    /// With nothing as its standard input, as in a shell's loop over a file.
+    /// Starts with /dev/null as stdin.
     pub fn start_without_input(home: &Home, args: &[&str]) -> Terminal {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let out = BufReader::new(file.reopen().expect("it is there"));
@@ -39,7 +39,7 @@ impl Terminal {
         Terminal::start_through(&shell, home, args, out, file.into_file().into())
     }
 
-    /// With its standard output on the terminal too.
+    /// Starts with stdout on the terminal too.
     pub fn start_on_screen(home: &Home, args: &[&str]) -> Terminal {
         let unused = BufReader::new(tempfile::tempfile().expect("a temporary file"));
         Terminal::start_through(&["sh", "-c", "exec \"$@\" >&2", "sh"], home, args, unused, Stdio::null())
@@ -64,7 +64,7 @@ impl Terminal {
         tcsetwinsize(&line, size).expect("it takes any size");
         let (keys, line) = (File::from(control), File::from(line));
         let stdio = || Stdio::from(line.try_clone().expect("another handle"));
-        // It becomes the terminal of a session of its own, as a shell's.
+        // Starts a new session with this as its controlling terminal.
         let child = home
             .command("setsid")
             .arg("--ctty")
@@ -82,7 +82,7 @@ impl Terminal {
         std::thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok(count @ 1..) = reader.read(&mut bytes) {
-                // The test may be past caring; the process still must not block.
+                // Keeps draining after the receiver is dropped.
                 let _ = sender.send(bytes[..count].to_vec());
             }
         });
@@ -93,39 +93,39 @@ impl Terminal {
         self.keys.write_all(keys).expect("it takes keys");
     }
 
-    /// The next line of the process's standard output.
+    /// Waits for the next line of stdout.
     pub fn data(&mut self) -> String {
-        let given_up = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + Duration::from_secs(30);
         let mut line = String::new();
         while self.out.read_line(&mut line).is_ok() && !line.ends_with('\n') {
-            assert!(Instant::now() < given_up, "no line comes after {line:?}");
+            assert!(Instant::now() < deadline, "no line comes after {line:?}");
             std::thread::sleep(Duration::from_millis(10));
         }
         line.trim_end().to_owned()
     }
 
-    /// Waits until this is on the screen, behind what was waited for before.
+    /// Waits until `text` appears after the previous match.
     pub fn shows(&mut self, text: &str) {
-        let given_up = Instant::now() + Duration::from_secs(30);
+        let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             if let Some(at) = self.screen.find(text) {
                 self.screen.drain(..at + text.len());
                 return;
             }
-            match self.written.recv_timeout(given_up.saturating_duration_since(Instant::now())) {
+            match self.written.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
                 Ok(bytes) => self.screen.push_str(&String::from_utf8_lossy(&bytes)),
                 Err(_) => panic!("{text:?} does not come; on the screen is {:?}", self.screen),
             }
         }
     }
 
-    /// Whether it shows what is typed, and waits for Enter.
-    pub fn is_as_usual(&self) -> bool {
+    /// Whether the terminal is in canonical mode with echo.
+    pub fn is_canonical(&self) -> bool {
         let modes = tcgetattr(&self.line).expect("it is there").local_modes;
         modes.contains(LocalModes::ECHO | LocalModes::ICANON)
     }
 
-    /// Waits for the process's end.
+    /// Waits for the exit code.
     pub fn ends(&mut self) -> Option<i32> {
         self.child.wait().expect("it ends").code()
     }
@@ -133,7 +133,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // Whatever has ended already can not be killed, which is as well.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

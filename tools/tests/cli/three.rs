@@ -1,4 +1,4 @@
-//! The drill's cluster of three processes in a user's home, with a profile for each broker.
+//! A cluster of three broker processes in a temporary home, with a profile for each broker.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -12,13 +12,12 @@ use tokio::runtime::Runtime;
 
 use crate::support::{Home, path};
 
-/// Nothing here takes this long; a test that waits for it has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Brokers 1 to 3 in the racks `rack-1` to `rack-3`. The profile `broker-N` asks that broker first.
 pub struct Three {
-    // The brokers end before their home is removed.
+    // Declared first, so that the brokers stop before the home is removed.
     cluster: Cluster,
     runtime: Runtime,
     pub home: Home,
@@ -29,12 +28,12 @@ impl Three {
         Three::start_with(&[])
     }
 
-    /// With these environment variables, each as `NAME=value`.
+    /// Starts with these `NAME=value` environment variables.
     pub fn start_with(environment: &[&str]) -> Three {
         Three::start_by(environment, None)
     }
 
-    /// With relays between the brokers, for [`Three::cut_off`].
+    /// Starts with relays between the brokers, for [`Three::cut_off`].
     pub fn start_with_relays() -> Three {
         Three::start_by(&[], Some(1))
     }
@@ -106,22 +105,22 @@ impl Three {
         self.node(broker).kill().expect("it runs");
     }
 
-    /// Starts a broker again, and does not wait for it.
+    /// Restarts a broker without waiting for it.
     pub fn restart(&mut self, broker: u32) {
         self.node(broker).start().expect("it starts");
     }
 
-    /// Waits until a broker that was started again answers clients.
-    pub fn wait_for_answer(&self, broker: u32) {
+    /// Waits until a restarted broker responds to clients.
+    pub fn wait_responsive(&self, broker: u32) {
         let (began, profile) = (Instant::now(), format!("broker-{broker}"));
         while self.home.answer(&["--profile", &profile, "cluster", "status", "--json"]).is_empty() {
-            assert!(began.elapsed() < PATIENCE, "broker {broker} does not answer");
-            std::thread::sleep(LOOK_EVERY);
+            assert!(began.elapsed() < TIMEOUT, "broker {broker} does not answer");
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
-    /// Starts these brokers again, together. Each must fail; returns the end of what each wrote.
-    pub fn restart_in_vain<const N: usize>(&mut self, brokers: [u32; N]) -> [String; N] {
+    /// Restarts these brokers together and expects each to fail. Returns their log tails.
+    pub fn restart_failing<const N: usize>(&mut self, brokers: [u32; N]) -> [String; N] {
         for broker in brokers {
             std::fs::remove_file(self.node(broker).log()).expect("it has run before");
             self.restart(broker);
@@ -131,35 +130,35 @@ impl Three {
             let node = self.node(broker);
             loop {
                 match node.check_running() {
-                    Ok(()) => assert!(began.elapsed() < PATIENCE, "it goes on: {}", node.log_tail()),
+                    Ok(()) => assert!(began.elapsed() < TIMEOUT, "it goes on: {}", node.log_tail()),
                     Err(ClusterError::Ended { status, log, .. }) if !status.success() => return log,
                     Err(other) => panic!("{other}"),
                 }
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(POLL_INTERVAL);
             }
         })
     }
 
-    /// One more broker joins through this one.
+    /// Adds a broker, which joins through `through`.
     pub fn grow(&mut self, through: u32) {
         self.runtime.block_on(self.cluster.grow(BrokerId(through))).expect("it joins");
     }
 
-    /// What `quire cluster status` says through this broker.
+    /// Returns the cluster status, requested from this broker.
     pub fn status(&self, broker: u32) -> Value {
         self.home.status(&["--profile", &format!("broker-{broker}")])
     }
 
-    /// Waits for a status, asked through this broker.
-    pub fn wait_for_status(&self, broker: u32, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    /// Polls the cluster status from this broker until it matches.
+    pub fn wait_for_status(&self, broker: u32, what: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let began = Instant::now();
         loop {
             let status = self.status(broker);
-            if is_so(&status) {
+            if condition(&status) {
                 return status;
             }
-            assert!(began.elapsed() < PATIENCE, "{what}: {status}");
-            std::thread::sleep(LOOK_EVERY);
+            assert!(began.elapsed() < TIMEOUT, "{what}: {status}");
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 

@@ -3,7 +3,7 @@
 use crate::support::{Dev, text};
 
 #[test]
-fn a_topic_lives_from_create_to_delete() {
+fn topic_is_created_altered_and_deleted() {
     let dev = Dev::start();
     let home = &dev.home;
     assert_eq!(home.stdout(&["topic", "list"]), "");
@@ -54,7 +54,7 @@ fn a_topic_lives_from_create_to_delete() {
 }
 
 #[test]
-fn what_a_broker_refuses_has_its_name_and_a_way_out() {
+fn topic_errors_have_code_and_hint() {
     let dev = Dev::start();
     let home = &dev.home;
     home.stdout(&["topic", "create", "flights"]);
@@ -89,8 +89,8 @@ fn a_script_that_sets_up_topics_can_run_twice() {
     assert_eq!(home.stdout(&set_up).matches("created ").count(), 2);
     assert_eq!(home.stdout(&set_up).matches("there is ").count(), 2);
     let other = home.quire(&["topic", "create", "a", "-p", "1", "--if-not-exists"]).assert().success();
-    let told = text(&other.get_output().stderr);
-    assert_eq!(told, "a stays as it is: it has 2 partitions, not 1\n");
+    let stderr = text(&other.get_output().stderr);
+    assert_eq!(stderr, "a stays as it is: it has 2 partitions, not 1\n");
 
     let slip = home.failure(&["topic", "delete", "a", "bb"], 1);
     assert!(slip.contains("no topic \"bb\""), "{slip}");
@@ -104,7 +104,7 @@ fn a_script_that_sets_up_topics_can_run_twice() {
 }
 
 #[test]
-fn the_list_has_what_is_in_topics_and_the_brokers_own_where_they_are_asked_for() {
+fn list_shows_sizes_and_hides_internal_topics() {
     let dev = Dev::start();
     let home = &dev.home;
     home.stdout(&["topic", "create", "t", "--partitions", "2"]);
@@ -120,7 +120,7 @@ fn the_list_has_what_is_in_topics_and_the_brokers_own_where_they_are_asked_for()
 }
 
 #[test]
-fn the_oldest_records_are_deleted_with_consent() {
+fn trim_needs_confirmation() {
     let dev = Dev::start();
     let home = &dev.home;
     home.stdout(&["topic", "create", "t"]);
@@ -140,7 +140,7 @@ fn the_oldest_records_are_deleted_with_consent() {
 }
 
 #[test]
-fn a_topic_that_was_trimmed_is_read_from_where_it_begins() {
+fn trimmed_topic_is_read_from_log_start() {
     let dev = Dev::start();
     let home = &dev.home;
     home.stdout(&["topic", "create", "t"]);
@@ -170,7 +170,7 @@ fn a_topic_that_was_trimmed_is_read_from_where_it_begins() {
 #[test]
 fn nothing_is_suggested_where_no_setting_is_near() {
     let dev = Dev::start();
-    let told = |setting| dev.home.failure(&["topic", "create", "t", "--config", setting], 1);
-    assert!(!told("foo=1").contains("did you mean"), "{}", told("foo=1"));
-    assert!(told("snyc=always").contains("did you mean \"sync\"?"), "{}", told("snyc=always"));
+    let stderr = |setting| dev.home.failure(&["topic", "create", "t", "--config", setting], 1);
+    assert!(!stderr("foo=1").contains("did you mean"), "{}", stderr("foo=1"));
+    assert!(stderr("snyc=always").contains("did you mean \"sync\"?"), "{}", stderr("snyc=always"));
 }

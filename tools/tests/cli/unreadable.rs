@@ -1,4 +1,4 @@
-//! Earlier releases stored batches with malformed records. Every command that reads names such a batch and goes on behind it.
+//! Earlier releases stored batches with malformed records. Every reading command reports and skips them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use quire_storage::{AppendContext, Log, LogOptions, NewBatch, Want, inspect};
 
 use crate::support::{Dev, Home, path, text};
 
-/// A batch of records with these keys, changed and sealed again.
+/// Builds a batch with these keys, applies `change`, and recomputes the checksum.
 fn forged(keys: &[&'static str], headers: usize, change: impl FnOnce(&mut [u8])) -> NewBatch {
     let mut builder = BatchBuilder::new(Compression::None);
     for key in keys {
@@ -25,7 +25,7 @@ fn forged(keys: &[&'static str], headers: usize, change: impl FnOnce(&mut [u8]))
     NewBatch { header: BatchHeader::check(&bytes).expect("its header is right"), bytes }
 }
 
-/// Appends to the only partition of a stopped broker, without the check of its listeners.
+/// Appends to the only partition of a stopped broker, bypassing validation.
 fn append(data: &Path, batches: Vec<NewBatch>) {
     let topic =
         std::fs::read_dir(data.join("topics")).expect("there are topics").next().expect("there is one");
@@ -42,7 +42,7 @@ fn append(data: &Path, batches: Vec<NewBatch>) {
         high_watermark: log.high_watermark(),
         timestamp_type: TimestampType::CreateTime,
     };
-    // The first attempt may only ask for space.
+    // The first attempt may only request preallocation.
     if let Err(error) = log.append(batches, context) {
         log.run_jobs(Want { sync: true });
         log.append(error.batches, context).expect("there is room");
@@ -68,7 +68,7 @@ fn old_data() -> (Home, Home) {
     (home, data)
 }
 
-/// Asserts the offsets that a command writes, the batches that it names, and its exit code.
+/// Asserts the offsets that a command prints, the batches that it skips, and its exit code.
 #[track_caller]
 fn assert_reads(home: &Home, command: &[&str], offsets: &str, skipped: &[&str]) {
     let output = home.quire(&[command, &["--format", "%o "]].concat()).output().expect("it runs");
@@ -84,7 +84,7 @@ fn assert_reads(home: &Home, command: &[&str], offsets: &str, skipped: &[&str]) 
 }
 
 #[test]
-fn every_reader_names_an_unreadable_batch_and_goes_on_behind_it() {
+fn readers_report_and_skip_unreadable_batches() {
     let (home, data) = old_data();
     let all = ["1 to 2", "3 to 4", "6 to 6"];
     let export = ["log", "export", path(data.path()), "t"];

@@ -6,14 +6,14 @@ use std::path::Path;
 
 use crate::support::{Dev, Home, path, text};
 
-/// Asserts that only the owner can read it, and everything in it.
+/// Asserts recursively that only the owner has access.
 fn assert_private(path: &Path) {
     assert_eq!(path.metadata().expect("it exists").permissions().mode() & 0o077, 0, "{}", path.display());
     fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| assert_private(&entry.path()));
 }
 
 #[test]
-fn a_user_gets_a_private_profile_that_may_what_was_granted() {
+fn new_user_gets_private_profile_with_granted_permissions() {
     let Dev { home, broker: _broker, .. } = Dev::start();
     home.stdout(&["topic", "create", "flights"]);
     home.stdout(&["produce", "flights", "one"]);
@@ -55,7 +55,7 @@ fn a_revoked_administrator_gets_in_again_with_the_data_directory() {
     assert_private(&data);
 }
 
-/// A second `user create billing > billing.toml` emptied the good profile.
+/// Regression: a second `user create billing > billing.toml` emptied the valid profile.
 #[test]
 fn out_writes_a_profile_and_a_failure_destroys_nothing() {
     let Dev { home, broker: _broker, .. } = Dev::start();
@@ -91,7 +91,7 @@ fn a_weak_password_is_set_with_a_warning() {
         [("create", "abc", true), ("password", "abc", true), ("password", "correct horse battery", false)]
     {
         let mut set = dev.home.quire(&["user", command, "billing", "--password-file", "-"]);
-        let said = text(&set.write_stdin(password).assert().success().get_output().stderr);
-        assert!(said.contains("is set") && said.contains("easy to guess") == is_weak, "{said}");
+        let message = text(&set.write_stdin(password).assert().success().get_output().stderr);
+        assert!(message.contains("is set") && message.contains("easy to guess") == is_weak, "{message}");
     }
 }

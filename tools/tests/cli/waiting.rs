@@ -1,13 +1,12 @@
-//! What a command waits for is said on standard error, long before it gives up.
+//! Commands report on stderr what they wait for, long before they time out.
 
 use std::net::UdpSocket;
 
 use crate::support::{Dev, text};
 use crate::terminal::Terminal;
 
-/// Nobody who waited for a broker that swallows everything knew what for.
 #[test]
-fn a_broker_that_does_not_answer_is_waited_for_with_a_word() {
+fn waiting_for_silent_broker_is_reported() {
     let dev = Dev::start();
     let silent = UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let silent = silent.local_addr().expect("bound").to_string();
@@ -23,9 +22,9 @@ fn a_broker_that_does_not_answer_is_waited_for_with_a_word() {
     assert_eq!(ended.status.code(), Some(3), "{}", text(&ended.stderr));
 }
 
-/// A produce whose broker was gone, or refused for now, said nothing for half a minute.
+/// Regression: produce was silent for 30 s while its broker was down or returned retriable errors.
 #[test]
-fn a_produce_says_what_its_records_wait_for_and_what_to_do() {
+fn blocked_produce_reports_cause_and_hint() {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
     let mut produce = dev.home.spawn(&["produce", "t"]);
@@ -38,9 +37,9 @@ fn a_produce_says_what_its_records_wait_for_and_what_to_do() {
     assert!(advice.starts_with("  check that the broker"), "{advice}");
 }
 
-/// A consumer that had read everything looked like one that hangs.
+/// Without this note, a consumer at the log end seems to hang.
 #[test]
-fn a_terminal_is_told_that_everything_is_read() {
+fn reaching_log_end_is_reported_on_terminal() {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "t"]);
     dev.home.stdout(&["produce", "t", "one"]);

@@ -24,7 +24,7 @@ struct Consumed {
     value: String,
 }
 
-/// One key's events: when, and which flight.
+/// The timestamps and flight numbers of one key.
 pub type Events = Vec<(i64, u64)>;
 
 pub struct Tally {
@@ -33,7 +33,7 @@ pub struct Tally {
     pub keys: HashMap<String, Events>,
 }
 
-/// What `quire consume --json` wrote.
+/// Sums up the output of `quire consume --json`.
 pub fn tally<'a>(lines: impl Iterator<Item = &'a str>) -> Tally {
     let mut tally = Tally { events: 0, delay_min: 0, keys: HashMap::new() };
     for line in lines {
@@ -46,7 +46,7 @@ pub fn tally<'a>(lines: impl Iterator<Item = &'a str>) -> Tally {
     tally
 }
 
-/// Every key's events in the order of the file.
+/// Returns every key's events in file order.
 pub fn keys(file: &Path) -> HashMap<String, Events> {
     let file = std::fs::File::open(file).expect("the file is there");
     let mut keys: HashMap<String, Events> = HashMap::new();
@@ -70,7 +70,7 @@ fn year() -> PathBuf {
     PathBuf::from(folder).join("flights.ndjson.gz")
 }
 
-/// A broker with the `records` of a file in the topic `flights`.
+/// Starts a broker with the `records` of a file in the topic `flights`.
 fn with_departures(file: &Path, records: u64) -> Dev {
     let dev = Dev::start();
     dev.home.stdout(&["topic", "create", "flights", "--partitions", "8"]);
@@ -83,7 +83,7 @@ fn with_departures(file: &Path, records: u64) -> Dev {
 
 #[test]
 #[ignore = "slow; needs QUIRE_TEST_DATA"]
-fn the_year_goes_in_and_comes_out_whole_and_in_order() {
+fn year_round_trips_in_order() {
     let file = year();
     let dev = with_departures(&file, YEAR_RECORDS);
     let consumed =
@@ -102,7 +102,7 @@ struct Day {
     departures: usize,
 }
 
-/// Times and flights of that day, in the order of time and then of flights.
+/// Returns the day's events, sorted by time and flight.
 fn departures_of(day: &Day, file: &Path) -> Events {
     let day = day.midnight..day.midnight + 86_400_000;
     let mut departures: Events = keys(file).into_values().flatten().collect();
@@ -152,19 +152,19 @@ fn check_replay(file: &Path, records: u64, day: &Day) {
         errors.push(now.max(due) - now.min(due));
     }
     let took = start.expect("there are departures").elapsed();
-    let told = text(&replay.end().stderr);
+    let stderr = text(&replay.end().stderr);
     errors.sort_unstable();
     let p99 = errors[errors.len() * 99 / 100];
-    println!("{} departures in {took:?}, p99 of the pace {p99:?}; {told}", departures.len());
+    println!("{} departures in {took:?}, p99 of the pace {p99:?}; {stderr}", departures.len());
     assert!(departures.is_sorted_by_key(|(at, _)| *at), "in the order of time, over all partitions");
     departures.sort_unstable();
     assert_eq!(departures.len(), day.departures);
     assert_eq!(departures, departures_of(day, file));
-    // 23 h 59 min at 3600 times the pace; what the machine may be late by is only the last record's.
+    // 23 h 59 min at 3600 times the speed. Delays must not accumulate.
     assert!(took >= Duration::from_millis(23_900) && took < Duration::from_millis(25_000), "{took:?}");
     assert!(p99 < Duration::from_millis(250), "{p99:?}");
-    // The replay counts from before its first line is read here.
-    let told_took = told.trim_end().rsplit_once("stopped by --until; 23 h 59 min in ").map(|(_, took)| took);
-    let told_took = told_took.and_then(|took| took.strip_suffix(" s")?.parse::<f64>().ok());
-    assert!(told_took.is_some_and(|told| (23.9..25.0).contains(&told)), "{told}");
+    // The replay's own timer starts before the test reads the first line.
+    let reported = stderr.trim_end().rsplit_once("stopped by --until; 23 h 59 min in ").map(|(_, took)| took);
+    let reported = reported.and_then(|took| took.strip_suffix(" s")?.parse::<f64>().ok());
+    assert!(reported.is_some_and(|stderr| (23.9..25.0).contains(&stderr)), "{stderr}");
 }

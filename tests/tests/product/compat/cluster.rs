@@ -1,6 +1,6 @@
-//! A cluster of three: two of its brokers were stopped in order, the last one was killed.
+//! The fixture of a cluster: two brokers were stopped cleanly, the third was killed.
 //!
-//! Its certificates are kept, with keys that are good for nothing else. They were made to be valid for centuries.
+//! It includes test-only keys and certificates that are valid for centuries.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -20,11 +20,10 @@ use super::fixture::{pack, unpack};
 use super::{IDLE, PARTITIONS, TOPICS, check, client_of, fill, record};
 
 const BROKERS: usize = 3;
-const TIME_MAX: Duration = Duration::from_secs(60);
-/// How often the brokers are asked.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// A broker's configuration in `data`, on ports that are free now.
+/// Returns a broker configuration with free ports.
 fn config(data: &Path) -> Result<Config> {
     let mut config = Config::new(data);
     config.network.listen = free_address()?;
@@ -34,7 +33,7 @@ fn config(data: &Path) -> Result<Config> {
     Ok(config)
 }
 
-/// Writes what a cluster leaves behind.
+/// Writes the cluster fixture.
 pub async fn freeze(target: &Path) -> Result<()> {
     let start = |_, dir: &Path, first_start| {
         let mut config = config(dir).expect("free ports");
@@ -62,7 +61,7 @@ pub async fn freeze(target: &Path) -> Result<()> {
 }
 
 async fn in_sync(client: &Client) -> Result<()> {
-    let deadline = Instant::now() + TIME_MAX;
+    let deadline = Instant::now() + TIMEOUT;
     for topic in TOPICS.iter().chain([&IDLE]) {
         loop {
             let found = client.admin().describe_topic(topic).await;
@@ -73,13 +72,13 @@ async fn in_sync(client: &Client) -> Result<()> {
                 break;
             }
             ensure!(Instant::now() < deadline, "a replica is not in sync: {found:?}");
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())
 }
 
-/// The cluster through today's brokers, twice, on other ports than it had.
+/// Starts the current brokers on the fixture twice, on new ports.
 pub async fn open(fixture: &Path, version: &str) -> Result<()> {
     let folders: Vec<TempDir> = (0..BROKERS).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
     for (number, folder) in (1..).zip(&folders) {
@@ -94,7 +93,7 @@ pub async fn open(fixture: &Path, version: &str) -> Result<()> {
         for config in &mut configs {
             config.additions_mut().moved_peers.clone_from(&moved);
         }
-        // None is ready before it has a quorum.
+        // Starts them together, because each waits for a quorum.
         let brokers = try_join_all(configs.into_iter().map(Broker::from_config)).await?;
         let client = client_of(&brokers[0]).await?;
         in_sync(&client).await?;

@@ -1,4 +1,4 @@
-//! Data directories in the repository: each file compressed by itself.
+//! Stores data directories in the repository, with each file gzipped.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -7,10 +7,10 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use flate2::{Compression as Level, read::GzDecoder, write::GzEncoder};
 
-/// What is made anew at each start.
+/// Files that a broker recreates at each start.
 const LEFT_OUT: &[&str] = &["lock", "client-profile.toml"];
 
-/// Keeps the data directory `data` as `target`, without the entries in `without`.
+/// Compresses the directory `data` into `target`, skipping the entries in `without`.
 pub fn pack(data: &Path, target: &Path, without: &[&str]) -> Result<()> {
     for entry in fs::read_dir(data)? {
         let path = entry?.path();
@@ -31,7 +31,7 @@ pub fn pack(data: &Path, target: &Path, without: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Makes the data directory `data` of what was kept.
+/// Decompresses `fixture` into the directory `data`.
 pub fn unpack(fixture: &Path, data: &Path) -> Result<()> {
     for entry in fs::read_dir(fixture)? {
         let path = entry?.path();

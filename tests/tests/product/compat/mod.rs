@@ -1,7 +1,7 @@
-//! Data directories of released versions, opened by today's broker: everything in them is there, and more can be added.
+//! The current broker reads, and appends to, the data directories of earlier versions.
 //!
-//! `fixtures/<version>/<name>/` holds each file of such a directory compressed, but for the certificates of a standalone broker:
-//! those are made anew. A fixture is never changed, only added: `QUIRE_FREEZE=1` writes those of [`VERSION`] that are missing.
+//! `fixtures/<version>/<name>/` holds the compressed files, except a standalone broker's certificates, which
+//! are recreated. Fixtures are never changed: `QUIRE_FREEZE=1` writes those of [`VERSION`] if missing.
 
 mod cluster;
 mod fixture;
@@ -17,13 +17,13 @@ use quire_client::{
 };
 use quire_tests::repository::root;
 
-/// The newest one. `v3` is what the first release wrote.
+/// The newest fixture version. `v3` is the first release.
 const VERSION: &str = "v3";
-/// All versions whose data must always be read.
+/// Versions that must stay readable.
 const VERSIONS: &[&str] = &["v1", "v2", "v3"];
-/// Topics that were written to, named after how they sync.
+/// Topics with records, named after their sync policy.
 const TOPICS: &[&str] = &["always", "interval"];
-/// A topic without a record; since `v2`, where its logs are markers.
+/// An empty topic, whose logs are only markers; since `v2`.
 const IDLE: &str = "idle";
 /// A group that has committed some records of the first topic; since `v3`.
 const GROUP: &str = "billing";
@@ -97,7 +97,7 @@ fn member(client: &Client) -> Result<GroupConsumer> {
     Ok(group.from(Position::Beginning).commit_manually().build()?)
 }
 
-/// The group goes on where it was.
+/// Checks that the group resumes at its committed offsets.
 async fn check_group(client: &Client) -> Result<()> {
     let mut member = member(client)?;
     let next = member.next().await?;
@@ -109,10 +109,10 @@ async fn check_group(client: &Client) -> Result<()> {
     Ok(member.leave().await?)
 }
 
-/// Everything that [`fill`] wrote in this version is there.
+/// Checks that everything [`fill`] wrote in this version is present.
 async fn check(client: &Client, version: &str) -> Result<()> {
     let mut names: Vec<_> = client.admin().list_topics().await?.into_iter().map(|topic| topic.name).collect();
-    // The brokers' own.
+    // Ignores internal topics.
     names.retain(|name| !name.starts_with("__"));
     names.sort();
     let mut expected = TOPICS.to_vec();
@@ -155,7 +155,7 @@ async fn check_partition(client: &Client, topic: &str, partition: u32) -> Result
     Ok(())
 }
 
-/// One fixture through today's broker, twice: the second time with what the first added.
+/// Starts the current broker on a fixture twice, appending each time.
 async fn open(fixture: &Path, version: &str) -> Result<()> {
     let data = tempfile::tempdir()?;
     unpack(fixture, data.path())?;
@@ -203,7 +203,7 @@ async fn clusters_of_every_version_open() -> Result<()> {
     Ok(())
 }
 
-/// Writes what a broker leaves behind when it is stopped in order, and what it leaves when it just ends.
+/// Writes the fixtures of a killed broker, a stopped broker and a cluster.
 async fn freeze(target: &Path) -> Result<()> {
     let data = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(data.path()).start().await?;

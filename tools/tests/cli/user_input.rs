@@ -1,4 +1,4 @@
-//! Files, times and numbers as people bring them: each gets the right result, or one sentence and the command that helps.
+//! Common variants and mistakes in user input: each works, or fails with a helpful command.
 
 use serde_json::json;
 
@@ -11,24 +11,24 @@ fn with_topic(name: &str) -> Dev {
 }
 
 #[test]
-fn an_input_that_is_no_lines_writes_nothing_and_names_the_command_for_it() {
+fn utf16_and_xz_input_is_rejected_with_hint() {
     let dev = with_topic("t");
     let utf16: Vec<u8> = "\u{feff}INFO start\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     let file = dev.home.file("app.log", &utf16);
-    let told = dev.home.failure(&["produce", "t", "--file", path(&file)], 1);
+    let stderr = dev.home.failure(&["produce", "t", "--file", path(&file)], 1);
     let expected = format!(
         "error: {0}: it is text in UTF-16, not UTF-8\n  iconv -f UTF-16 -t UTF-8 {0} | quire produce t\n",
         file.display()
     );
-    assert_eq!(told, expected);
+    assert_eq!(stderr, expected);
     let piped = dev.home.quire(&["produce", "t"]).write_stdin(b"\xfd7zXZ\0\0\x04\xe6".to_vec()).assert();
-    let told = text(&piped.failure().code(1).get_output().stderr);
-    assert!(told.ends_with("  … | xzcat | quire produce t\n"), "{told}");
+    let stderr = text(&piped.failure().code(1).get_output().stderr);
+    assert!(stderr.ends_with("  … | xzcat | quire produce t\n"), "{stderr}");
     assert_eq!(dev.home.stdout(&["consume", "t"]), "", "not one record was written");
 }
 
 #[test]
-fn keys_parted_by_a_tab_and_a_blank_last_line_are_read() {
+fn accepts_tab_separator_and_blank_last_line() {
     let dev = with_topic("t");
     dev.home.pipe(&["produce", "t", "--key-separator", r"\t"], "1001\tAnna\n1002\tBen\n\n");
     let written = dev.home.stdout(&["consume", "t", "--format", "%k=%s\\n"]);
@@ -40,13 +40,13 @@ fn seconds_in_place_of_milliseconds_are_noted_once() {
     let dev = with_topic("t");
     let line = "{\"timestamp\":1357035420,\"value\":1}\n";
     let written = dev.home.quire(&["produce", "t", "-i", "ndjson"]).write_stdin(line.repeat(3)).assert();
-    let told = text(&written.success().get_output().stderr);
-    assert_eq!(told.matches("1357035420 is 1970-01-16T16:57:15.42Z").count(), 1, "{told}");
-    assert!(told.contains("jq -c '.timestamp *= 1000' | quire produce t -i ndjson"), "{told}");
+    let stderr = text(&written.success().get_output().stderr);
+    assert_eq!(stderr.matches("1357035420 is 1970-01-16T16:57:15.42Z").count(), 1, "{stderr}");
+    assert!(stderr.contains("jq -c '.timestamp *= 1000' | quire produce t -i ndjson"), "{stderr}");
 }
 
 #[test]
-fn a_time_in_digits_is_no_offset_that_no_partition_has() {
+fn offset_that_looks_like_a_date_is_rejected() {
     let dev = with_topic("t");
     dev.home.pipe(&["produce", "t"], "a\nb\n");
     for command in [
@@ -58,8 +58,8 @@ fn a_time_in_digits_is_no_offset_that_no_partition_has() {
         &["topic", "trim", "t", "--before", "20130613", "--yes"],
     ] {
         let failed = dev.home.quire(command).assert().failure();
-        let told = text(&failed.get_output().stderr);
-        assert!(told.contains("2013-06-13T00:00:00Z"), "{command:?}: {told}");
+        let stderr = text(&failed.get_output().stderr);
+        assert!(stderr.contains("2013-06-13T00:00:00Z"), "{command:?}: {stderr}");
         assert_eq!(text(&failed.get_output().stdout), "", "{command:?}");
     }
     assert_eq!(dev.home.stdout(&["consume", "t", "--until", "5000"]), "a\nb\n", "that is no time");
@@ -67,16 +67,16 @@ fn a_time_in_digits_is_no_offset_that_no_partition_has() {
 }
 
 #[test]
-fn a_format_that_shows_nothing_of_a_record_is_refused() {
+fn format_without_placeholder_is_rejected() {
     let home = Home::new();
     for format in ["json", ""] {
-        let told = home.failure(&["consume", "t", "--group", "g", "--format", format], 2);
-        assert!(told.contains("use --json for JSON"), "{told}");
+        let stderr = home.failure(&["consume", "t", "--group", "g", "--format", format], 2);
+        assert!(stderr.contains("use --json for JSON"), "{stderr}");
     }
 }
 
 #[test]
-fn a_value_that_is_the_text_null_is_copied_as_one() {
+fn text_null_round_trips_through_json() {
     let dev = with_topic("t");
     dev.home.pipe(&["produce", "t"], "null\n\"quoted\"\n{\"a\": 1}\n");
     dev.home.stdout(&["topic", "create", "copy"]);
@@ -86,22 +86,22 @@ fn a_value_that_is_the_text_null_is_copied_as_one() {
 }
 
 #[test]
-fn settings_of_topics_take_units_and_keys_of_other_units_are_answered_with_the_right_one() {
+fn topic_settings_accept_units_and_suggest_right_key() {
     let dev = with_topic("t");
     dev.home.stdout(&["topic", "alter", "t", "-c", "retention.ms=7d", "-c", "retention.bytes=1GiB"]);
     let overrides = &dev.home.json(&["topic", "describe", "t", "--json"])[0]["overrides"];
     assert_eq!(*overrides, json!({"retention.bytes": "1073741824", "retention.ms": "604800000"}));
-    let told = dev.home.failure(&["topic", "alter", "t", "-c", "retention.hours=168"], 1);
-    assert!(told.contains("write retention.ms=604800000"), "{told}");
+    let stderr = dev.home.failure(&["topic", "alter", "t", "-c", "retention.hours=168"], 1);
+    assert!(stderr.contains("write retention.ms=604800000"), "{stderr}");
 }
 
 #[test]
-fn a_tilde_that_no_shell_replaced_is_the_home_folder() {
+fn tilde_expands_to_home() {
     let home = Home::new();
     home.file("in-home.toml", "[network]\nlisten = \"localhost:0\"\n");
     let checked = home.quire(&["broker", "--check", "--config=~/in-home.toml"]).assert().success();
-    let told = text(&checked.get_output().stderr);
-    assert!(told.contains(&format!("{}/in-home.toml: fine", home.path().display())), "{told}");
+    let stderr = text(&checked.get_output().stderr);
+    assert!(stderr.contains(&format!("{}/in-home.toml: fine", home.path().display())), "{stderr}");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn kafkas_flags_work_and_are_not_in_the_help() {
 }
 
 #[test]
-fn the_help_says_where_a_letter_means_something_else() {
+fn help_notes_conflicting_short_flags() {
     let (in_produce, in_consume) =
         (["-k is --key-separator)", "-f is --file)"], ["-k is --key)", "-f is --format)"]);
     for (command, notes) in [("produce", in_consume), ("consume", in_produce), ("replay", in_produce)] {

@@ -1,4 +1,4 @@
-//! A leader that cannot write, while its followers can: one of them leads soon, and no record is lost.
+//! A leader that cannot write hands over to a follower quickly, and no record is lost.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,18 +17,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 2;
-/// Records acknowledged at least, over all.
+/// Minimum number of acknowledged records across all partitions.
 const ACKNOWLEDGED_MIN: u64 = 5_000;
-/// Records acknowledged at most while a relieved leader recovers: 35 MiB, which fit on the small disk. It may take 10 s to look
-/// for space again, and a fast machine would produce more than that disk holds meanwhile.
+/// Caps the load during recovery at 35 MiB, which fits on the small disk. The broker may take 10 s to recheck
+/// for space, and a fast machine would fill the disk meanwhile.
 const RECOVERY_RECORDS_MAX: u64 = 100_000;
-/// How long something that has to happen may take.
-const TIME_MAX: Duration = Duration::from_secs(60);
-/// The broker that leads first.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The initial leader.
 const LEADER: BrokerId = BrokerId(2);
 
-/// Three brokers, one of which leads everything, and producers.
-struct Setting {
+/// Three brokers under load, with [`LEADER`] leading every partition.
+struct Scenario {
     cluster: Cluster,
     client: Client,
     load: Arc<Load>,
@@ -36,14 +35,14 @@ struct Setting {
     producers: Vec<JoinHandle<Result<Account>>>,
 }
 
-/// Asks again until it is so.
+/// Polls until a value is returned.
 async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
-    let deadline = Instant::now() + TIME_MAX;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match ask().await {
             Ok(Some(found)) => return Ok(found),
             Ok(None) | Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
-            Ok(None) => bail!("{what}: not within {TIME_MAX:?}"),
+            Ok(None) => bail!("{what}: not within {TIMEOUT:?}"),
             Err(error) => return Err(error.context(what.to_owned())),
         }
     }
@@ -53,13 +52,13 @@ async fn partitions(client: &Client) -> Result<Vec<PartitionDescription>> {
     Ok(client.admin().describe_topic(TOPIC).await?.partitions)
 }
 
-/// What the cluster says of a leader that cannot write.
+/// Returns the reported reason why [`LEADER`] cannot write.
 fn why_unwritable(report: &ClusterReport) -> Option<&str> {
     report.unwritable.iter().find(|broker| broker.broker == LEADER).map(|broker| broker.why.as_str())
 }
 
-impl Setting {
-    async fn new(folder: &Path, prepare: impl FnOnce(&mut ClusterSetup)) -> Result<Setting> {
+impl Scenario {
+    async fn new(folder: &Path, prepare: impl FnOnce(&mut ClusterSetup)) -> Result<Scenario> {
         let mut setup = ClusterSetup::new(&quire_binary()?, folder, 3);
         prepare(&mut setup);
         let cluster = Cluster::start(setup).await?;
@@ -78,21 +77,21 @@ impl Setting {
         let produce = |partition| tokio::spawn(load::produce(client.clone(), partition, Arc::clone(&load)));
         let producers = (0..PARTITIONS).map(produce).collect();
         let acknowledged = load.acknowledged.subscribe();
-        let mut setting = Setting { cluster, client, load, acknowledged, producers };
-        setting.acknowledges("everything is well").await?;
-        Ok(setting)
+        let mut scenario = Scenario { cluster, client, load, acknowledged, producers };
+        scenario.acknowledges("everything is well").await?;
+        Ok(scenario)
     }
 
-    /// Waits until half of the records that there are to be were acknowledged from now on.
+    /// Waits for another `ACKNOWLEDGED_MIN / 2` acknowledgements.
     async fn acknowledges(&mut self, when: &str) -> Result<()> {
         let enough = *self.acknowledged.borrow_and_update() + ACKNOWLEDGED_MIN / 2;
-        let waited = timeout(TIME_MAX, self.acknowledged.wait_for(|count| *count >= enough)).await;
+        let waited = timeout(TIMEOUT, self.acknowledged.wait_for(|count| *count >= enough)).await;
         waited.with_context(|| format!("too little is acknowledged: {when}"))??;
         Ok(())
     }
 
-    /// Waits until others lead, and acknowledge; returns what the cluster says is wrong.
-    async fn is_relieved(&mut self) -> Result<String> {
+    /// Waits until other brokers lead and acknowledge. Returns the reported reason.
+    async fn wait_for_handover(&mut self) -> Result<String> {
         let began = Instant::now();
         let client = self.client.clone();
         let why = until("it does not say that it cannot write", async || {
@@ -114,7 +113,7 @@ impl Setting {
         Ok(why)
     }
 
-    /// Waits until all is well again, and reads everything.
+    /// Waits for recovery, then verifies all records.
     async fn end(mut self) -> Result<()> {
         let client = self.client.clone();
         let (load, mut acknowledged) = (Arc::clone(&self.load), self.acknowledged.clone());
@@ -154,30 +153,30 @@ async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let disk = SmallDisk::new(folder.path(), 128 * MIB)?;
     let data = disk.path().join("broker");
-    let mut setting =
-        Setting::new(folder.path(), |setup| drop(setup.data.insert(LEADER, data.clone()))).await?;
+    let mut scenario =
+        Scenario::new(folder.path(), |setup| drop(setup.data.insert(LEADER, data.clone()))).await?;
     let filler = disk.fill()?;
-    let why = setting.is_relieved().await?;
+    let why = scenario.wait_for_handover().await?;
     ensure!(why == format!("the disk is full: {}", data.display()), "{why}");
     drop(filler);
-    setting.end().await
+    scenario.end().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs strace"]
-async fn a_leader_whose_disk_does_not_answer_hands_over() -> Result<()> {
+async fn a_leader_with_a_hung_disk_hands_over() -> Result<()> {
     require_strace()?;
     let folder = tempfile::tempdir()?;
-    let mut setting = Setting::new(folder.path(), |_| {}).await?;
-    let process = setting.cluster.node(LEADER).and_then(|node| node.process()).context("it runs")?;
+    let mut scenario = Scenario::new(folder.path(), |_| {}).await?;
+    let process = scenario.cluster.node(LEADER).and_then(|node| node.process()).context("it runs")?;
     let hanging = FailingSyncs::hanging(process, 30)?;
-    let why = setting.is_relieved().await?;
+    let why = scenario.wait_for_handover().await?;
     ensure!(why.starts_with("the disk does not answer in time: "), "{why}");
     drop(hanging);
-    setting.end().await
+    scenario.end().await
 }
 
-/// A process that may open no more files was said to have a full disk, and its replicas stayed suspect until a restart.
+/// Regression: this was reported as a full disk, and the replicas stayed suspect until a restart.
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
@@ -185,13 +184,13 @@ async fn a_leader_without_file_descriptors_hands_over_and_recovers() -> Result<(
     use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
     let folder = tempfile::tempdir()?;
-    let mut setting = Setting::new(folder.path(), |_| {}).await?;
-    let process = setting.cluster.node(LEADER).and_then(|node| node.process()).context("it runs")?;
+    let mut scenario = Scenario::new(folder.path(), |_| {}).await?;
+    let process = scenario.cluster.node(LEADER).and_then(|node| node.process()).context("it runs")?;
     let process = Pid::from_raw(i32::try_from(process)?).context("no process has the number 0")?;
     let limit_files = |limit| prlimit(Some(process), Resource::Nofile, limit);
     let usual = limit_files(Rlimit { current: Some(0), maximum: getrlimit(Resource::Nofile).maximum })?;
-    let why = setting.is_relieved().await?;
+    let why = scenario.wait_for_handover().await?;
     ensure!(why.starts_with("the process is out of file descriptors or memory: "), "{why}");
     limit_files(usual)?;
-    setting.end().await
+    scenario.end().await
 }
