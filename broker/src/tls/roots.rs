@@ -17,6 +17,7 @@ pub(crate) struct Bundle(Vec<Entry>);
 #[derive(Debug, Clone)]
 struct Entry {
     der: Vec<u8>,
+    public_key: Vec<u8>,
     subject: Name,
     issuer: Name,
 }
@@ -69,8 +70,8 @@ impl Bundle {
         // Bounded, because authorities may sign each other.
         for _ in all() {
             let is_root = |it: &&Entry| {
-                it.is_self_signed()
-                    && (it.subject.matches(&entry.issuer) || it.subject.matches(&entry.subject))
+                let is_copy = it.public_key == entry.public_key && it.subject.matches(&entry.subject);
+                it.is_self_signed() && (is_copy || it.subject.matches(&entry.issuer))
             };
             if let Some(root) = trusted.0.iter().find(is_root) {
                 return Ok(root);
@@ -98,7 +99,7 @@ impl Entry {
                 _ => {}
             }
         }
-        Some(Entry { der: der.to_vec(), subject, issuer })
+        Some(Entry { der: der.to_vec(), public_key: parsed.public_key().raw.to_vec(), subject, issuer })
     }
 
     fn is_self_signed(&self) -> bool {
