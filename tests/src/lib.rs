@@ -1,4 +1,4 @@
-//! What the tests over the whole product share: brokers as processes, and the repository as something to check.
+//! Support for end-to-end tests: broker processes, fault injection, the simulator and repository checks.
 #![deny(unsafe_code)]
 
 pub mod chaos;
@@ -10,12 +10,12 @@ pub mod process;
 pub mod repository;
 pub mod sim;
 
-/// The Rust examples of README.md, compiled and run as the page's readers would.
+/// Runs the Rust examples of README.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 pub struct Readme;
 
-/// Those of the client's page.
+/// Runs the examples of docs/rust.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust.md")]
 pub struct ClientPage;

@@ -1,4 +1,4 @@
-//! Producers that send numbered records over every stop of a broker, and the account that what is read is held against.
+//! Producers that send numbered records across broker restarts, and the check of their results.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -11,23 +11,22 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// The topic that they send to; who starts them creates it.
+/// The producers' topic. The caller creates it.
 pub const TOPIC: &str = "numbered";
 /// Records a producer keeps unacknowledged.
 const IN_FLIGHT: usize = 200;
-/// How long acknowledgements may take to come.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What the producers and the one who does harm tell each other.
+/// The state that a producer shares with its test.
 #[derive(Debug, Default)]
 pub struct Load {
-    /// Producers end.
+    /// Stops the producer.
     pub stop: AtomicBool,
     /// Records acknowledged so far.
     pub acknowledged: watch::Sender<u64>,
 }
 
-/// One producer's account: each value it sent, and the offset of each that was acknowledged.
+/// A producer's sent and acknowledged records.
 #[derive(Debug, Default)]
 pub struct Account {
     /// Records sent.
@@ -36,7 +35,7 @@ pub struct Account {
     pub acknowledged: Vec<(u64, Offset)>,
 }
 
-/// One producer for each partition of the topic, each with a load of its own.
+/// One producer for each partition of the topic.
 #[derive(Debug)]
 pub struct Producers {
     loads: Vec<Arc<Load>>,
@@ -44,7 +43,7 @@ pub struct Producers {
 }
 
 impl Producers {
-    /// Starts them.
+    /// Starts the producers.
     pub fn start(client: &Client, partitions: u32) -> Producers {
         let loads: Vec<Arc<Load>> = (0..partitions).map(|_| Arc::default()).collect();
         let start = |(partition, load)| tokio::spawn(produce(client.clone(), partition, load));
@@ -52,10 +51,11 @@ impl Producers {
         Producers { loads, tasks }
     }
 
-    /// Waits until so many more records of each partition are acknowledged.
+    /// Waits for `more` acknowledgements on each partition.
     ///
     /// # Errors
-    /// If that takes too long.
+    ///
+    /// On a timeout.
     pub async fn acknowledged(&self, more: u64) -> Result<()> {
         for load in &self.loads {
             let mut acknowledged = load.acknowledged.subscribe();
@@ -71,9 +71,10 @@ impl Producers {
         self.loads.iter().map(|load| *load.acknowledged.borrow()).collect()
     }
 
-    /// Ends them; the account of each.
+    /// Stops the producers, and returns their results.
     ///
     /// # Errors
+    ///
     /// If one failed.
     pub async fn stop(self) -> Result<Vec<Account>> {
         self.loads.iter().for_each(|load| load.stop.store(true, Ordering::Relaxed));
@@ -97,9 +98,10 @@ fn parse(value: &[u8]) -> Result<(u32, u64)> {
     Ok((number()? as u32, number()?))
 }
 
-/// Sends until told to stop, over every restart of the broker.
+/// Sends records until [`Load::stop`] is set.
 ///
 /// # Errors
+///
 /// If a record is not delivered in time.
 pub async fn produce(client: Client, partition: u32, load: Arc<Load>) -> Result<Account> {
     let producer = client.producer().delivery_timeout(Duration::from_secs(60)).build();
@@ -124,10 +126,11 @@ pub async fn produce(client: Client, partition: u32, load: Arc<Load>) -> Result<
     Ok(account)
 }
 
-/// Everything in a partition, by offset.
+/// Reads a whole partition.
 ///
 /// # Errors
-/// If it can not be read, or holds what nobody sent.
+///
+/// If reading fails, or a record was never sent.
 pub async fn read(client: &Client, partition: u32) -> Result<BTreeMap<Offset, u64>> {
     let mut consumer = client
         .consumer()
@@ -151,10 +154,11 @@ pub async fn read(client: &Client, partition: u32) -> Result<BTreeMap<Offset, u6
     Ok(found)
 }
 
-/// Whether what was acknowledged is there, in order, at its offset, and nothing else is.
+/// Checks that acknowledged records are at their offsets, in order, and that all records were sent.
 ///
 /// # Errors
-/// What is wrong.
+///
+/// The first mismatch.
 pub fn check(partition: u32, account: &Account, found: &BTreeMap<Offset, u64>) -> Result<()> {
     for (index, (offset, counter)) in found.iter().enumerate() {
         ensure!(offset.0 == index as u64, "partition {partition}: a gap before offset {offset}");
@@ -170,7 +174,7 @@ pub fn check(partition: u32, account: &Account, found: &BTreeMap<Offset, u64>) -
         ensure!(previous < Some(*offset), "partition {partition}: {counter} at {offset} is out of order");
         previous = Some(*offset);
     }
-    // A record may stand twice if its answer was lost; its first appearances are still in the order of sending.
+    // A lost response may duplicate a record. First occurrences are still in order.
     let mut first = HashMap::new();
     for counter in found.values() {
         let seen = first.len() as u64;

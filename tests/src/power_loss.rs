@@ -32,25 +32,27 @@ pub struct LossyDisk {
     mount: Option<Mount>,
     point: PathBuf,
     image: PathBuf,
-    /// Takes up the room that write-back would need.
+    /// The file that fills the device.
     filler: PathBuf,
     _memory: Mount,
 }
 
 impl LossyDisk {
-    /// One of `bytes`, mounted in `folder`.
+    /// Mounts a file system of `bytes` in `folder`.
     ///
     /// # Errors
+    ///
     /// If a step fails.
     pub fn new(folder: &Path, bytes: u64) -> Result<LossyDisk> {
-        // Room for all of it, and the tmpfs's own.
+        // Leave room for the overhead of tmpfs.
         LossyDisk::with(folder, bytes, bytes + bytes / 8, &[])
     }
 
-    /// One of `bytes` of which the device behind it holds only `device_bytes`: when they are used up, writing back fails.
-    /// Without a journal, whose failure would end the file system instead.
+    /// Mounts a file system whose write-back fails after `device_bytes`. It has no journal, whose failure
+    /// would shut it down.
     ///
     /// # Errors
+    ///
     /// If a step fails.
     pub fn with_small_device(folder: &Path, bytes: u64, device_bytes: u64) -> Result<LossyDisk> {
         LossyDisk::with(folder, bytes, device_bytes, &["-O", "^has_journal"])
@@ -72,15 +74,16 @@ impl LossyDisk {
         Ok(disk)
     }
 
-    /// The folder that it is mounted on.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.point
     }
 
-    /// From now on nothing reaches the device any more, as when the power goes: what was not synced is lost. Processes on
-    /// it get errors; kill them, and then [`LossyDisk::restore_power`].
+    /// Drops all unsynced data and fails further I/O. Kill its processes, then call
+    /// [`LossyDisk::restore_power`].
     ///
     /// # Errors
+    ///
     /// If the file system does not support it.
     pub fn cut_power(&self) -> Result<()> {
         let root = File::open(&self.point)?;
@@ -92,10 +95,11 @@ impl LossyDisk {
         shut.context("shutting the file system down")
     }
 
-    /// Mounts what the device holds.
+    /// Remounts the file system.
     ///
     /// # Errors
-    /// If a process still uses the file system, or it can not be mounted any more.
+    ///
+    /// If it is still in use, or cannot be mounted.
     pub fn restore_power(&mut self) -> Result<()> {
         if let Some(mount) = self.mount.take() {
             mount.unmount()?;
@@ -103,10 +107,11 @@ impl LossyDisk {
         self.mount()
     }
 
-    /// Uses up what is left of a small device, but for so many bytes: writing back fails soon.
+    /// Fills the device except for `left` bytes, so that write-back soon fails.
     ///
     /// # Errors
-    /// If not even the bytes to be left are there.
+    ///
+    /// If less is free.
     pub fn fill_device(&self, left: u64) -> Result<()> {
         let stat = rustix::fs::statvfs(self.filler.parent().context("it lies in a folder")?)?;
         let free = stat.f_bavail * stat.f_frsize;
@@ -116,17 +121,18 @@ impl LossyDisk {
         Ok(())
     }
 
-    /// Gives back what [`LossyDisk::fill_device`] took.
+    /// Undoes [`LossyDisk::fill_device`].
     ///
     /// # Errors
-    /// If it took nothing.
+    ///
+    /// If the device was not filled.
     pub fn free_device(&self) -> Result<()> {
         Ok(fs::remove_file(&self.filler)?)
     }
 
     fn mount(&mut self) -> Result<()> {
         let mut mount = Command::new("mount");
-        // An error of the device is to be seen by who syncs, and not to stop the machine.
+        // Device errors must reach `fsync`, and not stop the machine.
         mount.args(["-t", "ext4", "-o", "loop,errors=continue"]).arg(&self.image).arg(&self.point);
         run(&mut mount).context("mounting ext4 on a loop device")?;
         self.mount = Some(Mount(self.point.clone()));
@@ -141,25 +147,27 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// One of `bytes`, mounted in `folder`.
+    /// Mounts a tmpfs of `bytes` in `folder`.
     ///
     /// # Errors
-    /// If it can not be mounted.
+    ///
+    /// If mounting fails.
     pub fn new(folder: &Path, bytes: u64) -> Result<SmallDisk> {
         let point = folder.join("data");
         fs::create_dir_all(&point)?;
         Ok(SmallDisk { mount: Mount::tmpfs(&point, bytes)? })
     }
 
-    /// The folder that it is mounted on.
+    /// The mount point.
     pub fn path(&self) -> &Path {
         &self.mount.0
     }
 
-    /// Fills it up to the last byte; what was taken is given back when the guard is dropped.
+    /// Fills the disk until the guard is dropped.
     ///
     /// # Errors
-    /// If no file can be made.
+    ///
+    /// If the file cannot be created.
     pub fn fill(&self) -> Result<Filler> {
         let filler = Filler(self.path().join("filler"));
         let mut file = File::create(&filler.0)?;
@@ -171,13 +179,13 @@ impl SmallDisk {
     }
 }
 
-/// What fills a [`SmallDisk`].
+/// The file that fills a [`SmallDisk`].
 #[derive(Debug)]
 pub struct Filler(PathBuf);
 
 impl Drop for Filler {
     fn drop(&mut self) {
-        // Nothing depends on it: the whole disk goes with the test.
+        // Best effort: the disk is removed after the test.
         let _ = fs::remove_file(&self.0);
     }
 }
@@ -194,14 +202,14 @@ impl Mount {
         Ok(Mount(point.to_owned()))
     }
 
-    /// Waits for processes that were killed to let go of it.
+    /// Unmounts, waiting for killed processes to close their files.
     fn unmount(self) -> Result<()> {
         let started = Instant::now();
         loop {
             match run(Command::new("umount").arg(&self.0)) {
                 Ok(()) => break,
                 Err(error) if started.elapsed() > UNMOUNT_TIME_MAX => return Err(error),
-                // The kernel offers no event for a mount that nobody uses any more.
+                // The kernel has no event for an unused mount.
                 Err(_) => std::thread::sleep(Duration::from_millis(20)),
             }
         }
@@ -212,7 +220,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // It goes as soon as nobody uses it; a test that failed may have left a process.
+        // Lazy, because a failed test may have left a process.
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).output();
     }
 }

@@ -1,4 +1,4 @@
-//! Brokers as processes of their own, started from the built binary, for tests that kill and trace them.
+//! Runs brokers as child processes, for tests that kill and trace them.
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -43,24 +43,26 @@ pub fn require_strace() -> Result<()> {
     Ok(())
 }
 
-/// Something is wrong with each `fdatasync` of a process, while this is held.
+/// Injects faults into a process's `fdatasync` calls until it is dropped.
 #[derive(Debug)]
 pub struct FailingSyncs {
     tracer: Child,
 }
 
 impl FailingSyncs {
-    /// The next one of every thread of this process fails with EIO.
+    /// Fails the next sync of each thread with EIO.
     ///
     /// # Errors
-    /// If it can not be traced.
+    ///
+    /// If strace cannot start.
     pub fn of(process: u32) -> Result<FailingSyncs> {
         FailingSyncs::with(process, "error=EIO:when=1")
     }
 
-    /// Each takes so many seconds.
+    /// Delays each sync by `seconds`.
     ///
     /// # Errors
+    ///
     /// As [`FailingSyncs::of`].
     pub fn hanging(process: u32, seconds: u32) -> Result<FailingSyncs> {
         FailingSyncs::with(process, &format!("delay_enter={seconds}s"))
@@ -79,7 +81,7 @@ impl FailingSyncs {
 
 impl Drop for FailingSyncs {
     fn drop(&mut self) {
-        // It lets go of the process when it is asked to end, and has ended already if the process has.
+        // strace detaches on SIGTERM. It has already exited if the process has.
         if let Some(tracer) = Pid::from_raw(self.tracer.id().cast_signed()) {
             let _ended = kill_process(tracer, Signal::TERM);
         }
@@ -87,18 +89,19 @@ impl Drop for FailingSyncs {
     }
 }
 
-/// A wall clock for processes, by libfaketime, that can be set while they run. The clock that never jumps stays as it is.
+/// An adjustable wall clock for child processes, through libfaketime. The monotonic clock is unaffected.
 #[derive(Debug)]
 pub struct FakeClock {
     library: PathBuf,
-    /// What the library reads the offset from.
+    /// The file that holds the offset.
     file: PathBuf,
 }
 
 impl FakeClock {
-    /// One that is right, kept in `folder`.
+    /// Creates a clock with no offset in `folder`.
     ///
     /// # Errors
+    ///
     /// If libfaketime is not installed, or the file cannot be written.
     pub fn new(folder: &Path) -> Result<FakeClock> {
         let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
@@ -109,7 +112,7 @@ impl FakeClock {
         Ok(clock)
     }
 
-    /// Command words in front of a program that is to go by it.
+    /// The command prefix that makes a program use this clock.
     pub fn wrapper(&self) -> Vec<String> {
         let settings = [
             format!("LD_PRELOAD={}", self.library.display()),
@@ -122,10 +125,11 @@ impl FakeClock {
         std::iter::once("env".to_owned()).chain(settings).collect()
     }
 
-    /// Sets it so many seconds ahead of the machine's; it takes up to a second.
+    /// Sets the offset, which takes effect within a second.
     ///
     /// # Errors
-    /// If its file can not be written.
+    ///
+    /// If the file cannot be written.
     pub fn set(&self, ahead_seconds: i64) -> Result<()> {
         let next = self.file.with_extension("next");
         fs::write(&next, format!("{ahead_seconds:+}\n"))?;

@@ -1,4 +1,4 @@
-//! The repository's own files, for tests that hold the house rules.
+//! Lists the repository's files, for tests of its conventions.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use std::process::Command;
 pub struct SourceFile {
     /// Its path from the repository's root, with `/` between folders.
     pub path: String,
-    /// What it says.
+    /// Its contents.
     pub text: String,
 }
 

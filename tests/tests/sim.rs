@@ -1,4 +1,4 @@
-//! The cluster's decisions under every fault that the simulator knows; see `tests/src/sim`.
+//! Runs the cluster simulation of `tests/src/sim`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,9 +12,9 @@ use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Where the sweep begins, unless the environment says otherwise.
+/// The default of `QUIRE_SIM_FROM`.
 const SWEEP_FROM: u64 = 100_000;
-/// How long it lasts, unless the environment says otherwise (seconds).
+/// The default of `QUIRE_SIM_SECONDS`.
 const SWEEP_SECONDS: u64 = 5;
 
 fn run(seed: u64) -> Coverage {
@@ -65,14 +65,14 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
     ];
     assert!(rare.iter().all(|count| *count >= seeds / 10), "something hardly ever happens: {sum:?}");
     assert!(sum.with_groups * 3 >= seeds, "too few groups: {sum:?}");
-    // A member looks at its clock, and is rarely told by others that it is none any more.
+    // Members time out by their own clocks, so fencing is rare.
     let hard = [sum.with_coordinator_move, sum.with_fenced_member * 4, sum.with_rebalance];
     assert!(hard.iter().all(|runs| *runs * 10 >= seeds), "groups that have an easy life: {sum:?}");
     assert!(sum.beyond_promise * 30 < seeds, "too many runs end early: {sum:?}");
     assert!(sum.ended_offline * 2 < seeds, "a world so hostile that nothing is left to be checked: {sum:?}");
 }
 
-/// As many more seeds as fit into a time. `QUIRE_SIM_FROM` says where they begin, and `QUIRE_SIM_SECONDS` how long it lasts.
+/// Runs seeds from `QUIRE_SIM_FROM` for `QUIRE_SIM_SECONDS`.
 #[test]
 #[ignore = "slow"]
 fn nothing_is_lost_in_as_many_seeds_as_there_is_time_for() {
@@ -91,25 +91,25 @@ fn nothing_is_lost_in_as_many_seeds_as_there_is_time_for() {
     assert!(seed > from);
 }
 
-/// Seeds that failed once, each with its story. Their runs change with the world; the causes have tests of their own where the
-/// product was wrong.
+/// Regression seeds. Their runs change with the simulator, so product bugs have their own tests too.
 #[test]
 #[ignore = "slow"]
 fn seeds_that_failed_once_are_clean() {
     let seeds = [
-        // A follower copied at a pace, and was taken for one that never gets in sync.
+        // A throttled follower was treated as one that never catches up.
         0xf_45e9,
-        // A broker stopped while its log was cut, and remembered the batches that went: sent again, they were acknowledged as
-        // duplicates of what was not there (`shard/tests/producers.rs`).
+        // A broker stopped during a truncation and kept the removed batches' sequences. Retries were
+        // acknowledged as duplicates (`shard/tests/producers.rs`).
         0xf_5071,
-        // A process ended while the simulator carried out what it wanted, and the next one was given the rest.
+        // A process ended while its effects were executed, and the next process received the rest.
         0x1e_8a38,
         // A disk was wiped while a leader from an older copy was unnoticed, and the empty replica confirmed that leader
         // (`cluster/copies.rs` of the engine).
         0x2300_0088,
         // A broker started with a clock that was days behind, and stamped records by it (`machines/clocks.rs` of the engine).
         0x2300_02ee,
-        // A session ended just when a request about another broker came to nothing. The simulator took the fencing for a repetition.
+        // A session expired just as a request about another broker failed. The simulator treated the fencing
+        // as a retry.
         0x2700_0199,
         // A log failed while its partition had no leader, and nothing reported it (`shard/tests/suspects.rs`).
         0x2810_0123,
@@ -126,7 +126,7 @@ fn seeds_that_failed_once_are_clean() {
         0x3500_00c3,
         // A leader with an empty log began a new chain, and intact replicas became suspect (`machines/replication.rs` of the engine).
         0x3520_00e2,
-        // All brokers were asked to stop, and drained forever: the simulator lacked the product's time limit.
+        // All brokers were stopping, and drained forever: the simulator lacked the product's time limit.
         0x3540_0077,
         // A broker that was stopping committed a record after its topic was deleted. The checks no longer watched that log.
         0x3560_02a0,
@@ -134,11 +134,11 @@ fn seeds_that_failed_once_are_clean() {
         0x3590_0239,
         // A log start passed the synced end on a full disk, and recovery panicked (`logs/log_start.rs` of the storage).
         0x3580_046e,
-        // A replica wanted to be reported again while its report was under way. The product repeats it, and the simulator did not.
+        // A replica needed another report while one was in flight. The simulator did not repeat it.
         0x3590_05eb,
         // A replica lost power just after it had caught up, and its log still said that it was suspect.
         0x3610_0333,
-        // The only witness of a leader that was put back had been reset before, and was suspect. No promise covers that.
+        // The only witness of a rolled-back leader had been reset, and was suspect. No guarantee covers that.
         0x3610_14c4,
         // A broker started with metadata older than its log. The checks counted its high watermark for the earlier leadership.
         0x3710_16cb,
@@ -201,7 +201,7 @@ fn membership_changes_lose_nothing_and_pause_no_producer_for_two_seconds() {
     }
 }
 
-/// The model of the quorum is not kinder than Raft.
+/// The quorum model needs a majority, like Raft.
 #[test]
 fn voters_are_not_replaced_without_a_majority() {
     let what = membership::run(Change::VotersDieTogether, 0).expect_err("one voter of three is left");
@@ -233,7 +233,7 @@ const KEPT_MAX: [(&str, u64); 11] = [
 /// A compacted log keeps the first frame of each leadership, without its records (bytes).
 const EMPTY_FRAME_BYTES: u64 = 200;
 
-/// Lets the days pass, and checks that brokers keep no more than their bounds.
+/// Simulates `days` days, and checks the bounds on resource use.
 fn live_within_bounds(days: usize) -> years::Chronicle {
     let chronicle = years::run(days, 0).unwrap_or_else(|what| panic!("{what}"));
     let years::Chronicle { ref kept, ref coverage, replaced, removals_retried, .. } = chronicle;

@@ -1,9 +1,10 @@
-//! Runs the simulator over many seeds.
+//! Runs the simulator.
 //!
-//! `sweep FROM COUNT` runs seeds in order, prints a line for each that fails, and what all covered; `sweep SEED` runs one and prints
-//! how its trace ends; `sweep mutants [RULE]...` leaves out each rule of the machines in turn, or those that are named, and prints
-//! how many seeds it takes to notice. `sweep copies FROM COUNT` runs only seeds that may put a disk back unnoticed.
-//! `sweep days COUNT` lets so many days pass, and prints what brokers keep and what failovers cost.
+//! - `sweep FROM COUNT` runs seeds, and prints failures and the total coverage.
+//! - `sweep SEED` runs one seed, and prints the end of its trace if it fails.
+//! - `sweep mutants [RULE]...` prints how many seeds it takes to detect each disabled rule.
+//! - `sweep copies FROM COUNT` runs only seeds that may roll a disk back unnoticed.
+//! - `sweep days COUNT` simulates days, and prints resource use and failover costs.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
@@ -15,7 +16,7 @@ use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Within how many seeds a rule's absence has to be noticed.
+/// A mutant must be detected within this many seeds.
 const SEEDS_TO_KILL_MAX: u64 = 500;
 
 fn main() -> ExitCode {
@@ -79,8 +80,8 @@ fn mutants(names: &[String]) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let mut code = ExitCode::SUCCESS;
     println!("| rule left out | seeds | noticed by |\n|---|---|---|");
-    // The simulation beside the machine of groups notices these two within a few seeds. This one notices them by luck, or never:
-    // its topics have few partitions.
+    // The engine's group simulation detects these two quickly. This one rarely does: its topics have few
+    // partitions.
     let is_wanted = |mutant: &&Mutant| match names {
         [] => !matches!(**mutant, Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment),
         names => names.contains(&format!("{mutant:?}")),
@@ -97,7 +98,7 @@ fn mutants(names: &[String]) -> ExitCode {
     code
 }
 
-/// Runs so many of the wanted seeds, and prints a line for each that fails.
+/// Runs `count` of the wanted seeds, and prints a line for each that fails.
 fn sweep(from: u64, count: u64, is_wanted: fn(&u64) -> bool) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let (mut sum, mut failed) = (Coverage::default(), 0);

@@ -32,14 +32,13 @@ use crate::process::quire_binary;
 
 /// Scales the rounds of a test: `few`, as `.ci/run` sets it, or `full`. It never decides whether a test runs.
 const VARIABLE: &str = "QUIRE_CHAOS";
-/// How long something that has to happen may take.
+/// The timeout of every wait.
 const TIME_MAX: Duration = Duration::from_secs(30);
-/// How often another process is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 static ALONE: Mutex<()> = Mutex::const_new(());
 
-/// Nobody else runs a cluster of processes while this is held.
+/// Takes the lock that allows one cluster of processes at a time.
 pub async fn alone() -> MutexGuard<'static, ()> {
     ALONE.lock().await
 }
@@ -49,7 +48,7 @@ pub fn quick_or_usual(quick: u32, usual: u32) -> u32 {
     if std::env::var_os(VARIABLE).is_none() { quick } else { usual }
 }
 
-/// So many rounds: all of them with `QUIRE_CHAOS=full`.
+/// Returns `all` with `QUIRE_CHAOS=full`, and `few` otherwise.
 pub fn rounds(few: u32, all: u32) -> u32 {
     match std::env::var(VARIABLE) {
         Ok(value) if value == "full" => all,
@@ -81,30 +80,30 @@ async fn partitions_of(client: &Client, topic: &str) -> Result<Vec<PartitionDesc
 /// A cluster under load.
 #[derive(Debug)]
 pub struct Trial {
-    /// What is done, in words.
+    /// The name in messages.
     name: &'static str,
     seed: u64,
     folder: Option<TempDir>,
-    /// Its processes.
+    /// The broker processes.
     pub cluster: Cluster,
-    /// A client of it.
+    /// A client of the cluster.
     pub client: Client,
-    /// What happens.
+    /// The history of writes, reads and faults.
     pub record: Arc<Journal>,
     workload: Workload,
     load: Load,
-    /// What the test draws its faults from.
+    /// The generator for the test's faults.
     pub random: SplitMix64,
     outages: Vec<Duration>,
     _alone: MutexGuard<'static, ()>,
 }
 
-/// What a trial that went well has shown.
+/// The results of a successful trial.
 #[derive(Debug)]
 pub struct Finished {
-    /// The history's.
+    /// The result of checking the history.
     pub verdict: Verdict,
-    /// How long writes stood still after each fault, the shortest first.
+    /// The write outage after each fault, shortest first.
     pub outages: Vec<Duration>,
     /// How often brokers recovered a log at their start.
     pub recoveries: usize,
@@ -151,30 +150,31 @@ impl Trial {
         &self.load.topic
     }
 
-    /// A number below this.
+    /// Returns a random number below `below`.
     pub fn draw(&mut self, below: u64) -> u64 {
         self.random.next_u64() % below.max(1)
     }
 
-    /// A time between two others.
+    /// Returns a random duration in `min..=max`.
     pub fn draw_time(&mut self, min: Duration, max: Duration) -> Duration {
         min + Duration::from_millis(self.draw((max.saturating_sub(min)).as_millis() as u64 + 1))
     }
 
-    /// Says what is done next; outages from now on are counted to it.
+    /// Records the start of a fault. Later outages are attributed to it.
     pub fn fault(&self, what: &str) {
         self.record.fault(what);
     }
 
-    /// Ends a fault before writes have come back everywhere, since another follows.
+    /// Ends a fault before writes have resumed everywhere, because another follows.
     pub fn fault_goes_over(&self) {
         self.record.end_fault();
     }
 
-    /// Waits until every partition acknowledges again, and returns how long the worst one did not since the fault began.
+    /// Waits until every partition acknowledges again. Returns the longest outage.
     ///
     /// # Errors
-    /// If they do not in [`RESUME_TIME_MAX`].
+    ///
+    /// After [`RESUME_TIME_MAX`].
     pub async fn resumed(&mut self) -> Result<Duration> {
         if !resumed(&self.record).await {
             bail!("{}: writes did not resume within {RESUME_TIME_MAX:?}", self.told());
@@ -184,26 +184,29 @@ impl Trial {
         Ok(outage)
     }
 
-    /// A broker.
+    /// Returns a broker's process.
     ///
     /// # Errors
-    /// If there is none of this number.
+    ///
+    /// If the broker does not exist.
     pub fn node(&mut self, id: BrokerId) -> Result<&mut Node> {
         self.cluster.node(id).with_context(|| format!("there is no broker {id}"))
     }
 
-    /// The load's partitions, as the cluster describes them.
+    /// Describes the load's partitions.
     ///
     /// # Errors
-    /// As every request, and if no answer comes.
+    ///
+    /// If the request fails or times out.
     pub async fn partitions(&self) -> Result<Vec<PartitionDescription>> {
         partitions_of(&self.client, &self.load.topic).await
     }
 
-    /// Who leads a partition, once anybody does.
+    /// Waits until a partition has a leader, and returns it.
     ///
     /// # Errors
-    /// If nobody does for half a minute.
+    ///
+    /// After 30 s.
     pub async fn leader(&self, partition: usize) -> Result<BrokerId> {
         let mut leader = None;
         let what = format!("partition {partition} has no leader");
@@ -215,10 +218,11 @@ impl Trial {
         leader.context("it was just found")
     }
 
-    /// Waits until the load's partitions are as they should be.
+    /// Waits until the load's partitions satisfy `is_so`.
     ///
     /// # Errors
-    /// If they are not within half a minute: `what` says what is wrong then.
+    ///
+    /// After 30 s, with `what` as the message.
     pub async fn wait_for(
         &self,
         what: &str,
@@ -248,12 +252,13 @@ impl Trial {
         }
     }
 
-    /// Waits until nobody lets this broker lead any more.
+    /// Waits until other brokers lead all partitions.
     ///
     /// # Errors
-    /// If it still leads after half a minute.
+    ///
+    /// After 30 s.
     pub async fn moved_away(&self, from: BrokerId) -> Result<()> {
-        // It may be cut off from the others, and then takes itself for the leader.
+        // Ask another broker: this one may be cut off and have stale metadata.
         let other =
             self.cluster.nodes().iter().find(|node| node.id() != from).context("there is no other broker")?;
         let client = Client::connect_with(other.profile()?).await?;
@@ -280,10 +285,11 @@ impl Trial {
         self.wait_for("a replica is not in sync", |found| found.iter().all(is_whole)).await
     }
 
-    /// Gives every partition of the load these replicas, and waits until it has no others.
+    /// Reassigns every partition to `brokers`, and waits until the first leads.
     ///
     /// # Errors
-    /// If the cluster refuses, or it takes too long.
+    ///
+    /// If the request is rejected, or on a timeout.
     pub async fn place(&self, brokers: &[BrokerId]) -> Result<()> {
         let admin = self.client.admin();
         for partition in self.partitions().await? {
@@ -301,10 +307,11 @@ impl Trial {
         self.wait_for(&what, |found| found.iter().all(|found| found.leader == first)).await
     }
 
-    /// Ends the trial: everything runs again, everything is read, and the verdict is clean.
+    /// Restarts all brokers, reads all records, and checks the history.
     ///
     /// # Errors
-    /// What was not as it should be.
+    ///
+    /// The check that failed.
     pub async fn finish(mut self) -> Result<Finished> {
         self.cluster.heal().await?;
         let ended = self.workload.end_load().await;
@@ -333,12 +340,12 @@ impl Trial {
         let mut outages = std::mem::take(&mut self.outages);
         outages.sort_unstable();
         println!("{}: {verdict}; {replicas} replicas alike{}", self.name, show_outages(&outages));
-        // Only what failed is kept.
+        // Only failed trials keep their files.
         drop(self.folder.take());
         Ok(Finished { verdict, outages, recoveries })
     }
 
-    /// How often the brokers logged something.
+    /// Counts a text in the brokers' logs.
     pub fn logged(&self, what: &str) -> usize {
         let logs = self.cluster.nodes().iter().filter_map(|node| std::fs::read(node.log()).ok());
         logs.map(|log| String::from_utf8_lossy(&log).matches(what).count()).sum()
@@ -359,7 +366,7 @@ impl Drop for Trial {
     }
 }
 
-/// `; writes resumed in 0.7 s, 1.2 s at the 99th percentile, 1.3 s at most`, if there is anything to tell.
+/// Formats the median, 99th percentile and maximum of the outages, if there are any.
 pub fn show_outages(sorted: &[Duration]) -> String {
     let seconds = |share| percentile(sorted, share).unwrap_or_default().as_secs_f64();
     match sorted {

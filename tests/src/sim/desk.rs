@@ -1,5 +1,5 @@
-//! The coordinator beside one replica of the internal topic, without its task: machine, driver and log are the
-//! product's. See `coordinator::run` of the broker.
+//! Runs the real group coordinator of one offsets partition, in place of the broker's `coordinator::run`
+//! task.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,21 +19,21 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::ledger::{rebuilt, records};
 
-/// What a member is answered.
+/// A coordinator's response.
 pub type GroupAnswer = Result<Response, CoordinatorError>;
 
-/// What a coordinator wants done.
+/// An action that a coordinator requests, or an event that it reports.
 #[derive(Debug)]
 pub enum Want {
     Append(ProduceRequest),
     Answer(RequestId, GroupAnswer),
     /// Its log is damaged.
     Damaged(String),
-    /// A member is taken for gone.
+    /// It removed a member.
     Removed,
-    /// It decides from here on.
+    /// It finished loading and is active.
     Loaded(LeaderEpoch),
-    /// It begins with something else than what its log says.
+    /// Its loaded state differs from its log.
     Differs,
 }
 
@@ -50,7 +50,7 @@ pub struct Desk {
     wants: Vec<Want>,
 }
 
-/// Appends under way, in order.
+/// Appends in flight, in order.
 #[derive(Debug)]
 struct Appending {
     leader_epoch: LeaderEpoch,
@@ -59,7 +59,7 @@ struct Appending {
     serials: VecDeque<Serial>,
 }
 
-/// The command of a load that is under way.
+/// The current step of loading the log.
 #[derive(Debug)]
 enum Loading {
     Draining(Load, Option<mpsc::Receiver<ProduceReply>>),
@@ -67,7 +67,7 @@ enum Loading {
 }
 
 impl Desk {
-    /// Of a replica that does not lead.
+    /// Creates an inactive coordinator.
     pub fn new(settings: GroupSettings, seed: u64) -> Desk {
         Desk {
             driver: Driver::new(GroupMachine::new(settings.clone())),
@@ -81,18 +81,18 @@ impl Desk {
         }
     }
 
-    /// Somebody asks.
+    /// Queues a request.
     pub fn ask(&mut self, id: RequestId, request: Request) {
         self.asks.push((id, request));
     }
 
-    /// Whether something happened that it is to be told.
+    /// Whether it has pending input.
     pub fn is_stirred(&self, leadership: Option<Leadership>) -> bool {
         let has_replies = self.appending.as_ref().is_some_and(|appending| !appending.replies.is_empty());
         has_replies || !self.asks.is_empty() || self.loading.is_some() || self.leadership != leadership
     }
 
-    /// When it is to be told that time has passed; at once while it reads.
+    /// The next deadline; `now` while it reads its log.
     pub fn deadline(&self, now: Time) -> Option<Time> {
         if matches!(self.loading, Some(Loading::Reading(..))) {
             Some(now)
@@ -101,7 +101,7 @@ impl Desk {
         }
     }
 
-    /// Takes in whatever happened, as it finds it: what it is asked may be taken before the news, or after.
+    /// Handles all pending input. Requests come before or after a leadership change, at random.
     pub fn run(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) -> Vec<Want> {
         self.tell(now, Input::Topics(Arc::clone(topics)));
         let hears_late = self.random.next_u64().is_multiple_of(2);
@@ -126,7 +126,7 @@ impl Desk {
         std::mem::take(&mut self.wants)
     }
 
-    /// The partition is held here no more: whoever waits is told so.
+    /// Fails the pending requests, because the replica was removed.
     pub fn end(&mut self, now: Now) -> Vec<Want> {
         self.report(now, Event::Partition(None));
         std::mem::take(&mut self.wants)
@@ -206,7 +206,7 @@ impl Desk {
             self.loading = None;
             return;
         };
-        // Reading takes its time.
+        // Reading takes several runs.
         if self.random.next_u64().is_multiple_of(2) {
             return;
         }
@@ -218,7 +218,7 @@ impl Desk {
                     self.tell(now, Input::Loaded { load, records });
                 }
                 self.tell(now, Input::LoadEnd(load));
-                // Unless it had to bring something in line at once.
+                // The states are comparable unless the coordinator appended right after loading.
                 let has_decided = self.wants.iter().any(|want| matches!(want, Want::Append(_)));
                 let is_told =
                     self.driver.coordinator().active_epoch().is_some() && leadership.has_enough_replicas;

@@ -1,45 +1,44 @@
-//! Chances, all from one seed.
+//! Seeded randomness.
 
 use std::time::Duration;
 
 use quire_engine::{Random, SplitMix64};
 
-/// A run's only source of chance.
+/// A run's only source of randomness.
 #[derive(Debug, Clone)]
 pub struct Dice(SplitMix64);
 
 impl Dice {
-    /// The chances of this seed.
     pub fn new(seed: u64) -> Dice {
         Dice(SplitMix64::new(seed))
     }
 
-    /// Chances of their own for a part of the world: drawing from them changes nothing elsewhere.
+    /// Returns an independent generator, whose use does not affect this one.
     pub fn split(&mut self) -> Dice {
         Dice::new(self.0.next_u64())
     }
 
-    /// A number below `end`, which is not 0. The bias of a remainder is far below what any run could show.
+    /// Returns a number below `end`, which must not be 0. The modulo bias is negligible.
     pub fn below(&mut self, end: u64) -> u64 {
         self.0.next_u64() % end
     }
 
-    /// A number of a range.
+    /// Returns a number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// Whether something with a chance of so many in a thousand happens.
+    /// Returns `true` with a probability of `per_mille` in 1,000.
     pub fn happens(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
-    /// One of several; `None` of none.
+    /// Picks a random element.
     pub fn pick<'a, T>(&mut self, of: &'a [T]) -> Option<&'a T> {
         if of.is_empty() { None } else { Some(&of[self.below(of.len() as u64) as usize]) }
     }
 
-    /// A time between two, most often near the shorter one, as waits on networks and disks are.
+    /// Returns a delay in the range, skewed towards `shortest` like real latencies.
     pub fn wait(&mut self, shortest: Duration, longest: Duration) -> Duration {
         let range = (longest.saturating_sub(shortest)).as_micros() as u64;
         let scaled = range >> self.below(8);

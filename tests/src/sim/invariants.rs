@@ -1,7 +1,7 @@
-//! What must hold after every step, whatever happened; and what must hold in the end.
+//! The invariants that are checked after every step and at the end of a run.
 //!
-//! A frame's chain stands for everything before it. So the history of a partition is known by where its frames end and by the
-//! chain there, and each broker's log is held against it frame by frame as it grows.
+//! A frame's chain checksum covers all earlier frames, so end offsets and chains identify a partition's
+//! history. Each log is compared with that history as it grows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,48 +14,48 @@ use quire_protocol::frame::{Chain, FrameHeader, HEADER_LEN};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, ProducerId, TopicPartition};
 use quire_storage::{ReadError, Residency};
 
-/// Bytes read at once; no log here comes near.
+/// The size of one read; larger than any log here.
 const READ_BYTES: usize = 4 * 1024 * 1024;
 
-/// Clocks that are right differ by so much at most.
+/// The largest skew between correct clocks.
 const CLOCKS_APART: Duration = Duration::from_millis(800);
 
-/// What a record says; every value is sent once.
+/// A record's value; each is sent once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Value(pub u64);
 
-/// Something that must never be.
+/// A violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
-    /// Two histories up to a committed offset.
+    /// Two different histories were committed up to this offset.
     TwoHistories { broker: BrokerId, partition: TopicPartition, end: Offset },
-    /// Two batches of one leadership at one offset.
+    /// Two different batches have the same leader epoch and offset.
     TwoBatches { broker: BrokerId, partition: TopicPartition, offset: Offset, leader_epoch: LeaderEpoch },
-    /// A record was acknowledged that is not committed, or at an offset that is not its own.
+    /// An acknowledged record is not committed, or has another offset.
     FalseAcknowledgement { value: Value, partition: TopicPartition, offset: Offset },
-    /// A producer's later record stands before an earlier one.
+    /// A producer's records are out of order.
     Reordered { value: Value, offset: Offset, after: Offset },
-    /// Whoever may be elected lacks what was committed.
+    /// An electable replica lacks committed records.
     Lacks { broker: BrokerId, partition: TopicPartition, end: Offset, exposed: u64 },
-    /// A replica was proposed as in sync that never reported its progress to that leader.
+    /// A replica was proposed for the ISR without having reported its progress to the leader.
     Unreported { broker: BrokerId, partition: TopicPartition },
-    /// A change of the in-sync replicas was applied to another partition epoch than it was proposed for.
+    /// An ISR change was applied to another partition epoch than it was proposed for.
     StaleChange { partition: TopicPartition, proposed_for: u32, led_to: u32 },
-    /// A replica was taken as in sync for what an earlier process of its broker had.
+    /// A replica joined the ISR under a stale broker epoch.
     StaleReplica { partition: TopicPartition, broker: BrokerId },
     /// The registration of a process replaced that of its successor.
     RegisteredLate { broker: BrokerId, process: u64, successor: u64 },
-    /// A process that has just started may stamp records by a clock that is behind.
+    /// A new process may timestamp records with an unverified clock that is behind.
     StampedUnjudged { broker: BrokerId, behind_ms: i64 },
-    /// A process that once had the right time stamps records as old.
+    /// A process that once had the right time uses old timestamps.
     StampedOld { broker: BrokerId, behind_ms: i64 },
-    /// A record was deleted for its age that was not so old.
+    /// Retention deleted a record too early.
     TooYoung { broker: BrokerId, partition: TopicPartition, end: Offset, age: Duration },
-    /// A settled leader knows of less than was shown before.
+    /// A settled leader's high watermark is below an earlier leader's.
     WentBack { broker: BrokerId, partition: TopicPartition, shown: u64, knows: Offset },
-    /// Committed records were cut off on a clean path.
+    /// Committed records were truncated without a fault.
     TookBack { broker: BrokerId, partition: TopicPartition, from: Offset, to: Offset },
-    /// A log lost committed records over an orderly stop, and its replica is not suspect.
+    /// A log lost committed records in a clean shutdown, and its replica is not suspect.
     Shrunk { broker: BrokerId, partition: TopicPartition, had: Offset, has: Offset },
     /// A log was opened again after a failure, and its replica is not suspect.
     TrustedAfterFailure { broker: BrokerId, partition: TopicPartition },
@@ -65,31 +65,31 @@ pub enum Violation {
     LastCopyDeleted { broker: BrokerId, partition: TopicPartition, end: Offset },
     /// An unclean election lost more than it had to, or more than its plan said.
     Election { partition: TopicPartition, leader: BrokerId, what: String },
-    /// A consumer was given something else than what is committed where it was.
+    /// A consumer received something other than the next committed records.
     FalseRead { consumer: u32, partition: TopicPartition, from: Offset, end: Offset },
-    /// What a consumer has read is not there any more.
+    /// Consumed records are gone.
     ReadAndLost { partition: TopicPartition, read_to: Offset, ends: Offset },
-    /// What was acknowledged is not there in the end.
+    /// An acknowledged record is missing at the end.
     Lost { value: Value, partition: TopicPartition, offset: Offset },
-    /// A value stands at two offsets.
+    /// A value appears at two offsets.
     Duplicated { value: Value, partition: TopicPartition, offset: Offset, again: Offset },
-    /// A value that was never written to any stream, or that nobody sent.
+    /// A log holds a value that was never sent.
     Phantom { value: Value },
     /// Replicas differ in the end.
     Diverged { partition: TopicPartition, one: BrokerId, other: BrokerId, what: String },
-    /// What is intact can not be read, or what was read is no batch.
+    /// An intact log cannot be read, or holds an invalid batch.
     Unreadable { broker: BrokerId, partition: TopicPartition, what: String },
     /// Two producers were given the same ids.
     GivenTwice { first: u64, end: u64 },
-    /// A group's members or offsets are not as they were told.
+    /// A group's members or offsets contradict the coordinator's responses.
     Group { what: String },
-    /// A committed entry of the metadata log does not fit, or brokers' metadata differ.
+    /// A committed metadata entry cannot be applied, or brokers' metadata differ.
     Metadata { what: String },
-    /// A second process took the place of one that was alive.
+    /// A second process replaced a live one.
     Ousted { broker: BrokerId },
-    /// No defect, but the end of the run: a log was put back, and further faults destroyed all evidence of that.
+    /// Not a defect, but it ends the run: faults destroyed all evidence of a disk rollback.
     BeyondPromise,
-    /// The faults are over, and it does not work.
+    /// The cluster did not recover after the faults ended.
     NotHealed { what: String },
 }
 
@@ -101,18 +101,18 @@ impl fmt::Display for Violation {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Write {
-    /// Not on any stream yet.
+    /// Not sent yet.
     Held,
-    /// On a stream, at least once.
+    /// Sent at least once.
     Sent,
     Acknowledged(TopicPartition, Offset),
-    /// Given up before it was on any stream.
+    /// Failed before it was sent.
     Failed,
-    /// Given up, and may have been appended.
+    /// Failed, but may have been appended.
     Unknown,
 }
 
-/// A frame as a broker has it.
+/// The position and checksum of a stored frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Frame {
     base: Offset,
@@ -120,12 +120,11 @@ pub struct Frame {
     pub end: Offset,
     leader_epoch: LeaderEpoch,
     chain: Chain,
-    /// What was committed when it was appended.
+    /// The committed offset when it was appended.
     committed: Offset,
 }
 
 impl Frame {
-    /// What a frame's header says of it.
     pub fn of(header: &FrameHeader) -> Frame {
         Frame {
             base: header.base_offset,
@@ -137,81 +136,79 @@ impl Frame {
     }
 }
 
-/// A broker's log of a partition, as last looked at.
+/// A replica's log at the last check.
 #[derive(Debug, Default)]
 struct Log {
     start: Offset,
     frames: Vec<Frame>,
     high_watermark: Offset,
-    /// Frames that end up to here are compared with what is committed.
+    /// Frames up to this offset have been compared with the committed history.
     compared_to: Offset,
 }
 
-/// Everything that was ever seen of a partition.
+/// The observed history of a partition.
 #[derive(Debug, Default)]
 struct Truth {
-    /// Whether nothing is acknowledged that is not synced.
+    /// Whether records are synced before they are acknowledged.
     is_synced: bool,
-    /// Its records are not clients' values.
+    /// Whether it belongs to the offsets topic.
     is_internal: bool,
-    /// Somebody's log could not be read to its end, so that not all that was ever written is known.
+    /// Whether some log was unreadable, so that the history is incomplete.
     is_damaged: bool,
-    /// Committed frames by where they end, as first exposed.
+    /// Committed frames by end offset.
     committed: BTreeMap<u64, Frame>,
-    /// The first offset that nobody ever exposed as committed.
+    /// The highest high watermark of any replica.
     exposed: u64,
-    /// The highest exposed by anybody that knew of this leadership and of no later one.
+    /// The highest high watermark in each leader epoch.
     exposed_by_epoch: BTreeMap<LeaderEpoch, u64>,
     /// Every frame that was ever in a log.
     written: BTreeMap<(LeaderEpoch, u64), Chain>,
-    /// What stood at an offset with this chain before it.
+    /// The value at each offset and leader epoch.
     values: BTreeMap<(u64, LeaderEpoch), Value>,
     logs: BTreeMap<BrokerId, Log>,
-    /// When the frames were first seen, by where they end.
+    /// When each frame was first seen, by end offset.
     seen_at: BTreeMap<u64, Time>,
-    /// When a log first reached each of these ends behind damage, where its frames cannot be seen.
+    /// When a log first reached each end offset behind damage, which hides its frames.
     grown_unseen_at: BTreeMap<u64, Time>,
-    /// The shortest time that the topic ever kept records for.
+    /// The shortest retention that the topic ever had.
     retention: Option<Duration>,
 }
 
-/// Everything that was ever seen.
+/// The history of a run, and the checks against it.
 #[derive(Debug, Default)]
 pub struct Invariants {
     partitions: BTreeMap<TopicPartition, Truth>,
-    /// Partitions of which an operator has accepted a loss. They are not watched any more.
+    /// Partitions that had an unclean election. They are no longer checked.
     given_up: BTreeSet<TopicPartition>,
     writes: BTreeMap<Value, Write>,
-    /// The writes without an answer, and since when they wait.
+    /// The pending writes, with their start times.
     open: BTreeMap<Value, Time>,
-    /// The longest wait for an answer.
+    /// The longest latency of a write.
     pub longest_wait: Duration,
-    /// How often a log was cut at its end.
     truncations: u64,
-    /// Blocks of producer ids that brokers were given, by where they begin: where they end.
+    /// The start and end of each allocated block of producer ids.
     blocks: BTreeMap<u64, u64>,
-    /// Ids that producers were given.
+    /// The assigned producer ids.
     producers: BTreeSet<ProducerId>,
     /// The last frame that each consumer has read of each partition.
     consumed: BTreeMap<(u32, TopicPartition), Frame>,
-    /// The last offset acknowledged to each producer of each partition, with the number of its send.
+    /// The acknowledged offset of each value, by producer and partition.
     acknowledged: BTreeMap<(u32, TopicPartition), BTreeMap<u64, Offset>>,
 }
 
 impl Invariants {
-    /// A partition exists from here on.
+    /// Starts tracking a partition.
     pub fn know(&mut self, partition: TopicPartition, is_synced: bool, is_internal: bool) {
         let truth = || Truth { is_synced, is_internal, ..Truth::default() };
         self.partitions.entry(partition).or_insert_with(truth);
     }
 
-    /// An operator accepts that the partition loses records.
+    /// Stops checking a partition, because an operator accepted data loss.
     pub fn give_up(&mut self, partition: TopicPartition) {
         self.partitions.remove(&partition);
         self.given_up.insert(partition);
     }
 
-    /// See [`Invariants::give_up`].
     pub fn is_given_up(&self, partition: TopicPartition) -> bool {
         self.given_up.contains(&partition)
     }
@@ -223,12 +220,12 @@ impl Invariants {
         known.is_some_and(|known| known.chain == header.chain)
     }
 
-    /// The first offset of a partition that nobody ever exposed as committed.
+    /// The highest high watermark that any replica ever had.
     pub fn exposed(&self, partition: TopicPartition) -> u64 {
         self.partitions.get(&partition).map_or(0, |truth| truth.exposed)
     }
 
-    /// Up to where the last synced frame of a broker's log says that the log is committed: this much survives a power loss.
+    /// The committed offset in a replica's last synced frame, which survives a power loss.
     pub fn knows_committed(
         &self,
         partition: TopicPartition,
@@ -240,7 +237,7 @@ impl Invariants {
         last.map_or(Offset::ZERO, |frame| frame.committed)
     }
 
-    /// Up to where a broker's log is the committed history; `None` if the log was not seen yet.
+    /// The offset up to which a replica matches the committed history; `None` if it was not seen yet.
     pub fn has_committed(&self, partition: TopicPartition, broker: BrokerId) -> Option<Offset> {
         let truth = self.partitions.get(&partition)?;
         let log = truth.logs.get(&broker)?;
@@ -250,23 +247,23 @@ impl Invariants {
         Some(log.frames.iter().rfind(is_committed).map_or(log.start, |frame| frame.end))
     }
 
-    /// Whether nothing of it is acknowledged that is not synced.
+    /// Whether the partition syncs records before it acknowledges them.
     pub fn is_synced(&self, partition: TopicPartition) -> bool {
         self.partitions.get(&partition).is_some_and(|truth| truth.is_synced)
     }
 
-    /// How often a log was cut at its end.
+    /// The number of log truncations.
     pub fn truncations(&self) -> u64 {
         self.truncations
     }
 
-    /// A client took a value to be sent.
+    /// Records that a producer accepted a value.
     pub fn taken(&mut self, now: Time, value: Value) {
         self.open.insert(value, now);
         self.writes.insert(value, Write::Held);
     }
 
-    /// A batch goes out on a stream. What it says.
+    /// Records that a batch was sent. Returns its values.
     pub fn sent(&mut self, batch: &bytes::Bytes) -> Vec<Value> {
         let values = values(batch).expect("a client's own batch");
         for value in &values {
@@ -277,25 +274,25 @@ impl Invariants {
         values
     }
 
-    /// A client gave a value up.
+    /// Records that a write failed.
     pub fn given_up(&mut self, value: Value) {
         if let Some(write) = self.writes.get_mut(&value) {
             *write = if *write == Write::Held { Write::Failed } else { Write::Unknown };
         }
     }
 
-    /// A write is acknowledged or given up.
+    /// Records that a write was acknowledged or failed.
     pub fn answered(&mut self, now: Time, value: Value) {
         let waited = self.open.remove(&value).map_or(Duration::ZERO, |since| now.since(since));
         self.longest_wait = self.longest_wait.max(waited);
     }
 
-    /// Whether a write waits for its answer.
+    /// Whether any write is pending.
     pub fn has_open_writes(&self) -> bool {
         !self.open.is_empty()
     }
 
-    /// A write was acknowledged to a producer whose sends to the partition are numbered by their values.
+    /// Checks an acknowledgement. A producer's values increase in the order of sending.
     pub fn acknowledged(
         &mut self,
         client: u32,
@@ -328,7 +325,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// A broker was given a block of producer ids, which nobody else is ever given.
+    /// Checks that a block of producer ids overlaps no earlier one.
     pub fn given(&mut self, first: u64, count: u64) -> Result<(), Violation> {
         let end = first + count;
         let before = self.blocks.range(..end).next_back();
@@ -339,7 +336,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// A producer was given an id, which no other ever is.
+    /// Checks that a producer id is unique.
     pub fn numbered(&mut self, producer: ProducerId) -> Result<(), Violation> {
         match self.producers.insert(producer) {
             true => Ok(()),
@@ -347,21 +344,21 @@ impl Invariants {
         }
     }
 
-    /// A broker's process is gone; what its log is from here on it will tell.
+    /// Drops the observed logs of a process that ended.
     pub fn forget(&mut self, broker: BrokerId) {
         for truth in self.partitions.values_mut() {
             truth.logs.remove(&broker);
         }
     }
 
-    /// The same for one log, which is recovered in the running process.
+    /// Drops one observed log, which the running process recovers.
     pub fn forget_log(&mut self, broker: BrokerId, partition: TopicPartition) {
         if let Some(truth) = self.partitions.get_mut(&partition) {
             truth.logs.remove(&broker);
         }
     }
 
-    /// Looks at what changed in a broker's log; whether anything did.
+    /// Checks the changes in a replica's log. Returns whether there were any.
     pub fn look(
         &mut self,
         now: Time,
@@ -377,11 +374,11 @@ impl Invariants {
         truth.retention = truth.retention.into_iter().chain(retention).min();
         let reader = handle.reader();
         let (start, end, high_watermark) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
-        // A log that has just been opened may show frames for the first time that were written long ago.
+        // A newly opened log may reveal frames that were written long ago.
         let written_at = if truth.logs.contains_key(&broker) { now } else { Time::ZERO };
         let log = truth.logs.entry(broker).or_insert_with(|| Log { start, ..Log::default() });
         let known_end = log.frames.last().map_or(log.start, |frame| frame.end);
-        // A log that was cut asks its leader before it grows again, so the same ends mean the same frames.
+        // A truncated log contacts its leader before it grows, so equal ends mean equal frames.
         if (log.start, known_end) == (start, end) {
             if std::mem::replace(&mut log.high_watermark, high_watermark) == high_watermark {
                 return Ok(false);
@@ -396,7 +393,7 @@ impl Invariants {
                 return Err(Violation::TooYoung { broker, partition, end: Offset(last), age });
             }
         }
-        // Where it was cut, and what came instead.
+        // Find the truncation point, and the frames after it.
         let is_kept = |frames: &[Frame]| {
             let last = frames.last().expect("not empty");
             last.end <= end && (last.end <= start || agrees(handle, frames))
@@ -450,7 +447,7 @@ impl Invariants {
         Ok(true)
     }
 
-    /// A consumer was given what comes next: that is what is committed, and nothing between is missing.
+    /// Checks that a consumer received the next committed frames, without a gap.
     pub fn consumed(
         &mut self,
         consumer: u32,
@@ -462,7 +459,7 @@ impl Invariants {
         let mut next = from;
         for frame in frames {
             let known = truth.committed.get(&frame.end.0);
-            // Of what is not synced other records may have taken the place.
+            // Unsynced records may have been replaced.
             let is_it = match known {
                 Some(known) => known.chain == frame.chain || !truth.is_synced,
                 None => truth.is_damaged,
@@ -478,9 +475,8 @@ impl Invariants {
         Ok(())
     }
 
-    /// A leader that knows how far the log is committed told a consumer that it has read beyond that. Whether that may be:
-    /// what is not synced may be lost. One that does not know that another leads by now may know of less too, which is no
-    /// reason to go back.
+    /// Checks a settled leader's response that a consumer is beyond the end. Returns whether the consumer
+    /// must rewind: only unsynced records may be lost. A deposed leader may just be behind.
     pub fn ends_before(
         &self,
         partition: TopicPartition,
@@ -498,7 +494,7 @@ impl Invariants {
         }
     }
 
-    /// A leader tells readers where the end is.
+    /// Checks that a settled leader's high watermark is not below that of earlier epochs.
     pub fn settled(
         &self,
         broker: BrokerId,
@@ -510,15 +506,15 @@ impl Invariants {
             return Ok(());
         };
         let shown = truth.exposed_by_epoch.range(..leader_epoch).map(|(_, shown)| *shown).max().unwrap_or(0);
-        // Without syncs a loss of power takes what was shown.
+        // Without syncs, a power loss can lose exposed records.
         match knows.0 < shown && truth.is_synced {
             true => Err(Violation::WentBack { broker, partition, shown, knows }),
             false => Ok(()),
         }
     }
 
-    /// In the end everything acknowledged is there, once, and nothing that was never sent. `logs` are all logs of all
-    /// partitions that still exist and have a leader.
+    /// Checks that every acknowledged record exists exactly once, and no unsent one does. `logs` has the
+    /// leader's log of every online partition.
     pub fn check_final(&self, logs: &[PartitionHandle]) -> Result<u64, Violation> {
         let mut seen = BTreeMap::new();
         let mut there = BTreeMap::new();
@@ -584,13 +580,13 @@ impl Invariants {
 }
 
 impl Truth {
-    /// Whether what is committed at an offset is of another leadership than this: what was appended there in this one is cut.
+    /// Whether the record committed at `offset` has another leader epoch.
     fn is_committed_otherwise(&self, offset: Offset, leader_epoch: LeaderEpoch) -> bool {
         let there = self.committed.range(offset.0 + 1..).next().filter(|(_, frame)| frame.base <= offset);
         self.is_synced && there.is_some_and(|(_, frame)| frame.leader_epoch != leader_epoch)
     }
 
-    /// A broker shows readers everything before its high watermark.
+    /// Adds a replica's frames below its high watermark to the committed history.
     fn expose(
         &mut self,
         broker: BrokerId,
@@ -601,7 +597,7 @@ impl Truth {
         let to = log.high_watermark;
         let first = log.frames.partition_point(|frame| frame.end <= log.compared_to);
         for frame in log.frames[first..].iter().take_while(|frame| frame.end <= to) {
-            // What is not synced may be lost, and other records take its place.
+            // Unsynced records may be lost and replaced.
             let known = self.committed.insert(frame.end.0, *frame);
             if known.is_some_and(|known| known.chain != frame.chain) && self.is_synced {
                 return Err(Violation::TwoHistories { broker, partition, end: frame.end });
@@ -622,7 +618,7 @@ fn agrees(handle: &PartitionHandle, frames: &[Frame]) -> bool {
     let Some(last) = frames.last() else { return true };
     match handle.reader().chain_at(last.end, Residency::Any) {
         Ok(found) => found == Some((last.end, last.chain)),
-        // Damaged: whether it is the same can not be told.
+        // A damaged log cannot be compared.
         Err(ReadError::Corrupt { .. } | ReadError::Io { .. }) => true,
         Err(_) => false,
     }
@@ -641,7 +637,7 @@ fn frames(
     while next < end {
         let slice = match handle.reader().read(next, READ_BYTES, end, Residency::Any) {
             Ok(slice) => slice,
-            // Damage is found, told and repaired elsewhere.
+            // Damage is detected and repaired elsewhere.
             Err(ReadError::Corrupt { .. } | ReadError::Io { .. }) => break,
             Err(error) => {
                 return Err(Violation::Unreadable { broker, partition, what: error.to_string() });
@@ -663,12 +659,12 @@ fn frames(
     Ok(found)
 }
 
-/// Pieces as one; without a copy if there is only one.
+/// Concatenates buffers, without a copy if there is only one.
 pub fn joined(mut pieces: Vec<bytes::Bytes>) -> bytes::Bytes {
     if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() }
 }
 
-/// What a batch's records say.
+/// The values of a batch's records.
 fn values(batch: &bytes::Bytes) -> Result<Vec<Value>, String> {
     let header = BatchHeader::check_stored(batch).map_err(|error| error.to_string())?;
     // Clients compress nothing here: this is a malformed batch of `world/damage.rs`.

@@ -1,4 +1,4 @@
-//! What the internal topic's log says of groups, as it is committed: what members were told is held against it.
+//! The committed group state in the offsets topic. Coordinators' responses are checked against it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,36 +17,35 @@ use quire_storage::{ReadError, Residency};
 
 use super::invariants::Violation;
 
-/// Bytes read at once.
+/// The size of one read.
 const READ_BYTES: usize = 1024 * 1024;
 
 /// Offsets of a group.
 pub type Offsets = BTreeMap<TopicPartition, u64>;
 
-/// Everything that was ever committed about groups.
+/// The committed state of all groups.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// Up to where each log is known, and to where it was seen to be committed.
+    /// For each log: the offset read so far, and the highest high watermark.
     read: BTreeMap<TopicPartition, (Offset, Offset)>,
     groups: BTreeMap<Arc<str>, Book>,
 }
 
-/// A group.
 #[derive(Debug, Default)]
 struct Book {
-    /// The partition of the internal topic that it is kept in.
+    /// The group's partition of the offsets topic.
     kept_in: Option<TopicPartition>,
     members: BTreeMap<Arc<str>, CurrentAssignment>,
     generation: Generation,
     /// Whether its members may commit lower offsets.
     is_classic: bool,
     offsets: Offsets,
-    /// What somebody was told is committed.
+    /// The offsets that a coordinator reported as committed.
     told: Offsets,
 }
 
 impl Ledger {
-    /// Looks at what a replica of the internal topic shows as committed.
+    /// Reads the newly committed records of a replica of the offsets topic.
     pub fn look(&mut self, handle: &PartitionHandle) -> Result<(), Violation> {
         let (read, shown) = self.read.entry(handle.id()).or_default();
         let high = handle.reader().high_watermark();
@@ -54,7 +53,7 @@ impl Ledger {
         if *read >= high {
             return Ok(());
         }
-        // What is damaged here, another replica shows.
+        // If this replica is damaged, another provides the records.
         let Ok(batches) = records(handle, *read, high) else { return Ok(()) };
         *read = high;
         for batch in batches {
@@ -63,7 +62,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Adds a batch, and says what is wrong with what follows from it.
+    /// Applies a batch, and checks the resulting state.
     fn add(&mut self, id: TopicPartition, batch: Vec<KeyValue>) -> Result<(), String> {
         let mut changed = BTreeSet::new();
         for (key, value) in batch.iter().filter(|(key, _)| key != NO_OP_KEY) {
@@ -112,27 +111,26 @@ impl Ledger {
         Ok(())
     }
 
-    /// The generation of a group.
     pub fn generation(&self, group: &str) -> Option<Generation> {
         Some(self.groups.get(group)?.generation)
     }
 
-    /// In which epoch a member of a group is.
+    /// A member's epoch.
     pub fn epoch(&self, group: &str, member: &str) -> Option<Generation> {
         Some(self.groups.get(group)?.members.get(member)?.epoch)
     }
 
-    /// What the members of a group have, by their ids.
+    /// The assignments of a group, by member id.
     pub fn members(&self, group: &str) -> BTreeMap<Arc<str>, CurrentAssignment> {
         self.groups.get(group).map(|book| book.members.clone()).unwrap_or_default()
     }
 
-    /// What somebody was told is committed in a group.
+    /// The offsets that a coordinator reported as committed.
     pub fn told(&self, group: &str) -> Offsets {
         self.groups.get(group).map(|book| book.told.clone()).unwrap_or_default()
     }
 
-    /// Somebody is told that an offset is committed: then it is, or a later one.
+    /// Checks that the log has an offset that was reported as committed, or a later one.
     pub fn tell(
         &mut self,
         group: &Arc<str>,
@@ -154,15 +152,16 @@ impl Ledger {
     }
 }
 
-/// The number of the partition of the internal topic that a group is kept in.
+/// The group's partition of the offsets topic.
 pub fn partition_of(group: &str, partitions: usize) -> PartitionIndex {
     PartitionIndex((group.len() % partitions.max(1)) as u32)
 }
 
-/// The groups that records stand for.
+/// Rebuilds the groups from their records.
 ///
 /// # Errors
-/// If they are something else.
+///
+/// If a record cannot be decoded.
 pub fn rebuilt(
     batches: &[Vec<KeyValue>],
     settings: GroupSettings,
@@ -175,10 +174,11 @@ pub fn rebuilt(
     Ok(groups)
 }
 
-/// What a log says between two offsets, batch by batch.
+/// Reads the records between two offsets, batch by batch.
 ///
 /// # Errors
-/// If it can not be read.
+///
+/// If the log cannot be read.
 pub fn records(
     handle: &PartitionHandle,
     from: Offset,

@@ -1,4 +1,4 @@
-//! A member of a group, as its process knows itself: it does what members do, and now and then what they should not.
+//! The client-side state of a group member.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,12 +8,11 @@ use quire_engine::Time;
 use quire_engine::group::request::HeartbeatResponse;
 use quire_engine::group::{Generation, Heartbeat, Partitions};
 
-/// Where groups' members sit.
+/// The node number of the first member.
 pub const MEMBERS: u32 = 401;
-/// How long a member waits for an answer.
 pub const PATIENCE: Duration = Duration::from_millis(700);
 
-/// A process that consumes, or what starts in its place.
+/// A consumer process, across its restarts.
 #[derive(Debug)]
 pub struct Member {
     pub number: u32,
@@ -21,39 +20,38 @@ pub struct Member {
     pub topics: Vec<Arc<str>>,
     is_static: bool,
     session: Duration,
-    /// Counts processes, and stays in one for as long as one member id does.
+    /// Counts restarts; each one has a new member id.
     pub life: u32,
     pub starts_at: Time,
     pub paused_until: Time,
     pub membership: Option<Membership>,
-    /// The heartbeat under way, and when it was sent.
+    /// The heartbeat in flight, and when it was sent.
     pub beating: Option<(u64, Time)>,
     pub beats_at: Time,
     pub commits_at: Time,
-    /// Whether the next heartbeat tells everything.
+    /// Whether the next heartbeat carries the full state.
     pub tells_all: bool,
-    /// When it asked where to go on.
+    /// The offset fetch in flight, and when it was sent.
     pub fetching: Option<(u64, Time)>,
 }
 
-/// What it knows of its membership.
+/// A member's view of its membership.
 #[derive(Debug)]
 pub struct Membership {
     pub epoch: Generation,
     pub revision: u32,
-    /// What it was last told is its own.
+    /// The last assignment that it received.
     pub told: Partitions,
-    /// What it processes: that, and what it has not given up yet.
+    /// The assignment, plus the partitions that it has not revoked yet.
     pub owned: Partitions,
     /// By its own clock.
     session_ends: Time,
     revoke_by: Option<Time>,
-    /// When it will have given up what it should.
+    /// When it finishes revoking.
     revokes_at: Option<Time>,
 }
 
 impl Member {
-    /// One that has not started.
     pub fn new(number: u32, group: Arc<str>, topics: Vec<Arc<str>>) -> Member {
         let starts_at = Time::after_origin(Duration::from_millis(400 + 250 * u64::from(number)));
         Member {
@@ -74,24 +72,23 @@ impl Member {
         }
     }
 
-    /// Its id, of this process.
+    /// The member id of the current process.
     pub fn id(&self) -> Arc<str> {
         format!("m{}-{}", self.number, self.life).into()
     }
 
-    /// Whether its process runs.
     pub fn is_running(&self, now: Time) -> bool {
         self.starts_at <= now && self.paused_until <= now
     }
 
-    /// What it processes now, as it believes it may. One that is paused goes on with it before it looks at its clock.
+    /// The partitions that it may process now. This holds for a paused member too.
     pub fn owned(&self, now: Time) -> Option<&Partitions> {
         let member = self.membership.as_ref()?;
         let is_in_time = now < member.session_ends && member.revoke_by.is_none_or(|by| now < by);
         is_in_time.then_some(&member.owned)
     }
 
-    /// Looks at its clock, and gives up what it has to; returns that.
+    /// Handles timeouts and due revocations. Returns the revoked partitions.
     pub fn look_at_clock(&mut self, now: Time) -> Partitions {
         let mut given_up = Partitions::new();
         if self.membership.is_some() && self.owned(now).is_none() {
@@ -116,7 +113,7 @@ impl Member {
         given_up
     }
 
-    /// It owns nothing any more, and joins anew; returns what it owned.
+    /// Drops its membership, to rejoin. Returns the partitions that it owned.
     pub fn lose_all(&mut self) -> Partitions {
         self.beating = None;
         self.fetching = None;
@@ -124,7 +121,7 @@ impl Member {
         self.membership.take().map(|member| member.owned).unwrap_or_default()
     }
 
-    /// Another process takes its place; returns what this one owned.
+    /// Restarts the process at `at`. Returns the partitions that it owned.
     pub fn begin_life(&mut self, at: Time) -> Partitions {
         let owned = self.lose_all();
         self.life += 1;
@@ -133,7 +130,7 @@ impl Member {
         owned
     }
 
-    /// What it says next.
+    /// Builds the next heartbeat.
     pub fn heartbeat(&self) -> Heartbeat {
         let member = self.membership.as_ref();
         let has_other = |member: &&Membership| {
@@ -156,13 +153,12 @@ impl Member {
         }
     }
 
-    /// With which epoch it leaves; one with an instance id may mean to come back.
+    /// The epoch of its leave request; a static member may leave temporarily.
     pub fn leaves_with(&self, is_back: bool) -> Generation {
         if self.is_static && is_back { Generation::LEAVES_TEMPORARILY } else { Generation::LEAVES }
     }
 
-    /// Takes an answer to the heartbeat that was sent then; returns what it owns from here on and did not before. It takes
-    /// so long to give up what it should.
+    /// Handles a heartbeat response. Returns the added partitions. Revoking takes `slowness`.
     pub fn take(
         &mut self,
         now: Time,

@@ -1,12 +1,9 @@
-//! A cluster that runs in one thread and virtual time, from one seed.
+//! A deterministic simulation of a cluster: one thread, virtual time, one seed per run.
 //!
-//! Here the decisions of the product, all of them, meet hostile networks, disks, processes and operators. Real are the shards
-//! with their logs and everything that replication says and understands, the controllers with what they decide on and whom
-//! they watch, and the producers' pipelines; modelled are the network, the metadata's consensus, the disk, and the tasks that
-//! carry words from one to the other. [`world`] takes what happens next and carries out what follows; `broker` is what
-//! surrounds a shard, `quorum` the log that controllers decide on, `network` what is lost on the way, `invariants` what must
-//! hold all the same. [`mutants`] leaves out one rule at a time, to see it missed. `tests/sim.rs` runs it, and `bin/sweep.rs`
-//! runs it for as long as one likes.
+//! Shards, logs, replication, controllers, coordinators and producer pipelines are the real code. The
+//! network, Raft, the disk and the tasks between them are models. [`world`] runs the event loop, `invariants`
+//! has the checks, and [`mutants`] disables one safety rule at a time to test them. `tests/sim.rs` and
+//! `bin/sweep.rs` run it.
 
 mod broker;
 mod desk;

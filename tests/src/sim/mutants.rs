@@ -1,24 +1,24 @@
-//! Proves the simulator: with any one rule of the machines left out, it must find that something is wrong.
+//! Mutation testing: the simulator must fail when any one safety rule is disabled.
 
 use quire_engine::mutant::{self, Mutant};
 
 use super::world::{Options, outcome};
 
-/// A rule's absence that was noticed.
+/// A detected mutant.
 #[derive(Debug)]
 pub struct Killed {
-    /// How many seeds that took.
+    /// The number of seeds that ran.
     pub seeds: u64,
-    /// The last of them.
+    /// The seed that failed.
     pub seed: u64,
-    /// What was noticed: a violation, or an assertion of the machines.
+    /// The violation or failed assertion.
     pub how: String,
 }
 
-/// Leaves out a rule and runs seeds until that is noticed; `None` if it is not within so many.
+/// Disables a rule and runs seeds until one fails; `None` if `seeds_max` seeds pass.
 pub fn kill(mutant: Mutant, seeds_max: u64) -> Option<Killed> {
     leave_out(Some(mutant));
-    // Witnesses matter only where a disk may be put back unnoticed.
+    // Witnesses matter only where a disk may be rolled back unnoticed.
     let seeds = (0..).filter(|seed| mutant != Mutant::WitnessFirst || Options::of(*seed).may_hide_a_copy());
     let killed = (1..=seeds_max)
         .zip(seeds)

@@ -1,9 +1,8 @@
-//! The network between nodes: messages that are late or lost, streams that keep their order and break, links that are
-//! cut one way or both.
+//! The simulated network: delayed and lost messages, ordered streams, and links cut one or both ways.
 //!
-//! A *call* is one request or one answer: it arrives once, late, or never. A *stream* is what QUIC gives: whatever
-//! arrives does so in order and whole, and what the transport had to send again merely comes later. A link that stays cut
-//! ends its streams: each end hears of it at a time of its own, and what was still on its way is gone.
+//! A *call* is one request or response: it arrives at most once. A *stream* models QUIC: messages arrive in
+//! order, and loss only delays them. A lasting cut ends its streams: each end times out separately, and
+//! messages in flight are lost.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,21 +15,19 @@ use super::dice::Dice;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Node(pub u32);
 
-/// Names a stream; never used again.
+/// Identifies a stream; never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u64);
 
 /// An end of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// Who opened it.
     Opener,
-    /// Who it was opened to.
     Accepter,
 }
 
 impl End {
-    /// The one at the other side.
+    /// The opposite end.
     pub fn other(self) -> End {
         match self {
             End::Opener => End::Accepter,
@@ -39,20 +36,20 @@ impl End {
     }
 }
 
-/// How messages fare.
+/// The delay and loss of all links.
 #[derive(Debug, Clone, Copy)]
 pub struct Weather {
-    /// The shortest way (one way).
+    /// The shortest one-way delay.
     pub delay_min: Duration,
-    /// The longest way, without loss.
+    /// The longest one-way delay, without loss.
     pub delay_max: Duration,
-    /// Calls that are lost, in a thousand; stream messages that are sent again.
+    /// Lost calls and retransmitted stream messages, per thousand.
     pub loss_per_mille: u64,
-    /// What sending again costs a stream.
+    /// The added delay of a retransmission.
     pub resend: Duration,
-    /// Calls that go astray and arrive when nobody expects them any more, in a thousand.
+    /// Calls with a very long delay, per thousand.
     pub stray_per_mille: u64,
-    /// The longest way of such a call.
+    /// The longest delay of such a call.
     pub stray_delay_max: Duration,
 }
 
@@ -69,10 +66,9 @@ impl Default for Weather {
     }
 }
 
-/// The links, and every stream with what is on its way.
+/// The links and streams, with the messages in flight.
 #[derive(Debug)]
 pub struct Network<M> {
-    /// How messages fare at the moment.
     pub weather: Weather,
     dice: Dice,
     cut: BTreeSet<(Node, Node)>,
@@ -84,7 +80,6 @@ pub struct Network<M> {
 struct Stream<M> {
     opener: Node,
     accepter: Node,
-    /// By the end that receives.
     to_opener: Way<M>,
     to_accepter: Way<M>,
 }
@@ -120,7 +115,6 @@ impl<M> Stream<M> {
 }
 
 impl<M> Network<M> {
-    /// A network without any stream.
     pub fn new(dice: Dice) -> Network<M> {
         Network {
             weather: Weather::default(),
@@ -131,17 +125,17 @@ impl<M> Network<M> {
         }
     }
 
-    /// Lets nothing through any more from one node to another.
+    /// Cuts the link in one direction.
     pub fn cut(&mut self, from: Node, to: Node) {
         self.cut.insert((from, to));
     }
 
-    /// Lets everything through again.
+    /// Restores all links.
     pub fn heal(&mut self) {
         self.cut.clear();
     }
 
-    /// Whether messages get from one node to another.
+    /// Whether the link is cut in this direction.
     pub fn is_cut(&self, from: Node, to: Node) -> bool {
         from != to && self.cut.contains(&(from, to))
     }
@@ -156,7 +150,7 @@ impl<M> Network<M> {
         (!is_lost && !self.is_cut(from, to)).then_some(now + delay)
     }
 
-    /// Opens a stream. Whoever it is opened to learns of it by the first message.
+    /// Opens a stream. The accepter sees it with the first message.
     pub fn open(&mut self, opener: Node, accepter: Node) -> StreamId {
         let id = StreamId(self.opened);
         self.opened += 1;
@@ -165,7 +159,7 @@ impl<M> Network<M> {
         id
     }
 
-    /// Sends a message to one end; when it is to be looked for there with [`Network::arrived`]. `None`: that end is gone.
+    /// Sends a message. Returns when [`Network::arrived`] has it; `None` if that end is closed.
     pub fn send(&mut self, now: Time, id: StreamId, to: End, message: M) -> Option<Time> {
         let stream = self.streams.get_mut(&id)?;
         let mut delay = self.dice.wait(self.weather.delay_min, self.weather.delay_max);
@@ -196,13 +190,12 @@ impl<M> Network<M> {
         arrived
     }
 
-    /// Both nodes of a stream that is not gone: opener, accepter.
+    /// The opener and accepter of a stream.
     pub fn nodes(&self, id: StreamId) -> Option<(Node, Node)> {
         self.streams.get(&id).map(|stream| (stream.opener, stream.accepter))
     }
 
-    /// One end lets go of a stream, or hears that it is lost: nothing arrives there any more. What it had sent still
-    /// does. Gone when both ends have.
+    /// Closes one end. Its sent messages still arrive. The stream is removed when both ends are closed.
     pub fn end(&mut self, id: StreamId, at: End) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let way = stream.way(at);
@@ -213,8 +206,7 @@ impl<M> Network<M> {
         }
     }
 
-    /// A machine stopped: of what it had sent only some arrives, and nothing arrives at it. The other ends of its
-    /// streams, which will hear of it.
+    /// Closes a stopped node's streams; only a prefix of its messages arrives. Returns the open peer ends.
     pub fn stop(&mut self, node: Node) -> Vec<(StreamId, End)> {
         let mut left = Vec::new();
         let mine = |stream: &Stream<M>| stream.opener == node || stream.accepter == node;

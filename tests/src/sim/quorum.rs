@@ -1,9 +1,7 @@
-//! The controllers' log, as hostile as Raft allows it to be.
+//! A model of the metadata log, as adversarial as Raft allows.
 //!
-//! Raft itself is trusted, and run by a library whose own tests stand for it. What it promises is modelled: a committed
-//! entry stays where it is, and everybody sees the same ones in the same order. What it leaves open is drawn: how long a
-//! commit takes, which uncommitted entries a new leader finds, how long a deposed leader believes in itself, and that
-//! whoever proposed something at the wrong time never learns from the proposal what became of it.
+//! Committed entries are stable and ordered. The rest is random: commit latency, the uncommitted entries that
+//! a new leader keeps, how long a deposed leader acts as one, and lost responses.
 
 use std::collections::BTreeMap;
 
@@ -12,28 +10,27 @@ use quire_engine::controller::proposals::{self, Input, RaftTerm};
 use super::dice::Dice;
 use super::network::Node;
 
-/// Counts leaderships of the log.
+/// A Raft term.
 pub type Term = u64;
-/// The place of an entry in the log, from 0.
+/// A position in the log, from 0.
 pub type Index = usize;
 
-/// One place in the log.
+/// A log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry<T> {
-    /// The leadership it was proposed in.
     pub term: Term,
-    /// What was proposed; nothing in a leader's first entry.
+    /// `None` in a leader's first entry.
     pub payload: Option<T>,
 }
 
 impl Entry<proposals::Entry> {
-    /// The entry, as whoever applies it is told.
+    /// The entry as input for a controller.
     pub fn committed(&self) -> Input {
         Input::Committed { leadership: RaftTerm(self.term), entry: self.payload.clone() }
     }
 }
 
-/// The log, and who believes to lead it.
+/// The log and its leaders.
 #[derive(Debug)]
 pub struct Quorum<T> {
     dice: Dice,
@@ -41,16 +38,16 @@ pub struct Quorum<T> {
     committed: usize,
     term: Term,
     leader: Option<Node>,
-    /// Who believes to lead, and in which term: the leader, and those that have not heard of a later one.
+    /// The nodes that act as leader, with their terms. Includes deposed leaders.
     believers: BTreeMap<Node, Term>,
 }
 
-/// What a proposal came to at once.
+/// The immediate result of a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Proposed {
-    /// It stands there, and may still go.
+    /// Appended at this index, but not committed yet.
     At(Index),
-    /// Who proposed it leads no more and does not know: it is written nowhere that counts, and gets no answer.
+    /// Dropped without a response, because the proposer is deposed.
     Nowhere,
 }
 
@@ -60,12 +57,11 @@ impl<T: Clone> Quorum<T> {
         Quorum { dice, entries: Vec::new(), committed: 0, term: 0, leader: None, believers: BTreeMap::new() }
     }
 
-    /// Who leads, if anybody does.
     pub fn leader(&self) -> Option<Node> {
         self.leader
     }
 
-    /// In which term a node believes to lead.
+    /// The term in which a node acts as leader.
     pub fn belief(&self, node: Node) -> Option<Term> {
         self.believers.get(&node).copied()
     }
@@ -80,8 +76,7 @@ impl<T: Clone> Quorum<T> {
         &self.entries[index.min(self.committed)..self.committed]
     }
 
-    /// Makes a node the leader of a new term. Of the entries that were not committed it finds a beginning, and what it
-    /// finds is committed with its own first entry. Returns the term.
+    /// Starts a new term and returns it. The leader keeps a random prefix of the uncommitted entries.
     pub fn elect(&mut self, node: Node) -> Term {
         let uncommitted = self.entries.len() - self.committed;
         let found = self.dice.below(uncommitted as u64 + 1) as usize;
@@ -93,12 +88,12 @@ impl<T: Clone> Quorum<T> {
         self.term
     }
 
-    /// A leader that is cut off or stopped leads no more; whether it knows is another matter.
+    /// Deposes the leader without notifying it.
     pub fn orphan(&mut self) {
         self.leader = None;
     }
 
-    /// A node hears that it does not lead, or stopped.
+    /// Makes a node stop acting as leader.
     pub fn disabuse(&mut self, node: Node) {
         self.believers.remove(&node);
         if self.leader == Some(node) {
@@ -106,10 +101,11 @@ impl<T: Clone> Quorum<T> {
         }
     }
 
-    /// Writes an entry for a node that believes to lead.
+    /// Proposes an entry.
     ///
     /// # Panics
-    /// If it does not.
+    ///
+    /// If the node does not act as leader.
     pub fn propose(&mut self, node: Node, payload: T) -> Proposed {
         let term = self.belief(node).expect("only who believes to lead proposes");
         if self.leader != Some(node) || term != self.term {
@@ -119,12 +115,12 @@ impl<T: Clone> Quorum<T> {
         Proposed::At(self.entries.len() - 1)
     }
 
-    /// Whether entries wait, and a leader is there to commit them.
+    /// Whether there are uncommitted entries and a leader.
     pub fn can_commit(&self) -> bool {
         self.committed < self.entries.len() && self.leader.is_some()
     }
 
-    /// Commits some of what waits: at least one entry, if there is one and a leader to commit it. Whether it did.
+    /// Commits a random, non-empty prefix of the pending entries. Returns whether it could.
     pub fn commit(&mut self) -> bool {
         let waiting = self.entries.len() - self.committed;
         if !self.can_commit() {

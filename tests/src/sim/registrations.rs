@@ -1,4 +1,4 @@
-//! Checks that nothing which an ended process of a broker sent, or had, counts for the next one.
+//! Checks that the requests and state of a broker's old process never count for the next one.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub struct Registrations {
 }
 
 impl Registrations {
-    /// Takes the next record of the metadata log. No process is registered after its successor.
+    /// Checks the next metadata record: no process registers after its successor.
     pub fn committed(&mut self, record: &Record) -> Result<(), Violation> {
         match record {
             Record::BrokerRegistered(broker) => {
@@ -43,7 +43,7 @@ impl Registrations {
         Ok(())
     }
 
-    /// A change of the in-sync replicas that was made named the current registration of each.
+    /// Checks that an accepted ISR change named each replica's current broker epoch.
     pub fn check_named<E>(&self, request: &Request, answer: &Result<Response, E>) -> Result<(), Violation> {
         let (Request::ChangeInSync(change), Ok(Response::Partition { state, .. })) = (request, answer) else {
             return Ok(());

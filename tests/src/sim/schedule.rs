@@ -1,4 +1,4 @@
-//! What happens when: virtual time, and everything that is still to come, in one order that a seed repeats.
+//! Virtual time and the deterministic event queue.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use quire_engine::Time;
 
-/// Everything that is still to come. Two things at the same moment happen in the order in which they were scheduled.
+/// The event queue. Simultaneous events keep the order in which they were scheduled.
 #[derive(Debug)]
 pub struct Schedule<T> {
     now: Time,
     scheduled: u64,
-    /// When, in which turn, and in which of the places. Things are large, and stay where they are.
+    /// Time, sequence number and slot. Events are large, so the heap does not hold them.
     coming: BinaryHeap<Reverse<(Time, u64, usize)>>,
     places: Vec<Option<T>>,
     free: Vec<usize>,
@@ -30,17 +30,17 @@ impl<T> Default for Schedule<T> {
 }
 
 impl<T> Schedule<T> {
-    /// The moment of what happened last.
+    /// The current virtual time.
     pub fn now(&self) -> Time {
         self.now
     }
 
-    /// Has something happen after so long.
+    /// Schedules an event after a delay.
     pub fn after(&mut self, delay: Duration, what: T) {
         self.at(self.now + delay, what);
     }
 
-    /// Has something happen at a moment, or now if that is past.
+    /// Schedules an event at `moment`, or now if that is past.
     pub fn at(&mut self, moment: Time, what: T) {
         let place = self.free.pop().unwrap_or_else(|| {
             self.places.push(None);
@@ -51,12 +51,12 @@ impl<T> Schedule<T> {
         self.scheduled += 1;
     }
 
-    /// Moves the time forward. Everything that was due meanwhile happens next, in its order.
+    /// Advances the time. Overdue events happen next, in order.
     pub fn skip(&mut self, time: Duration) {
         self.now = self.now + time;
     }
 
-    /// What happens next, if that is not after `until`; time has passed then.
+    /// Advances to the next event and returns it, unless it is after `until`.
     pub fn next(&mut self, until: Time) -> Option<T> {
         let Reverse((moment, _, place)) = *self.coming.peek()?;
         if moment > until {

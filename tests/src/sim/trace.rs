@@ -1,14 +1,13 @@
-//! What a run did, line by line: the proof that a seed repeats it, and what a person reads when it failed.
+//! The trace of a run, for debugging and for checking determinism.
 
 use std::collections::VecDeque;
 use std::fmt;
 
 use quire_engine::Time;
 
-/// Lines kept for a person; the digest covers all.
+/// The digest covers older lines too.
 const LINES_KEPT: usize = 20_000;
 
-/// A run's trace.
 #[derive(Debug)]
 pub struct Trace {
     digest: blake3::Hasher,
@@ -22,7 +21,7 @@ impl Default for Trace {
 }
 
 impl Trace {
-    /// Writes a line down.
+    /// Appends a line.
     pub fn say(&mut self, now: Time, what: fmt::Arguments<'_>) {
         let since = now.since(Time::ZERO);
         let line = format!("{:>12.3} ms  {what}", since.as_secs_f64() * 1000.0);
@@ -34,7 +33,7 @@ impl Trace {
         self.lines.push_back(line);
     }
 
-    /// What stands for the whole trace: two runs with the same are the same.
+    /// The hash of the whole trace.
     pub fn digest(&self) -> blake3::Hash {
         self.digest.finalize()
     }

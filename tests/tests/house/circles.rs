@@ -1,4 +1,4 @@
-//! The parts of the client and of the command line import each other one way. A part is a file of `src/` with its folder.
+//! The top-level modules of the client and of the command line have no import cycles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ fn no_circle_crosses_parts() {
     for folder in ["client/src/", "tools/src/"] {
         let mut imports = imports(folder);
         assert!(imports.values().filter(|used| !used.is_empty()).count() > 10, "{folder}: {imports:?}");
-        // Whatever imports nothing, or is not imported, is in no circle.
+        // A module that imports nothing, or is not imported, is in no cycle.
         loop {
             let before = imports.clone();
             imports.retain(|part, used| {

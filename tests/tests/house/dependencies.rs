@@ -1,4 +1,4 @@
-//! Which crate may know which, and what may be built at all: the arrows of ARCHITECTURE.md and the lists of deny.toml.
+//! Checks crate dependencies against ARCHITECTURE.md and deny.toml.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -7,7 +7,7 @@ use std::process::Command;
 use quire_tests::repository::root;
 use toml::{Table, Value};
 
-/// What a crate may be built from (tests of its own aside), and what it must never touch.
+/// A crate's allowed and forbidden dependencies, apart from dev-dependencies.
 struct Crate {
     folder: &'static str,
     may_use: &'static [&'static str],
@@ -140,7 +140,7 @@ fn versions_stand_in_one_place() {
     }
 }
 
-/// A crate that is part of some build here: what `cargo tree` says of it.
+/// A crate in the output of `cargo tree`.
 struct Built {
     name: String,
     license: String,

@@ -1,4 +1,4 @@
-//! The floors of the broker (ARCHITECTURE.md): what each part may import.
+//! Checks the layering of the broker's modules (ARCHITECTURE.md).
 
 use std::collections::BTreeSet;
 
@@ -6,8 +6,7 @@ use quire_tests::repository::{SourceFile, shipped_files};
 
 const BROKER: &str = "broker/src/";
 
-/// From top to bottom. A part imports what stands on lower floors; two parts of one floor do not know each other. What is not named is
-/// the ground, which everybody may use.
+/// The layers, from top to bottom. A module imports only lower layers. Unlisted modules are the lowest.
 const FLOORS: &[&[&str]] = &[
     &["lib", "catalog", "recovery"],
     &["running"],

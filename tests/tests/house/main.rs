@@ -1,4 +1,4 @@
-//! The house rules that a machine can check.
+//! Checks the repository's conventions.
 
 mod circles;
 mod commands;

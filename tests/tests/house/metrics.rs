@@ -25,7 +25,7 @@ struct Metric {
     labels: Option<Vec<String>>,
 }
 
-/// Only a series shows its labels, so the test gives a cluster users, groups, Kafka's requests and trouble.
+/// Only a series shows its labels, so the test creates users, groups, Kafka requests and failures.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[cfg_attr(not(target_os = "linux"), ignore = "some metrics come from /proc")]
 async fn the_manual_has_each_metric() -> Result<()> {
@@ -33,7 +33,7 @@ async fn the_manual_has_each_metric() -> Result<()> {
     let mut cluster = Embedded::start(3, |_, builder| builder.admin(any_port).kafka(any_port)).await?;
     let client = timeout(TIME_MAX, use_cluster(&cluster.brokers[0])).await??;
     cluster.brokers.pop().context("three were started")?.shutdown().await;
-    // The leader refuses to open this producer's stream, because a replica is missing.
+    // The leader rejects this producer's stream, because a replica is missing.
     let producer = client.producer().build();
     let _refused = producer.enqueue("strict", Record::new("key", "value")).await?;
 
@@ -97,7 +97,7 @@ async fn scrape(address: SocketAddr) -> Result<String> {
     Ok(answer.split_once("\r\n\r\n").context("no body")?.1.to_owned())
 }
 
-/// Adds what a page in Prometheus's text format shows of its metrics.
+/// Adds the metrics of a page in Prometheus's text format.
 fn note(metrics: &mut BTreeMap<String, Metric>, page: &str) {
     let mut current = "";
     for line in page.lines().filter(|line| !line.is_empty()) {

@@ -1,4 +1,4 @@
-//! The reference pages list what the code has.
+//! The reference pages match the code.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ fn the_manual_has_each_topic_setting() {
     assert_generated("docs/topic-settings.md", "settings without effect", &(inert.join(",\n") + ".\n"));
 }
 
-/// The values of a setting, in the words with which a broker refuses another one.
+/// The valid values of a setting, from the error for an invalid one.
 fn accepted_values(name: &str) -> String {
     match TopicConfig::with_overrides(&BTreeMap::from([(name.to_owned(), String::new())])) {
         Err(TopicConfigError::Value { expected, .. }) => {

@@ -1,4 +1,4 @@
-//! House rules that a reader of a diff would otherwise have to remember. CONTRIBUTING.md says why.
+//! Checks coding conventions. CONTRIBUTING.md gives the reasons.
 
 use std::fs;
 
@@ -20,7 +20,7 @@ const CRATE_FOLDERS: &[&str] = &[
     "tests/",
 ];
 
-/// What may stand at the top of the repository.
+/// The allowed entries of the repository's root.
 const TOP: &[&str] = &[
     ".cargo",
     ".ci",
@@ -47,7 +47,7 @@ const TOP: &[&str] = &[
     "tools",
 ];
 
-/// Fails with every breach, so that they are mended in one go.
+/// Fails with all violations at once.
 fn assert_none(rule: &str, breaches: Vec<String>) {
     assert!(breaches.is_empty(), "{rule}:\n  {}", breaches.join("\n  "));
 }
@@ -68,7 +68,7 @@ fn shipped() -> Vec<SourceFile> {
     shipped_files("").into_iter().filter(is_product).collect()
 }
 
-/// Whether `word` stands in `line` by itself, not as a part of a longer name.
+/// Whether `line` contains `word` as a whole identifier.
 fn has_word(line: &str, word: &str) -> bool {
     let is_name = |c: char| c.is_alphanumeric() || c == '_';
     line.match_indices(word).any(|(at, _)| {
@@ -138,7 +138,7 @@ fn files_are_touched_only_behind_the_disk() {
         .collect();
     assert_none("storage reaches files through trait Disk", breaches(&storage, is_file_access));
 
-    // What the system says of the process is no data of ours.
+    // Process statistics are not stored data.
     let own_files =
         ["broker/src/config/", "broker/src/tls/", "broker/src/process.rs", "broker/src/whole_file.rs"];
     let broker: Vec<_> = shipped_files("broker/src/")

@@ -1,4 +1,4 @@
-//! The coordinators of a broker's process: one beside each replica of the internal topic.
+//! The group coordinators of a broker process: one per replica of the offsets topic.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use super::super::desk::{Desk, Want};
 use super::super::ledger::partition_of;
 use super::{Effect, Held, Running};
 
-/// How often a member says that it is there.
+/// The heartbeat interval of group members.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Running {
-    /// Somebody asks the coordinator of a group.
+    /// Queues a request for the group's coordinator, or rejects it.
     pub fn ask_group(&mut self, id: RequestId, group: &str, request: Request, effects: &mut Vec<Effect>) {
         let mut refuse = |refusal| effects.push(Effect::GroupAnswered(id, Err(refusal)));
         let image = self.metadata.image();
@@ -34,7 +34,7 @@ impl Running {
         effects.push(Effect::Coordinate);
     }
 
-    /// Whether a coordinator is to be told something.
+    /// Whether a coordinator has pending input.
     pub fn is_to_coordinate(&self) -> bool {
         let Some(topic) = self.metadata.image().topic_named(OFFSETS_TOPIC).map(|topic| topic.id) else {
             return false;
@@ -47,7 +47,7 @@ impl Running {
             })
     }
 
-    /// Has each coordinator take in what happened. When they are to be told that time has passed.
+    /// Runs every coordinator. Returns their earliest deadline.
     pub fn coordinate(&mut self, now: Now, effects: &mut Vec<Effect>) -> Option<Time> {
         let image = Arc::clone(self.metadata.image());
         let topic = image.topic_named(OFFSETS_TOPIC)?.id;

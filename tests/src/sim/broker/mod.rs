@@ -1,7 +1,6 @@
-//! One broker of the simulated cluster: a real shard over a simulated disk, with everything around it that is otherwise
-//! threads, streams and tasks.
+//! A simulated broker: a real shard on a simulated disk, with models of its threads and streams.
 //!
-//! It is told what happens and says what it wants; the world decides when and whether that comes about.
+//! It takes events and returns effects. The world decides when and whether they happen.
 
 mod coordinating;
 mod streams;
@@ -43,23 +42,23 @@ use super::quorum::{self, Index};
 
 use watching::Seen;
 
-/// How long a follower may lack what its leader has.
+/// How long a follower may lag behind its leader.
 const REPLICA_LAG: Duration = Duration::from_millis(800);
-/// How often a shard looks at what is to be retained.
+/// How often a shard applies retention.
 const RETENTION_INTERVAL: Duration = Duration::from_millis(700);
-/// Every log is read again for damage this often, at no more than so many bytes a second.
+/// The interval and rate limit of background checksum scans.
 const SCRUB: ScrubOptions = ScrubOptions { bytes_per_second: 1 << 26, interval: Duration::from_millis(1500) };
-/// Where a broker's logs are.
+/// The directory of a broker's logs.
 pub const TOPICS: &str = "/data/topics";
 
-/// What travels on a stream.
+/// A message on a stream.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Wire {
     /// Follower to leader.
     ToLeader(FollowerMessage),
     /// Leader to follower, with the frames of the message.
     ToFollower(LeaderMessage, Bytes),
-    /// Client to leader: what the stream is to be.
+    /// Client to leader: opens a produce stream.
     OpenProduce(ProduceHeader),
     /// Client to leader.
     Batch(Bytes),
@@ -69,74 +68,73 @@ pub enum Wire {
     Opened(Opened),
     /// Leader to client.
     Acked(Ack),
-    /// Leader to client: the stream is over.
+    /// Leader to client: the stream failed.
     Failed(ErrorCode),
 }
 
-/// What a broker wants done.
+/// An action that a broker requests from the world.
 #[derive(Debug)]
 pub enum Effect {
     /// Open a stream to a leader.
     Connect(BrokerId),
-    /// Let go of a stream.
+    /// Close a stream.
     Disconnect(StreamId, End),
     /// Send to the other end of a stream.
     Send(StreamId, End, Wire),
-    /// Have a task done that waits for the disk.
+    /// Run a disk task.
     Run(TopicPartition, Task),
-    /// Have a piece of a log read again.
+    /// Scrub a part of a log.
     Scrub(ScrubStep),
-    /// Ask the controller.
+    /// Send a request to the controller.
     Call(Purpose, Request),
-    /// A leader answers that its log differs from this one.
+    /// The leader responded that this replica's log diverges.
     Diverges(TopicPartition),
-    /// Its shard wants a replica reported as suspect.
+    /// The shard reports its own replica as suspect.
     ReportsItself(TopicPartition),
-    /// Events wait to be applied.
+    /// Schedule a shard round for the pending events.
     Round,
-    /// Something happened that coordinators are to be told.
+    /// Schedule a run of the coordinators.
     Coordinate,
-    /// A coordinator answers.
+    /// Send a coordinator's response.
     GroupAnswered(RequestId, GroupAnswer),
-    /// A coordinator decides from here on.
+    /// A coordinator finished loading and is active.
     Coordinates(TopicPartition, LeaderEpoch),
-    /// One begins with something else than what its log says.
+    /// A coordinator's loaded state differs from its log.
     GroupsDiffer(TopicPartition),
-    /// A member is taken for gone.
+    /// A coordinator removed a member.
     MemberRemoved,
-    /// It has stopped in order.
+    /// The broker shut down cleanly.
     Stopped,
 }
 
-/// What a request to the controller is for.
+/// The purpose of a request to the controller.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
-    /// The registration.
     Register,
-    /// Other in-sync replicas, for a leadership.
+    /// An ISR change: partition, leader epoch and proposal number.
     Propose(TopicPartition, LeaderEpoch, u64),
-    /// Its replica can not be trusted.
+    /// Reports the broker's own replica as suspect.
     Distrust(TopicPartition),
-    /// The leader that it follows lacks what was committed.
+    /// Reports that the leader lacks committed records.
     ReportSuspectLeader(TopicPartition),
-    /// A topic's logs are on disk, of so many partitions.
+    /// Reports that a topic's logs are on disk, with its partition count.
     Hold(TopicId, usize),
-    /// A deleted topic's logs are removed.
+    /// Confirms that a deleted topic's logs are removed.
     Confirm(TopicId),
-    /// It gives ids to producers.
+    /// Requests a block of producer ids.
     ProducerIds,
 }
 
-/// What came of asking.
+/// The outcome of a request to the controller.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Answer {
-    /// The change is made.
+    /// The change was applied.
     Made(Response),
-    /// It never will be.
+    /// The change will never be applied.
     Refused,
-    /// A registration must replace this one.
+    /// The registration must replace the one with this broker epoch.
     OtherRegistration(u64),
-    /// It may have been, or may be yet.
+    /// The change may have been applied, or may still be.
     Unknown,
 }
 
@@ -145,54 +143,53 @@ pub enum Answer {
 pub struct Broker {
     pub id: BrokerId,
     pub disk: SimDisk,
-    /// Drawn when its disk was new.
+    /// The id of the data directory, random for each new disk.
     pub directory: u64,
-    /// It does not start before.
+    /// The earliest time of the next start.
     pub down_until: Time,
-    /// How often it reads every log again.
     pub scrub_interval: Duration,
-    /// Counts its starts.
+    /// The number of the current process.
     pub incarnation: u64,
     pub running: Option<Running>,
-    /// How far its logs were when it stopped, as far as that is certain to be there.
+    /// The log ends of its non-suspect replicas when it stopped.
     pub left: BTreeMap<TopicPartition, Progress>,
-    /// After an orderly stop: up to where its logs were committed and synced.
+    /// After a clean shutdown: the committed and synced end of each log.
     pub closed: BTreeMap<TopicPartition, Offset>,
-    /// Whether its disk was replaced or put back, or a write or sync of it failed.
+    /// Whether its disk was replaced or rolled back, or failed a write or sync.
     has_lost_data: bool,
-    /// Whether a process of it ever ended without closing its logs.
+    /// Whether it ever shut down uncleanly.
     pub has_crashed: bool,
-    /// Up to where its disk has the metadata log.
+    /// The end of the metadata log on its disk.
     pub stored: Index,
-    /// The last registration that its disk keeps.
+    /// The broker epoch stored on its disk.
     pub remembered: u64,
-    /// Partitions whose log lacks committed records since its disk was put back, which only their other replicas can notice.
+    /// Logs that lost committed records in a disk rollback that only other replicas can detect.
     pub unnoticed: BTreeMap<TopicPartition, Evidence>,
     /// See [`quire_engine::group::GroupSettings`].
     pub offsets_retention: Option<Duration>,
 }
 
-/// What shows that a log was put back.
+/// The evidence that a log was rolled back.
 #[derive(Debug)]
 pub struct Evidence {
     /// The other replicas, as long as their logs are intact.
     pub replicas: Vec<BrokerId>,
-    /// Each of their disks says that the partition is committed this far.
+    /// The committed offset that all of their disks record.
     pub committed: Offset,
 }
 
-/// A broker's disk as it was at some time.
+/// A snapshot of a broker's disk.
 #[derive(Debug)]
 pub struct Copy {
     disk: SimDisk,
     stored: Index,
-    /// Where the logs ended; `None` if the broker did not run.
+    /// The log ends; `None` if the broker was not running.
     pub ends: Option<BTreeMap<TopicPartition, Progress>>,
-    /// The last registration that it keeps.
+    /// The broker epoch stored in the snapshot.
     pub remembered: u64,
 }
 
-/// A partition that is replicated here.
+/// A replica on this broker.
 #[derive(Debug)]
 struct Held {
     shared: Arc<SharedPartition>,
@@ -212,7 +209,7 @@ struct Upstream {
     asked: BTreeMap<u32, FrameSeed>,
 }
 
-/// The leader's end of one.
+/// The leader's end of a replicate stream.
 #[derive(Debug)]
 struct Downstream {
     link: Arc<Downlink>,
@@ -229,7 +226,7 @@ struct Producing {
     replies: mpsc::Receiver<ProduceReply>,
 }
 
-/// Files that are to go.
+/// A pending removal of log files.
 #[derive(Debug)]
 struct Removal {
     what: Removed,
@@ -242,7 +239,7 @@ enum Removed {
     Replica(TopicPartition),
 }
 
-/// What was taken by the controller, and does not show in the metadata yet.
+/// An ISR change that the controller accepted and the local metadata does not show yet.
 #[derive(Debug)]
 struct Taken {
     partition: TopicPartition,
@@ -251,7 +248,7 @@ struct Taken {
     partition_epoch: u32,
 }
 
-/// A process.
+/// A running broker process.
 #[derive(Debug)]
 pub struct Running {
     id: BrokerId,
@@ -262,9 +259,9 @@ pub struct Running {
     metadata: Proposals,
     pub applied: Index,
     held: BTreeMap<TopicPartition, Held>,
-    /// The registration that it lives in.
+    /// The broker epoch, once registered.
     pub registration: Option<u64>,
-    /// The registration that its next one replaces.
+    /// The broker epoch that the next registration replaces.
     replaces: u64,
     remembered: u64,
     pub is_asking: BTreeSet<Purpose>,
@@ -273,33 +270,32 @@ pub struct Running {
     producing: BTreeMap<StreamId, Producing>,
     pub events: Vec<Event>,
     distrusted: BTreeSet<TopicPartition>,
-    /// Those of them that were wanted again while their report was under way.
+    /// Suspect replicas that were reported again while their report was in flight.
     distrusted_again: BTreeSet<TopicPartition>,
     /// [`Broker::closed`], of the logs that this process has not opened yet.
     pub closed: BTreeMap<TopicPartition, Offset>,
-    /// Followers whose progress has reached its shard.
+    /// Followers whose progress has reached the shard.
     pub reported: BTreeSet<(TopicPartition, BrokerId)>,
     taken: Vec<Taken>,
     removals: Vec<Removal>,
     removed: BTreeSet<TopicId>,
     held_kept: BTreeSet<(TopicId, usize)>,
-    /// What it still gives of the block in use.
+    /// The unused ids of the current block.
     producer_ids: Vec<ProducerId>,
     pub wants_drain: bool,
-    /// What it knows of its wall clock.
     pub wall: WallClock,
     closing: Option<oneshot::Receiver<Closed>>,
     memory: Arc<Semaphore>,
     pub is_paused: bool,
     pub tick_at: Option<Time>,
-    /// The coordinators beside the replicas of the internal topic.
+    /// The group coordinators, by partition of the offsets topic.
     desks: BTreeMap<TopicPartition, Desk>,
     topics: Arc<Topics>,
     offsets_retention: Option<Duration>,
-    /// When they take in what happened.
+    /// When the coordinators run next.
     pub coordinates_at: Option<Time>,
     pub is_round_due: bool,
-    /// Since when, and until when, it waits for a disk that does not answer in time.
+    /// The start and end of each slow disk operation.
     waits: Vec<(Time, Time)>,
     slow_disk: SlowDisk,
 }
@@ -310,14 +306,14 @@ fn incarnation_id(incarnation: u64) -> [u8; 16] {
     id
 }
 
-/// The number of a broker's own process with this incarnation; `None` for one that runs on a copy of its disk.
+/// Returns the process number in an incarnation id; `None` for a process on a cloned disk.
 pub(super) fn process_number(id: [u8; 16]) -> Option<u64> {
     let number = u64::from_le_bytes(*id.first_chunk()?);
     (incarnation_id(number) == id).then_some(number)
 }
 
 impl Broker {
-    /// A broker with an empty disk, that was never started.
+    /// Creates a stopped broker with an empty disk.
     pub fn new(id: BrokerId, seed: u64) -> Broker {
         let disk = SimDisk::new(seed);
         prepare(&disk);
@@ -340,13 +336,13 @@ impl Broker {
         }
     }
 
-    /// Its disk is replaced by an empty one, while it is stopped.
+    /// Replaces the disk of a stopped broker with an empty one.
     pub fn replace_disk(&mut self, seed: u64) {
         assert!(self.running.is_none(), "a disk is replaced while nothing runs");
         *self = Broker { incarnation: self.incarnation, has_lost_data: true, ..Broker::new(self.id, seed) };
     }
 
-    /// What is on its disk now, as a snapshot of the machine has it.
+    /// Takes a snapshot of the disk.
     pub fn copy(&self, seed: u64) -> Copy {
         let (stored, remembered) = match &self.running {
             Some(running) => (running.applied, running.remembered),
@@ -357,7 +353,7 @@ impl Broker {
         Copy { disk: self.disk.fork(seed), stored, ends: self.running.as_ref().map(ends), remembered }
     }
 
-    /// Its disk is put back to what it was, while it is stopped.
+    /// Rolls the disk of a stopped broker back to a snapshot.
     pub fn put_back(&mut self, copy: Copy) {
         assert!(self.running.is_none(), "a disk is put back while nothing runs");
         (self.disk, self.stored, self.remembered) = (copy.disk, copy.stored, copy.remembered);
@@ -366,7 +362,7 @@ impl Broker {
         self.closed.clear();
     }
 
-    /// Starts, with the metadata that its disk has.
+    /// Starts a process. `restore` loads the stored metadata.
     pub fn start(&mut self, now: Now, restore: impl FnOnce(&mut Running), effects: &mut Vec<Effect>) {
         let store = Store { disk: Arc::new(self.disk.clone()), dir: PathBuf::from(TOPICS) };
         let limits = Limits {
@@ -426,11 +422,11 @@ impl Broker {
         self.running = Some(running);
     }
 
-    /// The process is gone. Of its disk only what survives is left.
+    /// Drops the process, and records what its disk holds.
     pub fn stopped(&mut self) {
         if let Some(running) = self.running.take() {
             (self.stored, self.remembered) = (running.applied, running.remembered);
-            // What a process has to say against its logs it says when it registers.
+            // Suspect logs are reported at registration, so only a registered process counts.
             let is_known = running.registration.is_some();
             let trusted = running.held.keys().filter(|id| is_known && !running.is_suspect(**id));
             self.left = trusted.filter_map(|id| Some((*id, running.shard.ends(*id)?))).collect();
@@ -446,12 +442,12 @@ fn prepare(disk: &SimDisk) {
 }
 
 impl Running {
-    /// The metadata as it knows them.
+    /// The broker's view of the metadata.
     pub fn image(&self) -> &Arc<Image> {
         self.metadata.image()
     }
 
-    /// How far a partition's log is.
+    /// The written and synced ends of a log.
     pub fn ends(&self, id: TopicPartition) -> Option<Progress> {
         self.shard.ends(id)
     }
@@ -467,17 +463,17 @@ impl Running {
         self.held.values().filter(|held| held.shared.is_open()).map(|held| (&held.handle, &*held.config))
     }
 
-    /// The `Debug` output of its shard with the streams to followers, and of its coordinators.
+    /// The `Debug` output of the shard with its follower streams, and of the coordinators.
     pub fn memory(&self) -> (String, String) {
         (format!("{:?}", (&self.shard, &self.downs)), format!("{:?}", self.desks))
     }
 
-    /// Whether files are left that it has tried to remove.
+    /// Whether a removal of files has failed and awaits a retry.
     pub fn has_failed_removal(&self) -> bool {
         self.removals.iter().any(|removal| removal.done.is_empty())
     }
 
-    /// Whether a log of its is left alone until a restart. One that failed for a lack of space is not.
+    /// Whether a log is offline until a restart. A full disk does not count.
     pub fn has_failed(&self) -> bool {
         let is_failed = |held: &Held| matches!(*held.shared.state(), PartitionState::Failed { .. });
         self.shard.write_blocker().is_none() && self.held.values().any(is_failed)
@@ -488,43 +484,43 @@ impl Running {
         self.held.contains_key(&id)
     }
 
-    /// Whether what it has of a partition is held against it.
+    /// Whether its replica of a partition is suspect.
     pub fn is_suspect(&self, id: TopicPartition) -> bool {
         self.held.get(&id).is_some_and(|held| held.shared.is_suspect())
     }
 
-    /// When it wants to be told that time has passed.
+    /// The shard's next deadline.
     pub fn deadline(&self) -> Option<Time> {
         self.shard.deadline()
     }
 
-    /// The disk is asked for something now that it does by then.
+    /// Records a disk operation that lasts from `now` to `until`.
     pub fn waits(&mut self, now: Time, until: Time) {
         if until.since(now) > REPLICA_LAG {
             self.waits.push((now, until));
         }
     }
 
-    /// Whether every log has room for what comes.
+    /// Whether the disk has space for appends.
     pub fn has_room(&self) -> bool {
         self.shard.write_blocker().is_none()
     }
 
-    /// Whether it says that it cannot write records.
+    /// Whether it reports a slow or full disk.
     pub fn cannot_write(&mut self, now: Time) -> bool {
         self.waits.retain(|(_, until)| *until > now);
         let longest = self.waits.iter().map(|(since, _)| now.since(*since)).max().unwrap_or_default();
         self.slow_disk.look(now, longest, REPLICA_LAG) || !self.has_room()
     }
 
-    /// Its part of a heartbeat: the registration, how far it knows the metadata, whether it wants to stop.
+    /// The heartbeat's broker epoch, applied metadata index and shutdown flag.
     pub fn heartbeat(&self) -> Option<(u64, Index, bool)> {
         self.registration.map(|epoch| (epoch, self.applied, self.wants_drain))
     }
 
-    /// More of the metadata log.
+    /// Applies entries of the metadata log.
     pub fn learn(&mut self, entries: &[quorum::Entry<Entry>]) {
-        // Nothing is decided here, so that nothing is drawn.
+        // Applying entries uses no randomness.
         let mut random = SplitMix64::new(0);
         let mut actions = Vec::new();
         for entry in entries {
@@ -534,20 +530,20 @@ impl Running {
         self.applied += entries.len();
     }
 
-    /// A snapshot of the metadata in place of entries.
+    /// Installs a metadata snapshot.
     pub fn install(&mut self, snapshot: Input, applied: Index) {
         let mut random = SplitMix64::new(0);
         self.metadata.handle(snapshot, &mut random, &mut Vec::new()).expect("a snapshot fits");
         self.applied = applied;
     }
 
-    /// The registration turned out to be another process's: it says again who it is.
+    /// Drops a registration that another process has replaced, to register again.
     pub fn lose_registration(&mut self, effects: &mut Vec<Effect>) {
         self.registration = None;
         self.follow_metadata(effects);
     }
 
-    /// Brings what the shard owns in line with the metadata.
+    /// Opens, configures and removes replicas according to the metadata.
     pub fn follow_metadata(&mut self, effects: &mut Vec<Effect>) {
         let image = Arc::clone(self.image());
         self.topics = Arc::new(Topics::from_image(&image));
@@ -566,7 +562,7 @@ impl Running {
                     Some(held) => configure(held, id, assignment, config, &mut self.events),
                     None => {
                         let is_held = topic.is_held(partition.index, self.id);
-                        // Nobody reads from that queue: nothing here goes that way.
+                        // The simulator never uses this queue.
                         let (queue, _) = mpsc::channel(1);
                         let told = Arc::new(assignment.clone());
                         let shared =
@@ -595,7 +591,7 @@ impl Running {
         effects.push(Effect::Round);
     }
 
-    /// Closes what was deleted, and what is held elsewhere now.
+    /// Closes the replicas that were deleted or reassigned.
     fn let_go(&mut self, image: &Image, is_replicated: &BTreeSet<TopicPartition>) {
         let broker = self.id;
         for topic in image.deleted_topics().filter(|topic| topic.unconfirmed.contains(&broker)) {
@@ -632,7 +628,7 @@ impl Running {
         self.removals.push(removal);
     }
 
-    /// Removes the files that no shard uses any more, and says so.
+    /// Removes the files of closed logs, and confirms topic deletions.
     fn finish_removals(&mut self, effects: &mut Vec<Effect>) {
         let mut removals = std::mem::take(&mut self.removals);
         removals.retain_mut(|removal| {
@@ -652,7 +648,7 @@ impl Running {
             match (removed, removal.what) {
                 (Ok(()), Removed::Topic(topic)) => drop(self.removed.insert(topic)),
                 (Ok(()), Removed::Replica(_)) => {}
-                // It is tried again.
+                // Retry later.
                 (Err(_), _) => return true,
             }
             false
@@ -667,7 +663,7 @@ impl Running {
         }
     }
 
-    /// Has it remembered which logs are on disk.
+    /// Reports to the controller which logs are on disk.
     fn keep_held(&mut self, image: &Image, effects: &mut Vec<Effect>) {
         let broker = self.id;
         for topic in image.topics().filter(|topic| !topic.is_all_held(broker)) {
@@ -690,7 +686,7 @@ impl Running {
         }
     }
 
-    /// Registers once every log was opened, or could not be; tells again what is not known yet.
+    /// Registers once no log is still opening, and repeats unconfirmed reports.
     pub fn beat(&mut self, effects: &mut Vec<Effect>) {
         let is_opening = |held: &Held| *held.shared.state() == PartitionState::Opening;
         if self.registration.is_none() && !self.held.values().any(is_opening) {
@@ -722,7 +718,7 @@ impl Running {
         self.finish_removals(effects);
     }
 
-    /// The controller answered, or nobody did.
+    /// Handles the controller's response, or a timeout.
     pub fn answered(&mut self, purpose: Purpose, answer: Answer, effects: &mut Vec<Effect>) {
         self.is_asking.remove(&purpose);
         match (purpose, answer) {
@@ -756,14 +752,14 @@ impl Running {
                 self.held_kept.insert((topic, count));
             }
             (Purpose::ProducerIds, Answer::Made(Response::ProducerIds { first, count })) => {
-                // Blocks are large, and runs are short: of each it gives the first and the last.
+                // Blocks are large and runs are short: use only the first and last id.
                 self.producer_ids = vec![ProducerId(first + count - 1), ProducerId(first)];
             }
             _ => {}
         }
     }
 
-    /// An id that no producer had before. If there is none, a block is asked for.
+    /// Returns an unused producer id, or requests a new block.
     pub fn producer_id(&mut self, effects: &mut Vec<Effect>) -> Option<ProducerId> {
         let next = self.producer_ids.pop();
         let broker = self.id;
@@ -775,7 +771,7 @@ impl Running {
         next
     }
 
-    /// What was taken and shows by now is told to the leader that asked.
+    /// Passes accepted ISR changes to the shard once the metadata shows them.
     fn confirm_taken(&mut self, image: &Image) {
         let broker = self.id;
         let (known, waiting): (Vec<_>, Vec<_>) =
@@ -793,7 +789,7 @@ impl Running {
         }
     }
 
-    /// Stops in order, once its leaderships moved away.
+    /// Starts a clean shutdown, after the leaderships have moved.
     pub fn close(&mut self, effects: &mut Vec<Effect>) {
         if self.closing.is_none() {
             let (done, closed) = oneshot::channel();
@@ -803,7 +799,7 @@ impl Running {
         }
     }
 
-    /// Applies every event that waits, as a shard's thread does.
+    /// Applies all pending events, like one iteration of a shard's thread.
     pub fn round(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let mut tasks = Vec::new();
         for event in std::mem::take(&mut self.events) {

@@ -1,4 +1,4 @@
-//! The streams of a broker's process: to its leaders, from its followers, from clients.
+//! The streams of a broker process: to leaders, from followers and from clients.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::super::network::{End, StreamId};
 use super::{Downstream, Effect, Producing, Running, Upstream, Wire};
 
 impl Running {
-    /// Sends what waits to be sent.
+    /// Sends all pending messages.
     pub(super) fn pump(&mut self, effects: &mut Vec<Effect>) {
         for (leader, up) in &mut self.ups {
             match up.stream {
@@ -94,7 +94,7 @@ impl Running {
         });
     }
 
-    /// Tells the next follower's stream what its partition's history is.
+    /// Sends each follower the chain checksum of its next partition.
     pub fn tell_chains(&mut self, effects: &mut Vec<Effect>) {
         for (stream, down) in &mut self.downs {
             let Some(lookup) = down.feed.next_chain() else { continue };
@@ -105,7 +105,7 @@ impl Running {
         }
     }
 
-    /// The stream to a leader is there.
+    /// Handles a new stream to a leader.
     pub fn linked(&mut self, leader: BrokerId, stream: StreamId, effects: &mut Vec<Effect>) {
         let Some(up) = self.ups.get_mut(&leader) else { return };
         up.is_dialing = false;
@@ -116,7 +116,7 @@ impl Running {
         effects.push(Effect::Round);
     }
 
-    /// A stream is gone; the leader that is to be dialed again, if it was to one.
+    /// Handles a lost stream. Returns the leader to reconnect to, if any.
     pub fn unlinked(&mut self, stream: StreamId, effects: &mut Vec<Effect>) -> Option<BrokerId> {
         if let Some(down) = self.downs.remove(&stream) {
             down.link.close();
@@ -131,7 +131,7 @@ impl Running {
         Some(leader)
     }
 
-    /// Something came on a stream that this broker opened. Whether it can be taken.
+    /// Handles a message on an outgoing stream. Returns `false` if it is corrupt.
     pub fn take_as_opener(&mut self, stream: StreamId, wire: Wire, effects: &mut Vec<Effect>) -> bool {
         let Some((leader, up)) = self.ups.iter_mut().find(|(_, up)| up.stream == Some(stream)) else {
             return true;
@@ -160,7 +160,7 @@ impl Running {
         true
     }
 
-    /// Something came on a stream that `from` opened.
+    /// Handles a message on a stream that `from` opened.
     pub fn take_as_accepter(
         &mut self,
         stream: StreamId,
@@ -213,7 +213,7 @@ impl Running {
         effects.push(Effect::Send(stream, End::Opener, wire));
     }
 
-    /// Takes a batch of a producer that wants no answer.
+    /// Appends a batch with `acks=0`.
     pub fn produce_unanswered(&mut self, handle: &PartitionHandle, batch: BytesMut) {
         let request = ProduceRequest {
             header: BatchHeader::check(&batch).expect("its header is right"),

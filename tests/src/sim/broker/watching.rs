@@ -1,4 +1,4 @@
-//! What the checks observe of a broker: its disk, and its replicas after each round.
+//! Observes a broker's disk and replicas for the invariant checks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,14 +25,14 @@ pub(super) struct Seen {
 }
 
 impl Broker {
-    /// Takes the trace of its disk, which would grow without a bound, and notes the failures in it.
+    /// Drains the disk's trace, which would grow without bound, and records its failures.
     pub fn watch_disk(&mut self) {
         let mut failed = self.disk.take_trace().into_iter().filter(|event| !event.succeeded);
         self.has_lost_data |=
             failed.any(|event| matches!(event.operation, Operation::Write(..) | Operation::Sync(_)));
     }
 
-    /// Whether its disk was ever replaced or put back, or failed to write or sync.
+    /// Whether its disk was ever replaced or rolled back, or failed to write or sync.
     pub fn has_lost_data(&mut self) -> bool {
         self.watch_disk();
         self.has_lost_data
@@ -73,7 +73,7 @@ impl Running {
         (standing.is_leading && standing.is_settled).then_some((standing.leader_epoch, *high_watermark))
     }
 
-    /// Up to where the logs of replicas that are not suspect were committed and synced, when they were last checked.
+    /// The committed and synced end of each non-suspect log at the last check.
     pub fn safe_ends(&self) -> BTreeMap<TopicPartition, Offset> {
         let safe_end = |held: &Held| {
             let Seen { ends, offsets: [_, high_watermark, _], .. } = held.seen.as_ref()?;

@@ -1,4 +1,4 @@
-//! What happens to brokers: rounds, tasks, streams, heartbeats, and the metadata they follow.
+//! Broker events: shard rounds, disk tasks, streams, heartbeats and metadata updates.
 
 use std::fmt;
 use std::time::Duration;
@@ -19,15 +19,15 @@ use super::{Call, Happening, Heartbeat, IDLE_TIME, World, node};
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 const RECONNECT: Duration = Duration::from_millis(20);
-/// How long a broker waits for what it asked the controller for.
+/// The timeout of a request to the controller.
 const PROPOSE_TIME_MAX: Duration = Duration::from_millis(900);
-/// How often a leader tells its followers the history of one partition.
+/// How often a leader sends followers the chain checksum of one partition.
 const CHAIN_SEND_INTERVAL: Duration = Duration::from_millis(300);
-/// Entries that a broker lacks from which on it may be sent a snapshot in their place.
+/// A broker that lags by more entries may receive a snapshot.
 const SNAPSHOT_LAG: usize = 4;
 
 impl World {
-    /// Has a broker's process do something, carries out what follows, and looks at what became of it.
+    /// Calls `what` on a running broker, and executes the effects.
     pub(super) fn tell(
         &mut self,
         id: BrokerId,
@@ -41,8 +41,7 @@ impl World {
         self.carry_out_all(id, effects)
     }
 
-    /// Carries out what a broker's process wants, in order. One of these things may be its end: what it still wanted then is
-    /// nobody's, and least of all that of the process that comes after it.
+    /// Executes effects in order. If one ends the process, the rest must not reach its successor.
     fn carry_out_all(&mut self, id: BrokerId, effects: Vec<Effect>) -> Result<(), Violation> {
         let process = self.process(id);
         for effect in effects {
@@ -117,7 +116,7 @@ impl World {
         Ok(())
     }
 
-    /// A leader adds only replicas that reported their progress to it: one that knows that the leader lacks records does not.
+    /// Checks that a leader adds only replicas that reported progress. A replica that is ahead reports none.
     fn check_reported(&self, change: &ChangeInSync) -> Result<(), Violation> {
         let partition = change.partition;
         let Some(running) = &self.brokers[&change.leader].running else { return Ok(()) };
@@ -149,7 +148,7 @@ impl World {
         changed.iter().try_for_each(|(handle, _)| self.check_replicas(handle.id()))
     }
 
-    /// After an orderly stop a log has every committed record that it had synced, or its replica is suspect.
+    /// After a clean shutdown a log has every committed record that it had synced, or is suspect.
     fn check_kept(&mut self, broker: BrokerId, handle: &PartitionHandle) -> Result<(), Violation> {
         let running = self.brokers.get_mut(&broker).and_then(|broker| broker.running.as_mut());
         let Some(running) = running else { return Ok(()) };
@@ -164,7 +163,7 @@ impl World {
         }
     }
 
-    /// Holds what a broker has against everything that was seen before.
+    /// Checks a broker's changed replicas against the history.
     fn look(
         &mut self,
         id: BrokerId,
@@ -184,7 +183,8 @@ impl World {
                 say(format_args!("broker {id}: {partition} {start}..{high}..{end}"));
             }
             let standing = handle.role();
-            // A deposed leader may have shown more just now. One that was put back leads until a follower reports it.
+            // A deposed leader may just have exposed more. A rolled-back one leads until a follower reports
+            // it.
             for broker in self.brokers.values().filter(|broker| !broker.unnoticed.contains_key(&partition)) {
                 if let Some((epoch, knows)) = broker.running.as_ref().and_then(|it| it.settled(partition)) {
                     self.invariants.settled(broker.id, partition, epoch, knows)?;
@@ -228,9 +228,9 @@ impl World {
         task: Task,
     ) -> Result<(), Violation> {
         if let Task::Open { readers: Some(_), .. } = &task {
-            // A log that failed is recovered as after a crash. Its high watermark is its leader's, and can cover records that no
-            // sync of this disk did, so that the log may come back shorter. That is safe only while its replica is suspect.
-            // That it keeps what was synced is checked by the simulation of one log (`failed_syncs.rs` of the storage).
+            // A failed log is recovered as after a crash, and may come back shorter than its high watermark.
+            // That is safe only while the replica is suspect. The storage's `failed_syncs.rs` checks that
+            // synced records survive.
             if !self
                 .running(id)
                 .is_some_and(|running| running.is_suspect(partition) || !running.holds(partition))
@@ -331,7 +331,7 @@ impl World {
         Ok(())
     }
 
-    /// What is said between replicas, but for the records themselves and how far they have come.
+    /// Traces replication messages, except records and progress.
     fn say_heard(&mut self, id: BrokerId, wire: &Wire) {
         match wire {
             Wire::ToLeader(message @ (FollowerMessage::Follow(_) | FollowerMessage::Unfollow { .. })) => {
@@ -397,7 +397,7 @@ impl World {
 
     // The controller, and the metadata.
 
-    /// A request is sent to some controller, or is not waited for any longer.
+    /// Sends a request to some controller, or times it out if `is_last`.
     pub(super) fn try_again(&mut self, from: Attempted, is_last: bool) -> Result<(), Violation> {
         let (key, request) = match from {
             Attempted::Broker(process, number) => {
@@ -525,7 +525,7 @@ impl World {
                 running.follow_metadata(effects);
             });
         }
-        // Entries come in pieces.
+        // Entries arrive in batches.
         let count = self.dice.between(1, entries.len() as u64) as usize;
         let entries = entries[..count].to_vec();
         self.tell(id, |running, effects| {
@@ -543,7 +543,7 @@ impl World {
             self.schedule.at(broker.down_until, Happening::Start(id));
             return Ok(());
         }
-        // The last entries that it had applied may have to be told again.
+        // The last applied entries may be lost, and are fetched again.
         let stored = broker.stored;
         let known = stored - self.dice.below(stored.min(5) as u64 + 1) as usize;
         let now = self.present(id);

@@ -1,4 +1,4 @@
-//! What producers do: the client's own pipelines, over streams that break.
+//! Producers: the client's real pipelines over simulated streams.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,12 +16,11 @@ use super::super::invariants::{Value, Violation};
 use super::super::network::{End, Node, StreamId};
 use super::{Happening, World, node};
 
-/// A record that is not acknowledged within this is given up.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// A leader that is silent for so long is asked after elsewhere.
+/// After this silence from its leader, a producer refreshes its metadata.
 const SILENCE_TIME_MAX: Duration = Duration::from_millis(500);
 
-/// Where clients sit.
+/// The node number of the first producer.
 const CLIENTS: u32 = 300;
 
 /// A partition of a topic, by the topic's number.
@@ -39,22 +38,21 @@ pub(super) struct Client {
 struct Pipe {
     machine: SimulatedPipeline,
     link: Link,
-    /// The claim that the next stream is opened under; its id is asked for if there is none.
+    /// The producer id and epoch for the next stream. A missing id is requested.
     claim: Option<(Option<ProducerId>, ProducerEpoch)>,
-    /// The id that it was given last.
+    /// The last assigned producer id.
     given: Option<ProducerId>,
-    /// The topic's id, as the stream was opened for it.
+    /// The partition of the current stream.
     partition: Option<TopicPartition>,
-    /// When something was heard last, or nothing waited to be heard.
+    /// The start of the current silence timeout.
     heard: Time,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Link {
     Closed,
-    /// Its leader is looked for.
+    /// Looking up the leader, with the attempt number.
     Looking(u64),
-    /// A stream is being opened.
     Opening(StreamId),
     Open(StreamId),
 }
@@ -104,7 +102,7 @@ impl World {
         Ok(())
     }
 
-    /// Sends the next value, with so many bytes behind it.
+    /// Sends the next value, followed by `padding` bytes.
     pub(super) fn write(&mut self, client: u32, target: Target, padding: u64) -> Result<(), Violation> {
         let value = Value(self.next_value);
         self.next_value += 1;
@@ -114,7 +112,7 @@ impl World {
         self.input(client, target, Input::Record { tag: value.0, value: bytes.into() })
     }
 
-    /// A producer whose writes are all answered ends, and a new one starts.
+    /// Replaces a producer that has no pending writes with a new one.
     pub(super) fn replace_client(&mut self, client: u32) {
         let ended = std::mem::replace(&mut self.clients[client as usize], Client::new(client));
         for stream in ended.pipes.values().filter_map(|pipe| pipe.link.stream()) {
@@ -122,7 +120,7 @@ impl World {
         }
     }
 
-    /// Tells a pipeline, and carries out what it wants.
+    /// Passes input to a pipeline, and executes its actions.
     fn input(&mut self, client: u32, target: Target, input: Input) -> Result<(), Violation> {
         let now = self.schedule.now();
         let seed =
@@ -205,14 +203,14 @@ impl World {
         Ok(())
     }
 
-    /// Finds the leader by what some broker knows, and opens a stream.
+    /// Looks up the leader in a random broker's metadata, and opens a stream.
     pub(super) fn open_stream(&mut self, client: u32, target: Target, attempt: u64) -> Result<(), Violation> {
         let pipe = &self.clients[client as usize].pipes[&target];
         if pipe.link != Link::Looking(attempt) {
             return Ok(());
         }
         let here = client_node(client);
-        // Where pauses are measured it asks a broker that runs: the client tries several side by side.
+        // Where pauses are measured, pick a running broker: the real client tries several in parallel.
         let is_asked = |id: &BrokerId| self.hosting.is_none() || self.running(*id).is_some();
         let ids: Vec<BrokerId> = self.brokers.keys().copied().filter(is_asked).collect();
         let asked = *self.dice.pick(&ids).expect("there are brokers");
@@ -223,7 +221,7 @@ impl World {
         let Some(id) = claimed else { return self.ask_id(client, target, asked) };
         let found = World::partitions_of(running.image(), target.0).filter(|(_, count)| target.1 < *count);
         let Some((topic, _)) = found else {
-            // One that is new may not be known everywhere; one that is gone is gone.
+            // A new topic may not have reached this broker. Only a deleted one is an error.
             let code = (!self.is_topic(target.0)).then_some(ErrorCode::UnknownTopic);
             return self.input(client, target, Input::Refused(code));
         };
@@ -249,7 +247,7 @@ impl World {
         Ok(())
     }
 
-    /// Asks a broker for an id. It may have none at the moment, and its answer may be lost: then it is asked again.
+    /// Requests a producer id. The pipeline retries if the broker has none, or the response is lost.
     fn ask_id(&mut self, client: u32, target: Target, asked: BrokerId) -> Result<(), Violation> {
         let mut given = None;
         self.tell(asked, |running, effects| given = running.producer_id(effects))?;
@@ -335,7 +333,7 @@ impl World {
         }
     }
 
-    /// Time has passed: what is overdue is given up, and silent leaders are left where another leads by now.
+    /// Handles timeouts, and leaves silent brokers that no longer lead.
     pub(super) fn client_tick(&mut self, client: u32) -> Result<(), Violation> {
         let now = self.schedule.now();
         let own = &mut self.clients[client as usize];

@@ -1,4 +1,4 @@
-//! Wall clocks: each runs a little too fast or too slowly, and one broker's jumps, for a moment or for long.
+//! Wall clock faults: all clocks drift, and one broker's jumps.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,23 +14,23 @@ use super::super::invariants::Violation;
 use super::troubles::{LATE_MAX, Trouble};
 use super::{Happening, Options, Process, World};
 
-/// Wall clocks that differ by no more show the same time. The latest heartbeats exceed it, so that right clocks are judged wrong too.
+/// The tolerated clock skew. Late heartbeats exceed it, so correct clocks are sometimes judged wrong.
 pub(super) const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(3);
 /// The error of a time that a broker learns from the others' heartbeats: their delay, and the drift of their clocks.
 const LEARNED_TIME_ERROR_MAX: Duration = LATE_MAX.saturating_add(Duration::from_millis(500));
-/// When everything else works, other brokers lead in the place of one whose clock is wrong within this.
+/// In a healthy cluster, a broker with a wrong clock loses its leaderships within this time.
 const HANDED_OVER_WITHIN: Duration = Duration::from_secs(2);
 const BEGINNING: i64 = 1_700_000_000_000;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 
-/// What is wrong with the clocks.
+/// The state of the clock faults.
 #[derive(Debug)]
 pub(super) struct WallClocks {
     dice: Dice,
     drifts: bool,
     /// The broker whose clock is wrong, and how far it is ahead (ms).
     wrong: Option<(BrokerId, i64)>,
-    /// The broker whose clock jumps once more when the cluster is whole: only then it is certain that others can lead.
+    /// The broker whose clock jumps again after recovery, when other brokers can certainly lead.
     jumps_in_the_end: Option<BrokerId>,
     /// Processes that have trusted their clock while it was right.
     were_right: BTreeSet<Process>,
@@ -44,7 +44,7 @@ impl WallClocks {
             Trouble::ClockJumps(id) => Some(*id),
             _ => None,
         };
-        // Of two clocks that differ nobody knows which is right.
+        // With only two clocks, the wrong one cannot be identified.
         let jumps_in_the_end = options.troubles.iter().find_map(jumping).filter(|_| options.brokers > 2);
         WallClocks {
             dice: Dice::new(options.seed ^ 0xc10c_c10d),
@@ -70,7 +70,7 @@ impl World {
         self.clocks.dice.wait(Duration::from_millis(1), Duration::from_secs(3))
     }
 
-    /// The time as a broker sees it that looks at its clocks now.
+    /// Reads a broker's clocks.
     pub(super) fn present(&mut self, id: BrokerId) -> Now {
         let time = self.schedule.now();
         let wall = self.clocks.shows(id, time);
@@ -94,8 +94,8 @@ impl World {
         }
     }
 
-    /// A process that once had the right time never gives its shard an old one for records. Nor does one that could compare its
-    /// clock with others.
+    /// Checks that record timestamps are not old, if the process once had the right time or could compare its
+    /// clock.
     pub(super) fn check_stamp(&mut self, broker: BrokerId, now: Now) -> Result<(), Violation> {
         let behind_ms = BEGINNING + now.time.since(Time::ZERO).as_millis() as i64 - now.timestamp.0;
         let (process, offset_ms_max) = (self.process(broker), CLOCK_OFFSET_MAX.as_millis() as i64);
@@ -112,7 +112,7 @@ impl World {
         Ok(())
     }
 
-    /// A broker's clock is set to another time, or back to the right one.
+    /// Sets a broker's clock to a wrong time, or back to the right one.
     pub(super) fn clock_jumps(&mut self, id: BrokerId) {
         if self.is_healing {
             return;
@@ -139,7 +139,7 @@ impl World {
         self.clocks.wrong = None;
     }
 
-    /// Goes on once the cluster is whole; whether that is all.
+    /// Tests a clock jump in the recovered cluster. Returns `true` if no such test was left.
     pub(super) fn has_handed_over(&mut self) -> Result<bool, Violation> {
         let Some(id) = self.clocks.jumps_in_the_end.take() else { return Ok(true) };
         self.say(format_args!("broker {id}: its clock is wrong, and everything else is well"));
@@ -150,7 +150,7 @@ impl World {
         Ok(false)
     }
 
-    /// The controller's verdict on what a broker's clock showed arrives there.
+    /// Delivers the controller's verdict on a broker's clock.
     pub(super) fn clock_judged(&mut self, process: Process, looked_at: Time, verdict: ClockVerdict) {
         let known = self.running(process.0).map(|running| running.wall.verdict());
         if matches!(verdict, ClockVerdict::Alone | ClockVerdict::Uncompared) {

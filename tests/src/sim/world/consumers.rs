@@ -1,4 +1,4 @@
-//! Members of a classic group, as Kafka's consumers are: they join each generation together, and their leader assigns.
+//! Members of a group with Kafka's classic protocol: JoinGroup, SyncGroup, and a leader that assigns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,37 +22,36 @@ use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::{Happening, World};
 
-/// The classic group.
 pub const GROUP: &str = "payments";
-/// Where its members sit.
+/// The node number of the first member.
 const CONSUMERS: u32 = 501;
 const REBALANCE: Duration = Duration::from_millis(2000);
 
-/// What a member does next, once it has no request under way.
+/// A member's next request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Stage {
     Joins,
-    /// With everybody's assignment, if it is the leader.
+    /// With all assignments, if it is the leader.
     Syncs(Vec<(Arc<str>, Bytes)>),
     Reads,
 }
 
-/// A process that consumes, or what starts in its place.
+/// A consumer process, across its restarts.
 #[derive(Debug)]
 struct Consumer {
     number: usize,
-    /// Counts processes.
+    /// Counts restarts.
     life: u32,
     runs_from: Time,
     member: Arc<str>,
     generation: Generation,
     is_leader: bool,
     stage: Stage,
-    /// The request under way, and until when it waits for the answer.
+    /// The request in flight, and its deadline.
     pending: Option<(u64, Time)>,
     acts_at: Time,
     owned: Vec<TopicPartition>,
-    /// All partitions that there were when it assigned.
+    /// The partitions that existed when it computed the assignment.
     assigned_of: Vec<TopicPartition>,
     position: u64,
 }
@@ -62,7 +61,7 @@ struct Sent {
     consumer: usize,
     life: u32,
     request: Request,
-    /// Whether the log said, when it arrived, that the group is in another generation.
+    /// Whether the log had another generation when the request arrived.
     was_stale: bool,
 }
 
@@ -71,13 +70,13 @@ struct Sent {
 pub(super) struct Consumers {
     all: Vec<Consumer>,
     sent: BTreeMap<u64, Sent>,
-    /// Who leads each generation, as members were told.
+    /// The leader of each generation, according to the responses.
     leaders: BTreeMap<Generation, Arc<str>>,
     dice: Dice,
 }
 
 impl Consumers {
-    /// A run may be without.
+    /// Some runs have no members.
     pub(super) fn new(seed: u64) -> Consumers {
         let mut dice = Dice::new(seed ^ 0x6b61_666b);
         let count = if dice.happens(300) { dice.between(2, 3) as usize } else { 0 };
@@ -158,7 +157,7 @@ impl Consumer {
     }
 }
 
-/// Every partition is somebody's. Each assignment begins with its generation.
+/// Assigns partitions round-robin. Each assignment starts with its generation.
 fn assign(joined: &Joined, partitions: &[TopicPartition]) -> Vec<(Arc<str>, Bytes)> {
     let mut all = vec![joined.generation.0.to_be_bytes().to_vec(); joined.members.len()];
     for (at, partition) in partitions.iter().enumerate() {
@@ -206,7 +205,7 @@ impl World {
         self.commit_for_consumer(number);
     }
 
-    /// It commits how far it is, now and then as if it were in the generation before.
+    /// Commits the position, sometimes with the previous generation.
     fn commit_for_consumer(&mut self, number: usize) {
         let Consumers { all, dice, .. } = &mut self.consumers;
         let consumer = &mut all[number];
@@ -237,7 +236,7 @@ impl World {
         );
     }
 
-    /// Asks the group's coordinator, as some broker has it.
+    /// Sends a request to the coordinator that a random broker names.
     fn ask_for_consumer(&mut self, number: usize, request: Request) -> u64 {
         self.next_ask += 1;
         let id = self.next_ask;
@@ -280,7 +279,7 @@ impl World {
         self.tell(broker, |running, effects| running.ask_group(RequestId(id), GROUP, request, effects))
     }
 
-    /// What a coordinator answers has to hold, whether or not it arrives.
+    /// Checks a coordinator's response, even if it is then lost.
     pub(super) fn coordinator_answers(&mut self, id: u64, answer: GroupAnswer) -> Result<(), Violation> {
         let violation = |what: String| Err(Violation::Group { what });
         let Some(sent) = self.consumers.sent.get(&id) else { return Ok(()) };
@@ -375,7 +374,7 @@ impl World {
         Ok(())
     }
 
-    /// A process stands still, ends, or leaves its group in order.
+    /// Pauses or kills a member, or makes it leave.
     pub(super) fn disturb_consumer(&mut self) {
         if self.is_healing {
             return;
@@ -407,7 +406,7 @@ impl World {
         }
     }
 
-    /// What is still missing after the faults: all members are in one generation, and own everything between them.
+    /// Returns why the members are not yet in one generation that owns all partitions.
     pub(super) fn why_consumers_are_not_healed(&self) -> Option<String> {
         if self.consumers.all.is_empty() || self.place_of(GROUP).is_none_or(|place| self.is_lost(place)) {
             return None;

@@ -1,4 +1,4 @@
-//! What happens to controllers: who leads them, what they decide, and how what is committed gets to everybody.
+//! Controller events: elections, proposals, and the distribution of committed metadata.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,15 +23,14 @@ use super::clocks::CLOCK_OFFSET_MAX;
 use super::operators::OPERATOR;
 use super::{CONTROLLERS, Happening, Process, World, node};
 
-/// Preferred leaders come back after resting so long.
+/// The delay before a preferred leader is restored.
 const LEADER_RETURN: Duration = Duration::from_millis(700);
-/// Entries that a controller lacks from which on it may be sent a snapshot in their place.
+/// A controller that lags by more entries may receive a snapshot.
 const SNAPSHOT_LAG: usize = 4;
 
-/// What a controller answers.
 pub(super) type Word = Result<Response, ProposalError>;
 
-/// Who asks a controller.
+/// The sender of a request to a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Attempted {
     /// A broker's process, and the number of its request.
@@ -42,22 +41,20 @@ pub(super) enum Attempted {
     Liveness(BrokerId),
     /// The controller itself, for preferred leaders.
     Preferred,
-    /// A process that runs with a copy of a broker's disk, and whether the broker's own was alive then.
+    /// A process on a clone of a broker's disk, and whether the original was alive.
     Second(BrokerId, bool),
 }
 
-/// A controller.
 #[derive(Debug)]
 pub(super) struct Controller {
     proposals: Proposals,
     random: Dice,
-    /// Up to where it has applied the log.
     applied: Index,
     asked: BTreeMap<ProposalId, Attempted>,
     next: u64,
-    /// What it does of its own accord while it is the active one.
+    /// Present while it is the active controller.
     active: Option<Active>,
-    /// In which registration each broker is, and up to where the log has to be applied to know of it.
+    /// Each broker's epoch, and the log index that includes its registration.
     registered: BTreeMap<BrokerId, (u64, Index)>,
 }
 
@@ -68,7 +65,7 @@ struct Active {
     clocks: Clocks,
     preferred: PreferredLeaders,
     presence: Presence,
-    /// When a heartbeat of each broker came, and in which registration.
+    /// The broker epoch and arrival time of each broker's last heartbeat.
     heard: BTreeMap<BrokerId, (u64, Time)>,
 }
 
@@ -85,14 +82,14 @@ impl Controller {
         }
     }
 
-    /// The metadata as far as it has applied them.
+    /// The applied metadata.
     pub(super) fn image(&self) -> &Arc<Image> {
         self.proposals.image()
     }
 }
 
 impl World {
-    /// A controller that may be the active one, as far as anybody knows.
+    /// Picks a controller, usually one that acts as leader.
     pub(super) fn some_controller(&mut self) -> Node {
         let nodes: Vec<Node> = self.controllers.keys().copied().collect();
         let believers: Vec<Node> =
@@ -124,7 +121,7 @@ impl World {
         self.ask_controller(at, from, request)
     }
 
-    /// Whether a broker's process is alive, as far as this controller hears; `None` if it is not the active one.
+    /// Whether a broker's session is alive at this controller; `None` if it is not the active one.
     pub(super) fn hears_of(&self, at: Node, broker: BrokerId) -> Option<bool> {
         let controller = &self.controllers[&at];
         let (active, now) = (controller.active.as_ref()?, self.schedule.now());
@@ -142,7 +139,7 @@ impl World {
         self.feed(at, Input::Propose { proposal, now, request })
     }
 
-    /// Tells a controller something, and carries out what follows.
+    /// Passes input to a controller, and executes its actions.
     fn feed(&mut self, at: Node, input: Input) -> Result<(), Violation> {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
@@ -160,7 +157,7 @@ impl World {
                             false => Proposed::Nowhere,
                         };
                         self.commit_soon();
-                        // Who leads no more may be told so, or that nobody knows, or nothing.
+                        // A deposed leader gets a rejection, an unknown outcome, or nothing.
                         if proposed == Proposed::Nowhere {
                             match self.dice.below(3) {
                                 0 => inputs.push(Input::AppendRejected { leadership, serial }),
@@ -184,7 +181,7 @@ impl World {
         self.take_office(at)
     }
 
-    /// Begins to watch the brokers when it becomes the active controller, and ends when it is no more.
+    /// Starts or stops monitoring brokers when the controller becomes active or inactive.
     fn take_office(&mut self, at: Node) -> Result<(), Violation> {
         let now = self.schedule.now();
         let controller = self.controllers.get_mut(&at).expect("it exists");
@@ -213,7 +210,7 @@ impl World {
         Ok(())
     }
 
-    /// What the active controller does of its own accord, by what it hears and sees and by the time.
+    /// Runs the active controller's fencing and preferred leader election.
     fn stir(
         &mut self,
         at: Node,
@@ -246,7 +243,7 @@ impl World {
         Ok(())
     }
 
-    /// A controller answers.
+    /// Sends a controller's response.
     fn word(&mut self, at: Node, from: Attempted, answer: Word) -> Result<(), Violation> {
         let now = self.schedule.now();
         let to = match from {
@@ -269,7 +266,7 @@ impl World {
                 if let (Err(_), Some(active)) = (&answer, &mut controller.active) {
                     let mut actions = Vec::new();
                     active.liveness.handle(now, liveness::Input::Failed { broker }, &mut actions);
-                    // The session of another broker may have ended since the controller last looked.
+                    // Another broker's session may have expired meanwhile.
                     for liveness::Action::Propose { broker: other, request } in actions {
                         assert!(other != broker, "what came to nothing rests");
                         self.ask_controller(at, Attempted::Liveness(other), request)?;
@@ -295,7 +292,7 @@ impl World {
         Ok(())
     }
 
-    /// An answer arrives at who asked.
+    /// Delivers a controller's response.
     pub(super) fn word_arrives(&mut self, from: Attempted, answer: Word) -> Result<(), Violation> {
         let (process, number) = match from {
             Attempted::Broker(process, number) => (process, number),
@@ -319,7 +316,7 @@ impl World {
             })) => Answer::OtherRegistration(epoch),
             Err(ProposalError::Refused(_)) => Answer::Refused,
             Err(ProposalError::Unknown) => Answer::Unknown,
-            // Certainly nothing: it is asked again while there is time.
+            // The request had no effect: retry until the deadline.
             Err(ProposalError::NotActive | ProposalError::NotApplied) => {
                 let is_open =
                     self.calls.get(&(process, number)).is_some_and(|call| self.schedule.now() < call.until);
@@ -338,7 +335,7 @@ impl World {
         let now = self.schedule.now();
         let broker = process.0;
         let Some(controller) = self.controllers.get_mut(&at) else { return Ok(()) };
-        // One that is cut off from the others hears nobody.
+        // A deposed controller receives no heartbeats.
         let Some(active) = controller.active.as_mut().filter(|_| self.quorum.leader() == Some(at)) else {
             return Ok(());
         };
@@ -375,7 +372,7 @@ impl World {
         self.stir(at, now, None, Some(heartbeat))
     }
 
-    /// Some of what waits is committed.
+    /// Commits some pending entries.
     pub(super) fn commit(&mut self) -> Result<(), Violation> {
         self.is_commit_due = false;
         if self.quorum.leader().is_some_and(|leader| !self.candidates().contains(&leader)) {
@@ -430,7 +427,7 @@ impl World {
         }
     }
 
-    /// Everybody looks at the log; the active controller fences whom it has not heard of.
+    /// Distributes committed entries, and fences brokers whose sessions expired.
     pub(super) fn control(&mut self, due: Time) -> Result<(), Violation> {
         if self.controls_at.take_if(|known| *known == due).is_none() {
             return Ok(());
@@ -464,14 +461,14 @@ impl World {
         Ok(())
     }
 
-    /// A controller applies some of what is committed, or a snapshot of it.
+    /// Applies some committed entries, or a snapshot, at a controller.
     fn follow_log(&mut self, at: Node) -> Result<(), Violation> {
         let applied = self.controllers[&at].applied;
         let entries = self.quorum.committed_from(applied);
         if entries.is_empty() {
             return Ok(());
         }
-        // Who believes to lead has every entry.
+        // A node that acts as leader has every entry.
         let is_follower = self.quorum.belief(at).is_none();
         if is_follower && entries.len() > SNAPSHOT_LAG && self.dice.happens(200) {
             return self.install_snapshot(at);
@@ -506,7 +503,7 @@ impl World {
         self.feed(at, Input::Installed { position, image })
     }
 
-    /// The active controller has had every heartbeat of a time that was skipped.
+    /// Renews all broker sessions after time was skipped.
     pub(super) fn renew_sessions(&mut self) {
         for controller in self.controllers.values_mut() {
             let image = Arc::clone(controller.image());
@@ -550,7 +547,7 @@ impl World {
     }
 }
 
-/// Every change of the in-sync replicas is a compare-and-set on the partition epoch.
+/// Every ISR change is a compare-and-set on the partition epoch.
 fn check_compared(request: &Request, answer: &Word) -> Result<(), Violation> {
     let (Request::ChangeInSync(change), Ok(Response::Partition { state, .. })) = (request, answer) else {
         return Ok(());

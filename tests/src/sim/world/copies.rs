@@ -1,4 +1,4 @@
-//! Copies of a broker's disk: it is put back to one, or one is tried out within reach of the cluster.
+//! Disk snapshots: a broker is rolled back to one, or a second process starts from one.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use super::faults::Crash;
 use super::{Happening, World};
 
 impl World {
-    /// A machine is copied while it runs, or not.
+    /// Takes a snapshot of a broker's disk, and schedules the rollback.
     pub(super) fn copy(&mut self, id: BrokerId) {
         let copy = self.brokers[&id].copy(self.dice_of_copies.below(u64::MAX));
         self.say(format_args!("broker {id}: is copied in registration {}", copy.remembered));
@@ -22,8 +22,8 @@ impl World {
         self.schedule.after(delay, Happening::PutBack(id, copy));
     }
 
-    /// It stops, and comes back as it was. If its registration does not show that, all brokers stop with it.
-    /// Where nobody could notice, it waits for a later registration.
+    /// Crashes a broker and rolls its disk back. If its broker epoch does not reveal that, all brokers stop
+    /// with it. An undetectable rollback is postponed.
     pub(super) fn put_back(&mut self, id: BrokerId, copy: Copy) {
         if self.is_healing {
             return;
@@ -48,8 +48,8 @@ impl World {
         self.coverage.put_back += 1;
     }
 
-    /// Stops all other brokers. Mostly they return in the worst order: first one that may have lost its disk, so that the broker
-    /// that is put back stays eligible and leads; and the rest late.
+    /// Stops all other brokers. They usually return in the worst order: first one that may be wiped, so that
+    /// the rolled-back broker stays eligible and leads, and the rest late.
     fn stop_all_with(&mut self, put_back: BrokerId) {
         let others: Vec<_> = self.brokers.keys().copied().filter(|id| *id != put_back).collect();
         let dice = &mut self.dice_of_copies;
@@ -70,10 +70,11 @@ impl World {
         }
     }
 
-    /// Forgets the logs that were put back and can do no harm any more.
+    /// Stops tracking rolled-back logs that can no longer do harm.
     ///
     /// # Errors
-    /// [`Violation::BeyondPromise`] if one of them leads, and the other replicas can no longer notice what it lacks.
+    ///
+    /// [`Violation::BeyondPromise`] if one leads, and no other replica can detect its loss.
     pub(super) fn follow_unnoticed(&mut self) -> Result<(), Violation> {
         if self.brokers.values().all(|broker| broker.unnoticed.is_empty()) {
             return Ok(());
@@ -90,7 +91,7 @@ impl World {
         for (id, broker) in self.brokers.iter_mut().filter(|(_, broker)| !broker.unnoticed.is_empty()) {
             let running = broker.running.as_ref();
             broker.unnoticed.retain(|partition, evidence| {
-                // Once it is committed that the broker is suspect, it still leads until that reaches it.
+                // A suspect broker still leads until the metadata reaches it.
                 let handle = running.and_then(|running| running.partition(*partition));
                 let leads = handle.is_some_and(|handle| handle.role().is_leading);
                 let Some(known) = image.partition(*partition) else { return leads };
@@ -100,7 +101,7 @@ impl World {
                 let ends = running.and_then(|running| running.ends(*partition));
                 let lacks = ends.is_none_or(|ends| ends.durable_end.0 < self.invariants.exposed(*partition));
                 let is_leader = known.leader == Some(*id);
-                // With another replica in sync it has been confirmed, and is checked like every leader.
+                // Another in-sync replica has confirmed it, so the usual checks apply.
                 if leads && is_leader && known.in_sync.len() > 1 {
                     return false;
                 }
@@ -115,8 +116,8 @@ impl World {
         if is_untraceable { Err(Violation::BeyondPromise) } else { Ok(()) }
     }
 
-    /// The partitions of which a copy of a broker's disk lacks committed records, if every other intact replica knows that they are
-    /// committed. Otherwise two replicas can lose them without a trace.
+    /// Returns the partitions in which a snapshot lacks committed records, if every other intact replica has
+    /// them marked as committed. Otherwise two replicas could lose them without a trace.
     fn lacks_known_to_others(&self, id: BrokerId, copy: &Copy) -> Option<BTreeMap<TopicPartition, Evidence>> {
         // A broker with a damaged log is not killed, and so would not come back after this one.
         let ends = copy.ends.as_ref().filter(|_| self.options.damaged.is_none())?;
@@ -137,7 +138,7 @@ impl World {
                     Some(self.invariants.knows_committed(partition, *other, ends.durable_end))
                 };
                 let committed = replicas.iter().map(knows).min()??;
-                // With one replica in sync it acknowledges alone.
+                // With `min.insync.replicas=1` the leader acknowledges alone.
                 let is_safe = self.invariants.is_synced(partition) && topic.config.min_insync_replicas > 1;
                 if !is_safe || committed <= copied.log_end {
                     return None;
@@ -148,7 +149,7 @@ impl World {
         Some(lacks)
     }
 
-    /// A copy of a broker's disk is tried out within reach of the cluster.
+    /// Tries to register a second process from a clone of a broker's disk.
     pub(super) fn start_second(&mut self, id: BrokerId) -> Result<(), Violation> {
         if self.is_healing {
             return Ok(());

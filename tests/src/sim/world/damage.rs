@@ -20,7 +20,7 @@ use super::super::invariants::Violation;
 use super::troubles::Trouble;
 use super::{Happening, World};
 
-/// Where the codec stands in a batch.
+/// The byte position of the codec in a batch.
 const CODEC_AT: usize = 22;
 /// Later than the timestamp of every client's record.
 const MALFORMED_TIME: Timestamp = Timestamp(4_000_000_000_000);
@@ -53,7 +53,7 @@ impl World {
         self.options.damaged == Some(id) || self.options.troubles.contains(&Trouble::DamagedReplicas)
     }
 
-    /// A leader appends a batch that says gzip and is none, as earlier releases did. Clients look up its timestamp on all replicas.
+    /// Makes a leader append a batch with invalid gzip data, and looks up its timestamp on all replicas.
     pub(super) fn send_malformed(&mut self) -> Result<(), Violation> {
         if self.is_healing {
             return Ok(());

@@ -1,7 +1,6 @@
-//! Disks that fill up or stop answering, while their broker leads: others are to lead soon, and to acknowledge.
+//! Full and hanging disks. Leadership must move to other brokers.
 //!
-//! It happens among the other faults, and once more when the cluster is whole again: only then it is certain what has to come
-//! of it.
+//! The fault occurs among the others, and once more after recovery, when its outcome is certain.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,37 +14,31 @@ use super::super::invariants::Violation;
 use super::troubles::Trouble;
 use super::{Happening, World};
 
-/// When everything else works, somebody else leads within this.
+/// In a healthy cluster, leadership leaves a faulty disk within this time.
 const RELIEVED_WITHIN: Duration = Duration::from_secs(4);
 
-/// What is wrong with a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum DiskTrouble {
-    /// It is full.
     Full,
-    /// It is full, and says so only when it is to sync.
+    /// Full, but only syncs fail.
     FullWhenSynced,
-    /// It answers nothing.
     Hangs,
 }
 
-/// What is wrong with disks, and what is to come.
+/// The state of the disk faults.
 #[derive(Debug)]
 pub(super) struct Disks {
     dice: Dice,
-    /// Those that answer nothing, and until when.
+    /// The end of each disk's hang.
     hanging: BTreeMap<BrokerId, Time>,
     relief: Relief,
 }
 
-/// The trouble of a leader's disk once everything else is well.
+/// The test of a leader's disk fault in the recovered cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Relief {
-    /// Not yet.
     ToCome(DiskTrouble),
-    /// This broker's disk is in trouble.
     UnderWay(BrokerId, DiskTrouble),
-    /// That is over.
     Over,
 }
 
@@ -59,14 +52,14 @@ impl Disks {
         Disks { dice: Dice::new(seed ^ 0xd15c_0125), hanging: BTreeMap::new(), relief }
     }
 
-    /// All of them answer again.
+    /// Ends all hangs.
     pub(super) fn answer(&mut self) {
         self.hanging.clear();
     }
 }
 
 impl World {
-    /// Somebody's disk is in trouble for a while, among the other faults.
+    /// Injects a temporary fault into a random disk.
     pub(super) fn trouble_some_disk(&mut self, trouble: DiskTrouble) {
         if self.is_healing {
             return;
@@ -79,7 +72,8 @@ impl World {
         self.schedule.after(delay, Happening::TroubleDisk(trouble));
     }
 
-    /// Sometimes the broker whose bits flip has no room for the checkpoints of its stop. By chance alone that is too rare.
+    /// Sometimes fills the damaged broker's disk before its shutdown checkpoints, which is too rare by
+    /// chance.
     pub(super) fn may_close_without_room(&mut self, id: BrokerId) {
         if self.options.damaged == Some(id) && !self.is_healing && self.disks.dice.happens(150) {
             self.trouble(id, DiskTrouble::Full, Duration::from_millis(100));
@@ -109,21 +103,20 @@ impl World {
         disk.set_full_when_synced(false);
     }
 
-    /// How long a disk takes for what it is asked now, beside its usual time.
+    /// The remaining time of a disk's hang.
     pub(super) fn hangs_for(&self, id: BrokerId) -> Duration {
         let until = self.disks.hanging.get(&id).copied().unwrap_or(Time::ZERO);
         until.since(self.schedule.now().min(until))
     }
 
-    /// What records are larger by than usual (bytes), so that what was allocated ahead on a full disk is soon used up. Once it
-    /// is they are as small as before: everybody has to copy and read them.
+    /// Extra bytes per record until a full disk's preallocated space is used up. Large records slow the run.
     pub(super) fn extra_padding(&self) -> u64 {
         let Relief::UnderWay(id, DiskTrouble::Full) = self.disks.relief else { return 0 };
         let has_room = self.brokers[&id].running.as_ref().is_some_and(Running::has_room);
         if has_room { 15_000 } else { 0 }
     }
 
-    /// Goes on once the cluster is whole; whether that is all.
+    /// Tests a disk fault in the recovered cluster. Returns `true` if no such test was left.
     pub(super) fn is_relieved(&mut self) -> Result<bool, Violation> {
         match self.disks.relief {
             Relief::ToCome(trouble) => {
@@ -148,19 +141,19 @@ impl World {
         }
     }
 
-    /// Nobody who cannot write leads what another can.
+    /// Checks that a broker that cannot write has handed over its leaderships.
     fn check_relieved(&mut self, id: BrokerId) -> Result<(), Violation> {
         let now = self.schedule.now();
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
         if !running.is_some_and(|running| running.cannot_write(now)) {
-            // Nothing was written that it had no room for.
+            // All writes fit into the preallocated space.
             return Ok(());
         }
         self.coverage.reliefs += 1;
         self.check_handed_over(id, "cannot write")
     }
 
-    /// A broker that is unfit to lead, for this reason, leads nothing that another could.
+    /// Checks that an unfit broker leads no partition that has another in-sync replica.
     pub(super) fn check_handed_over(&self, id: BrokerId, why: &str) -> Result<(), Violation> {
         let image = self.metadata.0.image();
         for topic in image.topics() {

@@ -50,7 +50,7 @@ impl World {
             .expect("it leads");
         let wrong = |what: String| Err(Violation::Election { partition, leader, what });
         let (kept, planned) = (has.ranges(), logs[&leader].ranges());
-        // Retention goes on meanwhile.
+        // Retention continues meanwhile.
         let is_kept = |offsets: &Range<Offset>| {
             offsets.end <= has.start || covers(&kept, &(offsets.start.max(has.start)..offsets.end))
         };
@@ -103,7 +103,7 @@ impl World {
     }
 
     fn wait_for_followers(&mut self, partition: TopicPartition) -> Result<(), Violation> {
-        // Copying at a pace can take longer than a script waits.
+        // Throttled replication can outlast the timeout.
         if self
             .image()
             .topic(partition.topic)

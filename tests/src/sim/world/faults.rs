@@ -1,4 +1,4 @@
-//! What goes wrong, and how it ends.
+//! The faults of every run, and their end.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -13,14 +13,14 @@ use super::super::network::Node;
 use super::readers::LONE_READER;
 use super::{Happening, World, node};
 
-/// How a process ends that does not mean to.
+/// A kind of unclean shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Crash {
-    /// It is killed: what it had written is in the page cache.
+    /// The process is killed; the page cache survives.
     Kill,
-    /// The machine loses its power: of what was not synced, anything may be left.
+    /// Any part of the unsynced data may survive.
     PowerLoss,
-    /// As that, and the machine comes back with an empty disk.
+    /// The machine returns with an empty disk.
     Wipe,
 }
 
@@ -66,8 +66,7 @@ impl World {
         Ok(())
     }
 
-    /// Nothing is committed for a while, and meanwhile another controller comes to lead: it finds entries that it has not
-    /// applied, and is asked for decisions before it has.
+    /// Stalls commits and elects another controller, which receives requests before it has applied its log.
     fn slow_log(&mut self) {
         let lasts = self.dice.wait(Duration::from_millis(20), Duration::from_millis(300));
         self.commits_from = self.schedule.now() + lasts;
@@ -76,19 +75,19 @@ impl World {
         self.schedule.after(delay, Happening::ElectController);
     }
 
-    /// A request to take a broker among the in-sync replicas is long on its way, and the broker loses power, or its disk, and
-    /// is back before it arrives, out of reach of its leader.
+    /// Crashes a replica while the request to add it to the ISR is in flight. It restarts cut off from its
+    /// leader. Returns the request's delay.
     pub(super) fn overtake(&mut self, added: BrokerId, leader: BrokerId) -> Duration {
         let crash = if self.dice.happens(400) { Crash::Wipe } else { Crash::PowerLoss };
         self.crash(added, crash);
         self.network.cut(node(added), node(leader));
         self.network.cut(node(leader), node(added));
         self.schedule.after(Duration::from_millis(5), Happening::Start(added));
-        // Time enough to register, and not so much that nobody waits for the answer any more.
+        // Long enough to register, and shorter than the request's timeout.
         Duration::from_millis(self.dice.between(50, 850))
     }
 
-    /// Some of the next syncs or writes of a broker's disk fail.
+    /// Makes an upcoming write or sync fail.
     fn fail_disk(&mut self, id: BrokerId) {
         let fault = match self.dice.below(3) {
             0 => Fault::WriteFails { nth: self.dice.between(1, 4) },
@@ -99,7 +98,7 @@ impl World {
         self.coverage.disk_faults += 1;
     }
 
-    /// Bits of one broker's logs flip. That of one broker only: a cluster has no more copies than it has.
+    /// Flips a bit in a log. Only one broker is affected, so that intact copies remain.
     fn damage(&mut self) {
         let Some(id) = self.options.damaged else { return };
         let disk = self.brokers[&id].disk.clone();
@@ -108,7 +107,7 @@ impl World {
         let Ok(len) = disk.open(&path, OpenMode::Read).and_then(|file| file.len()) else {
             return;
         };
-        // Files are longer than what is in them; what is written stands at the beginning.
+        // Files are preallocated; the data is at the start.
         let end = len.min(if self.dice.happens(500) { 2_000 } else { 20_000 });
         if end == 0 {
             return;
@@ -117,7 +116,7 @@ impl World {
         self.flip(id, &path, position);
     }
 
-    /// A bit flips where it is hardest to notice: in the last frame of a log that was closed without its clean marker.
+    /// Flips a bit where it is hardest to detect: in the last frame of a log without a clean marker.
     fn damage_unmarked_end(&mut self, id: BrokerId) {
         let disk = self.brokers[&id].disk.clone();
         let mut segments = log_files(&disk);
@@ -146,8 +145,8 @@ impl World {
             return;
         };
         if self.options.damaged == Some(id) && crash != Crash::Wipe {
-            // After an unclean stop nobody can tell a damaged end of a log from one that was being written: with both at
-            // once acknowledged records are cut unseen, and one of the two is enough for a run.
+            // After a crash, a damaged tail looks like a torn write, and acknowledged records would be
+            // truncated unnoticed. So this broker shuts down cleanly.
             running.wants_drain = true;
             return;
         }
@@ -174,7 +173,7 @@ impl World {
         self.schedule.after(delay, Happening::Start(id));
     }
 
-    /// A process is gone, and with it what it had on its way and was asked.
+    /// Cleans up after a process: its streams, requests and queued events.
     pub(super) fn ended(&mut self, id: BrokerId) {
         self.host_ended(id);
         let process = self.process(id);
@@ -188,7 +187,7 @@ impl World {
         }
     }
 
-    /// An operator stops a broker in order, and starts it again.
+    /// Starts a clean restart of a broker.
     pub(super) fn roll(&mut self, id: BrokerId) -> Result<(), Violation> {
         if let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut())
             && !running.is_paused
@@ -289,7 +288,7 @@ impl World {
 }
 
 impl World {
-    /// A log whose disk failed twice, or before there was anything, is mended by a restart, as an operator would.
+    /// Restarts the brokers that have a failed log, as an operator would.
     pub(super) fn restart_failed(&mut self) {
         let failed = |broker: &Broker| broker.running.as_ref().is_some_and(Running::has_failed);
         let ids: Vec<BrokerId> =
@@ -299,7 +298,7 @@ impl World {
         }
     }
 
-    /// A broker with a leadership that no other can take stops all the same, as after `broker.drain_ms`.
+    /// Stops brokers whose leaderships cannot move, as after `broker.drain_ms`.
     pub(super) fn end_drains(&mut self) -> Result<(), Violation> {
         let image = self.metadata.0.image();
         let drains = |id: &BrokerId| self.running(*id).is_some_and(|running| running.wants_drain);

@@ -1,4 +1,4 @@
-//! When a cluster is whole again, and what must be true of it then.
+//! Detects that the cluster has recovered, and runs the final checks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,7 @@ use quire_engine::Time;
 use std::time::Duration;
 
 impl World {
-    /// Partitions that nobody may ever lead again without losing something: every replica that had what was committed had to
-    /// be distrusted.
+    /// Whether a partition needs an unclean election, because all complete replicas are suspect.
     pub(super) fn is_lost(&self, id: TopicPartition) -> bool {
         let known = self.metadata.0.image().partition(id);
         known.is_some_and(|known| {
@@ -36,7 +35,7 @@ impl World {
         self.running(broker)?.partition(id)
     }
 
-    /// How many records there are on all replicas of topics that are copied at a pace.
+    /// The number of records on all replicas of topics with throttled replication.
     pub(super) fn copied_at_a_pace(&self) -> u64 {
         let topics = self.metadata.0.image().topics();
         let paced = topics.filter(|topic| topic.config.catch_up_bytes_per_second.is_some());
@@ -51,8 +50,7 @@ impl World {
         replicas.filter_map(|(broker, id)| Some(self.handle(broker, id)?.reader().end_offset().0)).sum()
     }
 
-    /// What is still missing after the faults: brokers that are registered and unfenced, one leader of each partition,
-    /// everybody in sync, everything committed, reassignments done, deleted topics gone, every write answered.
+    /// Returns why the cluster has not recovered yet, or `None` if it has.
     pub(super) fn why_not_healed(&self) -> Option<String> {
         if self.hosting.is_none() && self.schedule.now() < Time::ZERO + FAULTS_LAST + Duration::from_secs(4) {
             return Some("clients go on".to_owned());
@@ -131,7 +129,7 @@ impl World {
         })
     }
 
-    /// After the faults: every log the same, and everything acknowledged there, once.
+    /// Checks that replicas are equal and hold every acknowledged record exactly once.
     pub(super) fn check_healed(&mut self) -> Result<(), Violation> {
         let image = self.metadata.0.image().clone();
         for (id, broker) in &self.brokers {
@@ -168,7 +166,7 @@ impl World {
         Ok(())
     }
 
-    /// Two logs have the same bytes where both have any, but for frames that are damaged and not found yet.
+    /// Checks that two logs have the same bytes where they overlap, up to undetected damage.
     fn compare(
         &self,
         partition: TopicPartition,
@@ -191,7 +189,7 @@ impl World {
         Err(Violation::Diverged { partition, one, other, what })
     }
 
-    /// Two logs that are compacted, each by itself, say the same of every key.
+    /// Checks that two independently compacted logs have the same value for every key.
     fn compare_keys(
         &self,
         partition: TopicPartition,
@@ -200,7 +198,7 @@ impl World {
     ) -> Result<(), Violation> {
         let read = |handle| match (last_values(handle), self.options.damaged) {
             (Ok(values), _) => Ok(Some(values)),
-            // What is damaged is not found yet.
+            // The damage is not detected yet.
             (Err(_), Some(damaged)) if damaged == one || damaged == other => Ok(None),
             (Err(error), _) => Err(Violation::Diverged { partition, one, other, what: error.to_string() }),
         };
@@ -214,7 +212,7 @@ impl World {
     }
 }
 
-/// What each key of a log stands for in the end.
+/// The last value of each key.
 fn last_values(handle: &PartitionHandle) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
     let reader = handle.reader();
     let mut values = BTreeMap::new();

@@ -17,7 +17,7 @@ use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::{Happening, World};
 
-/// The controller of broker n is the node of this number plus n.
+/// The node number of a controller is this plus its broker's id.
 const NODES: u32 = 100;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A change of voters is two entries in the log. Nothing else is committed meanwhile, which is worse than Raft.
@@ -77,7 +77,7 @@ impl World {
         if 2 * alive.len() > hosting.voters.len() { alive } else { Vec::new() }
     }
 
-    /// A process has ended, and its controller with it.
+    /// Ends the controller of a process that ended.
     pub(super) fn host_ended(&mut self, id: BrokerId) {
         let is_active = self.active_host() == Some(id);
         let Some(hosting) = self.hosting.as_mut().filter(|_| is_active) else { return };
@@ -113,7 +113,7 @@ impl World {
         Usage { disks: self.brokers.keys().map(|id| (*id, DISK)).collect(), ..Usage::default() }
     }
 
-    /// Takes a leaving broker's part in the quorum away. Returns whether the request can be decided now; if not, it is repeated.
+    /// Moves leadership or the vote off a leaving broker. Returns `false` if the request must be retried.
     pub(super) fn make_way(&mut self, at: Node, request: &Request) -> Result<bool, Violation> {
         let Some(hosting) = self.hosting.as_ref().filter(|_| self.quorum.leader() == Some(at)) else {
             return Ok(true);
@@ -137,7 +137,7 @@ impl World {
         }
     }
 
-    /// Another live voter leads the log. Returns whether there is one.
+    /// Transfers Raft leadership to another live voter. Returns whether there is one.
     pub(super) fn hand_over(&mut self) -> Result<bool, Violation> {
         let others = self.nodes().into_iter().filter(|node| node.role == Role::Voter && node.is_alive);
         let heir = others.max_by_key(|node| voters::is_available(self.metadata.0.image(), node));

@@ -1,6 +1,6 @@
-//! Measures everything that brokers keep, on disk and in memory.
+//! Measures the brokers' disk and memory use.
 //!
-//! Memory is counted in the `Debug` output of the product's types, so that a collection that is added to them is counted too.
+//! Memory is counted in `Debug` output, so that new collections are included automatically.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::super::broker::TOPICS;
 use super::super::ledger::records;
 use super::World;
 
-/// The most that any broker keeps of each kind.
+/// The maximum of each measure over all brokers.
 pub type Kept = BTreeMap<&'static str, u64>;
 
 impl World {
@@ -62,7 +62,7 @@ impl World {
     }
 }
 
-/// All batches of a log of groups.
+/// All batches of an offsets log.
 pub(super) fn batches(handle: &PartitionHandle) -> Vec<Vec<KeyValue>> {
     records(handle, handle.reader().log_start(), handle.reader().end_offset()).expect("it is intact")
 }
@@ -72,7 +72,7 @@ fn values(shown: &str) -> u64 {
     shown.matches(',').count() as u64
 }
 
-/// How many names there are from this one down, and the length of the files among them.
+/// Counts the files and directories under `path`, and their bytes.
 fn walk(disk: &SimDisk, path: &Path) -> (u64, u64) {
     let Ok(names) = disk.list(path) else {
         return (1, disk.open(path, OpenMode::Read).and_then(|file| file.len()).expect("it is a file"));

@@ -1,4 +1,4 @@
-//! What members of groups do: they say that they are there, read what they own, commit how far they are, and fail.
+//! Group members: they send heartbeats, read their partitions, commit offsets, and fail.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,9 +30,9 @@ pub(super) struct Asked {
     life: u32,
     sent: Time,
     request: Request,
-    /// What was known to be committed when it was sent.
+    /// The offsets reported as committed before it was sent.
     told: Offsets,
-    /// Whether the log said, when it arrived, that its sender is in another epoch by now.
+    /// Whether the log had another epoch for the sender when it arrived.
     was_stale: bool,
 }
 
@@ -40,7 +40,7 @@ fn member_node(number: usize) -> Node {
     Node(MEMBERS + number as u32)
 }
 
-/// The members of groups of so many each.
+/// Creates members for groups of the given sizes.
 pub(super) fn members_of(groups: &[u32], topics: usize) -> Vec<Member> {
     let names: Vec<Arc<str>> = (0..topics).map(|topic| topic_name(topic).into()).collect();
     let groups = groups.iter().zip(["billing", "orders"]);
@@ -48,7 +48,7 @@ pub(super) fn members_of(groups: &[u32], topics: usize) -> Vec<Member> {
     of.enumerate().map(|(number, group)| Member::new(number as u32, group, names.clone())).collect()
 }
 
-/// How many members each group has; a run may be without.
+/// Draws the group sizes; some runs have no groups.
 pub(super) fn draw_groups(dice: &mut Dice) -> Vec<u32> {
     if !dice.happens(450) {
         return Vec::new();
@@ -59,12 +59,11 @@ pub(super) fn draw_groups(dice: &mut Dice) -> Vec<u32> {
 }
 
 impl World {
-    /// Where members sit.
     pub(super) fn member_nodes(&self) -> impl Iterator<Item = Node> + use<> {
         (0..self.members.len()).map(member_node)
     }
 
-    /// A member looks at its clock, and goes on.
+    /// Runs one step of a member.
     pub(super) fn wake_member(&mut self, number: usize) {
         let now = self.schedule.now();
         let delay = Duration::from_millis(self.dice_of_members.between(15, 50));
@@ -84,7 +83,7 @@ impl World {
         self.process_and_commit(number);
     }
 
-    /// One whose time is over says now and then what it meant to say before it stood still.
+    /// Sometimes sends a stale heartbeat and commit from a member whose session has expired.
     fn say_too_late(&mut self, number: usize) {
         let now = self.schedule.now();
         let member = &self.members[number];
@@ -100,7 +99,7 @@ impl World {
         }
     }
 
-    /// What a process had meant to say arrives after its end, now and then long after, and so often.
+    /// Delays `times` heartbeats and a commit until after the process has ended.
     fn say_after_end(&mut self, number: usize, times: usize) {
         let member = &self.members[number];
         let (life, heartbeat) = (member.life, member.heartbeat());
@@ -120,7 +119,7 @@ impl World {
         self.asks.get_mut(&id).expect("just asked").life = life;
     }
 
-    /// What it owned and does no more it does not read either.
+    /// Stops reading revoked partitions.
     fn give_up(&mut self, number: usize, partitions: &Partitions) {
         for partition in partitions {
             self.readings.remove(&(member_node(number), *partition));
@@ -150,7 +149,7 @@ impl World {
         }
     }
 
-    /// It commits how far it is; now and then as if it were less far, or still in the epoch before.
+    /// Builds a commit of the positions, sometimes with lower offsets or the previous epoch.
     fn commit_of(&mut self, number: usize, owned: &Partitions) -> Option<Request> {
         let mut offsets = Vec::new();
         for partition in owned {
@@ -180,7 +179,7 @@ impl World {
         }))
     }
 
-    /// Asks whoever coordinates the group, as some broker has it.
+    /// Sends a request to the coordinator that a random broker names.
     fn ask_coordinator(&mut self, number: usize, request: Request) -> u64 {
         let (now, here) = (self.schedule.now(), member_node(number));
         self.next_ask += 1;
@@ -202,14 +201,14 @@ impl World {
         id
     }
 
-    /// The partition of the internal topic that a group is kept in.
+    /// The group's partition of the offsets topic.
     pub(super) fn place_of(&self, group: &str) -> Option<TopicPartition> {
         let topic = self.metadata.0.image().topic_named(OFFSETS_TOPIC)?;
         let partition = partition_of(group, topic.partitions.len());
         Some(TopicPartition { topic: topic.id, partition })
     }
 
-    /// A member's request arrives at a broker.
+    /// Delivers a member's request to a broker.
     pub(super) fn group_asked(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
         match self.running(broker) {
             None => return Ok(()),
@@ -231,7 +230,7 @@ impl World {
         self.tell(broker, |running, effects| running.ask_group(RequestId(id), &group, request, effects))
     }
 
-    /// A coordinator answers.
+    /// Sends a coordinator's response.
     pub(super) fn group_answers(&mut self, broker: BrokerId, id: RequestId, answer: GroupAnswer) {
         let Some(asked) = self.asks.get(&id.0) else { return };
         let now = self.schedule.now();
@@ -240,7 +239,7 @@ impl World {
         }
     }
 
-    /// A broker's coordinators are to look at what happened.
+    /// Schedules a run of a broker's coordinators.
     pub(super) fn coordinate_soon(&mut self, id: BrokerId) {
         let longest = if !self.is_healing && self.dice_of_members.happens(10) { 300 } else { 2 };
         let delay = self.dice_of_members.wait(Duration::ZERO, Duration::from_millis(longest));
@@ -281,7 +280,7 @@ impl World {
         self.coverage.coordinator_moves += u64::from(before.is_some_and(|before| before != (id, epoch)));
     }
 
-    /// An answer arrives at who asked.
+    /// Delivers and checks a coordinator's response.
     pub(super) fn group_answered(&mut self, id: u64, answer: GroupAnswer) -> Result<(), Violation> {
         if self.is_of_consumer(id) {
             return self.consumer_answered(id, answer);
@@ -326,7 +325,7 @@ impl World {
         }
     }
 
-    /// It knows where to go on in what it owns.
+    /// Starts reading the owned partitions at their committed offsets.
     fn begin_reading(&mut self, number: usize, committed: &BTreeMap<TopicPartition, Offset>) {
         let now = self.schedule.now();
         self.members[number].fetching = None;
@@ -376,7 +375,7 @@ impl World {
 
     // Faults.
 
-    /// A process is paused, ends, or leaves its group in order.
+    /// Pauses or kills a member, or makes it leave.
     pub(super) fn disturb_member(&mut self) {
         if self.is_healing {
             return;
@@ -416,7 +415,7 @@ impl World {
         self.give_up(number, &lost);
     }
 
-    /// A process ends, and none starts in its place.
+    /// Ends a member without a restart.
     pub(super) fn end_member(&mut self, number: usize, leaves: bool) {
         if leaves {
             let heartbeat = Heartbeat { epoch: Generation::LEAVES, ..self.members[number].heartbeat() };
@@ -426,13 +425,13 @@ impl World {
         self.give_up(number, &lost);
     }
 
-    /// A process starts in the place of one that ended long ago, perhaps in another group.
+    /// Restarts a member that ended long ago, perhaps in another group.
     pub(super) fn deploy_member(&mut self, number: usize) {
         self.asks.retain(|_, asked| asked.member != number);
         self.members[number].begin_life(self.schedule.now());
     }
 
-    /// No more faults of members.
+    /// Ends the members' faults.
     pub(super) fn heal_members(&mut self) {
         let now = self.schedule.now();
         for member in &mut self.members {
@@ -441,7 +440,7 @@ impl World {
         }
     }
 
-    // What must hold.
+    // Checks.
 
     fn check_alone(&mut self, number: usize, added: &Partitions) -> Result<(), Violation> {
         if added.is_empty() {
@@ -464,7 +463,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether groups are kept in it.
+    /// Whether the partition belongs to the offsets topic.
     pub(super) fn is_internal(&self, partition: TopicPartition) -> bool {
         let topic = self.metadata.0.image().topic_named(OFFSETS_TOPIC);
         topic.is_some_and(|topic| topic.id == partition.topic)
@@ -514,7 +513,7 @@ impl World {
         Ok(())
     }
 
-    /// What is still missing after the faults: members that own everything between them, and have read and committed it.
+    /// Returns why the members have not yet read and committed all partitions.
     pub(super) fn why_groups_are_not_healed(&self) -> Option<String> {
         let now = self.schedule.now();
         let groups: std::collections::BTreeSet<&Arc<str>> =
@@ -551,7 +550,7 @@ impl World {
         None
     }
 
-    /// Whether a member has read a partition to its end, and knows that this is committed.
+    /// Whether a member has read a partition to its end, and that commit is acknowledged.
     pub(super) fn is_through(&self, member: &Member, partition: TopicPartition) -> bool {
         let image = self.metadata.0.image();
         let leader = image.partition(partition).and_then(|known| known.leader);
@@ -562,7 +561,7 @@ impl World {
         reading.is_some_and(|reading| reading.next == high) && told >= Some(high.0)
     }
 
-    /// Whoever reads the log of the groups now finds in it what anybody was told is committed.
+    /// Checks that replaying the offsets log yields every offset that was reported as committed.
     pub(super) fn check_groups_rebuilt(&self) -> Result<(), Violation> {
         for member in &self.members {
             let Some(place) = self.place_of(&member.group).filter(|place| !self.is_lost(*place)) else {

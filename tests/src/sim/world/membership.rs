@@ -1,4 +1,4 @@
-//! The cluster changes shape while a producer writes, a consumer reads, and a group commits.
+//! Brokers join and leave while a producer writes, a consumer reads, and a group commits.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use quire_protocol::{BrokerId, limits};
 use super::super::invariants::Violation;
 use super::{Coverage, Happening, World, members};
 
-/// What happens to the cluster.
+/// A scripted membership change.
 #[derive(Debug, Clone, Copy)]
 pub enum Change {
     /// Three brokers become four. Then the active controller is drained, emptied and removed.

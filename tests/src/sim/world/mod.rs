@@ -1,8 +1,7 @@
-//! A cluster of brokers, controllers and clients in one thread: one seed is one run.
+//! The event loop of a simulated cluster. One seed is one run.
 //!
-//! The world owns time, network and chance. It takes whatever happens next, tells whom it concerns, carries out what they
-//! want, and has the invariants checked after every step. For a while everything that can go wrong does; then the faults
-//! stop, and the cluster has to heal: every write is answered, every replica the same.
+//! The world owns time, network and randomness. It dispatches events, executes their effects, and checks the
+//! invariants after every step. After a phase of faults the cluster must recover.
 
 mod brokers;
 mod clients;
@@ -59,36 +58,36 @@ use readers::Readings;
 use troubles::Trouble;
 
 const FAULTS_LAST: Duration = Duration::from_secs(6);
-/// Clients go on for so long after the last fault.
+/// How long producers continue after the last fault.
 const SENDS_ON: Duration = Duration::from_secs(3);
-/// After the last fault, a broker that was asked to stop waits so long for another that can lead in its place.
+/// The drain timeout of a stopping broker, counted from the last fault.
 const DRAINS_LAST: Duration = Duration::from_secs(2);
-/// Within this the cluster is to be whole again after the last fault.
+/// The cluster must recover within this time after the last fault.
 const HEALING_TIME_MAX: Duration = Duration::from_secs(25);
-/// How often it is looked at whether it is.
+/// How often recovery is checked.
 const HEALING_LOOK: Duration = Duration::from_millis(250);
-/// How long a stream over a cut link lasts before its ends hear of it.
+/// The idle timeout of a stream on a cut link.
 const IDLE_TIME: Duration = Duration::from_millis(400);
-/// More happenings than any run has: somebody asks for the same in a loop.
+/// More steps than this indicate a livelock.
 const STEPS_MAX: u64 = 2_000_000;
 const CONTROLLERS: u32 = 3;
 const SESSION: Duration = Duration::from_millis(500);
 
-/// What a run is made of, drawn from its seed.
+/// The parameters of a run, derived from its seed.
 #[derive(Debug, Clone)]
 pub struct Options {
     seed: u64,
     brokers: u32,
     clients: u32,
-    /// Settings of the topics that are there from the beginning.
+    /// The settings of the initial topics.
     topics: Vec<BTreeMap<String, String>>,
     /// Mean time between faults.
     fault_every: Duration,
-    /// The broker whose logs are damaged, if one's are.
+    /// The broker whose logs get bit flips.
     damaged: Option<BrokerId>,
     /// How many members each group has.
     groups: Vec<u32>,
-    /// What goes wrong beside the faults that every run has.
+    /// Faults in addition to those of every run.
     troubles: Vec<Trouble>,
     /// A broker is fenced after so long without a heartbeat.
     session: Duration,
@@ -97,7 +96,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// What this seed stands for.
+    /// Derives the options from a seed.
     pub fn of(seed: u64) -> Options {
         let mut dice = Dice::new(seed ^ 0x51ed_270b);
         let brokers = if dice.happens(300) { 4 } else { 3 };
@@ -124,7 +123,7 @@ impl Options {
         }
     }
 
-    /// Whether a disk may be put back so that only other replicas can notice.
+    /// Whether a disk may be rolled back so that only other replicas can detect it.
     pub fn may_hide_a_copy(&self) -> bool {
         let is_safe = |topic: &BTreeMap<String, String>| {
             topic["min.insync.replicas"] != "1" && !topic.contains_key("sync")
@@ -135,7 +134,7 @@ impl Options {
     }
 }
 
-/// Settings that a topic may have here: small segments, so that they are rolled and deleted.
+/// Draws topic settings. Small segments exercise rolling and retention.
 fn topic_settings(dice: &mut Dice) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
     let mut set = |name: &str, value: String| drop(settings.insert(name.to_owned(), value));
@@ -154,44 +153,44 @@ fn topic_settings(dice: &mut Dice) -> BTreeMap<String, String> {
     settings
 }
 
-/// What a run showed, beside that nothing was wrong.
+/// Counts the situations that a run exercised.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Coverage {
-    /// Happenings.
+    /// Events handled.
     pub steps: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
     /// Frames that consumers read.
     pub consumed: u64,
-    /// Writes given up, that may have been appended.
+    /// Failed writes, which may have been appended.
     pub unknown: u64,
     /// Batches sent again on another stream.
     pub resent: u64,
-    /// Leaderships that began.
+    /// Partition leader elections.
     pub elections: u64,
-    /// Elections while writes were unanswered.
+    /// Elections while writes were pending.
     pub elections_under_way: u64,
-    /// Brokers that stopped, whatever the reason.
+    /// Unclean shutdowns.
     pub crashes: u64,
-    /// Of these, by a loss of power.
+    /// Crashes by power loss.
     pub power_losses: u64,
     /// Disks replaced by empty ones.
     pub wipes: u64,
-    /// Disks put back to an earlier state.
+    /// Disks rolled back to a snapshot.
     pub put_back: u64,
-    /// Those of them that only other replicas could notice.
+    /// Rollbacks that only other replicas could detect.
     pub put_back_unnoticed: u64,
-    /// Runs that ended early, because further faults left no replica that could notice.
+    /// Runs that ended early, because no replica could detect a rollback.
     pub beyond_promise: u64,
     /// Starts with a copy of a broker's disk.
     pub second_processes: u64,
-    /// Brokers that stopped in order.
+    /// Clean shutdowns.
     pub rolls: u64,
     /// Failed syncs and writes.
     pub disk_faults: u64,
-    /// Times that a disk was full or did not answer for a while.
+    /// Times that a disk was full or hung.
     pub disk_troubles: u64,
-    /// Runs in which that took a leader's ability to write, with everything else well.
+    /// Runs in which that stopped a leader's writes in the recovered cluster.
     pub reliefs: u64,
     /// Bits flipped.
     pub flips: u64,
@@ -203,37 +202,37 @@ pub struct Coverage {
     pub unclean_elections: u64,
     /// Links that were cut.
     pub cuts: u64,
-    /// Changes of the in-sync replicas that leaders asked for.
+    /// ISR changes that leaders proposed.
     pub in_sync_changes: u64,
-    /// Leaderships of the controllers' log.
+    /// Raft elections.
     pub controller_elections: u64,
-    /// Snapshots of the metadata that took the place of entries.
+    /// Metadata snapshots installed.
     pub snapshots: u64,
     /// Topics created, altered and deleted.
     pub topic_changes: u64,
-    /// Reassignments begun.
+    /// Reassignments started.
     pub reassignments: u64,
-    /// Blocks of producer ids that brokers were given.
+    /// Blocks of producer ids allocated.
     pub id_blocks: u64,
     /// Runs with groups.
     pub with_groups: u64,
-    /// Runs in which a coordinator moved, a member was fenced, and a partition changed hands.
+    /// Runs in which a coordinator moved.
     pub with_coordinator_move: u64,
-    /// See above.
+    /// Runs in which a member was fenced.
     pub with_fenced_member: u64,
-    /// See above.
+    /// Runs in which a partition changed its owner.
     pub with_rebalance: u64,
-    /// Coordinators that began to decide where another did before.
+    /// Coordinator failovers.
     pub coordinator_moves: u64,
-    /// Members that were told that they are none any more.
+    /// Heartbeats rejected as fenced or unknown.
     pub members_fenced: u64,
-    /// Members taken for gone by a coordinator.
+    /// Members that a coordinator removed.
     pub members_removed: u64,
     /// Times that a member got partitions.
     pub rebalances: u64,
     /// Offsets committed.
     pub commits: u64,
-    /// Commits refused as of another epoch, or of who is no member.
+    /// Commits rejected for a stale epoch or an unknown member.
     pub stale_commits: u64,
     /// Assignments that members of the classic group got.
     pub classic_assignments: u64,
@@ -241,13 +240,13 @@ pub struct Coverage {
     pub clock_jumps: u64,
     /// Times that a leader allowed a follower to drop tombstones.
     pub tombstone_releases: u64,
-    /// Logs cut at their end.
+    /// Log truncations.
     pub truncations: u64,
-    /// Runs with a partition that ended without anybody who could be trusted to lead: offline rather than lossy.
+    /// Runs that ended with an offline partition.
     pub ended_offline: u64,
     /// Partitions at the end of the run.
     pub partitions: u64,
-    /// Those of them that were offline.
+    /// Offline partitions at the end of the run.
     pub partitions_offline: u64,
 }
 
@@ -256,7 +255,7 @@ macro_rules! sum_fields {
 }
 
 impl Coverage {
-    /// Adds another run's.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
         sum_fields!(self, other: steps, acknowledged, consumed, unknown, resent, elections, elections_under_way, crashes,
             power_losses, wipes, put_back, put_back_unnoticed, beyond_promise, second_processes, rolls, disk_faults, disk_troubles, reliefs, flips, replicas_damaged, malformed_found, unclean_elections, cuts, in_sync_changes, controller_elections, snapshots,
@@ -281,25 +280,26 @@ impl fmt::Display for Failure {
     }
 }
 
-/// What a seed's run covered, or what was wrong in it.
+/// Runs a seed without a trace.
 ///
 /// # Errors
-/// The invariant that did not hold, or the assertion of a machine that failed.
+///
+/// The violated invariant or failed assertion.
 pub fn outcome(seed: u64) -> Result<Coverage, String> {
     let mut world = World::new(Options::of(seed));
     world.run_catching().map(|()| world.coverage)
 }
 
-/// A broker's process, as whoever means it names it.
+/// A broker id and the number of its process.
 type Process = (BrokerId, u64);
 
 #[derive(Debug)]
 enum Happening {
-    /// Something may have arrived at an end of a stream.
+    /// Messages may have arrived at an end of a stream.
     Arrival(StreamId, End),
-    /// An end of a stream hears that it is lost.
+    /// An end of a stream detects its loss.
     Loss(StreamId, End),
-    /// A stream has been over a cut link for its idle time, if it is still cut.
+    /// A stream times out if its link is still cut.
     IdleTimeout(StreamId),
     /// A request reaches a controller.
     Call {
@@ -307,28 +307,28 @@ enum Happening {
         from: Attempted,
         request: Request,
     },
-    /// A controller's word reaches who asked.
+    /// A controller's response arrives.
     Answered {
         from: Attempted,
         answer: controllers::Word,
     },
-    /// A request is tried again, or is not waited for any longer.
+    /// A request is retried, or times out.
     TryAgain {
         from: Attempted,
         is_last: bool,
     },
-    /// A task of a broker is done.
+    /// A disk task completes.
     Ran {
         process: Process,
         partition: TopicPartition,
         task: Box<Task>,
     },
-    /// A piece of a log was read.
+    /// A scrub step completes.
     Scrubbed {
         process: Process,
         step: ScrubStep,
     },
-    /// Events wait in a broker.
+    /// A shard handles its pending events.
     Round(Process),
     Tick {
         process: Process,
@@ -351,22 +351,22 @@ enum Happening {
     },
     /// A broker's wall clock is set.
     ClockJumps(BrokerId),
-    /// A broker looks at the metadata log.
+    /// A broker fetches metadata entries.
     CatchUp(Process),
-    /// A leader tells followers its history.
+    /// A leader sends chain checksums to its followers.
     TellChains(Process),
     Commit,
-    /// The controllers look at what is committed, and at who was not heard of.
+    /// The controllers apply committed entries and check sessions.
     Control(Time),
     ElectController,
-    /// The active controller looks after voters and lost brokers.
+    /// The active controller replaces voters and rebuilds replicas.
     Maintain,
     Disabuse(Node),
-    /// A client has something to send.
+    /// A producer sends a record.
     Produce {
         client: u32,
     },
-    /// A client looks for a leader, and opens a stream.
+    /// A producer looks up a leader and opens a stream.
     OpenStream {
         client: u32,
         topic: usize,
@@ -376,21 +376,21 @@ enum Happening {
     ClientTick {
         client: u32,
     },
-    /// The consumer that is in no group goes on.
+    /// The standalone consumer polls.
     ReadOn,
-    /// A broker is asked for records.
+    /// A fetch request arrives.
     AskedToRead {
         leader: BrokerId,
         ask: readers::Ask,
     },
-    /// They arrive at the consumer.
+    /// A fetch response arrives.
     Read {
         ask: readers::Ask,
         piece: readers::Piece,
     },
-    /// A member of a group goes on.
+    /// A group member takes a step.
     MemberWakes(usize),
-    /// A member of the classic group goes on.
+    /// A member of the classic group takes a step.
     ConsumerWakes(usize),
     DisturbConsumer,
     /// A member's request arrives at a broker.
@@ -398,26 +398,26 @@ enum Happening {
         broker: BrokerId,
         id: u64,
     },
-    /// The answer arrives.
+    /// A coordinator's response arrives.
     GroupAnswered {
         id: u64,
         answer: GroupAnswer,
     },
-    /// A broker's coordinators take in what happened.
+    /// A broker's coordinators run.
     Coordinate {
         process: Process,
         at: Time,
     },
     DisturbMember,
-    /// What a member's process had meant to say before it ended.
+    /// A delayed request of an ended member is sent.
     SaidLate {
         number: usize,
         life: u32,
         request: quire_engine::group::Request,
     },
-    /// An operator does something.
+    /// The operator takes a step.
     Operate,
-    /// A partition that another broker was to lead for a moment is to be led by this one again.
+    /// Leadership returns from `between` to `leader`.
     LeadAgain {
         partition: TopicPartition,
         leader: BrokerId,
@@ -428,11 +428,11 @@ enum Happening {
     SendMalformed,
     /// A copy of a broker's disk is started.
     SecondStarts(BrokerId),
-    /// A disk is copied.
+    /// A snapshot of a disk is taken.
     Copy(BrokerId),
-    /// It is put back to what it was then.
+    /// A disk is rolled back to a snapshot.
     PutBack(BrokerId, Copy),
-    /// A disk is full, or does not answer.
+    /// A disk fills up or hangs.
     TroubleDisk(DiskTrouble),
     DiskRecovers(BrokerId),
     Heal,
@@ -440,7 +440,7 @@ enum Happening {
     Resume(BrokerId),
 }
 
-/// What a broker says of itself.
+/// A broker's heartbeat.
 #[derive(Debug, Clone, Copy)]
 struct Heartbeat {
     process: Process,
@@ -452,7 +452,7 @@ struct Heartbeat {
     wall: Timestamp,
 }
 
-/// A request to the controller that is not answered.
+/// A pending request to the controller.
 #[derive(Debug)]
 struct Call {
     purpose: Purpose,
@@ -460,7 +460,7 @@ struct Call {
     until: Time,
 }
 
-/// See the module.
+/// A simulated cluster with its clients.
 pub struct World {
     options: Options,
     schedule: Schedule<Happening>,
@@ -469,13 +469,13 @@ pub struct World {
     /// Kept only on request, because a seed repeats its run.
     trace: Option<Trace>,
     quorum: Quorum<Entry>,
-    /// Everything committed, and up to where.
+    /// The committed metadata, and its log index.
     metadata: (Proposals, Index),
     controllers: BTreeMap<Node, Controller>,
     brokers: BTreeMap<BrokerId, Broker>,
-    /// What each broker missed while it was paused.
+    /// The events queued for each paused broker.
     missed: BTreeMap<BrokerId, Vec<Happening>>,
-    /// Brokers' requests, by who asked and its number.
+    /// Brokers' pending requests, by process and number.
     calls: BTreeMap<(Process, u64), Call>,
     next_call: u64,
     clients: Vec<Client>,
@@ -485,7 +485,7 @@ pub struct World {
     members: Vec<Member>,
     /// Members' requests, by their numbers.
     asks: BTreeMap<u64, members::Asked>,
-    /// Who decided last about the groups of a partition.
+    /// The last active coordinator of each offsets partition.
     coordinators: BTreeMap<TopicPartition, (BrokerId, LeaderEpoch)>,
     ledger: Ledger,
     dice_of_members: Dice,
@@ -496,15 +496,15 @@ pub struct World {
     invariants: Invariants,
     next_value: u64,
     next_attempt: u64,
-    /// Brokers that get no metadata before a time, though they are heard.
+    /// Brokers that receive no metadata until a time. Their heartbeats still arrive.
     blind: BTreeMap<BrokerId, Time>,
     /// Until then nothing is committed: the controllers' disks or links are slow.
     commits_from: Time,
     is_commit_due: bool,
-    /// When the controllers look next.
+    /// The time of the next `Control` event.
     controls_at: Option<Time>,
     disks: Disks,
-    /// Clients go on until then.
+    /// When producers stop.
     sends_until: Time,
     is_healing: bool,
     clocks: WallClocks,
@@ -652,7 +652,7 @@ impl World {
             if look >= Time::ZERO + FAULTS_LAST + DRAINS_LAST {
                 self.end_drains()?;
             }
-            // A follower that copies at a pace takes the time that this takes. So does a member that reads large records.
+            // Throttled followers and readers of large records are slow: progress extends the deadline.
             let moved = self.copied_at_a_pace() + self.read_to();
             if moved > moved_most {
                 (moved_most, end) = (moved, look + HEALING_TIME_MAX);
@@ -690,7 +690,7 @@ impl World {
         }
     }
 
-    /// Something that concerns a process; `None` if that is gone, or paused and will take it later.
+    /// Returns the event if the process can handle it now. Queues it if the process is paused.
     fn heard(&mut self, process: Process, happening: Happening) -> Option<Happening> {
         let (id, incarnation) = process;
         let broker = self.brokers.get(&id)?;
@@ -792,7 +792,7 @@ impl World {
         Ok(())
     }
 
-    /// Whoever may be elected has everything that was ever committed, on its disk.
+    /// Checks that every electable replica has all committed records on disk.
     fn check_members(&mut self) -> Result<(), Violation> {
         self.follow_unnoticed()?;
         for partition in self.partitions() {

@@ -1,4 +1,4 @@
-//! What operators do: topics come, change and go, replicas move, leaders are chosen.
+//! Operator actions: topic changes, reassignments and leader elections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,19 +12,17 @@ use super::super::network::Node;
 use super::controllers::{Attempted, Word};
 use super::{Happening, World, topic_settings};
 
-/// Where operators sit.
 pub(super) const OPERATOR: Node = Node(200);
-/// Topics that come and go beside those that stay.
+/// The number of topics that are repeatedly created and deleted.
 const PASSING_TOPICS: usize = 1;
-/// Partitions of the internal topic.
 const OFFSETS_PARTITIONS: u32 = 2;
 
-/// What operators know, and what they wish for.
+/// The operator's state.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// Settings of the topics that are to be there all the time; those that come and go come after them.
+    /// The settings of the permanent topics. Temporary topics have the numbers after them.
     pub(super) topics: Vec<BTreeMap<String, String>>,
-    /// Leaderships that began, each once.
+    /// The leaderships seen so far.
     led: BTreeSet<(TopicPartition, BrokerId, LeaderEpoch)>,
     next: u64,
 }
@@ -34,7 +32,7 @@ impl Operator {
         Operator { topics: topics.to_vec(), ..Operator::default() }
     }
 
-    /// Whether this leadership is news.
+    /// Records a leadership. Returns whether it is new.
     pub(super) fn leads(&mut self, partition: TopicPartition, broker: BrokerId, epoch: LeaderEpoch) -> bool {
         self.led.insert((partition, broker, epoch))
     }
@@ -45,7 +43,6 @@ impl Operator {
     }
 }
 
-/// A topic's name.
 pub(super) fn topic_name(topic: usize) -> String {
     format!("topic-{topic}")
 }
@@ -87,7 +84,7 @@ impl World {
         }));
     }
 
-    /// The internal topic, as brokers make it for the first group that is looked for.
+    /// Creates the offsets topic, as brokers do at the first coordinator lookup.
     pub(super) fn create_offsets_topic(&mut self) {
         self.ask(Request::CreateTopic(CreateTopic {
             name: OFFSETS_TOPIC.to_owned(),
@@ -120,7 +117,7 @@ impl World {
                 }
                 self.coverage.topic_changes += 1;
             }
-            // How many partitions the internal topic has says where groups are kept.
+            // The partition count of the offsets topic determines where groups are stored.
             8 if image.topic(id.topic).is_some_and(|topic| *topic.name == *OFFSETS_TOPIC) => {}
             8 => {
                 let topic = image.topic(id.topic).expect("its partition was listed");
@@ -141,7 +138,8 @@ impl World {
         }
     }
 
-    /// Another replica leads for a moment, and does not hear that this is over; a third hears late that it ever did.
+    /// Moves leadership away and back. The interim leader misses the second change; a third replica sees the
+    /// first late.
     fn lead_for_a_moment(&mut self, partition: TopicPartition) {
         let image = self.metadata.0.image();
         let Some(known) = image.partition(partition).cloned() else { return };
@@ -176,7 +174,7 @@ impl World {
         self.elect(partition, &known.replicas, leader);
     }
 
-    /// Has one of the replicas lead, if it is in sync.
+    /// Makes a replica the leader, if it is in sync.
     fn elect(&mut self, partition: TopicPartition, replicas: &[BrokerId], leader: BrokerId) {
         let rest = replicas.iter().copied().filter(|other| *other != leader);
         let replicas = std::iter::once(leader).chain(rest).collect();
@@ -184,7 +182,7 @@ impl World {
         self.ask(Request::ElectPreferred { partitions: vec![partition] });
     }
 
-    /// Other replicas, or the same in another order.
+    /// Assigns random replicas, or cancels the reassignment.
     fn reassign(&mut self, partition: TopicPartition) {
         let mut ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         for at in (1..ids.len()).rev() {
@@ -196,8 +194,8 @@ impl World {
         self.coverage.reassignments += 1;
     }
 
-    /// Another of the replicas in sync is to lead; now and then the first again at once, which so leads anew without having
-    /// heard that it did not.
+    /// Moves leadership to another in-sync replica; sometimes back at once, so that the leader skips an
+    /// epoch.
     fn lead_elsewhere(&mut self, partition: TopicPartition) {
         let image = self.metadata.0.image();
         let Some(known) = image.partition(partition).cloned() else { return };
@@ -216,7 +214,7 @@ impl World {
         }
     }
 
-    /// Asks whoever is the controller. What is lost on the way is lost: operators look, and ask again.
+    /// Sends a request to the controller, without retries.
     pub(super) fn ask(&mut self, request: Request) {
         let number = self.operator.next;
         self.operator.next += 1;
@@ -235,7 +233,7 @@ impl World {
         self.say(format_args!("operator: request {number} is answered {answer:?}"));
     }
 
-    /// The topic of this number, as a broker's metadata have it.
+    /// The id and partition count of the topic with this number.
     pub(super) fn partitions_of(
         image: &quire_engine::controller::Image,
         topic: usize,
@@ -244,7 +242,6 @@ impl World {
         Some((topic.id, topic.partitions.len() as u32))
     }
 
-    /// One partition of a topic.
     pub(super) fn partition_id(topic: TopicId, partition: u32) -> TopicPartition {
         TopicPartition { topic, partition: PartitionIndex(partition) }
     }

@@ -1,7 +1,7 @@
-//! What consumers read: from whoever some broker takes for the leader, up to its high watermark, piece by piece.
+//! Consumers' fetches, one at a time per partition, from the leader that a random broker names.
 //!
-//! A consumer asks for one piece at a time of each partition. What it reads has to go on where it was, and to be what is
-//! committed there; and a leader that knows how far the log is committed never knows of less than was read before.
+//! Fetches must return the committed records without gaps, and a settled leader's high watermark must cover
+//! all earlier reads.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,35 +18,31 @@ use super::super::invariants::{Frame, Violation, joined};
 use super::super::network::Node;
 use super::{Happening, World, node};
 
-/// The consumer that is in no group, and reads everything.
+/// The consumer that reads all partitions without a group.
 pub(super) const LONE_READER: Node = Node(400);
-/// How long a piece is waited for.
 const PATIENCE: Duration = Duration::from_millis(400);
-/// A piece is at least one frame, and from so many bytes on no more.
+/// The size limit of a fetch, which returns at least one frame.
 const PIECE_BYTES: usize = 4096;
 
-/// Where a consumer is in a partition.
+/// A consumer's position in a partition.
 #[derive(Debug)]
 pub(super) struct Reading {
-    /// The next record that it reads.
     pub(super) next: Offset,
-    /// The latest leadership that it has heard of: it does not go back to an earlier one.
+    /// The highest leader epoch seen. Older leaders are ignored.
     leader_epoch: LeaderEpoch,
-    /// What it asks for, and since when.
+    /// The fetch in flight, and when it was sent.
     asked: Option<(u64, Time)>,
 }
 
 impl Reading {
-    /// One that begins there.
     pub(super) fn at(next: Offset) -> Reading {
         Reading { next, leader_epoch: LeaderEpoch(0), asked: None }
     }
 }
 
-/// Who reads what.
+/// The positions by consumer and partition.
 pub(super) type Readings = BTreeMap<(Node, TopicPartition), Reading>;
 
-/// A request for a piece.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Ask {
     number: u64,
@@ -55,21 +51,20 @@ pub(super) struct Ask {
     from: Offset,
 }
 
-/// What a broker answers.
 #[derive(Debug)]
 pub(super) enum Piece {
-    /// These come next; none if all was read that is committed.
+    /// The next frames; none at the high watermark.
     Frames(Vec<Frame>),
-    /// What was asked for is deleted: the log begins here.
+    /// The offset is below this log start.
     Begins(Offset),
-    /// What was asked for is beyond the end of all that is committed, for certain.
+    /// The offset is beyond this high watermark of a settled leader.
     Ends(Offset, LeaderEpoch),
-    /// It does not lead, or does not know yet how far the log is committed, or can not read.
+    /// The broker does not lead, is not settled, or cannot read.
     Unavailable,
 }
 
 impl World {
-    /// The lone reader goes on.
+    /// Runs one step of the standalone consumer.
     pub(super) fn read_on(&mut self) {
         for partition in self.consumable() {
             self.readings.entry((LONE_READER, partition)).or_insert_with(|| Reading::at(Offset::ZERO));
@@ -93,7 +88,7 @@ impl World {
         self.readings.values().map(|reading| reading.next.0).sum()
     }
 
-    /// A consumer asks for what comes next, unless it waits for that.
+    /// Sends the next fetch, unless one is in flight.
     pub(super) fn read(&mut self, reader: Node, partition: TopicPartition) {
         let now = self.schedule.now();
         let Some(reading) = self.readings.get(&(reader, partition)) else { return };
@@ -124,7 +119,7 @@ impl World {
         }
     }
 
-    /// Whom a broker takes for a partition's leader, if it can be asked.
+    /// The leader in a broker's metadata, if the broker is reachable.
     pub(super) fn leader_known_to(
         &self,
         asker: Node,
@@ -138,7 +133,7 @@ impl World {
         Some((known.leader?, known.leader_epoch))
     }
 
-    /// A broker is asked for records.
+    /// Delivers a fetch request to a broker.
     pub(super) fn asked_to_read(&mut self, leader: BrokerId, ask: Ask) -> Result<(), Violation> {
         match self.running(leader) {
             None => return Ok(()),
@@ -154,7 +149,7 @@ impl World {
         if let Piece::Ends(..) = piece
             && self.brokers[&leader].unnoticed.contains_key(&ask.partition)
         {
-            // It was put back, and lacks what the consumer has read: that is noticed by another replica, or never.
+            // The leader was rolled back. Only another replica can detect that.
             piece = Piece::Unavailable;
         }
         let now = self.schedule.now();
@@ -164,7 +159,7 @@ impl World {
         Ok(())
     }
 
-    /// What a consumer asked for arrives.
+    /// Delivers and checks a fetch response.
     pub(super) fn has_read(&mut self, ask: Ask, piece: Piece) -> Result<(), Violation> {
         let Ask { number, reader, partition, from } = ask;
         let Some(reading) = self.readings.get_mut(&(reader, partition)) else { return Ok(()) };
@@ -195,7 +190,7 @@ impl World {
 }
 
 impl Running {
-    /// What comes next in a partition, as far as this broker may say.
+    /// Serves a fetch request.
     pub(super) fn piece(&mut self, ask: Ask, effects: &mut Vec<Effect>) -> Piece {
         let Some(handle) = self.partition(ask.partition) else { return Piece::Unavailable };
         let (standing, reader) = (handle.role(), handle.reader());

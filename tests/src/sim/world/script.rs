@@ -1,4 +1,4 @@
-//! Steps of scripted runs. No fault happens by chance in them; the seed only draws delays. The invariants are those of every run.
+//! Steps of scripted runs, which have no random faults: the seed only draws delays. All invariants apply.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -60,7 +60,7 @@ impl World {
         self.run_until(self.schedule.now() + time)
     }
 
-    /// Runs until `missing` names nothing.
+    /// Runs until `missing` returns `None`.
     pub(super) fn settle(
         &mut self,
         mut missing: impl FnMut(&mut World) -> Option<String>,
@@ -139,7 +139,7 @@ impl World {
         Ok(id)
     }
 
-    /// The machine is gone for good.
+    /// Removes a broker's machine permanently.
     pub(super) fn lose_broker(&mut self, id: BrokerId) {
         self.ended(id);
         self.brokers.remove(&id);
@@ -155,7 +155,7 @@ impl World {
         Ok(())
     }
 
-    /// Waits until so many brokers vote, and all of them run.
+    /// Waits until there are `count` voters, all running.
     pub(super) fn wait_for_voters(&mut self, count: usize) -> Result<(), Violation> {
         self.settle(|world| {
             let voters = &world.hosting.as_ref()?.voters;

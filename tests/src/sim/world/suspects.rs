@@ -18,11 +18,11 @@ type Replicas = BTreeSet<(BrokerId, TopicPartition)>;
 /// Causes for a replica to be suspect other than harm to its disk.
 #[derive(Debug, Default)]
 pub(super) struct Suspicions {
-    /// Its log was reset, and the note of that is still in it.
+    /// The log was reset, and still has the reset marker.
     reset: Replicas,
-    /// It was a suspect while it could not be elected. The note in its log outlasts its catching up for a moment.
+    /// The replica was suspect while not electable. The marker in its log briefly outlasts its catch-up.
     listed: Replicas,
-    /// A leader answered that their logs differ.
+    /// A leader responded that the logs diverge.
     diverged: Replicas,
     /// It reported itself with a cause. The report may arrive at any time later.
     reported: Replicas,
@@ -39,7 +39,7 @@ impl Suspicions {
 }
 
 impl World {
-    /// Each replica that could be elected before a change of the metadata, and is suspect after it, has a cause for that.
+    /// Checks that each electable replica that became suspect has a cause.
     pub(super) fn check_new_suspects(&mut self, before: &Image) -> Result<(), Violation> {
         for partition in self.partitions() {
             let after = self.metadata.0.image().partition(partition);
@@ -56,7 +56,7 @@ impl World {
         Ok(())
     }
 
-    /// Notes a task that writes or removes the note of a reset.
+    /// Records a task that writes or removes the reset marker.
     pub(super) fn note_task(&mut self, id: BrokerId, partition: TopicPartition, task: &Task) {
         let Task::Job(job) = task else { return };
         let is_trusted = || self.running(id).is_some_and(|running| !running.is_suspect(partition));

@@ -1,5 +1,4 @@
-//! What goes wrong in some runs beside the faults that every run has. Each is drawn from chances of its own, so that another one
-//! more changes no run that is without it.
+//! Faults that only some runs have. Each has its own generator, so adding one leaves other runs unchanged.
 
 use std::time::Duration;
 
@@ -9,21 +8,20 @@ use super::super::dice::Dice;
 use super::disks::DiskTrouble;
 use super::{Happening, World};
 
-/// How late requests arrive at most where many are late.
+/// The longest delay of [`Trouble::LateRequests`].
 pub(super) const LATE_MAX: Duration = Duration::from_secs(4);
 
-/// One kind of trouble.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trouble {
-    /// This broker's disk is put back to an earlier state.
+    /// This broker's disk is rolled back to a snapshot.
     PutBack(BrokerId),
     /// Processes with a copy of this broker's disk are started beside it.
     SecondProcesses(BrokerId),
-    /// Disks fill up, or answer nothing, one at a time.
+    /// Disks fill up or hang, one at a time.
     Disks(DiskTrouble),
     /// This broker's wall clock jumps.
     ClockJumps(BrokerId),
-    /// Many requests to controllers arrive when nobody waits for them any more, and other requests have been decided since.
+    /// Many requests reach controllers after their timeout, and after later requests.
     LateRequests,
     /// All replicas of a partition are damaged at the same time.
     DamagedReplicas,
@@ -31,7 +29,7 @@ pub(super) enum Trouble {
     MalformedBatches,
 }
 
-/// What a seed's run has of them. A broker whose logs are damaged keeps its disk.
+/// Draws a seed's extra faults. A broker with damaged logs is not rolled back.
 pub(super) fn draw(seed: u64, brokers: u32, damaged: Option<BrokerId>) -> Vec<Trouble> {
     let some = |dice: &mut Dice, per_mille| {
         dice.happens(per_mille).then(|| BrokerId(dice.between(1, brokers.into()) as u32))

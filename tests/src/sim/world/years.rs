@@ -29,7 +29,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Without this setting a job's offsets in a lasting topic stay, up to [`limits::GROUPS_MAX`] groups.
 const OFFSETS_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 const VETERAN: BrokerId = BrokerId(1);
-/// The number of the topic that lasts. Each day's topic has the number of the day.
+/// The number of the permanent topic. Each day's topic has the number of the day.
 const LASTING: usize = 0;
 /// The members of the service's group and of the job's.
 const SERVICE: usize = 0;
@@ -44,7 +44,7 @@ pub struct Chronicle {
     pub failovers: Vec<(usize, Failover)>,
     /// Brokers that were lost and replaced.
     pub replaced: u64,
-    /// Deleted topics whose files went only at a later attempt.
+    /// Deleted topics whose removal needed a retry.
     pub removals_retried: u64,
     /// Everything else that happened.
     pub coverage: Coverage,
@@ -57,7 +57,7 @@ pub struct Failover {
     pub time: Duration,
     /// Messages, disk jobs and timers.
     pub steps: u64,
-    /// What the other brokers wrote.
+    /// The bytes that the other brokers wrote.
     pub bytes_written: u64,
     /// The records that the new coordinators read.
     pub records_loaded: u64,
@@ -65,10 +65,11 @@ pub struct Failover {
     pub bytes_loaded: u64,
 }
 
-/// Lets so many days pass.
+/// Simulates `days` days.
 ///
 /// # Errors
-/// The invariant that did not hold, or the step that did not end.
+///
+/// The violated invariant, or the step that timed out.
 pub fn run(days: usize, seed: u64) -> Result<Chronicle, String> {
     World::play(seed, |world| {
         let mut chronicle = Chronicle::default();
@@ -153,7 +154,7 @@ impl World {
         })
     }
 
-    /// A directory inside a log cannot be removed as a file, until a person removes it.
+    /// Deletes a topic whose removal fails at first, because a log contains a directory.
     fn delete_obstructed(&mut self, topic: usize) -> Result<(), Violation> {
         let (id, _) = World::partitions_of(self.image(), topic).expect("it was created yesterday");
         let (disk, obstacle) =
@@ -167,7 +168,7 @@ impl World {
         self.wait("the removal is confirmed", |world| world.image().deleted_topic(id).is_none())
     }
 
-    /// The brokers beside the first, oldest first.
+    /// All brokers but the first, oldest first.
     fn others(&self) -> Vec<BrokerId> {
         self.brokers.keys().copied().filter(|id| *id != VETERAN).collect()
     }
