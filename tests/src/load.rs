@@ -15,7 +15,7 @@ use tokio::time::timeout;
 pub const TOPIC: &str = "numbered";
 /// Records a producer keeps unacknowledged.
 const IN_FLIGHT: usize = 200;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state that a producer shares with its test.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub struct Load {
 
 /// A producer's sent and acknowledged records.
 #[derive(Debug, Default)]
-pub struct Account {
+pub struct SendLog {
     /// Records sent.
     pub sent: u64,
     /// Each record acknowledged, and its offset, in order of sending.
@@ -39,7 +39,7 @@ pub struct Account {
 #[derive(Debug)]
 pub struct Producers {
     loads: Vec<Arc<Load>>,
-    tasks: Vec<JoinHandle<Result<Account>>>,
+    tasks: Vec<JoinHandle<Result<SendLog>>>,
 }
 
 impl Producers {
@@ -60,7 +60,7 @@ impl Producers {
         for load in &self.loads {
             let mut acknowledged = load.acknowledged.subscribe();
             let enough = *acknowledged.borrow() + more;
-            let waited = timeout(PATIENCE, acknowledged.wait_for(|count| *count >= enough)).await;
+            let waited = timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= enough)).await;
             waited.context("nothing is acknowledged any more")??;
         }
         Ok(())
@@ -76,7 +76,7 @@ impl Producers {
     /// # Errors
     ///
     /// If one failed.
-    pub async fn stop(self) -> Result<Vec<Account>> {
+    pub async fn stop(self) -> Result<Vec<SendLog>> {
         self.loads.iter().for_each(|load| load.stop.store(true, Ordering::Relaxed));
         let mut accounts = Vec::new();
         for task in self.tasks {
@@ -103,9 +103,9 @@ fn parse(value: &[u8]) -> Result<(u32, u64)> {
 /// # Errors
 ///
 /// If a record is not delivered in time.
-pub async fn produce(client: Client, partition: u32, load: Arc<Load>) -> Result<Account> {
+pub async fn produce(client: Client, partition: u32, load: Arc<Load>) -> Result<SendLog> {
     let producer = client.producer().delivery_timeout(Duration::from_secs(60)).build();
-    let mut account = Account::default();
+    let mut account = SendLog::default();
     let mut in_flight = std::collections::VecDeque::new();
     while !load.stop.load(Ordering::Relaxed) {
         while in_flight.len() < IN_FLIGHT {
@@ -159,7 +159,7 @@ pub async fn read(client: &Client, partition: u32) -> Result<BTreeMap<Offset, u6
 /// # Errors
 ///
 /// The first mismatch.
-pub fn check(partition: u32, account: &Account, found: &BTreeMap<Offset, u64>) -> Result<()> {
+pub fn check(partition: u32, account: &SendLog, found: &BTreeMap<Offset, u64>) -> Result<()> {
     for (index, (offset, counter)) in found.iter().enumerate() {
         ensure!(offset.0 == index as u64, "partition {partition}: a gap before offset {offset}");
         ensure!(*counter < account.sent, "partition {partition}: record {counter} was never sent");

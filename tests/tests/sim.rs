@@ -217,7 +217,7 @@ fn a_leader_that_was_put_back_needs_a_witness() {
 }
 
 /// The most that a broker may keep, however old the cluster is.
-const KEPT_MAX: [(&str, u64); 11] = [
+const FOOTPRINT_MAX: [(&str, u64); 11] = [
     ("bytes in files", 1 << 20),
     ("files and directories", 70),
     ("segments of a log", 4),
@@ -234,28 +234,28 @@ const KEPT_MAX: [(&str, u64); 11] = [
 const EMPTY_FRAME_BYTES: u64 = 200;
 
 /// Simulates `days` days, and checks the bounds on resource use.
-fn live_within_bounds(days: usize) -> years::Chronicle {
-    let chronicle = years::run(days, 0).unwrap_or_else(|what| panic!("{what}"));
-    let years::Chronicle { ref kept, ref coverage, replaced, removals_retried, .. } = chronicle;
+fn run_within_bounds(days: usize) -> years::Measurements {
+    let measurements = years::run(days, 0).unwrap_or_else(|what| panic!("{what}"));
+    let years::Measurements { ref footprint, ref coverage, replaced, removals_retried, .. } = measurements;
     assert!(coverage.unknown == 0 && coverage.ended_offline == 0 && removals_retried > 0, "{coverage:?}");
-    for (day, kept) in kept {
+    for (day, footprint) in footprint {
         // Three things grow with what happens to brokers. These have at most two events a week.
         let growing = [
             ("ids of removed brokers", replaced),
             ("leader epochs of a compacted log", 5 + 2 * *day as u64 / 7),
-            ("empty frames of a compacted log", kept["leader epochs of a compacted log"] + 1),
+            ("empty frames of a compacted log", footprint["leader epochs of a compacted log"] + 1),
         ];
-        let bounds: BTreeMap<_, _> = KEPT_MAX.into_iter().chain(growing).collect();
-        for (what, count) in kept {
+        let bounds: BTreeMap<_, _> = FOOTPRINT_MAX.into_iter().chain(growing).collect();
+        for (what, count) in footprint {
             assert!(*count <= bounds[what], "day {day}: {count} {what}, of at most {}", bounds[what]);
         }
     }
-    chronicle
+    measurements
 }
 
 #[test]
 fn a_cluster_lives_for_nine_days() {
-    live_within_bounds(9);
+    run_within_bounds(9);
 }
 
 #[test]
@@ -263,9 +263,9 @@ fn a_cluster_lives_for_nine_days() {
 fn a_cluster_lives_for_ten_years() {
     const YEAR: usize = 365;
     let days = 10 * YEAR;
-    let years::Chronicle { kept, failovers, coverage, replaced, .. } = live_within_bounds(days);
+    let years::Measurements { footprint, failovers, coverage, replaced, .. } = run_within_bounds(days);
     assert!(replaced > 60 && coverage.tombstone_releases > 100, "{replaced} replaced, {coverage:?}");
-    let epochs = kept[kept.len() - 1].1["leader epochs of a compacted log"];
+    let epochs = footprint[footprint.len() - 1].1["leader epochs of a compacted log"];
     let compare = |what: &str, cost: fn(&years::Failover) -> u64, allowance: u64| {
         let mean = |from: usize| {
             let year = failovers.iter().filter(|(day, _)| (from..from + YEAR).contains(day));

@@ -29,7 +29,7 @@ fn main() -> ExitCode {
             sweep(from, count, |seed| Options::of(*seed).may_hide_a_copy())
         }
         [from, count] => sweep(from, count, |_| true),
-        [days] if std::env::args().nth(1).as_deref() == Some("days") => chronicle(days as usize),
+        [days] if std::env::args().nth(1).as_deref() == Some("days") => measurements(days as usize),
         [seed] => one(seed),
         _ => {
             eprintln!(
@@ -61,12 +61,12 @@ fn one(seed: u64) -> ExitCode {
     }
 }
 
-fn chronicle(days: usize) -> ExitCode {
+fn measurements(days: usize) -> ExitCode {
     match years::run(days, 0) {
-        Ok(chronicle) => {
-            chronicle.kept.iter().for_each(|(day, kept)| println!("day {day}: {kept:?}"));
-            chronicle.failovers.iter().for_each(|(day, cost)| println!("day {day}: {cost:?}"));
-            println!("{:?}", chronicle.coverage);
+        Ok(measurements) => {
+            measurements.footprint.iter().for_each(|(day, footprint)| println!("day {day}: {footprint:?}"));
+            measurements.failovers.iter().for_each(|(day, cost)| println!("day {day}: {cost:?}"));
+            println!("{:?}", measurements.coverage);
             ExitCode::SUCCESS
         }
         Err(what) => {

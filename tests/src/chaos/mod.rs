@@ -1,12 +1,12 @@
-//! Clusters of real processes under load, to which a test does what it likes: the drill's parts, held together for tests.
+//! Fault injection into clusters of real processes under load, built from the drill's parts.
 //!
 //! ```text
 //! Trial::start ─► the test's faults, each with Trial::fault and Trial::resumed ─► Trial::finish
 //!                                                                     everything runs again, every partition is read,
 //!                                                                     the cluster is whole, each replica is read, verdict
 //! ```
-//! Trials of one test binary run one after the other: there is one machine, and what is measured is time. What a trial that
-//! failed has left, history, logs and data, is kept, and where it is stands in the failure.
+//! Trials run one at a time, because they measure time. A failed trial keeps its history, logs and data,
+//! and its error names their folder.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ use crate::process::quire_binary;
 const VARIABLE: &str = "QUIRE_CHAOS";
 /// The timeout of every wait.
 const TIME_MAX: Duration = Duration::from_secs(30);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 static ALONE: Mutex<()> = Mutex::const_new(());
 
@@ -141,7 +141,7 @@ impl Trial {
             outages: Vec::new(),
             _alone: alone,
         };
-        ensure!(resumed(&trial.record).await, "{}: the cluster does not take the load", trial.told());
+        ensure!(resumed(&trial.record).await, "{}: the cluster does not take the load", trial.describe());
         Ok(trial)
     }
 
@@ -177,7 +177,7 @@ impl Trial {
     /// After [`RESUME_TIME_MAX`].
     pub async fn resumed(&mut self) -> Result<Duration> {
         if !resumed(&self.record).await {
-            bail!("{}: writes did not resume within {RESUME_TIME_MAX:?}", self.told());
+            bail!("{}: writes did not resume within {RESUME_TIME_MAX:?}", self.describe());
         }
         let outage = self.record.end_fault().unwrap_or_default();
         self.outages.push(outage);
@@ -246,8 +246,8 @@ impl Trial {
             let found = partitions_of(&self.client, topic).await;
             match &found {
                 Ok(partitions) if is_so(partitions) => return Ok(()),
-                Ok(_) | Err(_) if Instant::now() < deadline => sleep(LOOK_EVERY).await,
-                _ => bail!("{}: {what}: {found:?}", self.told()),
+                Ok(_) | Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                _ => bail!("{}: {what}: {found:?}", self.describe()),
             }
         }
     }
@@ -268,8 +268,8 @@ impl Trial {
             let found = partitions_of(&client, &self.load.topic).await;
             match &found {
                 Ok(partitions) if partitions.iter().all(is_elsewhere) => return Ok(()),
-                _ if Instant::now() < deadline => sleep(LOOK_EVERY).await,
-                _ => bail!("{}: it still leads: {found:?}", self.told()),
+                _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                _ => bail!("{}: it still leads: {found:?}", self.describe()),
             }
         }
     }
@@ -315,28 +315,28 @@ impl Trial {
     pub async fn finish(mut self) -> Result<Finished> {
         self.cluster.heal().await?;
         let ended = self.workload.end_load().await;
-        ended.with_context(|| format!("{}: a producer gave up", self.told()))?;
+        ended.with_context(|| format!("{}: a producer gave up", self.describe()))?;
         let read = self.workload.read_everything().await;
-        read.with_context(|| format!("{}: the last reading failed", self.told()))?;
-        let group = self.workload.end_group().await.with_context(|| self.told())?;
+        read.with_context(|| format!("{}: the last reading failed", self.describe()))?;
+        let group = self.workload.end_group().await.with_context(|| self.describe())?;
         if let Some(group) = group {
-            ensure!(group.problems.is_empty(), "{}: {group}", self.told());
+            ensure!(group.problems.is_empty(), "{}: {group}", self.describe());
             println!("{}: {group}", self.name);
         }
         let healed = health::healthy(&self.client).await;
-        healed.map_err(anyhow::Error::msg).with_context(|| self.told())?;
+        healed.map_err(anyhow::Error::msg).with_context(|| self.describe())?;
         let holders = ReplicaAssignment::fetch(&self.client, &self.load.topic).await?;
         self.client.close().await;
         let recoveries = self.logged("the log was recovered");
-        self.cluster.terminate().await.with_context(|| self.told())?;
+        self.cluster.terminate().await.with_context(|| self.describe())?;
         let data: BTreeMap<BrokerId, PathBuf> =
             self.cluster.nodes().iter().map(|node| (node.id(), node.data())).collect();
         let data = |broker| data.get(&broker).map(PathBuf::as_path);
         let (seed, record) = (self.load.seed, &self.record);
         let replicas = tokio::task::block_in_place(|| replicas::read(&holders, data, seed, record))?;
         let (verdict, _) = self.record.end()?;
-        ensure!(verdict.is_clean(), "{}: {verdict}", self.told());
-        ensure!(self.logged("panicked at") == 0, "{}: a broker panicked", self.told());
+        ensure!(verdict.is_clean(), "{}: {verdict}", self.describe());
+        ensure!(self.logged("panicked at") == 0, "{}: a broker panicked", self.describe());
         let mut outages = std::mem::take(&mut self.outages);
         outages.sort_unstable();
         println!("{}: {verdict}; {replicas} replicas alike{}", self.name, show_outages(&outages));
@@ -351,7 +351,7 @@ impl Trial {
         logs.map(|log| String::from_utf8_lossy(&log).matches(what).count()).sum()
     }
 
-    fn told(&self) -> String {
+    fn describe(&self) -> String {
         let folder = self.folder.as_ref().map(|folder| folder.path().display().to_string());
         format!("{}, seed {:#x}, kept in {}", self.name, self.seed, folder.unwrap_or_default())
     }

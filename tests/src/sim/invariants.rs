@@ -18,7 +18,7 @@ use quire_storage::{ReadError, Residency};
 const READ_BYTES: usize = 4 * 1024 * 1024;
 
 /// The largest skew between correct clocks.
-const CLOCKS_APART: Duration = Duration::from_millis(800);
+const CLOCK_SKEW_MAX: Duration = Duration::from_millis(800);
 
 /// A record's value; each is sent once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -148,7 +148,7 @@ struct Log {
 
 /// The observed history of a partition.
 #[derive(Debug, Default)]
-struct Truth {
+struct History {
     /// Whether records are synced before they are acknowledged.
     is_synced: bool,
     /// Whether it belongs to the offsets topic.
@@ -177,7 +177,7 @@ struct Truth {
 /// The history of a run, and the checks against it.
 #[derive(Debug, Default)]
 pub struct Invariants {
-    partitions: BTreeMap<TopicPartition, Truth>,
+    partitions: BTreeMap<TopicPartition, History>,
     /// Partitions that had an unclean election. They are no longer checked.
     given_up: BTreeSet<TopicPartition>,
     writes: BTreeMap<Value, Write>,
@@ -198,9 +198,9 @@ pub struct Invariants {
 
 impl Invariants {
     /// Starts tracking a partition.
-    pub fn know(&mut self, partition: TopicPartition, is_synced: bool, is_internal: bool) {
-        let truth = || Truth { is_synced, is_internal, ..Truth::default() };
-        self.partitions.entry(partition).or_insert_with(truth);
+    pub fn track(&mut self, partition: TopicPartition, is_synced: bool, is_internal: bool) {
+        let history = || History { is_synced, is_internal, ..History::default() };
+        self.partitions.entry(partition).or_insert_with(history);
     }
 
     /// Stops checking a partition, because an operator accepted data loss.
@@ -215,14 +215,16 @@ impl Invariants {
 
     /// Whether this frame was ever exposed as committed.
     pub fn is_committed(&self, partition: TopicPartition, header: &FrameHeader) -> bool {
-        let known =
-            self.partitions.get(&partition).and_then(|truth| truth.committed.get(&header.next_offset().0));
+        let known = self
+            .partitions
+            .get(&partition)
+            .and_then(|history| history.committed.get(&header.next_offset().0));
         known.is_some_and(|known| known.chain == header.chain)
     }
 
     /// The highest high watermark that any replica ever had.
     pub fn exposed(&self, partition: TopicPartition) -> u64 {
-        self.partitions.get(&partition).map_or(0, |truth| truth.exposed)
+        self.partitions.get(&partition).map_or(0, |history| history.exposed)
     }
 
     /// The committed offset in a replica's last synced frame, which survives a power loss.
@@ -232,24 +234,24 @@ impl Invariants {
         broker: BrokerId,
         durable_end: Offset,
     ) -> Offset {
-        let log = self.partitions.get(&partition).and_then(|truth| truth.logs.get(&broker));
+        let log = self.partitions.get(&partition).and_then(|history| history.logs.get(&broker));
         let last = log.and_then(|log| log.frames.iter().rfind(|frame| frame.end <= durable_end));
         last.map_or(Offset::ZERO, |frame| frame.committed)
     }
 
     /// The offset up to which a replica matches the committed history; `None` if it was not seen yet.
     pub fn has_committed(&self, partition: TopicPartition, broker: BrokerId) -> Option<Offset> {
-        let truth = self.partitions.get(&partition)?;
-        let log = truth.logs.get(&broker)?;
+        let history = self.partitions.get(&partition)?;
+        let log = history.logs.get(&broker)?;
         let is_committed = |frame: &&Frame| {
-            truth.committed.get(&frame.end.0).is_some_and(|known| known.chain == frame.chain)
+            history.committed.get(&frame.end.0).is_some_and(|known| known.chain == frame.chain)
         };
         Some(log.frames.iter().rfind(is_committed).map_or(log.start, |frame| frame.end))
     }
 
     /// Whether the partition syncs records before it acknowledges them.
     pub fn is_synced(&self, partition: TopicPartition) -> bool {
-        self.partitions.get(&partition).is_some_and(|truth| truth.is_synced)
+        self.partitions.get(&partition).is_some_and(|history| history.is_synced)
     }
 
     /// The number of log truncations.
@@ -258,7 +260,7 @@ impl Invariants {
     }
 
     /// Records that a producer accepted a value.
-    pub fn taken(&mut self, now: Time, value: Value) {
+    pub fn on_write(&mut self, now: Time, value: Value) {
         self.open.insert(value, now);
         self.writes.insert(value, Write::Held);
     }
@@ -275,14 +277,14 @@ impl Invariants {
     }
 
     /// Records that a write failed.
-    pub fn given_up(&mut self, value: Value) {
+    pub fn on_failed(&mut self, value: Value) {
         if let Some(write) = self.writes.get_mut(&value) {
             *write = if *write == Write::Held { Write::Failed } else { Write::Unknown };
         }
     }
 
     /// Records that a write was acknowledged or failed.
-    pub fn answered(&mut self, now: Time, value: Value) {
+    pub fn on_completed(&mut self, now: Time, value: Value) {
         let waited = self.open.remove(&value).map_or(Duration::ZERO, |since| now.since(since));
         self.longest_wait = self.longest_wait.max(waited);
     }
@@ -301,20 +303,21 @@ impl Invariants {
         offset: Offset,
         leader_epoch: LeaderEpoch,
     ) -> Result<(), Violation> {
-        let truth = self.partitions.entry(partition).or_default();
-        let is_its_own = truth.values.get(&(offset.0, leader_epoch)) == Some(&value);
-        let is_its_own = is_its_own || truth.is_damaged;
-        if !is_its_own || offset.0 >= truth.exposed || truth.is_committed_otherwise(offset, leader_epoch) {
+        let history = self.partitions.entry(partition).or_default();
+        let is_its_own = history.values.get(&(offset.0, leader_epoch)) == Some(&value);
+        let is_its_own = is_its_own || history.is_damaged;
+        if !is_its_own || offset.0 >= history.exposed || history.is_committed_otherwise(offset, leader_epoch)
+        {
             return Err(Violation::FalseAcknowledgement { value, partition, offset });
         }
         let own = self.acknowledged.entry((client, partition)).or_default();
-        if truth.is_synced
+        if history.is_synced
             && let Some((_, after)) = own.range(..value.0).next_back()
             && *after >= offset
         {
             return Err(Violation::Reordered { value, offset, after: *after });
         }
-        if truth.is_synced
+        if history.is_synced
             && let Some((later, before)) = own.range(value.0..).next()
             && *before <= offset
         {
@@ -326,7 +329,7 @@ impl Invariants {
     }
 
     /// Checks that a block of producer ids overlaps no earlier one.
-    pub fn given(&mut self, first: u64, count: u64) -> Result<(), Violation> {
+    pub fn check_id_block(&mut self, first: u64, count: u64) -> Result<(), Violation> {
         let end = first + count;
         let before = self.blocks.range(..end).next_back();
         if first == 0 || before.is_some_and(|(_, before)| *before > first) {
@@ -337,7 +340,7 @@ impl Invariants {
     }
 
     /// Checks that a producer id is unique.
-    pub fn numbered(&mut self, producer: ProducerId) -> Result<(), Violation> {
+    pub fn check_producer_id(&mut self, producer: ProducerId) -> Result<(), Violation> {
         match self.producers.insert(producer) {
             true => Ok(()),
             false => Err(Violation::GivenTwice { first: producer.0, end: producer.0 + 1 }),
@@ -346,20 +349,20 @@ impl Invariants {
 
     /// Drops the observed logs of a process that ended.
     pub fn forget(&mut self, broker: BrokerId) {
-        for truth in self.partitions.values_mut() {
-            truth.logs.remove(&broker);
+        for history in self.partitions.values_mut() {
+            history.logs.remove(&broker);
         }
     }
 
     /// Drops one observed log, which the running process recovers.
     pub fn forget_log(&mut self, broker: BrokerId, partition: TopicPartition) {
-        if let Some(truth) = self.partitions.get_mut(&partition) {
-            truth.logs.remove(&broker);
+        if let Some(history) = self.partitions.get_mut(&partition) {
+            history.logs.remove(&broker);
         }
     }
 
     /// Checks the changes in a replica's log. Returns whether there were any.
-    pub fn look(
+    pub fn observe(
         &mut self,
         now: Time,
         broker: BrokerId,
@@ -370,26 +373,26 @@ impl Invariants {
         if self.is_given_up(partition) {
             return Ok(false);
         }
-        let truth = self.partitions.entry(partition).or_default();
-        truth.retention = truth.retention.into_iter().chain(retention).min();
+        let history = self.partitions.entry(partition).or_default();
+        history.retention = history.retention.into_iter().chain(retention).min();
         let reader = handle.reader();
         let (start, end, high_watermark) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
         // A newly opened log may reveal frames that were written long ago.
-        let written_at = if truth.logs.contains_key(&broker) { now } else { Time::ZERO };
-        let log = truth.logs.entry(broker).or_insert_with(|| Log { start, ..Log::default() });
+        let written_at = if history.logs.contains_key(&broker) { now } else { Time::ZERO };
+        let log = history.logs.entry(broker).or_insert_with(|| Log { start, ..Log::default() });
         let known_end = log.frames.last().map_or(log.start, |frame| frame.end);
         // A truncated log contacts its leader before it grows, so equal ends mean equal frames.
         if (log.start, known_end) == (start, end) {
             if std::mem::replace(&mut log.high_watermark, high_watermark) == high_watermark {
                 return Ok(false);
             }
-            return truth.expose(broker, partition, handle.leader_epoch()).map(|()| true);
+            return history.expose(broker, partition, handle.leader_epoch()).map(|()| true);
         }
         if start > log.start && handle.role().is_leading {
-            let deleted = truth.seen_at.range(..=start.0).next_back();
+            let deleted = history.seen_at.range(..=start.0).next_back();
             let (last, age) =
                 deleted.map_or((0, Duration::MAX), |(end, seen_at)| (*end, now.since(*seen_at)));
-            if truth.retention.is_some_and(|retention| age.saturating_add(CLOCKS_APART) < retention) {
+            if history.retention.is_some_and(|retention| age.saturating_add(CLOCK_SKEW_MAX) < retention) {
                 return Err(Violation::TooYoung { broker, partition, end: Offset(last), age });
             }
         }
@@ -410,8 +413,8 @@ impl Invariants {
             kept -= 1;
         }
         let cut_at = log.frames[..kept].last().map_or(log.start, |frame| frame.end);
-        let begins_anew = start == end || start > cut_at;
-        if kept < log.frames.len() && truth.is_synced && !begins_anew && cut_at < log.high_watermark {
+        let is_reset = start == end || start > cut_at;
+        if kept < log.frames.len() && history.is_synced && !is_reset && cut_at < log.high_watermark {
             return Err(Violation::TookBack { broker, partition, from: cut_at, to: log.high_watermark });
         }
         self.truncations += u64::from(kept < log.frames.len());
@@ -422,28 +425,28 @@ impl Invariants {
         let from = log.frames.last().map_or(start, |frame| frame.end);
         let read = grown.map_or_else(|| frames(broker, handle, from, end), Ok)?;
         if read.last().map_or(from, |(header, _)| header.next_offset()) < end {
-            truth.is_damaged = true;
-            truth.grown_unseen_at.entry(end.0).or_insert(written_at);
+            history.is_damaged = true;
+            history.grown_unseen_at.entry(end.0).or_insert(written_at);
         }
         for (header, batch) in read {
             let frame = Frame::of(&header);
             let key = (frame.leader_epoch, frame.base.0);
-            let known = truth.written.insert(key, frame.chain);
+            let known = history.written.insert(key, frame.chain);
             if known.is_some_and(|chain| chain != frame.chain) {
                 let (offset, leader_epoch) = (frame.base, frame.leader_epoch);
                 return Err(Violation::TwoBatches { broker, partition, offset, leader_epoch });
             }
-            if known.is_none() && !truth.is_internal {
+            if known.is_none() && !history.is_internal {
                 let found =
                     values(&batch).map_err(|what| Violation::Unreadable { broker, partition, what })?;
-                truth.values.extend((frame.base.0..).map(|offset| (offset, frame.leader_epoch)).zip(found));
+                history.values.extend((frame.base.0..).map(|offset| (offset, frame.leader_epoch)).zip(found));
             }
-            let unseen_since = truth.grown_unseen_at.range(frame.end.0..).next();
-            truth.seen_at.entry(frame.end.0).or_insert(unseen_since.map_or(written_at, |(_, at)| *at));
+            let unseen_since = history.grown_unseen_at.range(frame.end.0..).next();
+            history.seen_at.entry(frame.end.0).or_insert(unseen_since.map_or(written_at, |(_, at)| *at));
             log.frames.push(frame);
         }
         log.high_watermark = high_watermark;
-        truth.expose(broker, partition, handle.leader_epoch())?;
+        history.expose(broker, partition, handle.leader_epoch())?;
         Ok(true)
     }
 
@@ -455,14 +458,14 @@ impl Invariants {
         from: Offset,
         frames: &[Frame],
     ) -> Result<(), Violation> {
-        let Some(truth) = self.partitions.get(&partition) else { return Ok(()) };
+        let Some(history) = self.partitions.get(&partition) else { return Ok(()) };
         let mut next = from;
         for frame in frames {
-            let known = truth.committed.get(&frame.end.0);
+            let known = history.committed.get(&frame.end.0);
             // Unsynced records may have been replaced.
             let is_it = match known {
-                Some(known) => known.chain == frame.chain || !truth.is_synced,
-                None => truth.is_damaged,
+                Some(known) => known.chain == frame.chain || !history.is_synced,
+                None => history.is_damaged,
             };
             if !is_it || frame.base > next || frame.end <= next || (next > from && frame.base != next) {
                 return Err(Violation::FalseRead { consumer, partition, from: next, end: frame.end });
@@ -484,10 +487,10 @@ impl Invariants {
         ends: Offset,
         leader_epoch: LeaderEpoch,
     ) -> Result<bool, Violation> {
-        let Some(truth) = self.partitions.get(&partition).filter(|truth| truth.is_synced) else {
+        let Some(history) = self.partitions.get(&partition).filter(|history| history.is_synced) else {
             return Ok(true);
         };
-        let shown = truth.exposed_by_epoch.range(..=leader_epoch).map(|(_, shown)| *shown).max();
+        let shown = history.exposed_by_epoch.range(..=leader_epoch).map(|(_, shown)| *shown).max();
         match shown.is_some_and(|shown| read_to.0 <= shown) {
             true => Err(Violation::ReadAndLost { partition, read_to, ends }),
             false => Ok(false),
@@ -502,12 +505,14 @@ impl Invariants {
         leader_epoch: LeaderEpoch,
         knows: Offset,
     ) -> Result<(), Violation> {
-        let Some(truth) = self.partitions.get(&partition).filter(|truth| knows.0 < truth.exposed) else {
+        let Some(history) = self.partitions.get(&partition).filter(|history| knows.0 < history.exposed)
+        else {
             return Ok(());
         };
-        let shown = truth.exposed_by_epoch.range(..leader_epoch).map(|(_, shown)| *shown).max().unwrap_or(0);
+        let shown =
+            history.exposed_by_epoch.range(..leader_epoch).map(|(_, shown)| *shown).max().unwrap_or(0);
         // Without syncs, a power loss can lose exposed records.
-        match knows.0 < shown && truth.is_synced {
+        match knows.0 < shown && history.is_synced {
             true => Err(Violation::WentBack { broker, partition, shown, knows }),
             false => Ok(()),
         }
@@ -520,7 +525,7 @@ impl Invariants {
         let mut there = BTreeMap::new();
         for handle in logs {
             let reader = handle.reader();
-            let is_internal = self.partitions.get(&handle.id()).is_some_and(|truth| truth.is_internal);
+            let is_internal = self.partitions.get(&handle.id()).is_some_and(|history| history.is_internal);
             let read = frames(BrokerId(0), handle, reader.log_start(), reader.end_offset())?;
             if read.last().is_some_and(|(frame, _)| frame.next_offset() < reader.end_offset()) {
                 let what = format!("after {:?}", read.last().map(|(frame, _)| frame.next_offset()));
@@ -579,7 +584,7 @@ impl Invariants {
     }
 }
 
-impl Truth {
+impl History {
     /// Whether the record committed at `offset` has another leader epoch.
     fn is_committed_otherwise(&self, offset: Offset, leader_epoch: LeaderEpoch) -> bool {
         let there = self.committed.range(offset.0 + 1..).next().filter(|(_, frame)| frame.base <= offset);

@@ -10,7 +10,7 @@ use quire_engine::group::{Generation, Heartbeat, Partitions};
 
 /// The node number of the first member.
 pub const MEMBERS: u32 = 401;
-pub const PATIENCE: Duration = Duration::from_millis(700);
+pub const TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A consumer process, across its restarts.
 #[derive(Debug)]
@@ -21,16 +21,16 @@ pub struct Member {
     is_static: bool,
     session: Duration,
     /// Counts restarts; each one has a new member id.
-    pub life: u32,
+    pub incarnation: u32,
     pub starts_at: Time,
     pub paused_until: Time,
     pub membership: Option<Membership>,
     /// The heartbeat in flight, and when it was sent.
-    pub beating: Option<(u64, Time)>,
+    pub pending_heartbeat: Option<(u64, Time)>,
     pub beats_at: Time,
     pub commits_at: Time,
     /// Whether the next heartbeat carries the full state.
-    pub tells_all: bool,
+    pub sends_full_state: bool,
     /// The offset fetch in flight, and when it was sent.
     pub fetching: Option<(u64, Time)>,
 }
@@ -41,7 +41,7 @@ pub struct Membership {
     pub epoch: Generation,
     pub revision: u32,
     /// The last assignment that it received.
-    pub told: Partitions,
+    pub assigned: Partitions,
     /// The assignment, plus the partitions that it has not revoked yet.
     pub owned: Partitions,
     /// By its own clock.
@@ -60,21 +60,21 @@ impl Member {
             topics,
             is_static: number % 3 == 2,
             session: Duration::from_millis(1000 + 400 * u64::from(number % 3)),
-            life: 0,
+            incarnation: 0,
             starts_at,
             paused_until: Time::ZERO,
             membership: None,
-            beating: None,
+            pending_heartbeat: None,
             beats_at: Time::ZERO,
             commits_at: Time::ZERO,
-            tells_all: true,
+            sends_full_state: true,
             fetching: None,
         }
     }
 
     /// The member id of the current process.
     pub fn id(&self) -> Arc<str> {
-        format!("m{}-{}", self.number, self.life).into()
+        format!("m{}-{}", self.number, self.incarnation).into()
     }
 
     pub fn is_running(&self, now: Time) -> bool {
@@ -89,7 +89,7 @@ impl Member {
     }
 
     /// Handles timeouts and due revocations. Returns the revoked partitions.
-    pub fn look_at_clock(&mut self, now: Time) -> Partitions {
+    pub fn handle_timeouts(&mut self, now: Time) -> Partitions {
         let mut given_up = Partitions::new();
         if self.membership.is_some() && self.owned(now).is_none() {
             given_up = self.lose_all();
@@ -98,16 +98,16 @@ impl Member {
             && member.revokes_at.is_some_and(|at| at <= now)
         {
             member.revokes_at = None;
-            given_up = &member.owned - &member.told;
-            member.owned = &member.owned & &member.told;
+            given_up = &member.owned - &member.assigned;
+            member.owned = &member.owned & &member.assigned;
             self.beats_at = now;
         }
-        if self.beating.is_some_and(|(_, sent)| now.since(sent) >= PATIENCE) {
-            self.beating = None;
-            self.tells_all = true;
+        if self.pending_heartbeat.is_some_and(|(_, sent)| now.since(sent) >= TIMEOUT) {
+            self.pending_heartbeat = None;
+            self.sends_full_state = true;
             self.beats_at = now;
         }
-        if self.fetching.is_some_and(|(_, sent)| now.since(sent) >= PATIENCE) {
+        if self.fetching.is_some_and(|(_, sent)| now.since(sent) >= TIMEOUT) {
             self.fetching = None;
         }
         given_up
@@ -115,16 +115,16 @@ impl Member {
 
     /// Drops its membership, to rejoin. Returns the partitions that it owned.
     pub fn lose_all(&mut self) -> Partitions {
-        self.beating = None;
+        self.pending_heartbeat = None;
         self.fetching = None;
-        self.tells_all = true;
+        self.sends_full_state = true;
         self.membership.take().map(|member| member.owned).unwrap_or_default()
     }
 
     /// Restarts the process at `at`. Returns the partitions that it owned.
-    pub fn begin_life(&mut self, at: Time) -> Partitions {
+    pub fn restart(&mut self, at: Time) -> Partitions {
         let owned = self.lose_all();
-        self.life += 1;
+        self.incarnation += 1;
         self.starts_at = at;
         self.beats_at = at;
         owned
@@ -134,8 +134,8 @@ impl Member {
     pub fn heartbeat(&self) -> Heartbeat {
         let member = self.membership.as_ref();
         let has_other = |member: &&Membership| {
-            member.owned != member.told
-                || self.tells_all
+            member.owned != member.assigned
+                || self.sends_full_state
                 || member.revoke_by.is_some()
                 || self.number % 2 == 1
         };
@@ -146,7 +146,7 @@ impl Member {
             instance: self.is_static.then(|| format!("i{}", self.number).into()),
             session: Some(self.session),
             rebalance: Some(self.session * 2),
-            topics: (member.is_none() || self.tells_all).then(|| self.topics.clone()),
+            topics: (member.is_none() || self.sends_full_state).then(|| self.topics.clone()),
             owned: member.filter(has_other).map(|member| member.owned.clone()),
             seen: member.map(|member| member.revision),
             ..Heartbeat::default()
@@ -159,7 +159,7 @@ impl Member {
     }
 
     /// Handles a heartbeat response. Returns the added partitions. Revoking takes `slowness`.
-    pub fn take(
+    pub fn on_heartbeat(
         &mut self,
         now: Time,
         sent: Time,
@@ -168,20 +168,21 @@ impl Member {
     ) -> Partitions {
         let session_ends = sent + answer.session;
         let before = self.membership.take();
-        let (told, owned) = before.map_or_else(Default::default, |before| (before.told, before.owned));
-        let told = answer.assignment.clone().unwrap_or(told);
-        let added = &told - &owned;
-        let owned: BTreeSet<_> = &owned | &told;
+        let (assigned, owned) =
+            before.map_or_else(Default::default, |before| (before.assigned, before.owned));
+        let assigned = answer.assignment.clone().unwrap_or(assigned);
+        let added = &assigned - &owned;
+        let owned: BTreeSet<_> = &owned | &assigned;
         self.beats_at = now + answer.interval;
-        self.tells_all = false;
-        let revokes_at = (owned != told).then_some(now + slowness);
+        self.sends_full_state = false;
+        let revokes_at = (owned != assigned).then_some(now + slowness);
         self.membership = Some(Membership {
             epoch: answer.epoch,
             revision: answer.revision,
             session_ends,
             revoke_by: answer.revoke_within.map(|within| sent + within),
             revokes_at,
-            told,
+            assigned,
             owned,
         });
         added

@@ -6,15 +6,15 @@
 //! `bin/sweep.rs` run it.
 
 mod broker;
-mod desk;
-mod dice;
+mod coordinator;
+mod group_log;
 mod invariants;
-mod ledger;
 mod member;
 pub mod mutants;
 mod network;
 mod quorum;
 pub mod registrations;
+mod rng;
 mod schedule;
 mod trace;
 pub mod world;

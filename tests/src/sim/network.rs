@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quire_engine::Time;
 
-use super::dice::Dice;
+use super::rng::Rng;
 
 /// A machine, or a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,7 +38,7 @@ impl End {
 
 /// The delay and loss of all links.
 #[derive(Debug, Clone, Copy)]
-pub struct Weather {
+pub struct LinkConditions {
     /// The shortest one-way delay.
     pub delay_min: Duration,
     /// The longest one-way delay, without loss.
@@ -53,9 +53,9 @@ pub struct Weather {
     pub stray_delay_max: Duration,
 }
 
-impl Default for Weather {
-    fn default() -> Weather {
-        Weather {
+impl Default for LinkConditions {
+    fn default() -> LinkConditions {
+        LinkConditions {
             delay_min: Duration::from_micros(50),
             delay_max: Duration::from_millis(2),
             loss_per_mille: 0,
@@ -69,8 +69,8 @@ impl Default for Weather {
 /// The links and streams, with the messages in flight.
 #[derive(Debug)]
 pub struct Network<M> {
-    pub weather: Weather,
-    dice: Dice,
+    pub conditions: LinkConditions,
+    rng: Rng,
     cut: BTreeSet<(Node, Node)>,
     streams: BTreeMap<StreamId, Stream<M>>,
     opened: u64,
@@ -80,26 +80,26 @@ pub struct Network<M> {
 struct Stream<M> {
     opener: Node,
     accepter: Node,
-    to_opener: Way<M>,
-    to_accepter: Way<M>,
+    to_opener: Channel<M>,
+    to_accepter: Channel<M>,
 }
 
 #[derive(Debug)]
-struct Way<M> {
-    coming: VecDeque<(Time, M)>,
+struct Channel<M> {
+    queue: VecDeque<(Time, M)>,
     /// The latest arrival: nothing overtakes it.
     latest: Time,
     is_ended: bool,
 }
 
-impl<M> Default for Way<M> {
-    fn default() -> Way<M> {
-        Way { coming: VecDeque::new(), latest: Time::ZERO, is_ended: false }
+impl<M> Default for Channel<M> {
+    fn default() -> Channel<M> {
+        Channel { queue: VecDeque::new(), latest: Time::ZERO, is_ended: false }
     }
 }
 
 impl<M> Stream<M> {
-    fn way(&mut self, to: End) -> &mut Way<M> {
+    fn channel(&mut self, to: End) -> &mut Channel<M> {
         match to {
             End::Opener => &mut self.to_opener,
             End::Accepter => &mut self.to_accepter,
@@ -115,10 +115,10 @@ impl<M> Stream<M> {
 }
 
 impl<M> Network<M> {
-    pub fn new(dice: Dice) -> Network<M> {
+    pub fn new(rng: Rng) -> Network<M> {
         Network {
-            weather: Weather::default(),
-            dice,
+            conditions: LinkConditions::default(),
+            rng,
             cut: BTreeSet::new(),
             streams: BTreeMap::new(),
             opened: 0,
@@ -142,10 +142,10 @@ impl<M> Network<M> {
 
     /// When a call that is sent now arrives; `None`: never.
     pub fn call(&mut self, now: Time, from: Node, to: Node) -> Option<Time> {
-        let is_lost = self.dice.happens(self.weather.loss_per_mille);
-        let delay = match self.dice.happens(self.weather.stray_per_mille) {
-            true => Duration::from_micros(self.dice.below(self.weather.stray_delay_max.as_micros() as u64)),
-            false => self.dice.wait(self.weather.delay_min, self.weather.delay_max),
+        let is_lost = self.rng.chance(self.conditions.loss_per_mille);
+        let delay = match self.rng.chance(self.conditions.stray_per_mille) {
+            true => Duration::from_micros(self.rng.below(self.conditions.stray_delay_max.as_micros() as u64)),
+            false => self.rng.wait(self.conditions.delay_min, self.conditions.delay_max),
         };
         (!is_lost && !self.is_cut(from, to)).then_some(now + delay)
     }
@@ -154,7 +154,8 @@ impl<M> Network<M> {
     pub fn open(&mut self, opener: Node, accepter: Node) -> StreamId {
         let id = StreamId(self.opened);
         self.opened += 1;
-        let stream = Stream { opener, accepter, to_opener: Way::default(), to_accepter: Way::default() };
+        let stream =
+            Stream { opener, accepter, to_opener: Channel::default(), to_accepter: Channel::default() };
         self.streams.insert(id, stream);
         id
     }
@@ -162,17 +163,17 @@ impl<M> Network<M> {
     /// Sends a message. Returns when [`Network::arrived`] has it; `None` if that end is closed.
     pub fn send(&mut self, now: Time, id: StreamId, to: End, message: M) -> Option<Time> {
         let stream = self.streams.get_mut(&id)?;
-        let mut delay = self.dice.wait(self.weather.delay_min, self.weather.delay_max);
-        if self.dice.happens(self.weather.loss_per_mille) {
-            delay += self.weather.resend;
+        let mut delay = self.rng.wait(self.conditions.delay_min, self.conditions.delay_max);
+        if self.rng.chance(self.conditions.loss_per_mille) {
+            delay += self.conditions.resend;
         }
-        let way = stream.way(to);
-        if way.is_ended {
+        let channel = stream.channel(to);
+        if channel.is_ended {
             return None;
         }
-        way.latest = way.latest.max(now + delay);
-        way.coming.push_back((way.latest, message));
-        Some(way.latest)
+        channel.latest = channel.latest.max(now + delay);
+        channel.queue.push_back((channel.latest, message));
+        Some(channel.latest)
     }
 
     /// The messages that have arrived at an end by now, in order. None while the link is cut.
@@ -182,9 +183,9 @@ impl<M> Network<M> {
         if self.cut.contains(&(from, to)) {
             return Vec::new();
         }
-        let way = stream.way(at);
+        let channel = stream.channel(at);
         let mut arrived = Vec::new();
-        while let Some((_, message)) = way.coming.pop_front_if(|(due, _)| *due <= now) {
+        while let Some((_, message)) = channel.queue.pop_front_if(|(due, _)| *due <= now) {
             arrived.push(message);
         }
         arrived
@@ -198,9 +199,9 @@ impl<M> Network<M> {
     /// Closes one end. Its sent messages still arrive. The stream is removed when both ends are closed.
     pub fn end(&mut self, id: StreamId, at: End) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
-        let way = stream.way(at);
-        way.is_ended = true;
-        way.coming.clear();
+        let channel = stream.channel(at);
+        channel.is_ended = true;
+        channel.queue.clear();
         if stream.to_opener.is_ended && stream.to_accepter.is_ended {
             self.streams.remove(&id);
         }
@@ -214,12 +215,12 @@ impl<M> Network<M> {
         for id in ids {
             let stream = self.streams.get_mut(&id).expect("just listed");
             let here = if stream.opener == node { End::Opener } else { End::Accepter };
-            let away = stream.way(here.other());
-            let kept = self.dice.below(away.coming.len() as u64 + 1) as usize;
-            away.coming.truncate(kept);
-            let is_heard = !away.is_ended;
+            let away = stream.channel(here.other());
+            let kept = self.rng.below(away.queue.len() as u64 + 1) as usize;
+            away.queue.truncate(kept);
+            let is_peer_open = !away.is_ended;
             self.end(id, here);
-            if is_heard {
+            if is_peer_open {
                 left.push((id, here.other()));
             }
         }
@@ -237,7 +238,8 @@ impl<M> Network<M> {
 
     /// Every stream, with the next arrival at each end.
     pub fn pending(&self) -> Vec<(StreamId, End, Time)> {
-        let next = |id: StreamId, end, way: &Way<M>| way.coming.front().map(|(due, _)| (id, end, *due));
+        let next =
+            |id: StreamId, end, channel: &Channel<M>| channel.queue.front().map(|(due, _)| (id, end, *due));
         let ends = |(id, stream): (&StreamId, &Stream<M>)| {
             [next(*id, End::Opener, &stream.to_opener), next(*id, End::Accepter, &stream.to_accepter)]
         };
@@ -257,13 +259,13 @@ mod tests {
     }
 
     fn network() -> Network<u32> {
-        Network::new(Dice::new(7))
+        Network::new(Rng::new(7))
     }
 
     #[test]
-    fn a_stream_keeps_its_order_whatever_is_sent_again() {
+    fn stream_keeps_order_despite_retransmissions() {
         let mut network = network();
-        network.weather.loss_per_mille = 300;
+        network.conditions.loss_per_mille = 300;
         let id = network.open(A, B);
         for message in 0..200 {
             network.send(Time::ZERO, id, End::Accepter, message);
@@ -272,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_link_holds_back_one_way_and_lets_go_when_it_heals() {
+    fn one_way_cut_delays_messages_until_healed() {
         let mut network = network();
         let id = network.open(A, B);
         network.cut(A, B);
@@ -286,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn of_what_a_stopped_machine_had_sent_a_beginning_arrives() {
+    fn stopped_node_delivers_a_prefix_of_its_messages() {
         let mut network = network();
         let id = network.open(A, B);
         for message in 0..50 {

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use quire_engine::controller::proposals::{self, Input, RaftTerm};
 
-use super::dice::Dice;
 use super::network::Node;
+use super::rng::Rng;
 
 /// A Raft term.
 pub type Term = u64;
@@ -33,13 +33,13 @@ impl Entry<proposals::Entry> {
 /// The log and its leaders.
 #[derive(Debug)]
 pub struct Quorum<T> {
-    dice: Dice,
+    rng: Rng,
     entries: Vec<Entry<T>>,
     committed: usize,
     term: Term,
     leader: Option<Node>,
     /// The nodes that act as leader, with their terms. Includes deposed leaders.
-    believers: BTreeMap<Node, Term>,
+    claimants: BTreeMap<Node, Term>,
 }
 
 /// The immediate result of a proposal.
@@ -48,13 +48,13 @@ pub enum Proposed {
     /// Appended at this index, but not committed yet.
     At(Index),
     /// Dropped without a response, because the proposer is deposed.
-    Nowhere,
+    Dropped,
 }
 
 impl<T: Clone> Quorum<T> {
     /// An empty log without a leader.
-    pub fn new(dice: Dice) -> Quorum<T> {
-        Quorum { dice, entries: Vec::new(), committed: 0, term: 0, leader: None, believers: BTreeMap::new() }
+    pub fn new(rng: Rng) -> Quorum<T> {
+        Quorum { rng, entries: Vec::new(), committed: 0, term: 0, leader: None, claimants: BTreeMap::new() }
     }
 
     pub fn leader(&self) -> Option<Node> {
@@ -62,8 +62,8 @@ impl<T: Clone> Quorum<T> {
     }
 
     /// The term in which a node acts as leader.
-    pub fn belief(&self, node: Node) -> Option<Term> {
-        self.believers.get(&node).copied()
+    pub fn claimed_term(&self, node: Node) -> Option<Term> {
+        self.claimants.get(&node).copied()
     }
 
     /// How many entries are committed.
@@ -79,23 +79,23 @@ impl<T: Clone> Quorum<T> {
     /// Starts a new term and returns it. The leader keeps a random prefix of the uncommitted entries.
     pub fn elect(&mut self, node: Node) -> Term {
         let uncommitted = self.entries.len() - self.committed;
-        let found = self.dice.below(uncommitted as u64 + 1) as usize;
+        let found = self.rng.below(uncommitted as u64 + 1) as usize;
         self.entries.truncate(self.committed + found);
         self.term += 1;
         self.entries.push(Entry { term: self.term, payload: None });
         self.leader = Some(node);
-        self.believers.insert(node, self.term);
+        self.claimants.insert(node, self.term);
         self.term
     }
 
     /// Deposes the leader without notifying it.
-    pub fn orphan(&mut self) {
+    pub fn depose_leader(&mut self) {
         self.leader = None;
     }
 
     /// Makes a node stop acting as leader.
-    pub fn disabuse(&mut self, node: Node) {
-        self.believers.remove(&node);
+    pub fn step_down(&mut self, node: Node) {
+        self.claimants.remove(&node);
         if self.leader == Some(node) {
             self.leader = None;
         }
@@ -107,9 +107,9 @@ impl<T: Clone> Quorum<T> {
     ///
     /// If the node does not act as leader.
     pub fn propose(&mut self, node: Node, payload: T) -> Proposed {
-        let term = self.belief(node).expect("only who believes to lead proposes");
+        let term = self.claimed_term(node).expect("only who believes to lead proposes");
         if self.leader != Some(node) || term != self.term {
-            return Proposed::Nowhere;
+            return Proposed::Dropped;
         }
         self.entries.push(Entry { term, payload: Some(payload) });
         Proposed::At(self.entries.len() - 1)
@@ -126,7 +126,7 @@ impl<T: Clone> Quorum<T> {
         if !self.can_commit() {
             return false;
         }
-        self.committed += self.dice.between(1, waiting as u64) as usize;
+        self.committed += self.rng.between(1, waiting as u64) as usize;
         true
     }
 }
@@ -139,17 +139,17 @@ mod tests {
     const B: Node = Node(2);
 
     #[test]
-    fn what_is_committed_stays_and_what_is_not_may_go() {
+    fn election_drops_only_uncommitted_entries() {
         let (mut kept, mut lost) = (0, 0);
         for seed in 0..50 {
-            let mut quorum = Quorum::new(Dice::new(seed));
+            let mut quorum = Quorum::new(Rng::new(seed));
             quorum.elect(A);
             quorum.propose(A, 1);
             while quorum.commit() {}
             let before = quorum.committed_from(0).to_vec();
             quorum.propose(A, 2);
             quorum.elect(B);
-            assert_eq!(quorum.propose(A, 3), Proposed::Nowhere, "it leads no more, and does not know");
+            assert_eq!(quorum.propose(A, 3), Proposed::Dropped, "it leads no more, and does not know");
             while quorum.commit() {}
             let after = quorum.committed_from(0);
             assert!(after.starts_with(&before));
@@ -164,11 +164,11 @@ mod tests {
 
     #[test]
     fn nothing_is_committed_without_a_leader() {
-        let mut quorum = Quorum::new(Dice::new(1));
+        let mut quorum = Quorum::new(Rng::new(1));
         quorum.elect(A);
         quorum.propose(A, ());
-        quorum.orphan();
+        quorum.depose_leader();
         assert!(!quorum.commit());
-        assert_eq!(quorum.belief(A), Some(1), "it has not heard of it");
+        assert_eq!(quorum.claimed_term(A), Some(1), "it has not heard of it");
     }
 }

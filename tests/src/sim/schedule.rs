@@ -12,8 +12,8 @@ pub struct Schedule<T> {
     now: Time,
     scheduled: u64,
     /// Time, sequence number and slot. Events are large, so the heap does not hold them.
-    coming: BinaryHeap<Reverse<(Time, u64, usize)>>,
-    places: Vec<Option<T>>,
+    queue: BinaryHeap<Reverse<(Time, u64, usize)>>,
+    slots: Vec<Option<T>>,
     free: Vec<usize>,
 }
 
@@ -22,8 +22,8 @@ impl<T> Default for Schedule<T> {
         Schedule {
             now: Time::ZERO,
             scheduled: 0,
-            coming: BinaryHeap::new(),
-            places: Vec::new(),
+            queue: BinaryHeap::new(),
+            slots: Vec::new(),
             free: Vec::new(),
         }
     }
@@ -42,12 +42,12 @@ impl<T> Schedule<T> {
 
     /// Schedules an event at `moment`, or now if that is past.
     pub fn at(&mut self, moment: Time, what: T) {
-        let place = self.free.pop().unwrap_or_else(|| {
-            self.places.push(None);
-            self.places.len() - 1
+        let slot = self.free.pop().unwrap_or_else(|| {
+            self.slots.push(None);
+            self.slots.len() - 1
         });
-        self.places[place] = Some(what);
-        self.coming.push(Reverse((moment.max(self.now), self.scheduled, place)));
+        self.slots[slot] = Some(what);
+        self.queue.push(Reverse((moment.max(self.now), self.scheduled, slot)));
         self.scheduled += 1;
     }
 
@@ -58,15 +58,15 @@ impl<T> Schedule<T> {
 
     /// Advances to the next event and returns it, unless it is after `until`.
     pub fn next(&mut self, until: Time) -> Option<T> {
-        let Reverse((moment, _, place)) = *self.coming.peek()?;
+        let Reverse((moment, _, slot)) = *self.queue.peek()?;
         if moment > until {
             self.now = self.now.max(until);
             return None;
         }
         self.now = self.now.max(moment);
-        self.coming.pop();
-        self.free.push(place);
-        self.places[place].take()
+        self.queue.pop();
+        self.free.push(slot);
+        self.slots[slot].take()
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn things_happen_by_time_and_then_in_the_order_they_were_scheduled() {
+    fn events_are_ordered_by_time_then_insertion() {
         let mut schedule = Schedule::default();
         schedule.after(Duration::from_millis(2), "c");
         schedule.after(Duration::from_millis(1), "a");
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_lies_beyond_the_end_does_not_happen() {
+    fn events_after_the_limit_stay_queued() {
         let mut schedule = Schedule::default();
         schedule.after(Duration::from_secs(2), ());
         assert_eq!(schedule.next(Time::after_origin(Duration::from_secs(1))), None);

@@ -22,7 +22,7 @@ impl Default for Trace {
 
 impl Trace {
     /// Appends a line.
-    pub fn say(&mut self, now: Time, what: fmt::Arguments<'_>) {
+    pub fn log(&mut self, now: Time, what: fmt::Arguments<'_>) {
         let since = now.since(Time::ZERO);
         let line = format!("{:>12.3} ms  {what}", since.as_secs_f64() * 1000.0);
         self.digest.update(line.as_bytes());

@@ -100,7 +100,7 @@ fn dependencies(manifest: &Table, section: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn arrows_point_one_way() {
+fn crates_use_only_allowed_dependencies() {
     for krate in CRATES {
         let used = dependencies(&manifest(krate.folder), "dependencies");
         for name in &used {
@@ -127,7 +127,7 @@ fn every_crate_has_its_rules() {
 }
 
 #[test]
-fn versions_stand_in_one_place() {
+fn dependency_versions_come_from_the_workspace() {
     for folder in CRATES.iter().map(|krate| krate.folder).chain(["tests", "benches"]) {
         let manifest = manifest(folder);
         for section in ["dependencies", "dev-dependencies", "build-dependencies"] {

@@ -66,7 +66,7 @@ fn named(line: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn imports_go_down() {
+fn modules_import_only_lower_layers() {
     let mut found = BTreeSet::new();
     for file in &shipped_files(BROKER) {
         let path = file.path.trim_start_matches(BROKER);

@@ -1,7 +1,7 @@
 //! Checks the repository's conventions.
 
-mod circles;
 mod commands;
+mod cycles;
 mod dependencies;
 mod early_returns;
 mod floors;

@@ -79,21 +79,21 @@ fn has_word(line: &str, word: &str) -> bool {
 }
 
 #[test]
-fn only_known_names_stand_at_the_top() {
+fn root_has_only_known_entries() {
     let top = |path: &String| path.split('/').next().unwrap_or_default().to_owned();
     let unknown = tracked_paths().iter().map(top).filter(|name| !TOP.contains(&name.as_str())).collect();
     assert_none("a new name at the top needs a reason in ARCHITECTURE.md", unknown);
 }
 
 #[test]
-fn no_file_grows_out_of_hand() {
+fn files_stay_within_the_line_limit() {
     let is_long = |file: &SourceFile| file.text.lines().count() > FILE_LINES_MAX;
     let long = rust_files("").into_iter().filter(is_long).map(|file| file.path).collect();
     assert_none("split these files: one main idea each", long);
 }
 
 #[test]
-fn unsafe_code_stands_in_one_file() {
+fn unsafe_code_is_only_in_allowed_files() {
     let allowed = ["broker/storage/src/mmap.rs", "tests/src/power_loss.rs"];
     let files: Vec<_> =
         rust_files("").into_iter().filter(|file| !allowed.contains(&file.path.as_str())).collect();
@@ -115,7 +115,7 @@ fn unsafe_code_stands_in_one_file() {
 }
 
 #[test]
-fn files_are_touched_only_behind_the_disk() {
+fn file_access_goes_through_the_disk_trait() {
     let is_file_access = |line: &str| {
         [
             "std::fs",
@@ -149,7 +149,7 @@ fn files_are_touched_only_behind_the_disk() {
 }
 
 #[test]
-fn the_engine_decides_and_does_nothing_else() {
+fn engine_is_deterministic_and_does_no_io() {
     let forbidden = [
         "tokio",
         "std::fs",
@@ -183,7 +183,7 @@ fn the_protocol_is_pure() {
 }
 
 #[test]
-fn nothing_unwraps_what_came_from_outside() {
+fn shipped_code_has_no_unwrap() {
     let is_unwrap = |line: &str| line.contains(".unwrap()") || line.contains(".unwrap_err()");
     assert_none("handle it, or expect() with the invariant", breaches(&shipped(), is_unwrap));
 }
@@ -213,13 +213,13 @@ fn no_path_of_one_machine_is_written_down() {
 }
 
 #[test]
-fn every_module_opens_with_its_idea() {
-    let is_mute = |file: &SourceFile| {
+fn every_module_has_a_doc_comment() {
+    let lacks_doc = |file: &SourceFile| {
         let first = file.text.lines().find(|line| !line.trim().is_empty() && !line.starts_with("#!"));
         !first.is_some_and(|line| line.starts_with("//!"))
     };
-    let mute = shipped().into_iter().filter(is_mute).map(|file| file.path).collect();
-    assert_none("open the module with a //! that says its idea", mute);
+    let undocumented = shipped().into_iter().filter(lacks_doc).map(|file| file.path).collect();
+    assert_none("open the module with a //! that says its idea", undocumented);
 }
 
 #[test]

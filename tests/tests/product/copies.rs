@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use quire::drill::cluster::{Cluster, ClusterError, ClusterSetup, FirstStart, Node, NodeSetup};
 use quire_client::{BrokerId, Client, NewTopic, TopicDescription};
 use quire_tests::chaos::alone;
-use quire_tests::load::{self, Account, Load, TOPIC};
+use quire_tests::load::{self, Load, SendLog, TOPIC};
 use quire_tests::process::quire_binary;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
@@ -27,7 +27,7 @@ struct LoadedCluster {
     cluster: Cluster,
     client: Client,
     load: Arc<Load>,
-    producers: Vec<JoinHandle<Result<Account>>>,
+    producers: Vec<JoinHandle<Result<SendLog>>>,
 }
 
 impl LoadedCluster {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, ClusterReport, NewTopic, PartitionDescription, PartitionIndex};
-use quire_tests::load::{self, Account, Load, TOPIC};
+use quire_tests::load::{self, Load, SendLog, TOPIC};
 use quire_tests::power_loss::SmallDisk;
 use quire_tests::process::{FailingSyncs, quire_binary, require_strace};
 use tokio::sync::watch;
@@ -32,7 +32,7 @@ struct Scenario {
     client: Client,
     load: Arc<Load>,
     acknowledged: watch::Receiver<u64>,
-    producers: Vec<JoinHandle<Result<Account>>>,
+    producers: Vec<JoinHandle<Result<SendLog>>>,
 }
 
 /// Polls until a value is returned.

@@ -115,7 +115,7 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
         producers.acknowledged(ACKNOWLEDGED).await.context(name)?;
     }
     let accounts = producers.stop().await?;
-    let last = |account: &load::Account| account.acknowledged.last().map(|(_, offset)| *offset);
+    let last = |account: &load::SendLog| account.acknowledged.last().map(|(_, offset)| *offset);
     ends.send_replace(Some(
         accounts.iter().map(last).collect::<Option<_>>().context("all acknowledged some")?,
     ));

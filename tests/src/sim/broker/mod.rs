@@ -36,11 +36,11 @@ use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{MergeSettings, remove_log};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::desk::{Desk, GroupAnswer};
+use super::coordinator::{GroupResult, SimCoordinator};
 use super::network::{End, StreamId};
 use super::quorum::{self, Index};
 
-use watching::Seen;
+use watching::ReplicaState;
 
 /// How long a follower may lag behind its leader.
 const REPLICA_LAG: Duration = Duration::from_millis(800);
@@ -96,7 +96,7 @@ pub enum Effect {
     /// Schedule a run of the coordinators.
     Coordinate,
     /// Send a coordinator's response.
-    GroupAnswered(RequestId, GroupAnswer),
+    GroupResponse(RequestId, GroupResult),
     /// A coordinator finished loading and is active.
     Coordinates(TopicPartition, LeaderEpoch),
     /// A coordinator's loaded state differs from its log.
@@ -114,7 +114,7 @@ pub enum Purpose {
     /// An ISR change: partition, leader epoch and proposal number.
     Propose(TopicPartition, LeaderEpoch, u64),
     /// Reports the broker's own replica as suspect.
-    Distrust(TopicPartition),
+    ReportSuspect(TopicPartition),
     /// Reports that the leader lacks committed records.
     ReportSuspectLeader(TopicPartition),
     /// Reports that a topic's logs are on disk, with its partition count.
@@ -127,9 +127,9 @@ pub enum Purpose {
 
 /// The outcome of a request to the controller.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Answer {
+pub enum CallResult {
     /// The change was applied.
-    Made(Response),
+    Applied(Response),
     /// The change will never be applied.
     Refused,
     /// The registration must replace the one with this broker epoch.
@@ -162,7 +162,7 @@ pub struct Broker {
     /// The end of the metadata log on its disk.
     pub stored: Index,
     /// The broker epoch stored on its disk.
-    pub remembered: u64,
+    pub stored_epoch: u64,
     /// Logs that lost committed records in a disk rollback that only other replicas can detect.
     pub unnoticed: BTreeMap<TopicPartition, Evidence>,
     /// See [`quire_engine::group::GroupSettings`].
@@ -180,24 +180,24 @@ pub struct Evidence {
 
 /// A snapshot of a broker's disk.
 #[derive(Debug)]
-pub struct Copy {
+pub struct Snapshot {
     disk: SimDisk,
     stored: Index,
     /// The log ends; `None` if the broker was not running.
     pub ends: Option<BTreeMap<TopicPartition, Progress>>,
     /// The broker epoch stored in the snapshot.
-    pub remembered: u64,
+    pub stored_epoch: u64,
 }
 
 /// A replica on this broker.
 #[derive(Debug)]
-struct Held {
+struct Replica {
     shared: Arc<SharedPartition>,
     handle: PartitionHandle,
-    told: Assignment,
+    configured: Assignment,
     config: Arc<TopicConfig>,
     /// The replica when it was last checked.
-    seen: Option<Seen>,
+    seen: Option<ReplicaState>,
 }
 
 /// The follower's end of a replicate stream.
@@ -241,7 +241,7 @@ enum Removed {
 
 /// An ISR change that the controller accepted and the local metadata does not show yet.
 #[derive(Debug)]
-struct Taken {
+struct AcceptedIsr {
     partition: TopicPartition,
     leader_epoch: LeaderEpoch,
     number: u64,
@@ -258,28 +258,28 @@ pub struct Running {
     shard: Shard,
     metadata: Proposals,
     pub applied: Index,
-    held: BTreeMap<TopicPartition, Held>,
+    held: BTreeMap<TopicPartition, Replica>,
     /// The broker epoch, once registered.
     pub registration: Option<u64>,
     /// The broker epoch that the next registration replaces.
     replaces: u64,
-    remembered: u64,
-    pub is_asking: BTreeSet<Purpose>,
+    stored_epoch: u64,
+    pub in_flight: BTreeSet<Purpose>,
     ups: BTreeMap<BrokerId, Upstream>,
     downs: BTreeMap<StreamId, Downstream>,
     producing: BTreeMap<StreamId, Producing>,
     pub events: Vec<Event>,
-    distrusted: BTreeSet<TopicPartition>,
+    suspects: BTreeSet<TopicPartition>,
     /// Suspect replicas that were reported again while their report was in flight.
-    distrusted_again: BTreeSet<TopicPartition>,
+    report_again: BTreeSet<TopicPartition>,
     /// [`Broker::closed`], of the logs that this process has not opened yet.
     pub closed: BTreeMap<TopicPartition, Offset>,
     /// Followers whose progress has reached the shard.
     pub reported: BTreeSet<(TopicPartition, BrokerId)>,
-    taken: Vec<Taken>,
+    accepted: Vec<AcceptedIsr>,
     removals: Vec<Removal>,
     removed: BTreeSet<TopicId>,
-    held_kept: BTreeSet<(TopicId, usize)>,
+    logs_reported: BTreeSet<(TopicId, usize)>,
     /// The unused ids of the current block.
     producer_ids: Vec<ProducerId>,
     pub wants_drain: bool,
@@ -289,7 +289,7 @@ pub struct Running {
     pub is_paused: bool,
     pub tick_at: Option<Time>,
     /// The group coordinators, by partition of the offsets topic.
-    desks: BTreeMap<TopicPartition, Desk>,
+    coordinators: BTreeMap<TopicPartition, SimCoordinator>,
     topics: Arc<Topics>,
     offsets_retention: Option<Duration>,
     /// When the coordinators run next.
@@ -330,7 +330,7 @@ impl Broker {
             has_lost_data: false,
             has_crashed: false,
             stored: 0,
-            remembered: 0,
+            stored_epoch: 0,
             unnoticed: BTreeMap::new(),
             offsets_retention: None,
         }
@@ -343,20 +343,20 @@ impl Broker {
     }
 
     /// Takes a snapshot of the disk.
-    pub fn copy(&self, seed: u64) -> Copy {
-        let (stored, remembered) = match &self.running {
-            Some(running) => (running.applied, running.remembered),
-            None => (self.stored, self.remembered),
+    pub fn copy(&self, seed: u64) -> Snapshot {
+        let (stored, stored_epoch) = match &self.running {
+            Some(running) => (running.applied, running.stored_epoch),
+            None => (self.stored, self.stored_epoch),
         };
         let end = |held: &TopicPartition, running: &Running| Some((*held, running.ends(*held)?));
         let ends = |running: &Running| running.held.keys().filter_map(|held| end(held, running)).collect();
-        Copy { disk: self.disk.fork(seed), stored, ends: self.running.as_ref().map(ends), remembered }
+        Snapshot { disk: self.disk.fork(seed), stored, ends: self.running.as_ref().map(ends), stored_epoch }
     }
 
     /// Rolls the disk of a stopped broker back to a snapshot.
-    pub fn put_back(&mut self, copy: Copy) {
+    pub fn put_back(&mut self, copy: Snapshot) {
         assert!(self.running.is_none(), "a disk is put back while nothing runs");
-        (self.disk, self.stored, self.remembered) = (copy.disk, copy.stored, copy.remembered);
+        (self.disk, self.stored, self.stored_epoch) = (copy.disk, copy.stored, copy.stored_epoch);
         self.has_lost_data = true;
         self.left.clear();
         self.closed.clear();
@@ -387,21 +387,21 @@ impl Broker {
             applied: 0,
             held: BTreeMap::new(),
             registration: None,
-            replaces: self.remembered,
-            remembered: self.remembered,
-            is_asking: BTreeSet::new(),
+            replaces: self.stored_epoch,
+            stored_epoch: self.stored_epoch,
+            in_flight: BTreeSet::new(),
             ups: BTreeMap::new(),
             downs: BTreeMap::new(),
             producing: BTreeMap::new(),
             events: Vec::new(),
-            distrusted: BTreeSet::new(),
-            distrusted_again: BTreeSet::new(),
+            suspects: BTreeSet::new(),
+            report_again: BTreeSet::new(),
             closed: std::mem::take(&mut self.closed),
             reported: BTreeSet::new(),
-            taken: Vec::new(),
+            accepted: Vec::new(),
             removals: Vec::new(),
             removed: BTreeSet::new(),
-            held_kept: BTreeSet::new(),
+            logs_reported: BTreeSet::new(),
             producer_ids: Vec::new(),
             wants_drain: false,
             wall: WallClock::new(ClockVerdict::Pending),
@@ -409,7 +409,7 @@ impl Broker {
             memory: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
             is_paused: false,
             tick_at: None,
-            desks: BTreeMap::new(),
+            coordinators: BTreeMap::new(),
             topics: Arc::default(),
             offsets_retention: self.offsets_retention,
             coordinates_at: None,
@@ -425,7 +425,7 @@ impl Broker {
     /// Drops the process, and records what its disk holds.
     pub fn stopped(&mut self) {
         if let Some(running) = self.running.take() {
-            (self.stored, self.remembered) = (running.applied, running.remembered);
+            (self.stored, self.stored_epoch) = (running.applied, running.stored_epoch);
             // Suspect logs are reported at registration, so only a registered process counts.
             let is_known = running.registration.is_some();
             let trusted = running.held.keys().filter(|id| is_known && !running.is_suspect(**id));
@@ -465,7 +465,7 @@ impl Running {
 
     /// The `Debug` output of the shard with its follower streams, and of the coordinators.
     pub fn memory(&self) -> (String, String) {
-        (format!("{:?}", (&self.shard, &self.downs)), format!("{:?}", self.desks))
+        (format!("{:?}", (&self.shard, &self.downs)), format!("{:?}", self.coordinators))
     }
 
     /// Whether a removal of files has failed and awaits a retry.
@@ -475,7 +475,7 @@ impl Running {
 
     /// Whether a log is offline until a restart. A full disk does not count.
     pub fn has_failed(&self) -> bool {
-        let is_failed = |held: &Held| matches!(*held.shared.state(), PartitionState::Failed { .. });
+        let is_failed = |held: &Replica| matches!(*held.shared.state(), PartitionState::Failed { .. });
         self.shard.write_blocker().is_none() && self.held.values().any(is_failed)
     }
 
@@ -519,7 +519,7 @@ impl Running {
     }
 
     /// Applies entries of the metadata log.
-    pub fn learn(&mut self, entries: &[quorum::Entry<Entry>]) {
+    pub fn apply_entries(&mut self, entries: &[quorum::Entry<Entry>]) {
         // Applying entries uses no randomness.
         let mut random = SplitMix64::new(0);
         let mut actions = Vec::new();
@@ -564,16 +564,21 @@ impl Running {
                         let is_held = topic.is_held(partition.index, self.id);
                         // The simulator never uses this queue.
                         let (queue, _) = mpsc::channel(1);
-                        let told = Arc::new(assignment.clone());
-                        let shared =
-                            Arc::new(SharedPartition::new(id, is_held, queue, told, Arc::clone(&config)));
+                        let configured = Arc::new(assignment.clone());
+                        let shared = Arc::new(SharedPartition::new(
+                            id,
+                            is_held,
+                            queue,
+                            configured,
+                            Arc::clone(&config),
+                        ));
                         let handle = PartitionHandle::of(Arc::clone(&shared));
                         self.held.insert(
                             id,
-                            Held {
+                            Replica {
                                 shared: Arc::clone(&shared),
                                 handle,
-                                told: assignment,
+                                configured: assignment,
                                 config,
                                 seen: None,
                             },
@@ -585,14 +590,14 @@ impl Running {
         }
         self.events
             .extend(self.ups.keys().copied().filter(|id| image.is_removed(*id)).map(Event::BrokerRemoved));
-        self.let_go(&image, &is_replicated);
-        self.keep_held(&image, effects);
-        self.confirm_taken(&image);
+        self.close_unassigned(&image, &is_replicated);
+        self.report_logs(&image, effects);
+        self.confirm_accepted(&image);
         effects.push(Effect::Round);
     }
 
     /// Closes the replicas that were deleted or reassigned.
-    fn let_go(&mut self, image: &Image, is_replicated: &BTreeSet<TopicPartition>) {
+    fn close_unassigned(&mut self, image: &Image, is_replicated: &BTreeSet<TopicPartition>) {
         let broker = self.id;
         for topic in image.deleted_topics().filter(|topic| topic.unconfirmed.contains(&broker)) {
             let what = Removed::Topic(topic.id);
@@ -659,12 +664,12 @@ impl Running {
         let removed: Vec<_> = topics.map(|topic| topic.id).filter(|id| self.removed.contains(id)).collect();
         for id in removed {
             let request = Request::ConfirmTopicDeletion { id, broker };
-            self.ask(Purpose::Confirm(id), request, effects);
+            self.call(Purpose::Confirm(id), request, effects);
         }
     }
 
     /// Reports to the controller which logs are on disk.
-    fn keep_held(&mut self, image: &Image, effects: &mut Vec<Effect>) {
+    fn report_logs(&mut self, image: &Image, effects: &mut Vec<Effect>) {
         let broker = self.id;
         for topic in image.topics().filter(|topic| !topic.is_all_held(broker)) {
             let own = topic.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
@@ -672,23 +677,23 @@ impl Running {
                 own.map(|partition| TopicPartition { topic: topic.id, partition: partition.index }).collect();
             let count = topic.partitions.len();
             let is_open = !ids.is_empty() && ids.iter().all(|id| self.partition(*id).is_some());
-            if is_open && !self.held_kept.contains(&(topic.id, count)) {
+            if is_open && !self.logs_reported.contains(&(topic.id, count)) {
                 let (partitions, missing) = (count as u32, Default::default());
                 let request = Request::HoldTopic { id: topic.id, broker, partitions, missing };
-                self.ask(Purpose::Hold(topic.id, count), request, effects);
+                self.call(Purpose::Hold(topic.id, count), request, effects);
             }
         }
     }
 
-    fn ask(&mut self, purpose: Purpose, request: Request, effects: &mut Vec<Effect>) {
-        if self.is_asking.insert(purpose.clone()) {
+    fn call(&mut self, purpose: Purpose, request: Request, effects: &mut Vec<Effect>) {
+        if self.in_flight.insert(purpose.clone()) {
             effects.push(Effect::Call(purpose, request));
         }
     }
 
     /// Registers once no log is still opening, and repeats unconfirmed reports.
     pub fn beat(&mut self, effects: &mut Vec<Effect>) {
-        let is_opening = |held: &Held| *held.shared.state() == PartitionState::Opening;
+        let is_opening = |held: &Replica| *held.shared.state() == PartitionState::Opening;
         if self.registration.is_none() && !self.held.values().any(is_opening) {
             let suspects = self.held.iter().filter(|(_, held)| held.shared.is_suspect());
             let request = RegisterBroker {
@@ -697,61 +702,61 @@ impl Running {
                 incarnation: incarnation_id(self.incarnation),
                 directory: incarnation_id(self.directory),
                 suspects: suspects.map(|(id, _)| *id).collect(),
-                remembered_epoch: Some(self.remembered),
+                remembered_epoch: Some(self.stored_epoch),
                 replaces: Some(self.replaces),
                 level: Level::CURRENT,
                 ..RegisterBroker::default()
             };
-            self.ask(Purpose::Register, Request::RegisterBroker(request), effects);
+            self.call(Purpose::Register, Request::RegisterBroker(request), effects);
         }
         let image = Arc::clone(self.image());
-        for partition in std::mem::take(&mut self.distrusted) {
+        for partition in std::mem::take(&mut self.suspects) {
             let is_counted = image.partition(partition).is_some_and(|known| known.counts_on(self.id));
             let Some(epoch) = image.broker(self.id).map(|known| known.epoch).filter(|_| is_counted) else {
                 continue;
             };
-            self.distrusted.insert(partition);
+            self.suspects.insert(partition);
             let request = Request::ReportSuspect { broker: self.id, epoch, partition, leader_epoch: None };
-            self.ask(Purpose::Distrust(partition), request, effects);
+            self.call(Purpose::ReportSuspect(partition), request, effects);
         }
-        self.keep_held(&image, effects);
+        self.report_logs(&image, effects);
         self.finish_removals(effects);
     }
 
     /// Handles the controller's response, or a timeout.
-    pub fn answered(&mut self, purpose: Purpose, answer: Answer, effects: &mut Vec<Effect>) {
-        self.is_asking.remove(&purpose);
+    pub fn on_response(&mut self, purpose: Purpose, answer: CallResult, effects: &mut Vec<Effect>) {
+        self.in_flight.remove(&purpose);
         match (purpose, answer) {
-            (Purpose::Register, Answer::Made(Response::BrokerRegistered { epoch })) => {
-                (self.remembered, self.replaces) = (epoch, epoch);
+            (Purpose::Register, CallResult::Applied(Response::BrokerRegistered { epoch })) => {
+                (self.stored_epoch, self.replaces) = (epoch, epoch);
                 self.registration = Some(epoch);
                 self.follow_metadata(effects);
             }
-            (Purpose::Register, Answer::OtherRegistration(epoch)) => {
+            (Purpose::Register, CallResult::OtherRegistration(epoch)) => {
                 self.replaces = epoch;
                 self.beat(effects);
             }
             (Purpose::Propose(partition, leader_epoch, number), answer) => {
                 let outcome = match answer {
-                    Answer::Made(Response::Partition { state, .. }) => {
+                    CallResult::Applied(Response::Partition { state, .. }) => {
                         let partition_epoch = state.partition_epoch;
-                        self.taken.push(Taken { partition, leader_epoch, number, partition_epoch });
+                        self.accepted.push(AcceptedIsr { partition, leader_epoch, number, partition_epoch });
                         return self.follow_metadata(effects);
                     }
-                    Answer::Made(_) | Answer::Unknown => Outcome::Unknown,
-                    Answer::Refused | Answer::OtherRegistration(_) => Outcome::Refused,
+                    CallResult::Applied(_) | CallResult::Unknown => Outcome::Unknown,
+                    CallResult::Refused | CallResult::OtherRegistration(_) => Outcome::Refused,
                 };
                 self.events.push(Event::ProposalAnswered { partition, leader_epoch, number, outcome });
                 effects.push(Effect::Round);
             }
-            (Purpose::Distrust(partition), Answer::Made(_) | Answer::Refused) => {
-                let is_wanted_again = self.distrusted_again.remove(&partition);
-                self.distrusted.retain(|other| *other != partition || is_wanted_again);
+            (Purpose::ReportSuspect(partition), CallResult::Applied(_) | CallResult::Refused) => {
+                let is_wanted_again = self.report_again.remove(&partition);
+                self.suspects.retain(|other| *other != partition || is_wanted_again);
             }
-            (Purpose::Hold(topic, count), Answer::Made(_)) => {
-                self.held_kept.insert((topic, count));
+            (Purpose::Hold(topic, count), CallResult::Applied(_)) => {
+                self.logs_reported.insert((topic, count));
             }
-            (Purpose::ProducerIds, Answer::Made(Response::ProducerIds { first, count })) => {
+            (Purpose::ProducerIds, CallResult::Applied(Response::ProducerIds { first, count })) => {
                 // Blocks are large and runs are short: use only the first and last id.
                 self.producer_ids = vec![ProducerId(first + count - 1), ProducerId(first)];
             }
@@ -766,21 +771,21 @@ impl Running {
         if next.is_none()
             && let Some(epoch) = self.image().broker(broker).map(|known| known.epoch)
         {
-            self.ask(Purpose::ProducerIds, Request::AllocateProducerIds { broker, epoch }, effects);
+            self.call(Purpose::ProducerIds, Request::AllocateProducerIds { broker, epoch }, effects);
         }
         next
     }
 
     /// Passes accepted ISR changes to the shard once the metadata shows them.
-    fn confirm_taken(&mut self, image: &Image) {
+    fn confirm_accepted(&mut self, image: &Image) {
         let broker = self.id;
         let (known, waiting): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.taken).into_iter().partition(|taken| {
-                let known = image.partition(taken.partition);
-                known.is_none_or(|known| known.partition_epoch >= taken.partition_epoch)
+            std::mem::take(&mut self.accepted).into_iter().partition(|accepted| {
+                let known = image.partition(accepted.partition);
+                known.is_none_or(|known| known.partition_epoch >= accepted.partition_epoch)
             });
-        self.taken = waiting;
-        for Taken { partition, leader_epoch, number, .. } in known {
+        self.accepted = waiting;
+        for AcceptedIsr { partition, leader_epoch, number, .. } in known {
             let outcome = match image.partition(partition) {
                 Some(known) => Outcome::Accepted(Assignment::of(image, known, broker, None).membership),
                 None => Outcome::Unknown,
@@ -810,14 +815,14 @@ impl Running {
         }
         self.shard.write(now, &mut tasks);
         for outgoing in self.shard.take_outgoing() {
-            self.carry_out(outgoing, effects);
+            self.execute(outgoing, effects);
         }
         self.shard.send_replies(&mut tasks);
         effects.extend(tasks.into_iter().map(|(id, task)| Effect::Run(id, task)));
         effects.extend(self.shard.take_scrub(now).map(Effect::Scrub));
         self.pump(effects);
         self.finish_removals(effects);
-        if self.is_to_coordinate() {
+        if self.has_coordinator_input() {
             effects.push(Effect::Coordinate);
         }
         if let Some(closing) = &mut self.closing
@@ -827,7 +832,7 @@ impl Running {
         }
     }
 
-    fn carry_out(&mut self, outgoing: Outgoing, effects: &mut Vec<Effect>) {
+    fn execute(&mut self, outgoing: Outgoing, effects: &mut Vec<Effect>) {
         match outgoing {
             Outgoing::Connect(uplink) => {
                 let leader = uplink.leader();
@@ -847,36 +852,36 @@ impl Running {
                     partition_epoch: proposal.partition_epoch,
                     in_sync: proposal.in_sync,
                 };
-                self.ask(purpose, Request::ChangeInSync(request), effects);
+                self.call(purpose, Request::ChangeInSync(request), effects);
             }
             Outgoing::ReportSuspect { partition } => {
                 effects.push(Effect::ReportsItself(partition));
-                if self.is_asking.contains(&Purpose::Distrust(partition)) {
-                    self.distrusted_again.insert(partition);
+                if self.in_flight.contains(&Purpose::ReportSuspect(partition)) {
+                    self.report_again.insert(partition);
                 }
-                self.distrusted.insert(partition);
+                self.suspects.insert(partition);
             }
             Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {
                 let Some(epoch) = self.image().broker(leader).map(|known| known.epoch) else { return };
                 let leader_epoch = Some(leader_epoch);
                 let request = Request::ReportSuspect { broker: leader, epoch, partition, leader_epoch };
-                self.ask(Purpose::ReportSuspectLeader(partition), request, effects);
+                self.call(Purpose::ReportSuspectLeader(partition), request, effects);
             }
         }
     }
 }
 
 fn configure(
-    held: &mut Held,
+    held: &mut Replica,
     partition: TopicPartition,
     assignment: Assignment,
     config: Arc<TopicConfig>,
     events: &mut Vec<Event>,
 ) {
-    if held.told == assignment && *held.config == *config {
+    if held.configured == assignment && *held.config == *config {
         return;
     }
-    held.told = assignment.clone();
+    held.configured = assignment.clone();
     held.config = Arc::clone(&config);
     events.push(Event::Configure { partition, assignment: Arc::new(assignment), config });
 }

@@ -74,10 +74,10 @@ impl Running {
             self.events.push(Event::Damaged { partition, what });
             effects.push(Effect::Round);
         }
-        self.answer_clients(effects);
+        self.send_acks(effects);
     }
 
-    fn answer_clients(&mut self, effects: &mut Vec<Effect>) {
+    fn send_acks(&mut self, effects: &mut Vec<Effect>) {
         self.producing.retain(|stream, producing| {
             loop {
                 let wire = match producing.replies.try_recv() {
@@ -95,7 +95,7 @@ impl Running {
     }
 
     /// Sends each follower the chain checksum of its next partition.
-    pub fn tell_chains(&mut self, effects: &mut Vec<Effect>) {
+    pub fn send_chains(&mut self, effects: &mut Vec<Effect>) {
         for (stream, down) in &mut self.downs {
             let Some(lookup) = down.feed.next_chain() else { continue };
             let (slot, found) = (lookup.slot, lookup.run());
@@ -132,7 +132,7 @@ impl Running {
     }
 
     /// Handles a message on an outgoing stream. Returns `false` if it is corrupt.
-    pub fn take_as_opener(&mut self, stream: StreamId, wire: Wire, effects: &mut Vec<Effect>) -> bool {
+    pub fn receive_as_opener(&mut self, stream: StreamId, wire: Wire, effects: &mut Vec<Effect>) -> bool {
         let Some((leader, up)) = self.ups.iter_mut().find(|(_, up)| up.stream == Some(stream)) else {
             return true;
         };
@@ -161,7 +161,7 @@ impl Running {
     }
 
     /// Handles a message on a stream that `from` opened.
-    pub fn take_as_accepter(
+    pub fn receive_as_accepter(
         &mut self,
         stream: StreamId,
         from: BrokerId,
@@ -214,7 +214,7 @@ impl Running {
     }
 
     /// Appends a batch with `acks=0`.
-    pub fn produce_unanswered(&mut self, handle: &PartitionHandle, batch: BytesMut) {
+    pub fn produce_without_acks(&mut self, handle: &PartitionHandle, batch: BytesMut) {
         let request = ProduceRequest {
             header: BatchHeader::check(&batch).expect("its header is right"),
             batch,

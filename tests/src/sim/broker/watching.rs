@@ -10,15 +10,15 @@ use quire_protocol::contents::LogContents;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use quire_storage::disk::Operation;
 
-use super::{Broker, Held, Running, TOPICS};
+use super::{Broker, Replica, Running, TOPICS};
 
 /// Everything about a replica that the checks after a round depend on.
 #[derive(Debug, PartialEq)]
-pub(super) struct Seen {
+pub(super) struct ReplicaState {
     ends: Option<Progress>,
     /// Log start, high watermark and end, as readers see them.
     offsets: [Offset; 3],
-    standing: PartitionRole,
+    role: PartitionRole,
     is_suspect: bool,
     registration: Option<u64>,
     retention: Option<Duration>,
@@ -45,10 +45,10 @@ impl Running {
         let mut changed = Vec::new();
         for (id, held) in self.held.iter_mut().filter(|(_, held)| held.shared.is_open()) {
             let reader = held.handle.reader();
-            let seen = Some(Seen {
+            let seen = Some(ReplicaState {
                 ends: self.shard.ends(*id),
                 offsets: [reader.log_start(), reader.high_watermark(), reader.end_offset()],
-                standing: held.handle.role(),
+                role: held.handle.role(),
                 is_suspect: held.shared.is_suspect(),
                 registration: self.registration,
                 retention: held.config.retention,
@@ -69,14 +69,14 @@ impl Running {
 
     /// The epoch and the high watermark, if it was a settled leader of this partition after its last round.
     pub fn settled(&self, id: TopicPartition) -> Option<(LeaderEpoch, Offset)> {
-        let Seen { standing, offsets: [_, high_watermark, _], .. } = self.held.get(&id)?.seen.as_ref()?;
-        (standing.is_leading && standing.is_settled).then_some((standing.leader_epoch, *high_watermark))
+        let ReplicaState { role, offsets: [_, high_watermark, _], .. } = self.held.get(&id)?.seen.as_ref()?;
+        (role.is_leading && role.is_settled).then_some((role.leader_epoch, *high_watermark))
     }
 
     /// The committed and synced end of each non-suspect log at the last check.
     pub fn safe_ends(&self) -> BTreeMap<TopicPartition, Offset> {
-        let safe_end = |held: &Held| {
-            let Seen { ends, offsets: [_, high_watermark, _], .. } = held.seen.as_ref()?;
+        let safe_end = |held: &Replica| {
+            let ReplicaState { ends, offsets: [_, high_watermark, _], .. } = held.seen.as_ref()?;
             Some(ends.as_ref()?.durable_end.min(*high_watermark))
         };
         let trusted = self.held.iter().filter(|(_, held)| !held.shared.is_suspect());

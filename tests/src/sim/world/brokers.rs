@@ -10,12 +10,12 @@ use quire_engine::controller::{ChangeInSync, Request, Response};
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, TopicPartition};
 
-use super::super::broker::{Answer, Effect, Purpose, Running, Wire};
+use super::super::broker::{CallResult, Effect, Purpose, Running, Wire};
 use super::super::invariants::Violation;
 use super::super::network::{End, StreamId};
 use super::clients::is_client;
-use super::controllers::Attempted;
-use super::{Call, Happening, Heartbeat, IDLE_TIME, World, node};
+use super::controllers::Requester;
+use super::{Call, Heartbeat, IDLE_TIME, SimEvent, World, node};
 
 const HEARTBEAT: Duration = Duration::from_millis(100);
 const RECONNECT: Duration = Duration::from_millis(20);
@@ -28,7 +28,7 @@ const SNAPSHOT_LAG: usize = 4;
 
 impl World {
     /// Calls `what` on a running broker, and executes the effects.
-    pub(super) fn tell(
+    pub(super) fn with_broker(
         &mut self,
         id: BrokerId,
         what: impl FnOnce(&mut Running, &mut Vec<Effect>),
@@ -38,42 +38,42 @@ impl World {
         };
         let mut effects = Vec::new();
         what(running, &mut effects);
-        self.carry_out_all(id, effects)
+        self.execute_all(id, effects)
     }
 
     /// Executes effects in order. If one ends the process, the rest must not reach its successor.
-    fn carry_out_all(&mut self, id: BrokerId, effects: Vec<Effect>) -> Result<(), Violation> {
+    fn execute_all(&mut self, id: BrokerId, effects: Vec<Effect>) -> Result<(), Violation> {
         let process = self.process(id);
         for effect in effects {
             if self.process(id) != process {
                 break;
             }
-            self.carry_out(id, effect)?;
+            self.execute(id, effect)?;
         }
         Ok(())
     }
 
-    fn carry_out(&mut self, id: BrokerId, effect: Effect) -> Result<(), Violation> {
+    fn execute(&mut self, id: BrokerId, effect: Effect) -> Result<(), Violation> {
         let process = self.process(id);
         match effect {
             Effect::Connect(leader) => {
-                let delay = self.dice.wait(Duration::from_micros(100), Duration::from_millis(4));
-                self.schedule.after(delay, Happening::Dial { process, leader });
+                let delay = self.rng.wait(Duration::from_micros(100), Duration::from_millis(4));
+                self.schedule.after(delay, SimEvent::Dial { process, leader });
             }
             Effect::Disconnect(stream, end) => self.disconnect(stream, end),
             Effect::Send(stream, to, wire) => self.send(stream, to, wire),
             Effect::Run(partition, task) => {
-                let longest = if !self.is_healing && self.dice.happens(10) { 600 } else { 15 };
-                let delay = self.dice.wait(Duration::from_micros(100), Duration::from_millis(longest));
+                let longest = if !self.is_healing && self.rng.chance(10) { 600 } else { 15 };
+                let delay = self.rng.wait(Duration::from_micros(100), Duration::from_millis(longest));
                 let (now, delay) = (self.schedule.now(), delay + self.hangs_for(id));
                 if let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut()) {
                     running.waits(now, now + delay);
                 }
-                self.schedule.after(delay, Happening::Ran { process, partition, task: Box::new(task) });
+                self.schedule.after(delay, SimEvent::Ran { process, partition, task: Box::new(task) });
             }
             Effect::Scrub(step) => {
-                let delay = self.dice.wait(Duration::from_micros(100), Duration::from_millis(5));
-                self.schedule.after(delay, Happening::Scrubbed { process, step });
+                let delay = self.rng.wait(Duration::from_micros(100), Duration::from_millis(5));
+                self.schedule.after(delay, SimEvent::Scrubbed { process, step });
             }
             Effect::Diverges(partition) => self.suspicions.diverged(id, partition),
             Effect::ReportsItself(partition) => self.note_report(id, partition),
@@ -83,12 +83,12 @@ impl World {
                 if let Request::ChangeInSync(change) = &request {
                     self.check_reported(change)?;
                     self.coverage.in_sync_changes += 1;
-                    self.say(format_args!("broker {id}: asks {request:?}"));
+                    self.log(format_args!("broker {id}: asks {request:?}"));
                 }
                 let until = self.schedule.now() + PROPOSE_TIME_MAX;
                 self.calls.insert((process, number), Call { purpose, request, until });
-                let from = Attempted::Broker(process, number);
-                self.schedule.at(until, Happening::TryAgain { from, is_last: true });
+                let from = Requester::Broker(process, number);
+                self.schedule.at(until, SimEvent::TryAgain { from, is_last: true });
                 return self.try_again(from, false);
             }
             Effect::Round => {
@@ -96,15 +96,15 @@ impl World {
                 if let Some(running) = running
                     && !std::mem::replace(&mut running.is_round_due, true)
                 {
-                    let delay = self.dice.wait(Duration::ZERO, Duration::from_micros(300));
-                    self.schedule.after(delay, Happening::Round(process));
+                    let delay = self.rng.wait(Duration::ZERO, Duration::from_micros(300));
+                    self.schedule.after(delay, SimEvent::Round(process));
                 }
             }
             Effect::Coordinate => self.coordinate_soon(id),
-            Effect::GroupAnswered(request, answer) if self.is_of_consumer(request.0) => {
-                self.coordinator_answers(request.0, answer)?;
+            Effect::GroupResponse(request, answer) if self.is_classic_request(request.0) => {
+                self.send_classic_response(request.0, answer)?;
             }
-            Effect::GroupAnswered(request, answer) => self.group_answers(id, request, answer),
+            Effect::GroupResponse(request, answer) => self.send_group_response(id, request, answer),
             Effect::Coordinates(partition, epoch) => self.coordinates(id, partition, epoch),
             Effect::GroupsDiffer(partition) => {
                 let what = format!("broker {id} begins with other groups than {partition} has");
@@ -130,9 +130,9 @@ impl World {
     }
 
     pub(super) fn round(&mut self, id: BrokerId) -> Result<(), Violation> {
-        let now = self.present(id);
+        let now = self.read_clocks(id);
         self.check_stamp(id, now)?;
-        self.tell(id, |running, effects| {
+        self.with_broker(id, |running, effects| {
             running.is_round_due = false;
             running.round(now, effects);
         })?;
@@ -142,7 +142,7 @@ impl World {
         if changed.is_empty() {
             return Ok(());
         }
-        self.look(id, &changed)?;
+        self.observe(id, &changed)?;
         changed.iter().try_for_each(|(handle, _)| self.check_kept(id, handle))?;
         self.follow_unnoticed()?;
         changed.iter().try_for_each(|(handle, _)| self.check_replicas(handle.id()))
@@ -164,25 +164,25 @@ impl World {
     }
 
     /// Checks a broker's changed replicas against the history.
-    fn look(
+    fn observe(
         &mut self,
         id: BrokerId,
         changed: &[(PartitionHandle, Option<Duration>)],
     ) -> Result<(), Violation> {
         let now = self.schedule.now();
         let internal = self.metadata.0.image().topic_named(OFFSETS_TOPIC).map(|topic| topic.id);
-        let mut say = |what: fmt::Arguments<'_>| self.trace.iter_mut().for_each(|trace| trace.say(now, what));
+        let mut log = |what: fmt::Arguments<'_>| self.trace.iter_mut().for_each(|trace| trace.log(now, what));
         for (handle, retention) in changed {
             let partition = handle.id();
-            if self.invariants.look(now, id, handle, *retention)? {
+            if self.invariants.observe(now, id, handle, *retention)? {
                 if Some(partition.topic) == internal {
-                    self.ledger.look(handle)?;
+                    self.group_log.observe(handle)?;
                 }
                 let reader = handle.reader();
                 let (start, end, high) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
-                say(format_args!("broker {id}: {partition} {start}..{high}..{end}"));
+                log(format_args!("broker {id}: {partition} {start}..{high}..{end}"));
             }
-            let standing = handle.role();
+            let role = handle.role();
             // A deposed leader may just have exposed more. A rolled-back one leads until a follower reports
             // it.
             for broker in self.brokers.values().filter(|broker| !broker.unnoticed.contains_key(&partition)) {
@@ -190,11 +190,11 @@ impl World {
                     self.invariants.settled(broker.id, partition, epoch, knows)?;
                 }
             }
-            if standing.is_leading && self.operator.leads(partition, id, standing.leader_epoch) {
+            if role.is_leading && self.operator.leads(partition, id, role.leader_epoch) {
                 self.coverage.elections += 1;
                 self.coverage.elections_under_way += u64::from(self.invariants.has_open_writes());
-                let (epoch, end) = (standing.leader_epoch, handle.reader().end_offset());
-                say(format_args!("broker {id}: leads {partition} in epoch {epoch} from {end}"));
+                let (epoch, end) = (role.leader_epoch, handle.reader().end_offset());
+                log(format_args!("broker {id}: leads {partition} in epoch {epoch} from {end}"));
             }
         }
         Ok(())
@@ -210,7 +210,7 @@ impl World {
             && running.tick_at.is_none_or(|known| at < known)
         {
             running.tick_at = Some(at);
-            self.schedule.at(at, Happening::Tick { process, at });
+            self.schedule.at(at, SimEvent::Tick { process, at });
         }
     }
 
@@ -244,7 +244,7 @@ impl World {
         let at_risk = self.frames_at_risk(id, partition, &task);
         let done = task.run();
         self.check_copies_left(id, partition, at_risk)?;
-        self.tell(id, |running, effects| {
+        self.with_broker(id, |running, effects| {
             if is_replaced {
                 // The controller stopped counting on the replica before its files were removed.
                 running.closed.remove(&partition);
@@ -256,7 +256,7 @@ impl World {
 
     pub(super) fn scrubbed(&mut self, id: BrokerId, step: ScrubStep) -> Result<(), Violation> {
         let event = Event::Scrubbed(step.run());
-        self.tell(id, |running, effects| {
+        self.with_broker(id, |running, effects| {
             running.events.push(event);
             effects.push(Effect::Round);
         })
@@ -272,24 +272,24 @@ impl World {
         let is_cut = self.network.is_cut(here, there) || self.network.is_cut(there, here);
         if is_cut || self.brokers.get(&leader).is_none_or(|broker| broker.running.is_none()) {
             let process = self.process(id);
-            let delay = self.dice.wait(RECONNECT, RECONNECT * 8);
-            self.schedule.after(delay, Happening::Dial { process, leader });
+            let delay = self.rng.wait(RECONNECT, RECONNECT * 8);
+            self.schedule.after(delay, SimEvent::Dial { process, leader });
             return Ok(());
         }
         let stream = self.network.open(here, there);
-        self.tell(id, |running, effects| running.linked(leader, stream, effects))
+        self.with_broker(id, |running, effects| running.linked(leader, stream, effects))
     }
 
     pub(super) fn disconnect(&mut self, stream: StreamId, end: End) {
         self.network.end(stream, end);
-        let delay = self.dice.wait(Duration::from_micros(50), Duration::from_millis(5));
-        self.schedule.after(delay, Happening::Loss(stream, end.other()));
+        let delay = self.rng.wait(Duration::from_micros(50), Duration::from_millis(5));
+        self.schedule.after(delay, SimEvent::Loss(stream, end.other()));
     }
 
     pub(super) fn send(&mut self, stream: StreamId, to: End, wire: Wire) {
         let now = self.schedule.now();
         if let Some(due) = self.network.send(now, stream, to, wire) {
-            self.schedule.at(due, Happening::Arrival(stream, to));
+            self.schedule.at(due, SimEvent::Arrival(stream, to));
         }
     }
 
@@ -300,49 +300,49 @@ impl World {
         let id = BrokerId(at.0);
         if is_client(at) {
             for wire in self.network.arrived(now, stream, end) {
-                self.client_takes(at, stream, wire)?;
+                self.client_receives(at, stream, wire)?;
             }
             return Ok(());
         }
         match self.running(id) {
             None => {
-                self.schedule.after(RECONNECT, Happening::Loss(stream, end.other()));
+                self.schedule.after(RECONNECT, SimEvent::Loss(stream, end.other()));
                 return Ok(());
             }
             Some(running) if running.is_paused => {
-                self.missed.entry(id).or_default().push(Happening::Arrival(stream, end));
+                self.missed.entry(id).or_default().push(SimEvent::Arrival(stream, end));
                 return Ok(());
             }
             Some(_) => {}
         }
         let mut is_damaged = false;
         for wire in self.network.arrived(now, stream, end) {
-            self.say_heard(id, &wire);
-            self.tell(id, |running, effects| match end {
-                End::Opener => is_damaged |= !running.take_as_opener(stream, wire, effects),
-                End::Accepter => running.take_as_accepter(stream, BrokerId(opener.0), wire, effects),
+            self.trace_message(id, &wire);
+            self.with_broker(id, |running, effects| match end {
+                End::Opener => is_damaged |= !running.receive_as_opener(stream, wire, effects),
+                End::Accepter => running.receive_as_accepter(stream, BrokerId(opener.0), wire, effects),
             })?;
         }
         if is_damaged {
-            self.say(format_args!("broker {id}: what its leader sends is damaged"));
+            self.log(format_args!("broker {id}: what its leader sends is damaged"));
             self.disconnect(stream, end.other());
-            self.schedule.after(Duration::ZERO, Happening::Loss(stream, end));
+            self.schedule.after(Duration::ZERO, SimEvent::Loss(stream, end));
         }
         Ok(())
     }
 
     /// Traces replication messages, except records and progress.
-    fn say_heard(&mut self, id: BrokerId, wire: &Wire) {
+    fn trace_message(&mut self, id: BrokerId, wire: &Wire) {
         match wire {
             Wire::ToLeader(message @ (FollowerMessage::Follow(_) | FollowerMessage::Unfollow { .. })) => {
-                self.say(format_args!("broker {id}: hears {message:?}"));
+                self.log(format_args!("broker {id}: hears {message:?}"));
             }
             Wire::ToFollower(
                 message @ (LeaderMessage::Accepted { .. }
                 | LeaderMessage::Diverging { .. }
                 | LeaderMessage::Refused { .. }),
                 _,
-            ) => self.say(format_args!("broker {id}: hears {message:?}")),
+            ) => self.log(format_args!("broker {id}: hears {message:?}")),
             Wire::ToFollower(LeaderMessage::Tombstones { end, .. }, _) => {
                 self.coverage.tombstone_releases += u64::from(end.0 > 0)
             }
@@ -359,15 +359,15 @@ impl World {
             return self.client_loses(at, stream);
         }
         if self.running(id).is_some_and(|running| running.is_paused) {
-            self.missed.entry(id).or_default().push(Happening::Loss(stream, end));
+            self.missed.entry(id).or_default().push(SimEvent::Loss(stream, end));
             return Ok(());
         }
         self.network.end(stream, end);
         let mut leader = None;
-        self.tell(id, |running, effects| leader = running.unlinked(stream, effects))?;
+        self.with_broker(id, |running, effects| leader = running.unlinked(stream, effects))?;
         if let Some(leader) = leader {
             let process = self.process(id);
-            self.schedule.after(RECONNECT, Happening::Dial { process, leader });
+            self.schedule.after(RECONNECT, SimEvent::Dial { process, leader });
         }
         Ok(())
     }
@@ -379,110 +379,114 @@ impl World {
             return;
         }
         for end in [End::Opener, End::Accepter] {
-            let delay = self.dice.wait(Duration::ZERO, Duration::from_millis(100));
-            self.schedule.after(delay, Happening::Loss(stream, end));
+            let delay = self.rng.wait(Duration::ZERO, Duration::from_millis(100));
+            self.schedule.after(delay, SimEvent::Loss(stream, end));
         }
     }
 
     pub(super) fn idle_soon(&mut self, stream: StreamId) {
-        self.schedule.after(IDLE_TIME, Happening::IdleTimeout(stream));
+        self.schedule.after(IDLE_TIME, SimEvent::IdleTimeout(stream));
     }
 
-    pub(super) fn tell_chains(&mut self, id: BrokerId) -> Result<(), Violation> {
-        self.tell(id, Running::tell_chains)?;
+    pub(super) fn send_chains(&mut self, id: BrokerId) -> Result<(), Violation> {
+        self.with_broker(id, Running::send_chains)?;
         let process = self.process(id);
-        self.schedule.after(CHAIN_SEND_INTERVAL, Happening::TellChains(process));
+        self.schedule.after(CHAIN_SEND_INTERVAL, SimEvent::SendChains(process));
         Ok(())
     }
 
     // The controller, and the metadata.
 
     /// Sends a request to some controller, or times it out if `is_last`.
-    pub(super) fn try_again(&mut self, from: Attempted, is_last: bool) -> Result<(), Violation> {
+    pub(super) fn try_again(&mut self, from: Requester, is_last: bool) -> Result<(), Violation> {
         let (key, request) = match from {
-            Attempted::Broker(process, number) => {
+            Requester::Broker(process, number) => {
                 let Some(call) = self.calls.get(&(process, number)) else { return Ok(()) };
                 let request = call.request.clone();
-                let again = Happening::TryAgain { from, is_last };
-                if self.heard(process, again).is_none() {
+                let again = SimEvent::TryAgain { from, is_last };
+                if self.deliverable(process, again).is_none() {
                     return Ok(());
                 }
                 ((process, number), request)
             }
-            Attempted::Operator(_)
-            | Attempted::Liveness(_)
-            | Attempted::Preferred
-            | Attempted::Second(..) => return Ok(()),
+            Requester::Operator(_)
+            | Requester::Liveness(_)
+            | Requester::Preferred
+            | Requester::Second(..) => return Ok(()),
         };
         if is_last {
-            return self.call_ended(key, Answer::Unknown);
+            return self.call_ended(key, CallResult::Unknown);
         }
         let (process, _) = key;
         let id = process.0;
         let to = self.some_controller();
         if let Request::ChangeInSync(change) = &request
             && !self.is_healing
-            && self.dice.happens(80)
+            && self.rng.chance(80)
         {
             let known = self.metadata.0.image().partition(change.partition).cloned();
             let is_new =
                 |other: &BrokerId| known.as_ref().is_some_and(|known| !known.in_sync.contains(other));
             let added: Vec<_> = change.in_sync.iter().map(|(other, _)| *other).filter(is_new).collect();
-            if let Some(added) = self.dice.pick(&added).copied() {
-                let delay = self.overtake(added, id);
-                self.schedule.after(delay, Happening::Call { to, from, request });
+            if let Some(added) = self.rng.pick(&added).copied() {
+                let delay = self.crash_during_isr_change(added, id);
+                self.schedule.after(delay, SimEvent::Call { to, from, request });
                 return Ok(());
             }
         }
         let now = self.schedule.now();
         if let Some(due) = self.network.call(now, node(id), to) {
-            self.schedule.at(due, Happening::Call { to, from, request });
+            self.schedule.at(due, SimEvent::Call { to, from, request });
         }
         Ok(())
     }
 
-    pub(super) fn call_ended(&mut self, key: (super::Process, u64), answer: Answer) -> Result<(), Violation> {
+    pub(super) fn call_ended(
+        &mut self,
+        key: (super::Process, u64),
+        answer: CallResult,
+    ) -> Result<(), Violation> {
         let Some(call) = self.calls.remove(&key) else { return Ok(()) };
         let id = key.0.0;
         let is_registration = call.purpose == Purpose::Register;
-        if let Answer::Made(Response::ProducerIds { first, count }) = &answer {
+        if let CallResult::Applied(Response::ProducerIds { first, count }) = &answer {
             self.coverage.id_blocks += 1;
-            self.invariants.given(*first, *count)?;
+            self.invariants.check_id_block(*first, *count)?;
         }
-        self.tell(id, |running, effects| running.answered(call.purpose, answer, effects))?;
+        self.with_broker(id, |running, effects| running.on_response(call.purpose, answer, effects))?;
         if is_registration && let Some(running) = &self.brokers[&id].running {
             let registration = running.registration;
-            self.say(format_args!("broker {id}: registration {registration:?}"));
+            self.log(format_args!("broker {id}: registration {registration:?}"));
         }
         Ok(())
     }
 
     pub(super) fn heartbeat(&mut self, id: BrokerId) -> Result<(), Violation> {
         let process = self.process(id);
-        self.tell(id, Running::beat)?;
+        self.with_broker(id, Running::beat)?;
         self.brokers.get_mut(&id).expect("it exists").watch_disk();
         let now = self.schedule.now();
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
         let Some(running) = running else { return Ok(()) };
         let cannot_write = running.cannot_write(now);
         if let Some((epoch, applied, wants_drain)) = running.heartbeat() {
-            let wall = self.present(id).wall;
+            let wall = self.read_clocks(id).wall;
             let is_sent = |at: &_| self.hosting.is_none() || self.quorum.leader() == Some(*at);
             let controllers: Vec<_> = self.controllers.keys().copied().filter(is_sent).collect();
             for controller in controllers {
                 if let Some(due) = self.network.call(now, node(id), controller) {
                     let sent =
                         Heartbeat { process, epoch, applied, wants_drain, cannot_write, sent_at: now, wall };
-                    let arrival = Happening::HeartbeatArrives { controller, sent };
+                    let arrival = SimEvent::HeartbeatArrives { controller, sent };
                     self.schedule.at(due, arrival);
                 }
             }
         }
-        self.schedule.after(HEARTBEAT, Happening::Heartbeat(process));
+        self.schedule.after(HEARTBEAT, SimEvent::Heartbeat(process));
         Ok(())
     }
 
-    pub(super) fn heartbeat_answered(
+    pub(super) fn on_broker_heartbeat_response(
         &mut self,
         id: BrokerId,
         epoch: u64,
@@ -494,42 +498,43 @@ impl World {
             return Ok(());
         }
         if is_stale {
-            self.say(format_args!("broker {id}: its registration is another process's"));
-            return self.tell(id, Running::lose_registration);
+            self.log(format_args!("broker {id}: its registration is another process's"));
+            return self.with_broker(id, Running::lose_registration);
         }
         if may_stop && running.wants_drain {
-            self.say(format_args!("broker {id}: leads nothing any more, and stops"));
+            self.log(format_args!("broker {id}: leads nothing any more, and stops"));
             self.may_close_without_room(id);
-            return self.tell(id, Running::close);
+            return self.with_broker(id, Running::close);
         }
         Ok(())
     }
 
     pub(super) fn catch_up(&mut self, id: BrokerId) -> Result<(), Violation> {
         let applied = self.brokers[&id].running.as_ref().expect("it was heard").applied;
-        if !self.is_healing && self.blind.get(&id).is_some_and(|until| self.schedule.now() < *until) {
+        if !self.is_healing && self.metadata_stalls.get(&id).is_some_and(|until| self.schedule.now() < *until)
+        {
             return Ok(());
         }
         let entries = self.quorum.committed_from(applied);
         if entries.is_empty() {
             return Ok(());
         }
-        if entries.len() > SNAPSHOT_LAG && self.dice.happens(100) {
+        if entries.len() > SNAPSHOT_LAG && self.rng.chance(100) {
             let (metadata, index) = &self.metadata;
             let (position, image) = (metadata.applied(), metadata.image().clone());
             let snapshot = Input::Installed { position, image };
             let index = *index;
             self.coverage.snapshots += 1;
-            return self.tell(id, |running, effects| {
+            return self.with_broker(id, |running, effects| {
                 running.install(snapshot, index);
                 running.follow_metadata(effects);
             });
         }
         // Entries arrive in batches.
-        let count = self.dice.between(1, entries.len() as u64) as usize;
+        let count = self.rng.between(1, entries.len() as u64) as usize;
         let entries = entries[..count].to_vec();
-        self.tell(id, |running, effects| {
-            running.learn(&entries);
+        self.with_broker(id, |running, effects| {
+            running.apply_entries(&entries);
             running.follow_metadata(effects);
         })
     }
@@ -540,13 +545,13 @@ impl World {
             return Ok(());
         }
         if self.schedule.now() < broker.down_until {
-            self.schedule.at(broker.down_until, Happening::Start(id));
+            self.schedule.at(broker.down_until, SimEvent::Start(id));
             return Ok(());
         }
         // The last applied entries may be lost, and are fetched again.
         let stored = broker.stored;
-        let known = stored - self.dice.below(stored.min(5) as u64 + 1) as usize;
-        let now = self.present(id);
+        let known = stored - self.rng.below(stored.min(5) as u64 + 1) as usize;
+        let now = self.read_clocks(id);
         let mut effects = Vec::new();
         let broker = self.brokers.get_mut(&id).expect("it exists");
         let (metadata, index) = &self.metadata;
@@ -556,15 +561,15 @@ impl World {
                 Input::Installed { position: metadata.applied(), image: metadata.image().clone() },
                 *index,
             ),
-            None => running.learn(&self.quorum.committed_from(0)[..known]),
+            None => running.apply_entries(&self.quorum.committed_from(0)[..known]),
         };
         broker.start(now, restore, &mut effects);
         let process = self.process(id);
-        self.say(format_args!("broker {id}: starts"));
-        self.carry_out_all(id, effects)?;
-        self.schedule.after(Duration::from_millis(1), Happening::Heartbeat(process));
-        self.schedule.after(Duration::from_millis(1), Happening::CatchUp(process));
-        self.schedule.after(CHAIN_SEND_INTERVAL, Happening::TellChains(process));
+        self.log(format_args!("broker {id}: starts"));
+        self.execute_all(id, effects)?;
+        self.schedule.after(Duration::from_millis(1), SimEvent::Heartbeat(process));
+        self.schedule.after(Duration::from_millis(1), SimEvent::CatchUp(process));
+        self.schedule.after(CHAIN_SEND_INTERVAL, SimEvent::SendChains(process));
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use quire_protocol::{
 use super::super::broker::Wire;
 use super::super::invariants::{Value, Violation};
 use super::super::network::{End, Node, StreamId};
-use super::{Happening, World, node};
+use super::{SimEvent, World, node};
 
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this silence from its leader, a producer refreshes its metadata.
@@ -45,7 +45,7 @@ struct Pipe {
     /// The partition of the current stream.
     partition: Option<TopicPartition>,
     /// The start of the current silence timeout.
-    heard: Time,
+    silent_since: Time,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,15 +90,15 @@ impl World {
         if now >= self.sends_until {
             return Ok(());
         }
-        let topic = self.dice.below(self.operator.topics_max() as u64) as usize;
+        let topic = self.rng.below(self.operator.topics_max() as u64) as usize;
         if let Some((_, partitions)) = World::partitions_of(self.metadata.0.image(), topic) {
-            let target = (topic, self.dice.below(partitions.into()) as u32);
+            let target = (topic, self.rng.below(partitions.into()) as u32);
             // Some are large, so that segments fill.
-            let padding = if self.dice.happens(60) { self.dice.below(20_000) } else { self.dice.below(60) };
+            let padding = if self.rng.chance(60) { self.rng.below(20_000) } else { self.rng.below(60) };
             self.write(client, target, padding + self.extra_padding())?;
         }
-        let delay = self.dice.wait(Duration::from_millis(1), Duration::from_millis(40));
-        self.schedule.after(delay, Happening::Produce { client });
+        let delay = self.rng.wait(Duration::from_millis(1), Duration::from_millis(40));
+        self.schedule.after(delay, SimEvent::Produce { client });
         Ok(())
     }
 
@@ -106,7 +106,7 @@ impl World {
     pub(super) fn write(&mut self, client: u32, target: Target, padding: u64) -> Result<(), Violation> {
         let value = Value(self.next_value);
         self.next_value += 1;
-        self.invariants.taken(self.schedule.now(), value);
+        self.invariants.on_write(self.schedule.now(), value);
         let mut bytes = value.0.to_le_bytes().to_vec();
         bytes.resize(8 + padding as usize, value.0 as u8);
         self.input(client, target, Input::Record { tag: value.0, value: bytes.into() })
@@ -131,7 +131,7 @@ impl World {
             claim: None,
             given: None,
             partition: None,
-            heard: now,
+            silent_since: now,
         });
         let actions = pipe.machine.handle(now.since(Time::ZERO), input);
         for action in actions {
@@ -150,16 +150,16 @@ impl World {
                 pipe.claim = Some((id.or(pipe.given), epoch));
                 pipe.link = Link::Looking(attempt);
                 self.next_attempt += 1;
-                let delay = self.dice.wait(Duration::from_micros(100), Duration::from_millis(5));
+                let delay = self.rng.wait(Duration::from_micros(100), Duration::from_millis(5));
                 let (topic, partition) = target;
-                self.schedule.after(delay, Happening::OpenStream { client, topic, partition, attempt });
+                self.schedule.after(delay, SimEvent::OpenStream { client, topic, partition, attempt });
             }
             Action::Write(batch) => {
                 if let Link::Open(stream) = pipe.link {
                     let header = BatchHeader::parse(&batch).expect("its own batch");
                     let (epoch, sequence) = (header.producer_epoch, header.base_sequence);
                     let values = self.invariants.sent(&batch);
-                    self.say(format_args!(
+                    self.log(format_args!(
                         "client {client}: {target:?} writes {epoch}:{sequence}, {values:?}"
                     ));
                     self.send(stream, End::Accepter, Wire::Batch(batch));
@@ -178,24 +178,24 @@ impl World {
             }
             Action::Ended { tag, acked } => {
                 let value = Value(tag);
-                self.invariants.answered(self.schedule.now(), value);
+                self.invariants.on_completed(self.schedule.now(), value);
                 match acked {
                     Ok(ack) => {
                         let partition = pipe.partition.expect("it was opened");
                         let (offset, epoch): (Offset, LeaderEpoch) = (ack.base_offset, ack.leader_epoch);
                         self.coverage.acknowledged += 1;
-                        self.say(format_args!("client {client}: {tag} is at {partition} {offset}"));
+                        self.log(format_args!("client {client}: {tag} is at {partition} {offset}"));
                         // The logs of a deleted topic are not watched, and one that is being closed may still commit.
                         if self.metadata.0.image().partition(partition).is_some() {
                             self.invariants.acknowledged(client, value, partition, offset, epoch)?;
                         } else {
-                            self.invariants.given_up(value);
+                            self.invariants.on_failed(value);
                         }
                     }
                     Err(why) => {
                         self.coverage.unknown += 1;
-                        self.say(format_args!("client {client}: gives up {tag}: {why}"));
-                        self.invariants.given_up(value);
+                        self.log(format_args!("client {client}: gives up {tag}: {why}"));
+                        self.invariants.on_failed(value);
                     }
                 }
             }
@@ -213,7 +213,7 @@ impl World {
         // Where pauses are measured, pick a running broker: the real client tries several in parallel.
         let is_asked = |id: &BrokerId| self.hosting.is_none() || self.running(*id).is_some();
         let ids: Vec<BrokerId> = self.brokers.keys().copied().filter(is_asked).collect();
-        let asked = *self.dice.pick(&ids).expect("there are brokers");
+        let asked = *self.rng.pick(&ids).expect("there are brokers");
         let is_cut = self.network.is_cut(here, node(asked)) || self.network.is_cut(node(asked), here);
         let running = self.brokers[&asked].running.as_ref().filter(|running| !running.is_paused && !is_cut);
         let Some(running) = running else { return self.input(client, target, Input::Refused(None)) };
@@ -232,7 +232,7 @@ impl World {
         let pipe = self.clients[client as usize].pipes.get_mut(&target).expect("it looks");
         pipe.link = Link::Opening(stream);
         pipe.partition = Some(partition);
-        pipe.heard = self.schedule.now();
+        pipe.silent_since = self.schedule.now();
         let header = ProduceHeader {
             partition,
             leader_epoch: known.leader_epoch,
@@ -250,11 +250,11 @@ impl World {
     /// Requests a producer id. The pipeline retries if the broker has none, or the response is lost.
     fn ask_id(&mut self, client: u32, target: Target, asked: BrokerId) -> Result<(), Violation> {
         let mut given = None;
-        self.tell(asked, |running, effects| given = running.producer_id(effects))?;
+        self.with_broker(asked, |running, effects| given = running.producer_id(effects))?;
         if let Some(id) = given {
-            self.invariants.numbered(id)?;
-            self.say(format_args!("client {client}: {target:?} is producer {id}"));
-            let is_lost = !self.is_healing && self.dice.happens(50);
+            self.invariants.check_producer_id(id)?;
+            self.log(format_args!("client {client}: {target:?} is producer {id}"));
+            let is_lost = !self.is_healing && self.rng.chance(50);
             let pipe = self.clients[client as usize].pipes.get_mut(&target).expect("it looks");
             if !is_lost && let Some((claimed, _)) = &mut pipe.claim {
                 (*claimed, pipe.given) = (given, given);
@@ -271,17 +271,22 @@ impl World {
         World::partitions_of(self.metadata.0.image(), topic).is_some()
     }
 
-    pub(super) fn client_takes(&mut self, at: Node, stream: StreamId, wire: Wire) -> Result<(), Violation> {
+    pub(super) fn client_receives(
+        &mut self,
+        at: Node,
+        stream: StreamId,
+        wire: Wire,
+    ) -> Result<(), Violation> {
         let client = at.0 - CLIENTS;
         let Some(target) = self.clients[client as usize].target_of(stream) else { return Ok(()) };
         let now = self.schedule.now();
         let pipe = self.clients[client as usize].pipes.get_mut(&target).expect("just found");
-        pipe.heard = now;
+        pipe.silent_since = now;
         let is_open = pipe.link == Link::Open(stream);
         let input = match wire {
             Wire::Opened(opened) => {
                 let (_, by) = self.network.nodes(stream).expect("it carried something");
-                self.say(format_args!(
+                self.log(format_args!(
                     "client {client}: {target:?} has a stream to broker {}: {opened:?}",
                     by.0
                 ));
@@ -294,7 +299,7 @@ impl World {
             }
             Wire::Acked(ack) => Input::Acked(ack),
             Wire::Failed(code) => {
-                self.say(format_args!("client {client}: {target:?} is refused: {code}"));
+                self.log(format_args!("client {client}: {target:?} is refused: {code}"));
                 if is_open { Input::Failed(Some(code)) } else { Input::Refused(Some(code)) }
             }
             other => unreachable!("a broker does not send a client {other:?}"),
@@ -324,12 +329,12 @@ impl World {
         let own = &mut self.clients[client as usize];
         let due = own.pipes.values().flat_map(|pipe| {
             let machine = pipe.machine.deadline().map(|due| Time::ZERO + due);
-            [machine, pipe.link.stream().map(|_| pipe.heard + SILENCE_TIME_MAX)]
+            [machine, pipe.link.stream().map(|_| pipe.silent_since + SILENCE_TIME_MAX)]
         });
         let Some(at) = due.flatten().min().map(|at| at.max(now)) else { return };
         if own.tick_at.is_none_or(|known| at < known) {
             own.tick_at = Some(at);
-            self.schedule.at(at, Happening::ClientTick { client });
+            self.schedule.at(at, SimEvent::ClientTick { client });
         }
     }
 
@@ -345,16 +350,16 @@ impl World {
         let targets: Vec<Target> = own.pipes.keys().copied().collect();
         for target in targets {
             let pipe = self.clients[client as usize].pipes.get_mut(&target).expect("just listed");
-            let is_silent = pipe.link.stream().is_some() && pipe.heard + SILENCE_TIME_MAX <= now;
+            let is_silent = pipe.link.stream().is_some() && pipe.silent_since + SILENCE_TIME_MAX <= now;
             if is_silent {
-                pipe.heard = now;
+                pipe.silent_since = now;
                 let (partition, stream) = (pipe.partition, pipe.link.stream());
                 let leader = stream.and_then(|stream| self.network.nodes(stream)).map(|(_, leader)| leader);
                 let led = partition.and_then(|id| self.metadata.0.image().partition(id).cloned());
                 if led.is_none_or(|led| led.leader.map(node) != leader)
                     && let Some(stream) = stream
                 {
-                    self.say(format_args!("client {number}: {target:?} has another leader"));
+                    self.log(format_args!("client {number}: {target:?} has another leader"));
                     self.disconnect(stream, End::Opener);
                     self.lost(client, target)?;
                     continue;

@@ -9,10 +9,10 @@ use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::wall_clock::TimestampFloor;
 use quire_protocol::{BrokerId, Timestamp};
 
-use super::super::dice::Dice;
 use super::super::invariants::Violation;
-use super::troubles::{LATE_MAX, Trouble};
-use super::{Happening, Options, Process, World};
+use super::super::rng::Rng;
+use super::extra_faults::{ExtraFault, LATE_MAX};
+use super::{Options, Process, SimEvent, World};
 
 /// The tolerated clock skew. Late heartbeats exceed it, so correct clocks are sometimes judged wrong.
 pub(super) const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(3);
@@ -26,7 +26,7 @@ const DAY_MS: u64 = 24 * 3600 * 1000;
 /// The state of the clock faults.
 #[derive(Debug)]
 pub(super) struct WallClocks {
-    dice: Dice,
+    rng: Rng,
     drifts: bool,
     /// The broker whose clock is wrong, and how far it is ahead (ms).
     wrong: Option<(BrokerId, i64)>,
@@ -40,14 +40,14 @@ pub(super) struct WallClocks {
 
 impl WallClocks {
     pub(super) fn new(options: &Options) -> WallClocks {
-        let jumping = |trouble: &Trouble| match trouble {
-            Trouble::ClockJumps(id) => Some(*id),
+        let jumping = |fault: &ExtraFault| match fault {
+            ExtraFault::ClockJumps(id) => Some(*id),
             _ => None,
         };
         // With only two clocks, the wrong one cannot be identified.
-        let jumps_in_the_end = options.troubles.iter().find_map(jumping).filter(|_| options.brokers > 2);
+        let jumps_in_the_end = options.extra_faults.iter().find_map(jumping).filter(|_| options.brokers > 2);
         WallClocks {
-            dice: Dice::new(options.seed ^ 0xc10c_c10d),
+            rng: Rng::new(options.seed ^ 0xc10c_c10d),
             drifts: options.drifts,
             wrong: None,
             jumps_in_the_end,
@@ -67,11 +67,11 @@ impl WallClocks {
 
 impl World {
     pub(super) fn first_clock_jump(&mut self) -> Duration {
-        self.clocks.dice.wait(Duration::from_millis(1), Duration::from_secs(3))
+        self.clocks.rng.wait(Duration::from_millis(1), Duration::from_secs(3))
     }
 
     /// Reads a broker's clocks.
-    pub(super) fn present(&mut self, id: BrokerId) -> Now {
+    pub(super) fn read_clocks(&mut self, id: BrokerId) -> Now {
         let time = self.schedule.now();
         let wall = self.clocks.shows(id, time);
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
@@ -117,22 +117,22 @@ impl World {
         if self.is_healing {
             return;
         }
-        let WallClocks { dice, wrong, .. } = &mut self.clocks;
+        let WallClocks { rng, wrong, .. } = &mut self.clocks;
         *wrong = match wrong {
             None => {
-                let distance_ms = dice.between(11_000, 10 * DAY_MS) as i64;
-                Some((id, if dice.happens(300) { -distance_ms } else { distance_ms }))
+                let distance_ms = rng.between(11_000, 10 * DAY_MS) as i64;
+                Some((id, if rng.chance(300) { -distance_ms } else { distance_ms }))
             }
             Some(_) => None,
         };
-        let delay = match dice.happens(500) {
-            true => dice.wait(Duration::from_millis(1), Duration::from_millis(300)),
-            false => dice.wait(Duration::from_millis(300), Duration::from_secs(4)),
+        let delay = match rng.chance(500) {
+            true => rng.wait(Duration::from_millis(1), Duration::from_millis(300)),
+            false => rng.wait(Duration::from_millis(300), Duration::from_secs(4)),
         };
         let ahead_ms = wrong.map_or(0, |(_, ahead_ms)| ahead_ms);
         self.coverage.clock_jumps += 1;
-        self.say(format_args!("broker {id}: its clock is {ahead_ms} ms ahead"));
-        self.schedule.after(delay, Happening::ClockJumps(id));
+        self.log(format_args!("broker {id}: its clock is {ahead_ms} ms ahead"));
+        self.schedule.after(delay, SimEvent::ClockJumps(id));
     }
 
     pub(super) fn set_clocks_right(&mut self) {
@@ -140,9 +140,9 @@ impl World {
     }
 
     /// Tests a clock jump in the recovered cluster. Returns `true` if no such test was left.
-    pub(super) fn has_handed_over(&mut self) -> Result<bool, Violation> {
+    pub(super) fn test_clock_handover(&mut self) -> Result<bool, Violation> {
         let Some(id) = self.clocks.jumps_in_the_end.take() else { return Ok(true) };
-        self.say(format_args!("broker {id}: its clock is wrong, and everything else is well"));
+        self.log(format_args!("broker {id}: its clock is wrong, and everything else is well"));
         self.clocks.wrong = Some((id, 10 * DAY_MS as i64));
         self.run_until(self.schedule.now() + HANDED_OVER_WITHIN)?;
         self.check_handed_over(id, "has a wrong clock")?;
@@ -157,7 +157,7 @@ impl World {
             self.clocks.were_alone.insert(process);
         }
         if known != Some(verdict) {
-            self.say(format_args!("broker {}: the verdict on its clock is {verdict:?}", process.0));
+            self.log(format_args!("broker {}: the verdict on its clock is {verdict:?}", process.0));
         }
         if let Some(running) = self.brokers.get_mut(&process.0).and_then(|broker| broker.running.as_mut()) {
             running.wall.on_verdict(looked_at, verdict);

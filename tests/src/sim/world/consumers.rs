@@ -16,11 +16,11 @@ use quire_engine::group::request::{Commit, CommitOutcome, MemberRef, OffsetChang
 use quire_engine::group::{CoordinatorError, Generation, Request, Response};
 use quire_protocol::{BrokerId, Offset, PartitionIndex, TopicId, TopicPartition};
 
-use super::super::desk::GroupAnswer;
-use super::super::dice::Dice;
+use super::super::coordinator::GroupResult;
 use super::super::invariants::Violation;
 use super::super::network::Node;
-use super::{Happening, World};
+use super::super::rng::Rng;
+use super::{SimEvent, World};
 
 pub const GROUP: &str = "payments";
 /// The node number of the first member.
@@ -41,7 +41,7 @@ enum Stage {
 struct Consumer {
     number: usize,
     /// Counts restarts.
-    life: u32,
+    incarnation: u32,
     runs_from: Time,
     member: Arc<str>,
     generation: Generation,
@@ -59,7 +59,7 @@ struct Consumer {
 #[derive(Debug)]
 struct Sent {
     consumer: usize,
-    life: u32,
+    incarnation: u32,
     request: Request,
     /// Whether the log had another generation when the request arrived.
     was_stale: bool,
@@ -72,21 +72,21 @@ pub(super) struct Consumers {
     sent: BTreeMap<u64, Sent>,
     /// The leader of each generation, according to the responses.
     leaders: BTreeMap<Generation, Arc<str>>,
-    dice: Dice,
+    rng: Rng,
 }
 
 impl Consumers {
     /// Some runs have no members.
     pub(super) fn new(seed: u64) -> Consumers {
-        let mut dice = Dice::new(seed ^ 0x6b61_666b);
-        let count = if dice.happens(300) { dice.between(2, 3) as usize } else { 0 };
-        Consumers::of(count, dice)
+        let mut rng = Rng::new(seed ^ 0x6b61_666b);
+        let count = if rng.chance(300) { rng.between(2, 3) as usize } else { 0 };
+        Consumers::of(count, rng)
     }
 
-    pub(super) fn of(count: usize, dice: Dice) -> Consumers {
+    pub(super) fn of(count: usize, rng: Rng) -> Consumers {
         let consumer = |number| Consumer {
             number,
-            life: 0,
+            incarnation: 0,
             runs_from: Time::after_origin(Duration::from_millis(500 + 200 * number as u64)),
             member: Arc::default(),
             generation: Generation::LEAVES,
@@ -99,7 +99,7 @@ impl Consumers {
             position: 0,
         };
         let all = (0..count).map(consumer).collect();
-        Consumers { all, sent: BTreeMap::new(), leaders: BTreeMap::new(), dice }
+        Consumers { all, sent: BTreeMap::new(), leaders: BTreeMap::new(), rng }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -148,9 +148,9 @@ impl Consumer {
         self.owned.clear();
     }
 
-    fn begin_life(&mut self, at: Time) {
+    fn restart(&mut self, at: Time) {
         self.rejoin();
-        self.life += 1;
+        self.incarnation += 1;
         (self.runs_from, self.acts_at) = (at, at);
         self.member = Arc::default();
         self.pending = None;
@@ -181,8 +181,8 @@ fn read(assignment: &[u8]) -> Option<(Generation, Vec<TopicPartition>)> {
 impl World {
     pub(super) fn wake_consumer(&mut self, number: usize) {
         let now = self.schedule.now();
-        let delay = Duration::from_millis(self.consumers.dice.between(15, 50));
-        self.schedule.after(delay, Happening::ConsumerWakes(number));
+        let delay = Duration::from_millis(self.consumers.rng.between(15, 50));
+        self.schedule.after(delay, SimEvent::ConsumerWakes(number));
         let partitions = self.consumable();
         let consumer = &mut self.consumers.all[number];
         if now < consumer.runs_from {
@@ -197,9 +197,9 @@ impl World {
         }
         if consumer.pending.is_none() && consumer.acts_at <= now {
             let request = consumer.next_request();
-            let patience = if consumer.stage == Stage::Joins { REBALANCE } else { Duration::ZERO };
-            let until = now + patience + Duration::from_millis(1000);
-            let id = self.ask_for_consumer(number, Request::Classic(request));
+            let join_time = if consumer.stage == Stage::Joins { REBALANCE } else { Duration::ZERO };
+            let until = now + join_time + Duration::from_millis(1000);
+            let id = self.send_classic_request(number, Request::Classic(request));
             self.consumers.all[number].pending = Some((id, until));
         }
         self.commit_for_consumer(number);
@@ -207,14 +207,14 @@ impl World {
 
     /// Commits the position, sometimes with the previous generation.
     fn commit_for_consumer(&mut self, number: usize) {
-        let Consumers { all, dice, .. } = &mut self.consumers;
+        let Consumers { all, rng, .. } = &mut self.consumers;
         let consumer = &mut all[number];
-        if consumer.owned.is_empty() || !dice.happens(150) {
+        if consumer.owned.is_empty() || !rng.chance(150) {
             return;
         }
-        consumer.position += dice.below(5);
+        consumer.position += rng.below(5);
         let sender = consumer.sender();
-        let epoch = Generation(sender.epoch.0 - i32::from(dice.happens(100)));
+        let epoch = Generation(sender.epoch.0 - i32::from(rng.chance(100)));
         let offset = |partition: &TopicPartition| OffsetToCommit {
             partition: *partition,
             offset: Offset(consumer.position),
@@ -224,7 +224,7 @@ impl World {
         };
         let offsets = consumer.owned.iter().map(offset).collect();
         let sender = Some(MemberRef { epoch, ..sender });
-        self.ask_for_consumer(
+        self.send_classic_request(
             number,
             Request::Commit(Commit {
                 group: GROUP.into(),
@@ -237,58 +237,61 @@ impl World {
     }
 
     /// Sends a request to the coordinator that a random broker names.
-    fn ask_for_consumer(&mut self, number: usize, request: Request) -> u64 {
-        self.next_ask += 1;
-        let id = self.next_ask;
-        let life = self.consumers.all[number].life;
-        self.consumers.sent.insert(id, Sent { consumer: number, life, request, was_stale: false });
+    fn send_classic_request(&mut self, number: usize, request: Request) -> u64 {
+        self.next_request += 1;
+        let id = self.next_request;
+        let incarnation = self.consumers.all[number].incarnation;
+        self.consumers.sent.insert(id, Sent { consumer: number, incarnation, request, was_stale: false });
         let here = Node(CONSUMERS + number as u32);
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
-        let asked = *self.consumers.dice.pick(&ids).expect("there are brokers");
-        let place = self.place_of(GROUP);
+        let asked = *self.consumers.rng.pick(&ids).expect("there are brokers");
+        let place = self.offsets_partition(GROUP);
         if let Some((leader, _)) = place.and_then(|place| self.leader_known_to(here, asked, place))
             && let Some(delay) = self.delay_for_consumer()
         {
-            self.schedule.after(delay, Happening::GroupAsked { broker: leader, id });
+            self.schedule.after(delay, SimEvent::GroupRequest { broker: leader, id });
         }
         id
     }
 
     /// `None` if the message is lost.
     fn delay_for_consumer(&mut self) -> Option<Duration> {
-        let dice = &mut self.consumers.dice;
+        let rng = &mut self.consumers.rng;
         let is_bad = !self.is_healing;
-        if is_bad && dice.happens(20) {
+        if is_bad && rng.chance(20) {
             return None;
         }
-        let longest = if is_bad && dice.happens(100) { 1500 } else { 4 };
-        Some(Duration::from_millis(dice.between(1, longest)))
+        let longest = if is_bad && rng.chance(100) { 1500 } else { 4 };
+        Some(Duration::from_millis(rng.between(1, longest)))
     }
 
-    pub(super) fn is_of_consumer(&self, id: u64) -> bool {
+    pub(super) fn is_classic_request(&self, id: u64) -> bool {
         self.consumers.sent.contains_key(&id)
     }
 
-    pub(super) fn consumer_asked(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
-        let generation = self.ledger.generation(GROUP);
+    pub(super) fn deliver_classic_request(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
+        let generation = self.group_log.generation(GROUP);
         let sent = self.consumers.sent.get_mut(&id).expect("it was sent");
         if let Request::Commit(Commit { sender: Some(sender), .. }) = &sent.request {
             sent.was_stale = generation.is_some_and(|generation| generation != sender.epoch);
         }
         let request = sent.request.clone();
-        self.tell(broker, |running, effects| running.ask_group(RequestId(id), GROUP, request, effects))
+        self.with_broker(broker, |running, effects| {
+            running.on_group_request(RequestId(id), GROUP, request, effects)
+        })
     }
 
     /// Checks a coordinator's response, even if it is then lost.
-    pub(super) fn coordinator_answers(&mut self, id: u64, answer: GroupAnswer) -> Result<(), Violation> {
+    pub(super) fn send_classic_response(&mut self, id: u64, answer: GroupResult) -> Result<(), Violation> {
         let violation = |what: String| Err(Violation::Group { what });
         let Some(sent) = self.consumers.sent.get(&id) else { return Ok(()) };
         match (&answer, &sent.request) {
             (Ok(Response::Classic(ClassicResponse::Joined(joined))), _)
                 if joined.leader == joined.member && !joined.skip_assignment =>
             {
-                let told = self.consumers.leaders.entry(joined.generation).or_insert(joined.member.clone());
-                if *told != joined.member {
+                let reported =
+                    self.consumers.leaders.entry(joined.generation).or_insert(joined.member.clone());
+                if *reported != joined.member {
                     return violation(format!("generation {} has two leaders", joined.generation));
                 }
             }
@@ -311,18 +314,18 @@ impl World {
             _ => {}
         }
         if let Some(delay) = self.delay_for_consumer() {
-            self.schedule.after(delay, Happening::GroupAnswered { id, answer });
+            self.schedule.after(delay, SimEvent::GroupResponse { id, answer });
         }
         Ok(())
     }
 
-    pub(super) fn consumer_answered(&mut self, id: u64, answer: GroupAnswer) -> Result<(), Violation> {
+    pub(super) fn deliver_classic_response(&mut self, id: u64, answer: GroupResult) -> Result<(), Violation> {
         let Some(sent) = self.consumers.sent.remove(&id) else { return Ok(()) };
         let now = self.schedule.now();
         let partitions = self.consumable();
         let consumer = &mut self.consumers.all[sent.consumer];
         let is_awaited = consumer.pending.is_some_and(|(pending, _)| pending == id);
-        if consumer.life != sent.life || now < consumer.runs_from || !is_awaited {
+        if consumer.incarnation != sent.incarnation || now < consumer.runs_from || !is_awaited {
             return Ok(());
         }
         consumer.pending = None;
@@ -350,12 +353,12 @@ impl World {
                     what: format!("a classic member was answered with {other:?}"),
                 });
             }
-            Err(refusal) => return self.consumer_refused(sent.consumer, refusal),
+            Err(refusal) => return self.on_classic_error(sent.consumer, refusal),
         }
         Ok(())
     }
 
-    fn consumer_refused(&mut self, number: usize, refusal: CoordinatorError) -> Result<(), Violation> {
+    fn on_classic_error(&mut self, number: usize, refusal: CoordinatorError) -> Result<(), Violation> {
         let now = self.schedule.now();
         let consumer = &mut self.consumers.all[number];
         match refusal {
@@ -367,7 +370,7 @@ impl World {
             CoordinatorError::Rebalancing { .. } | CoordinatorError::StaleMemberEpoch { .. } => {
                 consumer.rejoin()
             }
-            CoordinatorError::InstanceInUse { .. } => consumer.begin_life(now + Duration::from_millis(300)),
+            CoordinatorError::InstanceInUse { .. } => consumer.restart(now + Duration::from_millis(300)),
             other if other.code().is_retriable() => consumer.acts_at = now + Duration::from_millis(100),
             other => return Err(Violation::Group { what: format!("a classic member was refused: {other}") }),
         }
@@ -380,22 +383,22 @@ impl World {
             return;
         }
         let now = self.schedule.now();
-        let Consumers { all, dice, .. } = &mut self.consumers;
-        let number = dice.below(all.len() as u64) as usize;
-        let pause = Duration::from_millis(dice.between(50, 3000));
-        let (kind, delay) = (dice.below(4), Duration::from_millis(dice.between(300, 1500)));
+        let Consumers { all, rng, .. } = &mut self.consumers;
+        let number = rng.below(all.len() as u64) as usize;
+        let pause = Duration::from_millis(rng.between(50, 3000));
+        let (kind, delay) = (rng.below(4), Duration::from_millis(rng.between(300, 1500)));
         let consumer = &mut all[number];
         match kind {
             0 => consumer.runs_from = now + pause,
-            1 | 2 => consumer.begin_life(now + pause / 2),
+            1 | 2 => consumer.restart(now + pause / 2),
             _ => {
                 let leaver = LeavingMember { member: consumer.member.clone(), instance: consumer.instance() };
                 let leave = LeaveGroup { group: GROUP.into(), members: vec![leaver] };
-                self.ask_for_consumer(number, Request::Classic(ClassicRequest::Leave(leave)));
-                self.consumers.all[number].begin_life(now + pause / 2);
+                self.send_classic_request(number, Request::Classic(ClassicRequest::Leave(leave)));
+                self.consumers.all[number].restart(now + pause / 2);
             }
         }
-        self.schedule.after(delay, Happening::DisturbConsumer);
+        self.schedule.after(delay, SimEvent::DisturbConsumer);
     }
 
     pub(super) fn heal_consumers(&mut self) {
@@ -408,10 +411,12 @@ impl World {
 
     /// Returns why the members are not yet in one generation that owns all partitions.
     pub(super) fn why_consumers_are_not_healed(&self) -> Option<String> {
-        if self.consumers.all.is_empty() || self.place_of(GROUP).is_none_or(|place| self.is_lost(place)) {
+        if self.consumers.all.is_empty()
+            || self.offsets_partition(GROUP).is_none_or(|place| self.is_lost(place))
+        {
             return None;
         }
-        let generation = self.ledger.generation(GROUP);
+        let generation = self.group_log.generation(GROUP);
         let mut free = self.consumable();
         for consumer in &self.consumers.all {
             if consumer.stage != Stage::Reads || Some(consumer.generation) != generation {

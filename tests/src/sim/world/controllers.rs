@@ -14,25 +14,25 @@ use quire_engine::controller::{Image, Record, Request, Response};
 use quire_engine::machine::Reactive;
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, Timestamp, TopicPartition, limits};
 
-use super::super::broker::Answer;
-use super::super::dice::Dice;
+use super::super::broker::CallResult;
 use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::super::quorum::{Index, Proposed, Term};
+use super::super::rng::Rng;
 use super::clocks::CLOCK_OFFSET_MAX;
 use super::operators::OPERATOR;
-use super::{CONTROLLERS, Happening, Process, World, node};
+use super::{CONTROLLERS, Process, SimEvent, World, node};
 
 /// The delay before a preferred leader is restored.
 const LEADER_RETURN: Duration = Duration::from_millis(700);
 /// A controller that lags by more entries may receive a snapshot.
 const SNAPSHOT_LAG: usize = 4;
 
-pub(super) type Word = Result<Response, ProposalError>;
+pub(super) type ProposalResult = Result<Response, ProposalError>;
 
 /// The sender of a request to a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Attempted {
+pub(super) enum Requester {
     /// A broker's process, and the number of its request.
     Broker(Process, u64),
     /// An operator, and the number of the request.
@@ -48,9 +48,9 @@ pub(super) enum Attempted {
 #[derive(Debug)]
 pub(super) struct Controller {
     proposals: Proposals,
-    random: Dice,
+    random: Rng,
     applied: Index,
-    asked: BTreeMap<ProposalId, Attempted>,
+    asked: BTreeMap<ProposalId, Requester>,
     next: u64,
     /// Present while it is the active controller.
     active: Option<Active>,
@@ -66,11 +66,11 @@ struct Active {
     preferred: PreferredLeaders,
     presence: Presence,
     /// The broker epoch and arrival time of each broker's last heartbeat.
-    heard: BTreeMap<BrokerId, (u64, Time)>,
+    last_heartbeats: BTreeMap<BrokerId, (u64, Time)>,
 }
 
 impl Controller {
-    pub(super) fn new(random: Dice) -> Controller {
+    pub(super) fn new(random: Rng) -> Controller {
         Controller {
             proposals: Proposals::new(),
             random,
@@ -92,45 +92,45 @@ impl World {
     /// Picks a controller, usually one that acts as leader.
     pub(super) fn some_controller(&mut self) -> Node {
         let nodes: Vec<Node> = self.controllers.keys().copied().collect();
-        let believers: Vec<Node> =
-            nodes.iter().copied().filter(|at| self.quorum.belief(*at).is_some()).collect();
-        match self.dice.pick(&believers).copied().filter(|_| self.dice.happens(900)) {
-            Some(believer) => believer,
-            None => *self.dice.pick(&nodes).expect("there are controllers"),
+        let claimants: Vec<Node> =
+            nodes.iter().copied().filter(|at| self.quorum.claimed_term(*at).is_some()).collect();
+        match self.rng.pick(&claimants).copied().filter(|_| self.rng.chance(900)) {
+            Some(claimant) => claimant,
+            None => *self.rng.pick(&nodes).expect("there are controllers"),
         }
     }
 
     pub(super) fn controller_call(
         &mut self,
         at: Node,
-        from: Attempted,
+        from: Requester,
         request: Request,
     ) -> Result<(), Violation> {
-        if !self.controllers.contains_key(&at) || !self.make_way(at, &request)? {
+        if !self.controllers.contains_key(&at) || !self.prepare_departure(at, &request)? {
             return Ok(());
         }
-        self.say(format_args!("controller {}: is asked {request:?} by {from:?}", at.0));
+        self.log(format_args!("controller {}: is asked {request:?} by {from:?}", at.0));
         let controller = self.controllers.get_mut(&at).expect("it exists");
         if let Request::RegisterBroker(starting) = &request
             && let Some(active) = &mut controller.active
             && let Some(refusal) =
                 active.presence.reject_duplicate(self.schedule.now(), controller.proposals.image(), starting)
         {
-            return self.word(at, from, Err(ProposalError::Refused(refusal)));
+            return self.respond(at, from, Err(ProposalError::Refused(refusal)));
         }
-        self.ask_controller(at, from, request)
+        self.propose(at, from, request)
     }
 
     /// Whether a broker's session is alive at this controller; `None` if it is not the active one.
-    pub(super) fn hears_of(&self, at: Node, broker: BrokerId) -> Option<bool> {
+    pub(super) fn is_session_alive(&self, at: Node, broker: BrokerId) -> Option<bool> {
         let controller = &self.controllers[&at];
         let (active, now) = (controller.active.as_ref()?, self.schedule.now());
         let epoch = controller.image().broker(broker).map(|known| known.epoch);
-        let heard = active.heard.get(&broker);
-        Some(heard.is_some_and(|(heard, last)| Some(*heard) == epoch && now < *last + self.options.session))
+        let latest = active.last_heartbeats.get(&broker);
+        Some(latest.is_some_and(|(sent, last)| Some(*sent) == epoch && now < *last + self.options.session))
     }
 
-    fn ask_controller(&mut self, at: Node, from: Attempted, request: Request) -> Result<(), Violation> {
+    fn propose(&mut self, at: Node, from: Requester, request: Request) -> Result<(), Violation> {
         let now = Timestamp(1_700_000_000_000 + self.schedule.now().since(Time::ZERO).as_millis() as i64);
         let controller = self.controllers.get_mut(&at).expect("it exists");
         let proposal = ProposalId(controller.next);
@@ -151,15 +151,15 @@ impl World {
                 match action {
                     Action::Append(entry) => {
                         let (leadership, serial) = (entry.leadership, entry.serial);
-                        let is_its_term = self.quorum.belief(at).map(RaftTerm) == Some(leadership);
+                        let is_its_term = self.quorum.claimed_term(at).map(RaftTerm) == Some(leadership);
                         let proposed = match is_its_term {
                             true => self.quorum.propose(at, entry),
-                            false => Proposed::Nowhere,
+                            false => Proposed::Dropped,
                         };
                         self.commit_soon();
                         // A deposed leader gets a rejection, an unknown outcome, or nothing.
-                        if proposed == Proposed::Nowhere {
-                            match self.dice.below(3) {
+                        if proposed == Proposed::Dropped {
+                            match self.rng.below(3) {
                                 0 => inputs.push(Input::AppendRejected { leadership, serial }),
                                 1 => inputs.push(Input::Lost(leadership)),
                                 _ => {}
@@ -168,21 +168,21 @@ impl World {
                     }
                     Action::Publish(image) => {
                         let now = self.schedule.now();
-                        self.stir(at, now, Some(image), None)?;
+                        self.monitor_brokers(at, now, Some(image), None)?;
                     }
                     Action::Respond { proposal, result } => {
                         let controller = self.controllers.get_mut(&at).expect("it exists");
                         let Some(from) = controller.asked.remove(&proposal) else { continue };
-                        self.word(at, from, result)?;
+                        self.respond(at, from, result)?;
                     }
                 }
             }
         }
-        self.take_office(at)
+        self.update_active(at)
     }
 
     /// Starts or stops monitoring brokers when the controller becomes active or inactive.
-    fn take_office(&mut self, at: Node) -> Result<(), Violation> {
+    fn update_active(&mut self, at: Node) -> Result<(), Violation> {
         let now = self.schedule.now();
         let controller = self.controllers.get_mut(&at).expect("it exists");
         let deciding = controller.proposals.deciding();
@@ -202,16 +202,16 @@ impl World {
             clocks: Clocks::new(now, self.options.session, CLOCK_OFFSET_MAX),
             preferred: PreferredLeaders::new(now, pace, Arc::clone(image)),
             presence: Presence::new(self.options.session),
-            heard: BTreeMap::new(),
+            last_heartbeats: BTreeMap::new(),
         });
         if let Some(leadership) = deciding {
-            self.say(format_args!("controller {}: is the active one, in term {}", at.0, leadership.0));
+            self.log(format_args!("controller {}: is the active one, in term {}", at.0, leadership.0));
         }
         Ok(())
     }
 
     /// Runs the active controller's fencing and preferred leader election.
-    fn stir(
+    fn monitor_brokers(
         &mut self,
         at: Node,
         now: Time,
@@ -221,47 +221,47 @@ impl World {
         let controller = self.controllers.get_mut(&at).expect("it exists");
         let Some(active) = &mut controller.active else { return Ok(()) };
         let (mut fences, mut returns) = (Vec::new(), Vec::new());
-        let heard = match (&image, heartbeat) {
+        let input = match (&image, heartbeat) {
             (Some(image), _) => liveness::Input::Image(Arc::clone(image)),
             (None, Some(heartbeat)) => liveness::Input::Heartbeat(heartbeat),
             (None, None) => liveness::Input::TimePassed,
         };
-        active.liveness.handle(now, heard, &mut fences);
+        active.liveness.handle(now, input, &mut fences);
         let seen = match image {
             Some(image) => preferred::Input::Image(image),
             None => preferred::Input::TimePassed,
         };
         active.preferred.handle(now, seen, &mut returns);
         for liveness::Action::Propose { broker, request } in fences {
-            self.say(format_args!("controller {}: {request:?}", at.0));
-            self.ask_controller(at, Attempted::Liveness(broker), request)?;
+            self.log(format_args!("controller {}: {request:?}", at.0));
+            self.propose(at, Requester::Liveness(broker), request)?;
         }
         for preferred::Action::Propose(request) in returns {
-            self.say(format_args!("controller {}: {request:?}", at.0));
-            self.ask_controller(at, Attempted::Preferred, request)?;
+            self.log(format_args!("controller {}: {request:?}", at.0));
+            self.propose(at, Requester::Preferred, request)?;
         }
         Ok(())
     }
 
     /// Sends a controller's response.
-    fn word(&mut self, at: Node, from: Attempted, answer: Word) -> Result<(), Violation> {
+    fn respond(&mut self, at: Node, from: Requester, answer: ProposalResult) -> Result<(), Violation> {
         let now = self.schedule.now();
         let to = match from {
-            Attempted::Broker(process, number) => {
+            Requester::Broker(process, number) => {
                 if let Some(call) = self.calls.get(&(process, number)) {
                     check_compared(&call.request, &answer)?;
                     self.registrations.check_named(&call.request, &answer)?;
                 }
                 node(process.0)
             }
-            Attempted::Operator(_) => OPERATOR,
-            Attempted::Second(broker, is_alive) => {
+            Requester::Operator(_) => OPERATOR,
+            Requester::Second(broker, is_alive) => {
                 return match answer {
                     Ok(_) if is_alive => Err(Violation::Ousted { broker }),
                     _ => Ok(()),
                 };
             }
-            Attempted::Liveness(broker) => {
+            Requester::Liveness(broker) => {
                 let controller = self.controllers.get_mut(&at).expect("it exists");
                 if let (Err(_), Some(active)) = (&answer, &mut controller.active) {
                     let mut actions = Vec::new();
@@ -269,60 +269,64 @@ impl World {
                     // Another broker's session may have expired meanwhile.
                     for liveness::Action::Propose { broker: other, request } in actions {
                         assert!(other != broker, "what came to nothing rests");
-                        self.ask_controller(at, Attempted::Liveness(other), request)?;
+                        self.propose(at, Requester::Liveness(other), request)?;
                     }
                 }
                 return Ok(());
             }
-            Attempted::Preferred => {
+            Requester::Preferred => {
                 let controller = self.controllers.get_mut(&at).expect("it exists");
                 if let Some(active) = &mut controller.active {
                     let mut actions = Vec::new();
                     active.preferred.handle(now, preferred::Input::Completed, &mut actions);
                     for preferred::Action::Propose(request) in actions {
-                        self.ask_controller(at, Attempted::Preferred, request)?;
+                        self.propose(at, Requester::Preferred, request)?;
                     }
                 }
                 return Ok(());
             }
         };
         if let Some(due) = self.network.call(now, at, to) {
-            self.schedule.at(due, Happening::Answered { from, answer });
+            self.schedule.at(due, SimEvent::Response { from, answer });
         }
         Ok(())
     }
 
     /// Delivers a controller's response.
-    pub(super) fn word_arrives(&mut self, from: Attempted, answer: Word) -> Result<(), Violation> {
+    pub(super) fn deliver_response(
+        &mut self,
+        from: Requester,
+        answer: ProposalResult,
+    ) -> Result<(), Violation> {
         let (process, number) = match from {
-            Attempted::Broker(process, number) => (process, number),
-            Attempted::Operator(number) => {
-                self.operator_answered(number, &answer);
+            Requester::Broker(process, number) => (process, number),
+            Requester::Operator(number) => {
+                self.on_operator_response(number, &answer);
                 return Ok(());
             }
-            Attempted::Liveness(_) | Attempted::Preferred | Attempted::Second(..) => {
+            Requester::Liveness(_) | Requester::Preferred | Requester::Second(..) => {
                 unreachable!("they are answered at home")
             }
         };
-        let again = Happening::Answered { from, answer: answer.clone() };
-        if self.heard(process, again).is_none() {
+        let again = SimEvent::Response { from, answer: answer.clone() };
+        if self.deliverable(process, again).is_none() {
             return Ok(());
         }
         let answer = match answer {
-            Ok(response) => Answer::Made(response),
+            Ok(response) => CallResult::Applied(response),
             Err(ProposalError::Refused(quire_engine::controller::Refusal::OtherRegistration {
                 epoch,
                 ..
-            })) => Answer::OtherRegistration(epoch),
-            Err(ProposalError::Refused(_)) => Answer::Refused,
-            Err(ProposalError::Unknown) => Answer::Unknown,
+            })) => CallResult::OtherRegistration(epoch),
+            Err(ProposalError::Refused(_)) => CallResult::Refused,
+            Err(ProposalError::Unknown) => CallResult::Unknown,
             // The request had no effect: retry until the deadline.
             Err(ProposalError::NotActive | ProposalError::NotApplied) => {
                 let is_open =
                     self.calls.get(&(process, number)).is_some_and(|call| self.schedule.now() < call.until);
                 if is_open {
-                    let delay = self.dice.wait(Duration::from_millis(5), Duration::from_millis(60));
-                    self.schedule.after(delay, Happening::TryAgain { from, is_last: false });
+                    let delay = self.rng.wait(Duration::from_millis(5), Duration::from_millis(60));
+                    self.schedule.after(delay, SimEvent::TryAgain { from, is_last: false });
                 }
                 return Ok(());
             }
@@ -357,19 +361,19 @@ impl World {
             image.topics().flat_map(|topic| &topic.partitions).any(|known| known.leader == Some(broker));
         if let Some(due) = self.network.call(now, at, node(broker)) {
             let (is_stale, may_stop) = (known.is_none(), wants_drain && is_draining && !leads_anything);
-            let answered = Happening::HeartbeatAnswered { sent, is_stale, may_stop, clock };
+            let answered = SimEvent::HeartbeatResponse { sent, is_stale, may_stop, clock };
             self.schedule.at(due, answered);
         }
         let active = self.controllers.get_mut(&at).and_then(|controller| controller.active.as_mut());
         if let Some(active) = active.filter(|_| is_known) {
             active.presence.note(now, broker, epoch, wants_drain);
             match wants_drain {
-                true => drop(active.heard.remove(&broker)),
-                false => drop(active.heard.insert(broker, (epoch, now))),
+                true => drop(active.last_heartbeats.remove(&broker)),
+                false => drop(active.last_heartbeats.insert(broker, (epoch, now))),
             }
         }
         let heartbeat = Heartbeat { broker, epoch, is_caught_up, wants_drain, cannot_write, clock, level };
-        self.stir(at, now, None, Some(heartbeat))
+        self.monitor_brokers(at, now, None, Some(heartbeat))
     }
 
     /// Commits some pending entries.
@@ -383,7 +387,7 @@ impl World {
             let (metadata, applied) = &mut self.metadata;
             let before = Arc::clone(metadata.image());
             let entries = self.quorum.committed_from(*applied).to_vec();
-            let mut random = Dice::new(0);
+            let mut random = Rng::new(0);
             for entry in &entries {
                 let committed = metadata.handle(entry.committed(), &mut random, &mut Vec::new());
                 committed.map_err(|conflict| Violation::Metadata { what: conflict.to_string() })?;
@@ -393,13 +397,13 @@ impl World {
                 let is_synced = topic.config.sync == quire_protocol::topic_config::Sync::Always;
                 for partition in &topic.partitions {
                     let id = TopicPartition { topic: topic.id, partition: partition.index };
-                    self.invariants.know(id, is_synced, *topic.name == *OFFSETS_TOPIC);
+                    self.invariants.track(id, is_synced, *topic.name == *OFFSETS_TOPIC);
                 }
             }
             for entry in entries {
                 for record in entry.payload.iter().flat_map(|entry| &entry.records) {
                     if !matches!(record, Record::TopicHeld { .. }) {
-                        self.say(format_args!("committed: {record:?}"));
+                        self.log(format_args!("committed: {record:?}"));
                     }
                     self.registrations.committed(record)?;
                 }
@@ -414,16 +418,16 @@ impl World {
 
     fn commit_soon(&mut self) {
         if self.quorum.can_commit() && !std::mem::replace(&mut self.is_commit_due, true) {
-            let delay = self.dice.wait(Duration::from_micros(200), Duration::from_millis(6));
-            self.schedule.at(self.commits_from.max(self.schedule.now() + delay), Happening::Commit);
+            let delay = self.rng.wait(Duration::from_micros(200), Duration::from_millis(6));
+            self.schedule.at(self.commits_from.max(self.schedule.now() + delay), SimEvent::Commit);
         }
     }
 
     fn control_within(&mut self, shortest: Duration, longest: Duration) {
-        let at = self.schedule.now() + self.dice.wait(shortest, longest);
+        let at = self.schedule.now() + self.rng.wait(shortest, longest);
         if self.controls_at.is_none_or(|known| at < known) {
             self.controls_at = Some(at);
-            self.schedule.at(at, Happening::Control(at));
+            self.schedule.at(at, SimEvent::Control(at));
         }
     }
 
@@ -436,23 +440,24 @@ impl World {
         let nodes: Vec<Node> = self.controllers.keys().copied().collect();
         for at in nodes {
             self.follow_log(at)?;
-            self.stir(at, now, None, None)?;
+            self.monitor_brokers(at, now, None, None)?;
         }
         let mut is_busy = self.controllers.values().any(|it| it.applied < self.quorum.committed());
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         for id in ids {
             let Some(running) = &self.brokers[&id].running else { continue };
-            let is_blind = !self.is_healing && self.blind.get(&id).is_some_and(|until| now < *until);
-            if running.applied < self.quorum.committed() && !is_blind {
+            let is_stalled =
+                !self.is_healing && self.metadata_stalls.get(&id).is_some_and(|until| now < *until);
+            if running.applied < self.quorum.committed() && !is_stalled {
                 is_busy = true;
                 // Entries come from one of the controllers, sooner or later.
-                let from = Node(101 + self.dice.below(CONTROLLERS.into()) as u32);
-                let is_late = !self.is_healing && self.dice.happens(20);
+                let from = Node(101 + self.rng.below(CONTROLLERS.into()) as u32);
+                let is_late = !self.is_healing && self.rng.chance(20);
                 let longest = Duration::from_millis(if is_late { 800 } else { 30 });
-                let delay = self.dice.wait(Duration::from_micros(100), longest);
+                let delay = self.rng.wait(Duration::from_micros(100), longest);
                 if !self.network.is_cut(from, node(id)) {
                     let process = self.process(id);
-                    self.schedule.after(delay, Happening::CatchUp(process));
+                    self.schedule.after(delay, SimEvent::CatchUp(process));
                 }
             }
         }
@@ -469,12 +474,12 @@ impl World {
             return Ok(());
         }
         // A node that acts as leader has every entry.
-        let is_follower = self.quorum.belief(at).is_none();
-        if is_follower && entries.len() > SNAPSHOT_LAG && self.dice.happens(200) {
+        let is_follower = self.quorum.claimed_term(at).is_none();
+        if is_follower && entries.len() > SNAPSHOT_LAG && self.rng.chance(200) {
             return self.install_snapshot(at);
         }
-        let is_slow = !self.is_healing && self.dice.happens(150);
-        let count = if is_slow { self.dice.below(entries.len() as u64 + 1) as usize } else { entries.len() };
+        let is_slow = !self.is_healing && self.rng.chance(150);
+        let count = if is_slow { self.rng.below(entries.len() as u64 + 1) as usize } else { entries.len() };
         let entries = entries[..count].to_vec();
         for entry in entries {
             let controller = self.controllers.get_mut(&at).expect("it exists");
@@ -499,7 +504,7 @@ impl World {
         let registered = image.brokers().map(|broker| (broker.id, (broker.epoch, index)));
         controller.registered = registered.collect();
         self.coverage.snapshots += 1;
-        self.say(format_args!("controller {}: gets a snapshot of {index} entries", at.0));
+        self.log(format_args!("controller {}: gets a snapshot of {index} entries", at.0));
         self.feed(at, Input::Installed { position, image })
     }
 
@@ -515,8 +520,8 @@ impl World {
 
     pub(super) fn elect_controller(&mut self) -> Result<(), Violation> {
         let candidates = self.candidates();
-        let Some(node) = self.dice.pick(&candidates) else {
-            self.schedule.after(limits::RAFT_ELECTION_TIME_MAX, Happening::ElectController);
+        let Some(node) = self.rng.pick(&candidates) else {
+            self.schedule.after(limits::RAFT_ELECTION_TIME_MAX, SimEvent::ElectController);
             return Ok(());
         };
         self.make_leader(*node)
@@ -528,27 +533,27 @@ impl World {
         let term: Term = self.quorum.elect(node);
         self.commit_soon();
         self.coverage.controller_elections += 1;
-        self.say(format_args!("controller {}: leads in term {term}", node.0));
+        self.log(format_args!("controller {}: leads in term {term}", node.0));
         self.feed(node, Input::Leads(RaftTerm(term)))?;
         for other in nodes.into_iter().filter(|other| *other != node) {
             let longest = if before == Some(other) { 400 } else { 5 };
-            let delay = self.dice.wait(Duration::ZERO, Duration::from_millis(longest));
-            self.schedule.after(delay, Happening::Disabuse(other));
+            let delay = self.rng.wait(Duration::ZERO, Duration::from_millis(longest));
+            self.schedule.after(delay, SimEvent::StepDown(other));
         }
         Ok(())
     }
 
-    pub(super) fn disabuse(&mut self, at: Node) -> Result<(), Violation> {
+    pub(super) fn step_down(&mut self, at: Node) -> Result<(), Violation> {
         if self.quorum.leader() == Some(at) || !self.controllers.contains_key(&at) {
             return Ok(());
         }
-        self.quorum.disabuse(at);
+        self.quorum.step_down(at);
         self.feed(at, Input::Follows)
     }
 }
 
 /// Every ISR change is a compare-and-set on the partition epoch.
-fn check_compared(request: &Request, answer: &Word) -> Result<(), Violation> {
+fn check_compared(request: &Request, answer: &ProposalResult) -> Result<(), Violation> {
     let (Request::ChangeInSync(change), Ok(Response::Partition { state, .. })) = (request, answer) else {
         return Ok(());
     };

@@ -6,34 +6,34 @@ use std::time::Duration;
 use quire_engine::controller::{Level, RegisterBroker, Request};
 use quire_protocol::{BrokerId, TopicPartition};
 
-use super::super::broker::{Copy, Evidence};
+use super::super::broker::{Evidence, Snapshot};
 use super::super::invariants::Violation;
 use super::super::network::Node;
-use super::controllers::Attempted;
+use super::controllers::Requester;
 use super::faults::Crash;
-use super::{Happening, World};
+use super::{SimEvent, World};
 
 impl World {
     /// Takes a snapshot of a broker's disk, and schedules the rollback.
     pub(super) fn copy(&mut self, id: BrokerId) {
-        let copy = self.brokers[&id].copy(self.dice_of_copies.below(u64::MAX));
-        self.say(format_args!("broker {id}: is copied in registration {}", copy.remembered));
-        let delay = self.dice_of_copies.wait(Duration::from_millis(100), Duration::from_millis(3000));
-        self.schedule.after(delay, Happening::PutBack(id, copy));
+        let copy = self.brokers[&id].copy(self.snapshot_rng.below(u64::MAX));
+        self.log(format_args!("broker {id}: is copied in registration {}", copy.stored_epoch));
+        let delay = self.snapshot_rng.wait(Duration::from_millis(100), Duration::from_millis(3000));
+        self.schedule.after(delay, SimEvent::PutBack(id, copy));
     }
 
     /// Crashes a broker and rolls its disk back. If its broker epoch does not reveal that, all brokers stop
     /// with it. An undetectable rollback is postponed.
-    pub(super) fn put_back(&mut self, id: BrokerId, copy: Copy) {
+    pub(super) fn put_back(&mut self, id: BrokerId, copy: Snapshot) {
         if self.is_healing {
             return;
         }
         let served = self.metadata.0.image().broker(id).map_or(0, |known| known.served_epoch);
         let mut unnoticed = BTreeMap::new();
-        if copy.remembered >= served {
+        if copy.stored_epoch >= served {
             let Some(lacks) = self.lacks_known_to_others(id, &copy).filter(|lacks| !lacks.is_empty()) else {
-                let delay = self.dice_of_copies.wait(Duration::from_millis(50), Duration::from_millis(500));
-                self.schedule.after(delay, Happening::PutBack(id, copy));
+                let delay = self.snapshot_rng.wait(Duration::from_millis(50), Duration::from_millis(500));
+                self.schedule.after(delay, SimEvent::PutBack(id, copy));
                 return;
             };
             unnoticed = lacks;
@@ -41,7 +41,7 @@ impl World {
             self.coverage.put_back_unnoticed += 1;
         }
         self.crash(id, Crash::PowerLoss);
-        self.say(format_args!("broker {id}: is put back to registration {}", copy.remembered));
+        self.log(format_args!("broker {id}: is put back to registration {}", copy.stored_epoch));
         let broker = self.brokers.get_mut(&id).expect("it exists");
         broker.put_back(copy);
         broker.unnoticed = unnoticed;
@@ -52,9 +52,9 @@ impl World {
     /// the rolled-back broker stays eligible and leads, and the rest late.
     fn stop_all_with(&mut self, put_back: BrokerId) {
         let others: Vec<_> = self.brokers.keys().copied().filter(|id| *id != put_back).collect();
-        let dice = &mut self.dice_of_copies;
-        let first = dice.pick(&others).copied().filter(|_| dice.happens(800));
-        let wiped = first.filter(|_| dice.happens(600));
+        let rng = &mut self.snapshot_rng;
+        let first = rng.pick(&others).copied().filter(|_| rng.chance(800));
+        let wiped = first.filter(|_| rng.chance(600));
         for id in others {
             self.crash(id, if wiped == Some(id) { Crash::Wipe } else { Crash::Kill });
         }
@@ -63,10 +63,10 @@ impl World {
             let down_ms = match *id {
                 id if id == first => 1,
                 id if id == put_back => 250,
-                _ => self.dice_of_copies.between(600, 2500),
+                _ => self.snapshot_rng.between(600, 2500),
             };
             broker.down_until = self.schedule.now() + Duration::from_millis(down_ms);
-            self.schedule.at(broker.down_until, Happening::Start(*id));
+            self.schedule.at(broker.down_until, SimEvent::Start(*id));
         }
     }
 
@@ -118,7 +118,11 @@ impl World {
 
     /// Returns the partitions in which a snapshot lacks committed records, if every other intact replica has
     /// them marked as committed. Otherwise two replicas could lose them without a trace.
-    fn lacks_known_to_others(&self, id: BrokerId, copy: &Copy) -> Option<BTreeMap<TopicPartition, Evidence>> {
+    fn lacks_known_to_others(
+        &self,
+        id: BrokerId,
+        copy: &Snapshot,
+    ) -> Option<BTreeMap<TopicPartition, Evidence>> {
         // A broker with a damaged log is not killed, and so would not come back after this one.
         let ends = copy.ends.as_ref().filter(|_| self.options.damaged.is_none())?;
         let mut lacks = BTreeMap::new();
@@ -155,12 +159,12 @@ impl World {
             return Ok(());
         }
         let nodes: Vec<Node> = self.controllers.keys().copied().collect();
-        let at = *self.dice_of_copies.pick(&nodes).expect("there are controllers");
-        if let Some(is_alive) = self.hears_of(at, id) {
+        let at = *self.snapshot_rng.pick(&nodes).expect("there are controllers");
+        if let Some(is_alive) = self.is_session_alive(at, id) {
             let known = self.controllers[&at].image().broker(id);
             let (epoch, directory) = known.map(|known| (known.epoch, known.directory)).unzip();
             let mut incarnation = [2; 16];
-            incarnation[..8].copy_from_slice(&self.dice_of_copies.below(u64::MAX).to_le_bytes());
+            incarnation[..8].copy_from_slice(&self.snapshot_rng.below(u64::MAX).to_le_bytes());
             let request = RegisterBroker {
                 cluster_id: "c".to_owned(),
                 broker: id,
@@ -172,10 +176,10 @@ impl World {
                 ..RegisterBroker::default()
             };
             self.coverage.second_processes += 1;
-            self.controller_call(at, Attempted::Second(id, is_alive), Request::RegisterBroker(request))?;
+            self.controller_call(at, Requester::Second(id, is_alive), Request::RegisterBroker(request))?;
         }
-        let delay = self.dice_of_copies.wait(Duration::from_millis(50), Duration::from_millis(1500));
-        self.schedule.after(delay, Happening::SecondStarts(id));
+        let delay = self.snapshot_rng.wait(Duration::from_millis(50), Duration::from_millis(1500));
+        self.schedule.after(delay, SimEvent::SecondStarts(id));
         Ok(())
     }
 }

@@ -17,8 +17,8 @@ use quire_storage::{JobKind, ReadError, inspect};
 
 use super::super::broker::{Effect, TOPICS};
 use super::super::invariants::Violation;
-use super::troubles::Trouble;
-use super::{Happening, World};
+use super::extra_faults::ExtraFault;
+use super::{SimEvent, World};
 
 /// The byte position of the codec in a batch.
 const CODEC_AT: usize = 22;
@@ -50,7 +50,7 @@ pub(super) fn log_dir(id: TopicPartition) -> PathBuf {
 impl World {
     /// Whether bits of this broker's logs may have flipped.
     pub(super) fn may_be_damaged(&self, id: BrokerId) -> bool {
-        self.options.damaged == Some(id) || self.options.troubles.contains(&Trouble::DamagedReplicas)
+        self.options.damaged == Some(id) || self.options.extra_faults.contains(&ExtraFault::DamagedReplicas)
     }
 
     /// Makes a leader append a batch with invalid gzip data, and looks up its timestamp on all replicas.
@@ -58,20 +58,20 @@ impl World {
         if self.is_healing {
             return Ok(());
         }
-        let delay = self.dice_of_damage.wait(Duration::from_millis(200), Duration::from_millis(900));
-        self.schedule.after(delay, Happening::SendMalformed);
-        let Some(partition) = self.dice_of_damage.pick(&self.consumable()).copied() else { return Ok(()) };
+        let delay = self.damage_rng.wait(Duration::from_millis(200), Duration::from_millis(900));
+        self.schedule.after(delay, SimEvent::SendMalformed);
+        let Some(partition) = self.damage_rng.pick(&self.consumable()).copied() else { return Ok(()) };
         for id in Vec::from_iter(self.brokers.keys().copied()) {
             let is_awake = self.running(id).is_some_and(|running| !running.is_paused);
             let Some(handle) = self.handle(id, partition).filter(|_| is_awake) else { continue };
             let found = handle.reader().offset_at_time(MALFORMED_TIME, handle.reader().high_watermark());
             self.coverage.malformed_found += u64::from(matches!(found, Ok(Some(_))));
-            self.tell(id, |running, effects| {
+            self.with_broker(id, |running, effects| {
                 if let Err(error @ ReadError::Corrupt { .. }) = found {
                     running.events.push(Event::Damaged { partition, what: error.to_string() });
                 }
                 if handle.role().is_leading {
-                    running.produce_unanswered(&handle, malformed_batch());
+                    running.produce_without_acks(&handle, malformed_batch());
                 }
                 effects.push(Effect::Round);
             })?;
@@ -85,9 +85,9 @@ impl World {
         if self.is_healing {
             return;
         }
-        let delay = self.dice_of_damage.wait(Duration::from_millis(1000), Duration::from_millis(4000));
-        self.schedule.after(delay, Happening::DamageReplicas);
-        let Some(partition) = self.dice_of_damage.pick(&self.consumable()).copied() else { return };
+        let delay = self.damage_rng.wait(Duration::from_millis(1000), Duration::from_millis(4000));
+        self.schedule.after(delay, SimEvent::DamageReplicas);
+        let Some(partition) = self.damage_rng.pick(&self.consumable()).copied() else { return };
         let replicas = self.image().partition(partition).expect("just listed").replicas.clone();
         let mut last = None;
         for id in replicas {
@@ -100,12 +100,12 @@ impl World {
                 continue;
             }
             frames.retain(|end, _| *end <= safe_end);
-            let same = last.filter(|end| frames.contains_key(end) && self.dice_of_damage.happens(600));
+            let same = last.filter(|end| frames.contains_key(end) && self.damage_rng.chance(600));
             let ends = Vec::from_iter(frames.keys().copied());
-            let Some(end) = same.or_else(|| self.dice_of_damage.pick(&ends).copied()) else { continue };
+            let Some(end) = same.or_else(|| self.damage_rng.pick(&ends).copied()) else { continue };
             let Found { header, path, position } = &frames[&end];
-            let position = position + self.dice_of_damage.below(header.frame_len() as u64);
-            self.say(format_args!("broker {id}: the frame before {end} of {partition} is damaged"));
+            let position = position + self.damage_rng.below(header.frame_len() as u64);
+            self.log(format_args!("broker {id}: the frame before {end} of {partition} is damaged"));
             disk.flip_bit(path, position, 0);
             self.coverage.replicas_damaged += 1;
             last = Some(end);
@@ -119,7 +119,7 @@ impl World {
         partition: TopicPartition,
         task: &Task,
     ) -> BTreeMap<Offset, Found> {
-        if !self.options.troubles.contains(&Trouble::DamagedReplicas) || !self.is_checked(partition) {
+        if !self.options.extra_faults.contains(&ExtraFault::DamagedReplicas) || !self.is_checked(partition) {
             return BTreeMap::new();
         }
         let has_aside = || {

@@ -9,16 +9,16 @@ use quire_engine::Time;
 use quire_protocol::BrokerId;
 
 use super::super::broker::Running;
-use super::super::dice::Dice;
 use super::super::invariants::Violation;
-use super::troubles::Trouble;
-use super::{Happening, World};
+use super::super::rng::Rng;
+use super::extra_faults::ExtraFault;
+use super::{SimEvent, World};
 
 /// In a healthy cluster, leadership leaves a faulty disk within this time.
-const RELIEVED_WITHIN: Duration = Duration::from_secs(4);
+const HANDOVER_TIME_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DiskTrouble {
+pub(super) enum DiskFault {
     Full,
     /// Full, but only syncs fail.
     FullWhenSynced,
@@ -28,72 +28,72 @@ pub(super) enum DiskTrouble {
 /// The state of the disk faults.
 #[derive(Debug)]
 pub(super) struct Disks {
-    dice: Dice,
+    rng: Rng,
     /// The end of each disk's hang.
     hanging: BTreeMap<BrokerId, Time>,
-    relief: Relief,
+    handover: HandoverTest,
 }
 
 /// The test of a leader's disk fault in the recovered cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Relief {
-    ToCome(DiskTrouble),
-    UnderWay(BrokerId, DiskTrouble),
+enum HandoverTest {
+    ToCome(DiskFault),
+    UnderWay(BrokerId, DiskFault),
     Over,
 }
 
 impl Disks {
-    pub(super) fn new(seed: u64, troubles: &[Trouble]) -> Disks {
-        let to_come = |trouble: &Trouble| match trouble {
-            Trouble::Disks(trouble) => Some(Relief::ToCome(*trouble)),
+    pub(super) fn new(seed: u64, extra_faults: &[ExtraFault]) -> Disks {
+        let to_come = |fault: &ExtraFault| match fault {
+            ExtraFault::Disks(fault) => Some(HandoverTest::ToCome(*fault)),
             _ => None,
         };
-        let relief = troubles.iter().find_map(to_come).unwrap_or(Relief::Over);
-        Disks { dice: Dice::new(seed ^ 0xd15c_0125), hanging: BTreeMap::new(), relief }
+        let handover = extra_faults.iter().find_map(to_come).unwrap_or(HandoverTest::Over);
+        Disks { rng: Rng::new(seed ^ 0xd15c_0125), hanging: BTreeMap::new(), handover }
     }
 
     /// Ends all hangs.
-    pub(super) fn answer(&mut self) {
+    pub(super) fn end_hangs(&mut self) {
         self.hanging.clear();
     }
 }
 
 impl World {
     /// Injects a temporary fault into a random disk.
-    pub(super) fn trouble_some_disk(&mut self, trouble: DiskTrouble) {
+    pub(super) fn fault_random_disk(&mut self, fault: DiskFault) {
         if self.is_healing {
             return;
         }
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
-        let id = *self.disks.dice.pick(&ids).expect("there are brokers");
-        let lasts = self.disks.dice.wait(Duration::from_millis(200), Duration::from_millis(2500));
-        self.trouble(id, trouble, lasts);
-        let delay = lasts + self.disks.dice.wait(Duration::from_millis(300), Duration::from_millis(3000));
-        self.schedule.after(delay, Happening::TroubleDisk(trouble));
+        let id = *self.disks.rng.pick(&ids).expect("there are brokers");
+        let lasts = self.disks.rng.wait(Duration::from_millis(200), Duration::from_millis(2500));
+        self.inject_disk_fault(id, fault, lasts);
+        let delay = lasts + self.disks.rng.wait(Duration::from_millis(300), Duration::from_millis(3000));
+        self.schedule.after(delay, SimEvent::DiskFault(fault));
     }
 
     /// Sometimes fills the damaged broker's disk before its shutdown checkpoints, which is too rare by
     /// chance.
     pub(super) fn may_close_without_room(&mut self, id: BrokerId) {
-        if self.options.damaged == Some(id) && !self.is_healing && self.disks.dice.happens(150) {
-            self.trouble(id, DiskTrouble::Full, Duration::from_millis(100));
+        if self.options.damaged == Some(id) && !self.is_healing && self.disks.rng.chance(150) {
+            self.inject_disk_fault(id, DiskFault::Full, Duration::from_millis(100));
         }
     }
 
-    fn trouble(&mut self, id: BrokerId, trouble: DiskTrouble, lasts: Duration) {
-        self.say(format_args!("broker {id}: its disk is {trouble:?} for {lasts:?}"));
+    fn inject_disk_fault(&mut self, id: BrokerId, fault: DiskFault, lasts: Duration) {
+        self.log(format_args!("broker {id}: its disk is {fault:?} for {lasts:?}"));
         let until = self.schedule.now() + lasts;
-        match trouble {
-            DiskTrouble::Full => self.brokers[&id].disk.set_capacity(Some(0)),
-            DiskTrouble::FullWhenSynced => self.brokers[&id].disk.set_full_when_synced(true),
-            DiskTrouble::Hangs => drop(self.disks.hanging.insert(id, until)),
+        match fault {
+            DiskFault::Full => self.brokers[&id].disk.set_capacity(Some(0)),
+            DiskFault::FullWhenSynced => self.brokers[&id].disk.set_full_when_synced(true),
+            DiskFault::Hangs => drop(self.disks.hanging.insert(id, until)),
         }
         self.coverage.disk_troubles += 1;
-        self.schedule.at(until, Happening::DiskRecovers(id));
+        self.schedule.at(until, SimEvent::DiskRecovers(id));
     }
 
     pub(super) fn disk_recovers(&mut self, id: BrokerId) {
-        self.say(format_args!("broker {id}: its disk has room, and answers"));
+        self.log(format_args!("broker {id}: its disk has room, and answers"));
         self.give_disk_room(id);
     }
 
@@ -111,38 +111,38 @@ impl World {
 
     /// Extra bytes per record until a full disk's preallocated space is used up. Large records slow the run.
     pub(super) fn extra_padding(&self) -> u64 {
-        let Relief::UnderWay(id, DiskTrouble::Full) = self.disks.relief else { return 0 };
+        let HandoverTest::UnderWay(id, DiskFault::Full) = self.disks.handover else { return 0 };
         let has_room = self.brokers[&id].running.as_ref().is_some_and(Running::has_room);
         if has_room { 15_000 } else { 0 }
     }
 
     /// Tests a disk fault in the recovered cluster. Returns `true` if no such test was left.
-    pub(super) fn is_relieved(&mut self) -> Result<bool, Violation> {
-        match self.disks.relief {
-            Relief::ToCome(trouble) => {
+    pub(super) fn test_disk_handover(&mut self) -> Result<bool, Violation> {
+        match self.disks.handover {
+            HandoverTest::ToCome(fault) => {
                 let image = self.metadata.0.image();
                 let partitions = image.topics().flat_map(|topic| &topic.partitions);
                 let leaders: Vec<BrokerId> = partitions.filter_map(|partition| partition.leader).collect();
-                let Some(id) = self.disks.dice.pick(&leaders).copied() else { return Ok(true) };
-                self.trouble(id, trouble, RELIEVED_WITHIN + Duration::from_millis(1));
-                let end = self.schedule.now() + RELIEVED_WITHIN;
-                self.disks.relief = Relief::UnderWay(id, trouble);
+                let Some(id) = self.disks.rng.pick(&leaders).copied() else { return Ok(true) };
+                self.inject_disk_fault(id, fault, HANDOVER_TIME_MAX + Duration::from_millis(1));
+                let end = self.schedule.now() + HANDOVER_TIME_MAX;
+                self.disks.handover = HandoverTest::UnderWay(id, fault);
                 self.sends_until = end;
                 for client in 0..self.options.clients {
-                    self.schedule.after(Duration::from_millis(1), Happening::Produce { client });
+                    self.schedule.after(Duration::from_millis(1), SimEvent::Produce { client });
                 }
                 self.run_until(end)?;
-                self.check_relieved(id)?;
-                self.disks.relief = Relief::Over;
+                self.check_disk_handover(id)?;
+                self.disks.handover = HandoverTest::Over;
                 Ok(false)
             }
-            Relief::UnderWay(..) => Ok(false),
-            Relief::Over => Ok(true),
+            HandoverTest::UnderWay(..) => Ok(false),
+            HandoverTest::Over => Ok(true),
         }
     }
 
     /// Checks that a broker that cannot write has handed over its leaderships.
-    fn check_relieved(&mut self, id: BrokerId) -> Result<(), Violation> {
+    fn check_disk_handover(&mut self, id: BrokerId) -> Result<(), Violation> {
         let now = self.schedule.now();
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
         if !running.is_some_and(|running| running.cannot_write(now)) {

@@ -36,13 +36,15 @@ impl World {
         let start = logs.values().map(|log| log.start).max().expect("one leads");
         let held =
             BTreeMap::from_iter(logs.keys().map(|id| (*id, self.committed_offsets(*id, partition, start))));
-        self.say(format_args!("operator: elects in {partition} by {logs:?}: {plan:?}"));
+        self.log(format_args!("operator: elects in {partition} by {logs:?}: {plan:?}"));
         self.invariants.give_up(partition);
         self.coverage.unclean_elections += 1;
 
         let leader = plan.leader;
         let request = Request::ElectReplica { partition, leader, leader_epoch: known.leader_epoch };
-        self.insist(&request, |image| image.partition(partition).is_some_and(|it| it.leader.is_some()))?;
+        self.submit_until(&request, |image| {
+            image.partition(partition).is_some_and(|it| it.leader.is_some())
+        })?;
         self.wait("the elected replica leads", |world| {
             world.handle(leader, partition).is_some_and(|handle| handle.role().is_leading)
         })?;
@@ -79,7 +81,7 @@ impl World {
             return Ok(None);
         };
         if log.is_damaged {
-            self.tell(id, |running, effects| {
+            self.with_broker(id, |running, effects| {
                 running.events.push(Event::Damaged { partition, what: "found by a survey".to_owned() });
                 effects.push(Effect::Round);
             })?;

@@ -10,8 +10,8 @@ use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk, Survival
 use super::super::broker::{Broker, Running};
 use super::super::invariants::Violation;
 use super::super::network::Node;
-use super::readers::LONE_READER;
-use super::{Happening, World, node};
+use super::readers::STANDALONE_READER;
+use super::{SimEvent, World, node};
 
 /// A kind of unclean shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,18 +30,18 @@ impl World {
             return Ok(());
         }
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
-        let id = *self.dice.pick(&ids).expect("there are brokers");
-        match self.dice.below(22) {
+        let id = *self.rng.pick(&ids).expect("there are brokers");
+        match self.rng.below(22) {
             0 | 1 => self.crash(id, Crash::Kill),
             2 | 3 => self.crash(id, Crash::PowerLoss),
             4 => {
                 // All at once.
-                if self.dice.happens(300) {
+                if self.rng.chance(300) {
                     ids.iter().for_each(|id| self.crash(*id, Crash::PowerLoss));
                 }
             }
             5 => {
-                if self.dice.happens(250) {
+                if self.rng.chance(250) {
                     self.crash(id, Crash::Wipe);
                 }
             }
@@ -51,49 +51,49 @@ impl World {
             13 | 14 => self.elect_controller()?,
             15 | 16 => self.slow_log(),
             17 => {
-                self.quorum.orphan();
-                self.say(format_args!("the controllers are without a leader"));
-                let delay = self.dice.wait(Duration::from_millis(10), Duration::from_millis(600));
-                self.schedule.after(delay, Happening::ElectController);
+                self.quorum.depose_leader();
+                self.log(format_args!("the controllers are without a leader"));
+                let delay = self.rng.wait(Duration::from_millis(10), Duration::from_millis(600));
+                self.schedule.after(delay, SimEvent::ElectController);
             }
             18 => self.fail_disk(id),
             19 => self.roll(id)?,
             _ => self.damage(),
         }
         let mean = self.options.fault_every;
-        let delay = self.dice.wait(mean / 4, mean * 4);
-        self.schedule.after(delay, Happening::Fault);
+        let delay = self.rng.wait(mean / 4, mean * 4);
+        self.schedule.after(delay, SimEvent::Fault);
         Ok(())
     }
 
     /// Stalls commits and elects another controller, which receives requests before it has applied its log.
     fn slow_log(&mut self) {
-        let lasts = self.dice.wait(Duration::from_millis(20), Duration::from_millis(300));
+        let lasts = self.rng.wait(Duration::from_millis(20), Duration::from_millis(300));
         self.commits_from = self.schedule.now() + lasts;
-        self.say(format_args!("nothing is committed for {lasts:?}"));
-        let delay = self.dice.wait(Duration::from_millis(5), lasts / 2);
-        self.schedule.after(delay, Happening::ElectController);
+        self.log(format_args!("nothing is committed for {lasts:?}"));
+        let delay = self.rng.wait(Duration::from_millis(5), lasts / 2);
+        self.schedule.after(delay, SimEvent::ElectController);
     }
 
     /// Crashes a replica while the request to add it to the ISR is in flight. It restarts cut off from its
     /// leader. Returns the request's delay.
-    pub(super) fn overtake(&mut self, added: BrokerId, leader: BrokerId) -> Duration {
-        let crash = if self.dice.happens(400) { Crash::Wipe } else { Crash::PowerLoss };
+    pub(super) fn crash_during_isr_change(&mut self, added: BrokerId, leader: BrokerId) -> Duration {
+        let crash = if self.rng.chance(400) { Crash::Wipe } else { Crash::PowerLoss };
         self.crash(added, crash);
         self.network.cut(node(added), node(leader));
         self.network.cut(node(leader), node(added));
-        self.schedule.after(Duration::from_millis(5), Happening::Start(added));
+        self.schedule.after(Duration::from_millis(5), SimEvent::Start(added));
         // Long enough to register, and shorter than the request's timeout.
-        Duration::from_millis(self.dice.between(50, 850))
+        Duration::from_millis(self.rng.between(50, 850))
     }
 
     /// Makes an upcoming write or sync fail.
     fn fail_disk(&mut self, id: BrokerId) {
-        let fault = match self.dice.below(3) {
-            0 => Fault::WriteFails { nth: self.dice.between(1, 4) },
-            _ => Fault::SyncFails { nth: self.dice.between(1, 4) },
+        let fault = match self.rng.below(3) {
+            0 => Fault::WriteFails { nth: self.rng.between(1, 4) },
+            _ => Fault::SyncFails { nth: self.rng.between(1, 4) },
         };
-        self.say(format_args!("broker {id}: {fault:?}"));
+        self.log(format_args!("broker {id}: {fault:?}"));
         self.brokers[&id].disk.inject(fault);
         self.coverage.disk_faults += 1;
     }
@@ -103,16 +103,16 @@ impl World {
         let Some(id) = self.options.damaged else { return };
         let disk = self.brokers[&id].disk.clone();
         let files = log_files(&disk);
-        let Some(path) = self.dice.pick(&files).cloned() else { return };
+        let Some(path) = self.rng.pick(&files).cloned() else { return };
         let Ok(len) = disk.open(&path, OpenMode::Read).and_then(|file| file.len()) else {
             return;
         };
         // Files are preallocated; the data is at the start.
-        let end = len.min(if self.dice.happens(500) { 2_000 } else { 20_000 });
+        let end = len.min(if self.rng.chance(500) { 2_000 } else { 20_000 });
         if end == 0 {
             return;
         }
-        let position = self.dice.below(end);
+        let position = self.rng.below(end);
         self.flip(id, &path, position);
     }
 
@@ -128,14 +128,14 @@ impl World {
         let ends: Vec<_> = of_logs
             .filter_map(|log| log.iter().rev().find_map(|path| Some((path, last_written(&disk, path)?))))
             .collect();
-        if let Some((path, position)) = self.dice.pick(&ends) {
+        if let Some((path, position)) = self.rng.pick(&ends) {
             self.flip(id, path, *position);
         }
     }
 
     fn flip(&mut self, id: BrokerId, path: &Path, position: u64) {
-        let bit = self.dice.below(8) as u8;
-        self.say(format_args!("broker {id}: bit {bit} of byte {position} of {} flips", path.display()));
+        let bit = self.rng.below(8) as u8;
+        self.log(format_args!("broker {id}: bit {bit} of byte {position} of {} flips", path.display()));
         self.brokers[&id].disk.flip_bit(path, position, bit);
         self.coverage.flips += 1;
     }
@@ -150,10 +150,10 @@ impl World {
             running.wants_drain = true;
             return;
         }
-        self.say(format_args!("broker {id}: {crash:?}"));
+        self.log(format_args!("broker {id}: {crash:?}"));
         self.ended(id);
-        let seed = self.dice.below(u64::MAX);
-        let survival = match self.dice.below(3) {
+        let seed = self.rng.below(u64::MAX);
+        let survival = match self.rng.below(3) {
             0 => Survival::Nothing,
             _ => Survival::Random,
         };
@@ -169,8 +169,8 @@ impl World {
         self.coverage.crashes += 1;
         self.coverage.power_losses += u64::from(crash == Crash::PowerLoss);
         self.coverage.wipes += u64::from(crash == Crash::Wipe);
-        let delay = self.dice.wait(Duration::from_millis(5), Duration::from_millis(1500));
-        self.schedule.after(delay, Happening::Start(id));
+        let delay = self.rng.wait(Duration::from_millis(5), Duration::from_millis(1500));
+        self.schedule.after(delay, SimEvent::Start(id));
     }
 
     /// Cleans up after a process: its streams, requests and queued events.
@@ -182,8 +182,8 @@ impl World {
         self.calls.retain(|(asked, _), _| *asked != process);
         self.invariants.forget(id);
         for (stream, end) in self.network.stop(node(id)) {
-            let delay = self.dice.wait(Duration::from_millis(1), super::IDLE_TIME);
-            self.schedule.after(delay, Happening::Loss(stream, end));
+            let delay = self.rng.wait(Duration::from_millis(1), super::IDLE_TIME);
+            self.schedule.after(delay, SimEvent::Loss(stream, end));
         }
     }
 
@@ -193,13 +193,13 @@ impl World {
             && !running.is_paused
         {
             running.wants_drain = true;
-            self.say(format_args!("broker {id}: is to stop"));
+            self.log(format_args!("broker {id}: is to stop"));
         }
         Ok(())
     }
 
     pub(super) fn stopped_in_order(&mut self, id: BrokerId) {
-        self.say(format_args!("broker {id}: stopped in order"));
+        self.log(format_args!("broker {id}: stopped in order"));
         let broker = self.brokers.get_mut(&id).expect("it exists");
         broker.closed = broker.running.as_ref().map(Running::safe_ends).unwrap_or_default();
         self.ended(id);
@@ -208,17 +208,17 @@ impl World {
             self.damage_unmarked_end(id);
         }
         self.coverage.rolls += 1;
-        let delay = self.dice.wait(Duration::from_millis(5), Duration::from_millis(300));
-        self.schedule.after(delay, Happening::Start(id));
+        let delay = self.rng.wait(Duration::from_millis(5), Duration::from_millis(300));
+        self.schedule.after(delay, SimEvent::Start(id));
     }
 
     fn pause(&mut self, id: BrokerId) {
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
         let Some(running) = running.filter(|running| !running.is_paused) else { return };
         running.is_paused = true;
-        self.say(format_args!("broker {id}: paused"));
-        let delay = self.dice.wait(Duration::from_millis(10), Duration::from_millis(2000));
-        self.schedule.after(delay, Happening::Resume(id));
+        self.log(format_args!("broker {id}: paused"));
+        let delay = self.rng.wait(Duration::from_millis(10), Duration::from_millis(2000));
+        self.schedule.after(delay, SimEvent::Resume(id));
     }
 
     pub(super) fn resume(&mut self, id: BrokerId) {
@@ -227,22 +227,22 @@ impl World {
         if !running.is_some_and(was_paused) {
             return;
         }
-        self.say(format_args!("broker {id}: goes on"));
-        for happening in self.missed.remove(&id).unwrap_or_default() {
-            self.schedule.after(Duration::ZERO, happening);
+        self.log(format_args!("broker {id}: goes on"));
+        for event in self.missed.remove(&id).unwrap_or_default() {
+            self.schedule.after(Duration::ZERO, event);
         }
     }
 
     fn cut(&mut self, id: BrokerId, ids: &[BrokerId]) {
-        let both_ways = self.dice.happens(500);
+        let both_ways = self.rng.chance(500);
         let clients = (0..self.options.clients).map(|client| Node(300 + client));
-        let consumers = std::iter::once(LONE_READER).chain(self.member_nodes());
+        let consumers = std::iter::once(STANDALONE_READER).chain(self.member_nodes());
         let others = ids.iter().filter(|other| **other != id).map(|other| (node(*other), 600));
         let controllers = self.controllers.keys().map(|controller| (*controller, 300));
         let ends: Vec<(Node, u64)> =
             others.chain(controllers).chain(clients.chain(consumers).map(|client| (client, 300))).collect();
         for (other, chance) in ends {
-            if self.dice.happens(chance) {
+            if self.rng.chance(chance) {
                 self.network.cut(node(id), other);
                 if both_ways {
                     self.network.cut(other, node(id));
@@ -253,35 +253,35 @@ impl World {
             }
         }
         self.coverage.cuts += 1;
-        self.say(format_args!("broker {id}: cut off{}", if both_ways { "" } else { ", one way" }));
+        self.log(format_args!("broker {id}: cut off{}", if both_ways { "" } else { ", one way" }));
     }
 
     pub(super) fn heal_network(&mut self) {
         self.network.heal();
-        self.say(format_args!("the links are whole"));
+        self.log(format_args!("the links are whole"));
         for (stream, end, due) in self.network.pending() {
-            self.schedule.at(due, Happening::Arrival(stream, end));
+            self.schedule.at(due, SimEvent::Arrival(stream, end));
         }
     }
 
     pub(super) fn heal(&mut self) -> Result<(), Violation> {
         self.is_healing = true;
-        self.disks.answer();
+        self.disks.end_hangs();
         self.commits_from = self.schedule.now();
         self.set_clocks_right();
-        self.say(format_args!("the faults are over"));
-        self.network.weather.loss_per_mille = 0;
-        self.network.weather.stray_per_mille = 0;
+        self.log(format_args!("the faults are over"));
+        self.network.conditions.loss_per_mille = 0;
+        self.network.conditions.stray_per_mille = 0;
         self.heal_network();
         self.heal_members();
         self.heal_consumers();
-        self.schedule.after(Duration::ZERO, Happening::ElectController);
+        self.schedule.after(Duration::ZERO, SimEvent::ElectController);
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         for id in ids {
-            self.schedule.after(Duration::from_millis(1), Happening::Resume(id));
+            self.schedule.after(Duration::from_millis(1), SimEvent::Resume(id));
             self.brokers[&id].disk.heal();
             self.give_disk_room(id);
-            self.schedule.after(Duration::from_millis(5), Happening::Start(id));
+            self.schedule.after(Duration::from_millis(5), SimEvent::Start(id));
         }
         Ok(())
     }
@@ -305,7 +305,7 @@ impl World {
         let partitions = image.topics().flat_map(|topic| &topic.partitions);
         let stuck = partitions.filter(|partition| !partition.in_sync.iter().any(|id| image.is_unfenced(*id)));
         let ids: BTreeSet<BrokerId> = stuck.filter_map(|partition| partition.leader).filter(drains).collect();
-        ids.into_iter().try_for_each(|id| self.tell(id, Running::close))
+        ids.into_iter().try_for_each(|id| self.with_broker(id, Running::close))
     }
 }
 

@@ -7,9 +7,9 @@ use quire_broker::simulation::PartitionHandle;
 use quire_protocol::{BrokerId, Offset, TopicPartition};
 use quire_storage::{LogReader, ReadError, Residency};
 
+use super::super::group_log::records;
 use super::super::invariants::Violation;
-use super::super::ledger::records;
-use super::readers::LONE_READER;
+use super::readers::STANDALONE_READER;
 use super::{FAULTS_LAST, World};
 use quire_engine::Time;
 use std::time::Duration;
@@ -36,7 +36,7 @@ impl World {
     }
 
     /// The number of records on all replicas of topics with throttled replication.
-    pub(super) fn copied_at_a_pace(&self) -> u64 {
+    pub(super) fn throttled_records(&self) -> u64 {
         let topics = self.metadata.0.image().topics();
         let paced = topics.filter(|topic| topic.config.catch_up_bytes_per_second.is_some());
         let partitions = paced.flat_map(|topic| {
@@ -124,7 +124,7 @@ impl World {
         self.consumable().into_iter().filter(|id| !self.is_lost(*id)).find_map(|id| {
             let leader = image.partition(id)?.leader?;
             let high = self.handle(leader, id)?.reader().high_watermark();
-            let read_to = self.readings.get(&(LONE_READER, id)).map(|reading| reading.next);
+            let read_to = self.readings.get(&(STANDALONE_READER, id)).map(|reading| reading.next);
             (read_to != Some(high)).then(|| format!("of {high} in {id}, {read_to:?} are read"))
         })
     }

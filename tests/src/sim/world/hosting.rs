@@ -15,7 +15,7 @@ use quire_protocol::{BrokerId, limits};
 
 use super::super::invariants::Violation;
 use super::super::network::Node;
-use super::{Happening, World};
+use super::{SimEvent, World};
 
 /// The node number of a controller is this plus its broker's id.
 const NODES: u32 = 100;
@@ -82,14 +82,14 @@ impl World {
         let is_active = self.active_host() == Some(id);
         let Some(hosting) = self.hosting.as_mut().filter(|_| is_active) else { return };
         (hosting.predecessor, hosting.watch) = (Some((id, self.schedule.now())), watch());
-        self.quorum.orphan();
-        self.schedule.after(Duration::ZERO, Happening::Disabuse(controller_of(id)));
-        self.schedule.after(limits::RAFT_ELECTION_TIME_MAX, Happening::ElectController);
+        self.quorum.depose_leader();
+        self.schedule.after(Duration::ZERO, SimEvent::StepDown(controller_of(id)));
+        self.schedule.after(limits::RAFT_ELECTION_TIME_MAX, SimEvent::ElectController);
     }
 
     /// The active controller replaces voters, and rebuilds the replicas of lost brokers.
     pub(super) fn maintain(&mut self) {
-        self.schedule.after(CHECK_INTERVAL, Happening::Maintain);
+        self.schedule.after(CHECK_INTERVAL, SimEvent::Maintain);
         let (now, image, nodes) = (self.schedule.now(), self.metadata.0.image().clone(), self.nodes());
         let Some(hosting) = &mut self.hosting else { return };
         let mut absent = hosting.absences.observe(now, &image);
@@ -105,7 +105,7 @@ impl World {
         absent.retain(|_, time| *time >= limits::REBUILD_AFTER_DEFAULT);
         for reassign in rebuild::plan(&image, &absent.into_keys().collect(), &self.usage()).start {
             self.coverage.reassignments += 1;
-            self.ask(Request::Reassign(reassign));
+            self.submit(Request::Reassign(reassign));
         }
     }
 
@@ -114,7 +114,7 @@ impl World {
     }
 
     /// Moves leadership or the vote off a leaving broker. Returns `false` if the request must be retried.
-    pub(super) fn make_way(&mut self, at: Node, request: &Request) -> Result<bool, Violation> {
+    pub(super) fn prepare_departure(&mut self, at: Node, request: &Request) -> Result<bool, Violation> {
         let Some(hosting) = self.hosting.as_ref().filter(|_| self.quorum.leader() == Some(at)) else {
             return Ok(true);
         };
@@ -140,10 +140,10 @@ impl World {
     /// Transfers Raft leadership to another live voter. Returns whether there is one.
     pub(super) fn hand_over(&mut self) -> Result<bool, Violation> {
         let others = self.nodes().into_iter().filter(|node| node.role == Role::Voter && node.is_alive);
-        let heir = others.max_by_key(|node| voters::is_available(self.metadata.0.image(), node));
-        let (Some(heir), Some(hosting)) = (heir, &mut self.hosting) else { return Ok(false) };
+        let successor = others.max_by_key(|node| voters::is_available(self.metadata.0.image(), node));
+        let (Some(successor), Some(hosting)) = (successor, &mut self.hosting) else { return Ok(false) };
         (hosting.predecessor, hosting.watch) = (None, watch());
-        self.make_leader(controller_of(heir.broker)).map(|()| true)
+        self.make_leader(controller_of(successor.broker)).map(|()| true)
     }
 
     /// Returns whether the present voters can commit the change.
@@ -152,7 +152,7 @@ impl World {
         let Some(hosting) = self.hosting.as_mut().filter(|_| has_majority) else { return false };
         hosting.voters = voters.iter().map(|id| BrokerId(*id as u32)).collect();
         self.commits_from = self.schedule.now() + CHANGE_TIME;
-        self.say(format_args!("the voters are {voters:?}"));
+        self.log(format_args!("the voters are {voters:?}"));
         true
     }
 

@@ -13,25 +13,25 @@ use quire_engine::group::{Generation, GroupSettings, Heartbeat, Partitions, Requ
 use quire_engine::machine::Replicated;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, Offset, Timestamp, TopicPartition};
 
-use super::super::desk::GroupAnswer;
-use super::super::dice::Dice;
+use super::super::coordinator::GroupResult;
+use super::super::group_log::{Offsets, partition_of, rebuilt, records};
 use super::super::invariants::Violation;
-use super::super::ledger::{Offsets, partition_of, rebuilt, records};
 use super::super::member::{MEMBERS, Member};
 use super::super::network::Node;
+use super::super::rng::Rng;
 use super::operators::topic_name;
-use super::readers::Reading;
-use super::{Happening, Process, World, node};
+use super::readers::ReadPosition;
+use super::{Process, SimEvent, World, node};
 
 /// A request that was sent to a coordinator.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct SentRequest {
     member: usize,
-    life: u32,
+    incarnation: u32,
     sent: Time,
     request: Request,
     /// The offsets reported as committed before it was sent.
-    told: Offsets,
+    reported: Offsets,
     /// Whether the log had another epoch for the sender when it arrived.
     was_stale: bool,
 }
@@ -49,12 +49,12 @@ pub(super) fn members_of(groups: &[u32], topics: usize) -> Vec<Member> {
 }
 
 /// Draws the group sizes; some runs have no groups.
-pub(super) fn draw_groups(dice: &mut Dice) -> Vec<u32> {
-    if !dice.happens(450) {
+pub(super) fn draw_groups(rng: &mut Rng) -> Vec<u32> {
+    if !rng.chance(450) {
         return Vec::new();
     }
-    let first = dice.between(2, 3) as u32;
-    let second = dice.happens(300).then(|| dice.between(1, 2) as u32);
+    let first = rng.between(2, 3) as u32;
+    let second = rng.chance(300).then(|| rng.between(1, 2) as u32);
     std::iter::once(first).chain(second).collect()
 }
 
@@ -66,57 +66,57 @@ impl World {
     /// Runs one step of a member.
     pub(super) fn wake_member(&mut self, number: usize) {
         let now = self.schedule.now();
-        let delay = Duration::from_millis(self.dice_of_members.between(15, 50));
-        self.schedule.after(delay, Happening::MemberWakes(number));
+        let delay = Duration::from_millis(self.member_rng.between(15, 50));
+        self.schedule.after(delay, SimEvent::MemberWakes(number));
         if !self.members[number].is_running(now) {
             return;
         }
-        self.say_too_late(number);
-        let given_up = self.members[number].look_at_clock(now);
+        self.send_stale_requests(number);
+        let given_up = self.members[number].handle_timeouts(now);
         self.give_up(number, &given_up);
         let member = &self.members[number];
-        if member.beating.is_none() && member.beats_at <= now {
+        if member.pending_heartbeat.is_none() && member.beats_at <= now {
             let heartbeat = Request::Heartbeat(member.heartbeat());
-            let id = self.ask_coordinator(number, heartbeat);
-            self.members[number].beating = Some((id, now));
+            let id = self.send_to_coordinator(number, heartbeat);
+            self.members[number].pending_heartbeat = Some((id, now));
         }
         self.process_and_commit(number);
     }
 
     /// Sometimes sends a stale heartbeat and commit from a member whose session has expired.
-    fn say_too_late(&mut self, number: usize) {
+    fn send_stale_requests(&mut self, number: usize) {
         let now = self.schedule.now();
         let member = &self.members[number];
         let Some(membership) = member.membership.as_ref().filter(|_| member.owned(now).is_none()) else {
             return;
         };
         let (owned, heartbeat) = (membership.owned.clone(), member.heartbeat());
-        if self.dice_of_members.happens(800) {
-            self.ask_coordinator(number, Request::Heartbeat(heartbeat));
+        if self.member_rng.chance(800) {
+            self.send_to_coordinator(number, Request::Heartbeat(heartbeat));
             if let Some(commit) = self.commit_of(number, &owned) {
-                self.ask_coordinator(number, commit);
+                self.send_to_coordinator(number, commit);
             }
         }
     }
 
     /// Delays `times` heartbeats and a commit until after the process has ended.
-    fn say_after_end(&mut self, number: usize, times: usize) {
+    fn delay_past_exit(&mut self, number: usize, times: usize) {
         let member = &self.members[number];
-        let (life, heartbeat) = (member.life, member.heartbeat());
+        let (incarnation, heartbeat) = (member.incarnation, member.heartbeat());
         let Some(owned) = member.membership.as_ref().map(|membership| membership.owned.clone()) else {
             return;
         };
         let heartbeats = std::iter::repeat_n(Request::Heartbeat(heartbeat), times);
-        let words = heartbeats.chain(self.commit_of(number, &owned));
-        for request in words.collect::<Vec<_>>() {
-            let delay = Duration::from_millis(self.dice_of_members.between(1, 2500));
-            self.schedule.after(delay, Happening::SaidLate { number, life, request });
+        let requests = heartbeats.chain(self.commit_of(number, &owned));
+        for request in requests.collect::<Vec<_>>() {
+            let delay = Duration::from_millis(self.member_rng.between(1, 2500));
+            self.schedule.after(delay, SimEvent::LateRequest { number, incarnation, request });
         }
     }
 
-    pub(super) fn said_late(&mut self, number: usize, life: u32, request: Request) {
-        let id = self.ask_coordinator(number, request);
-        self.asks.get_mut(&id).expect("just asked").life = life;
+    pub(super) fn send_late(&mut self, number: usize, incarnation: u32, request: Request) {
+        let id = self.send_to_coordinator(number, request);
+        self.group_requests.get_mut(&id).expect("just asked").incarnation = incarnation;
     }
 
     /// Stops reading revoked partitions.
@@ -134,17 +134,17 @@ impl World {
         let is_new = |partition: &TopicPartition| !self.readings.contains_key(&(here, *partition));
         if owned.iter().any(is_new) && member.fetching.is_none() {
             let fetch = FetchOffsets { group, partitions: None };
-            let id = self.ask_coordinator(number, Request::FetchOffsets(fetch));
+            let id = self.send_to_coordinator(number, Request::FetchOffsets(fetch));
             self.members[number].fetching = Some((id, now));
         }
         for partition in &owned {
             self.read(here, *partition);
         }
         if self.members[number].commits_at <= now {
-            let pause = Duration::from_millis(self.dice_of_members.between(80, 300));
+            let pause = Duration::from_millis(self.member_rng.between(80, 300));
             self.members[number].commits_at = now + pause;
             if let Some(commit) = self.commit_of(number, &owned) {
-                self.ask_coordinator(number, commit);
+                self.send_to_coordinator(number, commit);
             }
         }
     }
@@ -154,7 +154,7 @@ impl World {
         let mut offsets = Vec::new();
         for partition in owned {
             let Some(reading) = self.readings.get(&(member_node(number), *partition)) else { continue };
-            let back = if self.dice_of_members.happens(80) { reading.next.0.min(9) } else { 0 };
+            let back = if self.member_rng.chance(80) { reading.next.0.min(9) } else { 0 };
             let offset = Offset(reading.next.0 - back);
             let metadata = "".into();
             offsets.push(OffsetToCommit {
@@ -167,7 +167,7 @@ impl World {
         }
         let member = &self.members[number];
         let membership = member.membership.as_ref().filter(|_| !offsets.is_empty())?;
-        let is_late = self.dice_of_members.happens(50);
+        let is_late = self.member_rng.chance(50);
         let epoch = Generation(membership.epoch.0 - i32::from(is_late));
         let sender = Some(MemberRef { member: member.id(), epoch, ..MemberRef::default() });
         Some(Request::Commit(Commit {
@@ -180,69 +180,72 @@ impl World {
     }
 
     /// Sends a request to the coordinator that a random broker names.
-    fn ask_coordinator(&mut self, number: usize, request: Request) -> u64 {
+    fn send_to_coordinator(&mut self, number: usize, request: Request) -> u64 {
         let (now, here) = (self.schedule.now(), member_node(number));
-        self.next_ask += 1;
-        let id = self.next_ask;
+        self.next_request += 1;
+        let id = self.next_request;
         let member = &self.members[number];
-        let (group, life) = (member.group.clone(), member.life);
-        let told = self.ledger.told(&group);
-        let asked = Asked { member: number, life, sent: now, request, told, was_stale: false };
-        self.asks.insert(id, asked);
+        let (group, incarnation) = (member.group.clone(), member.incarnation);
+        let reported = self.group_log.reported(&group);
+        let asked =
+            SentRequest { member: number, incarnation, sent: now, request, reported, was_stale: false };
+        self.group_requests.insert(id, asked);
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
-        let asked = *self.dice_of_members.pick(&ids).expect("there are brokers");
-        let place = self.place_of(&group);
+        let asked = *self.member_rng.pick(&ids).expect("there are brokers");
+        let place = self.offsets_partition(&group);
         if let Some(leader) =
             place.and_then(|place| self.leader_known_to(here, asked, place)).map(|(leader, _)| leader)
             && let Some(due) = self.network.call(now, here, node(leader))
         {
-            self.schedule.at(due, Happening::GroupAsked { broker: leader, id });
+            self.schedule.at(due, SimEvent::GroupRequest { broker: leader, id });
         }
         id
     }
 
     /// The group's partition of the offsets topic.
-    pub(super) fn place_of(&self, group: &str) -> Option<TopicPartition> {
+    pub(super) fn offsets_partition(&self, group: &str) -> Option<TopicPartition> {
         let topic = self.metadata.0.image().topic_named(OFFSETS_TOPIC)?;
         let partition = partition_of(group, topic.partitions.len());
         Some(TopicPartition { topic: topic.id, partition })
     }
 
     /// Delivers a member's request to a broker.
-    pub(super) fn group_asked(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
+    pub(super) fn deliver_group_request(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
         match self.running(broker) {
             None => return Ok(()),
             Some(running) if running.is_paused => {
-                self.missed.entry(broker).or_default().push(Happening::GroupAsked { broker, id });
+                self.missed.entry(broker).or_default().push(SimEvent::GroupRequest { broker, id });
                 return Ok(());
             }
             Some(_) => {}
         }
-        if self.is_of_consumer(id) {
-            return self.consumer_asked(broker, id);
+        if self.is_classic_request(id) {
+            return self.deliver_classic_request(broker, id);
         }
-        let Some(asked) = self.asks.get_mut(&id) else { return Ok(()) };
+        let Some(asked) = self.group_requests.get_mut(&id) else { return Ok(()) };
         let group = self.members[asked.member].group.clone();
         if let Request::Commit(Commit { sender: Some(sender), .. }) = &asked.request {
-            asked.was_stale = self.ledger.epoch(&group, &sender.member) != Some(sender.epoch);
+            asked.was_stale = self.group_log.epoch(&group, &sender.member) != Some(sender.epoch);
         }
         let request = asked.request.clone();
-        self.tell(broker, |running, effects| running.ask_group(RequestId(id), &group, request, effects))
+        self.with_broker(broker, |running, effects| {
+            running.on_group_request(RequestId(id), &group, request, effects)
+        })
     }
 
     /// Sends a coordinator's response.
-    pub(super) fn group_answers(&mut self, broker: BrokerId, id: RequestId, answer: GroupAnswer) {
-        let Some(asked) = self.asks.get(&id.0) else { return };
+    pub(super) fn send_group_response(&mut self, broker: BrokerId, id: RequestId, answer: GroupResult) {
+        let Some(asked) = self.group_requests.get(&id.0) else { return };
         let now = self.schedule.now();
         if let Some(due) = self.network.call(now, node(broker), member_node(asked.member)) {
-            self.schedule.at(due, Happening::GroupAnswered { id: id.0, answer });
+            self.schedule.at(due, SimEvent::GroupResponse { id: id.0, answer });
         }
     }
 
     /// Schedules a run of a broker's coordinators.
     pub(super) fn coordinate_soon(&mut self, id: BrokerId) {
-        let longest = if !self.is_healing && self.dice_of_members.happens(10) { 300 } else { 2 };
-        let delay = self.dice_of_members.wait(Duration::ZERO, Duration::from_millis(longest));
+        let longest = if !self.is_healing && self.member_rng.chance(10) { 300 } else { 2 };
+        let delay = self.member_rng.wait(Duration::ZERO, Duration::from_millis(longest));
         self.coordinate_at(id, self.schedule.now() + delay);
     }
 
@@ -253,7 +256,7 @@ impl World {
             && running.coordinates_at.is_none_or(|known| at < known)
         {
             running.coordinates_at = Some(at);
-            self.schedule.at(at, Happening::Coordinate { process, at });
+            self.schedule.at(at, SimEvent::Coordinate { process, at });
         }
     }
 
@@ -266,8 +269,8 @@ impl World {
         };
         running.coordinates_at = None;
         let mut deadline = None;
-        let present = self.present(id);
-        self.tell(id, |running, effects| deadline = running.coordinate(present, effects))?;
+        let present = self.read_clocks(id);
+        self.with_broker(id, |running, effects| deadline = running.coordinate(present, effects))?;
         if let Some(deadline) = deadline {
             self.coordinate_at(id, deadline.max(now + Duration::from_millis(1)));
         }
@@ -275,17 +278,17 @@ impl World {
     }
 
     pub(super) fn coordinates(&mut self, id: BrokerId, partition: TopicPartition, epoch: LeaderEpoch) {
-        self.say(format_args!("broker {id}: coordinates the groups of {partition} in epoch {epoch}"));
+        self.log(format_args!("broker {id}: coordinates the groups of {partition} in epoch {epoch}"));
         let before = self.coordinators.insert(partition, (id, epoch));
         self.coverage.coordinator_moves += u64::from(before.is_some_and(|before| before != (id, epoch)));
     }
 
     /// Delivers and checks a coordinator's response.
-    pub(super) fn group_answered(&mut self, id: u64, answer: GroupAnswer) -> Result<(), Violation> {
-        if self.is_of_consumer(id) {
-            return self.consumer_answered(id, answer);
+    pub(super) fn deliver_group_response(&mut self, id: u64, answer: GroupResult) -> Result<(), Violation> {
+        if self.is_classic_request(id) {
+            return self.deliver_classic_response(id, answer);
         }
-        let Some(asked) = self.asks.remove(&id) else { return Ok(()) };
+        let Some(asked) = self.group_requests.remove(&id) else { return Ok(()) };
         let group = self.members[asked.member].group.clone();
         match (&answer, &asked.request) {
             (Ok(Response::Commit(outcomes)), Request::Commit(commit)) => {
@@ -307,7 +310,7 @@ impl World {
         }
         let now = self.schedule.now();
         let member = &self.members[asked.member];
-        if member.life != asked.life || !member.is_running(now) {
+        if member.incarnation != asked.incarnation || !member.is_running(now) {
             return Ok(());
         }
         match (answer, &asked.request) {
@@ -318,8 +321,10 @@ impl World {
                 );
                 Ok(())
             }
-            (answer, Request::Heartbeat(_)) if member.beating.is_some_and(|(beat, _)| beat == id) => {
-                self.beaten(asked.member, asked.sent, answer)
+            (answer, Request::Heartbeat(_))
+                if member.pending_heartbeat.is_some_and(|(beat, _)| beat == id) =>
+            {
+                self.on_heartbeat_response(asked.member, asked.sent, answer)
             }
             _ => Ok(()),
         }
@@ -332,24 +337,29 @@ impl World {
         let Some(owned) = self.members[number].owned(now) else { return };
         for partition in owned {
             let next = committed.get(partition).copied().unwrap_or(Offset::ZERO);
-            self.readings.entry((member_node(number), *partition)).or_insert_with(|| Reading::at(next));
+            self.readings.entry((member_node(number), *partition)).or_insert_with(|| ReadPosition::at(next));
         }
     }
 
-    fn beaten(&mut self, number: usize, sent: Time, answer: GroupAnswer) -> Result<(), Violation> {
+    fn on_heartbeat_response(
+        &mut self,
+        number: usize,
+        sent: Time,
+        answer: GroupResult,
+    ) -> Result<(), Violation> {
         let now = self.schedule.now();
-        let given_up = self.members[number].look_at_clock(now);
+        let given_up = self.members[number].handle_timeouts(now);
         self.give_up(number, &given_up);
-        if self.members[number].beating.take().is_none() {
+        if self.members[number].pending_heartbeat.take().is_none() {
             return Ok(());
         }
         match answer {
             Ok(Response::Heartbeat(answer)) if sent + answer.session > now => {
-                let is_slow = !self.is_healing && self.dice_of_members.happens(250);
+                let is_slow = !self.is_healing && self.member_rng.chance(250);
                 let slowness = if is_slow { (300, 3000) } else { (1, 200) };
-                let slowness = Duration::from_millis(self.dice_of_members.between(slowness.0, slowness.1));
-                let added = self.members[number].take(now, sent, &answer, slowness);
-                self.check_alone(number, &added)
+                let slowness = Duration::from_millis(self.member_rng.between(slowness.0, slowness.1));
+                let added = self.members[number].on_heartbeat(now, sent, &answer, slowness);
+                self.check_single_owner(number, &added)
             }
             Ok(Response::Heartbeat(_)) => {
                 let lost = self.members[number].lose_all();
@@ -359,8 +369,8 @@ impl World {
             Ok(other) => Err(Violation::Group { what: format!("a heartbeat was answered with {other:?}") }),
             Err(refusal) => {
                 let code = refusal.code();
-                self.say(format_args!("member {number}: is refused: {refusal}"));
-                self.members[number].tells_all = true;
+                self.log(format_args!("member {number}: is refused: {refusal}"));
+                self.members[number].sends_full_state = true;
                 self.members[number].beats_at = now + Duration::from_millis(100);
                 if matches!(code, ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMember) {
                     let lost = self.members[number].lose_all();
@@ -381,37 +391,37 @@ impl World {
             return;
         }
         let now = self.schedule.now();
-        let number = self.dice_of_members.below(self.members.len() as u64) as usize;
-        let pause = Duration::from_millis(self.dice_of_members.between(50, 3500));
-        match self.dice_of_members.below(6) {
+        let number = self.member_rng.below(self.members.len() as u64) as usize;
+        let pause = Duration::from_millis(self.member_rng.between(50, 3500));
+        match self.member_rng.below(6) {
             0 | 1 => {
-                self.say(format_args!("member {number}: paused"));
+                self.log(format_args!("member {number}: paused"));
                 self.members[number].paused_until = now + pause;
             }
             2 | 3 => {
-                self.say(format_args!("member {number}: ends"));
-                self.say_after_end(number, 1);
-                let lost = self.members[number].begin_life(now + pause / 2);
+                self.log(format_args!("member {number}: ends"));
+                self.delay_past_exit(number, 1);
+                let lost = self.members[number].restart(now + pause / 2);
                 self.give_up(number, &lost);
             }
             _ => self.leave(number, now + pause / 2),
         }
-        let delay = Duration::from_millis(self.dice_of_members.between(150, 1200));
-        self.schedule.after(delay, Happening::DisturbMember);
+        let delay = Duration::from_millis(self.member_rng.between(150, 1200));
+        self.schedule.after(delay, SimEvent::DisturbMember);
     }
 
     fn leave(&mut self, number: usize, starts_at: Time) {
-        let is_back = self.dice_of_members.happens(700);
+        let is_back = self.member_rng.chance(700);
         let member = &self.members[number];
         if member.membership.is_none() {
             return;
         }
-        self.say(format_args!("member {number}: leaves"));
+        self.log(format_args!("member {number}: leaves"));
         let member = &self.members[number];
         let heartbeat = Heartbeat { epoch: member.leaves_with(is_back), ..member.heartbeat() };
-        self.ask_coordinator(number, Request::Heartbeat(heartbeat));
-        self.say_after_end(number, 3);
-        let lost = self.members[number].begin_life(starts_at);
+        self.send_to_coordinator(number, Request::Heartbeat(heartbeat));
+        self.delay_past_exit(number, 3);
+        let lost = self.members[number].restart(starts_at);
         self.give_up(number, &lost);
     }
 
@@ -419,16 +429,16 @@ impl World {
     pub(super) fn end_member(&mut self, number: usize, leaves: bool) {
         if leaves {
             let heartbeat = Heartbeat { epoch: Generation::LEAVES, ..self.members[number].heartbeat() };
-            self.ask_coordinator(number, Request::Heartbeat(heartbeat));
+            self.send_to_coordinator(number, Request::Heartbeat(heartbeat));
         }
-        let lost = self.members[number].begin_life(Time::ZERO + Duration::MAX);
+        let lost = self.members[number].restart(Time::ZERO + Duration::MAX);
         self.give_up(number, &lost);
     }
 
     /// Restarts a member that ended long ago, perhaps in another group.
     pub(super) fn deploy_member(&mut self, number: usize) {
-        self.asks.retain(|_, asked| asked.member != number);
-        self.members[number].begin_life(self.schedule.now());
+        self.group_requests.retain(|_, asked| asked.member != number);
+        self.members[number].restart(self.schedule.now());
     }
 
     /// Ends the members' faults.
@@ -442,14 +452,14 @@ impl World {
 
     // Checks.
 
-    fn check_alone(&mut self, number: usize, added: &Partitions) -> Result<(), Violation> {
+    fn check_single_owner(&mut self, number: usize, added: &Partitions) -> Result<(), Violation> {
         if added.is_empty() {
             return Ok(());
         }
         let now = self.schedule.now();
         self.coverage.rebalances += 1;
         let (id, count) = (self.members[number].id(), added.len());
-        self.say(format_args!("member {number}: as {id} owns {count} partitions more"));
+        self.log(format_args!("member {number}: as {id} owns {count} partitions more"));
         let group = &self.members[number].group;
         for (other, member) in self.members.iter().enumerate() {
             if other == number || member.group != *group {
@@ -477,7 +487,7 @@ impl World {
     fn check_commit(
         &mut self,
         group: &Arc<str>,
-        asked: &Asked,
+        asked: &SentRequest,
         commit: &Commit,
         outcomes: &[(TopicPartition, CommitOutcome)],
     ) -> Result<(), Violation> {
@@ -491,23 +501,28 @@ impl World {
                 return Err(Violation::Group { what });
             }
             if self.exists(*partition) {
-                self.ledger.tell(group, *partition, offset.offset.0)?;
+                self.group_log.check_reported(group, *partition, offset.offset.0)?;
             }
         }
         Ok(())
     }
 
-    fn check_offsets(&mut self, group: &Arc<str>, asked: &Asked, read: &Offsets) -> Result<(), Violation> {
-        for (partition, told) in asked.told.iter().filter(|(partition, _)| self.exists(**partition)) {
+    fn check_offsets(
+        &mut self,
+        group: &Arc<str>,
+        asked: &SentRequest,
+        read: &Offsets,
+    ) -> Result<(), Violation> {
+        for (partition, reported) in asked.reported.iter().filter(|(partition, _)| self.exists(**partition)) {
             let offset = read.get(partition).copied().unwrap_or_default();
-            if offset < *told {
-                let what = format!("{offset} of {partition} was read after {told}");
+            if offset < *reported {
+                let what = format!("{offset} of {partition} was read after {reported}");
                 return Err(Violation::Group { what });
             }
         }
         for (partition, offset) in read {
             if self.exists(*partition) {
-                self.ledger.tell(group, *partition, *offset)?;
+                self.group_log.check_reported(group, *partition, *offset)?;
             }
         }
         Ok(())
@@ -519,11 +534,13 @@ impl World {
         let groups: std::collections::BTreeSet<&Arc<str>> =
             self.members.iter().map(|member| &member.group).collect();
         for group in groups {
-            let Some(place) = self.place_of(group) else { return Some("there are no groups".to_owned()) };
+            let Some(place) = self.offsets_partition(group) else {
+                return Some("there are no groups".to_owned());
+            };
             if self.is_lost(place) {
                 continue;
             }
-            let known = self.ledger.members(group);
+            let known = self.group_log.members(group);
             let mut free: Partitions = self.consumable().into_iter().collect();
             let own = self.members.iter().filter(|member| member.group == *group);
             if known.len() != own.clone().count() {
@@ -539,7 +556,8 @@ impl World {
                 }
                 free.retain(|partition| !current.assigned.contains(partition));
                 let mut behind = current.assigned.iter().filter(|partition| !self.is_lost(**partition));
-                if let Some(partition) = behind.find(|partition| !self.is_through(member, **partition)) {
+                if let Some(partition) = behind.find(|partition| !self.has_committed_all(member, **partition))
+                {
                     return Some(format!("member {number} is not through with {partition}"));
                 }
             }
@@ -551,20 +569,21 @@ impl World {
     }
 
     /// Whether a member has read a partition to its end, and that commit is acknowledged.
-    pub(super) fn is_through(&self, member: &Member, partition: TopicPartition) -> bool {
+    pub(super) fn has_committed_all(&self, member: &Member, partition: TopicPartition) -> bool {
         let image = self.metadata.0.image();
         let leader = image.partition(partition).and_then(|known| known.leader);
         let handle = leader.and_then(|leader| self.handle(leader, partition));
         let Some(high) = handle.map(|handle| handle.reader().high_watermark()) else { return false };
         let reading = self.readings.get(&(Node(MEMBERS + member.number), partition));
-        let told = self.ledger.told(&member.group).get(&partition).copied();
-        reading.is_some_and(|reading| reading.next == high) && told >= Some(high.0)
+        let reported = self.group_log.reported(&member.group).get(&partition).copied();
+        reading.is_some_and(|reading| reading.next == high) && reported >= Some(high.0)
     }
 
     /// Checks that replaying the offsets log yields every offset that was reported as committed.
     pub(super) fn check_groups_rebuilt(&self) -> Result<(), Violation> {
         for member in &self.members {
-            let Some(place) = self.place_of(&member.group).filter(|place| !self.is_lost(*place)) else {
+            let Some(place) = self.offsets_partition(&member.group).filter(|place| !self.is_lost(*place))
+            else {
                 continue;
             };
             let image = self.metadata.0.image();
@@ -578,14 +597,14 @@ impl World {
             let mut groups = groups.map_err(|error| Violation::Group { what: error.to_string() })?;
             let group = member.group.clone();
             let fetch = Request::FetchOffsets(FetchOffsets { group, partitions: None });
-            let fetched = groups.decide(Timestamp(0), &mut Dice::new(0), fetch);
+            let fetched = groups.decide(Timestamp(0), &mut Rng::new(0), fetch);
             let Ok(Response::Offsets(offsets)) = fetched.map(|decision| decision.response) else {
                 return Err(Violation::Group { what: "offsets can not be had".to_owned() });
             };
             let kept: Offsets = offsets.into_iter().map(|(id, committed)| (id, committed.offset.0)).collect();
-            for (partition, told) in self.ledger.told(&member.group) {
-                if self.exists(partition) && kept.get(&partition).is_none_or(|kept| *kept < told) {
-                    let what = format!("of {partition}, {told} was committed, and {kept:?} are kept");
+            for (partition, reported) in self.group_log.reported(&member.group) {
+                if self.exists(partition) && kept.get(&partition).is_none_or(|kept| *kept < reported) {
+                    let what = format!("of {partition}, {reported} was committed, and {kept:?} are kept");
                     return Err(Violation::Group { what });
                 }
             }

@@ -7,7 +7,7 @@ use quire_engine::controller::{Reassign, Request, rebalance};
 use quire_protocol::{BrokerId, limits};
 
 use super::super::invariants::Violation;
-use super::{Coverage, Happening, World, members};
+use super::{Coverage, SimEvent, World, members};
 
 /// A scripted membership change.
 #[derive(Debug, Clone, Copy)]
@@ -27,7 +27,7 @@ pub enum Change {
 /// # Errors
 /// The invariant that did not hold, or the step that did not end.
 pub fn run(change: Change, seed: u64) -> Result<(Coverage, Duration), String> {
-    World::play(seed, |world| {
+    World::run_script(seed, |world| {
         match change {
             Change::ControllerIsReplaced => world.replace_controller()?,
             Change::ShrinksToOne => world.shrink_to_one()?,
@@ -48,7 +48,7 @@ impl World {
         assert!(self.image().replica_counts()[&added] > 0, "the new broker holds replicas");
         let broker = self.active_host().expect("the cluster is whole");
         let epoch = self.image().broker(broker).expect("it is registered").epoch;
-        self.insist(&Request::DrainBroker { broker, epoch }, |image| {
+        self.submit_until(&Request::DrainBroker { broker, epoch }, |image| {
             let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
             !image.is_unfenced(broker) && partitions.all(|it| it.leader != Some(broker))
         })?;
@@ -67,7 +67,7 @@ impl World {
         }
         // The quorum of one decides.
         self.create_topic(1, 1, 1)?;
-        self.insist(&Request::DeleteTopic { name: "topic-1".into() }, |image| {
+        self.submit_until(&Request::DeleteTopic { name: "topic-1".into() }, |image| {
             image.topic_named("topic-1").is_none()
         })
     }
@@ -104,14 +104,14 @@ impl World {
         // Every broker leads a partition.
         self.create_topic(0, brokers, replicas)?;
         self.members = members::members_of(&[1], 1);
-        self.schedule.after(Duration::ZERO, Happening::MemberWakes(0));
+        self.schedule.after(Duration::ZERO, SimEvent::MemberWakes(0));
         self.start_load();
         self.wait("the group commits", |world| world.coverage.commits > 0 && world.coverage.acknowledged > 20)
     }
 
     fn start_load(&mut self) {
         self.sends_until = self.schedule.now() + Duration::MAX;
-        self.schedule.after(Duration::ZERO, Happening::Produce { client: 0 });
+        self.schedule.after(Duration::ZERO, SimEvent::Produce { client: 0 });
     }
 
     /// `quire cluster rebalance`.
@@ -120,7 +120,9 @@ impl World {
         for rebalance::Move { partition, to, .. } in plan.moves {
             self.coverage.reassignments += 1;
             let request = Request::Reassign(Reassign { partition, replicas: Some(to.clone()) });
-            self.insist(&request, |image| image.partition(partition).is_some_and(|it| it.replicas == to))?;
+            self.submit_until(&request, |image| {
+                image.partition(partition).is_some_and(|it| it.replicas == to)
+            })?;
         }
         self.wait_in_sync()
     }

@@ -12,17 +12,17 @@ mod copies;
 mod damage;
 mod disks;
 mod elections;
+mod extra_faults;
 mod faults;
+pub mod footprint;
 mod healing;
 mod hosting;
-pub mod kept;
 mod members;
 pub mod membership;
 mod operators;
 mod readers;
 mod script;
 mod suspects;
-mod troubles;
 pub mod years;
 
 use std::collections::BTreeMap;
@@ -37,25 +37,25 @@ use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::proposals::{Entry, Proposals};
 use quire_protocol::{BrokerId, LeaderEpoch, Timestamp, TopicPartition};
 
-use super::broker::{Broker, Copy, Purpose, Running, Wire};
-use super::desk::GroupAnswer;
-use super::dice::Dice;
+use super::broker::{Broker, Purpose, Running, Snapshot, Wire};
+use super::coordinator::GroupResult;
+use super::group_log::GroupLog;
 use super::invariants::{Invariants, Violation};
-use super::ledger::Ledger;
 use super::member::Member;
 use super::network::{End, Network, Node, StreamId};
 use super::quorum::{Index, Quorum};
 use super::registrations::Registrations;
+use super::rng::Rng;
 use super::schedule::Schedule;
 use super::trace::Trace;
 
 use clients::Client;
 use clocks::WallClocks;
-use controllers::{Attempted, Controller};
-use disks::{DiskTrouble, Disks};
+use controllers::{Controller, Requester};
+use disks::{DiskFault, Disks};
+use extra_faults::ExtraFault;
 use operators::Operator;
-use readers::Readings;
-use troubles::Trouble;
+use readers::ReadPositions;
 
 const FAULTS_LAST: Duration = Duration::from_secs(6);
 /// How long producers continue after the last fault.
@@ -65,7 +65,7 @@ const DRAINS_LAST: Duration = Duration::from_secs(2);
 /// The cluster must recover within this time after the last fault.
 const HEALING_TIME_MAX: Duration = Duration::from_secs(25);
 /// How often recovery is checked.
-const HEALING_LOOK: Duration = Duration::from_millis(250);
+const HEALING_POLL: Duration = Duration::from_millis(250);
 /// The idle timeout of a stream on a cut link.
 const IDLE_TIME: Duration = Duration::from_millis(400);
 /// More steps than this indicate a livelock.
@@ -88,7 +88,7 @@ pub struct Options {
     /// How many members each group has.
     groups: Vec<u32>,
     /// Faults in addition to those of every run.
-    troubles: Vec<Trouble>,
+    extra_faults: Vec<ExtraFault>,
     /// A broker is fenced after so long without a heartbeat.
     session: Duration,
     /// Whether wall clocks drift.
@@ -98,17 +98,17 @@ pub struct Options {
 impl Options {
     /// Derives the options from a seed.
     pub fn of(seed: u64) -> Options {
-        let mut dice = Dice::new(seed ^ 0x51ed_270b);
-        let brokers = if dice.happens(300) { 4 } else { 3 };
-        let fault_every = Duration::from_millis(match dice.happens(300) {
-            true => dice.between(10, 60),
-            false => dice.between(60, 500),
+        let mut rng = Rng::new(seed ^ 0x51ed_270b);
+        let brokers = if rng.chance(300) { 4 } else { 3 };
+        let fault_every = Duration::from_millis(match rng.chance(300) {
+            true => rng.between(10, 60),
+            false => rng.between(60, 500),
         });
-        let topics = (0..dice.between(1, 2)).map(|_| topic_settings(&mut dice)).collect();
-        let damaged = dice.happens(250).then(|| BrokerId(dice.between(1, brokers.into()) as u32));
-        let clients = dice.between(1, 3) as u32;
-        let groups = members::draw_groups(&mut Dice::new(seed ^ 0x9709_b5a3));
-        let troubles = troubles::draw(seed, brokers, damaged);
+        let topics = (0..rng.between(1, 2)).map(|_| topic_settings(&mut rng)).collect();
+        let damaged = rng.chance(250).then(|| BrokerId(rng.between(1, brokers.into()) as u32));
+        let clients = rng.between(1, 3) as u32;
+        let groups = members::draw_groups(&mut Rng::new(seed ^ 0x9709_b5a3));
+        let extra_faults = extra_faults::draw(seed, brokers, damaged);
         Options {
             seed,
             brokers,
@@ -117,7 +117,7 @@ impl Options {
             fault_every,
             damaged,
             groups,
-            troubles,
+            extra_faults,
             session: SESSION,
             drifts: true,
         }
@@ -128,26 +128,26 @@ impl Options {
         let is_safe = |topic: &BTreeMap<String, String>| {
             topic["min.insync.replicas"] != "1" && !topic.contains_key("sync")
         };
-        self.troubles.iter().any(|trouble| matches!(trouble, Trouble::PutBack(_)))
+        self.extra_faults.iter().any(|fault| matches!(fault, ExtraFault::PutBack(_)))
             && self.damaged.is_none()
             && self.topics.iter().all(is_safe)
     }
 }
 
 /// Draws topic settings. Small segments exercise rolling and retention.
-fn topic_settings(dice: &mut Dice) -> BTreeMap<String, String> {
+fn topic_settings(rng: &mut Rng) -> BTreeMap<String, String> {
     let mut settings = BTreeMap::new();
     let mut set = |name: &str, value: String| drop(settings.insert(name.to_owned(), value));
-    set("min.insync.replicas", if dice.happens(250) { "1" } else { "2" }.to_owned());
-    if dice.happens(200) {
+    set("min.insync.replicas", if rng.chance(250) { "1" } else { "2" }.to_owned());
+    if rng.chance(200) {
         set("sync", "interval".to_owned());
     }
-    if dice.happens(400) {
+    if rng.chance(400) {
         set("segment.bytes", (64 * 1024).to_string());
         set("segment.ms", "1000".to_owned());
-        set("retention.ms", dice.between(1500, 4000).to_string());
+        set("retention.ms", rng.between(1500, 4000).to_string());
     }
-    if dice.happens(200) {
+    if rng.chance(200) {
         set("catch.up.bytes.per.second", (64 * 1024).to_string());
     }
     settings
@@ -294,7 +294,7 @@ pub fn outcome(seed: u64) -> Result<Coverage, String> {
 type Process = (BrokerId, u64);
 
 #[derive(Debug)]
-enum Happening {
+enum SimEvent {
     /// Messages may have arrived at an end of a stream.
     Arrival(StreamId, End),
     /// An end of a stream detects its loss.
@@ -304,17 +304,17 @@ enum Happening {
     /// A request reaches a controller.
     Call {
         to: Node,
-        from: Attempted,
+        from: Requester,
         request: Request,
     },
     /// A controller's response arrives.
-    Answered {
-        from: Attempted,
-        answer: controllers::Word,
+    Response {
+        from: Requester,
+        answer: controllers::ProposalResult,
     },
     /// A request is retried, or times out.
     TryAgain {
-        from: Attempted,
+        from: Requester,
         is_last: bool,
     },
     /// A disk task completes.
@@ -343,7 +343,7 @@ enum Happening {
         controller: Node,
         sent: Heartbeat,
     },
-    HeartbeatAnswered {
+    HeartbeatResponse {
         sent: Heartbeat,
         is_stale: bool,
         may_stop: bool,
@@ -354,14 +354,14 @@ enum Happening {
     /// A broker fetches metadata entries.
     CatchUp(Process),
     /// A leader sends chain checksums to its followers.
-    TellChains(Process),
+    SendChains(Process),
     Commit,
     /// The controllers apply committed entries and check sessions.
     Control(Time),
     ElectController,
     /// The active controller replaces voters and rebuilds replicas.
     Maintain,
-    Disabuse(Node),
+    StepDown(Node),
     /// A producer sends a record.
     Produce {
         client: u32,
@@ -379,14 +379,14 @@ enum Happening {
     /// The standalone consumer polls.
     ReadOn,
     /// A fetch request arrives.
-    AskedToRead {
+    FetchRequest {
         leader: BrokerId,
-        ask: readers::Ask,
+        fetch: readers::Fetch,
     },
     /// A fetch response arrives.
     Read {
-        ask: readers::Ask,
-        piece: readers::Piece,
+        fetch: readers::Fetch,
+        result: readers::FetchResult,
     },
     /// A group member takes a step.
     MemberWakes(usize),
@@ -394,14 +394,14 @@ enum Happening {
     ConsumerWakes(usize),
     DisturbConsumer,
     /// A member's request arrives at a broker.
-    GroupAsked {
+    GroupRequest {
         broker: BrokerId,
         id: u64,
     },
     /// A coordinator's response arrives.
-    GroupAnswered {
+    GroupResponse {
         id: u64,
-        answer: GroupAnswer,
+        answer: GroupResult,
     },
     /// A broker's coordinators run.
     Coordinate {
@@ -410,9 +410,9 @@ enum Happening {
     },
     DisturbMember,
     /// A delayed request of an ended member is sent.
-    SaidLate {
+    LateRequest {
         number: usize,
-        life: u32,
+        incarnation: u32,
         request: quire_engine::group::Request,
     },
     /// The operator takes a step.
@@ -429,11 +429,11 @@ enum Happening {
     /// A copy of a broker's disk is started.
     SecondStarts(BrokerId),
     /// A snapshot of a disk is taken.
-    Copy(BrokerId),
+    Snapshot(BrokerId),
     /// A disk is rolled back to a snapshot.
-    PutBack(BrokerId, Copy),
+    PutBack(BrokerId, Snapshot),
     /// A disk fills up or hangs.
-    TroubleDisk(DiskTrouble),
+    DiskFault(DiskFault),
     DiskRecovers(BrokerId),
     Heal,
     Start(BrokerId),
@@ -463,9 +463,9 @@ struct Call {
 /// A simulated cluster with its clients.
 pub struct World {
     options: Options,
-    schedule: Schedule<Happening>,
+    schedule: Schedule<SimEvent>,
     network: Network<Wire>,
-    dice: Dice,
+    rng: Rng,
     /// Kept only on request, because a seed repeats its run.
     trace: Option<Trace>,
     quorum: Quorum<Entry>,
@@ -474,30 +474,30 @@ pub struct World {
     controllers: BTreeMap<Node, Controller>,
     brokers: BTreeMap<BrokerId, Broker>,
     /// The events queued for each paused broker.
-    missed: BTreeMap<BrokerId, Vec<Happening>>,
+    missed: BTreeMap<BrokerId, Vec<SimEvent>>,
     /// Brokers' pending requests, by process and number.
     calls: BTreeMap<(Process, u64), Call>,
     next_call: u64,
     clients: Vec<Client>,
-    readings: Readings,
-    next_ask: u64,
-    dice_of_readers: Dice,
+    readings: ReadPositions,
+    next_request: u64,
+    reader_rng: Rng,
     members: Vec<Member>,
     /// Members' requests, by their numbers.
-    asks: BTreeMap<u64, members::Asked>,
+    group_requests: BTreeMap<u64, members::SentRequest>,
     /// The last active coordinator of each offsets partition.
     coordinators: BTreeMap<TopicPartition, (BrokerId, LeaderEpoch)>,
-    ledger: Ledger,
-    dice_of_members: Dice,
+    group_log: GroupLog,
+    member_rng: Rng,
     consumers: consumers::Consumers,
-    dice_of_copies: Dice,
-    dice_of_damage: Dice,
+    snapshot_rng: Rng,
+    damage_rng: Rng,
     operator: Operator,
     invariants: Invariants,
     next_value: u64,
     next_attempt: u64,
     /// Brokers that receive no metadata until a time. Their heartbeats still arrive.
-    blind: BTreeMap<BrokerId, Time>,
+    metadata_stalls: BTreeMap<BrokerId, Time>,
     /// Until then nothing is committed: the controllers' disks or links are slow.
     commits_from: Time,
     is_commit_due: bool,
@@ -526,27 +526,27 @@ impl World {
     /// A cluster that has not started.
     pub fn new(options: Options) -> World {
         let seed = options.seed;
-        let mut dice = Dice::new(seed);
+        let mut rng = Rng::new(seed);
         let ids = (1..=options.brokers).map(BrokerId);
-        let brokers = ids.map(|id| (id, Broker::new(id, dice.split().below(u64::MAX)))).collect();
+        let brokers = ids.map(|id| (id, Broker::new(id, rng.split().below(u64::MAX)))).collect();
         let controllers =
-            (101..101 + CONTROLLERS).map(|id| (Node(id), Controller::new(dice.split()))).collect();
+            (101..101 + CONTROLLERS).map(|id| (Node(id), Controller::new(rng.split()))).collect();
         let clients = (0..options.clients).map(Client::new).collect();
         let operator = Operator::new(&options.topics);
         let members = members::members_of(&options.groups, operator.topics_max());
         World {
-            disks: Disks::new(seed, &options.troubles),
+            disks: Disks::new(seed, &options.extra_faults),
             clocks: WallClocks::new(&options),
             registrations: Registrations::default(),
             suspicions: suspects::Suspicions::default(),
-            network: Network::new(dice.split()),
-            quorum: Quorum::new(dice.split()),
+            network: Network::new(rng.split()),
+            quorum: Quorum::new(rng.split()),
             metadata: (Proposals::new(), 0),
             invariants: Invariants::default(),
             operator,
             options,
             schedule: Schedule::default(),
-            dice,
+            rng,
             trace: None,
             controllers,
             brokers,
@@ -554,20 +554,20 @@ impl World {
             calls: BTreeMap::new(),
             next_call: 0,
             clients,
-            readings: Readings::new(),
-            next_ask: 0,
-            dice_of_readers: Dice::new(seed ^ 0x7ead_e125),
+            readings: ReadPositions::new(),
+            next_request: 0,
+            reader_rng: Rng::new(seed ^ 0x7ead_e125),
             members,
-            asks: BTreeMap::new(),
+            group_requests: BTreeMap::new(),
             coordinators: BTreeMap::new(),
-            ledger: Ledger::default(),
-            dice_of_members: Dice::new(seed ^ 0x3e3b_e125),
+            group_log: GroupLog::default(),
+            member_rng: Rng::new(seed ^ 0x3e3b_e125),
             consumers: consumers::Consumers::new(seed),
-            dice_of_copies: Dice::new(seed ^ 0xc0_91e6),
-            dice_of_damage: Dice::new(seed ^ 0xda_3a6e),
+            snapshot_rng: Rng::new(seed ^ 0xc0_91e6),
+            damage_rng: Rng::new(seed ^ 0xda_3a6e),
             next_value: 0,
             next_attempt: 0,
-            blind: BTreeMap::new(),
+            metadata_stalls: BTreeMap::new(),
             commits_from: Time::ZERO,
             is_commit_due: false,
             controls_at: None,
@@ -611,54 +611,54 @@ impl World {
     }
 
     fn run_through(&mut self) -> Result<(), Violation> {
-        self.network.weather.loss_per_mille = self.dice.below(60);
-        self.network.weather.stray_per_mille = self.dice.below(150);
-        self.schedule.after(Duration::ZERO, Happening::ElectController);
+        self.network.conditions.loss_per_mille = self.rng.below(60);
+        self.network.conditions.stray_per_mille = self.rng.below(150);
+        self.schedule.after(Duration::ZERO, SimEvent::ElectController);
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         for id in ids {
-            let delay = self.dice.wait(Duration::ZERO, Duration::from_millis(50));
-            self.schedule.after(delay, Happening::Start(id));
+            let delay = self.rng.wait(Duration::ZERO, Duration::from_millis(50));
+            self.schedule.after(delay, SimEvent::Start(id));
         }
         for client in 0..self.options.clients {
-            self.schedule.after(Duration::from_millis(200), Happening::Produce { client });
+            self.schedule.after(Duration::from_millis(200), SimEvent::Produce { client });
         }
-        self.schedule.after(Duration::from_millis(200), Happening::ReadOn);
+        self.schedule.after(Duration::from_millis(200), SimEvent::ReadOn);
         for member in 0..self.members.len() {
-            self.schedule.after(Duration::from_millis(300), Happening::MemberWakes(member));
+            self.schedule.after(Duration::from_millis(300), SimEvent::MemberWakes(member));
             self.coverage.with_groups = 1;
         }
         if !self.members.is_empty() {
-            self.schedule.after(Duration::from_millis(900), Happening::DisturbMember);
+            self.schedule.after(Duration::from_millis(900), SimEvent::DisturbMember);
         }
         for consumer in 0..self.consumers.len() {
-            self.schedule.after(Duration::from_millis(300), Happening::ConsumerWakes(consumer));
+            self.schedule.after(Duration::from_millis(300), SimEvent::ConsumerWakes(consumer));
         }
         if self.consumers.len() > 0 {
-            self.schedule.after(Duration::from_millis(1500), Happening::DisturbConsumer);
+            self.schedule.after(Duration::from_millis(1500), SimEvent::DisturbConsumer);
         }
-        self.schedule.after(Duration::from_millis(150), Happening::Operate);
-        self.schedule.after(Duration::from_millis(700), Happening::Fault);
-        for trouble in self.options.troubles.clone() {
-            self.begin_trouble(trouble);
+        self.schedule.after(Duration::from_millis(150), SimEvent::Operate);
+        self.schedule.after(Duration::from_millis(700), SimEvent::Fault);
+        for fault in self.options.extra_faults.clone() {
+            self.start_extra_fault(fault);
         }
         self.run_until(Time::ZERO + FAULTS_LAST)?;
-        self.step(Happening::Heal)?;
+        self.step(SimEvent::Heal)?;
         let mut end = self.schedule.now() + HEALING_TIME_MAX;
         let mut moved_most = 0;
         loop {
-            let look = self.schedule.now() + HEALING_LOOK;
+            let look = self.schedule.now() + HEALING_POLL;
             self.run_until(look)?;
             self.restart_failed();
             if look >= Time::ZERO + FAULTS_LAST + DRAINS_LAST {
                 self.end_drains()?;
             }
             // Throttled followers and readers of large records are slow: progress extends the deadline.
-            let moved = self.copied_at_a_pace() + self.read_to();
+            let moved = self.throttled_records() + self.read_to();
             if moved > moved_most {
                 (moved_most, end) = (moved, look + HEALING_TIME_MAX);
             }
             match self.why_not_healed() {
-                None if self.is_relieved()? && self.has_handed_over()? => {
+                None if self.test_disk_handover()? && self.test_clock_handover()? => {
                     self.check_healed()?;
                     return self.elect_offline();
                 }
@@ -670,36 +670,36 @@ impl World {
     }
 
     fn run_until(&mut self, end: Time) -> Result<(), Violation> {
-        while let Some(happening) = self.schedule.next(end) {
-            self.step(happening)?;
+        while let Some(event) = self.schedule.next(end) {
+            self.step(event)?;
         }
         Ok(())
     }
 
-    fn step(&mut self, happening: Happening) -> Result<(), Violation> {
+    fn step(&mut self, event: SimEvent) -> Result<(), Violation> {
         self.coverage.steps += 1;
         if self.coverage.steps > self.steps_max {
-            return Err(Violation::NotHealed { what: format!("it goes round: {happening:?}") });
+            return Err(Violation::NotHealed { what: format!("it goes round: {event:?}") });
         }
-        self.happen(happening)
+        self.dispatch(event)
     }
 
-    fn say(&mut self, what: fmt::Arguments<'_>) {
+    fn log(&mut self, what: fmt::Arguments<'_>) {
         if let Some(trace) = &mut self.trace {
-            trace.say(self.schedule.now(), what);
+            trace.log(self.schedule.now(), what);
         }
     }
 
     /// Returns the event if the process can handle it now. Queues it if the process is paused.
-    fn heard(&mut self, process: Process, happening: Happening) -> Option<Happening> {
+    fn deliverable(&mut self, process: Process, event: SimEvent) -> Option<SimEvent> {
         let (id, incarnation) = process;
         let broker = self.brokers.get(&id)?;
         let running = broker.running.as_ref().filter(|_| broker.incarnation == incarnation)?;
         if running.is_paused {
-            self.missed.entry(id).or_default().push(happening);
+            self.missed.entry(id).or_default().push(event);
             return None;
         }
-        Some(happening)
+        Some(event)
     }
 
     fn running(&self, id: BrokerId) -> Option<&Running> {
@@ -710,84 +710,86 @@ impl World {
         (id, self.brokers[&id].incarnation)
     }
 
-    fn happen(&mut self, happening: Happening) -> Result<(), Violation> {
-        let process = match &happening {
-            Happening::Ran { process, .. }
-            | Happening::Scrubbed { process, .. }
-            | Happening::Round(process)
-            | Happening::Tick { process, .. }
-            | Happening::Dial { process, .. }
-            | Happening::Heartbeat(process)
-            | Happening::HeartbeatAnswered { sent: Heartbeat { process, .. }, .. }
-            | Happening::CatchUp(process)
-            | Happening::Coordinate { process, .. }
-            | Happening::TellChains(process) => Some(*process),
+    fn dispatch(&mut self, event: SimEvent) -> Result<(), Violation> {
+        let process = match &event {
+            SimEvent::Ran { process, .. }
+            | SimEvent::Scrubbed { process, .. }
+            | SimEvent::Round(process)
+            | SimEvent::Tick { process, .. }
+            | SimEvent::Dial { process, .. }
+            | SimEvent::Heartbeat(process)
+            | SimEvent::HeartbeatResponse { sent: Heartbeat { process, .. }, .. }
+            | SimEvent::CatchUp(process)
+            | SimEvent::Coordinate { process, .. }
+            | SimEvent::SendChains(process) => Some(*process),
             _ => None,
         };
-        let happening = match process {
-            Some(process) => match self.heard(process, happening) {
-                Some(happening) => happening,
+        let event = match process {
+            Some(process) => match self.deliverable(process, event) {
+                Some(event) => event,
                 None => return Ok(()),
             },
-            None => happening,
+            None => event,
         };
-        match happening {
-            Happening::Arrival(stream, end) => return self.arrival(stream, end),
-            Happening::Loss(stream, end) => return self.loss(stream, end),
-            Happening::IdleTimeout(stream) => self.idle_timeout(stream),
-            Happening::Call { to, from, request } => self.controller_call(to, from, request)?,
-            Happening::Answered { from, answer } => return self.word_arrives(from, answer),
-            Happening::TryAgain { from, is_last } => return self.try_again(from, is_last),
-            Happening::Ran { process, partition, task } => return self.ran(process.0, partition, *task),
-            Happening::Scrubbed { process, step } => return self.scrubbed(process.0, step),
-            Happening::Round(process) => return self.round(process.0),
-            Happening::Tick { process, at } => return self.tick(process.0, at),
-            Happening::Dial { process, leader } => return self.dial(process.0, leader),
-            Happening::Heartbeat(process) => return self.heartbeat(process.0),
-            Happening::HeartbeatArrives { controller, sent } => self.heartbeat_arrives(controller, sent)?,
-            Happening::HeartbeatAnswered { sent, is_stale, may_stop, clock } => {
+        match event {
+            SimEvent::Arrival(stream, end) => return self.arrival(stream, end),
+            SimEvent::Loss(stream, end) => return self.loss(stream, end),
+            SimEvent::IdleTimeout(stream) => self.idle_timeout(stream),
+            SimEvent::Call { to, from, request } => self.controller_call(to, from, request)?,
+            SimEvent::Response { from, answer } => return self.deliver_response(from, answer),
+            SimEvent::TryAgain { from, is_last } => return self.try_again(from, is_last),
+            SimEvent::Ran { process, partition, task } => return self.ran(process.0, partition, *task),
+            SimEvent::Scrubbed { process, step } => return self.scrubbed(process.0, step),
+            SimEvent::Round(process) => return self.round(process.0),
+            SimEvent::Tick { process, at } => return self.tick(process.0, at),
+            SimEvent::Dial { process, leader } => return self.dial(process.0, leader),
+            SimEvent::Heartbeat(process) => return self.heartbeat(process.0),
+            SimEvent::HeartbeatArrives { controller, sent } => self.heartbeat_arrives(controller, sent)?,
+            SimEvent::HeartbeatResponse { sent, is_stale, may_stop, clock } => {
                 self.clock_judged(sent.process, sent.sent_at, clock);
-                return self.heartbeat_answered(sent.process.0, sent.epoch, is_stale, may_stop);
+                return self.on_broker_heartbeat_response(sent.process.0, sent.epoch, is_stale, may_stop);
             }
-            Happening::ClockJumps(broker) => self.clock_jumps(broker),
-            Happening::CatchUp(process) => return self.catch_up(process.0),
-            Happening::TellChains(process) => return self.tell_chains(process.0),
-            Happening::Commit => self.commit()?,
-            Happening::Control(at) => self.control(at)?,
-            Happening::ElectController => self.elect_controller()?,
-            Happening::Maintain => self.maintain(),
-            Happening::Disabuse(controller) => self.disabuse(controller)?,
-            Happening::Produce { client } => self.produce(client)?,
-            Happening::OpenStream { client, topic, partition, attempt } => {
+            SimEvent::ClockJumps(broker) => self.clock_jumps(broker),
+            SimEvent::CatchUp(process) => return self.catch_up(process.0),
+            SimEvent::SendChains(process) => return self.send_chains(process.0),
+            SimEvent::Commit => self.commit()?,
+            SimEvent::Control(at) => self.control(at)?,
+            SimEvent::ElectController => self.elect_controller()?,
+            SimEvent::Maintain => self.maintain(),
+            SimEvent::StepDown(controller) => self.step_down(controller)?,
+            SimEvent::Produce { client } => self.produce(client)?,
+            SimEvent::OpenStream { client, topic, partition, attempt } => {
                 self.open_stream(client, (topic, partition), attempt)?;
             }
-            Happening::ClientTick { client } => self.client_tick(client)?,
-            Happening::ReadOn => self.read_on(),
-            Happening::AskedToRead { leader, ask } => self.asked_to_read(leader, ask)?,
-            Happening::Read { ask, piece } => self.has_read(ask, piece)?,
-            Happening::MemberWakes(member) => self.wake_member(member),
-            Happening::ConsumerWakes(consumer) => self.wake_consumer(consumer),
-            Happening::DisturbConsumer => self.disturb_consumer(),
-            Happening::GroupAsked { broker, id } => self.group_asked(broker, id)?,
-            Happening::GroupAnswered { id, answer } => self.group_answered(id, answer)?,
-            Happening::Coordinate { process, at } => self.coordinate(process, at)?,
-            Happening::DisturbMember => self.disturb_member(),
-            Happening::SaidLate { number, life, request } => self.said_late(number, life, request),
-            Happening::Operate => self.operate()?,
-            Happening::LeadAgain { partition, leader, between } => {
+            SimEvent::ClientTick { client } => self.client_tick(client)?,
+            SimEvent::ReadOn => self.read_on(),
+            SimEvent::FetchRequest { leader, fetch } => self.deliver_fetch(leader, fetch)?,
+            SimEvent::Read { fetch, result } => self.on_fetched(fetch, result)?,
+            SimEvent::MemberWakes(member) => self.wake_member(member),
+            SimEvent::ConsumerWakes(consumer) => self.wake_consumer(consumer),
+            SimEvent::DisturbConsumer => self.disturb_consumer(),
+            SimEvent::GroupRequest { broker, id } => self.deliver_group_request(broker, id)?,
+            SimEvent::GroupResponse { id, answer } => self.deliver_group_response(id, answer)?,
+            SimEvent::Coordinate { process, at } => self.coordinate(process, at)?,
+            SimEvent::DisturbMember => self.disturb_member(),
+            SimEvent::LateRequest { number, incarnation, request } => {
+                self.send_late(number, incarnation, request)
+            }
+            SimEvent::Operate => self.operate()?,
+            SimEvent::LeadAgain { partition, leader, between } => {
                 self.lead_again(partition, leader, between);
             }
-            Happening::Fault => self.fault()?,
-            Happening::DamageReplicas => self.damage_replicas(),
-            Happening::SendMalformed => self.send_malformed()?,
-            Happening::SecondStarts(broker) => self.start_second(broker)?,
-            Happening::Copy(broker) => self.copy(broker),
-            Happening::PutBack(broker, copy) => self.put_back(broker, copy),
-            Happening::TroubleDisk(trouble) => self.trouble_some_disk(trouble),
-            Happening::DiskRecovers(broker) => self.disk_recovers(broker),
-            Happening::Heal => self.heal()?,
-            Happening::Start(broker) => return self.start(broker),
-            Happening::Resume(broker) => self.resume(broker),
+            SimEvent::Fault => self.fault()?,
+            SimEvent::DamageReplicas => self.damage_replicas(),
+            SimEvent::SendMalformed => self.send_malformed()?,
+            SimEvent::SecondStarts(broker) => self.start_second(broker)?,
+            SimEvent::Snapshot(broker) => self.copy(broker),
+            SimEvent::PutBack(broker, copy) => self.put_back(broker, copy),
+            SimEvent::DiskFault(fault) => self.fault_random_disk(fault),
+            SimEvent::DiskRecovers(broker) => self.disk_recovers(broker),
+            SimEvent::Heal => self.heal()?,
+            SimEvent::Start(broker) => return self.start(broker),
+            SimEvent::Resume(broker) => self.resume(broker),
         }
         Ok(())
     }

@@ -9,12 +9,12 @@ use quire_protocol::{BrokerId, LeaderEpoch, OFFSETS_TOPIC, PartitionIndex, Topic
 
 use super::super::invariants::Violation;
 use super::super::network::Node;
-use super::controllers::{Attempted, Word};
-use super::{Happening, World, topic_settings};
+use super::controllers::{ProposalResult, Requester};
+use super::{SimEvent, World, topic_settings};
 
 pub(super) const OPERATOR: Node = Node(200);
 /// The number of topics that are repeatedly created and deleted.
-const PASSING_TOPICS: usize = 1;
+const TEMPORARY_TOPICS: usize = 1;
 const OFFSETS_PARTITIONS: u32 = 2;
 
 /// The operator's state.
@@ -39,7 +39,7 @@ impl Operator {
 
     /// How many topics there may be.
     pub(super) fn topics_max(&self) -> usize {
-        self.topics.len() + PASSING_TOPICS
+        self.topics.len() + TEMPORARY_TOPICS
     }
 }
 
@@ -67,15 +67,15 @@ impl World {
             None => {}
         }
         let longest = if self.is_healing { 300 } else { 700 };
-        let delay = self.dice.wait(Duration::from_millis(20), Duration::from_millis(longest));
-        self.schedule.after(delay, Happening::Operate);
+        let delay = self.rng.wait(Duration::from_millis(20), Duration::from_millis(longest));
+        self.schedule.after(delay, SimEvent::Operate);
         Ok(())
     }
 
     fn create(&mut self, topic: usize, config: BTreeMap<String, String>) {
-        let partitions = self.dice.between(1, 2) as u32;
+        let partitions = self.rng.between(1, 2) as u32;
         let name = topic_name(topic);
-        self.ask(Request::CreateTopic(CreateTopic {
+        self.submit(Request::CreateTopic(CreateTopic {
             name,
             partitions,
             replicas: Some(3),
@@ -86,7 +86,7 @@ impl World {
 
     /// Creates the offsets topic, as brokers do at the first coordinator lookup.
     pub(super) fn create_offsets_topic(&mut self) {
-        self.ask(Request::CreateTopic(CreateTopic {
+        self.submit(Request::CreateTopic(CreateTopic {
             name: OFFSETS_TOPIC.to_owned(),
             partitions: OFFSETS_PARTITIONS,
             replicas: Some(3),
@@ -102,16 +102,16 @@ impl World {
             .flat_map(|topic| topic.partitions.iter().map(|known| (topic.id, known.index)))
             .map(|(topic, partition)| TopicPartition { topic, partition })
             .collect();
-        let Some(id) = self.dice.pick(&partitions).copied() else { return };
-        match self.dice.below(10) {
+        let Some(id) = self.rng.pick(&partitions).copied() else { return };
+        match self.rng.below(10) {
             0..=2 => self.reassign(id),
             3..=6 => self.lead_elsewhere(id),
             7 => {
                 let passing = self.operator.topics.len();
                 match image.topic_named(&topic_name(passing)) {
-                    Some(_) => self.ask(Request::DeleteTopic { name: topic_name(passing) }),
+                    Some(_) => self.submit(Request::DeleteTopic { name: topic_name(passing) }),
                     None => {
-                        let config = topic_settings(&mut self.dice);
+                        let config = topic_settings(&mut self.rng);
                         self.create(passing, config);
                     }
                 }
@@ -122,11 +122,11 @@ impl World {
             8 => {
                 let topic = image.topic(id.topic).expect("its partition was listed");
                 let name = topic.name.to_string();
-                let retention = self.dice.between(1500, 6000).to_string();
-                let is_grown = topic.partitions.len() < 3 && self.dice.happens(200);
+                let retention = self.rng.between(1500, 6000).to_string();
+                let is_grown = topic.partitions.len() < 3 && self.rng.chance(200);
                 let partitions = is_grown.then(|| topic.partitions.len() as u32 + 1);
                 let set_config = BTreeMap::from([("retention.ms".to_owned(), retention)]);
-                self.ask(Request::AlterTopic(AlterTopic {
+                self.submit(Request::AlterTopic(AlterTopic {
                     name,
                     partitions,
                     set_config,
@@ -148,19 +148,19 @@ impl World {
         if known.is_reassigning() {
             return;
         }
-        let (between, late) = match self.dice.happens(500) {
+        let (between, late) = match self.rng.chance(500) {
             true => (others[0], others[1]),
             false => (others[1], others[0]),
         };
         let now = self.schedule.now();
-        let blind = self.dice.wait(Duration::from_millis(900), Duration::from_millis(2500));
-        self.say(format_args!(
-            "broker {between}: leads {partition} for a moment; {late} hears nothing for {blind:?}"
+        let stall = self.rng.wait(Duration::from_millis(900), Duration::from_millis(2500));
+        self.log(format_args!(
+            "broker {between}: leads {partition} for a moment; {late} hears nothing for {stall:?}"
         ));
-        self.blind.insert(late, now + blind);
+        self.metadata_stalls.insert(late, now + stall);
         self.elect(partition, &known.replicas, between);
-        let delay = self.dice.wait(Duration::from_millis(20), Duration::from_millis(120));
-        self.schedule.after(delay, Happening::LeadAgain { partition, leader, between });
+        let delay = self.rng.wait(Duration::from_millis(20), Duration::from_millis(120));
+        self.schedule.after(delay, SimEvent::LeadAgain { partition, leader, between });
     }
 
     pub(super) fn lead_again(&mut self, partition: TopicPartition, leader: BrokerId, between: BrokerId) {
@@ -169,8 +169,8 @@ impl World {
             return;
         }
         let now = self.schedule.now();
-        let blind = self.dice.wait(Duration::from_millis(1500), Duration::from_millis(3000));
-        self.blind.insert(between, now + blind);
+        let stall = self.rng.wait(Duration::from_millis(1500), Duration::from_millis(3000));
+        self.metadata_stalls.insert(between, now + stall);
         self.elect(partition, &known.replicas, leader);
     }
 
@@ -178,19 +178,19 @@ impl World {
     fn elect(&mut self, partition: TopicPartition, replicas: &[BrokerId], leader: BrokerId) {
         let rest = replicas.iter().copied().filter(|other| *other != leader);
         let replicas = std::iter::once(leader).chain(rest).collect();
-        self.ask(Request::Reassign(Reassign { partition, replicas: Some(replicas) }));
-        self.ask(Request::ElectPreferred { partitions: vec![partition] });
+        self.submit(Request::Reassign(Reassign { partition, replicas: Some(replicas) }));
+        self.submit(Request::ElectPreferred { partitions: vec![partition] });
     }
 
     /// Assigns random replicas, or cancels the reassignment.
     fn reassign(&mut self, partition: TopicPartition) {
         let mut ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         for at in (1..ids.len()).rev() {
-            ids.swap(at, self.dice.below(at as u64 + 1) as usize);
+            ids.swap(at, self.rng.below(at as u64 + 1) as usize);
         }
         ids.truncate(3);
-        let replicas = if self.dice.happens(100) { None } else { Some(ids) };
-        self.ask(Request::Reassign(Reassign { partition, replicas }));
+        let replicas = if self.rng.chance(100) { None } else { Some(ids) };
+        self.submit(Request::Reassign(Reassign { partition, replicas }));
         self.coverage.reassignments += 1;
     }
 
@@ -201,12 +201,12 @@ impl World {
         let Some(known) = image.partition(partition).cloned() else { return };
         let others: Vec<BrokerId> =
             known.in_sync.iter().copied().filter(|id| Some(*id) != known.leader).collect();
-        let (Some(next), Some(leader)) = (self.dice.pick(&others).copied(), known.leader) else { return };
+        let (Some(next), Some(leader)) = (self.rng.pick(&others).copied(), known.leader) else { return };
         if known.is_reassigning() {
             return;
         }
         let mut wanted = vec![next];
-        if self.dice.happens(400) {
+        if self.rng.chance(400) {
             wanted.push(leader);
         }
         for id in wanted {
@@ -215,7 +215,7 @@ impl World {
     }
 
     /// Sends a request to the controller, without retries.
-    pub(super) fn ask(&mut self, request: Request) {
+    pub(super) fn submit(&mut self, request: Request) {
         let number = self.operator.next;
         self.operator.next += 1;
         let now = self.schedule.now();
@@ -223,14 +223,14 @@ impl World {
             Some(leader) => leader,
             None => self.some_controller(),
         };
-        let from = Attempted::Operator(number);
+        let from = Requester::Operator(number);
         if let Some(due) = self.network.call(now, OPERATOR, to) {
-            self.schedule.at(due, Happening::Call { to, from, request });
+            self.schedule.at(due, SimEvent::Call { to, from, request });
         }
     }
 
-    pub(super) fn operator_answered(&mut self, number: u64, answer: &Word) {
-        self.say(format_args!("operator: request {number} is answered {answer:?}"));
+    pub(super) fn on_operator_response(&mut self, number: u64, answer: &ProposalResult) {
+        self.log(format_args!("operator: request {number} is answered {answer:?}"));
     }
 
     /// The id and partition count of the topic with this number.

@@ -16,17 +16,17 @@ use quire_storage::{ReadError, Residency};
 use super::super::broker::{Effect, Running};
 use super::super::invariants::{Frame, Violation, joined};
 use super::super::network::Node;
-use super::{Happening, World, node};
+use super::{SimEvent, World, node};
 
 /// The consumer that reads all partitions without a group.
-pub(super) const LONE_READER: Node = Node(400);
-const PATIENCE: Duration = Duration::from_millis(400);
+pub(super) const STANDALONE_READER: Node = Node(400);
+const TIMEOUT: Duration = Duration::from_millis(400);
 /// The size limit of a fetch, which returns at least one frame.
-const PIECE_BYTES: usize = 4096;
+const FETCH_BYTES: usize = 4096;
 
 /// A consumer's position in a partition.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct ReadPosition {
     pub(super) next: Offset,
     /// The highest leader epoch seen. Older leaders are ignored.
     leader_epoch: LeaderEpoch,
@@ -34,17 +34,17 @@ pub(super) struct Reading {
     asked: Option<(u64, Time)>,
 }
 
-impl Reading {
-    pub(super) fn at(next: Offset) -> Reading {
-        Reading { next, leader_epoch: LeaderEpoch(0), asked: None }
+impl ReadPosition {
+    pub(super) fn at(next: Offset) -> ReadPosition {
+        ReadPosition { next, leader_epoch: LeaderEpoch(0), asked: None }
     }
 }
 
 /// The positions by consumer and partition.
-pub(super) type Readings = BTreeMap<(Node, TopicPartition), Reading>;
+pub(super) type ReadPositions = BTreeMap<(Node, TopicPartition), ReadPosition>;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Ask {
+pub(super) struct Fetch {
     number: u64,
     reader: Node,
     partition: TopicPartition,
@@ -52,7 +52,7 @@ pub(super) struct Ask {
 }
 
 #[derive(Debug)]
-pub(super) enum Piece {
+pub(super) enum FetchResult {
     /// The next frames; none at the high watermark.
     Frames(Vec<Frame>),
     /// The offset is below this log start.
@@ -67,11 +67,13 @@ impl World {
     /// Runs one step of the standalone consumer.
     pub(super) fn read_on(&mut self) {
         for partition in self.consumable() {
-            self.readings.entry((LONE_READER, partition)).or_insert_with(|| Reading::at(Offset::ZERO));
-            self.read(LONE_READER, partition);
+            self.readings
+                .entry((STANDALONE_READER, partition))
+                .or_insert_with(|| ReadPosition::at(Offset::ZERO));
+            self.read(STANDALONE_READER, partition);
         }
-        let delay = self.dice_of_readers.wait(Duration::from_millis(5), Duration::from_millis(60));
-        self.schedule.after(delay, Happening::ReadOn);
+        let delay = self.reader_rng.wait(Duration::from_millis(5), Duration::from_millis(60));
+        self.schedule.after(delay, SimEvent::ReadOn);
     }
 
     /// Every partition that consumers read.
@@ -100,22 +102,22 @@ impl World {
         if self.hosting.is_some() && from.0 == self.invariants.exposed(partition) {
             return;
         }
-        if reading.asked.is_some_and(|(_, since)| now < since + PATIENCE) {
+        if reading.asked.is_some_and(|(_, since)| now < since + TIMEOUT) {
             return;
         }
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
-        let asked = *self.dice_of_readers.pick(&ids).expect("there are brokers");
+        let asked = *self.reader_rng.pick(&ids).expect("there are brokers");
         let Some((leader, leader_epoch)) = self.leader_known_to(reader, asked, partition) else { return };
         let reading = self.readings.get_mut(&(reader, partition)).expect("just found");
         if leader_epoch < reading.leader_epoch {
             return;
         }
-        self.next_ask += 1;
-        let number = self.next_ask;
+        self.next_request += 1;
+        let number = self.next_request;
         (reading.leader_epoch, reading.asked) = (leader_epoch, Some((number, now)));
         if let Some(due) = self.network.call(now, reader, node(leader)) {
-            let ask = Ask { number, reader, partition, from };
-            self.schedule.at(due, Happening::AskedToRead { leader, ask });
+            let fetch = Fetch { number, reader, partition, from };
+            self.schedule.at(due, SimEvent::FetchRequest { leader, fetch });
         }
     }
 
@@ -134,56 +136,56 @@ impl World {
     }
 
     /// Delivers a fetch request to a broker.
-    pub(super) fn asked_to_read(&mut self, leader: BrokerId, ask: Ask) -> Result<(), Violation> {
+    pub(super) fn deliver_fetch(&mut self, leader: BrokerId, fetch: Fetch) -> Result<(), Violation> {
         match self.running(leader) {
             None => return Ok(()),
             Some(running) if running.is_paused => {
-                let again = Happening::AskedToRead { leader, ask };
+                let again = SimEvent::FetchRequest { leader, fetch };
                 self.missed.entry(leader).or_default().push(again);
                 return Ok(());
             }
             Some(_) => {}
         }
-        let mut piece = Piece::Unavailable;
-        self.tell(leader, |running, effects| piece = running.piece(ask, effects))?;
-        if let Piece::Ends(..) = piece
-            && self.brokers[&leader].unnoticed.contains_key(&ask.partition)
+        let mut result = FetchResult::Unavailable;
+        self.with_broker(leader, |running, effects| result = running.serve_fetch(fetch, effects))?;
+        if let FetchResult::Ends(..) = result
+            && self.brokers[&leader].unnoticed.contains_key(&fetch.partition)
         {
             // The leader was rolled back. Only another replica can detect that.
-            piece = Piece::Unavailable;
+            result = FetchResult::Unavailable;
         }
         let now = self.schedule.now();
-        if let Some(due) = self.network.call(now, node(leader), ask.reader) {
-            self.schedule.at(due, Happening::Read { ask, piece });
+        if let Some(due) = self.network.call(now, node(leader), fetch.reader) {
+            self.schedule.at(due, SimEvent::Read { fetch, result });
         }
         Ok(())
     }
 
     /// Delivers and checks a fetch response.
-    pub(super) fn has_read(&mut self, ask: Ask, piece: Piece) -> Result<(), Violation> {
-        let Ask { number, reader, partition, from } = ask;
+    pub(super) fn on_fetched(&mut self, fetch: Fetch, result: FetchResult) -> Result<(), Violation> {
+        let Fetch { number, reader, partition, from } = fetch;
         let Some(reading) = self.readings.get_mut(&(reader, partition)) else { return Ok(()) };
         if reading.asked.is_none_or(|(asked, _)| asked != number) {
             return Ok(());
         }
         reading.asked = None;
-        match piece {
-            Piece::Frames(frames) => {
+        match result {
+            FetchResult::Frames(frames) => {
                 self.invariants.consumed(reader.0, partition, from, &frames)?;
                 reading.next = frames.last().map_or(from, |last| last.end);
                 self.coverage.consumed += frames.len() as u64;
             }
-            Piece::Begins(start) => {
+            FetchResult::Begins(start) => {
                 reading.next = start;
-                self.say(format_args!("consumer {}: {partition} begins at {start}", reader.0));
+                self.log(format_args!("consumer {}: {partition} begins at {start}", reader.0));
             }
-            Piece::Ends(end, leader_epoch) => {
+            FetchResult::Ends(end, leader_epoch) => {
                 if self.invariants.ends_before(partition, from, end, leader_epoch)? {
                     reading.next = end;
                 }
-                self.say(format_args!("consumer {}: {partition} ends at {end}, before {from}", reader.0));
+                self.log(format_args!("consumer {}: {partition} ends at {end}, before {from}", reader.0));
             }
-            Piece::Unavailable => {}
+            FetchResult::Unavailable => {}
         }
         Ok(())
     }
@@ -191,32 +193,32 @@ impl World {
 
 impl Running {
     /// Serves a fetch request.
-    pub(super) fn piece(&mut self, ask: Ask, effects: &mut Vec<Effect>) -> Piece {
-        let Some(handle) = self.partition(ask.partition) else { return Piece::Unavailable };
-        let (standing, reader) = (handle.role(), handle.reader());
+    pub(super) fn serve_fetch(&mut self, fetch: Fetch, effects: &mut Vec<Effect>) -> FetchResult {
+        let Some(handle) = self.partition(fetch.partition) else { return FetchResult::Unavailable };
+        let (role, reader) = (handle.role(), handle.reader());
         let (start, high) = (reader.log_start(), reader.high_watermark());
-        if !standing.is_leading {
-            return Piece::Unavailable;
+        if !role.is_leading {
+            return FetchResult::Unavailable;
         }
-        if ask.from < start {
-            return Piece::Begins(start);
+        if fetch.from < start {
+            return FetchResult::Begins(start);
         }
-        if ask.from > high {
-            return if standing.is_settled {
-                Piece::Ends(high, standing.leader_epoch)
+        if fetch.from > high {
+            return if role.is_settled {
+                FetchResult::Ends(high, role.leader_epoch)
             } else {
-                Piece::Unavailable
+                FetchResult::Unavailable
             };
         }
-        match reader.read(ask.from, PIECE_BYTES, high, Residency::Any) {
-            Ok(slice) => Piece::Frames(frames_of(joined(slice.frames))),
+        match reader.read(fetch.from, FETCH_BYTES, high, Residency::Any) {
+            Ok(slice) => FetchResult::Frames(frames_of(joined(slice.frames))),
             Err(error) => {
                 if let ReadError::Corrupt { .. } = &error {
-                    let (partition, what) = (ask.partition, error.to_string());
+                    let (partition, what) = (fetch.partition, error.to_string());
                     self.events.push(Event::Damaged { partition, what });
                     effects.push(Effect::Round);
                 }
-                Piece::Unavailable
+                FetchResult::Unavailable
             }
         }
     }

@@ -12,17 +12,17 @@ use super::consumers::Consumers;
 use super::controllers::Controller;
 use super::hosting::{Hosting, controller_of};
 use super::operators::topic_name;
-use super::{Happening, Options, World};
+use super::{Options, SimEvent, World};
 
 /// The longest wait for one step.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
 
 impl World {
     /// Runs a script on a cluster that has no broker yet.
-    pub(super) fn play<T>(
+    pub(super) fn run_script<T>(
         seed: u64,
         script: impl FnOnce(&mut World) -> Result<T, Violation>,
     ) -> Result<T, String> {
@@ -34,17 +34,17 @@ impl World {
             fault_every: Duration::MAX,
             damaged: None,
             groups: Vec::new(),
-            troubles: Vec::new(),
+            extra_faults: Vec::new(),
             session: limits::BROKER_SESSION_DEFAULT,
             drifts: false,
         });
         world.is_healing = true;
         world.hosting = Some(Hosting::new(BrokerId(1)));
-        world.consumers = Consumers::of(0, world.dice.split());
+        world.consumers = Consumers::of(0, world.rng.split());
         world.controllers.clear();
-        world.schedule.after(Duration::ZERO, Happening::ElectController);
-        world.schedule.after(Duration::ZERO, Happening::Maintain);
-        world.schedule.after(Duration::ZERO, Happening::ReadOn);
+        world.schedule.after(Duration::ZERO, SimEvent::ElectController);
+        world.schedule.after(Duration::ZERO, SimEvent::Maintain);
+        world.schedule.after(Duration::ZERO, SimEvent::ReadOn);
         script(&mut world).map_err(|violation| format!("seed {seed}, after {:?}: {violation}", world.age()))
     }
 
@@ -65,12 +65,12 @@ impl World {
         &mut self,
         mut missing: impl FnMut(&mut World) -> Option<String>,
     ) -> Result<(), Violation> {
-        let end = self.schedule.now() + PATIENCE;
+        let end = self.schedule.now() + TIMEOUT;
         while let Some(what) = missing(self) {
             if self.schedule.now() >= end {
                 return Err(Violation::NotHealed { what });
             }
-            self.run_for(LOOK_INTERVAL)?;
+            self.run_for(POLL_INTERVAL)?;
         }
         Ok(())
     }
@@ -80,7 +80,7 @@ impl World {
     }
 
     /// Repeats a request until the metadata show its effect.
-    pub(super) fn insist(
+    pub(super) fn submit_until(
         &mut self,
         request: &Request,
         is_done: impl Fn(&Image) -> bool,
@@ -92,7 +92,7 @@ impl World {
             }
             if world.schedule.now() >= due {
                 due = world.schedule.now() + REPEAT_INTERVAL;
-                world.ask(request.clone());
+                world.submit(request.clone());
             }
             Some(format!("no effect of {request:?}"))
         })
@@ -122,17 +122,17 @@ impl World {
     ) -> Result<(), Violation> {
         let (name, replicas, config) = (topic_name(topic), Some(replicas), BTreeMap::new());
         let create = CreateTopic { name: name.clone(), partitions, replicas, config, validate_only: false };
-        self.insist(&Request::CreateTopic(create), |image| image.topic_named(&name).is_some())
+        self.submit_until(&Request::CreateTopic(create), |image| image.topic_named(&name).is_some())
     }
 
     pub(super) fn add_broker(&mut self) -> Result<BrokerId, Violation> {
         self.options.brokers += 1;
         let id = BrokerId(self.options.brokers);
-        let mut broker = Broker::new(id, self.dice.below(u64::MAX));
+        let mut broker = Broker::new(id, self.rng.below(u64::MAX));
         broker.offsets_retention = self.offsets_retention;
         broker.scrub_interval = SCRUB_INTERVAL;
         self.brokers.insert(id, broker);
-        self.controllers.insert(controller_of(id), Controller::new(self.dice.split()));
+        self.controllers.insert(controller_of(id), Controller::new(self.rng.split()));
         self.install_snapshot(controller_of(id))?;
         self.start(id)?;
         self.wait("the new broker serves", |world| world.image().is_unfenced(id))?;
@@ -148,7 +148,7 @@ impl World {
 
     /// `quire cluster remove`.
     pub(super) fn remove_broker(&mut self, broker: BrokerId) -> Result<(), Violation> {
-        self.insist(&Request::RemoveBroker { broker }, |image| image.is_removed(broker))?;
+        self.submit_until(&Request::RemoveBroker { broker }, |image| image.is_removed(broker))?;
         if self.brokers.contains_key(&broker) {
             self.lose_broker(broker);
         }

@@ -20,26 +20,26 @@ use quire_storage::disk::Disk;
 use super::super::broker::TOPICS;
 use super::super::invariants::Violation;
 use super::super::member::Member;
+use super::footprint::{Footprint, batches};
 use super::hosting::controller_of;
-use super::kept::{Kept, batches};
 use super::operators::topic_name;
-use super::{Coverage, Happening, World};
+use super::{Coverage, SimEvent, World};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Without this setting a job's offsets in a lasting topic stay, up to [`limits::GROUPS_MAX`] groups.
 const OFFSETS_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
-const VETERAN: BrokerId = BrokerId(1);
+const FIRST_BROKER: BrokerId = BrokerId(1);
 /// The number of the permanent topic. Each day's topic has the number of the day.
-const LASTING: usize = 0;
+const PERMANENT: usize = 0;
 /// The members of the service's group and of the job's.
 const SERVICE: usize = 0;
 const JOB: usize = 1;
 
 /// The measurements of a run, each with its day.
 #[derive(Debug, Default)]
-pub struct Chronicle {
+pub struct Measurements {
     /// One a week.
-    pub kept: Vec<(usize, Kept)>,
+    pub footprint: Vec<(usize, Footprint)>,
     /// One in four weeks.
     pub failovers: Vec<(usize, Failover)>,
     /// Brokers that were lost and replaced.
@@ -70,19 +70,19 @@ pub struct Failover {
 /// # Errors
 ///
 /// The violated invariant, or the step that timed out.
-pub fn run(days: usize, seed: u64) -> Result<Chronicle, String> {
-    World::play(seed, |world| {
-        let mut chronicle = Chronicle::default();
+pub fn run(days: usize, seed: u64) -> Result<Measurements, String> {
+    World::run_script(seed, |world| {
+        let mut measurements = Measurements::default();
         world.found_cluster()?;
         for day in 1..=days {
             world.skip(DAY);
-            world.live_day(day, &mut chronicle)?;
+            world.run_day(day, &mut measurements)?;
         }
         world.deploy_member(SERVICE);
         world.deploy_member(JOB);
         world.members[SERVICE].topics = world.members[JOB].topics.clone();
         world.finish()?;
-        Ok(Chronicle { coverage: world.coverage.clone(), ..chronicle })
+        Ok(Measurements { coverage: world.coverage.clone(), ..measurements })
     })
 }
 
@@ -92,55 +92,59 @@ impl World {
         (0..3).try_for_each(|_| self.add_broker().map(drop))?;
         self.wait_for_voters(3)?;
         self.create_offsets_topic();
-        self.create_topic(LASTING, 2, 3)?;
+        self.create_topic(PERMANENT, 2, 3)?;
         for number in [SERVICE, JOB] {
-            self.members.push(Member::new(number as u32, "billing".into(), vec![topic_name(LASTING).into()]));
+            self.members.push(Member::new(
+                number as u32,
+                "billing".into(),
+                vec![topic_name(PERMANENT).into()],
+            ));
             self.end_member(number, false);
-            self.schedule.after(Duration::ZERO, Happening::MemberWakes(number));
+            self.schedule.after(Duration::ZERO, SimEvent::MemberWakes(number));
         }
         self.wait("the groups have a log", |world| world.image().topic_named(OFFSETS_TOPIC).is_some())?;
         self.arrange_leaders().map(drop)
     }
 
-    fn live_day(&mut self, day: usize, chronicle: &mut Chronicle) -> Result<(), Violation> {
+    fn run_day(&mut self, day: usize, measurements: &mut Measurements) -> Result<(), Violation> {
         if day.is_multiple_of(7) {
             self.delete_obstructed(day - 1)?;
-            chronicle.removals_retried += 1;
+            measurements.removals_retried += 1;
         } else if day > 1 {
-            self.ask(Request::DeleteTopic { name: topic_name(day - 1) });
+            self.submit(Request::DeleteTopic { name: topic_name(day - 1) });
         }
         self.create_topic(day, 1, 3)?;
         self.wait_in_sync()?;
         self.replace_client(0);
         self.members[JOB].group = format!("job-{day:04}").into();
-        self.members[JOB].topics = [LASTING, day].map(|topic| Arc::from(topic_name(topic))).into();
+        self.members[JOB].topics = [PERMANENT, day].map(|topic| Arc::from(topic_name(topic))).into();
         self.deploy_member(SERVICE);
         self.deploy_member(JOB);
         self.work(day)?;
         if day.is_multiple_of(28) {
-            chronicle.failovers.push((day, self.fail_over(day)?));
+            measurements.failovers.push((day, self.fail_over(day)?));
         }
         self.end_member(SERVICE, true);
         // Every other job dies without leaving its group.
         self.end_member(JOB, day.is_multiple_of(2));
-        self.wait("the service has left its group", |world| world.ledger.members("billing").is_empty())?;
+        self.wait("the service has left its group", |world| world.group_log.members("billing").is_empty())?;
         if day % 7 == 3 {
             self.restart_in_order(self.others()[day % 2])?;
         }
         if day % 56 == 32 {
             self.replace_broker(self.others()[0])?;
-            chronicle.replaced += 1;
+            measurements.replaced += 1;
         }
         self.settle(|world| world.why_logs_are_not_healed())?;
         if day % 7 == 2 {
-            chronicle.kept.push((day, self.kept()));
+            measurements.footprint.push((day, self.footprint()));
         }
         Ok(())
     }
 
     /// Writes to every partition, and waits until both groups have committed all of it.
     fn work(&mut self, day: usize) -> Result<(), Violation> {
-        for target in [(LASTING, 0), (LASTING, 1), (day, 0)] {
+        for target in [(PERMANENT, 0), (PERMANENT, 1), (day, 0)] {
             self.write(0, target, 100)?;
         }
         self.wait("all writes are answered", |world| !world.invariants.has_open_writes())?;
@@ -149,7 +153,7 @@ impl World {
                 // The lasting topic has two partitions.
                 let owned =
                     member.owned(world.schedule.now()).filter(|it| it.len() == member.topics.len() + 1);
-                owned.is_some_and(|owned| owned.iter().all(|id| world.is_through(member, *id)))
+                owned.is_some_and(|owned| owned.iter().all(|id| world.has_committed_all(member, *id)))
             })
         })
     }
@@ -158,11 +162,11 @@ impl World {
     fn delete_obstructed(&mut self, topic: usize) -> Result<(), Violation> {
         let (id, _) = World::partitions_of(self.image(), topic).expect("it was created yesterday");
         let (disk, obstacle) =
-            (self.brokers[&VETERAN].disk.clone(), Path::new(TOPICS).join(format!("{id}/0/in-the-way")));
+            (self.brokers[&FIRST_BROKER].disk.clone(), Path::new(TOPICS).join(format!("{id}/0/in-the-way")));
         disk.create_dir_all(&obstacle).expect("the disk has room");
-        self.ask(Request::DeleteTopic { name: topic_name(topic) });
+        self.submit(Request::DeleteTopic { name: topic_name(topic) });
         self.wait("the removal fails", |world| {
-            world.running(VETERAN).is_some_and(|it| it.has_failed_removal())
+            world.running(FIRST_BROKER).is_some_and(|it| it.has_failed_removal())
         })?;
         disk.remove_dir(&obstacle).expect("it is empty");
         self.wait("the removal is confirmed", |world| world.image().deleted_topic(id).is_none())
@@ -170,22 +174,22 @@ impl World {
 
     /// All brokers but the first, oldest first.
     fn others(&self) -> Vec<BrokerId> {
-        self.brokers.keys().copied().filter(|id| *id != VETERAN).collect()
+        self.brokers.keys().copied().filter(|id| *id != FIRST_BROKER).collect()
     }
 
     /// The first broker leads one lasting partition. The broker that is returned leads all others.
     fn arrange_leaders(&mut self) -> Result<BrokerId, Violation> {
         let others = self.others();
-        let (lasting, _) = World::partitions_of(self.image(), LASTING).expect("it lasts");
+        let (lasting, _) = World::partitions_of(self.image(), PERMANENT).expect("it lasts");
         for partition in self.partitions() {
-            let mut order = vec![others[0], others[1], VETERAN];
+            let mut order = vec![others[0], others[1], FIRST_BROKER];
             order.rotate_right(usize::from(partition == World::partition_id(lasting, 0)));
             let reassign = Request::Reassign(Reassign { partition, replicas: Some(order.clone()) });
-            self.insist(&reassign, |image| {
+            self.submit_until(&reassign, |image| {
                 image.partition(partition).is_some_and(|it| it.replicas == order)
             })?;
         }
-        self.insist(&Request::ElectPreferred { partitions: Vec::new() }, |image| {
+        self.submit_until(&Request::ElectPreferred { partitions: Vec::new() }, |image| {
             image.topics().flat_map(|topic| &topic.partitions).all(|it| it.leader == Some(it.replicas[0]))
         })?;
         Ok(others[0])

@@ -10,17 +10,17 @@ use quire_engine::coordination::KeyValue;
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
 
 use super::super::broker::TOPICS;
-use super::super::ledger::records;
+use super::super::group_log::records;
 use super::World;
 
 /// The maximum of each measure over all brokers.
-pub type Kept = BTreeMap<&'static str, u64>;
+pub type Footprint = BTreeMap<&'static str, u64>;
 
 impl World {
-    pub(super) fn kept(&self) -> Kept {
-        let mut kept = Kept::new();
+    pub(super) fn footprint(&self) -> Footprint {
+        let mut footprint = Footprint::new();
         let mut note = |what, count: u64| {
-            let most = kept.entry(what).or_default();
+            let most = footprint.entry(what).or_default();
             *most = count.max(*most);
         };
         let removed = u64::from(self.options.brokers) - self.image().brokers().len() as u64;
@@ -58,7 +58,7 @@ impl World {
                 note("tombstones of a compacted log", tombstones.count() as u64);
             }
         }
-        kept
+        footprint
     }
 }
 

@@ -6,16 +6,16 @@ use quire_engine::{Random, SplitMix64};
 
 /// A run's only source of randomness.
 #[derive(Debug, Clone)]
-pub struct Dice(SplitMix64);
+pub struct Rng(SplitMix64);
 
-impl Dice {
-    pub fn new(seed: u64) -> Dice {
-        Dice(SplitMix64::new(seed))
+impl Rng {
+    pub fn new(seed: u64) -> Rng {
+        Rng(SplitMix64::new(seed))
     }
 
     /// Returns an independent generator, whose use does not affect this one.
-    pub fn split(&mut self) -> Dice {
-        Dice::new(self.0.next_u64())
+    pub fn split(&mut self) -> Rng {
+        Rng::new(self.0.next_u64())
     }
 
     /// Returns a number below `end`, which must not be 0. The modulo bias is negligible.
@@ -29,7 +29,7 @@ impl Dice {
     }
 
     /// Returns `true` with a probability of `per_mille` in 1,000.
-    pub fn happens(&mut self, per_mille: u64) -> bool {
+    pub fn chance(&mut self, per_mille: u64) -> bool {
         self.below(1000) < per_mille
     }
 
@@ -46,7 +46,7 @@ impl Dice {
     }
 }
 
-impl Random for Dice {
+impl Random for Rng {
     fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }

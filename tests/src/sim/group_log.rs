@@ -25,14 +25,14 @@ pub type Offsets = BTreeMap<TopicPartition, u64>;
 
 /// The committed state of all groups.
 #[derive(Debug, Default)]
-pub struct Ledger {
+pub struct GroupLog {
     /// For each log: the offset read so far, and the highest high watermark.
     read: BTreeMap<TopicPartition, (Offset, Offset)>,
-    groups: BTreeMap<Arc<str>, Book>,
+    groups: BTreeMap<Arc<str>, GroupState>,
 }
 
 #[derive(Debug, Default)]
-struct Book {
+struct GroupState {
     /// The group's partition of the offsets topic.
     kept_in: Option<TopicPartition>,
     members: BTreeMap<Arc<str>, CurrentAssignment>,
@@ -41,12 +41,12 @@ struct Book {
     is_classic: bool,
     offsets: Offsets,
     /// The offsets that a coordinator reported as committed.
-    told: Offsets,
+    reported: Offsets,
 }
 
-impl Ledger {
+impl GroupLog {
     /// Reads the newly committed records of a replica of the offsets topic.
-    pub fn look(&mut self, handle: &PartitionHandle) -> Result<(), Violation> {
+    pub fn observe(&mut self, handle: &PartitionHandle) -> Result<(), Violation> {
         let (read, shown) = self.read.entry(handle.id()).or_default();
         let high = handle.reader().high_watermark();
         *shown = high.max(*shown);
@@ -67,43 +67,43 @@ impl Ledger {
         let mut changed = BTreeSet::new();
         for (key, value) in batch.iter().filter(|(key, _)| key != NO_OP_KEY) {
             let record = Record::decode(key, value.as_deref()).map_err(|error| error.to_string())?;
-            let book = self.groups.entry(record.group().clone()).or_default();
-            if *book.kept_in.get_or_insert(id) != id {
+            let state = self.groups.entry(record.group().clone()).or_default();
+            if *state.kept_in.get_or_insert(id) != id {
                 return Err(format!("{} is kept in {id} too", record.group()));
             }
             match record {
                 Record::Current { group, member, value: Some(current) } => {
                     changed.insert(group);
-                    book.members.insert(member, current);
+                    state.members.insert(member, current);
                 }
-                Record::Current { member, value: None, .. } => drop(book.members.remove(&member)),
+                Record::Current { member, value: None, .. } => drop(state.members.remove(&member)),
                 Record::Group { group, value } => {
                     let is_classic = |value: &GroupRecord| matches!(value.protocol, Protocol::Classic(_));
-                    book.is_classic = value.as_ref().is_some_and(is_classic);
+                    state.is_classic = value.as_ref().is_some_and(is_classic);
                     let generation = value.map_or(Generation::JOINS, |value| value.generation);
-                    let before = std::mem::replace(&mut book.generation, generation);
+                    let before = std::mem::replace(&mut state.generation, generation);
                     if generation < before && generation != Generation::JOINS {
                         return Err(format!("{group}: generation {generation} follows {before}"));
                     }
                 }
                 Record::Offset { partition, value: Some(committed), .. } => {
-                    let before = book.offsets.insert(partition, committed.offset.0);
-                    if !book.is_classic && before.is_some_and(|before| before > committed.offset.0) {
+                    let before = state.offsets.insert(partition, committed.offset.0);
+                    if !state.is_classic && before.is_some_and(|before| before > committed.offset.0) {
                         return Err(format!("the offset of {partition} goes back in the log"));
                     }
                 }
                 // Its topic is deleted.
                 Record::Offset { partition, value: None, .. } => {
-                    book.offsets.remove(&partition);
-                    book.told.remove(&partition);
+                    state.offsets.remove(&partition);
+                    state.reported.remove(&partition);
                 }
                 _ => {}
             }
         }
         for group in changed {
-            let book = &self.groups[&group];
+            let state = &self.groups[&group];
             let mut held = Partitions::new();
-            let mut owned = book.members.values().flat_map(|has| has.assigned.iter().chain(&has.revoking));
+            let mut owned = state.members.values().flat_map(|has| has.assigned.iter().chain(&has.revoking));
             if let Some(twice) = owned.find(|partition| !held.insert(**partition)) {
                 return Err(format!("{twice} has two owners in the log of {group}"));
             }
@@ -122,32 +122,32 @@ impl Ledger {
 
     /// The assignments of a group, by member id.
     pub fn members(&self, group: &str) -> BTreeMap<Arc<str>, CurrentAssignment> {
-        self.groups.get(group).map(|book| book.members.clone()).unwrap_or_default()
+        self.groups.get(group).map(|state| state.members.clone()).unwrap_or_default()
     }
 
     /// The offsets that a coordinator reported as committed.
-    pub fn told(&self, group: &str) -> Offsets {
-        self.groups.get(group).map(|book| book.told.clone()).unwrap_or_default()
+    pub fn reported(&self, group: &str) -> Offsets {
+        self.groups.get(group).map(|state| state.reported.clone()).unwrap_or_default()
     }
 
     /// Checks that the log has an offset that was reported as committed, or a later one.
-    pub fn tell(
+    pub fn check_reported(
         &mut self,
         group: &Arc<str>,
         partition: TopicPartition,
         offset: u64,
     ) -> Result<(), Violation> {
-        let book = self.groups.entry(group.clone()).or_default();
-        let is_known = book.kept_in.is_some_and(|id| {
+        let state = self.groups.entry(group.clone()).or_default();
+        let is_known = state.kept_in.is_some_and(|id| {
             let (read, shown) = self.read[&id];
             read >= shown
         });
-        if is_known && book.offsets.get(&partition).is_none_or(|committed| *committed < offset) {
+        if is_known && state.offsets.get(&partition).is_none_or(|committed| *committed < offset) {
             let what = format!("{group} was told that {offset} of {partition} is committed, and it is not");
             return Err(Violation::Group { what });
         }
-        let told = book.told.entry(partition).or_default();
-        *told = offset.max(*told);
+        let reported = state.reported.entry(partition).or_default();
+        *reported = offset.max(*reported);
         Ok(())
     }
 }

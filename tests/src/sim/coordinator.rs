@@ -17,16 +17,16 @@ use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, Offset, limits};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::ledger::{rebuilt, records};
+use super::group_log::{rebuilt, records};
 
 /// A coordinator's response.
-pub type GroupAnswer = Result<Response, CoordinatorError>;
+pub type GroupResult = Result<Response, CoordinatorError>;
 
 /// An action that a coordinator requests, or an event that it reports.
 #[derive(Debug)]
-pub enum Want {
+pub enum Output {
     Append(ProduceRequest),
-    Answer(RequestId, GroupAnswer),
+    Respond(RequestId, GroupResult),
     /// Its log is damaged.
     Damaged(String),
     /// It removed a member.
@@ -39,15 +39,15 @@ pub enum Want {
 
 /// One partition's coordinator.
 #[derive(Debug)]
-pub struct Desk {
+pub struct SimCoordinator {
     settings: GroupSettings,
     driver: Driver<GroupMachine>,
     random: SplitMix64,
-    asks: Vec<(RequestId, Request)>,
+    requests: Vec<(RequestId, Request)>,
     appending: Option<Appending>,
     loading: Option<Loading>,
     leadership: Option<Leadership>,
-    wants: Vec<Want>,
+    outputs: Vec<Output>,
 }
 
 /// Appends in flight, in order.
@@ -66,30 +66,30 @@ enum Loading {
     Reading(Load, Offset),
 }
 
-impl Desk {
+impl SimCoordinator {
     /// Creates an inactive coordinator.
-    pub fn new(settings: GroupSettings, seed: u64) -> Desk {
-        Desk {
+    pub fn new(settings: GroupSettings, seed: u64) -> SimCoordinator {
+        SimCoordinator {
             driver: Driver::new(GroupMachine::new(settings.clone())),
             settings,
             random: SplitMix64::new(seed),
-            asks: Vec::new(),
+            requests: Vec::new(),
             appending: None,
             loading: None,
             leadership: None,
-            wants: Vec::new(),
+            outputs: Vec::new(),
         }
     }
 
     /// Queues a request.
-    pub fn ask(&mut self, id: RequestId, request: Request) {
-        self.asks.push((id, request));
+    pub fn enqueue(&mut self, id: RequestId, request: Request) {
+        self.requests.push((id, request));
     }
 
     /// Whether it has pending input.
-    pub fn is_stirred(&self, leadership: Option<Leadership>) -> bool {
+    pub fn has_input(&self, leadership: Option<Leadership>) -> bool {
         let has_replies = self.appending.as_ref().is_some_and(|appending| !appending.replies.is_empty());
-        has_replies || !self.asks.is_empty() || self.loading.is_some() || self.leadership != leadership
+        has_replies || !self.requests.is_empty() || self.loading.is_some() || self.leadership != leadership
     }
 
     /// The next deadline; `now` while it reads its log.
@@ -102,14 +102,14 @@ impl Desk {
     }
 
     /// Handles all pending input. Requests come before or after a leadership change, at random.
-    pub fn run(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) -> Vec<Want> {
-        self.tell(now, Input::Topics(Arc::clone(topics)));
-        let hears_late = self.random.next_u64().is_multiple_of(2);
-        if !hears_late {
+    pub fn run(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) -> Vec<Output> {
+        self.input(now, Input::Topics(Arc::clone(topics)));
+        let requests_first = self.random.next_u64().is_multiple_of(2);
+        if !requests_first {
             self.follow_partition(now, handle);
         }
-        for (id, request) in std::mem::take(&mut self.asks) {
-            self.tell(now, Input::Request { id, request });
+        for (id, request) in std::mem::take(&mut self.requests) {
+            self.input(now, Input::Request { id, request });
         }
         while let Some(appending) = &mut self.appending
             && let Ok(reply) = appending.replies.try_recv()
@@ -117,19 +117,19 @@ impl Desk {
             let Some(serial) = appending.serials.pop_front() else { continue };
             self.report(now, Event::Appended(serial, reply.map(drop).map_err(|error| error.code)));
         }
-        if hears_late {
+        if requests_first {
             self.follow_partition(now, handle);
         }
         self.drain(now, handle);
         self.read(now, handle, topics);
-        self.tell(now, Input::TimePassed);
-        std::mem::take(&mut self.wants)
+        self.input(now, Input::TimePassed);
+        std::mem::take(&mut self.outputs)
     }
 
     /// Fails the pending requests, because the replica was removed.
-    pub fn end(&mut self, now: Now) -> Vec<Want> {
+    pub fn end(&mut self, now: Now) -> Vec<Output> {
         self.report(now, Event::Partition(None));
-        std::mem::take(&mut self.wants)
+        std::mem::take(&mut self.outputs)
     }
 
     fn follow_partition(&mut self, now: Now, handle: &PartitionHandle) {
@@ -137,7 +137,7 @@ impl Desk {
         self.report(now, Event::Partition(self.leadership));
     }
 
-    fn tell(&mut self, now: Now, input: Input) {
+    fn input(&mut self, now: Now, input: Input) {
         self.report(now, Event::Input(input));
     }
 
@@ -155,15 +155,15 @@ impl Desk {
                     self.loading = Some(Loading::Draining(load, replies));
                 }
                 Command::Read(load, end) => self.loading = Some(Loading::Reading(load, end)),
-                Command::Respond(id, result) => self.wants.push(Want::Answer(id, result)),
-                Command::Notice(Notice::Removed { .. }) => self.wants.push(Want::Removed),
+                Command::Respond(id, result) => self.outputs.push(Output::Respond(id, result)),
+                Command::Notice(Notice::Removed { .. }) => self.outputs.push(Output::Removed),
                 Command::Notice(Notice::Unassigned { .. } | Notice::Evicted(_)) => {}
             }
         }
         if let Some(leader_epoch) =
             self.driver.coordinator().active_epoch().filter(|epoch| Some(*epoch) != deciding)
         {
-            self.wants.push(Want::Loaded(leader_epoch));
+            self.outputs.push(Output::Loaded(leader_epoch));
         }
     }
 
@@ -180,7 +180,7 @@ impl Desk {
         let batch = Vec::from(builder.finish().expect("nothing to compress"));
         appending.serials.push_back(serial);
         let memory = Arc::new(Semaphore::new(1));
-        self.wants.push(Want::Append(ProduceRequest {
+        self.outputs.push(Output::Append(ProduceRequest {
             header: BatchHeader::check(&batch).expect("just built"),
             batch: batch[..].into(),
             leader_epoch: appending.leader_epoch,
@@ -215,18 +215,18 @@ impl Desk {
                 self.loading = None;
                 let expected = rebuilt(&batches, self.settings.clone(), Arc::clone(topics));
                 for records in batches {
-                    self.tell(now, Input::Loaded { load, records });
+                    self.input(now, Input::Loaded { load, records });
                 }
-                self.tell(now, Input::LoadEnd(load));
+                self.input(now, Input::LoadEnd(load));
                 // The states are comparable unless the coordinator appended right after loading.
-                let has_decided = self.wants.iter().any(|want| matches!(want, Want::Append(_)));
-                let is_told =
+                let has_decided = self.outputs.iter().any(|output| matches!(output, Output::Append(_)));
+                let is_active =
                     self.driver.coordinator().active_epoch().is_some() && leadership.has_enough_replicas;
-                if is_told && !has_decided && expected.as_ref() != Ok(self.driver.coordinator().groups()) {
-                    self.wants.push(Want::Differs);
+                if is_active && !has_decided && expected.as_ref() != Ok(self.driver.coordinator().groups()) {
+                    self.outputs.push(Output::Differs);
                 }
             }
-            Err(error) => self.wants.push(Want::Damaged(error.to_string())),
+            Err(error) => self.outputs.push(Output::Damaged(error.to_string())),
         }
     }
 }

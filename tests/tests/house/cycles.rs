@@ -8,7 +8,7 @@ use quire_tests::repository::shipped_files;
 const ROOT: &str = "lib";
 
 #[test]
-fn no_circle_crosses_parts() {
+fn modules_have_no_import_cycles() {
     for folder in ["client/src/", "tools/src/"] {
         let mut imports = imports(folder);
         assert!(imports.values().filter(|used| !used.is_empty()).count() > 10, "{folder}: {imports:?}");
