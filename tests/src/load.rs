@@ -54,7 +54,6 @@ impl Producers {
     /// Waits for `more` acknowledgements on each partition.
     ///
     /// # Errors
-    ///
     /// On a timeout.
     pub async fn acknowledged(&self, more: u64) -> Result<()> {
         for load in &self.loads {
@@ -74,7 +73,6 @@ impl Producers {
     /// Stops the producers, and returns their results.
     ///
     /// # Errors
-    ///
     /// If one failed.
     pub async fn stop(self) -> Result<Vec<SendLog>> {
         self.loads.iter().for_each(|load| load.stop.store(true, Ordering::Relaxed));
@@ -101,7 +99,6 @@ fn parse(value: &[u8]) -> Result<(u32, u64)> {
 /// Sends records until [`Load::stop`] is set.
 ///
 /// # Errors
-///
 /// If a record is not delivered in time.
 pub async fn produce(client: Client, partition: u32, load: Arc<Load>) -> Result<SendLog> {
     let producer = client.producer().delivery_timeout(Duration::from_secs(60)).build();
@@ -129,7 +126,6 @@ pub async fn produce(client: Client, partition: u32, load: Arc<Load>) -> Result<
 /// Reads a whole partition.
 ///
 /// # Errors
-///
 /// If reading fails, or a record was never sent.
 pub async fn read(client: &Client, partition: u32) -> Result<BTreeMap<Offset, u64>> {
     let mut consumer = client
@@ -157,7 +153,6 @@ pub async fn read(client: &Client, partition: u32) -> Result<BTreeMap<Offset, u6
 /// Checks that acknowledged records are at their offsets, in order, and that all records were sent.
 ///
 /// # Errors
-///
 /// The first mismatch.
 pub fn check(partition: u32, account: &SendLog, found: &BTreeMap<Offset, u64>) -> Result<()> {
     for (index, (offset, counter)) in found.iter().enumerate() {

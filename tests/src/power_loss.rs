@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   data directory ─► ext4 ─► loop device ─► image ─► tmpfs
-//!                      │                               └ full: write-back fails, and a sync tells (once)
+//!                      │                               └ full: write-back fails, and one sync reports it
 //!                      └ shut down without its journal: what was not synced is gone after the next mount
 //! ```
 //! Only root may mount, so the tests that use them are marked `#[ignore]`.
@@ -41,7 +41,6 @@ impl LossyDisk {
     /// Mounts a file system of `bytes` in `folder`.
     ///
     /// # Errors
-    ///
     /// If a step fails.
     pub fn new(folder: &Path, bytes: u64) -> Result<LossyDisk> {
         // Leave room for the overhead of tmpfs.
@@ -52,7 +51,6 @@ impl LossyDisk {
     /// would shut it down.
     ///
     /// # Errors
-    ///
     /// If a step fails.
     pub fn with_small_device(folder: &Path, bytes: u64, device_bytes: u64) -> Result<LossyDisk> {
         LossyDisk::with(folder, bytes, device_bytes, &["-O", "^has_journal"])
@@ -83,7 +81,6 @@ impl LossyDisk {
     /// [`LossyDisk::restore_power`].
     ///
     /// # Errors
-    ///
     /// If the file system does not support it.
     pub fn cut_power(&self) -> Result<()> {
         let root = File::open(&self.point)?;
@@ -98,7 +95,6 @@ impl LossyDisk {
     /// Remounts the file system.
     ///
     /// # Errors
-    ///
     /// If it is still in use, or cannot be mounted.
     pub fn restore_power(&mut self) -> Result<()> {
         if let Some(mount) = self.mount.take() {
@@ -110,7 +106,6 @@ impl LossyDisk {
     /// Fills the device except for `left` bytes, so that write-back soon fails.
     ///
     /// # Errors
-    ///
     /// If less is free.
     pub fn fill_device(&self, left: u64) -> Result<()> {
         let stat = rustix::fs::statvfs(self.filler.parent().context("it lies in a folder")?)?;
@@ -124,7 +119,6 @@ impl LossyDisk {
     /// Undoes [`LossyDisk::fill_device`].
     ///
     /// # Errors
-    ///
     /// If the device was not filled.
     pub fn free_device(&self) -> Result<()> {
         Ok(fs::remove_file(&self.filler)?)
@@ -150,7 +144,6 @@ impl SmallDisk {
     /// Mounts a tmpfs of `bytes` in `folder`.
     ///
     /// # Errors
-    ///
     /// If mounting fails.
     pub fn new(folder: &Path, bytes: u64) -> Result<SmallDisk> {
         let point = folder.join("data");
@@ -166,7 +159,6 @@ impl SmallDisk {
     /// Fills the disk until the guard is dropped.
     ///
     /// # Errors
-    ///
     /// If the file cannot be created.
     pub fn fill(&self) -> Result<Filler> {
         let filler = Filler(self.path().join("filler"));

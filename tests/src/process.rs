@@ -53,7 +53,6 @@ impl FailingSyncs {
     /// Fails the next sync of each thread with EIO.
     ///
     /// # Errors
-    ///
     /// If strace cannot start.
     pub fn of(process: u32) -> Result<FailingSyncs> {
         FailingSyncs::with(process, "error=EIO:when=1")
@@ -62,7 +61,6 @@ impl FailingSyncs {
     /// Delays each sync by `seconds`.
     ///
     /// # Errors
-    ///
     /// As [`FailingSyncs::of`].
     pub fn hanging(process: u32, seconds: u32) -> Result<FailingSyncs> {
         FailingSyncs::with(process, &format!("delay_enter={seconds}s"))
@@ -101,7 +99,6 @@ impl FakeClock {
     /// Creates a clock with no offset in `folder`.
     ///
     /// # Errors
-    ///
     /// If libfaketime is not installed, or the file cannot be written.
     pub fn new(folder: &Path) -> Result<FakeClock> {
         let folders = fs::read_dir("/usr/lib").into_iter().flatten().flatten().map(|entry| entry.path());
@@ -128,7 +125,6 @@ impl FakeClock {
     /// Sets the offset, which takes effect within a second.
     ///
     /// # Errors
-    ///
     /// If the file cannot be written.
     pub fn set(&self, ahead_seconds: i64) -> Result<()> {
         let next = self.file.with_extension("next");

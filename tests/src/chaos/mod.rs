@@ -173,7 +173,6 @@ impl Trial {
     /// Waits until every partition acknowledges again. Returns the longest outage.
     ///
     /// # Errors
-    ///
     /// After [`RESUME_TIME_MAX`].
     pub async fn resumed(&mut self) -> Result<Duration> {
         if !resumed(&self.record).await {
@@ -187,7 +186,6 @@ impl Trial {
     /// Returns a broker's process.
     ///
     /// # Errors
-    ///
     /// If the broker does not exist.
     pub fn node(&mut self, id: BrokerId) -> Result<&mut Node> {
         self.cluster.node(id).with_context(|| format!("there is no broker {id}"))
@@ -196,7 +194,6 @@ impl Trial {
     /// Describes the load's partitions.
     ///
     /// # Errors
-    ///
     /// If the request fails or times out.
     pub async fn partitions(&self) -> Result<Vec<PartitionDescription>> {
         partitions_of(&self.client, &self.load.topic).await
@@ -205,7 +202,6 @@ impl Trial {
     /// Waits until a partition has a leader, and returns it.
     ///
     /// # Errors
-    ///
     /// After 30 s.
     pub async fn leader(&self, partition: usize) -> Result<BrokerId> {
         let mut leader = None;
@@ -221,7 +217,6 @@ impl Trial {
     /// Waits until the load's partitions satisfy `is_so`.
     ///
     /// # Errors
-    ///
     /// After 30 s, with `what` as the message.
     pub async fn wait_for(
         &self,
@@ -255,7 +250,6 @@ impl Trial {
     /// Waits until other brokers lead all partitions.
     ///
     /// # Errors
-    ///
     /// After 30 s.
     pub async fn moved_away(&self, from: BrokerId) -> Result<()> {
         // Ask another broker: this one may be cut off and have stale metadata.
@@ -288,7 +282,6 @@ impl Trial {
     /// Reassigns every partition to `brokers`, and waits until the first leads.
     ///
     /// # Errors
-    ///
     /// If the request is rejected, or on a timeout.
     pub async fn place(&self, brokers: &[BrokerId]) -> Result<()> {
         let admin = self.client.admin();
@@ -310,7 +303,6 @@ impl Trial {
     /// Restarts all brokers, reads all records, and checks the history.
     ///
     /// # Errors
-    ///
     /// The check that failed.
     pub async fn finish(mut self) -> Result<Finished> {
         self.cluster.heal().await?;

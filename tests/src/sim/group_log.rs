@@ -160,7 +160,6 @@ pub fn partition_of(group: &str, partitions: usize) -> PartitionIndex {
 /// Rebuilds the groups from their records.
 ///
 /// # Errors
-///
 /// If a record cannot be decoded.
 pub fn rebuilt(
     batches: &[Vec<KeyValue>],
@@ -177,7 +176,6 @@ pub fn rebuilt(
 /// Reads the records between two offsets, batch by batch.
 ///
 /// # Errors
-///
 /// If the log cannot be read.
 pub fn records(
     handle: &PartitionHandle,

@@ -104,7 +104,6 @@ impl<T: Clone> Quorum<T> {
     /// Proposes an entry.
     ///
     /// # Panics
-    ///
     /// If the node does not act as leader.
     pub fn propose(&mut self, node: Node, payload: T) -> Proposed {
         let term = self.claimed_term(node).expect("only who believes to lead proposes");

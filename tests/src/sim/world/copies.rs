@@ -73,7 +73,6 @@ impl World {
     /// Stops tracking rolled-back logs that can no longer do harm.
     ///
     /// # Errors
-    ///
     /// [`Violation::BeyondPromise`] if one leads, and no other replica can detect its loss.
     pub(super) fn follow_unnoticed(&mut self) -> Result<(), Violation> {
         if self.brokers.values().all(|broker| broker.unnoticed.is_empty()) {

@@ -283,7 +283,6 @@ impl fmt::Display for Failure {
 /// Runs a seed without a trace.
 ///
 /// # Errors
-///
 /// The violated invariant or failed assertion.
 pub fn outcome(seed: u64) -> Result<Coverage, String> {
     let mut world = World::new(Options::of(seed));

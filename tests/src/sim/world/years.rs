@@ -68,7 +68,6 @@ pub struct Failover {
 /// Simulates `days` days.
 ///
 /// # Errors
-///
 /// The violated invariant, or the step that timed out.
 pub fn run(days: usize, seed: u64) -> Result<Measurements, String> {
     World::run_script(seed, |world| {
