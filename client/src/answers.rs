@@ -1,7 +1,6 @@
-//! Reads a broker's messages off a produce or consume stream.
+//! Reads a broker's messages from a produce or consume stream.
 //!
-//! Bytes arrive in pieces of any size; [`Inbox`] takes them as they come and gives whole messages, and the frames that
-//! follow some of them. It holds no more than what was last received.
+//! [`Inbox`] buffers chunks of any size, and yields whole messages and the frames that follow them.
 
 use std::collections::VecDeque;
 
@@ -12,10 +11,10 @@ use quire_protocol::stream::{Answer, Diverging, Failure, Opened, StreamError};
 use crate::connection::Connection;
 use crate::error::Error;
 
-/// Pieces taken off a stream at once; each is at most one datagram.
+/// Chunks read from a stream at once; each is at most one datagram.
 const PIECES: usize = 32;
 
-/// A receiving stream and what was received and not yet read.
+/// A receive stream and its unread bytes.
 #[derive(Debug)]
 pub(crate) struct AnswerStream {
     receive: RecvStream,
@@ -27,7 +26,7 @@ impl AnswerStream {
         AnswerStream { receive, inbox: Inbox::default() }
     }
 
-    /// Waits for more bytes; `false` at the stream's end. Can be cancelled without losing any.
+    /// Waits for more bytes; `false` at the stream's end. Cancel-safe.
     pub(crate) async fn fill(&mut self) -> Result<bool, ReadError> {
         let Some(piece) = self.receive.read_chunk(usize::MAX, true).await? else { return Ok(false) };
         self.inbox.extend(std::iter::once(piece.bytes));
@@ -42,21 +41,21 @@ impl AnswerStream {
         Ok(true)
     }
 
-    /// Tells the broker that nothing more is wanted.
+    /// Asks the broker to stop sending.
     pub(crate) fn stop(&mut self) {
         let _ = self.receive.stop(quinn::VarInt::from_u32(0));
     }
 }
 
-/// A broker's answer if it does not accept a stream.
+/// A broker's rejection of a stream.
 #[derive(Debug)]
 pub(crate) enum Refused {
     Failure(Failure),
-    /// Only for a consumer that continues where it was.
+    /// Only for a consumer that resumes after a known record.
     Diverging(Diverging),
 }
 
-/// Opens a stream with this header, and waits until the broker accepts it or says why it does not.
+/// Opens a stream with this header, and waits until the broker accepts or rejects it.
 ///
 /// # Errors
 /// If the stream or its connection is lost.
@@ -67,7 +66,7 @@ pub(crate) async fn open(
     let (mut send, receive) = connection.open().await?;
     let mut answers = AnswerStream::new(receive);
     match send.write_all(header).await {
-        // A broker that refuses at once may stop the stream first; its answer says why.
+        // A broker that rejects the stream may stop it first; its response has the reason.
         Ok(()) | Err(WriteError::Stopped(_)) => {}
         Err(error) => return Err(connection.stream_lost(error)),
     }
@@ -87,12 +86,11 @@ pub(crate) async fn open(
     }
 }
 
-/// The error of a stream that the broker refused or ended so.
 pub(crate) fn failure_error(failure: Failure) -> Error {
     Error::Broker { code: failure.code, message: failure.message, suggestion: None }
 }
 
-/// What was received and not yet read.
+/// Received bytes that were not read yet.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     pieces: VecDeque<Bytes>,
@@ -107,10 +105,10 @@ impl Inbox {
         }
     }
 
-    /// The next message, if all of it is here.
+    /// Returns the next message, if it is complete.
     ///
     /// # Errors
-    /// If what is here starts no message.
+    /// If the buffered bytes are not a valid message.
     pub(crate) fn answer(&mut self) -> Result<Option<Answer>, StreamError> {
         let Some(tag) = self.pieces.front().and_then(|piece| piece.first()).copied() else { return Ok(None) };
         let body_len = Answer::body_len(tag)?;
@@ -130,7 +128,7 @@ impl Inbox {
         Answer::decode(tag, &head[1..], &text).map(Some)
     }
 
-    /// Moves up to `length` bytes to the end of `out`, and answers how many.
+    /// Moves up to `length` bytes to the end of `out`, and returns how many.
     pub(crate) fn take(&mut self, length: usize, out: &mut BytesMut) -> usize {
         let mut missing = length.min(self.length);
         let taken = missing;
@@ -145,7 +143,7 @@ impl Inbox {
         taken
     }
 
-    /// Fills `out` without taking anything; as many bytes are here.
+    /// Fills `out` without consuming. Enough bytes must be buffered.
     fn copy_to(&self, out: &mut [u8]) {
         let mut filled = 0;
         for piece in &self.pieces {

@@ -1,4 +1,4 @@
-//! What producers, consumers and admins share: the connections to one cluster, and its metadata.
+//! The connections and metadata that producers, consumers and admins share.
 //!
 //! Each of them adds the method that creates it (`Client::producer`, …) in its own module.
 
@@ -29,10 +29,10 @@ struct Shared {
 }
 
 impl Client {
-    /// Connects to `quire://HOST:PORT`, or to the first of `quire://HOST:PORT,HOST:PORT` that answers, with the certificates of the default profile.
+    /// Connects to `quire://HOST:PORT`, or to the first of `quire://HOST:PORT,HOST:PORT` that responds, with the certificates of the default profile.
     ///
     /// # Errors
-    /// If there is no such profile, nobody answers, or one side refuses the other's certificate.
+    /// If there is no such profile, no broker responds, or one side rejects the other's certificate.
     pub async fn connect(address: &str) -> Result<Client, Error> {
         Client::connect_with(Profile::load(None)?.at(address)).await
     }
@@ -40,7 +40,7 @@ impl Client {
     /// Connects with this profile.
     ///
     /// # Errors
-    /// If the profile is incomplete, nobody answers, or one side refuses the other's certificate.
+    /// If the profile is incomplete, no broker responds, or one side rejects the other's certificate.
     pub async fn connect_with(profile: Profile) -> Result<Client, Error> {
         Client::connect_configured(profile, ClientConfig::default()).await
     }
@@ -73,7 +73,7 @@ impl Client {
         Ok(Client { shared: Arc::new(shared) })
     }
 
-    /// The cluster's id, as the broker told it at connecting.
+    /// Returns the cluster id that the broker reported on connecting.
     pub fn cluster_id(&self) -> &str {
         &self.shared.cluster_id
     }
@@ -83,13 +83,13 @@ impl Client {
         &self.shared.principal
     }
 
-    /// Closes every connection, and notifies the brokers; takes at most 100 ms. What still uses the client fails, or connects
-    /// again: close producers and drop consumers first.
+    /// Closes every connection and notifies the brokers, within 100 ms. Close producers and drop consumers
+    /// first: otherwise they fail or reconnect.
     pub async fn close(&self) {
         self.shared.brokers.close().await;
     }
 
-    /// One that has never connected, for tests of what is done beside the connections.
+    /// Creates a client that has never connected.
     #[cfg(test)]
     pub(crate) fn of_nobody() -> Client {
         let key = rcgen::KeyPair::generate().expect("a key");
@@ -101,7 +101,7 @@ impl Client {
         Client::of_brokers(Arc::new(Brokers::new(addresses, transport, config)))
     }
 
-    /// One that uses these connections, for tests with scripted brokers.
+    /// Creates a client on these connections, for tests with mock brokers.
     #[cfg(test)]
     pub(crate) fn of_brokers(brokers: Arc<Brokers>) -> Client {
         let metadata = Metadata::new(Arc::clone(&brokers));

@@ -1,4 +1,4 @@
-//! Settings that hold for a whole client.
+//! Client-wide settings.
 
 use std::time::Duration;
 
@@ -8,33 +8,32 @@ use crate::error::Error;
 use crate::retry::Backoff;
 use crate::sockets::Sockets;
 
-/// Ended streams that a broker may not have replaced yet: QUIC announces new ones by the eighth, to save packets.
+/// Closed streams that a broker may not have credited yet: QUIC raises the limit in steps of an eighth.
 const UNANNOUNCED_MAX: u32 = limits::STREAMS_MAX / 8;
-/// Most streams that are always there and not left to requests.
+/// Streams that are always available to partitions, after the reserve for requests.
 pub(crate) const PARTITION_STREAMS_MAX: usize =
     (limits::STREAMS_MAX - UNANNOUNCED_MAX - limits::STREAMS_FOR_REQUESTS) as usize;
 
-/// How long a client waits for brokers, and how it comes back to them. The defaults suit a LAN and a WAN.
+/// A client's timeouts, backoff and limits. The defaults suit a LAN and a WAN.
 #[derive(Debug, Clone)]
 pub struct ClientConfig {
     /// Longest wait for one connection attempt, handshakes included. Default 5 s.
     pub connect_timeout: Duration,
-    /// Longest wait for the answer to one control request. Default 30 s.
+    /// Longest wait for the response to one control request. Default 30 s.
     pub request_timeout: Duration,
-    /// A connection on which nothing arrives for so long counts as lost. Default 10 s. Shorter notices a broker that was
-    /// killed sooner, and costs a small packet each three fifths of this time on an idle connection: one
-    /// that is lost is sent again well before the rest is over.
+    /// A connection that receives nothing for this long counts as lost. Default 10 s. A shorter one detects a
+    /// killed broker sooner. An idle connection sends a keep-alive after three fifths of this time, which
+    /// leaves room to resend it.
     pub idle_timeout: Duration,
-    /// Pauses between attempts: to connect, to open a stream again. While a pause lasts, further attempts to
-    /// reach the same broker fail at once.
+    /// Backoff between attempts to connect or reopen a stream. During a pause, further attempts to reach the
+    /// same broker fail at once.
     pub backoff: Backoff,
-    /// Age at which cached metadata is asked for again. Default 5 min.
+    /// Age at which cached metadata is refreshed. Default 5 min.
     pub metadata_age_max: Duration,
     /// Most streams to one broker for partitions that are produced to or consumed. Default and most 3,488. Producers
     /// share them where they have more partitions; consumers keep theirs, and leave some to producers.
     pub partition_streams: usize,
-    /// The only cipher to offer. Default `None`: all that there are, the fastest first. For measurements, and where a
-    /// policy names one.
+    /// The only cipher to offer, for measurements or policy. Default `None`: all, the fastest first.
     pub cipher: Option<Cipher>,
     /// Name that the broker's log shows for this client.
     pub client_name: String,
@@ -43,7 +42,7 @@ pub struct ClientConfig {
     pub sockets: Sockets,
 }
 
-/// What connections are encrypted with.
+/// A TLS 1.3 cipher.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cipher {
     /// AES-GCM with keys of 128 bits: the fastest where the processor has AES.
@@ -79,7 +78,7 @@ pub struct Address {
     pub port: u16,
 }
 
-/// The port that brokers listen on for clients unless told otherwise.
+/// The default port of a broker's client listener.
 pub const DEFAULT_PORT: u16 = 9440;
 
 impl Address {
@@ -134,7 +133,7 @@ impl Address {
 const BOOTSTRAP_MAX: usize = 64;
 
 impl Address {
-    /// Reads `quire://HOST:PORT,HOST:PORT`: any of a cluster's brokers, tried in this order, 250 ms apart, until one answers.
+    /// Reads `quire://HOST:PORT,HOST:PORT`: any of a cluster's brokers, tried in this order, 250 ms apart, until one responds.
     /// The scheme may stand before each.
     ///
     /// # Errors

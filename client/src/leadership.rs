@@ -1,4 +1,4 @@
-//! Notices that a partition has another leader although nobody says so: one that was killed or cut off does not.
+//! Detects a leader change by polling metadata, because a killed or isolated leader sends no error.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,32 +9,30 @@ use quire_protocol::PartitionIndex;
 use crate::client::Client;
 use crate::metadata::TopicMetadata;
 
-/// Without any answer for so long, other brokers are asked who leads.
+/// After this long without a response, other brokers are asked for the leader.
 const UNANSWERED_TIME_MAX: Duration = Duration::from_millis(500);
-/// And again so often while the silence lasts: the next leader is found soon after it is elected, and not up to another
-/// [`UNANSWERED_TIME_MAX`] later.
+/// The interval of further checks, short so that a new leader is found soon after its election.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// So often at first; an election takes no longer. Who answers nothing after that is slow, and the pauses double.
+/// Checks at that interval. An election takes no longer, so after them the pauses double.
 const LOOKS_IN_A_ROW_MAX: u32 = 50;
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// How a stream gets on.
+/// A stream's activity, shared with the task that watches its leader.
 #[derive(Debug, Default)]
 pub(crate) struct Progress {
-    /// Grows with what comes from the broker.
+    /// Grows whenever data arrives from the broker.
     pub received: AtomicU64,
-    /// Whether an answer is waited for.
+    /// Whether a response is outstanding.
     pub is_waiting: AtomicBool,
 }
 
 impl Progress {
-    /// One that waits from the beginning.
     pub(crate) fn waiting() -> Progress {
         Progress { is_waiting: AtomicBool::new(true), ..Progress::default() }
     }
 }
 
-/// Watches for as long as an answer is waited for. Whether there is another leader.
+/// Polls the metadata while a response is outstanding. Returns whether the leader has changed.
 pub(crate) async fn has_moved(
     client: Client,
     mut known: Arc<TopicMetadata>,
@@ -54,7 +52,7 @@ pub(crate) async fn has_moved(
             continue;
         }
         looks += 1;
-        // Nobody may answer: then there is nowhere else to go.
+        // If no broker responds, there is no other leader to switch to.
         let Ok(now) = client.metadata().refresh_from_others(&known, led).await else { continue };
         if now.id != known.id || now.leadership(partition) != led {
             return true;
@@ -63,8 +61,7 @@ pub(crate) async fn has_moved(
     }
 }
 
-/// Watches one request about several partitions that one broker led; ends when it leads none of them any more. While it does
-/// lead some, it is there to say which.
+/// Returns once the leader of these partitions leads none of them. While it leads some, it can respond.
 pub(crate) async fn all_have_moved(
     client: Client,
     mut known: Arc<TopicMetadata>,
@@ -87,7 +84,7 @@ fn have_all_moved(asked: &TopicMetadata, now: &TopicMetadata, partitions: &[Part
     asked.id != now.id || partitions.iter().all(has_moved)
 }
 
-/// How long nothing is done before the look after this many.
+/// Returns the pause before the next check, after `looks` checks.
 fn pause_before(looks: u32) -> Duration {
     match looks {
         0 => UNANSWERED_TIME_MAX,

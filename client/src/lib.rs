@@ -1,7 +1,7 @@
 //! The client of the Quire event log: produces records, consumes them from any offset or time, and manages topics.
 //!
-//! Connections are QUIC with TLS 1.3, authenticated on both sides. Where a cluster is, whom to trust there and who the
-//! client is stand in a [`Profile`]; `quire dev` writes one.
+//! Connections are QUIC with TLS 1.3, authenticated on both sides. A [`Profile`] holds the cluster's address,
+//! its certificate authority and the client's certificate; `quire dev` writes one.
 //!
 //! # Produce
 //! ```no_run
@@ -24,7 +24,7 @@
 //!     let record = Record { value: Some(format!("event {number}").into()), ..Record::default() };
 //!     let _delivery = producer.enqueue("flights", record).await?;
 //! }
-//! // Tells the first failure, if there was any.
+//! // Returns the first failure, if any.
 //! producer.flush().await?;
 //! # Ok(())
 //! # }
@@ -51,24 +51,24 @@
 //! # Ok(())
 //! # }
 //! ```
-//! Every frame is verified before a record of it is handed out: its checksums, that it is the next one of its
+//! Every frame is verified before a record of it is returned: its checksums, that it is the next one of its
 //! partition, and the chain that links it to the frame before.
 //!
 //! # Consume in a group
-//! A [`GroupConsumer`] reads what its group assigns to it, and the group remembers how far it is. Every record is delivered
-//! at least once; where it can come twice is said [there](GroupConsumer#delivery).
+//! A [`GroupConsumer`] reads what its group assigns to it, and commits its offsets. Every record is delivered
+//! at least once; see [Delivery](GroupConsumer#delivery) for when it can be delivered twice.
 //! ```no_run
 //! # async fn run(client: quire_client::Client) -> Result<(), Box<dyn std::error::Error>> {
 //! let mut consumer = client.consumer().group("billing").topics(["flights"]).start().await?;
 //! loop {
 //!     let record = consumer.next().await?;
 //!     println!("{}:{} {:?}", record.partition, record.offset, record.value);
-//!     // Asking for the next one says that this one is processed.
+//!     // Polling the next record marks this one as processed.
 //! }
 //! # }
 //! ```
 //!
-//! Workers that process records side by side say by themselves which are done: [`RecordAcks`].
+//! Workers that process records concurrently acknowledge them with [`RecordAcks`].
 //!
 //! # Replay
 //! A [`Replay`] is a stream as well, of records that come when they are due: as recorded, faster or slower.
@@ -100,9 +100,9 @@
 //!
 //! # Errors
 //! Every error says whether a retry can help ([`Error::is_retriable`]) and what to do ([`Error::advice`]). The client
-//! itself retries what can be retried: a producer until its delivery timeout, a consumer until its retry timeout. What a
-//! producer's records wait for meanwhile is what [`Producer::obstacles`] tells; who connects or builds a consumer and has to wait
-//! finds the reason in the log (`tracing`, a warning after two seconds).
+//! itself retries what can be retried: a producer until its delivery timeout, a consumer until its retry timeout. Meanwhile
+//! [`Producer::obstacles`] reports what delays records. A connection or consumer that has waited for two seconds
+//! logs the reason as a `tracing` warning.
 //!
 //! # Metadata
 //! Topics are created and changed with [`Client::admin`].

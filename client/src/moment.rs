@@ -32,13 +32,13 @@ pub fn parse_time(text: &str) -> Option<Timestamp> {
     at_utc(utc.parse().ok()?)
 }
 
-/// Midnight, UTC, so many days before the day of `now`.
+/// Midnight, UTC, this many days before the day of `now`.
 pub(crate) fn midnight(now: Timestamp, days_before: i64) -> Option<Timestamp> {
     let day = jiff::Timestamp::from_millisecond(now.0).ok()?.to_zoned(TimeZone::UTC).date();
     at_utc(day.checked_sub(SignedDuration::from_hours(24 * days_before)).ok()?.at(0, 0, 0, 0))
 }
 
-/// RFC 3339 in UTC, with milliseconds where there are any; the bare number where no calendar reaches.
+/// Formats a time as RFC 3339 in UTC, or as plain milliseconds if it is out of range.
 pub fn show(time: Timestamp) -> String {
     match jiff::Timestamp::from_millisecond(time.0) {
         Ok(instant) => instant.to_string(),
@@ -46,7 +46,7 @@ pub fn show(time: Timestamp) -> String {
     }
 }
 
-/// So many seconds since 1970, or milliseconds, microseconds or nanoseconds, whichever gives a time of our days.
+/// Converts a Unix time, guessing from its magnitude whether it is in s, ms, µs or ns.
 pub fn since_epoch(number: u64) -> Option<Timestamp> {
     let number = i64::try_from(number).ok()?;
     let millis = match number {
@@ -58,9 +58,9 @@ pub fn since_epoch(number: u64) -> Option<Timestamp> {
     Some(Timestamp(millis))
 }
 
-/// The time that somebody may have meant who gave this number where an offset or milliseconds are expected: `1371081600`,
-/// `1371081600000`, `20130613` or `20130613080000`. `None` for numbers that are no time, and for powers of ten, which are
-/// chosen to be large.
+/// Returns the time that a user may have meant by a number given as an offset or as milliseconds:
+/// `1371081600`, `1371081600000`, `20130613` or `20130613080000`. `None` for implausible times and for powers
+/// of ten.
 pub fn meant_by(number: u64) -> Option<Timestamp> {
     let digits = number.to_string();
     if digits.trim_end_matches('0') == "1" {

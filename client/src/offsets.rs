@@ -1,4 +1,4 @@
-//! Where positions lie: one question to each leader, for admins and consumers alike.
+//! Resolves positions to offsets with one request to each leader, for admins and consumers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,18 +18,18 @@ use crate::patience::{self, Hindrance};
 use crate::position::Position;
 use crate::retry::{Jitter, Retry};
 
-/// Where a position lies in one partition.
+/// The offset of a position in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionOffset {
     /// The partition.
     pub partition: PartitionIndex,
     /// The offset of the position.
     pub offset: Offset,
-    /// The timestamp of the record there, where a time was looked for and found.
+    /// The timestamp of the record, if the position was a time and a record was found.
     pub timestamp: Option<Timestamp>,
-    /// The oldest offset still there.
+    /// The log start offset.
     pub log_start: Offset,
-    /// The first offset not yet committed.
+    /// The high watermark: the first uncommitted offset.
     pub high_watermark: Offset,
 }
 
@@ -84,13 +84,12 @@ impl Refused {
     }
 }
 
-/// The topic as it was asked about, and one answer for each position, in the order given. Each answer stands by itself: what
-/// one partition's leader does not say holds back no other.
+/// The topic's metadata, and one independent result for each position, in the order given.
 pub(crate) type Listed = (Arc<TopicMetadata>, Vec<Answer>);
 
 type Answer = Result<PartitionOffset, Refused>;
 
-/// Looks the topic up and asks each partition's leader; once more where what was known of the topic has changed.
+/// Resolves the positions at their leaders, and retries once if the metadata was stale.
 ///
 /// # Errors
 /// If the topic does not exist, or no broker can be asked about it.
@@ -105,7 +104,7 @@ pub(crate) async fn list_of(
         return Ok((known, answers));
     }
     let refreshed = match client.metadata().refresh(&known).await {
-        // Nobody knows better at the moment.
+        // No newer metadata is available.
         Err(error) if error.is_retriable() => return Ok((known, answers)),
         refreshed => refreshed?,
     };
@@ -119,16 +118,16 @@ pub(crate) async fn list_of(
     Ok((refreshed, answers))
 }
 
-/// How long is waited for answers that may come.
+/// How long failed lookups are retried.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Waiting {
     pub time_max: Duration,
-    /// How long for those that can be done without, once there is any.
+    /// If set, a partial result is returned after this time.
     pub spared_after: Option<Duration>,
 }
 
-/// As [`list_of`], and again what failed and may come right: a partition has no leader for a moment while one is elected. An
-/// answer that is final ends the waiting. What is waited for is logged.
+/// As [`list_of`], but retries retriable errors, such as during an election, and logs what it waits for.
+/// Stops at the first final error.
 ///
 /// # Errors
 /// As [`list_of`].
@@ -182,14 +181,13 @@ async fn list_patiently(
     }
 }
 
-/// Which positions are to be asked for.
+/// Returns the indexes of the positions that are still unresolved.
 fn open_places(listed: Option<&Listed>, count: usize) -> Vec<usize> {
     let is_open = |index: &usize| listed.is_none_or(|(_, answers)| answers[*index].is_err());
     (0..count).filter(is_open).collect()
 }
 
-/// What is known of all positions once those at `open` were answered. Another topic knows nothing of the answers of the one
-/// before.
+/// Merges the results for the indexes `open` into the earlier ones, which a re-created topic discards.
 fn merged(earlier: Option<Listed>, (topic, more): Listed, open: &[usize], count: usize) -> Listed {
     let changed = || Err(Refused::Other(changed(&topic)));
     let mut answers = match earlier {
@@ -202,7 +200,7 @@ fn merged(earlier: Option<Listed>, (topic, more): Listed, open: &[usize], count:
     (topic, answers)
 }
 
-/// What has to be waited for; `None` if there is nothing, or if an answer is final.
+/// Returns a retriable error to wait for; `None` if there is none, or any error is final.
 fn obstacle(answers: &[Answer]) -> Option<&Error> {
     if answers.iter().any(|answer| answer.as_ref().is_err_and(Refused::is_final)) {
         return None;
@@ -243,7 +241,7 @@ async fn list(
     answers
 }
 
-/// One request to the leader of all of `asked`, for as long as it leads any of them.
+/// Sends one request to the leader of `asked`, and gives up if it loses all those leaderships.
 async fn ask(
     client: &Client,
     topic: &Arc<TopicMetadata>,
@@ -348,7 +346,7 @@ mod tests {
         assert!(obstacle(&[waits(1), Err(Refused::Other(refused))]).is_none());
     }
 
-    /// A consumer that was built while a leader's port was closed asked that one again until the end of its patience.
+    /// Otherwise a consumer would retry a dead leader until its timeout.
     #[test]
     fn where_a_leader_can_not_be_reached_it_is_looked_up_again() {
         let (address, why) = ("a:1".to_owned(), "nothing listens there".to_owned());

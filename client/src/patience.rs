@@ -1,4 +1,4 @@
-//! Says what is waited for where that takes long: who waits in silence looks as if nothing went on.
+//! Logs warnings during a long wait, so that the client does not seem to hang.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -7,10 +7,10 @@ use std::time::Duration;
 use crate::connection::lock;
 use crate::error::Error;
 
-/// How long is waited without a word.
+/// The delay before the first warning, and between warnings.
 const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// What stood in the way last.
+/// The error of the latest attempt.
 #[derive(Debug, Default)]
 pub(crate) struct Hindrance(Mutex<Option<Error>>);
 
@@ -27,8 +27,8 @@ impl Hindrance {
     }
 }
 
-/// Does the work. After two seconds a warning in the log says what it waits for, and again whenever something else stands in
-/// the way, at most every two seconds. `what` is said first: what can not be done yet.
+/// Runs `work`. After two seconds it logs `what` with the last error, and again when that error changes, at
+/// most every two seconds.
 pub(crate) async fn with_warnings<T>(what: &str, hindrance: &Hindrance, work: impl Future<Output = T>) -> T {
     tokio::select! {
         done = work => done,
@@ -36,7 +36,7 @@ pub(crate) async fn with_warnings<T>(what: &str, hindrance: &Hindrance, work: im
     }
 }
 
-/// The warnings of [`with_warnings`], for what is done in several pieces: for as long as this is polled.
+/// Logs the warnings of [`with_warnings`] for as long as it is polled.
 pub(crate) async fn warnings(what: String, hindrance: Arc<Hindrance>) -> Infallible {
     warn(&what, &hindrance, SILENT_TIME_MAX).await
 }
@@ -63,7 +63,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes down every warning.
+    /// Collects every warning.
     #[derive(Default)]
     struct Log {
         lines: Mutex<Vec<String>>,

@@ -1,4 +1,4 @@
-//! Places in a partition, as users name them.
+//! Positions in a partition: offsets, times and the ends of the log.
 
 use quire_protocol::rpc::control;
 use quire_protocol::{Offset, Timestamp, quantity};
@@ -14,7 +14,7 @@ pub enum Position {
     End,
     /// This offset.
     Offset(Offset),
-    /// So many records before the end, but not before the beginning.
+    /// This many records before the end, but not before the beginning.
     BeforeEnd(u64),
     /// The first record with this timestamp or a later one; the end if there is none.
     Timestamp(Timestamp),

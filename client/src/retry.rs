@@ -1,6 +1,4 @@
-//! When to try again: pauses that grow and are jittered, and a circuit breaker that fails fast while one lasts.
-//!
-//! Plain code: time is passed in, and so is the randomness.
+//! Exponential backoff with jitter, and a circuit breaker. Time and randomness are passed in.
 
 use std::hash::{BuildHasher, Hasher};
 use std::time::{Duration, Instant};
@@ -24,8 +22,8 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// The pause after this many failures in a row (1 is the first): doubled each time up to the longest, and from
-    /// that a random part between a half and the whole, so that clients do not come back in step.
+    /// Returns the pause after `failures` in a row (from 1): doubled up to the longest, then scaled randomly
+    /// by 0.5 to 1, so that clients do not retry in step.
     pub(crate) fn pause(&self, failures: u32, rng: &mut Jitter) -> Duration {
         let doublings = failures.saturating_sub(1).min(31);
         let full = self.first.saturating_mul(1 << doublings).min(self.longest);
@@ -38,7 +36,6 @@ impl Backoff {
 pub(crate) struct Jitter(SplitMix64);
 
 impl Jitter {
-    /// The sequence of this seed.
     pub(crate) fn from_seed(seed: u64) -> Jitter {
         Jitter(SplitMix64::new(seed))
     }
@@ -48,7 +45,6 @@ impl Jitter {
         Jitter::from_seed(std::hash::RandomState::new().build_hasher().finish())
     }
 
-    /// The next 64 bits.
     pub(crate) fn next_u64(&mut self) -> u64 {
         self.0.next_u64()
     }
@@ -73,7 +69,7 @@ impl Retry {
         Retry { backoff, rng, failures: 0, due: None }
     }
 
-    /// Notes a failure and answers when to try again.
+    /// Records a failure, and returns when to retry.
     pub(crate) fn failed(&mut self, now: Instant) -> Instant {
         self.failures = self.failures.saturating_add(1);
         let due = now + self.backoff.pause(self.failures, &mut self.rng);

@@ -15,7 +15,8 @@ type Bind = dyn Fn(SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + S
 pub struct Sockets(Option<Arc<Bind>>);
 
 impl Sockets {
-    /// Sockets of another network. Port 0 asks for a free one; an unspecified address for the host's own.
+    /// Uses `bind` instead of the operating system. Port 0 means any free port; an unspecified address, the
+    /// host's own.
     pub fn new(
         bind: impl Fn(SocketAddr) -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync + 'static,
     ) -> Sockets {
@@ -26,7 +27,7 @@ impl Sockets {
         self.0.is_some()
     }
 
-    /// `None`: the operating system is to be asked.
+    /// Returns `None` if the operating system's sockets are used.
     pub(crate) fn bind(&self, address: SocketAddr) -> Option<io::Result<Arc<dyn AsyncUdpSocket>>> {
         self.0.as_ref().map(|bind| bind(address))
     }

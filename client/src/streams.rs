@@ -1,9 +1,7 @@
-//! The streams that a connection has for partitions. A broker permits a number of streams, and requests need some of
-//! them: partitions share the others.
+//! Shares a connection's limited streams among partitions, after a reserve for requests.
 //!
-//! A producer waits for a stream, and another partition's worker gives up its own once nothing is unanswered on it: a
-//! producer may have more partitions than there are streams. A consumer keeps its stream for as long as it reads, so
-//! that waiting would be for nothing: one too many is refused at once.
+//! A producer waits until another partition releases an idle stream, so it may have more partitions than
+//! streams. A consumer keeps its streams, so one too many is rejected at once.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,22 +25,22 @@ pub(crate) struct StreamPool {
     all: Arc<Semaphore>,
     consume: Arc<Semaphore>,
     consume_max: usize,
-    /// Openings that wait for a stream.
+    /// Callers that wait for a stream.
     waiting: AtomicUsize,
-    /// Streams that are about to be given up for them.
+    /// Streams that are being released for them.
     promised: AtomicUsize,
-    /// Told when another opening waits; whoever has been idle longest hears of it first.
+    /// Notified when a caller starts to wait; wakes the longest-idle stream first.
     wanted: Notify,
 }
 
-/// The right to one stream, until it is dropped.
+/// A permit for one stream, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct StreamPermit {
     _all: OwnedSemaphorePermit,
     _consume: Option<OwnedSemaphorePermit>,
 }
 
-/// A stream is given up for an opening that waits. Held until that is done.
+/// A commitment to release a stream for a waiting caller. Held until the stream is closed.
 #[derive(Debug)]
 pub(crate) struct Promise(Arc<StreamPool>);
 
@@ -65,17 +63,16 @@ impl StreamPool {
         StreamPermit { _all: self.acquire().await, _consume: None }
     }
 
-    /// A stream to consume; waits at most for producers to give one up.
+    /// Acquires a permit to consume, waiting only for producers to release one.
     ///
     /// # Errors
-    /// If consumers have all they may; how many that is.
+    /// Returns the limit if consumers have reached it.
     pub(crate) async fn for_consuming(&self) -> Result<StreamPermit, usize> {
         let consume = Arc::clone(&self.consume).try_acquire_owned().map_err(|_| self.consume_max)?;
         Ok(StreamPermit { _all: self.acquire().await, _consume: Some(consume) })
     }
 
-    /// Resolves when a stream is to be given up: whoever waits for this has one that it can do without. Dropping the
-    /// future promises nothing.
+    /// Resolves when the caller should release its stream. Cancel-safe.
     pub(crate) async fn asked_for(self: &Arc<Self>) -> Promise {
         loop {
             let wanted = self.wanted.notified();
@@ -96,7 +93,7 @@ impl StreamPool {
         Arc::clone(&self.all).acquire_owned().await.expect("nobody closes it")
     }
 
-    /// One stream for each opening that waits, and no more.
+    /// Commits at most one stream per waiting caller.
     fn promise(self: &Arc<Self>) -> Option<Promise> {
         let waiting = self.waiting.load(Ordering::Acquire);
         let one_more = |promised| (promised < waiting).then_some(promised + 1);
@@ -108,14 +105,14 @@ impl StreamPool {
 impl Drop for Promise {
     fn drop(&mut self) {
         self.0.promised.fetch_sub(1, Ordering::AcqRel);
-        // Another may have taken the stream, and whoever asked meanwhile was told that one is promised.
+        // Another caller may have taken the stream, while a new waiter counted on this release.
         if self.0.waiting.load(Ordering::Acquire) > 0 {
             self.0.wanted.notify_one();
         }
     }
 }
 
-/// Counts an opening that waits, for as long as it does.
+/// Counts a waiting caller until it is dropped.
 struct Waiting<'a>(&'a StreamPool);
 
 impl Waiting<'_> {

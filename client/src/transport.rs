@@ -1,5 +1,5 @@
-//! QUIC and TLS as this client speaks them: TLS 1.3 alone, the profile's authority and no other, no early data, and
-//! the windows and datagram sizes that the broker uses too.
+//! QUIC and TLS setup: TLS 1.3 only, the profile's certificate authority only, no early data, and the
+//! broker's window and datagram sizes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -44,7 +44,7 @@ impl Transport {
         })
     }
 
-    /// With the newest certificate.
+    /// Returns the profile with the newest certificate.
     pub(crate) fn profile(&self) -> Profile {
         self.settings.load().0.clone()
     }
@@ -55,7 +55,7 @@ impl Transport {
         Ok(())
     }
 
-    /// Shakes hands with whoever listens at `remote`, which `address` led to.
+    /// Performs the QUIC handshake with `remote`, which `address` resolved to.
     pub(crate) async fn connect(
         &self,
         address: &Address,
@@ -74,8 +74,8 @@ impl Transport {
         }
     }
 
-    /// Closes every connection. The packets that say so leave at once. QUIC then drains for a multiple of the round trip, which is
-    /// seconds after one slow answer, so that wait is cut short.
+    /// Closes every connection. The close packets leave at once, so QUIC's drain period, which can take
+    /// seconds, is cut short.
     pub(crate) async fn close(&self) {
         let take =
             |family: &Mutex<Option<Endpoint>>| family.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -97,10 +97,9 @@ impl Transport {
     }
 }
 
-/// How often a host is asked whether anything listens.
+/// How often a host is probed for a closed port.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Why no connection came about.
 #[derive(Debug)]
 pub(crate) enum ConnectError {
     Socket(std::io::Error),
@@ -116,7 +115,7 @@ fn local_address_for(remote: SocketAddr) -> SocketAddr {
     }
 }
 
-/// The name to expect in the certificate: the host, except that a broker's own machine is always `localhost`.
+/// Returns the name to expect in the certificate: the host, or `localhost` for loopback addresses.
 fn default_server_name(address: &Address) -> String {
     match address.host.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => "localhost".into(),
@@ -124,8 +123,8 @@ fn default_server_name(address: &Address) -> String {
     }
 }
 
-/// Resolves when the remote host says that nothing listens on the port, which QUIC itself does not look at: a broker
-/// that is not there is then known at once and not after a timeout. Pends for ever if the host says nothing.
+/// Resolves when the host reports the port as closed (ICMP), which QUIC itself ignores, so that a dead broker
+/// is detected without a timeout. Otherwise pends forever.
 async fn refused_by_host(remote: SocketAddr) {
     let probe = async {
         let socket = tokio::net::UdpSocket::bind(local_address_for(remote)).await?;
@@ -133,7 +132,7 @@ async fn refused_by_host(remote: SocketAddr) {
         loop {
             // One byte is no QUIC packet: a broker drops it.
             socket.send(&[0]).await?;
-            // Asked again, since a broker that is stopping has its socket a little longer.
+            // Repeats the probe, because a stopping broker keeps its socket a little longer.
             match timeout(PROBE_INTERVAL, socket.recv(&mut [0])).await {
                 Ok(answered) => return answered,
                 Err(_) => continue,
@@ -160,7 +159,7 @@ fn open_endpoint(local: SocketAddr, sockets: &Sockets) -> std::io::Result<Endpoi
 
 fn system_socket(local: SocketAddr) -> std::io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(local), Type::DGRAM, Some(Protocol::UDP))?;
-    // The kernel grants what it is configured to; less costs throughput only, so that a refusal is no error.
+    // The kernel may grant smaller buffers. That costs only throughput, so it is no error.
     let _ = quire_quic::enlarge_buffer(|bytes| socket.set_send_buffer_size(bytes));
     let _ = quire_quic::enlarge_buffer(|bytes| socket.set_recv_buffer_size(bytes));
     if let (Ok(send), Ok(receive)) = (socket.send_buffer_size(), socket.recv_buffer_size()) {
@@ -196,8 +195,7 @@ fn provider(cipher: Option<Cipher>) -> CryptoProvider {
     provider
 }
 
-/// The first packets are always protected with AES-128-GCM under a key that everybody knows (RFC 9001, 5.2), whether it
-/// is offered for the rest or not.
+/// Initial packets always use AES-128-GCM with a known key (RFC 9001, 5.2), whichever cipher is offered.
 fn quic_config(tls: rustls::ClientConfig) -> Result<QuicClientConfig, Error> {
     let system = |why: String| Error::System { what: "setting up TLS", why };
     let initial =

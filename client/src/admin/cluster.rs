@@ -1,4 +1,4 @@
-//! What operators ask: how the cluster is, who is to leave, what is to move, who may do what.
+//! Cluster administration: status, draining and removing brokers, reassignments and ACLs.
 
 use std::iter::once;
 use std::sync::Arc;
@@ -15,38 +15,38 @@ use super::{Admin, Broker, PartitionDescription, describe_broker, describe_parti
 use crate::connection::Connection;
 use crate::error::Error;
 
-/// How a cluster is.
+/// The status of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterStatus {
-    /// Its id.
+    /// The cluster id.
     pub cluster_id: String,
-    /// The broker that decides about the cluster; `None` while there is none, or nobody asked knows it.
+    /// The active controller; `None` if there is none, or no queried broker knows it.
     pub controller: Option<BrokerId>,
-    /// Counts the controllers' leaderships; 0 for a broker that is its own controller.
+    /// The controller's Raft term; 0 for a standalone broker.
     pub controller_term: u64,
     /// The brokers that elect the controller.
     pub voters: Vec<BrokerId>,
     /// The brokers that only follow the metadata.
     pub learners: Vec<BrokerId>,
-    /// Its brokers, by number.
+    /// The brokers, ordered by id.
     pub brokers: Vec<BrokerStatus>,
     /// How many partitions there are.
     pub partitions: u32,
-    /// Of these, how many lack an in-sync replica.
+    /// The number of under-replicated partitions.
     pub under_replicated: u32,
-    /// How many have no leader.
+    /// The number of partitions without a leader.
     pub offline: u32,
-    /// How many have a leader that may lack acknowledged records, and that nobody has followed yet.
+    /// The number of partitions whose leader may lack acknowledged records and has no follower yet.
     pub recovering: u32,
-    /// How many are getting other replicas.
+    /// The number of partitions being reassigned.
     pub reassigning: u32,
-    /// How many are not led by their preferred leader, although it is in sync.
+    /// The number of partitions whose preferred leader is in sync but does not lead.
     pub unbalanced: u32,
-    /// How many replicas may lack what was acknowledged, on the brokers that could be asked.
+    /// The number of replicas that may lack acknowledged records, on the brokers that responded.
     pub suspect_count: u32,
-    /// The first of them, of each broker.
+    /// The first suspect replicas of each broker.
     pub suspects: Vec<SuspectReplica>,
-    /// The brokers that were not asked about their replicas, or did not answer.
+    /// The brokers that were not queried for their replicas, or did not respond.
     pub unasked: Vec<BrokerId>,
 }
 
@@ -60,7 +60,7 @@ pub struct ClusterReport {
     pub unwritable: Vec<UnwritableBroker>,
     /// The brokers whose wall clock is wrong.
     pub wrong_clocks: Vec<WrongClock>,
-    /// Version, disk, clock and certificates of each broker that answered; older versions report none.
+    /// Version, disk, clock and certificates of each broker that responded; older versions report none.
     pub details: Vec<BrokerDetails>,
     /// Further conditions that an operator should know about.
     pub findings: Vec<Finding>,
@@ -69,17 +69,17 @@ pub struct ClusterReport {
 }
 
 impl From<ClusterStatus> for ClusterReport {
-    /// Without faults.
+    /// Creates a report without faults.
     fn from(status: ClusterStatus) -> ClusterReport {
         ClusterReport { status, ..ClusterReport::default() }
     }
 }
 
-/// A broker that cannot write records at the moment: others lead its partitions where they are in sync.
+/// A broker that cannot write records at the moment. In-sync replicas take over its leaderships.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct UnwritableBroker {
-    /// Which one.
+    /// The broker's id.
     pub broker: BrokerId,
     /// Why, and on which disk.
     pub why: String,
@@ -90,20 +90,20 @@ pub struct UnwritableBroker {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WrongClock {
-    /// Which one.
+    /// The broker's id.
     pub broker: BrokerId,
-    /// How far it is ahead of the others (milliseconds); less than 0 if it is behind.
+    /// How far its clock is ahead of the other brokers' (milliseconds); negative if it is behind.
     pub ahead_ms: i64,
 }
 
 impl WrongClock {
-    /// The clock of this broker, so far ahead of the others (milliseconds).
+    /// Creates a report that the broker's clock is `ahead_ms` milliseconds ahead.
     pub fn new(broker: BrokerId, ahead_ms: i64) -> WrongClock {
         WrongClock { broker, ahead_ms }
     }
 }
 
-/// A replica that may lack what was acknowledged: it leads nothing until it caught up.
+/// A replica that may lack acknowledged records. It cannot lead until it has caught up.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuspectReplica {
     /// The broker that holds it.
@@ -112,22 +112,22 @@ pub struct SuspectReplica {
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// What happened to it.
+    /// Why the replica is suspect.
     pub why: String,
 }
 
-/// How a broker is.
+/// The status of a broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BrokerStatus {
-    /// Which one.
+    /// Its id and address.
     pub broker: Broker,
-    /// Counts its starts.
+    /// The broker epoch, which grows with each start.
     pub epoch: u64,
-    /// Whether it is heard of.
+    /// Whether it is unfenced, draining or fenced.
     pub state: BrokerState,
     /// How many partitions it leads.
     pub leads: u32,
-    /// Of how many it is the preferred leader.
+    /// How many partitions have it as preferred leader.
     pub preferred: u32,
     /// How many replicas it holds.
     pub replicas: u32,
@@ -135,27 +135,27 @@ pub struct BrokerStatus {
     pub in_sync: u32,
 }
 
-/// Whether a broker is heard of.
+/// A broker's state, as the controller sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BrokerState {
-    /// It is, and may lead.
+    /// The broker is alive and may lead.
     Unfenced,
-    /// It is, and leads only what nobody else can.
+    /// The broker is alive, but leads only partitions that no other broker can lead.
     Draining,
-    /// It is not, or knows too little yet.
+    /// The broker sends no heartbeats, or has not caught up with the metadata.
     Fenced,
 }
 
-/// A partition's move, planned and not begun.
+/// A planned reassignment of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionMove {
     /// The topic's name.
     pub topic: String,
     /// The partition.
     pub partition: PartitionIndex,
-    /// The replicas it has, the preferred leader first.
+    /// The current replicas, the preferred leader first.
     pub from: Vec<BrokerId>,
-    /// The replicas it is to have.
+    /// The target replicas.
     pub to: Vec<BrokerId>,
 }
 
@@ -166,27 +166,27 @@ impl PartitionMove {
     }
 }
 
-/// A right: who may do what with which topics, or groups.
+/// A permission: allows a principal one operation on topics or groups with a name prefix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Acl {
     /// A certificate's name, or `*` for all clients, anonymous ones included.
     pub principal: String,
-    /// What it allows.
+    /// The allowed operation.
     pub operation: AclOperation,
     /// The names of topics, with [`AclOperation::Join`] of groups, begin with this; empty is all of them. At most 249 bytes
     /// for topics, 255 for groups.
     pub prefix: String,
 }
 
-/// What a right allows. All but [`AclOperation::Join`] are of topics.
+/// The operation that an ACL allows. All but [`AclOperation::Join`] apply to topics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AclOperation {
     /// Append records.
     Produce,
     /// Read records.
     Consume,
-    /// Join groups, commit their offsets, look at them, reset and delete them; what a group consumes takes
-    /// [`AclOperation::Consume`] as well.
+    /// Join, describe, reset and delete groups, and commit offsets. Reading the topics also needs
+    /// [`AclOperation::Consume`].
     Join,
     /// Create, alter and delete topics.
     Manage,
@@ -195,11 +195,11 @@ pub enum AclOperation {
 }
 
 impl Admin {
-    /// How the cluster is. Each broker is asked for its own replicas, for at most two seconds, or 400 ms if it is fenced. The
-    /// metadata are those of the broker that is closest to the active controller.
+    /// Returns the cluster's status. Waits at most two seconds for each broker's replica states, or 400 ms if
+    /// it is fenced. Uses the most recent metadata among the responses.
     ///
     /// # Errors
-    /// If the principal is no administrator, or as every request.
+    /// If the principal is not an administrator, or the request fails.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Error> {
         Ok(self.cluster_report().await?.status)
     }
@@ -237,7 +237,7 @@ impl Admin {
         Ok(report)
     }
 
-    /// `None` if this broker does not answer.
+    /// Returns `None` if the broker does not respond.
     async fn status_at(&self, broker: BrokerId) -> Option<StatusAnswer> {
         let answer = async {
             let connection = self.client.metadata().broker(broker).await.ok()?;
@@ -256,7 +256,7 @@ impl Admin {
     /// Whether the next broker of a rolling restart may stop: every replica is in sync, and every voter follows the controller.
     ///
     /// # Errors
-    /// If the principal is not an administrator, no broker that answers has this check, or as every request.
+    /// If the principal is not an administrator, no broker that responds has this check, or the request fails.
     pub async fn check_in_sync(&self) -> Result<InSyncCheck, Error> {
         let ask = async |connection: Arc<Connection>| {
             let body = request::Body::CheckInSync(control::CheckInSyncRequest {});
@@ -292,10 +292,10 @@ impl Admin {
         Ok(InSyncCheck { waiting_for: Some("a broker does not answer".to_owned()), warnings: Vec::new() })
     }
 
-    /// Moves leaderships away from a broker; answers how many nobody else can take yet.
+    /// Moves leaderships away from a broker. Returns how many no other broker can take over yet.
     ///
     /// # Errors
-    /// If the principal is no administrator, there is no such broker, or as every request.
+    /// If the principal is not an administrator, there is no such broker, or the request fails.
     pub async fn drain_broker(&self, broker: BrokerId) -> Result<u32, Error> {
         let request = control::DrainBrokerRequest { broker_id: broker.0, undo: false };
         let (answer, _) = ask!(self, "drain broker", DrainBroker, request);
@@ -312,10 +312,10 @@ impl Admin {
         Ok(())
     }
 
-    /// Removes a broker that holds no replica from the cluster, for good.
+    /// Permanently removes a broker that holds no replica from the cluster.
     ///
     /// # Errors
-    /// If the principal is no administrator, the broker holds replicas, there is no such broker, or as every request.
+    /// If the principal is not an administrator, the broker holds replicas, there is no such broker, or the request fails.
     pub async fn remove_broker(&self, broker: BrokerId) -> Result<(), Error> {
         let body = request::Body::RemoveBroker(control::RemoveBrokerRequest { broker_id: broker.0 });
         let connection = self.other_than(broker).await?;
@@ -332,8 +332,8 @@ impl Admin {
         Ok(())
     }
 
-    /// A broker cannot remove itself, because the cluster cuts it off before it has the answer. If no other one is reached, it is
-    /// asked anyway and says so.
+    /// Connects to another broker: a broker cannot remove itself, because it is disconnected before it gets
+    /// the response. Falls back to any broker, which then reports the error.
     async fn other_than(&self, broker: BrokerId) -> Result<Arc<Connection>, Error> {
         let (cluster, first) =
             ask!(self, "describe cluster", DescribeCluster, control::DescribeClusterRequest {});
@@ -350,10 +350,11 @@ impl Admin {
         Ok(select_ok(attempts).await.map_or(first, |(connection, _)| connection))
     }
 
-    /// What would have to move for brokers to hold and lead equally much, those in `without` nothing. Changes nothing.
+    /// Plans the moves that balance replicas and leaders, and empty the brokers in `without`. Changes
+    /// nothing.
     ///
     /// # Errors
-    /// If the principal is no administrator, a broker does not exist, too few brokers would remain for a topic's replicas, or as
+    /// If the principal is not an administrator, a broker does not exist, too few brokers would remain for a topic's replicas, or as
     /// every request.
     pub async fn plan_rebalance(&self, without: &[BrokerId]) -> Result<Vec<PartitionMove>, Error> {
         Ok(self.plan_rebalance_with_loads(without).await?.moves)
@@ -379,11 +380,11 @@ impl Admin {
         })
     }
 
-    /// Gives a partition other replicas, the preferred leader first; `None` gives up a reassignment under way. Answers
-    /// the partition as it is then, without the state of its log.
+    /// Reassigns a partition to `replicas`, the preferred leader first; `None` cancels a reassignment.
+    /// Returns the updated partition, without its log state.
     ///
     /// # Errors
-    /// If the principal is no administrator, the replicas cannot be those, or as every request.
+    /// If the principal is not an administrator, the replicas cannot be those, or the request fails.
     pub async fn reassign(
         &self,
         topic: &str,
@@ -402,10 +403,10 @@ impl Admin {
         Ok(describe_partition(partition))
     }
 
-    /// Gives a right.
+    /// Grants a permission.
     ///
     /// # Errors
-    /// If the principal is no administrator, the right makes no sense, or as every request.
+    /// If the principal is not an administrator, the ACL is invalid, or the request fails.
     pub async fn add_acl(&self, acl: Acl) -> Result<(), Error> {
         ask!(
             self,
@@ -416,10 +417,10 @@ impl Admin {
         Ok(())
     }
 
-    /// Takes a right away.
+    /// Revokes a permission.
     ///
     /// # Errors
-    /// If the principal is no administrator, there is no such right, or as every request.
+    /// If the principal is not an administrator, there is no such ACL, or the request fails.
     pub async fn remove_acl(&self, acl: Acl) -> Result<(), Error> {
         ask!(
             self,
@@ -430,13 +431,13 @@ impl Admin {
         Ok(())
     }
 
-    /// Every right that was given.
+    /// Lists all permissions.
     ///
     /// # Errors
-    /// If the principal is no administrator, or as every request.
+    /// If the principal is not an administrator, or the request fails.
     pub async fn list_acls(&self) -> Result<Vec<Acl>, Error> {
         let (answer, _) = ask!(self, "list permissions", ListAcls, control::ListAclsRequest {});
-        // A right that this version does not know is none that it can show.
+        // Skips operations that this version does not know.
         Ok(answer.acls.into_iter().filter_map(known_acl).collect())
     }
 }
@@ -460,10 +461,10 @@ impl ClusterReport {
     }
 }
 
-/// A broker's answer, and when it arrived.
+/// A broker's response, and when it arrived.
 type StatusAnswer = (control::ClusterStatusResponse, SystemTime);
 
-/// The answer with the most recent metadata; the first of equals.
+/// The response with the most recent metadata; the first of equals.
 fn newest(answers: &[StatusAnswer]) -> &control::ClusterStatusResponse {
     let rank = |it: &&control::ClusterStatusResponse| {
         (!it.has_lost_controller, it.controller_term, it.controller_id == Some(it.answered_by))
@@ -471,7 +472,7 @@ fn newest(answers: &[StatusAnswer]) -> &control::ClusterStatusResponse {
     answers.iter().rev().map(|(answer, _)| answer).max_by_key(rank).expect("one broker has answered")
 }
 
-/// The part of an answer that comes from the metadata.
+/// The part of a response that comes from the metadata.
 fn cluster_of(
     connection: &Connection,
     answer: &control::ClusterStatusResponse,

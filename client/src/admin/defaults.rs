@@ -7,15 +7,15 @@ use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
 use super::{Admin, other_answer};
 use crate::error::Error;
 
-/// What a topic gets unless its creator says otherwise: topic settings, `partitions` and `replicas`.
+/// Defaults for new topics: topic settings, `partitions` and `replicas`.
 ///
 /// [`NewTopic`](super::NewTopic) always has a partition count of its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TopicDefaults {
-    /// Those that were set for the cluster.
+    /// The defaults that were set for the cluster.
     pub overrides: BTreeMap<String, String>,
-    /// All of them, as a topic would get them now.
+    /// All effective defaults.
     pub values: BTreeMap<String, String>,
 }
 
@@ -23,7 +23,7 @@ impl Admin {
     /// The defaults for new topics.
     ///
     /// # Errors
-    /// If the broker is too old to have any, or as every request.
+    /// If the broker is too old to have any, or the request fails.
     pub async fn topic_defaults(&self) -> Result<TopicDefaults, Error> {
         self.change_topic_defaults([], []).await
     }
@@ -31,7 +31,7 @@ impl Admin {
     /// Sets some defaults, and returns others to the built-in ones. Topics that exist stay as they are.
     ///
     /// # Errors
-    /// If a name or a value is wrong, the client is no administrator, or as every request.
+    /// If a name or a value is wrong, the client is not an administrator, or the request fails.
     pub async fn change_topic_defaults(
         &self,
         set: impl IntoIterator<Item = (String, String)>,

@@ -1,4 +1,4 @@
-//! How long a question to several brokers waits for each of them.
+//! Per-broker timeouts for requests that go to several brokers.
 
 use std::time::Duration;
 
@@ -7,10 +7,9 @@ use tokio::time::timeout;
 
 use crate::metadata::{FENCED_BROKER_TIME, Metadata};
 
-/// How long each broker is waited for.
 pub(super) const EACH_BROKER_TIME: Duration = Duration::from_secs(2);
 
-/// The broker's answer, or the time limit that it missed.
+/// The broker's response, or the time limit that it missed.
 pub(super) async fn in_time<T>(
     metadata: &Metadata,
     broker: BrokerId,

@@ -1,4 +1,4 @@
-//! Elections of leaders: preferred ones, and unclean ones with what they would lose.
+//! Preferred and unclean leader elections.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -44,10 +44,10 @@ pub struct ElectionCandidate {
 }
 
 impl Admin {
-    /// Has preferred leaders lead where they are in sync: of one topic, or of all. Answers how many leaders changed.
+    /// Elects the preferred leaders that are in sync, for one topic or all. Returns how many leaders changed.
     ///
     /// # Errors
-    /// If the principal is no administrator, there is no such topic, or as every request.
+    /// If the principal is not an administrator, there is no such topic, or the request fails.
     pub async fn elect_preferred_leaders(&self, topic: Option<&str>) -> Result<u32, Error> {
         let topic = topic.unwrap_or_default().to_owned();
         let request = control::ElectLeadersRequest { topic, ..Default::default() };
@@ -62,7 +62,7 @@ impl Admin {
     /// only waits for another replica to confirm it.
     ///
     /// # Errors
-    /// If the principal is no administrator, the partition needs no election, no replica can lead, or as every request.
+    /// If the principal is not an administrator, the partition needs no election, no replica can lead, or the request fails.
     pub async fn plan_unclean_election(
         &self,
         topic: &str,

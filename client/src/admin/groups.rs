@@ -1,4 +1,4 @@
-//! Groups: which there are, who is in them, how far they are; moving and deleting them.
+//! Lists, describes, resets and deletes consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,17 +20,17 @@ use crate::group::coordinator::{Coordinator, unexpected};
 use crate::group::{committed_offset, membership};
 use crate::metadata::TopicMetadata;
 
-/// How long a coordinator that has just moved, or can not be reached, is asked again.
+/// How long a request is retried while the coordinator moves or is unreachable.
 const COORDINATOR_TIME: Duration = Duration::from_secs(10);
 
-/// What a group is doing.
+/// The state of a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GroupState {
     /// It has no members.
     Empty,
-    /// Partitions are changing hands.
+    /// Partitions are being reassigned between members.
     Reconciling,
-    /// Every member has what it is to have.
+    /// Every member has its target assignment.
     Stable,
 }
 
@@ -39,9 +39,9 @@ pub enum GroupState {
 pub struct GroupSummary {
     /// Its name.
     pub name: String,
-    /// What it is doing.
+    /// Its state.
     pub state: GroupState,
-    /// Counts the changes of its members and partitions.
+    /// The group epoch, which grows when members or partitions change.
     pub generation: u32,
     /// How many members it has.
     pub members: u32,
@@ -49,31 +49,31 @@ pub struct GroupSummary {
     pub topics: Vec<String>,
 }
 
-/// The groups there are.
+/// The result of listing groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Groups {
-    /// By name.
+    /// The groups, ordered by name.
     pub groups: Vec<GroupSummary>,
-    /// Why some may be missing: brokers that did not answer, and coordinators that are still reading.
+    /// Why the list may be incomplete: brokers that did not respond, and coordinators still loading.
     pub unknown: Vec<String>,
 }
 
-/// A group.
+/// A consumer group with its members and committed offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDescription {
-    /// As in a list.
+    /// Its name, state and topics.
     pub summary: GroupSummary,
     /// The broker that coordinates it.
     pub coordinator: BrokerId,
-    /// How its partitions are spread.
+    /// The name of its partition assignor.
     pub assignor: String,
     /// The protocol its members speak.
     pub protocol: String,
     /// Its members, by id.
     pub members: Vec<GroupMember>,
-    /// What it has committed, by topic and partition.
+    /// Its committed offsets, by topic and partition.
     pub offsets: Vec<GroupOffset>,
-    /// How long partitions have been changing hands, or it has had no members.
+    /// How long it has been reconciling or empty.
     pub since: Option<Duration>,
 }
 
@@ -126,31 +126,31 @@ pub struct GroupMember {
     pub id: String,
     /// Its instance id, if it is a static member.
     pub instance_id: Option<String>,
-    /// Its rack, if it said one.
+    /// Its rack, if it reported one.
     pub rack: Option<String>,
-    /// The name of the program, as it says.
+    /// The client name that it reported.
     pub client_name: String,
     /// Where it connects from.
     pub host: String,
-    /// The generation it is in.
+    /// Its member epoch.
     pub epoch: i32,
-    /// What it subscribes to.
+    /// Its subscribed topics.
     pub topics: Vec<String>,
-    /// What it reads, or is to give up.
+    /// Its current assignment, including partitions that it must revoke.
     pub assigned: Vec<MemberPartition>,
-    /// What it is to read in the end.
+    /// Its target assignment.
     pub target: Vec<MemberPartition>,
-    /// What of that others have not given up, and who has it.
+    /// Target partitions that other members have not revoked yet, with their owners.
     pub awaited: Vec<(MemberPartition, String)>,
-    /// What it was asked to give up and has not yet.
+    /// Partitions that it must revoke and still owns.
     pub revoking: Vec<MemberPartition>,
-    /// For how long.
+    /// How long the revocation has been pending.
     pub revoking_for: Option<Duration>,
-    /// How long nothing was heard of it, as far as its coordinator has seen.
+    /// The time since the coordinator last received a heartbeat from it.
     pub silent_for: Option<Duration>,
     /// Whether it is a static member that left and may come back within its session.
     pub is_away: bool,
-    /// How long it may be silent.
+    /// How long it may go without a heartbeat.
     pub session_timeout: Duration,
     /// How long it may take to give up partitions.
     pub rebalance_timeout: Duration,
@@ -165,7 +165,7 @@ pub struct MemberPartition {
     pub id: TopicPartition,
 }
 
-/// Up to where a group has processed a partition.
+/// A group's committed offset for one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupOffset {
     /// The topic's name.
@@ -178,48 +178,48 @@ pub struct GroupOffset {
     pub committed_at: Timestamp,
 }
 
-/// How a group is getting on with one partition.
+/// A group's committed offset and lag in one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupProgress {
     /// The topic's name.
     pub topic: String,
     /// The topic's id and the partition.
     pub id: TopicPartition,
-    /// The member that reads it, by its place in [`GroupDescription::members`].
+    /// The member that reads it, as an index into [`GroupDescription::members`].
     pub member: Option<usize>,
     /// The next record to be processed; `None` if nothing was committed.
     pub committed: Option<Offset>,
     /// When that was committed.
     pub committed_at: Option<Timestamp>,
-    /// How the partition stands; `Err` if its leader could not say.
+    /// The log's offsets and the lag; `Err` if the leader did not return them.
     pub log: Result<ProgressLog, Error>,
 }
 
 /// The log that a group reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProgressLog {
-    /// The first offset there is.
+    /// The log start offset.
     pub log_start: Offset,
-    /// The first offset not yet committed.
+    /// The high watermark.
     pub end: Offset,
-    /// Records between what the group has committed, or the log start, and the end.
+    /// Records from the committed offset, or else the log start, to the end.
     pub lag: u64,
-    /// How long ago the first of them was appended.
+    /// The age of the oldest unprocessed record.
     pub behind: Option<Duration>,
-    /// In how long retention by time may remove it; zero if records were removed before they were processed.
+    /// Time until retention may delete that record; zero if unprocessed records were deleted already.
     pub retention_in: Option<Duration>,
     /// Records that were removed before they were processed.
     pub lost: u64,
 }
 
-/// What brokers use that do not report how long they keep offsets.
+/// The offsets retention of brokers that do not report theirs.
 const OFFSETS_RETENTION_UNSAID: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 impl Admin {
-    /// The groups of the cluster: every broker is asked for those it coordinates.
+    /// Lists the cluster's groups, by querying every coordinator.
     ///
     /// # Errors
-    /// If no broker can be asked.
+    /// If no broker is reachable.
     pub async fn list_groups(&self) -> Result<Groups, Error> {
         let mut groups = Groups::default();
         let coordinators = self.coordinators(&mut groups.unknown).await?;
@@ -246,12 +246,12 @@ impl Admin {
         Ok(groups)
     }
 
-    /// Who leads a part of the topic that groups are kept in; adds what of it nobody leads to what is not known.
+    /// Returns the leaders of the offsets topic, and notes leaderless partitions in `unknown`.
     async fn coordinators(&self, unknown: &mut Vec<String>) -> Result<BTreeSet<BrokerId>, Error> {
         let topic = match self.describe_topic_metadata(OFFSETS_TOPIC).await {
             Ok(topic) => topic,
-            // It is not there yet, or this client may not see it: any broker may coordinate groups. A fenced broker can hold
-            // none of a topic that is new.
+            // The topic is missing or not authorized, so any broker may be a coordinator. A fenced broker
+            // cannot lead a new topic.
             Err(error) => {
                 let is_new = error.code() == Some(ErrorCode::UnknownTopic);
                 let mut brokers = self.client.metadata().describe_cluster().await?.brokers;
@@ -278,10 +278,10 @@ impl Admin {
         }
     }
 
-    /// A group: its members, what they have, what was committed.
+    /// Returns a group's members, assignments and committed offsets.
     ///
     /// # Errors
-    /// If there is no such group, or its coordinator can not be asked.
+    /// If there is no such group, or its coordinator is unreachable.
     pub async fn describe_group(&self, name: &str) -> Result<GroupDescription, Error> {
         Ok(self.group_report(name).await?.description)
     }
@@ -298,11 +298,10 @@ impl Admin {
         }
     }
 
-    /// How a group is getting on, for each partition of the topics that it has committed or that a member reads: asks the
-    /// partitions' leaders.
+    /// Returns a group's lag in each partition of the topics that it has committed or reads.
     ///
     /// # Errors
-    /// If no broker can be asked. A leader that can not only fails its own partitions.
+    /// If no broker is reachable. An unreachable leader fails only its own partitions.
     pub async fn group_progress(&self, group: &GroupDescription) -> Result<Vec<GroupProgress>, Error> {
         let mut progress: BTreeMap<TopicPartition, GroupProgress> = BTreeMap::new();
         for offset in &group.offsets {
@@ -322,7 +321,7 @@ impl Admin {
             by_topic.entry((known.id.topic, known.topic.clone())).or_default().push(known.id);
         }
         for ((topic, name), mut ids) in by_topic {
-            // What nobody has begun waits as well.
+            // Partitions without a commit or an owner have lag too.
             if let Ok(known) = self.client.metadata().topic(&name).await
                 && known.id == topic
             {
@@ -344,10 +343,10 @@ impl Admin {
         Ok(progress)
     }
 
-    /// Moves a group's offsets, forwards or back, and forgets those named. Only while the group has no members.
+    /// Sets a group's committed offsets, and deletes those in `forget`. The group must be empty.
     ///
     /// # Errors
-    /// If no group can have the name, the group has members, or its coordinator can not be asked.
+    /// If no group can have the name, the group has members, or its coordinator is unreachable.
     pub async fn reset_group(
         &self,
         name: &str,
@@ -366,10 +365,10 @@ impl Admin {
         }
     }
 
-    /// Deletes a group and what it has committed. Only while it has no members.
+    /// Deletes an empty group and its committed offsets.
     ///
     /// # Errors
-    /// If there is no such group, it has members, or its coordinator can not be asked.
+    /// If there is no such group, it has members, or its coordinator is unreachable.
     pub async fn delete_group(&self, name: &str) -> Result<(), Error> {
         let body = request::Body::DeleteGroup(control::DeleteGroupRequest { group: name.to_owned() });
         match self.coordinator(name, "delete group", body).await? {
@@ -388,7 +387,7 @@ impl Admin {
         coordinator.send_with_retries(COORDINATOR_TIME, what, body).await
     }
 
-    /// How these partitions of one topic stand, each with where it was committed.
+    /// Returns the lag of these partitions of one topic, given their committed offsets.
     async fn logs_of(
         &self,
         topic: TopicId,
@@ -396,7 +395,7 @@ impl Admin {
         asked: &[(TopicPartition, Option<Offset>)],
     ) -> Vec<(TopicPartition, Result<ProgressLog, Error>)> {
         let failed = |error: Error| asked.iter().map(|(id, _)| (*id, Err(error.clone()))).collect();
-        // Leaders as they are now: whoever asks wants to know why something stands still.
+        // Refreshes the leaders, because the caller is probably diagnosing a stall.
         let known = async {
             let known = self.client.metadata().topic(name).await?;
             self.client.metadata().refresh(&known).await
@@ -443,8 +442,7 @@ impl Admin {
         let position = |(id, committed): &(TopicPartition, Option<Offset>)| control::PartitionPosition {
             partition: id.partition.0,
             position: Some(control::Position {
-                // By offset, since only such answers have ages; what is before the log start is answered with the first
-                // record's.
+                // Only lookups by offset return ages. An offset before the log start gets the first record's.
                 at: Some(position::At::Offset(committed.map_or(0, |offset| offset.0))),
             }),
         };
@@ -460,7 +458,7 @@ impl Admin {
         Ok(logs.map(|(answer, (id, committed))| (*id, log_of(answer, *committed, retention))).collect())
     }
 
-    /// The topic's retention by time; `None` if it has none, or nobody says.
+    /// Returns the topic's `retention.ms`; `None` if it has none, or the lookup fails.
     async fn retention_of(&self, name: &str) -> Option<Duration> {
         let topic = self.describe_topic_metadata(name).await.ok()?;
         let deletes = topic.config.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));

@@ -1,4 +1,4 @@
-//! How a topic's logs stand, asked where they are.
+//! Collects the log state of a topic's replicas from their brokers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +32,7 @@ pub(super) async fn look(
         .collect();
     let mut answers = BTreeMap::new();
     while let Some((broker, answer)) = asked.next().await {
-        // Another topic of the same name says nothing about this one.
+        // Ignores a re-created topic of the same name.
         let is_it = |other: &control::Topic| other.id == topic.id.as_bytes();
         answers.insert(
             broker,
@@ -51,7 +51,7 @@ fn by_index(topic: control::Topic) -> BTreeMap<u32, control::Partition> {
     topic.partitions.into_iter().map(|partition| (partition.index, partition)).collect()
 }
 
-/// The partition stands as its leader says; each replica as its own broker does.
+/// Takes the partition's state from its leader, and each replica's from its own broker.
 fn put_together(partition: &mut PartitionDescription, answers: &Answers) {
     for broker in &partition.replicas {
         let Some(Ok(logs)) = answers.get(broker) else { continue };

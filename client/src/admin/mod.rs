@@ -1,6 +1,6 @@
-//! Topics and the cluster: create, look at, change, delete.
+//! The admin client: creates, describes, alters and deletes topics.
 
-/// Asks, and takes the answer of its kind.
+/// Sends a request to any broker, and unwraps the matching response.
 macro_rules! ask {
     ($admin:expr, $what:literal, $kind:ident, $request:expr) => {{
         let connection = $admin.client.brokers().any().await?;
@@ -109,7 +109,7 @@ pub struct TopicAlteration {
 }
 
 impl TopicAlteration {
-    /// No change yet to the topic of this name.
+    /// Creates an empty alteration of the named topic.
     pub fn new(name: impl Into<String>) -> TopicAlteration {
         TopicAlteration { name: name.into(), partitions: None, set: BTreeMap::new(), unset: Vec::new() }
     }
@@ -174,55 +174,55 @@ pub struct PartitionDescription {
     pub partition: PartitionIndex,
     /// The broker that leads it, if one does.
     pub leader: Option<BrokerId>,
-    /// Which of its leaderships this is.
+    /// Its leader epoch.
     pub leader_epoch: LeaderEpoch,
     /// The brokers that hold it.
     pub replicas: Vec<BrokerId>,
-    /// Those that are in sync.
+    /// The in-sync replicas (ISR).
     pub in_sync_replicas: Vec<BrokerId>,
-    /// Those that may lead although they are not in sync.
+    /// Replicas outside the ISR that may still be elected.
     pub eligible_leader_replicas: Vec<BrokerId>,
     /// Counts every change of its leader and replicas.
     pub partition_epoch: u32,
-    /// Those that a reassignment adds.
+    /// Replicas that a reassignment adds.
     pub adding_replicas: Vec<BrokerId>,
-    /// Those that a reassignment removes once the others are in sync.
+    /// Replicas that a reassignment removes once the new ones are in sync.
     pub removing_replicas: Vec<BrokerId>,
-    /// Whether its leader was elected without every acknowledged record, and nobody has followed it yet.
+    /// Whether its leader may lack acknowledged records and has no follower yet.
     pub is_recovering: bool,
-    /// The oldest offset still there.
+    /// The log start offset.
     pub log_start: Offset,
-    /// The first offset not yet committed.
+    /// The high watermark: the first uncommitted offset.
     pub high_watermark: Offset,
     /// The next offset to be written.
     pub log_end: Offset,
-    /// What it takes on the leader's disk (bytes).
+    /// Its size on the leader's disk (bytes).
     pub size_bytes: u64,
-    /// Why the partition does not serve everything, if it does not.
+    /// The error that keeps the partition from being fully available, if any.
     pub error: Option<Error>,
-    /// How each replica's log stands, the leader's included, as far as their brokers answered.
+    /// The log state of each replica whose broker responded, including the leader.
     pub logs: Vec<ReplicaLog>,
 }
 
-/// How one replica's log stands.
+/// The log state of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaLog {
     /// The broker that holds it.
     pub broker: BrokerId,
-    /// The oldest offset still there.
+    /// The log start offset.
     pub log_start: Offset,
-    /// The first offset that it does not know to be committed.
+    /// The replica's own high watermark.
     pub high_watermark: Offset,
     /// The next offset to be written.
     pub log_end: Offset,
-    /// What it takes on the disk (bytes).
+    /// Its size on disk (bytes).
     pub size_bytes: u64,
-    /// Why it does not serve everything, if it does not.
+    /// The error that keeps the replica from being fully available, if any.
     pub error: Option<Error>,
 }
 
 impl PartitionDescription {
-    /// How many records a replica's log ends before its leader's; `None` if either did not answer.
+    /// Returns a replica's lag behind the leader, in records; `None` if either did not respond.
     pub fn behind(&self, replica: BrokerId) -> Option<u64> {
         let end = |broker| self.logs.iter().find(|log| log.broker == broker).map(|log| log.log_end);
         Some(end(self.leader?)?.0.saturating_sub(end(replica)?.0))
@@ -232,13 +232,13 @@ impl PartitionDescription {
 /// A broker of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Broker {
-    /// Its number.
+    /// Its id.
     pub id: BrokerId,
     /// The host that clients reach it at.
     pub host: String,
     /// The UDP port that clients reach it at.
     pub port: u16,
-    /// The rack it stands in, if one is configured.
+    /// Its rack, if one is configured.
     pub rack: Option<String>,
 }
 
@@ -247,20 +247,20 @@ pub struct Broker {
 pub struct ClusterDescription {
     /// Its id.
     pub cluster_id: String,
-    /// The broker that decides about it; `None` while there is none, or the one that answered does not know it.
+    /// The active controller; `None` if there is none, or the responding broker does not know it.
     pub controller: Option<BrokerId>,
     /// Its brokers.
     pub brokers: Vec<Broker>,
 }
 
-/// Manages topics. Made by [`Client::admin`].
+/// Manages topics. Created by [`Client::admin`].
 #[derive(Debug, Clone)]
 pub struct Admin {
     client: Client,
 }
 
 impl Client {
-    /// Topics and the cluster.
+    /// Returns an admin client for topics, groups and the cluster.
     pub fn admin(&self) -> Admin {
         Admin::new(self.clone())
     }
@@ -271,10 +271,10 @@ impl Admin {
         Admin { client }
     }
 
-    /// Creates a topic. A topic that was only validated is answered with the id it would have had.
+    /// Creates a topic. With `validate_only`, returns the id that it would have had.
     ///
     /// # Errors
-    /// If the name is taken or not allowed, a number or a configuration key is out of range, or as every request.
+    /// If the name is taken or not allowed, a number or a configuration key is out of range, or the request fails.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicDescription, Error> {
         let name = topic.name.clone();
         let body = request::Body::CreateTopic(control::CreateTopicRequest {
@@ -294,10 +294,10 @@ impl Admin {
         }
     }
 
-    /// Every topic, in the order of their names.
+    /// Lists all topics, ordered by name.
     ///
     /// # Errors
-    /// As every request: the broker is not reachable, or refuses.
+    /// If no broker is reachable, or the broker rejects the request.
     pub async fn list_topics(&self) -> Result<Vec<TopicSummary>, Error> {
         let connection = self.client.brokers().any().await?;
         let body = request::Body::ListTopics(control::ListTopicsRequest {});
@@ -320,11 +320,11 @@ impl Admin {
         Ok(topics)
     }
 
-    /// A topic with its configuration and the state of its partitions: of each log what its broker says. A broker that
-    /// does not answer within two seconds, or a fenced one within 400 ms, is left out; where it leads, the partition's error says so.
+    /// Returns a topic's configuration and the log state of every replica. Omits brokers that do not respond
+    /// within two seconds (400 ms if fenced), and sets an error on the partitions that they lead.
     ///
     /// # Errors
-    /// If there is no such topic, with the nearest name there is, or as every request.
+    /// If there is no such topic, with the nearest name there is, or the request fails.
     pub async fn describe_topic(&self, name: &str) -> Result<TopicDescription, Error> {
         let (topic, connection) = self.client.metadata().describe(name).await?;
         let mut description = describe(&connection, Some(topic))?;
@@ -351,10 +351,10 @@ impl Admin {
         describe(&connection, Some(topic))
     }
 
-    /// Makes a token with which one broker can join the cluster in the time given. Only administrators may.
+    /// Creates a token that lets one broker join the cluster within `age`.
     ///
     /// # Errors
-    /// If the broker is in no cluster, the client is no administrator, or as every request.
+    /// If the broker is in no cluster, the client is not an administrator, or the request fails.
     pub async fn create_join_token(&self, age: Duration) -> Result<String, Error> {
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
         let body = request::Body::CreateJoinToken(control::CreateJoinTokenRequest { age_ms });
@@ -368,7 +368,7 @@ impl Admin {
     /// Changes a topic, and returns it as it is then.
     ///
     /// # Errors
-    /// If there is no such topic, a number or a configuration key is out of range, or as every request.
+    /// If there is no such topic, a number or a configuration key is out of range, or the request fails.
     pub async fn alter_topic(&self, alteration: TopicAlteration) -> Result<TopicDescription, Error> {
         let name = alteration.name.clone();
         let body = request::Body::AlterTopic(control::AlterTopicRequest {
@@ -390,7 +390,7 @@ impl Admin {
     /// Deletes a topic with all its records.
     ///
     /// # Errors
-    /// If there is no such topic, or as every request.
+    /// If there is no such topic, or the request fails.
     pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
         let connection = self.client.brokers().any().await?;
         let body = request::Body::DeleteTopic(control::DeleteTopicRequest { name: name.to_owned() });
@@ -403,10 +403,10 @@ impl Admin {
         }
     }
 
-    /// Finds where positions lie, one result for each, in the order asked.
+    /// Resolves positions to offsets, in the order given.
     ///
     /// # Errors
-    /// If the topic or a partition does not exist, an offset is out of range, or as every request.
+    /// If the topic or a partition does not exist, an offset is out of range, or the request fails.
     pub async fn list_offsets(
         &self,
         topic: &str,
@@ -417,14 +417,14 @@ impl Admin {
         answers.into_iter().map(|answer| answer.map_err(|refused| refused.into_error(&topic))).collect()
     }
 
-    /// The cluster's id and brokers.
+    /// Returns the cluster's id and brokers.
     ///
     /// # Errors
-    /// As every request: the broker is not reachable, or refuses.
+    /// If no broker is reachable, or the broker rejects the request.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, Error> {
         let cluster = self.client.metadata().describe_cluster().await?;
         let brokers: Vec<_> = cluster.brokers.into_iter().map(describe_broker).collect();
-        // What is no broker's number says that there is no controller.
+        // An id that matches no broker means that there is no controller.
         let controller = brokers.iter().map(|broker| broker.id).find(|id| id.0 == cluster.controller_id);
         Ok(ClusterDescription { cluster_id: cluster.cluster_id, controller, brokers })
     }
@@ -446,7 +446,7 @@ fn describe_broker(broker: control::Broker) -> Broker {
     Broker {
         id: BrokerId(broker.id),
         host: broker.host,
-        // A port that is none is shown as 0 and not taken for another.
+        // An invalid port becomes 0 instead of wrapping.
         port: u16::try_from(broker.port).unwrap_or(0),
         rack: (!broker.rack.is_empty()).then_some(broker.rack),
     }

@@ -1,4 +1,4 @@
-//! What brokers report about themselves and their load.
+//! Reports on brokers' health and load.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -19,7 +19,7 @@ pub struct BrokerDetails {
     pub disk_size_bytes: u64,
     /// How much it can still write there.
     pub disk_free_bytes: u64,
-    /// How far its wall clock is ahead of this machine's, less the time that its answer took.
+    /// How far its wall clock is ahead of this machine's, less the time that its response took.
     pub clock_offset_ms: i64,
     /// When its certificate expires.
     pub certificate_expires_at: Timestamp,

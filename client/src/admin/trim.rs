@@ -14,12 +14,12 @@ use crate::connection::broker_error;
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 
-/// What older brokers say to a request that they do not know.
+/// Part of the error message of older brokers for an unknown request.
 pub(super) const UNKNOWN_REQUEST: &str = "asks for nothing this broker knows";
 
-/// How long in-sync replicas are given to delete what their leaders have deleted.
+/// How long to wait for in-sync followers to delete the records too.
 const FOLLOW_TIME_MAX: Duration = Duration::from_secs(10);
-/// Between two looks at their logs.
+/// How often the followers' logs are polled meanwhile.
 const FOLLOW_LOOK_INTERVAL: Duration = Duration::from_millis(50);
 
 type Answer = Result<Offset, Error>;
@@ -79,7 +79,7 @@ impl Admin {
             .collect();
         if !moved.is_empty() {
             let refreshed = self.client.metadata().refresh(&topic).await?;
-            // Another topic of that name was not meant.
+            // Never trims a re-created topic of the same name.
             if refreshed.id == topic.id {
                 trimmed.extend(self.trim(&refreshed, &moved, mode).await);
             }
@@ -123,7 +123,7 @@ impl Admin {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Asks the leader of all of `asked`.
+    /// Sends one request to the broker that leads all of `asked`.
     async fn ask(
         &self,
         topic: &TopicMetadata,
@@ -160,7 +160,7 @@ fn is_outdated(answer: &Answer) -> bool {
     })
 }
 
-/// The refusal of a broker that is older than this request, in words.
+/// Turns an older broker's rejection of this request into a clear error.
 fn named(error: Error) -> Error {
     match error {
         Error::Broker { code: ErrorCode::InvalidRequest, message, .. }

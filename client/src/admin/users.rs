@@ -1,4 +1,4 @@
-//! Users, and the authority that certifies them. All of it is for administrators.
+//! Users and the certificate authority. Only administrators may manage them.
 
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1_SIGNING, EcdsaKeyPair, KeyPair};
 use quire_protocol::Timestamp;
@@ -33,7 +33,7 @@ pub struct Authority {
     pub expires_at: Timestamp,
     /// The authority that replaces it, during a rotation.
     pub next_name: Option<String>,
-    /// Users without a certificate of that one.
+    /// Users without a certificate from the next authority.
     pub users_behind: Vec<String>,
     /// The certificates that clients must trust.
     pub pem: String,
@@ -43,15 +43,15 @@ impl Admin {
     /// Creates a user without permissions, and returns its profile. The key is made here and is not sent to the cluster.
     ///
     /// # Errors
-    /// If the name is taken or invalid, or as every request.
+    /// If the name is taken or invalid, or the request fails.
     pub async fn create_user(&self, name: &str) -> Result<Profile, Error> {
         self.certify(name, true).await
     }
 
-    /// Another profile of a user, with a new key. Its other profiles stay as valid as they are.
+    /// Returns a new profile with a new key for a user. Its other profiles stay valid.
     ///
     /// # Errors
-    /// If there is no such user, or as every request.
+    /// If there is no such user, or the request fails.
     pub async fn renew_user(&self, name: &str) -> Result<Profile, Error> {
         self.certify(name, false).await
     }
@@ -59,7 +59,7 @@ impl Admin {
     /// Sets the password with which Kafka's clients log in. Connections that used the one before end.
     ///
     /// # Errors
-    /// If there is no such user, the password is empty, or as every request.
+    /// If there is no such user, the password is empty, or the request fails.
     pub async fn set_password(&self, name: &str, password: &str) -> Result<(), Error> {
         self.change_user(name, Change::Password(password.to_owned())).await
     }
@@ -67,7 +67,7 @@ impl Admin {
     /// Makes every profile and the password of a user invalid, and ends its connections. Its permissions stay.
     ///
     /// # Errors
-    /// If there is no such user, or as every request.
+    /// If there is no such user, or the request fails.
     pub async fn revoke_user(&self, name: &str) -> Result<(), Error> {
         self.change_user(name, Change::Revoke(true)).await
     }
@@ -75,7 +75,7 @@ impl Admin {
     /// Revokes a user, and deletes it with its permissions.
     ///
     /// # Errors
-    /// If there is no such user, or as every request.
+    /// If there is no such user, or the request fails.
     pub async fn delete_user(&self, name: &str) -> Result<(), Error> {
         self.change_user(name, Change::Delete(true)).await
     }
@@ -83,7 +83,7 @@ impl Admin {
     /// Every user, by name.
     ///
     /// # Errors
-    /// If this client is not an administrator, or as every request.
+    /// If this client is not an administrator, or the request fails.
     pub async fn list_users(&self) -> Result<Vec<User>, Error> {
         let body = request::Body::ListUsers(control::ListUsersRequest {});
         let (answer, connection) = self.client.brokers().ask("list users", body).await?;
@@ -99,18 +99,18 @@ impl Admin {
         Ok(users.collect())
     }
 
-    /// The authority, and how far its rotation is.
+    /// Returns the certificate authority and the state of its rotation.
     ///
     /// # Errors
-    /// If this client is not an administrator, or as every request.
+    /// If this client is not an administrator, or the request fails.
     pub async fn describe_authority(&self) -> Result<Authority, Error> {
         self.authority(RotationStep::None).await
     }
 
-    /// Makes the next authority. Both are trusted, and clients change over as they connect.
+    /// Creates the next certificate authority. Both are trusted, and clients switch as they connect.
     ///
     /// # Errors
-    /// If a rotation is under way, or as every request.
+    /// If a rotation is under way, or the request fails.
     pub async fn begin_rotation(&self) -> Result<Authority, Error> {
         self.authority(RotationStep::Begin).await
     }
@@ -118,7 +118,7 @@ impl Admin {
     /// Stops trusting the old authority. Profiles that were not used since the rotation began become invalid.
     ///
     /// # Errors
-    /// If no rotation is under way, a broker is down, or as every request.
+    /// If no rotation is under way, a broker is down, or the request fails.
     pub async fn finish_rotation(&self) -> Result<Authority, Error> {
         self.authority(RotationStep::Finish).await
     }

@@ -1,7 +1,7 @@
-//! Connections to brokers: one to each, made when it is needed, made again when it is lost.
+//! One connection to each broker, opened on demand and reopened when it is lost.
 //!
-//! A [`Link`] is the way to one broker. While the pause after a failed attempt lasts its circuit is open: whoever asks
-//! gets the last failure at once, so that a dead broker costs its callers nothing.
+//! Each [`Link`] has a circuit breaker: during the backoff after a failed attempt, callers get the last error
+//! at once.
 
 mod renewal;
 mod staggered;
@@ -37,14 +37,14 @@ pub(crate) struct Connection {
     address: Arc<str>,
     config: Arc<ClientConfig>,
     pub(crate) greeting: HelloResponse,
-    /// What its partitions share.
+    /// The streams that its partitions share.
     pub(crate) streams: Arc<StreamPool>,
-    /// Whether the broker cannot compare its log with what a consumer has read: it is an older version.
+    /// Whether the broker is too old to check a consumer's leader epoch for divergence.
     pub(crate) compares_nothing: AtomicBool,
 }
 
 impl Connection {
-    /// Asks and waits for the answer. `what` names the request in errors.
+    /// Sends a request and waits for the response. `what` names the request in errors.
     pub(crate) async fn rpc(&self, what: &'static str, body: request::Body) -> Result<response::Body, Error> {
         let after = self.config.request_timeout;
         match timeout(after, exchange(&self.quic, &self.address, body)).await {
@@ -53,7 +53,7 @@ impl Connection {
         }
     }
 
-    /// The right to a stream that a consumer keeps.
+    /// Acquires a permit for a consume stream.
     ///
     /// # Errors
     /// If this connection's consumers have as many as they may.
@@ -62,17 +62,16 @@ impl Connection {
         permit.map_err(|limit| Error::TooManyPartitions { address: self.address.to_string(), limit })
     }
 
-    /// Opens a stream; its kind is yet to be written.
+    /// Opens a stream. The caller writes the stream kind.
     pub(crate) async fn open(&self) -> Result<(SendStream, RecvStream), Error> {
         self.quic.open_bi().await.map_err(|error| self.lost(&error))
     }
 
-    /// The error for a connection that ended so.
     pub(crate) fn lost(&self, error: &ConnectionError) -> Error {
         connection_error(&self.address, error)
     }
 
-    /// The error for an answer that is none of this protocol.
+    /// Returns the error for a response that violates the protocol.
     pub(crate) fn protocol(&self, why: impl ToString) -> Error {
         Error::Protocol { address: self.address.to_string(), why: why.to_string() }
     }
@@ -85,7 +84,6 @@ impl Connection {
         }
     }
 
-    /// Who is at its other end.
     pub(crate) fn broker_id(&self) -> BrokerId {
         BrokerId(self.greeting.broker_id)
     }
@@ -100,7 +98,7 @@ impl Connection {
     }
 }
 
-/// The way to one broker.
+/// The connection to one broker address, and its circuit breaker.
 #[derive(Debug)]
 pub(crate) struct Link {
     address: Address,
@@ -123,15 +121,15 @@ impl Link {
         Link { address, transport, config, current: Mutex::new(None), circuit }
     }
 
-    /// Whether it was this broker that answered at its other end.
+    /// Whether the last connection of this link reached `broker`.
     fn leads_to(&self, broker: BrokerId) -> bool {
         lock(&self.current).as_ref().is_some_and(|current| current.broker_id() == broker)
     }
 
-    /// The connection, made now if there is none.
+    /// Returns the open connection, or connects.
     ///
     /// # Errors
-    /// If none can be made, or the circuit is open: then the failure that opened it.
+    /// If connecting fails. While the circuit is open, returns the error that opened it.
     pub(crate) async fn connection(&self) -> Result<Arc<Connection>, Error> {
         if let Some(connection) = self.open_connection() {
             return Ok(connection);
@@ -184,7 +182,7 @@ impl Link {
             let established = timeout(after, self.establish_at(remote)).await;
             established.unwrap_or_else(|_| Err(unreachable(format!("no answer within {after:?}"))))
         });
-        // A broker that refuses does so at each of its addresses.
+        // A broker that rejects the client does so at each of its addresses.
         let first = staggered::first(attempts.collect(), |error| !error.is_unreachable()).await;
         first.unwrap_or_else(|| Err(unreachable("the name has no address".into())))
     }
@@ -193,8 +191,8 @@ impl Link {
         let address: Arc<str> = self.address.to_string().into();
         let connected = self.transport.connect(&self.address, remote).await;
         let quic = connected.map_err(|error| connect_error(&address, error))?;
-        // The broker verifies this side's certificate only after this side sees the handshake done, so that its
-        // refusal arrives here.
+        // The broker verifies the client certificate after the client has finished the handshake, so a
+        // rejection arrives here.
         let greeting = match exchange(&quic, &address, renewal::hello(&self.config)).await? {
             response::Body::Hello(greeting) => greeting,
             _ => {
@@ -216,16 +214,16 @@ impl Link {
     }
 }
 
-/// Who is to answer what any broker can.
+/// Which brokers get a request that any broker can serve.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Whom<'a> {
-    /// Anybody; these only where no other answers soon.
+    /// Any broker; these only if no other responds soon.
     OthersFirst(&'a [BrokerId]),
-    /// Anybody else.
+    /// Any broker but this one.
     Others(BrokerId),
 }
 
-/// The ways to the cluster's brokers.
+/// The links to the cluster's brokers.
 #[derive(Debug)]
 pub(crate) struct Brokers {
     transport: Arc<Transport>,
@@ -234,7 +232,7 @@ pub(crate) struct Brokers {
     bootstrap: Vec<Arc<Link>>,
     links: Mutex<HashMap<Address, Arc<Link>>>,
     addresses: Mutex<HashMap<BrokerId, Address>>,
-    /// Who answered last what any broker can answer.
+    /// The link that last served a request for any broker.
     answered: Mutex<Option<Arc<Link>>>,
 }
 
@@ -259,7 +257,7 @@ impl Brokers {
         }
     }
 
-    /// With the newest certificate.
+    /// Returns the profile with the newest certificate.
     pub(crate) fn profile(&self) -> Profile {
         self.transport.profile()
     }
@@ -286,8 +284,8 @@ impl Brokers {
         }
     }
 
-    /// A connection for a request that must not be sent twice. An open connection may lead to a broker that has died since, so
-    /// among several brokers this is one that has just answered.
+    /// Returns a connection for a request that must not be sent twice. An open connection may lead to a dead
+    /// broker, so with several brokers this probes first.
     pub(crate) async fn any(&self) -> Result<Arc<Connection>, Error> {
         let has_no_choice = self.bootstrap.len() == 1 && self.known() <= 1;
         if has_no_choice && let Some(open) = self.candidates().iter().find_map(|link| link.open_connection())
@@ -298,8 +296,8 @@ impl Brokers {
         Ok(self.ask("describe cluster", body).await?.1)
     }
 
-    /// Asks what any broker can answer, and what does no harm when it is asked twice. Where one takes long or cannot be
-    /// reached the next is asked; the first answer counts.
+    /// Sends an idempotent request to any broker, and to the next if that one is slow or unreachable. Returns
+    /// the first response.
     pub(crate) async fn ask(
         &self,
         what: &'static str,
@@ -308,7 +306,7 @@ impl Brokers {
         self.ask_of(Whom::OthersFirst(&[]), what, body).await
     }
 
-    /// As [`Brokers::ask`], of these.
+    /// As [`Brokers::ask`], for a choice of brokers.
     pub(crate) async fn ask_of(
         &self,
         whom: Whom<'_>,
@@ -332,14 +330,14 @@ impl Brokers {
         let addresses = lock(&self.addresses);
         let is = |link: &Link, id: &BrokerId| link.leads_to(*id) || addresses.get(id) == Some(&link.address);
         match whom {
-            // Keeps the order among those that are alike.
+            // The sort is stable.
             Whom::OthersFirst(last) => candidates.sort_by_key(|link| last.iter().any(|id| is(link, id))),
             Whom::Others(id) => candidates.retain(|link| !is(link, &id)),
         }
         candidates
     }
 
-    /// Every broker there is, those first that are likely to answer.
+    /// Returns all known brokers, those most likely to respond first.
     fn candidates(&self) -> Vec<Arc<Link>> {
         let mut candidates: Vec<Arc<Link>> = lock(&self.answered).clone().into_iter().collect();
         candidates.extend(self.bootstrap.iter().cloned());
@@ -351,7 +349,7 @@ impl Brokers {
             seen.push(Arc::as_ptr(link));
             is_new
         });
-        // Keeps the order among those that are alike.
+        // The sort is stable.
         candidates.sort_by_cached_key(|link| {
             let has_lost_controller = link.open_connection().map(|it| it.greeting.has_lost_controller);
             (has_lost_controller.is_none(), has_lost_controller)
@@ -369,7 +367,7 @@ impl Brokers {
     /// A connection to this broker; `None` if its address is not known.
     pub(crate) async fn broker(&self, id: BrokerId) -> Option<Result<Arc<Connection>, Error>> {
         let is_it = |link: &&Arc<Link>| link.leads_to(id);
-        // What the profile says may be how it is reached from here, where what the cluster says is not.
+        // Prefers the profile's address: the advertised one may be unreachable from here.
         if let Some(link) = self.bootstrap.iter().find(is_it) {
             return Some(link.connection().await);
         }
@@ -377,12 +375,12 @@ impl Brokers {
         Some(self.link(address).connection().await)
     }
 
-    /// How many brokers' addresses the cluster has told so far.
+    /// Returns the number of brokers whose address the cluster has advertised.
     pub(crate) fn known(&self) -> usize {
         lock(&self.addresses).len()
     }
 
-    /// Takes note of where brokers are.
+    /// Replaces the known broker addresses.
     pub(crate) fn learn(&self, brokers: &[control::Broker]) {
         let mut addresses = lock(&self.addresses);
         addresses.clear();
@@ -449,7 +447,6 @@ async fn exchange(
     }
 }
 
-/// An error that a broker answered with.
 pub(crate) fn broker_error(error: &control::Error, suggestion: &str) -> Error {
     let suggestion = (!suggestion.is_empty()).then(|| suggestion.to_owned());
     Error::Broker { code: error.error_code(), message: error.message.clone(), suggestion }
@@ -472,9 +469,9 @@ fn connect_error(address: &str, error: ConnectError) -> Error {
 const TLS_ALERTS: std::ops::RangeInclusive<u64> = 0x100..=0x1ff;
 /// The alert of a peer that speaks another protocol: its ALPN has nothing in common with ours.
 const ALERT_NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
-/// How this side's TLS begins to say that a certificate is valid, but not for the name expected.
+/// The start of rustls's message for a valid certificate with the wrong name.
 const WRONG_NAME: &str = "certificate not valid for name ";
-/// QUIC's code for a server that takes no connection.
+/// QUIC's code for a server that accepts no connections.
 const CONNECTION_REFUSED: u64 = 0x2;
 
 fn connection_error(address: &str, error: &ConnectionError) -> Error {
@@ -512,12 +509,12 @@ fn connection_error(address: &str, error: &ConnectionError) -> Error {
     }
 }
 
-/// A broker closes a connection with a number of the error table.
+/// Maps the broker's close code, which is an [`ErrorCode`] number, to an error.
 fn closed_by_broker(address: String, close: &quinn::ApplicationClose) -> Error {
     let reason = String::from_utf8_lossy(&close.reason).into_owned();
     let code = u16::try_from(close.error_code.into_inner()).ok().and_then(ErrorCode::from_number);
     match code {
-        // Requests are refused by answers: a connection that ends so has the wrong certificate, or none.
+        // Unauthorized requests get an error response, so this close means a wrong or missing certificate.
         Some(ErrorCode::NotAuthorized) => {
             let why = format!("the broker refused this client's certificate: {reason}");
             Error::CertificateRefused { address, why }
@@ -547,7 +544,7 @@ mod tests {
     use super::*;
     use crate::profile::Profile;
 
-    /// The ways to brokers 1, 2 and 3, of which the profile names the first.
+    /// Links to brokers 1, 2 and 3; the profile names the first.
     fn three_brokers() -> Brokers {
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("self-signed").pem();

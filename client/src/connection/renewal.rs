@@ -1,5 +1,5 @@
-//! Has the client's certificate renewed. The broker decides when, and answers a hello with the new one; a connection that lasts repeats
-//! its hello.
+//! Renews the client certificate. The broker decides when, and returns the new one in a hello response, so a
+//! long-lived connection repeats its hello.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,7 +29,7 @@ pub(super) fn hello(config: &ClientConfig) -> request::Body {
     })
 }
 
-/// Takes what a new connection's greeting has, and asks again while the connection is open.
+/// Applies a renewal in the first hello response, and repeats the hello while the connection is open.
 pub(super) async fn start(connection: &Arc<Connection>, transport: &Arc<Transport>) {
     if connection.greeting.certificate_expires_at.is_some() {
         let mut renewal = Renewal { transport: Arc::downgrade(transport), warned_days_left: None };
@@ -38,7 +38,7 @@ pub(super) async fn start(connection: &Arc<Connection>, transport: &Arc<Transpor
     }
 }
 
-/// Keeps nothing alive that the program has dropped.
+/// Holds only weak references, so that a dropped client is freed.
 struct Renewal {
     transport: Weak<Transport>,
     warned_days_left: Option<i64>,

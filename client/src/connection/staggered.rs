@@ -1,4 +1,4 @@
-//! Attempts at several addresses, side by side: each starts when an earlier one has failed, or has been silent for a moment.
+//! Staggered attempts: each starts when an earlier one has failed or is slow to respond.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use tokio::time::timeout;
 
 use crate::error::Error;
 
-/// A dead machine sends no refusal, so the next attempt does not wait for a timeout.
+/// A dead machine sends no rejection, so the next attempt does not wait for a timeout.
 const NEXT_AFTER: Duration = Duration::from_millis(250);
-/// After a broker has answered that a request can be retried, a silent one is waited for this long. The retry is the better chance.
+/// How long to wait for other brokers after one returned a retriable error: a retry is more promising.
 const SILENCE_AFTER_ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The first success or final error; if there is neither, the most informative error. `None` without attempts.
@@ -21,7 +21,7 @@ pub(super) async fn first<T>(
     stagger(attempts, is_final, |_| false).await
 }
 
-/// As [`first`], for a request that its caller retries. A broker's refusal is final.
+/// As [`first`], for a request that its caller retries. A broker's rejection is final.
 pub(super) async fn first_answer<T>(
     attempts: Vec<impl Future<Output = Result<T, Error>>>,
 ) -> Option<Result<T, Error>> {
@@ -57,7 +57,7 @@ async fn stagger<T>(
     }
 }
 
-/// Of two failures the one that says more: a refusal is not hidden by another broker that is away.
+/// Picks the more informative error: an unreachable broker must not hide another's rejection.
 fn worse(earlier: Option<Error>, later: Error) -> Error {
     match earlier {
         Some(earlier) if !earlier.is_unreachable() || later.is_unreachable() => earlier,
@@ -72,7 +72,7 @@ mod tests {
 
     use super::*;
 
-    /// The outcome of attempts that each end after so many milliseconds, and when it came.
+    /// The outcome of attempts that each end after this many milliseconds, and when it came.
     async fn race(attempts: &[(u64, Result<u8, Error>)]) -> (u128, Option<Result<u8, Error>>) {
         let started = Instant::now();
         let attempts = attempts.iter().cloned().map(|(ms, outcome)| async move {
@@ -83,7 +83,7 @@ mod tests {
         (started.elapsed().as_millis(), outcome)
     }
 
-    /// A producer waited five seconds for its id, because the brokers that answered had just lost the controller.
+    /// A producer waited five seconds for its id, because the brokers that responded had just lost the controller.
     #[tokio::test(start_paused = true)]
     async fn a_silent_broker_does_not_delay_the_retry_that_another_asked_for() {
         let busy = Error::Broker { code: ErrorCode::Unavailable, message: "later".into(), suggestion: None };

@@ -19,7 +19,6 @@ use super::near::Near;
 use super::shelf::Shelves;
 use super::{ConsumeError, ConsumedRecord, Consumer, Order};
 
-/// The settings for reading.
 #[derive(Debug, Clone)]
 pub(crate) struct Reading {
     /// Bytes of records that wait to be polled, over all partitions.
@@ -35,7 +34,7 @@ pub(crate) struct Assigned {
     consumer: Consumer,
     partitions: BTreeMap<TopicPartition, Place>,
     by_place: BTreeMap<usize, TopicPartition>,
-    /// Unused places.
+    /// Unused slot indexes.
     free: Vec<usize>,
 }
 
@@ -86,7 +85,7 @@ impl Addition {
 pub(crate) struct Standing {
     pub id: TopicPartition,
     pub topic: Arc<str>,
-    /// The offset of the next record to be handed out.
+    /// The offset of the next record to be returned.
     pub position: Offset,
     pub high_watermark: Offset,
     pub is_paused: bool,
@@ -208,7 +207,7 @@ impl Assigned {
         share.clamp(limits::CONSUMER_CREDIT_BYTES_MIN, limits::CONSUME_CREDIT_BYTES_MAX)
     }
 
-    /// Stops reading this partition. Records that were not handed out yet are dropped.
+    /// Stops reading this partition, and drops its buffered records.
     pub(crate) fn remove(&mut self, id: TopicPartition) {
         let Some(place) = self.partitions.remove(&id) else { return };
         place.fetcher.abort();
@@ -225,7 +224,7 @@ impl Assigned {
         while consumer._fetchers.try_join_next().is_some() {}
     }
 
-    /// Hands out no more records of this partition until it is resumed. `false` if it is not read.
+    /// Returns no more records of this partition until it is resumed. `false` if it is not read.
     pub(crate) fn pause(&mut self, id: TopicPartition) -> bool {
         let Some(place) = self.partitions.get_mut(&id) else { return false };
         if !std::mem::replace(&mut place.is_paused, true) {
@@ -258,7 +257,8 @@ impl Assigned {
         true
     }
 
-    /// As [`Assigned::seek`], where the application chose the offset: [`Assigned::passed`] does not report it.
+    /// As [`Assigned::seek`], for an offset that the application chose: [`Assigned::passed`] does not report
+    /// it.
     pub(crate) fn jump(&mut self, id: TopicPartition, offset: Offset) -> bool {
         if let Some(place) = self.partitions.get_mut(&id) {
             place.passed = offset;
@@ -266,7 +266,7 @@ impl Assigned {
         self.seek(id, offset)
     }
 
-    /// Continues where the log diverges from what was read of it. `false` if the partition is not read.
+    /// Rewinds to where the log diverges from the records read. `false` if the partition is not read.
     pub(crate) fn go_back(&mut self, id: TopicPartition, reached: Reached) -> bool {
         let Some(place) = self.partitions.get_mut(&id) else { return false };
         place.passed = reached.offset;
@@ -288,8 +288,8 @@ impl Assigned {
         passed
     }
 
-    /// The next record, its partition's id, and the position after it. Never ends. After a retriable error a partition continues
-    /// where it was, and after an unreadable batch behind it; after another error only a seek continues it.
+    /// Returns the next record, its partition and the position after it. Never ends. A partition continues
+    /// after a retriable error or an unreadable batch; after other errors it needs a seek.
     pub(crate) fn poll_next(
         &mut self,
         context: &mut Context<'_>,
@@ -341,7 +341,7 @@ impl Assigned {
 }
 
 impl Consumer {
-    /// Gives up the slice in use at this place.
+    /// Ends this partition's turn.
     fn leave_turn(&mut self, place: usize) {
         if let Order::Turns(current) = &mut self.order {
             *current = current.filter(|current| *current != place);
@@ -367,7 +367,7 @@ mod tests {
         TopicPartition { topic: quire_protocol::TopicId([7; 16]), partition: PartitionIndex(partition) }
     }
 
-    /// That reads so many partitions; their fetchers are never polled.
+    /// Reads this many partitions; their fetchers are never polled.
     fn reading(partitions: u32) -> Assigned {
         let reading =
             Reading { memory_bytes: MEMORY_BYTES, retry_timeout: Duration::from_secs(60), rack: None };
@@ -389,14 +389,14 @@ mod tests {
     }
 
     impl Assigned {
-        /// Stands for its fetcher: receives frames of three records each, of which compaction left these.
+        /// Acts as the fetcher: buffers frames of three records each, compacted by `is_kept`.
         pub(crate) fn receive(&self, id: TopicPartition, base: u64, frames: u64, is_kept: fn(u32) -> bool) {
             let place = self.partitions[&id].index;
             let slice = compacted(slice(base, frames, Compression::None), is_kept);
             assert!(self.consumer.shelves.put(place, self.consumer.cursors[place].generation(), slice));
         }
 
-        /// What its fetcher does when it gives up.
+        /// Acts as a fetcher that fails.
         fn fail(&mut self, partition: u32, error: Error) {
             let place = self.partitions[&id(partition)].index;
             let generation = self.consumer.cursors[place].generation();
@@ -422,7 +422,7 @@ mod tests {
         Error::Protocol { address: "a:1".into(), why: "it is damaged".into() }
     }
 
-    /// After a minute without a leader a partition was given up for as long as the member had it.
+    /// Otherwise a minute without a leader would stop the partition until it is reassigned.
     #[tokio::test]
     async fn a_partition_whose_error_may_pass_is_read_on() {
         let mut assigned = reading(2);
@@ -437,7 +437,7 @@ mod tests {
         assert!(assigned.seek(id(0), Offset(3)) && assigned.is_read(0));
     }
 
-    /// It was counted as read again, and then not.
+    /// A failed partition must not be counted as unfinished again.
     #[tokio::test]
     async fn a_failed_partition_can_be_paused_moved_and_removed() {
         for change in 0..4 {

@@ -1,4 +1,4 @@
-//! A consumer's settings, and how they become one.
+//! Builds a consumer from its settings.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub(crate) struct ConsumerOptions {
 }
 
 impl Client {
-    /// A consumer's settings, to be built.
+    /// Returns a builder for a consumer.
     pub fn consumer(&self) -> ConsumerBuilder {
         ConsumerBuilder::new(self.clone())
     }
@@ -90,7 +90,7 @@ impl ConsumerBuilder {
     }
 
     /// Where to stop, in every partition: before the record there. Default the end at the time of building, or never
-    /// if it follows. An offset that reads as a time, such as 1371081600000, is refused where every partition ends before it.
+    /// if it follows. An offset that reads as a time, such as 1371081600000, is rejected where every partition ends before it.
     #[must_use]
     pub fn until(mut self, position: Position) -> ConsumerBuilder {
         self.options.until = Some(position);
@@ -104,8 +104,8 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Whether records of all partitions come in the order of their timestamps. Default no: as they are available,
-    /// in turns. Either way each partition's records keep their order.
+    /// Whether to merge partitions by timestamp. Default no: they take turns. Each partition keeps its order
+    /// either way.
     #[must_use]
     pub fn merge_by_time(mut self, merge_by_time: bool) -> ConsumerBuilder {
         self.options.merge_by_time = merge_by_time;
@@ -127,11 +127,11 @@ impl ConsumerBuilder {
         self
     }
 
-    /// Reads from replicas in this rack (`broker.rack` in the brokers' configuration) where they are in sync, and from the
-    /// leader where there is none. Default the leader, always.
+    /// Fetches from an in-sync replica in this rack (`broker.rack`), or else from the leader. Default: always
+    /// the leader.
     ///
-    /// Only what is committed is read, from wherever; a near replica may know of it a little later than the leader. Where
-    /// one fails or is in sync no more, reading goes on at the leader, and comes back some time after.
+    /// Only committed records are read; a follower may serve them slightly later. If it fails or leaves the
+    /// ISR, the consumer falls back to the leader and tries the rack again later.
     #[must_use]
     pub fn rack(mut self, rack: impl Into<String>) -> ConsumerBuilder {
         self.options.rack = Some(rack.into()).filter(|rack| !rack.is_empty());
@@ -141,11 +141,11 @@ impl ConsumerBuilder {
     /// Looks up the topic and the positions, and starts to read.
     ///
     /// # Errors
-    /// If topic, partition or position do not exist, which is told at once; or if no broker can be asked, or a partition has no
-    /// leader, for the whole of the retry timeout. While that is waited for, a warning in the log says so. Where it need not be
-    /// known where the partitions end (it follows, without `until`, from the beginning or an offset), partitions without a
-    /// leader hold back the others for two seconds at most; they begin when they have one, or end with an error as if they had
-    /// lost it later.
+    /// At once if the topic, a partition or a position does not exist. After the retry timeout, with warnings
+    /// in the log, if no broker is reachable or a partition has no leader.
+    ///
+    /// A consumer that follows without `until`, from the beginning or an offset, waits at most two seconds
+    /// for leaderless partitions. They start once they have a leader, or fail later.
     pub async fn build(self) -> Result<Consumer, ConsumeError> {
         let ConsumerBuilder { client, options } = self;
         let begun = Instant::now();
@@ -157,7 +157,7 @@ impl ConsumerBuilder {
             spared_after: options.can_begin_unasked().then_some(LEADER_TIME_MAX),
         };
         let (topic, mut answers) = offsets::list_within(waiting, &client, &options.topic, &questions).await?;
-        // What is final is told before what may yet come right.
+        // Reports final errors before retriable ones.
         let is_final = |answer: &Result<_, Refused>| answer.as_ref().is_err_and(Refused::is_final);
         if let Some(at) = answers.iter().position(is_final)
             && let Err(refused) = answers.swap_remove(at)
@@ -218,12 +218,12 @@ impl ConsumerOptions {
         Ok(partitions)
     }
 
-    /// Whether the answers to these questions can be done without.
+    /// Whether a partition can start without resolving its position.
     fn can_begin_unasked(&self) -> bool {
         self.start_unasked().is_some()
     }
 
-    /// How a stream starts of which its leader has told nothing, where nothing has to be told.
+    /// Returns the start of a stream that needs no offset lookup.
     fn start_unasked(&self) -> Option<(Start, Offset)> {
         match self.from {
             _ if !self.follow || self.until.is_some() => None,
@@ -233,7 +233,7 @@ impl ConsumerOptions {
         }
     }
 
-    /// What is to be asked about a partition: where it starts, and where it stops if only its leader knows.
+    /// Returns the positions to resolve: the start, and the end if it is a timestamp.
     fn questions(&self, partition: PartitionIndex) -> impl Iterator<Item = (PartitionIndex, Position)> {
         let until = self.until.filter(|until| matches!(until, Position::Timestamp(_)));
         std::iter::once(self.from).chain(until).map(move |position| (partition, position))
@@ -274,8 +274,8 @@ impl ConsumerOptions {
         })
     }
 
-    /// The refusal of an end that no partition reaches and that reads as a time: everything would be consumed in place of what
-    /// was before that time.
+    /// Rejects an end offset that looks like a time and that no partition reaches. Otherwise the whole topic
+    /// would be consumed.
     fn time_as_offset(&self, plans: &[Plan]) -> Option<Refused> {
         let Some(Position::Offset(offset)) = self.until else { return None };
         moment::meant_by(offset.0)?;
@@ -300,7 +300,7 @@ impl ConsumerOptions {
             }
             Some(Position::Timestamp(time)) => match until {
                 Some(found) if found.timestamp.is_some() => found.offset,
-                // No such record yet; one that follows stops when it comes.
+                // No such record yet; a following consumer stops when it arrives.
                 _ => return Bound { end: now_end, time: self.follow.then_some(time) },
             },
         };

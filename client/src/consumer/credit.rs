@@ -1,13 +1,13 @@
-//! How much more a broker may send: as much as its partition's share of memory has room for.
+//! Flow control: a broker may send as much as the partition's share of memory has room for.
 
 /// The credit of one partition's stream (bytes).
 #[derive(Debug)]
 pub(super) struct Credit {
     /// The partition's share of the consumer's memory.
     share: i64,
-    /// Received and not yet used up.
+    /// Received and not yet consumed.
     held: i64,
-    /// What the broker may send; negative if its last frame overdrew it.
+    /// The credit left at the broker; negative if its last frame overdrew it.
     at_broker: i64,
 }
 
@@ -16,7 +16,7 @@ impl Credit {
         Credit { share: i64::try_from(share).unwrap_or(i64::MAX), held: 0, at_broker: 0 }
     }
 
-    /// A stream opens: what it may send at first.
+    /// Returns the initial credit of a new stream.
     pub(super) fn open(&mut self) -> u64 {
         self.at_broker = (self.share - self.held).max(0);
         self.at_broker as u64
@@ -31,7 +31,7 @@ impl Credit {
         self.held -= bytes as i64;
     }
 
-    /// What to grant now, if it is worth a message: half of the share, or an eighth if the consumer waits for records.
+    /// Returns credit to grant, once it reaches half the share, or an eighth if the buffer is empty.
     pub(super) fn grant(&mut self) -> Option<u64> {
         let room = self.share - self.held - self.at_broker;
         let worthwhile = if self.held == 0 { self.share / 8 } else { self.share / 2 };
@@ -105,8 +105,7 @@ mod tests {
     }
 
     proptest! {
-        /// A broker that sends whole frames while it has credit: memory never exceeds the share by more than a frame,
-        /// and whoever uses up everything always gets more.
+        /// Memory exceeds the share by at most one frame, and an empty buffer always gets more credit.
         #[test]
         fn memory_is_bounded_and_nothing_gets_stuck(
             share in 1u64..10_000, frames in proptest::collection::vec((1usize..3000, any::<bool>()), 1..200),

@@ -48,11 +48,11 @@ pub(super) struct Cursor {
     slice_len: usize,
     /// The opened frame's records, and its offsets.
     records: Option<(Records, Range<Offset>)>,
-    /// What was verified of the slices so far.
+    /// The chain of the slices loaded so far.
     chain: PartitionChain,
 }
 
-/// The next result.
+/// The result of [`Cursor::next`].
 #[derive(Debug)]
 pub(super) enum Next {
     Record(ConsumedRecord),
@@ -62,7 +62,7 @@ pub(super) enum Next {
     },
     /// The partition was read to its end.
     Finished,
-    /// The rest of a batch cannot be read. The cursor is behind it.
+    /// The rest of a batch is unreadable, and was skipped.
     Unreadable(ConsumeError),
     /// The partition cannot be read any further.
     Failed(ConsumeError),
@@ -90,7 +90,7 @@ impl Cursor {
         self.partition
     }
 
-    /// The request whose slices it takes.
+    /// Returns the generation of the fetch request whose slices it accepts.
     pub(super) fn generation(&self) -> Generation {
         self.generation
     }
@@ -100,7 +100,7 @@ impl Cursor {
         self.position
     }
 
-    /// The position up to which its records were handed out.
+    /// The position up to which its records were returned.
     pub(super) fn reached(&self) -> Reached {
         Reached { offset: self.position, last_epoch: self.last_epoch }
     }
@@ -129,7 +129,7 @@ impl Cursor {
         self.slice_len
     }
 
-    /// Ends it: no more records are needed.
+    /// Marks the cursor as finished, and drops its slice.
     pub(super) fn finish(&mut self, generation: Generation) {
         let chain = self.chain;
         self.restart(self.reached(), generation);
@@ -149,7 +149,7 @@ impl Cursor {
         self.chain = PartitionChain { next_offset: position, chain: None, ..self.chain };
     }
 
-    /// Takes the slice that was needed.
+    /// Loads the next slice.
     pub(super) fn load(&mut self, slice: Slice) {
         self.slice_len = slice.frames.len();
         self.chain.next_offset = slice.next_offset;
@@ -209,12 +209,12 @@ impl Cursor {
         Next::Finished
     }
 
-    /// Notes that everything of the open frame before this offset was handed out.
+    /// Advances the position within the open frame.
     fn passed(&mut self, position: Offset) {
         (self.position, self.last_epoch) = (position, Some(self.frame_epoch));
     }
 
-    /// Returns what takes the place of the frame's records, if they cannot be opened.
+    /// Opens the next frame. Returns `Some` if its records are unreadable.
     fn open_frame(&mut self) -> Result<Option<Next>, String> {
         let frame = FrameHeader::parse(&self.frames).map_err(|error| error.to_string())?;
         self.frames.advance(HEADER_LEN);
@@ -224,7 +224,7 @@ impl Cursor {
         }
         self.frame_epoch = frame.leader_epoch;
         let header = BatchHeader::parse(&batch).map_err(|error| error.to_string())?;
-        // The markers of transactions are no records.
+        // Skips transaction markers.
         if header.is_control {
             self.passed(frame.next_offset());
             return Ok(None);
@@ -237,7 +237,7 @@ impl Cursor {
         Ok(None)
     }
 
-    /// Moves behind a batch whose remaining records cannot be read, unless reading ends before them.
+    /// Skips the unreadable rest of a batch, unless the bound lies before it.
     fn skip(&mut self, offsets: Range<Offset>, error: &RecordsError) -> Next {
         self.records = None;
         let unread = self.position.max(offsets.start);
@@ -326,7 +326,7 @@ pub(super) mod tests {
         Cursor::new("t".into(), PartitionIndex(0), Offset(position), bound)
     }
 
-    /// Reads as a consumer does until no record comes; what came instead.
+    /// Returns the offsets of all available records, and the result that followed them.
     fn drain(cursor: &mut Cursor) -> (Vec<u64>, Next) {
         let mut offsets = Vec::new();
         loop {
@@ -356,7 +356,7 @@ pub(super) mod tests {
         }
     }
 
-    /// Of each frame of the slice these records are left.
+    /// Compacts each frame of the slice to the records that `is_kept` selects.
     pub(in crate::consumer) fn compacted(slice: Slice, is_kept: impl Fn(u32) -> bool) -> Slice {
         let seed = FrameSeed::new(TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) });
         let (mut rest, mut frames) = (slice.frames.clone(), Vec::new());

@@ -26,7 +26,7 @@ pub enum ConsumeError {
         offset: Offset,
         /// The first offset in the log.
         log_start: Offset,
-        /// The first offset not yet committed.
+        /// The high watermark: the first uncommitted offset.
         high_watermark: Offset,
     },
     /// The log differs from what was read: it was truncated, or an unclean election took place.
@@ -55,7 +55,8 @@ pub enum ConsumeError {
         /// How many partitions it has.
         partitions: u32,
     },
-    /// The broker sent a damaged frame, or one that does not follow the previous record. Nothing of it was handed on.
+    /// The broker sent a corrupt frame, or one that does not follow the previous record. None of its records
+    /// were returned.
     #[error("partition {partition} of \"{topic}\" is damaged at offset {offset}: {why}")]
     CorruptFrame {
         /// The topic.
@@ -77,7 +78,7 @@ pub enum ConsumeError {
         topic: Arc<str>,
         /// The partition.
         partition: PartitionIndex,
-        /// The batch's first offset. Its records before the malformed one were handed out.
+        /// The batch's first offset. Its records before the malformed one were returned.
         base_offset: Offset,
         /// The batch's last offset.
         last_offset: Offset,
@@ -95,13 +96,13 @@ pub enum ConsumeError {
     /// The settings contradict each other, or exceed a limit.
     #[error("{0}")]
     InvalidSettings(String),
-    /// A broker refused, or could not be reached for the whole retry timeout.
+    /// A broker rejected, or could not be reached for the whole retry timeout.
     #[error(transparent)]
     Broker(#[from] Error),
 }
 
 impl ConsumeError {
-    /// The broker's error code, if a broker answered with one.
+    /// The broker's error code, if a broker responded with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             ConsumeError::OffsetOutOfRange { .. } | ConsumeError::Truncated { .. } => {
@@ -118,7 +119,7 @@ impl ConsumeError {
         matches!(self, ConsumeError::Broker(error) if error.is_retriable())
     }
 
-    /// A sentence that says what to do.
+    /// Returns advice on what to do.
     pub fn advice(&self) -> String {
         match self {
             ConsumeError::OffsetOutOfRange { offset, log_start, .. } if offset < log_start => {
@@ -152,7 +153,7 @@ impl ConsumeError {
 }
 
 impl ConsumeError {
-    /// A position that has no offset.
+    /// Converts the error of an offset lookup.
     pub(super) fn of_position(refused: Refused, topic: &TopicMetadata) -> ConsumeError {
         let name = Arc::clone(&topic.name);
         match refused {
@@ -168,7 +169,7 @@ impl ConsumeError {
 }
 
 impl From<ConsumeError> for Error {
-    /// For callers with a single error type. Errors of a broker or a connection stay what they are.
+    /// For callers with a single error type. Broker and connection errors are passed through.
     fn from(error: ConsumeError) -> Error {
         match error {
             ConsumeError::Broker(error) => error,

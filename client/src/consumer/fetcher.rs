@@ -1,5 +1,5 @@
-//! The task that reads one partition. It opens a consume stream, verifies the frames, puts them on the shelf of the partition,
-//! and grants credit. After a lost stream it continues at the next offset.
+//! The task that fetches one partition: it opens a consume stream, verifies and buffers frames, and grants
+//! credit. After a lost stream it resumes at the next offset.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,22 +31,20 @@ use super::shelf::{Generation, Shelves, Status};
 /// Most credit messages that may wait to be written (bytes). A broker that accepts none of them does not read.
 const CREDIT_BYTES_WAITING_MAX: usize = 4096;
 
-/// If a log ends before the position of the reader, its leader may have been deposed without having received word of it, or the
-/// log has lost committed records. The reader assumes the former for so long, while it can ask no other broker for the leader.
+/// If the log ends before the reader's position, either the leader is stale or committed records were lost.
+/// The reader assumes a stale leader for this long, while no other broker confirms the leader.
 const BEYOND_END_TIME_MAX: Duration = Duration::from_secs(15);
-/// And for so long after other brokers name the same leader: many times as long as the metadata takes to reach them.
+/// The same limit once another broker confirms the leader: many times the metadata's propagation delay.
 const BEYOND_END_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// So many times in a row a reader goes back at once where a log differs from what was read. A few steps find the place, unless a
-/// broker is faulty.
+/// Rewinds without backoff after a divergence. A few find the common offset, unless a broker is faulty.
 const STEPS_BACK_AT_ONCE: u32 = 4;
 
-/// One partition's fetcher.
 pub(super) struct Fetcher {
     pub client: Client,
     pub topic: Arc<TopicMetadata>,
     pub partition: PartitionIndex,
-    /// The partition's place among the shelves.
+    /// The partition's index among the buffers.
     pub place: usize,
     pub shelves: Arc<Shelves>,
     /// Where to stop, exclusive.
@@ -69,14 +67,14 @@ struct Progress {
     start: Start,
     reader: Option<FrameReader>,
     credit: Credit,
-    /// Released bytes that the credit contains already.
+    /// Released bytes that are already counted in the credit.
     released: u64,
     high_watermark: Offset,
-    /// What was reported to the consumer.
+    /// The status last reported to the consumer.
     is_caught_up: bool,
     /// When the stream in use was accepted.
     opened_at: Option<Instant>,
-    /// The position that it had read up to when the log turned out to differ.
+    /// The position when the divergence was first detected.
     parted_from: Option<Offset>,
 }
 
@@ -86,7 +84,7 @@ enum Stop {
     Superseded,
     /// Everything up to the end was read.
     Ended,
-    /// An error that retries do not help.
+    /// A non-retriable error.
     Failed(ConsumeError),
     /// The stream is lost. Another one may work.
     Lost(Error),
@@ -146,7 +144,8 @@ impl Fetcher {
                 }
                 stop => stop,
             };
-            // A topic may be quiet, and a consumer slow. A stream that lasted is no failure, even if it carried nothing.
+            // A long-lived stream is no failure even without records: the topic may be idle, or the consumer
+            // slow.
             let lasted = progress.opened_at.take().map_or(Duration::ZERO, |at| at.elapsed());
             if let Some(near) = self.near.as_mut().filter(|_| self.is_near) {
                 near.served(lasted);
@@ -350,7 +349,7 @@ impl Fetcher {
             let connection = self.client.metadata().broker(broker).await?;
             self.open_at(progress, connection).await
         };
-        // A replica without an answer must not take the whole timeout: the leader can still be tried.
+        // Uses a short timeout, so that there is time left to try the leader.
         let after = near::OPENING_TIME_MAX;
         let (address, what) = (format!("broker {broker}"), "opening a consume stream");
         timeout(after, opening).await.unwrap_or(Err(Error::TimedOut { address, what, after }))
@@ -361,7 +360,7 @@ impl Fetcher {
         progress: &mut Progress,
     ) -> Result<Result<(ConsumeStream, Opened), Refused>, Error> {
         loop {
-            // A leader that was killed does not answer, and another broker may lead meanwhile.
+            // A leader that was killed does not respond, and another broker may lead meanwhile.
             let (client, topic) = (self.client.clone(), Arc::clone(&self.topic));
             let waiting = Arc::new(leadership::Progress::waiting());
             let moved = leadership::has_moved(client, topic, self.partition, waiting);
@@ -531,14 +530,14 @@ impl Fetcher {
                 let (topic, partition) = (Arc::clone(&self.topic.name), self.partition);
                 let error =
                     ConsumeError::OffsetOutOfRange { topic, partition, offset, log_start, high_watermark };
-                // The position was committed once, because it was read or committed by a group. Another broker may have more
+                // The position was committed once, so this leader may be stale and another may have more
                 // records.
                 match offset > high_watermark && self.topic.has_followers(partition) {
                     true => Stop::Beyond(error),
                     false => Stop::Failed(error),
                 }
             }
-            // The next look at the metadata shows whether the topic was deleted.
+            // The next metadata refresh shows whether the topic was deleted.
             ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
                 Stop::Lost(answers::failure_error(failure))
             }
@@ -547,7 +546,7 @@ impl Fetcher {
         }
     }
 
-    /// The log differs from what was read: the reader goes back until both are equal.
+    /// Rewinds the reader after the broker reported a divergence.
     fn parted(&self, progress: &mut Progress, diverging: &Diverging) -> Stop {
         let wrong = |why: &str| {
             let address = format!("the leader of \"{}\", partition {}", self.topic.name, self.partition);
@@ -558,7 +557,7 @@ impl Fetcher {
         };
         let reached = reader.reached();
         if reader.is_ahead_of(diverging) {
-            // Other brokers are asked for the leader first. If they name this one, it was restored, or its log was truncated.
+            // The leader may be stale. If other brokers confirm it, its log was restored or truncated.
             let error = self.truncated(reached.offset, reader.parts_at(diverging));
             return match self.topic.has_followers(self.partition) {
                 true => Stop::Beyond(error),

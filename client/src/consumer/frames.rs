@@ -1,5 +1,4 @@
-//! Assembles frames from the received bytes. A frame is handed on only after complete verification: its CRCs, its partition, its
-//! position after the previous frame, and the chain between both.
+//! Assembles frames from received bytes, and verifies their CRCs, partition, offsets and hash chain.
 
 use bytes::{Bytes, BytesMut};
 use quire_protocol::frame::{Chain, FrameHeader, FrameSeed, HEADER_LEN};
@@ -10,7 +9,7 @@ use crate::answers::Inbox;
 
 use super::history::{History, Reached};
 
-/// Frames are handed on in slices of at least so many bytes, unless there are no more. Each slice has its own memory.
+/// Frames are returned in slices of at least this many bytes, unless there are no more. Each slice has its own memory.
 const SLICE_BYTES: usize = 64 * 1024;
 /// Room for a slice of small frames, whose last one exceeds [`SLICE_BYTES`].
 const SLICE_ROOM_BYTES: usize = SLICE_BYTES + SLICE_BYTES / 8;
@@ -46,7 +45,7 @@ pub(super) struct FrameReader {
     verified: usize,
     /// How many of these frames have a chain to the previous one that was recomputed.
     links: u64,
-    /// `next_offset` and `chain` at the end of the last slice. Only frames up to there were handed on.
+    /// `next_offset` and `chain` at the end of the last returned slice.
     handed_on: (Offset, Option<Chain>),
     history: History,
 }
@@ -67,7 +66,7 @@ impl FrameReader {
         }
     }
 
-    /// A reader that continues where another one was.
+    /// Creates a reader that resumes at this position.
     pub(super) fn after(seed: FrameSeed, reached: Reached) -> FrameReader {
         FrameReader { history: History::of(reached), ..FrameReader::new(seed, reached.offset) }
     }
@@ -117,7 +116,7 @@ impl FrameReader {
         self.links = 0;
     }
 
-    /// The broker announced this many bytes of whole frames.
+    /// Expects `length` more bytes of whole frames.
     pub(super) fn announce(&mut self, length: usize) -> Result<(), String> {
         if length > ANNOUNCED_BYTES_MAX {
             return Err(format!(
@@ -214,7 +213,7 @@ impl FrameReader {
         Ok(())
     }
 
-    /// Hands on the verified frames. The rest moves to its own memory.
+    /// Splits off the verified frames as a slice, and copies the rest to a new buffer.
     fn cut(&mut self) -> Slice {
         let rest = BytesMut::from(&self.buffer[self.verified..]);
         let mut frames = std::mem::replace(&mut self.buffer, rest);
@@ -287,7 +286,7 @@ mod tests {
         ) {
             let frames = frames(count, 2, value_len);
             let mut reader = FrameReader::new(seed(0), Offset(0));
-            // Sent in two goes.
+            // Sent in two parts.
             let (first, second) = frames.split_at(count / 2);
             let mut slices = Vec::new();
             for part in [first, second] {
@@ -304,7 +303,7 @@ mod tests {
         }
     }
 
-    /// Credit counts the bytes of frames. Buffers grew by doubling, so that a slice of one frame of 256 KiB held 512 KiB.
+    /// Credit counts frame bytes, so a buffer that grew by doubling would exceed the memory limit.
     #[test]
     fn a_slice_holds_little_more_memory_than_its_frames() {
         for (count, value_len) in [(1, 256 * 1024), (3, 700_000), (400, 1000), (2, 60_000), (1, 10)] {
@@ -354,7 +353,7 @@ mod tests {
         assert!(error.contains("chain"), "{error}");
     }
 
-    /// The frame as compaction leaves it: flagged, with these of its records alone.
+    /// Compacts the frame to the records that `is_kept` selects.
     fn compacted(frame: &[u8], is_kept: impl Fn(u32) -> bool) -> Vec<u8> {
         let original = FrameHeader::check(seed(0), frame).expect("intact");
         let batch = &frame[HEADER_LEN..];
@@ -365,7 +364,7 @@ mod tests {
         [original.compacted(seed(0), &header, &left).encode().as_slice(), &left].concat()
     }
 
-    /// Only what says that it was compacted may come behind a gap, or without its records; what follows it links again.
+    /// Only a compacted frame may follow a gap or lack records. The frame after it must link again.
     #[test]
     fn compaction_leaves_gaps_where_it_says_so() {
         let mut frames = frames(5, 2, 10);
@@ -375,7 +374,7 @@ mod tests {
         let slices = read(&mut FrameReader::new(seed(0), Offset(0)), &of(&[0, 2, 3]), 64).expect("legal");
         assert_eq!(slices.last().map(|slice| slice.next_offset), Some(Offset(8)));
         assert_eq!(slices.iter().map(|slice| slice.links).sum::<u64>(), 1, "the last one, to the one before");
-        // Where a stream begins in a gap, too.
+        // A stream may also start in a gap.
         assert!(read(&mut FrameReader::new(seed(0), Offset(3)), &of(&[2, 3]), 64).is_ok());
         assert!(read(&mut FrameReader::new(seed(0), Offset(0)), &of(&[0, 2, 4]), 64).is_err());
         assert!(read(&mut FrameReader::new(seed(0), Offset(0)), &of(&[0, 2, 2]), 64).is_err());
@@ -397,8 +396,7 @@ mod tests {
         read(&mut reader, &frames[1], 64).expect("the same history");
     }
 
-    /// Small frames that were announced together were verified one by one and handed on together; a connection that was
-    /// lost between took the first of them along, and the next one continued behind them.
+    /// Frames that were verified but not yet returned when the stream was lost must not be skipped.
     #[test]
     fn what_a_lost_stream_took_along_is_read_again() {
         let frames = frames(4, 2, 10);

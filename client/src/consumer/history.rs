@@ -1,5 +1,4 @@
-//! The leader epochs of the records that a reader has read. Leader epoch and offset identify a record, so that a broker can
-//! compare its log with what was read, and report where they diverge.
+//! The leader epochs of the records read, with which a broker detects where its log diverges.
 
 use quire_protocol::stream::{Diverging, Start};
 use quire_protocol::{LeaderEpoch, Offset};
@@ -54,7 +53,7 @@ impl History {
         self.0.push((epoch, from));
     }
 
-    /// Forgets what was read from this offset on.
+    /// Truncates the history at this offset.
     pub(super) fn cut(&mut self, end: Offset) {
         self.0.retain(|(_, from)| *from < end);
     }
@@ -65,8 +64,7 @@ impl History {
         Reached { offset, last_epoch: before.map(|(epoch, _)| *epoch) }
     }
 
-    /// Whether the broker may have been deposed without having received word of it: what was read is later than its leader epoch, or
-    /// lies beyond the end of its log.
+    /// Whether the broker may be a stale leader: the reader has seen a later epoch, or knows none.
     pub(super) fn is_ahead_of(&self, diverging: &Diverging) -> bool {
         self.0.last().is_none_or(|(last, _)| *last > diverging.leader_epoch)
     }
@@ -122,8 +120,7 @@ mod tests {
         assert_eq!(history.parts_at(&diverging(None, 7, 7)), Offset(7));
     }
 
-    /// A member restarted, and knew only the leader epoch of its last record. After an unclean election it went back by that one
-    /// record, and skipped the other records that differed.
+    /// A restarted member knows only its last record's epoch, and must rewind past all divergent records.
     #[test]
     fn a_restarted_member_skips_no_record_after_an_unclean_election() {
         // It has read leader epoch 5 from offset 10 and 6 from offset 20 on. The new leader has neither 6 nor its records.

@@ -1,5 +1,4 @@
-//! When others are asked whether another replica is the one to read from, and the asking itself, which goes on beside the
-//! reading: it may take long, and holds up no record.
+//! Checks with other brokers whether to fetch from another replica. Runs concurrently with fetching.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,34 +11,33 @@ use crate::metadata::{Racks, TopicMetadata};
 
 use super::near;
 
-/// Without anything from the leader for so long, other brokers are asked who leads: one that is cut off from them, and not
-/// from its consumers, goes on saying that it does, and one that stands still says nothing.
+/// After this long without data, other brokers are asked for the leader: an isolated leader still claims to
+/// lead, and a frozen one sends nothing.
 const QUIET_TIME_MAX: Duration = Duration::from_secs(1);
-/// A partition may be quiet as well: the longer it is, the more seldom others are asked, down to this.
+/// The partition may just be idle, so the interval doubles up to this.
 const QUIET_LOOK_INTERVAL_MAX: Duration = Duration::from_secs(10);
-/// How long one look may take.
+/// The timeout of one check.
 const LOOK_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// What others say.
+/// The metadata that a check returned.
 #[derive(Debug)]
 pub(super) struct Seen {
     pub topic: Arc<TopicMetadata>,
-    /// Where brokers stand, if a near replica is wanted.
+    /// The brokers' racks, if the consumer has a rack.
     pub racks: Option<Arc<Racks>>,
 }
 
-/// What it is time for.
 #[derive(Debug)]
 pub(super) enum Sight {
-    /// To look.
+    /// A check is due.
     Due,
-    /// A look has ended; `None` if nothing could be found out.
+    /// A check has ended; `None` if it failed.
     Seen(Option<Seen>),
 }
 
 type Looking = Pin<Box<dyn Future<Output = Option<Seen>> + Send>>;
 
-/// The looks of one stream.
+/// The leader checks of one stream.
 pub(super) struct Lookout {
     schedule: Schedule,
     looking: Option<Looking>,
@@ -50,12 +48,12 @@ impl Lookout {
         Lookout { schedule: Schedule::new(now, occasion), looking: None }
     }
 
-    /// Something came from the broker.
+    /// Notes that data arrived from the broker.
     pub(super) fn received(&mut self) {
         self.schedule.has_received = true;
     }
 
-    /// What it is time for next. Can be cancelled without losing anything.
+    /// Waits for the next event. Cancel-safe.
     pub(super) async fn next(&mut self) -> Sight {
         match (&mut self.looking, self.schedule.due) {
             (Some(looking), _) => {
@@ -72,7 +70,7 @@ impl Lookout {
         }
     }
 
-    /// Begins to look, unless there is no need any more.
+    /// Starts a check, unless it is no longer needed.
     pub(super) fn look(
         &mut self,
         time_max: Duration,
@@ -80,31 +78,30 @@ impl Lookout {
     ) {
         if self.schedule.is_needed(Instant::now()) {
             let time_max = time_max.min(LOOK_TIME_MAX);
-            // What can not be found out is not acted upon.
+            // A failed check changes nothing.
             self.looking =
                 Some(Box::pin(async move { timeout(time_max, look).await.ok().and_then(Result::ok) }));
         }
     }
 }
 
-/// When a stream's reader is to look elsewhere.
+/// When a stream's leader is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Occasion {
-    /// Nobody else can ever lead.
+    /// The partition has no other replica.
     Never,
-    /// Nothing comes.
+    /// While no data arrives.
     Quiet,
-    /// Another replica may be nearer.
+    /// Periodically, because a replica in the consumer's rack may become available.
     Always,
 }
 
-/// Plain code: time is passed in.
 #[derive(Debug)]
 struct Schedule {
     occasion: Occasion,
     due: Option<Instant>,
     pause: Duration,
-    /// Whether anything came since that was last looked at.
+    /// Whether data arrived since the last check was due.
     has_received: bool,
 }
 
@@ -118,7 +115,7 @@ impl Schedule {
         Schedule { occasion, due, pause, has_received: false }
     }
 
-    /// Whether what is due is needed; where something came meanwhile it is put off.
+    /// Returns whether the due check is needed, and postpones it if data arrived meanwhile.
     fn is_needed(&mut self, now: Instant) -> bool {
         let has_received = std::mem::take(&mut self.has_received);
         if self.occasion != Occasion::Quiet || !has_received {

@@ -1,37 +1,33 @@
-//! Orders the records of several partitions by their timestamps, each partition's own order kept.
+//! Merges partitions by timestamp, keeping each partition's own order.
 //!
-//! A record may go out once no other partition can still have an older one at its front: every partition has shown its
-//! next record, or has ended, or has none at the moment. A partition that has none (it has read up to its high
-//! watermark and waits for more) holds up nobody; what comes to it later goes out then, even if it is older than what
-//! went out before. So without `follow` the order is complete, and with it as good as what has been written.
+//! A record is released once every other partition has its next record ready, has ended, or is idle at its
+//! high watermark. An idle partition blocks no other, so with `follow` its later records may be out of order.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use quire_protocol::Timestamp;
 
-/// What is known of a partition's next record.
+/// The state of a partition's next record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Front {
-    /// Not there yet: nothing may go out before it.
+    /// Not fetched yet; blocks the merge.
     Awaited,
-    /// There, with this timestamp.
+    /// Ready, with this timestamp.
     Record(Timestamp),
-    /// There is none at the moment.
+    /// The partition is idle or has ended.
     None,
 }
 
-/// The partitions' fronts.
 #[derive(Debug)]
 pub(super) struct Merge {
     fronts: Vec<Front>,
     awaited: usize,
-    /// Every front that is a record, the oldest on top, ties by the partition's place.
+    /// A min-heap of the ready records, by timestamp and partition index.
     records: BinaryHeap<Reverse<(Timestamp, usize)>>,
 }
 
 impl Merge {
-    /// So many partitions, each awaited.
     pub(super) fn new(partitions: usize) -> Merge {
         Merge { fronts: vec![Front::Awaited; partitions], awaited: partitions, records: BinaryHeap::new() }
     }
@@ -53,7 +49,7 @@ impl Merge {
         }
     }
 
-    /// The partition whose record goes out now; it is awaited from then on.
+    /// Returns the partition with the oldest record, and marks it as awaited.
     pub(super) fn pop(&mut self) -> Option<usize> {
         if self.awaited > 0 {
             return None;
@@ -104,7 +100,7 @@ mod tests {
     }
 
     proptest! {
-        /// Against a model: repeatedly the oldest front of all partitions, ties by place.
+        /// The model repeatedly takes the oldest head of all partitions, ties by index.
         #[test]
         fn the_order_is_that_of_the_oldest_front(
             partitions in proptest::collection::vec(proptest::collection::vec(0i64..50, 0..30), 1..8),

@@ -1,11 +1,11 @@
 //! Consuming: one fetcher for each partition reads and verifies frames, the consumer decodes them record by record.
 //!
 //! ```text
-//! consume stream ─► fetcher (verifies) ─► shelf ─► cursor (decodes) ─► merge or turns ─► Stream
+//! consume stream ─► fetcher (verifies) ─► buffer ─► cursor (decodes) ─► merge or turns ─► Stream
 //!        ▲                                              │
 //!        └──────────── credit ◄──── used up ◄───────────┘
 //! ```
-//! Each partition has its own stream and its own share of the memory, so that waiting for one never holds up another.
+//! Each partition has its own stream and share of the memory, so that one never blocks another.
 
 mod assigned;
 mod builder;
@@ -64,13 +64,13 @@ pub struct ConsumedRecord {
     pub partition: PartitionIndex,
     /// Its position in the partition.
     pub offset: Offset,
-    /// When it happened, or when it was appended if the topic says so.
+    /// Its create time, or its append time if the topic is configured so.
     pub timestamp: Timestamp,
     /// Its key, if it has one.
     pub key: Option<Bytes>,
     /// Its payload; `None` is a tombstone.
     pub value: Option<Bytes>,
-    /// Named values carried along.
+    /// Its headers.
     pub headers: Vec<Header>,
 }
 
@@ -91,15 +91,15 @@ impl ConsumedRecord {
 pub struct PartitionLag {
     /// The partition.
     pub partition: PartitionIndex,
-    /// The offset of the next record to be handed out.
+    /// The offset of the next record to be returned.
     pub position: Offset,
-    /// The first offset not yet committed, as last heard.
+    /// The last high watermark received.
     pub high_watermark: Offset,
     /// Records between both.
     pub records: u64,
 }
 
-/// The chain of one partition, as far as a consumer has verified what it took in hand.
+/// The hash chain of one partition, as far as a consumer has verified it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PartitionChain {
     /// The partition.
@@ -109,12 +109,12 @@ pub struct PartitionChain {
     /// The chain up to and including that frame; `None` before the first one. Equal to that of the acknowledgement of
     /// the same frame, it shows that both saw the same history.
     pub chain: Option<Chain>,
-    /// Frames whose link to the one before was recomputed and held. The first frame after a start or a seek links to
-    /// nothing that was read.
+    /// Frames whose link to the previous frame was verified. The first frame after a start or a seek has no
+    /// such link.
     pub links: u64,
 }
 
-/// Reads records; a [`Stream`] of them. Made by [`Client::consumer`].
+/// Reads records; a [`Stream`] of them. Created by [`Client::consumer`].
 ///
 /// A lost connection is made again, and reading continues at the next offset. A partition that cannot be read any
 /// further gives one error and then nothing; the others go on. A batch with malformed records gives
@@ -130,19 +130,19 @@ pub struct Consumer {
     cursors: Vec<Cursor>,
     shelves: Arc<Shelves>,
     order: Order,
-    /// Errors yet to be handed out, each with its partition's place.
+    /// Errors not yet returned, each with its partition's index.
     failures: VecDeque<(usize, ConsumeError)>,
     /// Partitions that may yet give records.
     unfinished: usize,
-    /// Dropped, and with it every fetcher, when the consumer is.
+    /// Dropping the consumer aborts the fetchers.
     _fetchers: JoinSet<()>,
 }
 
 #[derive(Debug)]
 enum Order {
-    /// As available; the cursor in use until its slice is used up.
+    /// Round robin by slice. Holds the index of the cursor in use.
     Turns(Option<usize>),
-    /// By time. The record at each cursor's front, and whether a partition without records is not waited for.
+    /// By timestamp. Holds each cursor's next record; with `follow`, idle partitions are not waited for.
     ByTime { merge: Merge, fronts: Vec<Option<ConsumedRecord>>, follow: bool },
 }
 
@@ -162,8 +162,8 @@ impl Consumer {
         self.next().await.transpose()
     }
 
-    /// Continues in this partition from another position, and returns its offset. Also after its end or an error. The
-    /// position where the partition is to stop stays.
+    /// Moves a partition to another position and returns its offset, also after its end or an error. The
+    /// `until` position stays.
     ///
     /// # Errors
     /// If the consumer does not read this partition, or the position does not exist.
@@ -187,7 +187,7 @@ impl Consumer {
         Ok(offset)
     }
 
-    /// The offset of the next record to be handed out, for each partition.
+    /// The offset of the next record to be returned, for each partition.
     pub fn positions(&self) -> Vec<(PartitionIndex, Offset)> {
         let fronts = match &self.order {
             Order::ByTime { fronts, .. } => fronts.as_slice(),
@@ -200,8 +200,7 @@ impl Consumer {
         self.cursors.iter().enumerate().map(position).collect()
     }
 
-    /// How far the consumer is behind, for each partition. The high watermark is the one last heard of, which may be
-    /// as old as the last records read.
+    /// Returns each partition's lag. The high watermark may be as old as the last records fetched.
     pub fn lag(&self) -> Vec<PartitionLag> {
         let lag = |(place, (partition, position)): (usize, (PartitionIndex, Offset))| {
             let high_watermark = self.shelves.high_watermark(place);
@@ -210,8 +209,8 @@ impl Consumer {
         self.positions().into_iter().enumerate().map(lag).collect()
     }
 
-    /// How far each partition's chain has been verified. Frames are verified before their records are handed out: those
-    /// in hand, 64 KiB and up to one frame more a partition, may still be to come. Once a partition has ended, none are.
+    /// Returns how far each partition's chain is verified. Until a partition ends, this may be ahead of the
+    /// returned records by 64 KiB plus one frame.
     pub fn chains(&self) -> Vec<PartitionChain> {
         self.cursors.iter().map(Cursor::chain).collect()
     }
@@ -222,12 +221,12 @@ impl Consumer {
         self.cursors.iter().enumerate().map(source).collect()
     }
 
-    /// Bytes of frames that were read and not yet handed out.
+    /// Bytes of frames that were read and not yet returned.
     pub fn buffered_bytes(&self) -> usize {
         self.shelves.bytes() + self.cursors.iter().map(Cursor::held_bytes).sum::<usize>()
     }
 
-    /// What is left to read of each partition, as far as the offsets of its end are known.
+    /// Returns each partition's unread offsets; the range is empty if its end is unknown.
     pub(crate) fn ranges(&self) -> Vec<(PartitionIndex, Range<Offset>)> {
         let end = self.cursors.iter().map(Cursor::end);
         let range = |((partition, start), end): ((PartitionIndex, Offset), Option<Offset>)| {
@@ -264,7 +263,7 @@ impl Consumer {
         }
     }
 
-    /// The next record of this partition; takes another slice for it if it may.
+    /// Returns the partition's next record, and loads another slice if `may_take_slice`.
     fn advance(&mut self, place: usize, may_take_slice: bool) -> Advance {
         loop {
             let cursor = &mut self.cursors[place];
@@ -303,13 +302,13 @@ impl Consumer {
         }
     }
 
-    /// Nothing more is read of this partition.
+    /// Stops reading this partition.
     fn finish(&mut self, place: usize) {
         self.cursors[place].finish(self.shelves.restart(place, None));
         self.unfinished -= 1;
     }
 
-    /// Records as they are available, a slice of each partition in turn, each with its partition's place.
+    /// Polls the partitions round robin, one slice each. Returns each result with its partition's index.
     fn poll_turns(
         &mut self,
         context: &Context<'_>,
@@ -395,7 +394,7 @@ impl Consumer {
     }
 }
 
-/// What a partition gave.
+/// The result of advancing a partition.
 enum Advance {
     Record(ConsumedRecord),
     Unreadable(ConsumeError),

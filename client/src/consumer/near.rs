@@ -1,7 +1,6 @@
-//! Which replica a partition is read from: its leader, or one nearer by that is in sync. Pure.
+//! Rack-aware fetching: chooses between the leader and an in-sync replica in the consumer's rack.
 //!
-//! What a near replica says is never final. Where it fails, the leader is read from at once, and the near one is left
-//! alone for a while, the longer the more often it failed.
+//! A follower's error is never final: the consumer falls back to the leader, with exponential backoff.
 
 use std::time::{Duration, Instant};
 
@@ -9,15 +8,14 @@ use quire_protocol::{BrokerId, PartitionIndex};
 
 use crate::metadata::Racks;
 
-/// How often it is looked at whether another replica is the one to read from: so long a replica that nobody hears of any
-/// more, itself included, may hold its reader up.
+/// How often the choice is checked. An isolated replica can stall its reader for this long.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a near replica may take to begin.
+/// The timeout for opening a stream at a follower.
 pub(super) const OPENING_TIME_MAX: Duration = Duration::from_secs(2);
 const REST_MIN: Duration = Duration::from_secs(5);
 const REST_MAX: Duration = Duration::from_secs(60);
 
-/// One partition's choice.
+/// Selects the replica for one partition.
 #[derive(Debug)]
 pub(super) struct Near {
     rack: String,
@@ -25,7 +23,6 @@ pub(super) struct Near {
     rests_until: Option<Instant>,
 }
 
-/// What there is to choose from.
 #[derive(Debug)]
 pub(super) struct Replicas<'a> {
     pub partition: PartitionIndex,
@@ -39,7 +36,7 @@ impl Near {
         Near { rack, rest: REST_MIN, rests_until: None }
     }
 
-    /// The replica in the rack to read from; `None` is the leader, also where it is the one in the rack.
+    /// Returns the follower in the rack to fetch from; `None` means the leader.
     pub(super) fn choose(&self, now: Instant, replicas: &Replicas<'_>) -> Option<BrokerId> {
         if self.rests_until.is_some_and(|until| now < until) {
             return None;
@@ -53,13 +50,13 @@ impl Near {
         near.get(replicas.partition.0 as usize % near.len().max(1)).copied()
     }
 
-    /// The near replica did not serve.
+    /// Backs off from the follower after a failure.
     pub(super) fn failed(&mut self, now: Instant) {
         self.rests_until = Some(now + self.rest);
         self.rest = (self.rest * 2).min(REST_MAX);
     }
 
-    /// It served for long enough to be forgiven what was before.
+    /// Resets the backoff if the follower served for long enough.
     pub(super) fn served(&mut self, time: Duration) {
         if time >= REST_MIN {
             self.rest = REST_MIN;

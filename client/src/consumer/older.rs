@@ -1,4 +1,4 @@
-//! Brokers of older versions, which cannot compare their logs with what a consumer has read.
+//! Consuming from older brokers, which cannot detect log divergence.
 
 use std::task::Waker;
 

@@ -1,7 +1,6 @@
-//! What fetchers have read and the consumer has not: one shelf for each partition, under one lock that is taken once a
-//! slice and not once a record.
+//! Buffers between the fetchers and the consumer, one per partition, locked once per slice.
 //!
-//! The other way go requests: where to read, and how much of what was handed over is used up, which becomes credit.
+//! Requests go the other way: where to read, and how many consumed bytes can become credit.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -16,10 +15,10 @@ use crate::connection::lock;
 use super::ConsumeError;
 use super::frames::Slice;
 
-/// Counts the requests to one partition's fetcher; what belongs to an earlier one is dropped.
+/// Counts the requests to one fetcher. Slices of an earlier generation are dropped.
 pub(super) type Generation = u64;
 
-/// Everything between the fetchers and one consumer.
+/// The buffers of all partitions of one consumer.
 #[derive(Debug)]
 pub(super) struct Shelves {
     state: Mutex<State>,
@@ -30,7 +29,7 @@ pub(super) struct Shelves {
 #[derive(Debug)]
 struct State {
     shelves: Vec<Shelf>,
-    /// Shelves with something new, each once.
+    /// Indexes of the buffers that changed, each once.
     changed: VecDeque<usize>,
     waker: Option<Waker>,
 }
@@ -46,24 +45,22 @@ struct Shelf {
     is_listed: bool,
 }
 
-/// What is to be expected behind the slices of a shelf.
+/// The state of a partition after its buffered slices.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Status {
-    /// More.
+    /// More slices will follow.
     Reading,
-    /// Nothing at the moment: everything up to the high watermark has been read.
+    /// Everything up to the high watermark was fetched.
     CaughtUp,
-    /// Nothing: the partition has been read to where it was to be read to.
+    /// The end position was reached.
     Ended,
-    /// This error.
     Failed(ConsumeError),
 }
 
-/// What a shelf gave.
 #[derive(Debug)]
 pub(super) enum Taken {
     Slice(Slice),
-    /// No slice; this is what is to be expected.
+    /// The buffer is empty.
     Nothing(Status),
 }
 
@@ -73,18 +70,18 @@ struct RequestBox {
     changed: Notify,
 }
 
-/// What a fetcher is to do.
+/// The consumer's instruction to a fetcher.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Request {
     pub generation: Generation,
-    /// Where to read from; `None` is not to read.
+    /// Where to read from; `None` stops reading.
     pub start: Option<Start>,
-    /// Bytes of this generation's slices that are used up.
+    /// Consumed bytes of this generation's slices.
     pub released: u64,
 }
 
 impl Shelves {
-    /// One shelf for each start.
+    /// Creates a buffer for each start and high watermark.
     pub(super) fn new(starts: impl IntoIterator<Item = (Option<Start>, Offset)>) -> Shelves {
         let state = State { shelves: Vec::new(), changed: VecDeque::new(), waker: None };
         let shelves = Shelves { state: Mutex::new(state), requests: RwLock::default() };
@@ -94,7 +91,7 @@ impl Shelves {
         shelves
     }
 
-    /// One shelf more; its place.
+    /// Adds a buffer, and returns its index.
     pub(super) fn add(&self, start: Option<Start>, high_watermark: Offset) -> usize {
         let request = Mutex::new(Request { generation: 0, start, released: 0 });
         let shelf = Shelf {
@@ -126,22 +123,20 @@ impl Shelves {
         self.box_of(place).changed.notified().await;
     }
 
-    /// Puts down a slice; `false` if it is no longer wanted.
+    /// Buffers a slice; `false` if its generation is stale.
     pub(super) fn put(&self, place: usize, generation: Generation, slice: Slice) -> bool {
         self.update(place, generation, |shelf| shelf.slices.push_back(slice))
     }
 
-    /// Says what is to be expected behind the slices; `false` if nobody wants to know any more.
+    /// Sets the status; `false` if the generation is stale.
     pub(super) fn set_status(&self, place: usize, generation: Generation, status: Status) -> bool {
         self.update(place, generation, |shelf| shelf.status = status)
     }
 
-    /// Takes note of the high watermark.
     pub(super) fn set_high_watermark(&self, place: usize, high_watermark: Offset) {
         lock(&self.state).shelves[place].high_watermark = high_watermark;
     }
 
-    /// Takes note of the broker that is read from.
     pub(super) fn set_source(&self, place: usize, source: Option<BrokerId>) {
         lock(&self.state).shelves[place].source = source;
     }
@@ -169,7 +164,7 @@ impl Shelves {
 
     // The consumer's side.
 
-    /// The next shelf with something new; if there is none, `waker` is woken when there is.
+    /// Returns the next changed buffer, or registers `waker`.
     pub(super) fn next_changed(&self, waker: &Waker) -> Option<usize> {
         let mut state = lock(&self.state);
         match state.changed.pop_front() {
@@ -186,7 +181,7 @@ impl Shelves {
         }
     }
 
-    /// Takes the oldest slice. If more remain, the shelf is listed as changed again, behind all others.
+    /// Takes the oldest slice. If more remain, the buffer is queued again behind all others.
     pub(super) fn take(&self, place: usize) -> Taken {
         let mut state = lock(&self.state);
         let shelf = &mut state.shelves[place];
@@ -211,7 +206,7 @@ impl Shelves {
         }
     }
 
-    /// Has the partition read from another place, or no longer, and drops what was read of it.
+    /// Drops the buffered slices, and restarts the fetcher at `start`; `None` stops it.
     pub(super) fn restart(&self, place: usize, start: Option<Start>) -> Generation {
         let request = self.box_of(place);
         let mut state = lock(&self.state);
@@ -229,7 +224,7 @@ impl Shelves {
         lock(&self.state).shelves[place].high_watermark
     }
 
-    /// Bytes on all shelves.
+    /// Returns the total of buffered bytes.
     pub(super) fn bytes(&self) -> usize {
         let state = lock(&self.state);
         state.shelves.iter().flat_map(|shelf| &shelf.slices).map(|slice| slice.frames.len()).sum()

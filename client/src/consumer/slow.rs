@@ -1,5 +1,4 @@
-//! Merging by time while one partition is idle and another slow: consumer, shelves, cursors and credit together, with a
-//! model of brokers that send whole frames while they have credit.
+//! Merging by time with one idle and one slow partition, against mock brokers that obey their credit.
 
 use std::collections::VecDeque;
 
@@ -39,7 +38,7 @@ fn frame(partition: PartitionIndex, offset: u64, timestamp: i64) -> Slice {
     Slice { frames, next_offset: Offset(offset + 1), chain: Chain::START, links: 0 }
 }
 
-/// One partition's broker and fetcher: sends a frame in so many rounds, while it has credit.
+/// A mock broker and fetcher for one partition: sends a frame every few rounds while it has credit.
 struct Sender {
     place: usize,
     frames: VecDeque<Slice>,
@@ -76,7 +75,7 @@ impl Sender {
     }
 }
 
-/// A consumer that merges by time, and nothing that fetches for it.
+/// Creates a consumer that merges by time and has no fetchers.
 fn consumer(records: &[usize]) -> Consumer {
     let starts = records.iter().map(|count| (Some(Start::Beginning), Offset(*count as u64)));
     let cursor = |(partition, count): (u32, &usize)| {
@@ -100,8 +99,8 @@ fn consumer(records: &[usize]) -> Consumer {
 #[test]
 fn a_hundred_partitions_merge_within_their_memory_though_one_is_idle_and_one_slow() {
     for share in [1, 2000, 64 * 1024] {
-        // Every partition's records lie between those of all others; the idle one has a single record, in the middle,
-        // and that comes when all others have waited for long.
+        // The partitions' timestamps interleave. The idle one has a single record in the middle, which
+        // arrives late.
         let timestamps = |place: u32| -> Vec<i64> {
             match place {
                 0 => vec![20_500],

@@ -1,7 +1,6 @@
-//! What can go wrong, each with whether a retry helps and what to do.
+//! The client's errors. Each reports whether a retry helps, and what to do.
 //!
-//! [`Error`] is about brokers and the way to them; producing ([`crate::SendError`]) and consuming
-//! ([`crate::ConsumeError`]) have their own, which carry it where it is the cause.
+//! [`Error`] covers brokers and connections. [`crate::SendError`] and [`crate::ConsumeError`] wrap it.
 
 mod profile;
 
@@ -11,7 +10,7 @@ use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
 
 pub use profile::ProfileError;
 
-/// Why a broker could not be asked, or what it answered.
+/// A request did not reach a broker, or the broker rejected it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
@@ -21,17 +20,17 @@ pub enum Error {
     /// Not `quire://HOST:PORT`.
     #[error("\"{given}\" is not a broker's address: {why}")]
     Address {
-        /// What was given.
+        /// The invalid address.
         given: String,
-        /// What is wrong with it.
+        /// Why it is invalid.
         why: &'static str,
     },
-    /// Nobody answers there.
+    /// No broker responds at the address.
     #[error("no broker answers at {address}: {why}")]
     Unreachable {
         /// Host and port.
         address: String,
-        /// What happened.
+        /// The cause.
         why: String,
     },
     /// The connection ended while it was in use; whether the request took effect is unknown.
@@ -39,18 +38,18 @@ pub enum Error {
     ConnectionLost {
         /// Host and port.
         address: String,
-        /// What happened.
+        /// The cause.
         why: String,
     },
-    /// Somebody answers, but one side does not accept the other's certificate.
+    /// The client or the broker rejected the other's certificate.
     #[error("{address}: {why}")]
     CertificateRefused {
         /// Host and port.
         address: String,
-        /// Who refused whose certificate, and why.
+        /// Which side rejected the certificate, and why.
         why: String,
     },
-    /// The cluster's certificate, but for another name than the one the broker was called by.
+    /// The broker's certificate is trusted, but not valid for the expected host name.
     #[error("{address}: the broker's certificate is not for the name {why}")]
     CertificateName {
         /// Host and port.
@@ -58,12 +57,12 @@ pub enum Error {
         /// The name that was expected, and those that it has.
         why: String,
     },
-    /// The broker refused the request.
+    /// The broker rejected the request.
     #[error("{message} ({code}, {})", if code.is_retriable() { "retriable" } else { "not retriable" })]
     Broker {
         /// The error's number and name.
         code: ErrorCode,
-        /// The broker's sentence.
+        /// The broker's error message.
         message: String,
         /// A known name close to an unknown one.
         suggestion: Option<String>,
@@ -78,49 +77,49 @@ pub enum Error {
         /// Its leader, if the metadata names one.
         leader: Option<BrokerId>,
     },
-    /// No answer in time; whether the request took effect is unknown.
+    /// No response in time; whether the request took effect is unknown.
     #[error("{address} did not answer {what} within {after:?}")]
     TimedOut {
         /// Host and port.
         address: String,
         /// The request.
         what: &'static str,
-        /// How long it was waited for.
+        /// The timeout.
         after: Duration,
     },
-    /// The answer is not one of this protocol.
+    /// The response violates the protocol.
     #[error("{address} does not speak this client's protocol: {why}")]
     Protocol {
         /// Host and port.
         address: String,
-        /// What was wrong.
+        /// The violation.
         why: String,
     },
-    /// One client's consumers read as many partitions of one broker as they can.
+    /// The client already consumes as many partitions of this broker as one connection allows.
     #[error(
         "this client consumes {limit} partitions of {address} already, and no more are possible over one connection"
     )]
     TooManyPartitions {
         /// Host and port.
         address: String,
-        /// How many it may.
+        /// The limit.
         limit: usize,
     },
-    /// A request that can not be sent as it is.
+    /// A request that cannot be sent as it is.
     #[error("{0}")]
     InvalidRequest(String),
     /// The operating system gave no socket, or no configuration folder.
     #[error("{what}: {why}")]
     System {
-        /// What was asked of it.
+        /// The failed operation.
         what: &'static str,
-        /// Its answer.
+        /// The system's error.
         why: String,
     },
 }
 
 impl Error {
-    /// The broker's error code, where a broker answered with one.
+    /// The broker's error code, where a broker responded with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Error::Broker { code, .. } => Some(*code),
@@ -128,7 +127,7 @@ impl Error {
         }
     }
 
-    /// Whether the same request may succeed later without anybody changing it.
+    /// Whether the same request may succeed later.
     pub fn is_retriable(&self) -> bool {
         match self {
             Error::Broker { code, .. } => code.is_retriable(),
@@ -147,12 +146,12 @@ impl Error {
         }
     }
 
-    /// Whether no broker could be asked at all.
+    /// Whether the error is an unreachable broker, a lost connection or a timeout.
     pub fn is_unreachable(&self) -> bool {
         matches!(self, Error::Unreachable { .. } | Error::ConnectionLost { .. } | Error::TimedOut { .. })
     }
 
-    /// A sentence that says what to do.
+    /// Returns advice on what to do.
     pub fn advice(&self) -> String {
         match self {
             Error::Profile(error) => error.advice(),
@@ -161,7 +160,7 @@ impl Error {
             Error::ConnectionLost { .. } => "Check that the broker still runs, then try again.".into(),
             Error::CertificateRefused { .. } => "Use the profile that belongs to this cluster. One that was revoked, has expired or missed a rotation of the authority is replaced by 'quire user renew NAME', the administrator's by 'quire cluster profile --data DIR'.".into(),
             Error::CertificateName { .. } => "List the name in the broker's 'tls.names' and start it again; or write 'server_name' with a name that it has into the profile.".into(),
-            // Once: many a broker's sentence ends with the suggestion.
+            // Many broker messages contain the suggestion already.
             Error::Broker { suggestion: Some(name), message, .. } if !message.contains("did you mean") => {
                 format!("Did you mean \"{name}\"?")
             }

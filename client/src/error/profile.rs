@@ -17,10 +17,10 @@ pub enum ProfileError {
     Missing {
         /// The name.
         name: String,
-        /// Where it would be.
+        /// The expected path.
         path: PathBuf,
     },
-    /// A name that cannot be a file's.
+    /// The name is not a valid file name.
     #[error("\"{0}\" cannot be a profile's name: use letters, digits, '-' and '_'")]
     Name(String),
     /// The file could not be read or written.
@@ -28,7 +28,7 @@ pub enum ProfileError {
     File {
         /// The file.
         path: PathBuf,
-        /// The system's answer.
+        /// The system's error.
         why: String,
     },
     /// The file, or what was given in its place, does not hold a profile.
@@ -48,7 +48,7 @@ impl ProfileError {
     /// Why a file without any text is not a profile.
     pub(crate) const EMPTY: &str = "the file is empty";
 
-    /// A sentence that says what to do.
+    /// Returns advice on what to do.
     pub fn advice(&self) -> String {
         match self {
             ProfileError::NoDefault { .. } => {

@@ -1,5 +1,5 @@
-//! Models of brokers, asked over the network. Each describes its topic as its script says, and accepts consume streams of the first
-//! version, as older brokers do.
+//! Tests with stale metadata. The mock brokers describe a scripted topic, and accept only the first version
+//! of consume streams, as older brokers do.
 
 use std::net::Ipv4Addr;
 use std::sync::Mutex;
@@ -20,21 +20,20 @@ use crate::connection::lock;
 use crate::profile::Profile;
 use crate::transport::Transport;
 
-/// What each broker says of the topic: its id, or that there is none. `None` for a broker that says nothing.
+/// Each broker's response: a topic id, `Some(None)` for an unknown topic, or `None` for no response.
 type Script = Arc<Mutex<Vec<Option<Option<u8>>>>>;
 
-/// A cluster of brokers that only talk.
 pub(crate) struct Talkers {
     script: Script,
     brokers: Arc<Brokers>,
     metadata: Metadata,
-    /// Who was asked for the topic, in this order.
+    /// The brokers that received a describe request, in order.
     asked: Arc<Mutex<Vec<u32>>>,
     consumed: mpsc::UnboundedReceiver<Start>,
 }
 
 impl Talkers {
-    /// As many as the script has lines; they lead what they speak of.
+    /// Starts one broker per script entry. Each claims to lead the topic.
     pub(crate) fn new(script: &[Option<Option<u8>>]) -> Talkers {
         let key = rcgen::KeyPair::generate().expect("a key");
         let params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
@@ -66,7 +65,7 @@ impl Talkers {
         Client::of_brokers(Arc::clone(&self.brokers))
     }
 
-    /// Where the next consume stream was to start.
+    /// Returns the start of the next consume stream that a broker receives.
     pub(crate) async fn consumed(&mut self) -> Start {
         self.consumed.recv().await.expect("the brokers run")
     }
@@ -75,7 +74,7 @@ impl Talkers {
         *lock(&self.script) = script.to_vec();
     }
 
-    /// Who was asked since this was last called.
+    /// Returns the brokers that were queried since the last call.
     fn asked(&self) -> Vec<u32> {
         std::mem::take(&mut *lock(&self.asked))
     }
@@ -224,8 +223,7 @@ fn id_of(topic: &TopicMetadata) -> u8 {
     topic.id.as_bytes()[0]
 }
 
-/// A broker that had not heard of the topic yet, or still of the one before it, was the first that was asked after a stream was
-/// lost. What it said was believed, and ended producers and consumers for good.
+/// One broker with stale metadata must not make producers and consumers fail permanently.
 #[tokio::test]
 async fn what_one_broker_takes_back_is_believed_when_another_confirms_it() {
     for behind in [OLD, GONE] {
@@ -263,7 +261,7 @@ async fn the_only_broker_there_is_needs_no_other() {
     assert_eq!(gone.code(), Some(ErrorCode::UnknownTopic));
 }
 
-/// A producer that had left a topic asked the broker that still told of it again and again.
+/// Otherwise a producer would keep querying the broker that still reports the deleted topic.
 #[tokio::test]
 async fn who_told_of_a_topic_that_was_left_is_asked_last() {
     let talkers = Talkers::new(&[OLD, OLD, OLD]);
@@ -277,8 +275,7 @@ async fn who_told_of_a_topic_that_was_left_is_asked_last() {
     assert_eq!((id_of(&again), talkers.asked()), (2, vec![]));
 }
 
-/// Each of a quiet topic's partitions looks now and then who leads it: a thousand idle consumers of ten partitions each would
-/// ask a thousand times a second.
+/// Every idle partition checks its leader, so without sharing, idle consumers would flood the brokers.
 #[tokio::test]
 async fn partitions_that_look_at_about_the_same_time_ask_once() {
     let talkers = Talkers::new(&[NEW, NEW]);

@@ -1,4 +1,4 @@
-//! What is known of topics: their ids, partitions and leaders. Asked for once, and again when it proves wrong or old.
+//! The metadata cache: topic ids, partitions and leaders, refreshed when they are old or prove stale.
 
 use std::collections::HashMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -12,26 +12,26 @@ use tokio::time::{sleep, timeout};
 use crate::connection::{Brokers, Connection, Whom, broker_error};
 use crate::error::Error;
 
-/// How long a second broker may take to confirm what a first one said of a topic.
+/// How long a second broker may take to confirm that a topic was deleted or re-created.
 const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long a fenced broker is waited for. It is still tried, because it may be starting or cut off from the others.
 pub(crate) const FENCED_BROKER_TIME: Duration = Duration::from_millis(400);
 
-/// A topic as it was when it was asked for.
+/// A snapshot of a topic's metadata.
 #[derive(Debug)]
 pub(crate) struct TopicMetadata {
     pub name: Arc<str>,
     pub id: TopicId,
-    /// In the order of their numbers, none missing.
+    /// Indexed by partition.
     pub leaders: Vec<Leadership>,
     /// How many replicas each partition has.
     replicas: Vec<usize>,
-    /// The replicas in sync, of each partition.
+    /// The ISR of each partition.
     pub in_sync: Vec<Vec<BrokerId>>,
     /// The topic's `max.message.bytes`.
     pub message_bytes_max: usize,
     pub timestamp_type: MessageTimestampType,
-    /// Who said so.
+    /// The broker that returned this metadata.
     told_by: BrokerId,
     asked_at: Instant,
 }
@@ -55,23 +55,22 @@ impl TopicMetadata {
         self.leaders.get(partition.0 as usize).copied()
     }
 
-    /// The replicas in sync, as of when the topic was asked for.
     pub(crate) fn in_sync(&self, partition: PartitionIndex) -> &[BrokerId] {
         self.in_sync.get(partition.0 as usize).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether another broker than the leader may ever lead the partition, its replicas being those known.
+    /// Whether the partition has more than one replica.
     pub(crate) fn has_followers(&self, partition: PartitionIndex) -> bool {
         self.replicas.get(partition.0 as usize).is_some_and(|count| *count > 1)
     }
 
-    /// Whether another broker than the leader says who leads.
+    /// Whether a broker other than the leader reported the leader.
     pub(crate) fn is_leader_named_by_another(&self, partition: PartitionIndex) -> bool {
         let leader = self.leadership(partition).and_then(|leadership| leadership.leader);
         leader.is_some_and(|leader| leader != self.told_by)
     }
 
-    /// A broker may answer that has not heard yet what another one told.
+    /// Keeps known leaders with a higher epoch, because the responding broker may have stale metadata.
     fn keep_later_leaders(&mut self, known: &TopicMetadata) {
         if known.id != self.id {
             return;
@@ -105,7 +104,7 @@ impl TopicMetadata {
         let replicas = partitions.iter().map(|partition| partition.replicas.len()).collect();
         let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId).collect();
         let in_sync = partitions.iter().map(|partition| ids(&partition.in_sync_replicas)).collect();
-        // Keys that this version does not know belong to a newer broker and are none of a client's business.
+        // Unknown keys come from a newer broker, and are no error.
         let overrides = topic.overrides.into_iter().collect();
         let config = TopicConfig::with_overrides(&overrides).unwrap_or_default();
         Ok(TopicMetadata {
@@ -122,7 +121,7 @@ impl TopicMetadata {
     }
 }
 
-/// The racks of the brokers that are heard of and stand in one.
+/// The rack of each unfenced broker that has one.
 pub(crate) type Racks = HashMap<BrokerId, String>;
 
 /// The cache of topics.
@@ -130,10 +129,10 @@ pub(crate) type Racks = HashMap<BrokerId, String>;
 pub(crate) struct Metadata {
     brokers: Arc<Brokers>,
     topics: RwLock<HashMap<Arc<str>, Arc<TopicMetadata>>>,
-    /// One look-up at a time: whoever waited finds its answer in the cache.
+    /// Serializes lookups, so that waiting callers find the result in the cache.
     asking: tokio::sync::Mutex<()>,
     age_max: Duration,
-    /// Where the brokers stand that are heard of, and when that was asked.
+    /// The brokers' racks, and when they were fetched.
     racks: RwLock<Option<(Instant, Arc<Racks>)>>,
 }
 
@@ -164,17 +163,16 @@ impl Metadata {
         }
     }
 
-    /// The topic, asked for again unless somebody did since `known` was answered. That it is gone, or another topic of the
-    /// same name, is believed when two brokers say so: one may be behind.
+    /// Refreshes the topic, unless the cache is newer than `known`. A deletion or re-creation counts only if
+    /// two brokers report it, because one may be stale.
     ///
     /// # Errors
-    /// If the topic is gone; one that can be retried if one broker says so and no other confirms it.
+    /// If the topic was deleted. The error is retriable if no second broker confirms that.
     pub(crate) async fn refresh(&self, known: &TopicMetadata) -> Result<Arc<TopicMetadata>, Error> {
         self.look_up_again(known, &[]).await
     }
 
-    /// As [`Metadata::refresh`], but asks others than the leader first: one that is cut off from the cluster, and not from
-    /// its clients, goes on saying that it leads.
+    /// As [`Metadata::refresh`], but queries the leader last: an isolated leader still claims to lead.
     pub(crate) async fn refresh_from_others(
         &self,
         known: &TopicMetadata,
@@ -185,8 +183,8 @@ impl Metadata {
         self.look_up_again(known, leader.as_slice()).await
     }
 
-    /// The topic instead of one that was left, of which no more is believed; who told of it, and who led it, are asked only
-    /// where no other answers soon. One that is behind would tell of it again.
+    /// Looks up the topic that replaced the deleted topic `left`. Its source and its leader are queried last,
+    /// because they may be stale.
     pub(crate) async fn instead_of(
         &self,
         left: &TopicMetadata,
@@ -203,7 +201,7 @@ impl Metadata {
         self.look_up(&left.name, None, &behind).await
     }
 
-    /// Finds out whether there are other brokers at all.
+    /// Fetches the broker list, unless several brokers are known.
     async fn find_others(&self) {
         if self.brokers.known() < 2 {
             let _ = self.describe_cluster().await;
@@ -242,7 +240,7 @@ impl Metadata {
     async fn try_broker(&self, id: BrokerId) -> Result<Option<Arc<Connection>>, Error> {
         match self.connect(id).await {
             Some(Err(error)) if error.is_unreachable() => {
-                // It may have come back at another address: for the next attempt.
+                // Refreshes the addresses for the next attempt: the broker may have moved.
                 let _ = self.describe_cluster().await;
                 return Err(error);
             }
@@ -253,7 +251,7 @@ impl Metadata {
         self.connect(id).await.transpose()
     }
 
-    /// Gives up once the broker is fenced: others lead and coordinate by then, long before the attempt would time out.
+    /// Connects, but gives up once the broker is fenced, which happens long before the timeout.
     async fn connect(&self, id: BrokerId) -> Option<Result<Arc<Connection>, Error>> {
         tokio::select! {
             biased;
@@ -276,7 +274,7 @@ impl Metadata {
         }
     }
 
-    /// The cluster; takes note of where its brokers are.
+    /// Describes the cluster, and caches the brokers' addresses and racks.
     pub(crate) async fn describe_cluster(&self) -> Result<control::DescribeClusterResponse, Error> {
         let request = request::Body::DescribeCluster(control::DescribeClusterRequest {});
         let (answer, connection) = self.brokers.ask("describe cluster", request).await?;
@@ -295,10 +293,10 @@ impl Metadata {
         }
     }
 
-    /// The racks of the brokers that are heard of, not older than this.
+    /// Returns the racks of unfenced brokers, refreshed if older than `age_max`.
     ///
     /// # Errors
-    /// If they have to be asked for and no broker answers.
+    /// If a refresh is needed and no broker responds.
     pub(crate) async fn racks(&self, age_max: Duration) -> Result<Arc<Racks>, Error> {
         let known = || {
             let known = self.racks.read().unwrap_or_else(PoisonError::into_inner);
@@ -315,7 +313,7 @@ impl Metadata {
         Ok(known().unwrap_or_default())
     }
 
-    /// The topic as a broker describes it, whichever answers first, without the state of any log.
+    /// Describes the topic at any broker, without log state.
     pub(crate) async fn describe(&self, name: &str) -> Result<(control::Topic, Arc<Connection>), Error> {
         let request = describe_request(name, false);
         let (answer, connection) = self.brokers.ask("describe topics", request).await?;
@@ -329,7 +327,7 @@ impl Metadata {
         described(&connection, answer)
     }
 
-    /// Forgets a topic, so that it is asked for when it is next needed.
+    /// Removes a topic from the cache.
     pub(crate) fn forget(&self, name: &str) {
         self.topics.write().unwrap_or_else(PoisonError::into_inner).remove(name);
     }
@@ -351,7 +349,7 @@ impl Metadata {
         }
     }
 
-    /// Asks for a topic, and once more where the answer takes back what is known. To be called while no other does.
+    /// Fetches a topic, and has a second broker confirm a deletion or re-creation. The caller holds `asking`.
     async fn look_up(
         &self,
         name: &str,
@@ -366,7 +364,7 @@ impl Metadata {
         }
         self.find_others().await;
         if self.brokers.known() == 1 {
-            // Nobody can be ahead of the only one.
+            // A standalone broker cannot be stale.
             return self.remember(name, first);
         }
         let asked = timeout(CONFIRMATION_TIME_MAX, self.ask(Whom::Others(first.by), name)).await;
@@ -387,7 +385,7 @@ impl Metadata {
         Ok(Said { by, topic: described(&connection, answer).and_then(parse) })
     }
 
-    /// Keeps what was said for whoever asks next.
+    /// Updates the cache from a response.
     fn remember(&self, name: &str, said: Said) -> Result<Arc<TopicMetadata>, Error> {
         if said.topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic)) {
             self.forget(name);
@@ -403,7 +401,7 @@ impl Metadata {
     }
 }
 
-/// What one broker said of a topic.
+/// One broker's response about a topic.
 #[derive(Debug)]
 struct Said {
     by: BrokerId,
@@ -415,7 +413,7 @@ impl Said {
         self.topic.as_ref().is_ok_and(|topic| topic.id == id)
     }
 
-    /// Whether it is said of a topic that is believed in that there is none, or another one.
+    /// Whether the response reports a known topic as missing, or with another id.
     fn takes_back(&self, mut believed: impl Iterator<Item = TopicId>) -> bool {
         match &self.topic {
             Ok(topic) => believed.any(|id| id != topic.id),
@@ -423,7 +421,7 @@ impl Said {
         }
     }
 
-    /// Whether another broker has said the same.
+    /// Whether this is the same response from another broker.
     fn confirms(&self, first: &Said) -> bool {
         let is_same = match (&self.topic, &first.topic) {
             (Ok(second), Ok(first)) => second.id == first.id,
@@ -468,7 +466,7 @@ pub(crate) mod behind;
 pub(crate) mod tests {
     use super::*;
 
-    /// A topic whose partitions these lead.
+    /// Creates a topic whose partitions have these leaders.
     pub(crate) fn led_by(id: u8, leaders: &[Option<BrokerId>]) -> TopicMetadata {
         let indexes: Vec<_> = (0..leaders.len() as u32).collect();
         let mut topic = control::Topic { id: vec![id; 16], ..described(&indexes) };

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //! append ─► open batch ─(full, flushed)─► sealed batches ─► take
-//!                └────────(may leave: linger over, or little on its way)───────┘
+//!                └────────(linger over, or few batches in flight)───────────────┘
 //! ```
-//! Plain code under the partition's lock: an append encodes the record into the open batch and nothing else.
+//! Runs under the partition's lock, so an append only encodes the record.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use quire_protocol::{PartitionIndex, Timestamp, limits};
 use super::SendError;
 use super::delivery::{Completer, Completion, Delivery};
 
-/// When a batch is full, and how long one that is not waits.
+/// The size limit and linger time of batches.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct BatchPolicy {
     pub linger: Duration,
@@ -27,12 +27,12 @@ pub(super) struct BatchPolicy {
     pub timestamp_type: MessageTimestampType,
 }
 
-/// A batch whose records are all there.
+/// A batch that accepts no more records.
 #[derive(Debug)]
 pub(super) struct SealedBatch {
     pub builder: BatchBuilder,
     pub completer: Completer,
-    /// What its records took of the producer's memory (bytes).
+    /// The producer memory that its records hold (bytes).
     pub memory: usize,
     /// When its first record was accepted.
     pub begun_at: Instant,
@@ -50,15 +50,14 @@ pub(super) enum OpenBatch {
     },
 }
 
-/// What an append did.
 #[derive(Debug)]
 pub(super) struct Appended {
     pub delivery: Delivery,
-    /// Whether there is something new for the sender to look at.
+    /// Whether the worker must be woken.
     pub wake: bool,
 }
 
-/// One partition's records on their way into batches.
+/// One partition's open and sealed batches.
 #[derive(Debug)]
 pub(super) struct Accumulator {
     topic: Arc<str>,
@@ -67,10 +66,9 @@ pub(super) struct Accumulator {
     open: Option<SealedBatch>,
     sealed: VecDeque<SealedBatch>,
     newest: Option<Arc<Completion>>,
-    /// What the last batch grew to; the next one probably will too (bytes).
+    /// The size of the previous batch, as an estimate for the next (bytes).
     usual_bytes: usize,
-    /// Whether the producer has gone away, so that nobody would ever take what is appended.
-    /// Why it accepts no more records.
+    /// If set, every append fails with this error.
     refusal: Option<SendError>,
 }
 
@@ -88,12 +86,12 @@ impl Accumulator {
         }
     }
 
-    /// Batches opened from now on follow this.
+    /// Sets the policy for new batches.
     pub(super) fn set_policy(&mut self, policy: BatchPolicy) {
         self.policy = policy;
     }
 
-    /// The open batch, as seen by a record that may go to another partition and takes at most so much memory (bytes).
+    /// Returns whether a record of at most `memory` bytes fits the open batch.
     pub(super) fn open_for(&self, memory: usize) -> OpenBatch {
         match &self.open {
             None => OpenBatch::None,
@@ -111,8 +109,8 @@ impl Accumulator {
         self.open.is_none() && self.sealed.is_empty()
     }
 
-    /// Encodes a record into the open batch, or into a new one. `memory` is what it takes at most (bytes). The time is
-    /// asked for only when a batch begins.
+    /// Encodes a record of at most `memory` bytes into the open batch, or a new one. Calls `now` only for a
+    /// new batch.
     pub(super) fn append(
         &mut self,
         record: &Record,
@@ -135,7 +133,7 @@ impl Accumulator {
         let batch = self.open.as_mut().expect("it was opened above");
         let index = batch.builder.len() as u32;
         if let Err(error) = batch.builder.push(record, timestamp) {
-            // A batch that was made for this record alone goes with it.
+            // Drops the batch if it was created for this record.
             self.open.take_if(|_| index == 0);
             return Err(error.into());
         }
@@ -153,8 +151,8 @@ impl Accumulator {
         Ok(Appended { delivery, wake })
     }
 
-    /// The next batch to leave: a sealed one; or the open one if it has lingered, or need not and `is_idle` says that
-    /// little enough is on its way.
+    /// Takes the next batch to send: a sealed one, or the open one once its linger has ended. Without linger,
+    /// the open one is taken if `is_idle`.
     pub(super) fn take(&mut self, now: Instant, is_idle: bool) -> Option<SealedBatch> {
         if let Some(batch) = self.sealed.pop_front() {
             return Some(batch);
@@ -166,13 +164,13 @@ impl Accumulator {
         if may_leave { self.close_open() } else { None }
     }
 
-    /// Lets the open batch leave as if it were full, and gives the last batch there was, which ends after all others.
+    /// Seals the open batch, and returns the completion of the newest batch, which completes last.
     pub(super) fn flush(&mut self) -> Option<Arc<Completion>> {
         self.seal();
         self.newest.clone()
     }
 
-    /// When to look again although nothing was appended: the open batch's linger ends.
+    /// Returns when the open batch's linger ends.
     pub(super) fn linger_end(&self) -> Option<Instant> {
         let linger = self.policy.linger;
         self.open.as_ref().filter(|_| !linger.is_zero()).map(|batch| batch.begun_at + linger)
@@ -183,7 +181,7 @@ impl Accumulator {
         self.sealed.front().or(self.open.as_ref()).map(|batch| batch.begun_at)
     }
 
-    /// Takes out every batch begun at this time or before it.
+    /// Takes every batch created at or before `time`.
     pub(super) fn take_begun_until(&mut self, time: Instant) -> Vec<SealedBatch> {
         let mut taken = Vec::new();
         while self.oldest().is_some_and(|begun_at| begun_at <= time) {
@@ -192,7 +190,6 @@ impl Accumulator {
         taken
     }
 
-    /// Takes out every batch.
     pub(super) fn drain(&mut self) -> Vec<SealedBatch> {
         self.seal();
         self.sealed.drain(..).collect()
@@ -203,12 +200,12 @@ impl Accumulator {
         self.newest.as_ref().is_none_or(|newest| newest.is_done())
     }
 
-    /// Refuses further records. The first reason stays.
+    /// Rejects further records. The first reason stays.
     pub(super) fn refuse_with(&mut self, why: &SendError) {
         self.refusal.get_or_insert_with(|| why.clone());
     }
 
-    /// Takes out every batch, and refuses further records.
+    /// Takes out every batch, and rejects further records.
     pub(super) fn close(&mut self) -> Vec<SealedBatch> {
         self.refuse_with(&SendError::Closed);
         self.drain()
@@ -231,8 +228,7 @@ impl Accumulator {
         Some(batch)
     }
 
-    /// Room for the next batch: many partitions with little each take little memory, and a stream of full batches is
-    /// not moved while each grows.
+    /// Returns the next batch's capacity: small for slow partitions, and without reallocation for busy ones.
     fn room(&self) -> usize {
         self.usual_bytes.next_power_of_two().min(self.policy.full_bytes)
     }
@@ -248,7 +244,7 @@ impl Accumulator {
     }
 }
 
-/// Most bytes `record` takes of a batch, that batch's header excluded.
+/// Returns an upper bound for the encoded size of `record`.
 pub(super) fn record_bytes(record: &Record) -> usize {
     BatchBuilder::record_len_max(record)
 }

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use tokio::time::{Sleep, sleep_until};
 
-/// Rings at the earliest deadline that it was set to since it last rang, so it may ring when nothing is due. To move a deadline
-/// further away is free, whereas a new timer takes a lock of the runtime twice.
+/// Fires at the earliest deadline set since it last fired, so it may fire early. Postponing a deadline is
+/// free, whereas a new timer takes a runtime lock twice.
 #[derive(Debug, Default)]
 pub(super) struct Alarm(Option<Pin<Box<Sleep>>>);
 

@@ -37,8 +37,8 @@ fn forget(producer: &Shared, name: &str, why: &SendError) {
     if !accumulators.iter().all(|accumulator| accumulator.is_settled()) {
         return;
     }
-    // New workers number their batches from 0. If the topic exists after all, its leaders would drop those batches as
-    // duplicates under the old id.
+    // New workers start at sequence 0. If the topic exists after all, its leaders would drop those batches as
+    // duplicates under the old producer id.
     producer.ids.store(Arc::default());
     let mut topics = producer.topics.load().to_vec();
     topics.retain(|other| !Arc::ptr_eq(other, &topic));

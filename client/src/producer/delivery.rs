@@ -1,4 +1,4 @@
-//! What becomes of a record: one [`Completion`] for each batch, shared by the [`Delivery`] of each of its records.
+//! Delivery results: one [`Completion`] per batch, shared by the [`Delivery`] of each record.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -23,14 +23,13 @@ pub struct RecordMetadata {
     pub topic: Arc<str>,
     /// The partition.
     pub partition: PartitionIndex,
-    /// The record's offset. Under [`Acks::None`](crate::Acks::None) no broker ever tells it: then it is
-    /// [`Offset::MAX`], which no record has.
+    /// The record's offset; [`Offset::MAX`] under [`Acks::None`](crate::Acks::None).
     pub offset: Offset,
     /// The record's timestamp as consumers will see it.
     pub timestamp: Timestamp,
     /// When it was appended, by the leader's clock.
     pub append_time: Timestamp,
-    /// The leadership it was appended in.
+    /// The leader epoch in which it was appended.
     pub leader_epoch: LeaderEpoch,
     /// The partition's chain up to and including the record's batch.
     pub chain: Chain,
@@ -38,7 +37,7 @@ pub struct RecordMetadata {
     pub replicas_on_disk: u32,
 }
 
-/// A record on its way. Resolves when it is acknowledged or has failed; dropping it changes nothing.
+/// The future result of a record. Dropping it does not cancel the send.
 #[derive(Debug)]
 #[must_use = "a failure is seen only by awaiting this, or by flush"]
 pub struct Delivery {
@@ -84,7 +83,7 @@ impl Future for Delivery {
 /// How a batch ended: with its acknowledgement, or with one error for all of its records.
 pub(super) type Outcome = Result<Ack, SendError>;
 
-/// What becomes of a batch.
+/// The shared result of a batch.
 #[derive(Debug)]
 pub(super) struct Completion {
     topic: Arc<str>,
@@ -182,8 +181,7 @@ impl Completion {
     }
 }
 
-/// The duty to end a batch, which has one holder at a time. If that goes away without, with its runtime or in a panic,
-/// the batch ends as closed: nobody waits for ever.
+/// The only handle that completes a batch. Dropping it, as in a panic, fails the batch as closed.
 #[derive(Debug)]
 pub(super) struct Completer(Arc<Completion>);
 
@@ -192,12 +190,10 @@ impl Completer {
         Completer(Arc::new(completion))
     }
 
-    /// What is waited for.
     pub(super) fn completion(&self) -> &Arc<Completion> {
         &self.0
     }
 
-    /// Ends the batch.
     pub(super) fn complete(self, outcome: Outcome) {
         self.0.complete(outcome);
     }
@@ -209,7 +205,7 @@ impl Drop for Completer {
     }
 }
 
-/// What stands in for the acknowledgement that nobody asked for: nothing is known.
+/// Returns the placeholder acknowledgement for `Acks::None`.
 pub(super) fn unacknowledged() -> Ack {
     Ack {
         base_offset: Offset::MAX,

@@ -14,7 +14,7 @@ pub enum SendError {
     /// Larger than its topic accepts. It was not sent.
     #[error("the record takes {bytes} bytes, the topic's limit is {limit}")]
     RecordTooLarge {
-        /// What it takes with its batch's header.
+        /// Its size, including the batch header.
         bytes: usize,
         /// The topic's `max.message.bytes`, or this producer's memory if that is less.
         limit: usize,
@@ -32,7 +32,7 @@ pub enum SendError {
     UnknownPartition {
         /// The topic.
         topic: String,
-        /// What was asked for.
+        /// The requested partition.
         partition: PartitionIndex,
         /// How many it has.
         partitions: u32,
@@ -42,7 +42,7 @@ pub enum SendError {
     BufferFull {
         /// The memory.
         memory_bytes: usize,
-        /// How long room was waited for.
+        /// How long the producer waited for memory.
         after: Duration,
     },
     /// No acknowledgement in time. Whether it was appended is unknown if it had been sent.
@@ -50,7 +50,7 @@ pub enum SendError {
     DeliveryTimeout {
         /// The delivery timeout.
         after: Duration,
-        /// What stood in the way last, if that is known.
+        /// The last error before the timeout, if any.
         cause: Option<Box<Error>>,
     },
     /// The producer was closed or dropped before it was acknowledged.
@@ -59,14 +59,14 @@ pub enum SendError {
     /// The compressor failed. It was not sent.
     #[error("the batch could not be compressed: {0}")]
     Compression(String),
-    /// A broker refused it, or its topic could not be looked up. It may have been appended all the same where the code says so
+    /// A broker rejected it, or its topic could not be looked up. It may have been appended all the same where the code says so
     /// ([`ErrorCode::is_outcome_unknown`]).
     #[error(transparent)]
     Broker(#[from] Error),
 }
 
 impl SendError {
-    /// The broker's error code, where a broker answered with one.
+    /// The broker's error code, where a broker responded with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             SendError::RecordTooLarge { .. } => Some(ErrorCode::RecordTooLarge),
@@ -86,7 +86,7 @@ impl SendError {
         }
     }
 
-    /// A sentence that says what to do.
+    /// Returns advice on what to do.
     pub fn advice(&self) -> String {
         match self {
             SendError::RecordTooLarge { .. } => ErrorCode::RecordTooLarge.advice().into(),
@@ -120,7 +120,7 @@ impl From<EncodeError> for SendError {
 }
 
 impl From<SendError> for Error {
-    /// For callers that handle one kind of error: what a broker or the way to it caused stays what it is.
+    /// For callers with a single error type. Broker and connection errors are passed through.
     fn from(error: SendError) -> Error {
         match error {
             SendError::Broker(error) => error,

@@ -1,4 +1,4 @@
-//! The id that a producer's partitions number their batches under: asked for once, when the first stream is opened.
+//! The producer id that all partitions share, requested when the first stream is opened.
 
 use quire_protocol::ProducerId;
 use quire_protocol::rpc::control::{InitProducerRequest, request, response};
@@ -8,17 +8,16 @@ use crate::error::Error;
 
 use super::numbers::Claim;
 
-/// The id in use.
 #[derive(Debug, Default)]
 pub(super) struct ProducerIds {
     current: tokio::sync::Mutex<Option<ProducerId>>,
 }
 
 impl ProducerIds {
-    /// The id to open a stream under.
+    /// Returns the producer id for a new stream.
     ///
     /// # Errors
-    /// If there is none yet and no broker gives one.
+    /// If a new id is needed and no broker returns one.
     pub(super) async fn id(&self, brokers: &Brokers, claim: Claim) -> Result<ProducerId, Error> {
         if let Some(id) = claim.id {
             return Ok(id);

@@ -1,4 +1,4 @@
-//! Producing: records gather in batches, one worker for each partition sends them in order, deliveries tell how each ended.
+//! The producer: records accumulate in batches, and one worker per partition sends them in order.
 //!
 //! ```text
 //! enqueue ─► partitioner ─► accumulator ─► worker (pipeline) ─► produce stream
@@ -56,9 +56,9 @@ use worker::{Delivered, PartitionQueue, Worker};
 /// Smallest batch size that can be asked for (bytes).
 const BATCH_BYTES_MIN: usize = 1024;
 
-/// A batch that is not full and has waited for so long gets no more records without a key while another partition could send at once.
+/// A batch that is not full and has waited for this long gets no more records without a key while another partition could send at once.
 const STUCK_AFTER: Duration = Duration::from_millis(10);
-/// A partition without a leader in the topic's metadata counts as leaderless for so long. After that, its worker finds out.
+/// A partition without a leader in the topic's metadata counts as leaderless for this long. After that, its worker finds out.
 const LEADERLESS_FOR: Duration = Duration::from_secs(5);
 
 /// A producer's settings.
@@ -82,7 +82,7 @@ pub(crate) struct ProducerOptions {
 }
 
 impl Client {
-    /// A producer's settings, to be built.
+    /// Returns a builder for a producer.
     pub fn producer(&self) -> ProducerBuilder {
         ProducerBuilder::new(self.clone())
     }
@@ -104,9 +104,8 @@ impl ProducerBuilder {
         ProducerBuilder { client, options }
     }
 
-    /// How long a batch that is not full waits for more records. Default 0: it leaves as soon as fewer than two
-    /// batches of its partition are on their way, so that records gather while others are being written. At most half of
-    /// the delivery timeout, which is for the way there and back.
+    /// How long a partial batch waits for more records; capped at half the delivery timeout. Default 0: it is
+    /// sent once its partition has fewer than two batches in flight.
     #[must_use]
     pub fn linger(mut self, linger: Duration) -> ProducerBuilder {
         self.options.linger = linger;
@@ -135,7 +134,7 @@ impl ProducerBuilder {
         self
     }
 
-    /// Bytes of records that may wait or be on their way; more have to wait for room. Default 64 MiB.
+    /// Bytes of records that may be buffered or in flight before sending waits. Default 64 MiB.
     #[must_use]
     pub fn memory_bytes(mut self, bytes: usize) -> ProducerBuilder {
         self.options.memory_bytes = bytes;
@@ -149,16 +148,15 @@ impl ProducerBuilder {
         self
     }
 
-    /// What chooses partitions. Default [`Partitioner::KeyHash`].
+    /// The partitioner. Default [`Partitioner::KeyHash`].
     #[must_use]
     pub fn partitioner(mut self, partitioner: Partitioner) -> ProducerBuilder {
         self.options.partitioner = partitioner;
         self
     }
 
-    /// Whether batches are numbered, so that one that is sent again after its acknowledgement was lost is not appended
-    /// twice. Default yes: it costs 14 bytes a batch that are there anyway, and one request when the first record is sent.
-    /// Never under [`Acks::None`], where nothing is sent again.
+    /// Whether batches carry sequence numbers, so that a retry is not appended twice. Default yes; it costs
+    /// one request before the first record. Ignored under [`Acks::None`], which never retries.
     #[must_use]
     pub fn idempotent(mut self, is_idempotent: bool) -> ProducerBuilder {
         self.options.is_idempotent = is_idempotent;
@@ -177,7 +175,7 @@ impl ProducerBuilder {
         self
     }
 
-    /// The producer.
+    /// Builds the producer.
     pub fn build(mut self) -> Producer {
         let options = &mut self.options;
         options.batch_bytes = options.batch_bytes.clamp(BATCH_BYTES_MIN, limits::BATCH_BYTES_MAX);
@@ -201,13 +199,12 @@ impl ProducerBuilder {
 
 /// Sends records. Cheap to clone; clones share memory and batches. Needs a tokio runtime.
 ///
-/// Records of one partition are appended in the order in which they were handed over. What a broker refuses for now is
-/// sent again until the delivery timeout, at another broker if that one leads by then. A batch that had been sent when its
-/// connection was lost is not appended twice: it has a number by which the broker knows it
-/// ([`ProducerBuilder::idempotent`]). A record that was not acknowledged in time may have been appended once or not at all.
+/// Records of one partition are appended in the order enqueued. Retriable errors are retried until the
+/// delivery timeout, across leader changes, without duplicates ([`ProducerBuilder::idempotent`]). A record
+/// that timed out was appended once or not at all.
 ///
-/// Dropping the last clone sends nothing more: records that are not acknowledged by then fail with
-/// [`SendError::Closed`]. Await [`Producer::flush`] or [`Producer::close`] first.
+/// Dropping the last clone fails unacknowledged records with [`SendError::Closed`]. Await [`Producer::flush`]
+/// or [`Producer::close`] first.
 #[derive(Debug, Clone)]
 pub struct Producer {
     shared: Arc<Shared>,
@@ -217,7 +214,7 @@ pub struct Producer {
 struct Shared {
     client: Client,
     options: ProducerOptions,
-    /// By name. Looked into for every record, and replaced whole: by who is looking up.
+    /// Sorted by name. Read for every record, and replaced only while `looking_up` is held.
     topics: ArcSwap<Vec<Arc<TopicQueues>>>,
     /// One look-up at a time, so that a topic has one set of queues.
     looking_up: tokio::sync::Mutex<()>,
@@ -235,9 +232,9 @@ struct TopicQueues {
     metadata: Arc<TopicMetadata>,
     queues: Vec<Arc<PartitionQueue>>,
     known_since: Instant,
-    /// Whether a task asks for it again.
+    /// Whether a task is refreshing the metadata.
     is_refreshing: AtomicBool,
-    /// Whether the answer was that there is no such topic any more, or another refusal: the next record waits for it.
+    /// Whether the last refresh failed permanently. The next record then waits for a new lookup.
     is_refused: AtomicBool,
     /// The partition that records without a key go to at the moment.
     sticky: AtomicU32,
@@ -265,7 +262,7 @@ impl Producer {
         self.enqueue_to(topic, partition, record).await?.await
     }
 
-    /// Hands over a record, and waits only for room in the producer's memory (and for the topic to be looked up the
+    /// Enqueues a record, and waits only for room in the producer's memory (and for the topic to be looked up the
     /// first time). A record without a timestamp gets the time of this call.
     ///
     /// # Errors
@@ -287,22 +284,21 @@ impl Producer {
         self.shared.enqueue(topic, Some(partition), record).await
     }
 
-    /// The partitions whose records wait since something stands in the way that may pass: the broker refuses for now (its disk
-    /// is full, too few replicas are in sync), no broker leads, none is reachable. Empty while all goes well.
+    /// Returns the partitions whose records wait because of a retriable error, such as a full disk, too few
+    /// in-sync replicas or no reachable leader.
     ///
-    /// A record fails only when its delivery timeout is over; until then this is how to see that it may. Costs a lock a
-    /// partition: meant to be looked at a few times a second at most.
+    /// This shows trouble before the delivery timeout fails a record. It takes one lock per partition, so
+    /// call it at most a few times a second.
     pub fn obstacles(&self) -> Vec<Obstacle> {
         let topics = self.shared.topics.load();
         let queues = topics.iter().flat_map(|topic| &topic.queues);
         queues.filter_map(|queue| lock(&queue.obstacle).clone()).collect()
     }
 
-    /// Sends everything handed over before, and waits until each record is acknowledged or has failed.
+    /// Sends all enqueued records, and waits until each is acknowledged or has failed.
     ///
     /// # Errors
-    /// The first failure of any record since the last flush, so that none goes unseen even if nobody awaits its
-    /// [`Delivery`].
+    /// The first failure of any record since the last flush, even if its [`Delivery`] was dropped.
     pub async fn flush(&self) -> Result<(), SendError> {
         for last in self.shared.seal_all() {
             last.done().await;
@@ -364,7 +360,7 @@ impl Shared {
         self.append(&topic, partition, record, permit)
     }
 
-    /// As [`Shared::place`], if the topic is known and there is room. That is so for nearly every record.
+    /// The fast path of [`Shared::place`], for a known topic and free memory.
     fn place_at_once(
         self: &Arc<Self>,
         topic: &str,
@@ -403,15 +399,14 @@ impl Shared {
         self.known_topic(name).filter(|known| known.is_usable())
     }
 
-    /// Asks for a topic again if what is known of it is old. It serves meanwhile: an outage holds up nobody, nor the
-    /// producer's end.
+    /// Refreshes old metadata in the background, so that an outage blocks neither sending nor closing.
     fn refresh_if_old(self: &Arc<Self>, known: &Arc<TopicQueues>) {
         if known.known_since.elapsed() >= self.client.brokers().config().metadata_age_max {
             self.refresh(known);
         }
     }
 
-    /// Asks for a topic again, unless that is being done.
+    /// Starts a metadata refresh, unless one is running.
     fn refresh(self: &Arc<Self>, known: &Arc<TopicQueues>) {
         if known.is_refreshing.swap(true, Ordering::AcqRel) {
             return;
@@ -437,7 +432,7 @@ impl Shared {
         find(&self.topics.load(), name).cloned()
     }
 
-    /// Makes the queues of a topic, with those there are already.
+    /// Stores the topic's metadata, and creates queues for new partitions.
     fn remember(&self, metadata: Arc<TopicMetadata>) -> Arc<TopicQueues> {
         let known = self.known_topic(&metadata.name);
         let policy = self.batch_policy(&metadata);
@@ -554,7 +549,7 @@ impl Shared {
         let bytes = HEADER_LEN + record_bytes;
         let limit = match self.options.compression {
             Compression::None => topic.metadata.message_bytes_max,
-            // What it takes is known only once it is compressed.
+            // The size is known only after compression.
             _ => limits::BATCH_BYTES_MAX,
         };
         let limit = limit.min(self.options.memory_bytes);
@@ -565,7 +560,7 @@ impl Shared {
     }
 
     async fn wait_for_memory(&self, bytes: usize) -> Result<SemaphorePermit<'_>, SendError> {
-        // What lingers would hold the memory that it waits for.
+        // Lingering batches would hold the memory that this call waits for.
         if !self.options.linger.is_zero() {
             self.seal_all();
         }
@@ -578,7 +573,7 @@ impl Shared {
         }
     }
 
-    /// Lets every open batch leave, and gives the last batch of each partition.
+    /// Seals every open batch, and returns the last batch of each partition.
     fn seal_all(&self) -> Vec<Arc<delivery::Completion>> {
         let topics = self.topics.load();
         let queues = topics.iter().flat_map(|topic| &topic.queues);
@@ -605,7 +600,7 @@ impl Drop for Shared {
     }
 }
 
-/// The topic, with retries until `after` is over. What is waited for is logged.
+/// Looks up the topic, retrying for up to `after` with warnings in the log.
 async fn look_up(client: &Client, name: &str, after: Duration) -> Result<Arc<TopicMetadata>, SendError> {
     let hindrance = Hindrance::default();
     let what = format!("\"{name}\" cannot be looked up yet, and records for it wait");
@@ -684,7 +679,7 @@ impl TopicQueues {
                 Prospect::Waits(_) if !records.is_power_of_two() || begun_at.elapsed() < STUCK_AFTER => {
                     return (queue, accumulator);
                 }
-                // Every other partition may refuse as well.
+                // Every other partition may reject as well.
                 Prospect::Refused(_) if !records.is_power_of_two() => return (queue, accumulator),
                 Prospect::Waits(_) | Prospect::Refused(_) => false,
             },
@@ -698,7 +693,7 @@ impl TopicQueues {
         self.locked(next)
     }
 
-    /// What a new batch of this partition would wait for.
+    /// Returns how long a new batch of this partition would wait.
     fn prospect(&self, partition: u32) -> Prospect {
         let has_leader = self.metadata.leaders.get(partition as usize).is_some_and(|l| l.leader.is_some());
         if !has_leader && self.known_since.elapsed() < LEADERLESS_FOR {

@@ -1,10 +1,10 @@
-//! Who numbers a partition's batches, and what the next one's number is.
+//! One partition's producer id, epoch and sequence numbers.
 //!
-//! A number is given when a batch is sealed and stays with it over every retry, so that the broker tells a batch that it has
-//! already from a new one. Where one was given up whose outcome nobody knows, those behind it keep their numbers too, and the
-//! broker is the judge: it takes them if the lost one was appended, and refuses them as out of order if it was not. Then, and
-//! only then, those are numbered anew that no other stream ever carried, in a later epoch, which also shuts out whatever of the
-//! lost one is still on its way; of the others another leader may know better, and nobody knows what becomes of them.
+//! A batch keeps its sequence number over all retries, so that the broker detects duplicates. If a batch is
+//! abandoned with an unknown outcome, later batches keep their numbers too: the broker accepts them if it was
+//! appended, and otherwise rejects them as out of order. Only then are batches renumbered, in a new epoch
+//! that also fences the abandoned batch. Batches that an earlier stream carried are not renumbered: another
+//! leader may have them, so their outcome is unknown.
 
 use std::collections::VecDeque;
 
@@ -12,40 +12,40 @@ use bytes::Bytes;
 use quire_protocol::batch::{self, ProducerIdentity};
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence, TopicId};
 
-/// Deleted topics that are remembered: nobody is behind by more.
+/// Ids of deleted topics that are remembered; no broker is that far behind.
 const LEFT_TOPICS_MAX: usize = 16;
 
-/// A batch's numbers.
+/// A batch's sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Numbered {
     pub base: Sequence,
     pub count: u32,
 }
 
-/// Under what a stream is to be opened.
+/// The producer id and epoch with which to open a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Claim {
     /// The id in use, if there is one.
     pub id: Option<ProducerId>,
-    /// One that can be used no more.
+    /// An id that was fenced, or whose epochs are exhausted.
     pub used_up: Option<ProducerId>,
     pub epoch: ProducerEpoch,
 }
 
-/// One partition's numbers.
+/// One partition's sequence state.
 #[derive(Debug, Default)]
 pub(super) struct Numbers {
     id: Option<ProducerId>,
     used_up: Option<ProducerId>,
     epoch: ProducerEpoch,
     next: Sequence,
-    /// The topic that was written to; one that was made again under the same name knows nothing of earlier numbers.
+    /// The topic last written to. A re-created topic does not know earlier sequence numbers.
     topic: Option<TopicId>,
-    /// Topics of the same name that were written to before, the latest last.
+    /// Deleted topics of the same name that were written to, the latest last.
     left: VecDeque<TopicId>,
-    /// A batch was given up that may not have been appended, and none behind it was answered since.
+    /// Whether a batch was abandoned, and no later one has been acknowledged since.
     has_gap: bool,
-    /// What waits is to be numbered anew before it is sent.
+    /// Whether pending batches must be renumbered before they are sent.
     is_new: bool,
 }
 
@@ -54,25 +54,25 @@ impl Numbers {
         Claim { id: self.id, used_up: self.used_up, epoch: self.epoch }
     }
 
-    /// What the next batch is to be built with.
+    /// Returns the producer identity and base sequence for the next batch.
     pub(super) fn next(&self) -> Option<(ProducerIdentity, Sequence)> {
         Some((ProducerIdentity { id: self.id?, epoch: self.epoch }, self.next))
     }
 
-    /// Gives the next numbers to a batch of so many records.
+    /// Assigns the next `count` sequence numbers.
     pub(super) fn give(&mut self, count: u32) -> Numbered {
         let base = self.next;
         self.next = base.plus(count);
         Numbered { base, count }
     }
 
-    /// Whether a topic was made again under its name since it was written to: who still knows it is behind. There the numbers
-    /// of the one after it would stand for other batches.
+    /// Whether this topic was replaced by a new one of the same name. Its leader is stale, and would mistake
+    /// the new topic's batches for duplicates.
     pub(super) fn has_left(&self, topic: TopicId) -> bool {
         self.left.contains(&topic)
     }
 
-    /// A stream is open under this id; whether what waits is to be numbered anew.
+    /// Records a new stream. Returns whether pending batches must be renumbered.
     pub(super) fn opened(&mut self, id: ProducerId, topic: TopicId) -> bool {
         let is_other = self.topic.is_some_and(|known| known != topic);
         self.id = Some(id);
@@ -90,7 +90,7 @@ impl Numbers {
         is_new
     }
 
-    /// Numbers a finished batch anew.
+    /// Rewrites a finished batch with the next sequence numbers.
     pub(super) fn renumber(&mut self, bytes: &mut Bytes, numbered: &mut Numbered) {
         let Some((producer, base)) = self.next() else { return };
         *numbered = self.give(numbered.count);
@@ -99,12 +99,12 @@ impl Numbers {
         *bytes = copy.into();
     }
 
-    /// The broker has a batch: so it has every one before it.
+    /// Closes the gap: a broker that acknowledges a batch has all earlier ones.
     pub(super) fn answered(&mut self) {
         self.has_gap = false;
     }
 
-    /// A batch was given up. `is_last`: nothing waits behind it.
+    /// Records an abandoned batch. `is_last` means that no batch waits behind it.
     pub(super) fn gave_up(&mut self, is_last: bool) {
         match is_last {
             true => self.begin_anew(),
@@ -112,12 +112,12 @@ impl Numbers {
         }
     }
 
-    /// Whether batches may be missing that were given up, so that one out of order is no wonder.
+    /// Whether an abandoned batch can explain an out-of-order error.
     pub(super) fn has_gap(&self) -> bool {
         self.has_gap
     }
 
-    /// What comes next is numbered from 0, in the next epoch.
+    /// Starts the next producer epoch at sequence 0.
     pub(super) fn begin_anew(&mut self) {
         match self.epoch.next() {
             Some(epoch) => self.epoch = epoch,
@@ -128,7 +128,7 @@ impl Numbers {
         self.is_new = true;
     }
 
-    /// As [`Numbers::begin_anew`], under another id.
+    /// As [`Numbers::begin_anew`], with a new producer id.
     pub(super) fn begin_under_another_id(&mut self) {
         self.begin_anew();
         self.leave_id();

@@ -1,4 +1,4 @@
-//! What keeps records from being acknowledged, for whoever wants to tell.
+//! Retriable errors that delay a partition's records.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -7,7 +7,7 @@ use quire_protocol::PartitionIndex;
 
 use crate::error::Error;
 
-/// What keeps a partition's records from being acknowledged at the moment; see
+/// A retriable error that delays a partition's records; see
 /// [`Producer::obstacles`](super::Producer::obstacles).
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -16,14 +16,14 @@ pub struct Obstacle {
     pub topic: Arc<str>,
     /// The partition whose records wait.
     pub partition: PartitionIndex,
-    /// What stood in the way last. It can be retried, and is: until the delivery timeout.
+    /// The last error. The producer retries until the delivery timeout.
     pub error: Error,
-    /// Since when nothing was acknowledged that was to be.
+    /// Since when the records have been delayed.
     pub since: Instant,
 }
 
 impl Obstacle {
-    /// One made by hand, for tests of who tells of them.
+    /// Creates an obstacle, for testing code that reports them.
     pub fn new(topic: &str, partition: PartitionIndex, error: Error, since: Instant) -> Obstacle {
         Obstacle { topic: topic.into(), partition, error, since }
     }

@@ -10,7 +10,7 @@ use quire_protocol::batch::Record;
 #[non_exhaustive]
 pub enum Partitioner {
     /// By murmur2 of the key, as Kafka's Java client does. librdkafka does so only with `partitioner=murmur2_random`.
-    /// Records without a key fill a batch of one partition, then one of the next partition. A partition that refuses records, is slow
+    /// Records without a key fill a batch of one partition, then one of the next partition. A partition that rejects records, is slow
     /// or has no leader is avoided while others accept records.
     #[default]
     KeyHash,
@@ -20,7 +20,7 @@ pub enum Partitioner {
     Custom(Arc<PartitionFunction>),
 }
 
-/// Gives a number for a record of a topic with so many partitions.
+/// Maps a record and the topic's partition count to a partition number.
 pub type PartitionFunction = dyn Fn(&Record, u32) -> u32 + Send + Sync;
 
 impl fmt::Debug for Partitioner {

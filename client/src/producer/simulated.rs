@@ -1,4 +1,4 @@
-//! The machine that sees a partition's batches through, to be driven by hand: without a connection, a thread or a clock.
+//! The producer's pipeline for the simulator, without a connection, a thread or a clock.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,53 +16,53 @@ use crate::retry::{Backoff, Jitter, Retry};
 use super::delivery::{Completer, Completion};
 use super::pipeline::{self, DeliveryPolicy, Established, Pipeline, ReadyBatch};
 
-/// The sender of one partition's batches, with acknowledgements of all replicas and numbers. Each record goes in a batch of
-/// its own. Time is counted from the beginning.
+/// One partition's idempotent sender with `Acks::All` and one record per batch. Times are relative to its
+/// creation.
 #[derive(Debug)]
 pub struct SimulatedPipeline {
     pipeline: Pipeline,
     origin: Instant,
-    /// Not in a batch yet, with when they came.
+    /// Records not yet batched, with their arrival times.
     waiting: VecDeque<(Duration, u64, Bytes)>,
     timeout: Duration,
-    /// In a batch, and not ended.
+    /// Batches in flight, with their tags.
     under_way: Vec<(Arc<Completion>, u64)>,
     actions: Vec<pipeline::Action>,
 }
 
-/// What happened.
+/// An event for the pipeline.
 #[derive(Debug, Clone)]
 pub enum Input {
-    /// A record is to be sent; its tag says which one has ended.
+    /// A record to send.
     Record {
-        /// Names it.
+        /// Identifies the record in [`Action::Ended`].
         tag: u64,
-        /// What it says.
+        /// The record's value.
         value: Bytes,
     },
     /// The broker accepted the stream.
     Opened {
-        /// What the broker said.
+        /// The broker's response.
         opened: Opened,
         /// The topic's id.
         topic: TopicId,
-        /// Who numbers the stream's batches.
+        /// The producer id.
         producer: ProducerId,
     },
-    /// No stream could be opened: by a broker's word, or since there is nobody to ask.
+    /// No stream could be opened: the broker's error code, or `None` if it is unreachable.
     Refused(Option<ErrorCode>),
-    /// The oldest unanswered batch is acknowledged.
+    /// The oldest in-flight batch is acknowledged.
     Acked(Ack),
-    /// The stream ended: by the broker's word, or lost.
+    /// The stream ended: the broker's error code, or `None` if it was lost.
     Failed(Option<ErrorCode>),
     /// Time passed.
     Tick,
 }
 
-/// What is to be done.
+/// An effect that the caller must perform.
 #[derive(Debug, Clone)]
 pub enum Action {
-    /// Open a stream under this claim.
+    /// Open a stream with this producer id and epoch.
     Open {
         /// The producer's id, if it has one.
         id: Option<ProducerId>,
@@ -77,17 +77,17 @@ pub enum Action {
     Abandon,
     /// End the stream.
     Finish,
-    /// A record has ended.
+    /// A record was acknowledged or has failed.
     Ended {
-        /// Which.
+        /// The record's tag.
         tag: u64,
-        /// With its acknowledgement, or with an error: then only what was never written is certainly not appended.
+        /// The result. After an error, only a record that was never written is certainly not appended.
         acked: Result<Ack, String>,
     },
 }
 
 impl SimulatedPipeline {
-    /// With nothing to send; `seed` draws its pauses.
+    /// Creates an empty pipeline; `seed` drives its backoff jitter.
     pub fn new(seed: u64, timeout: Duration) -> SimulatedPipeline {
         let policy = DeliveryPolicy { acks: Acks::All, timeout, is_idempotent: true };
         let retry = Retry::new(Backoff::default(), Jitter::from_seed(seed));
@@ -108,7 +108,7 @@ impl SimulatedPipeline {
         [pipeline, waiting].into_iter().flatten().min()
     }
 
-    /// Takes one input; what follows from it.
+    /// Handles one input, and returns the resulting actions.
     pub fn handle(&mut self, now: Duration, input: Input) -> Vec<Action> {
         let mut shown = Vec::new();
         match input {

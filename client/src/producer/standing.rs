@@ -3,7 +3,7 @@
 //! ```text
 //! worker ──(after each event)──► Standing ◄──(after a batch is full or was sent)── producer: the next partition
 //! ```
-//! Partitions that send a new batch at once come first, then those with the fewest batches before it. A partition that refuses
+//! Partitions that send a new batch at once come first, then those with the fewest batches before it. A partition that rejects
 //! records, has no leader or cannot be reached gets records without a key only if every other partition is in the same state.
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,27 +11,27 @@ use std::time::{Duration, Instant};
 
 use super::pipeline::PARTLY_FILLED_ON_THEIR_WAY_MAX;
 
-/// Opening a stream for longer than this counts as a refusal, until the stream is open.
+/// Opening a stream for longer than this counts as a rejection, until the stream is open.
 const OPENING_TIME_MAX: Duration = Duration::from_millis(100);
-/// After so long a stream is opened to a partition that refused records and has no waiting ones. If that fails, the time until the
-/// next attempt doubles, up to [`PROBE_DOUBLINGS_MAX`] times.
+/// The delay before probing a failing partition that has no pending records. It doubles after each failed
+/// probe, up to [`PROBE_DOUBLINGS_MAX`] times.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_DOUBLINGS_MAX: u32 = 4;
-/// This bit marks a partition that refuses records. The bits below are a number of batches.
+/// This bit marks a partition that rejects records. The bits below are a number of batches.
 const REFUSES: u32 = 1 << 31;
 
-/// What a partition's worker reports about it.
+/// A partition's in-flight count and health, published by its worker.
 #[derive(Debug, Default)]
 pub(super) struct Standing(AtomicU32);
 
 impl Standing {
-    /// `on_their_way` is the number of batches that the worker has taken and that are neither acknowledged nor failed.
+    /// Publishes the number of batches that are neither acknowledged nor failed, and the health.
     pub(super) fn show(&self, on_their_way: usize, refuses: bool) {
         let count = u32::try_from(on_their_way).unwrap_or(u32::MAX).min(REFUSES - 1);
         self.0.store(if refuses { count | REFUSES } else { count }, Ordering::Relaxed);
     }
 
-    /// What a new batch would wait for. `sealed` is the number of batches before it that the worker has not taken.
+    /// Returns the outlook for a new batch. `sealed` counts the batches that the worker has not taken.
     pub(super) fn prospect(&self, sealed: impl FnOnce() -> usize) -> Prospect {
         let shown = self.0.load(Ordering::Relaxed);
         if shown & REFUSES != 0 {
@@ -45,18 +45,18 @@ impl Standing {
     }
 }
 
-/// What a new batch of a partition would wait for. The least is the best.
+/// How soon a new batch of a partition would be sent. Smaller is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Prospect {
     LeavesAtOnce,
-    /// For so many batches before it.
+    /// This many batches are ahead of it.
     Waits(usize),
-    /// The partition accepts no records at the moment, and so many batches wait already.
+    /// The partition accepts no records at the moment, and this many batches wait already.
     Refused(u32),
 }
 
 impl Prospect {
-    /// Whether this justifies another partition although the current batch is not full. One batch less in the queue does not.
+    /// Whether this justifies switching partitions before the batch is full. A shorter queue does not.
     pub(super) fn is_much_better_than(self, other: Prospect) -> bool {
         self < other && std::mem::discriminant(&self) != std::mem::discriminant(&other)
     }
@@ -82,7 +82,7 @@ pub(super) fn best_after(
     best.unwrap_or((current, Prospect::LeavesAtOnce))
 }
 
-/// What a worker knows about its partition.
+/// A snapshot of a worker's state.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Seen {
     pub is_opening: bool,
@@ -97,15 +97,15 @@ pub(super) struct Seen {
 #[derive(Debug, Default)]
 pub(super) struct Judgement {
     opening_since: Option<Instant>,
-    /// When to open a stream to a partition that refuses records and has no waiting ones. They would show when it accepts records again.
+    /// When to probe a failing partition that has no pending records to show its recovery.
     probe_at: Option<Instant>,
-    /// Failed attempts to open a stream since the partition started to refuse records.
+    /// Failed attempts to open a stream since the partition started to reject records.
     probes: u32,
     refuses: bool,
 }
 
 impl Judgement {
-    /// Whether the partition refuses records at this time.
+    /// Whether the partition rejects records at this time.
     pub(super) fn judge(&mut self, now: Instant, seen: Seen) -> bool {
         self.opening_since = seen.is_opening.then(|| self.opening_since.unwrap_or(now));
         let is_slow_to_open = self.opening_since.is_some_and(|since| since + OPENING_TIME_MAX <= now);
@@ -132,7 +132,7 @@ impl Judgement {
         }
     }
 
-    /// Whether a stream is to be opened although nothing is to be sent.
+    /// Whether a stream must be opened as a probe.
     pub(super) fn must_probe(&self, now: Instant) -> bool {
         self.probe_at.is_some_and(|at| at <= now)
     }

@@ -33,19 +33,19 @@ use super::obstacle::Obstacle;
 use super::pipeline::{Action, Established, Input, Pipeline, ReadyBatch};
 use super::standing::{Judgement, Seen, Standing};
 
-/// How long a broker may take to end a stream that has ended here.
+/// How long to wait for the broker to close its side of a finished stream.
 const FINISH_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// One partition's records, shared between those who append and the worker.
+/// One partition's records, shared between the producer and the worker.
 #[derive(Debug)]
 pub(super) struct PartitionQueue {
     pub accumulator: Mutex<Accumulator>,
     /// Notified when the accumulator has something new, or the queue is aborted.
     pub changed: Notify,
     pub is_aborted: AtomicBool,
-    /// What keeps its records waiting.
+    /// The error that delays its records, if any.
     pub obstacle: Mutex<Option<Obstacle>>,
-    /// Whether it accepts records, for those that may go to another partition.
+    /// Read by the sticky partitioner.
     pub standing: Standing,
 }
 
@@ -57,10 +57,10 @@ impl PartitionQueue {
     }
 }
 
-/// What all of a producer's workers share.
+/// The memory budget and first failure, shared by all of a producer's workers.
 #[derive(Debug)]
 pub(super) struct Delivered {
-    /// Bytes of records that may yet be taken in.
+    /// Free bytes for new records.
     pub memory: Semaphore,
     /// The first failure that no flush has reported yet.
     pub first_failure: Mutex<Option<SendError>>,
@@ -81,12 +81,12 @@ struct ProduceStream {
     connection: Arc<Connection>,
     send: SendStream,
     answers: AnswerStream,
-    /// The batches that are yet to be written; of the first, what is left.
+    /// Unwritten batches; the first may be partly written.
     outgoing: VecDeque<Bytes>,
     permit: StreamPermit,
-    /// What it was opened by.
+    /// The metadata with which the stream was opened.
     known: Arc<TopicMetadata>,
-    /// Made when another partition needs the stream more.
+    /// Set when the stream is being released for another partition.
     promise: Option<Promise>,
 }
 
@@ -104,11 +104,10 @@ pub(super) struct Worker {
     pub pipeline: Pipeline,
     /// Whether the queue has an obstacle.
     pub is_obstructed: bool,
-    /// Decides whether records that may go to another partition should.
+    /// Decides whether the sticky partitioner should avoid this partition.
     pub judgement: Judgement,
 }
 
-/// What the worker waits for.
 enum Event {
     Changed,
     Deadline,
@@ -121,29 +120,28 @@ enum Event {
     /// Another partition waits for a stream.
     AskedFor(Promise),
     Lost(Error),
-    /// Nothing came for a while, and whether there is another leader.
+    /// A leader watch ended; `true` if the leader has changed.
     Watched(bool),
 }
 
-/// What is wrong with what is known of the topic.
+/// Whether the topic's metadata can be trusted for the next attempt.
 #[derive(Debug, Clone, Default)]
 enum Doubt {
     #[default]
     None,
-    /// The last attempt failed: somebody else may lead.
+    /// The last attempt failed, so the leader may have changed.
     Stale,
-    /// It is of a topic that was left, told by a broker that is behind.
+    /// A stale broker returned the metadata of a deleted topic.
     Left(Arc<TopicMetadata>),
 }
 
-/// The worker's connections to the world, apart from what decides.
+/// The worker's stream, timer and pending futures.
 #[derive(Default)]
 struct Io {
     stream: Option<ProduceStream>,
     opening: Option<Opening>,
-    /// What the last attempt says of the metadata.
     doubt: Doubt,
-    /// Looks for another leader while an answer is waited for.
+    /// Checks for a leader change while an acknowledgement is outstanding.
     watch: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     progress: Arc<Progress>,
     alarm: Alarm,
@@ -159,7 +157,7 @@ impl Worker {
             if let Some(deadline) = self.deadline() {
                 io.alarm.ring_by(deadline);
             }
-            // A stream that was opened for records is not given up before it carried some.
+            // A stream that was opened for records is not released before it has carried some.
             let may_give_up = self.pipeline.has_carried() || lock(&self.queue.accumulator).is_empty();
             self.watch(&mut io);
             let event = io.next_event(&self.queue, may_give_up).await;
@@ -170,7 +168,7 @@ impl Worker {
         self.perform(end, &mut io);
     }
 
-    /// Shows whether records that may go to another partition should.
+    /// Publishes the partition's load for the sticky partitioner.
     fn show_standing(&mut self) {
         let pipeline = &self.pipeline;
         let (has_failed, is_opening) = (pipeline.last_failure().is_some(), pipeline.is_opening());
@@ -185,7 +183,7 @@ impl Worker {
         self.queue.standing.show(pipeline.on_their_way(), refuses);
     }
 
-    /// Shows what keeps records waiting, and that nothing does any more.
+    /// Publishes or clears the error that delays records.
     fn show_obstacle(&mut self) {
         let is_waiting = || !self.pipeline.is_empty() || !lock(&self.queue.accumulator).is_empty();
         let error = self.pipeline.last_failure().filter(|_| is_waiting());
@@ -211,7 +209,7 @@ impl Worker {
                 io.stream = Some(stream);
                 (io.watch, io.progress) = (None, Arc::default());
                 self.handle(Input::Opened(established), io);
-                // One that is given up at once is of a broker that is behind.
+                // The pipeline drops a new stream at once only if it leads to a deleted topic.
                 io.doubt = if io.stream.is_some() { Doubt::None } else { Doubt::Left(known) };
             }
             Event::Opened(Err(error)) => {
@@ -238,7 +236,7 @@ impl Worker {
         }
     }
 
-    /// Begins to look for another leader where an answer is waited for. It ends by itself.
+    /// Starts a leader watch if an acknowledgement is outstanding. The watch ends by itself.
     fn watch(&self, io: &mut Io) {
         let is_waiting = self.pipeline.is_waiting();
         io.progress.is_waiting.store(is_waiting, Ordering::Relaxed);
@@ -250,7 +248,7 @@ impl Worker {
         }
     }
 
-    /// Takes as many batches as may leave now. They are finished here, outside the lock.
+    /// Takes the batches that may be sent now, and finishes them outside the lock.
     fn take_batches(&mut self, io: &mut Io) {
         loop {
             let now = Instant::now();
@@ -383,10 +381,10 @@ impl Worker {
 }
 
 impl Drop for Worker {
-    /// However it ends, also with its runtime or in a panic: what it leaves behind is closed, and no more is taken in.
+    /// Fails all remaining batches and closes the queue, also on runtime shutdown or a panic.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            // What was in hand at that moment is in no queue any more, and must not look delivered to a flush.
+            // A batch that was being processed is in no queue, and must not look delivered to a flush.
             lock(&self.delivered.first_failure).get_or_insert(SendError::Closed);
         }
         let mut actions = Vec::new();
@@ -432,7 +430,8 @@ impl Io {
             }
         };
         let event = tokio::select! {
-            // Each of these is ready at most a few times a batch. An answer that is here counts before a deadline.
+            // Each branch is ready at most a few times per batch. A received acknowledgement beats a
+            // deadline.
             biased;
             () = queue.changed.notified() => Event::Changed,
             event = exchanged => event,
@@ -451,7 +450,7 @@ impl Io {
 }
 
 impl ProduceStream {
-    /// Ends it. Its permit is free once the broker has ended its side too: only then another stream may take its place.
+    /// Closes the stream. Frees the permit only after the broker has closed its side too.
     fn finish(self) {
         let ProduceStream { mut send, mut answers, permit, promise, .. } = self;
         let _ = send.finish();
@@ -462,7 +461,7 @@ impl ProduceStream {
         });
     }
 
-    /// Writes what there is to write and reads what comes. Can be cancelled without losing anything.
+    /// Writes pending batches and reads responses. Cancel-safe.
     async fn exchange(&mut self) -> Event {
         let ProduceStream { connection, send, answers, outgoing, .. } = self;
         let write = async {
@@ -485,7 +484,7 @@ impl ProduceStream {
                     outgoing.pop_front();
                     Event::Written
                 }
-                // The broker stops what it does not read, and says why on its own side of the stream.
+                // The broker stopped reading, and sends the reason on its side of the stream.
                 Err(quinn::WriteError::Stopped(_)) => {
                     outgoing.clear();
                     Event::Stopped
@@ -496,12 +495,11 @@ impl ProduceStream {
     }
 }
 
-/// What is to be opened.
 #[derive(Clone, Copy)]
 struct WantedStream {
     partition: PartitionIndex,
     acks: Acks,
-    /// Who numbers its batches.
+    /// `None` without idempotence.
     claim: Option<Claim>,
 }
 
@@ -528,7 +526,7 @@ async fn open_stream(
         None => None,
     };
     loop {
-        // A leader that was killed does not answer, and another may lead meanwhile.
+        // A leader that was killed does not respond, and another may lead meanwhile.
         let progress = Arc::new(Progress::waiting());
         let moved = leadership::has_moved(client.clone(), Arc::clone(&known), wanted.partition, progress);
         tokio::select! {

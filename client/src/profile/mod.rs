@@ -1,4 +1,4 @@
-//! A profile: where a cluster is, whom to trust there, and who the client is.
+//! A profile: a cluster's address, its certificate authority, and the client's certificate and key.
 //!
 //! ```toml
 //! address = "quire://127.0.0.1:9440"    # any brokers of the cluster: "quire://a:9440,b:9440"
@@ -33,7 +33,7 @@ const PROFILES: &str = "profiles";
 /// Largest profile file that is read (bytes).
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// Where a cluster is, whom to trust there, and who the client is.
+/// A cluster's address, its certificate authority, and the client's certificate and key.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
@@ -51,7 +51,7 @@ pub struct Profile {
     origin: Origin,
 }
 
-/// Where a profile and its fields were read. It makes no two profiles unequal.
+/// The file and lines that a profile was read from. Ignored in comparisons.
 #[derive(Clone, Default)]
 struct Origin {
     file: Option<PathBuf>,
@@ -67,7 +67,7 @@ impl PartialEq for Origin {
 
 impl Eq for Origin {}
 
-/// What a client presents.
+/// The client's certificate chain and key.
 pub(crate) struct Identity {
     pub chain: Vec<CertificateDer<'static>>,
     pub key: PrivateKeyDer<'static>,
@@ -145,7 +145,7 @@ impl Profile {
     /// names, else the default.
     ///
     /// # Errors
-    /// If there is none, or its file can not be used; [`ProfileError::advice`] says what to do.
+    /// If there is none, or its file cannot be used; [`ProfileError::advice`] says what to do.
     pub fn load(name: Option<&str>) -> Result<Profile, ProfileError> {
         match std::env::var(PROFILE_VARIABLE) {
             Ok(chosen) if name.is_none() && !chosen.is_empty() => Profile::load_name_or_file(&chosen),
@@ -174,7 +174,7 @@ impl Profile {
     /// Loads the profile in this file.
     ///
     /// # Errors
-    /// If it can not be read, or does not hold a profile. No error quotes the file.
+    /// If it cannot be read, or does not hold a profile. No error quotes the file.
     pub fn load_file(path: &Path) -> Result<Profile, ProfileError> {
         let failed = |why: String| ProfileError::File { path: path.into(), why };
         let mut bytes = Vec::new();
@@ -213,7 +213,7 @@ impl Profile {
         Ok(profile)
     }
 
-    /// The text of its file. It holds the key.
+    /// Returns the profile as TOML, including the private key.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("a profile consists of strings")
     }
@@ -221,7 +221,7 @@ impl Profile {
     /// Writes the profile into this file, readable by its owner alone; replaces what is there, whole or not at all.
     ///
     /// # Errors
-    /// If the folder can not be made or the file not written.
+    /// If the folder cannot be made or the file not written.
     pub fn save(&self, path: &Path) -> Result<(), ProfileError> {
         replace_private(path, &self.to_toml())
             .map_err(|e| ProfileError::File { path: path.into(), why: e.to_string() })
@@ -230,7 +230,7 @@ impl Profile {
     /// Writes the profile into the user's configuration folder under this name, and returns its file.
     ///
     /// # Errors
-    /// If the name can not be a file's, or as [`Profile::save`].
+    /// If the name cannot be a file's, or as [`Profile::save`].
     pub fn save_as(&self, name: &str) -> Result<PathBuf, ProfileError> {
         let path = Profile::path(name)?;
         self.save(&path)?;
@@ -240,7 +240,7 @@ impl Profile {
     /// The file of the profile of this name, whether it exists or not.
     ///
     /// # Errors
-    /// If the name can not be a file's, or the user has no configuration folder.
+    /// If the name cannot be a file's, or the user has no configuration folder.
     pub fn path(name: &str) -> Result<PathBuf, ProfileError> {
         profile_path(&config_folder()?, name)
     }
@@ -248,7 +248,7 @@ impl Profile {
     /// The name of the default profile, whether it exists or not.
     ///
     /// # Errors
-    /// If there is none, or the choice can not be read.
+    /// If there is none, or the choice cannot be read.
     pub fn default_name() -> Result<String, ProfileError> {
         default_name(&config_folder()?)
     }
@@ -256,7 +256,7 @@ impl Profile {
     /// Makes the profile of this name the default.
     ///
     /// # Errors
-    /// If the name can not be a file's, or the choice not be written.
+    /// If the name cannot be a file's, or the choice not be written.
     pub fn make_default(name: &str) -> Result<(), ProfileError> {
         let folder = config_folder()?;
         profile_path(&folder, name)?;

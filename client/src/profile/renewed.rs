@@ -16,8 +16,8 @@ use super::{Origin, Profile, pem};
 pub(super) type Callback = Arc<AssertUnwindSafe<Box<dyn Fn(&Profile) + Send + Sync>>>;
 
 impl Profile {
-    /// Calls `keep` with the new profile whenever the cluster has renewed the certificate, on a thread that may block. A program that
-    /// holds its profile somewhere else than in a file stores it there; a profile that was loaded from a file rewrites that by itself.
+    /// Calls `keep` with the new profile after each certificate renewal, on a thread that may block. Use it
+    /// to store a profile that has no file; a profile loaded from a file rewrites that file.
     #[must_use]
     pub fn on_renewal(mut self, keep: impl Fn(&Profile) + Send + Sync + 'static) -> Profile {
         self.origin.on_renewal = Some(Arc::new(AssertUnwindSafe(Box::new(keep))));

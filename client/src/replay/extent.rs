@@ -1,5 +1,4 @@
-//! What a replay would be, without playing it: from the offsets and the ends of each partition, or exactly, by reading
-//! everything.
+//! Estimates a replay from the ends of each partition, or measures it exactly with a dry run.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,10 +16,10 @@ use super::tape::{Due, Speed};
 /// How far before the end of a partition its last record is looked for. Not every offset holds a record.
 const LOOKED_BACK: [u64; 4] = [1, 64, 4096, u64::MAX];
 
-/// What lies in a replay's range, without its filters.
+/// The size and time span of a replay's range, ignoring its filters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Extent {
-    /// At most so many records: offsets in the range, not every one of which need hold a record.
+    /// The number of offsets in the range: an upper bound for the number of records.
     pub records_max: u64,
     /// The timestamp of the first record; `None` if there is none.
     pub first: Option<Timestamp>,
@@ -29,10 +28,10 @@ pub struct Extent {
     pub last: Option<Timestamp>,
 }
 
-/// What a replay hands out, and how long that takes if nothing and nobody is slow.
+/// The result of a dry run: the records that a replay would return, and its duration without stalls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rehearsal {
-    /// Records handed out, exactly.
+    /// Records returned, exactly.
     pub records: u64,
     /// The timestamp of the first of them; `None` if there is none.
     pub first: Option<Timestamp>,
@@ -42,16 +41,16 @@ pub struct Rehearsal {
     pub takes: Duration,
 }
 
-/// Offsets in these ranges.
+/// Returns the number of offsets in these ranges.
 pub(super) fn records(ranges: &[(PartitionIndex, Range<Offset>)]) -> u64 {
     ranges.iter().map(|(_, range)| range.end.since(range.start)).sum()
 }
 
 impl ReplayBuilder {
-    /// What there is to replay, of offsets and of time. Reads the first and the last batch of each partition.
+    /// Returns the size and time span of the range. Reads the first and last batch of each partition.
     ///
     /// # Errors
-    /// As [`ReplayBuilder::build`], and if those records can not be read.
+    /// As [`ReplayBuilder::build`], and if those records cannot be read.
     pub async fn extent(&self) -> Result<Extent, ConsumeError> {
         self.tape()?;
         let mut consumer = self.glancing().build().await?;
@@ -66,11 +65,11 @@ impl ReplayBuilder {
         Ok(Extent { records_max, first, last })
     }
 
-    /// Reads everything, as a replay flat out would, and tells what it would hand out, and how long it would take at its
-    /// speed and with its longest gap.
+    /// Does a dry run: reads everything at full speed, and computes the duration at the configured speed and
+    /// `max_gap`.
     ///
     /// # Errors
-    /// As [`ReplayBuilder::build`], and if a partition can not be read to its end.
+    /// As [`ReplayBuilder::build`], and if a partition cannot be read to its end.
     pub async fn rehearse(&self) -> Result<Rehearsal, ConsumeError> {
         let mut tape = self.tape()?;
         let mut replay = self.clone().speed(Speed::FlatOut).build().await?;

@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use crate::consumer::ConsumedRecord;
 
-/// Wants every record until it is told otherwise.
+/// Matches every record by default.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Filter {
-    /// Any of these keys; every one, and none, where this is empty.
+    /// A record must have one of these keys, unless this is empty.
     pub keys: Vec<Bytes>,
     /// Each of these headers with its value.
     pub headers: Vec<(String, Bytes)>,
@@ -23,7 +23,7 @@ impl Filter {
     }
 }
 
-/// A name may stand more than once among a record's headers: one with the value is enough.
+/// Header names may repeat; one matching value is enough.
 fn has_header(record: &ConsumedRecord, name: &str, value: &Bytes) -> bool {
     record.headers.iter().any(|header| header.key == name && header.value.as_ref() == Some(value))
 }

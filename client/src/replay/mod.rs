@@ -1,11 +1,11 @@
-//! Replay: what was recorded is played again, at the pace it was recorded at, faster, slower, or flat out.
+//! Replays records at their recorded pace, faster, slower or without pauses.
 //!
 //! ```text
 //! consumer, merged by time ─► filter ─► player ─► Stream
 //!                                         │
-//!                    ReplayControl ───► tape: when is the next record due?
+//!                    ReplayControl ───► schedule: when is the next record due?
 //! ```
-//! The [`tape`] alone decides about time and has no clock; the [`player`] waits.
+//! The [`schedule`] computes due times without a clock; the [`player`] waits for them.
 
 mod extent;
 mod filter;
@@ -32,7 +32,7 @@ use filter::Filter;
 use player::Player;
 use tape::Tape;
 
-/// A replay's settings. Made by [`Client::replay`].
+/// A replay's settings. Created by [`Client::replay`].
 #[derive(Debug, Clone)]
 pub struct ReplayBuilder {
     consumer: ConsumerBuilder,
@@ -42,18 +42,16 @@ pub struct ReplayBuilder {
     records_max: u64,
 }
 
-/// Plays records again; a [`Stream`] of them in the order of their timestamps, each when it is due.
+/// A [`Stream`] of records in timestamp order, each returned when it is due.
 ///
-/// The first record comes at once, whatever was silent before it, and every other one at its distance from the first,
-/// divided by the speed. Due times are counted from that start and not from one record to the next, so that late
-/// deliveries do not add up; a stall of more than a second, of the broker or of whoever polls, shifts everything behind
-/// it, so that no flood follows. Delivery is as exact as the runtime's timer: about a millisecond.
+/// The first record is due at once, and each later one after its distance from the first, divided by the
+/// speed. Delays do not accumulate, but a stall of over a second shifts the schedule, so that no burst
+/// follows. Timing is exact to about a millisecond.
 ///
-/// Timestamps are their producers' (or the broker's, where the topic says so) and may go back. Each partition's records
-/// keep their order in any case: one whose timestamp is earlier than that of a record before it is due at once.
+/// Each partition keeps its order: a record whose timestamp goes back is due at once.
 ///
-/// It ends (`None`) at the end as it was when the replay was built, or before. A partition that can not be read any
-/// further gives one error and then nothing; the others go on.
+/// The stream ends at the latest at the log end as of building. A partition that fails returns one error; the
+/// others continue.
 #[derive(Debug)]
 pub struct Replay {
     player: Player<Consumer>,
@@ -61,7 +59,7 @@ pub struct Replay {
 }
 
 impl Client {
-    /// A replay's settings, to be built.
+    /// Returns a builder for a replay.
     pub fn replay(&self) -> ReplayBuilder {
         ReplayBuilder::new(self.clone())
     }
@@ -114,8 +112,7 @@ impl ReplayBuilder {
         self
     }
 
-    /// Longest time to wait between two records, whatever the recording says: what one waits, so that the speed does not
-    /// matter. Records that the filters pass over are no interruption. Default unlimited.
+    /// The longest wall-clock wait between two returned records, at any speed. Default unlimited.
     #[must_use]
     pub fn max_gap(mut self, gap: Duration) -> ReplayBuilder {
         self.gap_max = Some(gap);
@@ -136,7 +133,7 @@ impl ReplayBuilder {
         self
     }
 
-    /// Only so many records, of those that the filters want. Default all.
+    /// Stops after this many matching records. Default all.
     #[must_use]
     pub fn records_max(mut self, records: u64) -> ReplayBuilder {
         self.records_max = records;
@@ -159,10 +156,11 @@ impl ReplayBuilder {
         self
     }
 
-    /// Looks up the topic and the positions, and starts to read. Time runs from the first record on.
+    /// Looks up the topic and the positions, and starts to read. The clock starts with the first record.
     ///
     /// # Errors
-    /// If the speed is none; if topic, partition or position do not exist, or no broker can be asked.
+    /// If the speed is invalid, the topic, a partition or a position does not exist, or no broker is
+    /// reachable.
     pub async fn build(self) -> Result<Replay, ConsumeError> {
         let tape = self.tape()?;
         let consumer = self.consumer.build().await?;
@@ -174,7 +172,7 @@ impl ReplayBuilder {
         Tape::new(self.speed, self.gap_max).map_err(|error| ConsumeError::InvalidSettings(error.to_string()))
     }
 
-    /// One that looks at some records and holds no more than it must.
+    /// Returns a builder for a consumer with minimal memory, to read a few records.
     fn glancing(&self) -> ConsumerBuilder {
         self.consumer.clone().memory_bytes(limits::CONSUMER_CREDIT_BYTES_MIN as usize)
     }
@@ -188,18 +186,17 @@ impl Replay {
         std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
     }
 
-    /// Pauses, resumes, steps, changes the speed and tells the position, while the replay is polled elsewhere.
+    /// Returns a handle that pauses, resumes, steps and changes the speed from any task.
     pub fn control(&self) -> ReplayControl {
         self.player.control()
     }
 
-    /// At most so many records will have been handed out in the end: that many offsets lay in its range when it was
-    /// built. Filters pass records over, and not every offset holds one.
+    /// Returns an upper bound for the number of records; filters and compaction may leave fewer.
     pub fn records_max(&self) -> u64 {
         self.records_max
     }
 
-    /// Bytes of frames that were read and not yet handed out.
+    /// Bytes of frames that were read and not yet returned.
     pub fn buffered_bytes(&self) -> usize {
         self.player.source().buffered_bytes()
     }

@@ -1,5 +1,4 @@
-//! Plays records by a tape: takes them from where they are read, passes over those that are not wanted, and hands each
-//! out when it is due. One record is in hand at a time; what is read ahead lies in the source's memory.
+//! Filters a source's records and returns each when it is due. Holds one record at a time.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
@@ -15,25 +14,24 @@ use crate::consumer::{ConsumeError, ConsumedRecord};
 use super::filter::Filter;
 use super::tape::{Due, InvalidSpeed, Speed, Tape};
 
-/// Records passed over in one go before others have their turn.
+/// Records skipped in one poll before the task yields.
 const PASSED_OVER_MAX: u32 = 512;
 
-/// A record, or why there is none.
 pub(super) type Played = Result<ConsumedRecord, ConsumeError>;
 
-/// Hands out a source's records when they are due.
+/// Returns a source's records when they are due.
 #[derive(Debug)]
 pub(super) struct Player<S> {
     source: S,
     filter: Filter,
     deck: Arc<Deck>,
     next: Option<ConsumedRecord>,
-    /// Made for the first wait, since only then there has to be a runtime.
+    /// Created lazily, because it needs a runtime.
     sleep: Option<Pin<Box<Sleep>>>,
     records_left: u64,
 }
 
-/// What a player shares with those who control it.
+/// The state that a player shares with its controls.
 #[derive(Debug)]
 struct Deck {
     state: Mutex<State>,
@@ -42,38 +40,37 @@ struct Deck {
 #[derive(Debug)]
 struct State {
     tape: Tape,
-    /// The record that waits.
+    /// The timestamp of the pending record.
     next: Option<Timestamp>,
     handed_out: u64,
     read: u64,
-    /// Woken when something changes that a waiting player must know.
+    /// Woken when a control changes the schedule.
     player: Option<Waker>,
 }
 
-/// Controls a replay, from wherever: every clone controls the same one.
+/// Controls a replay from any task. Clones control the same replay.
 #[derive(Debug, Clone)]
 pub struct ReplayControl {
     deck: Arc<Deck>,
 }
 
-/// Where a replay stands.
+/// A replay's progress.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ReplayPosition {
-    /// The moment of the recording that is played now: between the record handed out last and the one that waits.
-    /// `None` before the first.
+    /// The current time in the recording, between the last record and the next; `None` before the first.
     pub timestamp: Option<Timestamp>,
-    /// Records handed out.
+    /// Records returned.
     pub handed_out: u64,
-    /// Records read for that: those handed out, those that the filters passed over, and the one that waits.
+    /// Records read: those returned, those filtered out, and the pending one.
     pub read: u64,
     /// How fast it plays.
     pub speed: Speed,
-    /// Whether it stands still.
+    /// Whether it is paused.
     pub is_paused: bool,
 }
 
 impl<S> Player<S> {
-    /// Plays at most so many records.
+    /// Plays at most this many records.
     pub(super) fn new(source: S, tape: Tape, filter: Filter, records_max: u64) -> Player<S> {
         let state = State { tape, next: None, handed_out: 0, read: 0, player: None };
         Player {
@@ -94,7 +91,7 @@ impl<S> Player<S> {
         &self.source
     }
 
-    /// Hands out the record that waits if it is due; else sees to it that the task is woken when it is.
+    /// Resolves when the pending record is due, and counts it as returned.
     fn poll_due(&mut self, timestamp: Timestamp, context: &mut Context<'_>) -> Poll<()> {
         loop {
             let at = {
@@ -128,7 +125,7 @@ impl<S> Player<S> {
 }
 
 impl<S: Stream<Item = Played> + Unpin> Player<S> {
-    /// Takes the next record that is wanted in hand; answers its timestamp.
+    /// Reads the next matching record, and returns its timestamp.
     fn poll_next_wanted(
         &mut self,
         context: &mut Context<'_>,
@@ -178,22 +175,22 @@ impl<S: Stream<Item = Played> + Unpin> Stream for Player<S> {
 }
 
 impl ReplayControl {
-    /// Stands still: nothing is handed out, and the recording does not go on.
+    /// Pauses the replay.
     pub fn pause(&self) {
         self.change(|tape, now, _| tape.pause(now));
     }
 
-    /// Goes on where it stood still. Steps not yet made are forgotten.
+    /// Resumes the replay, and cancels pending steps.
     pub fn resume(&self) {
         self.change(|tape, now, _| tape.resume(now));
     }
 
-    /// Stands still, and hands out so many records more at once. The recording then stands at the last of them.
+    /// Pauses, and releases this many more records at once. The position moves to the last of them.
     pub fn step(&self, records: u64) {
         self.change(|tape, now, _| tape.step(now, records));
     }
 
-    /// Plays at another speed from now on, also where it stands still.
+    /// Changes the speed, also while paused.
     ///
     /// # Errors
     /// If the speed is not a finite number above 0; the one before stays.
@@ -201,7 +198,7 @@ impl ReplayControl {
         self.change(|tape, now, next| tape.set_speed(now, next, speed))
     }
 
-    /// Where it stands.
+    /// Returns the replay's progress.
     pub fn position(&self) -> ReplayPosition {
         let state = lock(&self.deck.state);
         ReplayPosition {

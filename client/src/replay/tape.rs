@@ -1,22 +1,19 @@
-//! The tape: when each record of a replay is due. Pure: time is passed in.
+//! Computes when each record of a replay is due. Time is passed in.
 //!
 //! ```text
 //! recorded   t0 ─────────── t1 ───── t2 ──────────────────────────── t3     timestamps
 //! played     anchor ─ /speed ─ t1 ─ t2 ─ longest silence ─ t3               this machine's clock
 //! ```
-//! One anchor says which moment of the recording is played when, and every due time is counted from it and not from the
-//! record before: what is handed out late does not make later records late. It moves when the speed changes, when a
-//! silence is cut short, when the tape stood still, and when a record is later than [`LATENESS_MAX`], since whoever
-//! stood still for longer is not to be flooded afterwards.
+//! Due times are computed from one anchor, not from the previous record, so that delays do not accumulate. The
+//! anchor moves after a speed change, a shortened gap, a pause, or a stall longer than [`LATENESS_MAX`].
 
 use std::time::{Duration, Instant};
 
 use quire_protocol::Timestamp;
 
-/// A record may be handed out so late without the ones after it being put off as well: a shorter stall, of the broker or
-/// of whoever takes the records, is caught up with, a longer one shifts everything behind it.
+/// A shorter stall of the broker or the application is caught up; a longer one shifts the schedule.
 pub(super) const LATENESS_MAX: Duration = Duration::from_secs(1);
-/// Longer than anybody waits: what is due later is due then.
+/// Caps every wait, so that instants cannot overflow.
 const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// How fast a recording is replayed.
@@ -24,19 +21,19 @@ const WAIT_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 pub enum Speed {
     /// As it was recorded.
     Recorded,
-    /// So many times as fast: 10.0 plays an hour in six minutes, 0.5 in two hours. Finite and above 0.
+    /// This many times as fast: 10.0 plays an hour in six minutes, 0.5 in two hours. Finite and above 0.
     Times(f64),
-    /// Without pauses, as fast as records are read and taken.
+    /// As fast as records are fetched and polled.
     FlatOut,
 }
 
-/// A speed that is no number above 0.
+/// A speed that is not a finite number above 0.
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
 #[error("a replay cannot run at {0} times the recorded speed: use a number above 0, or flat out")]
 pub struct InvalidSpeed(f64);
 
 impl Speed {
-    /// Recorded time that passes in each moment of ours; `None` is all of it.
+    /// Returns the ratio of recorded time to wall time; `None` means unlimited.
     pub(super) fn factor(self) -> Result<Option<f64>, InvalidSpeed> {
         match self {
             Speed::Recorded => Ok(Some(1.0)),
@@ -47,35 +44,35 @@ impl Speed {
     }
 }
 
-/// When the next record is to be handed out.
+/// When the next record is to be returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Due {
     Now,
     At(Instant),
-    /// Not before the tape is told to go on.
+    /// Paused until a resume or a step.
     Held,
 }
 
-/// One replay's tape.
+/// The schedule of one replay.
 #[derive(Debug, Clone)]
 pub(super) struct Tape {
     speed: Speed,
     factor: Option<f64>,
-    /// Longest silence, in the time that one waits.
+    /// The longest wait between records, in wall time.
     gap_max: Option<Duration>,
     /// `None` before the first record.
     head: Option<Head>,
     motion: Motion,
 }
 
-/// Where the tape stands.
+/// Maps recorded time to wall time.
 #[derive(Debug, Clone, Copy)]
 struct Head {
-    /// The anchor: this moment of the recording (ms since 1970; parts of milliseconds count) …
+    /// The anchor's recorded time (Unix ms, with fractions).
     recorded_ms: f64,
-    /// … is played at this one.
+    /// The anchor's wall time.
     played_at: Instant,
-    /// The latest timestamp handed out so far, and when it was due.
+    /// The latest timestamp returned so far, and when it was due.
     last: Timestamp,
     last_due: Instant,
 }
@@ -83,7 +80,7 @@ struct Head {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Motion {
     Running,
-    /// Time stands still. So many records are handed out nevertheless.
+    /// `steps` more records are released despite the pause.
     Paused {
         since: Instant,
         steps: u64,
@@ -91,10 +88,10 @@ enum Motion {
 }
 
 impl Tape {
-    /// A tape that starts with the first record, whenever that comes: what is silent before it is not waited for.
+    /// Creates a schedule that starts with the first record, whenever that arrives.
     ///
     /// # Errors
-    /// If the speed is none.
+    /// If the speed is invalid.
     pub(super) fn new(speed: Speed, gap_max: Option<Duration>) -> Result<Tape, InvalidSpeed> {
         Ok(Tape { speed, factor: speed.factor()?, gap_max, head: None, motion: Motion::Running })
     }
@@ -107,8 +104,7 @@ impl Tape {
         self.motion != Motion::Running
     }
 
-    /// When the next record, which has this timestamp, is due. One that is not later than what was handed out is due
-    /// at once.
+    /// Returns when the next record is due: at once unless its timestamp is later than all before.
     pub(super) fn due(&self, now: Instant, timestamp: Timestamp) -> Due {
         match self.motion {
             Motion::Paused { steps: 0, .. } => Due::Held,
@@ -120,7 +116,7 @@ impl Tape {
         }
     }
 
-    /// The next record, which has this timestamp, is handed out.
+    /// Records that the next record was returned.
     pub(super) fn handed_out(&mut self, now: Instant, timestamp: Timestamp) {
         let now = self.standing(now);
         let due = self.due_at(timestamp);
@@ -142,14 +138,13 @@ impl Tape {
         });
     }
 
-    /// Stands still from now on.
     pub(super) fn pause(&mut self, now: Instant) {
         if !self.is_paused() {
             self.motion = Motion::Paused { since: now, steps: 0 };
         }
     }
 
-    /// Goes on where it stood still.
+    /// Resumes, and shifts the schedule by the length of the pause.
     pub(super) fn resume(&mut self, now: Instant) {
         let Motion::Paused { since, .. } = self.motion else { return };
         self.motion = Motion::Running;
@@ -160,7 +155,7 @@ impl Tape {
         }
     }
 
-    /// Stands still, and hands out so many records more at once. The recording stands at the last of them then.
+    /// Pauses, and releases this many more records at once.
     pub(super) fn step(&mut self, now: Instant, records: u64) {
         self.pause(now);
         if let Motion::Paused { steps, .. } = &mut self.motion {
@@ -171,7 +166,7 @@ impl Tape {
     /// Plays at another speed from now on. `next` is the timestamp of the record that waits, if there is one.
     ///
     /// # Errors
-    /// If the speed is none; the one before stays.
+    /// If the speed is invalid; the one before stays.
     pub(super) fn set_speed(
         &mut self,
         now: Instant,
@@ -201,8 +196,7 @@ impl Tape {
         Some(next.map_or(reached, |next| reached.min(next.0 as f64)).max(last))
     }
 
-    /// When this timestamp is due, and whether that is sooner than the recording says since silences are cut short.
-    /// `None` is at once.
+    /// Returns the due time, and whether `gap_max` shortened the wait. `None` means at once.
     fn due_at(&self, timestamp: Timestamp) -> Option<(Instant, bool)> {
         let (head, factor) = self.head.zip(self.factor)?;
         if timestamp <= head.last {
@@ -214,7 +208,7 @@ impl Tape {
         Some(latest.filter(|latest| *latest < at).map_or((at, false), |latest| (latest, true)))
     }
 
-    /// Now, or the moment since which time stands still.
+    /// Returns `now`, or the start of the current pause.
     fn standing(&self, now: Instant) -> Instant {
         match self.motion {
             Motion::Running => now,
@@ -224,7 +218,7 @@ impl Tape {
 }
 
 fn after(from: Instant, seconds: f64) -> Instant {
-    // Below 0 it has been due for a while, and how long does not matter.
+    // A negative wait means that the record is overdue.
     from + Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(WAIT_MAX).min(WAIT_MAX)
 }
 
@@ -241,7 +235,7 @@ mod tests {
         Tape::new(speed, None).expect("a speed")
     }
 
-    /// Plays these timestamps by a clock that is always on time: when each is handed out, counted from `start`.
+    /// Returns when each timestamp is released by a punctual clock, relative to `start`.
     fn play(tape: &mut Tape, start: Instant, timestamps: &[i64]) -> Vec<Duration> {
         let mut now = start;
         let mut played = Vec::new();
@@ -382,8 +376,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever the lateness of each delivery, as long as none is too late: the due time of every record is its
-        /// distance from the first one, divided by the speed, and none adds up.
+        /// Within [`LATENESS_MAX`], late deliveries do not shift later due times.
         #[test]
         fn lateness_does_not_add_up(
             steps in proptest::collection::vec((0i64..5000, 0u64..1000), 1..100), factor in 0.1f64..100.0,
@@ -407,7 +400,7 @@ mod tests {
             }
         }
 
-        /// Whatever is done to it: no wait is longer than the longest silence, and only what is paused is held.
+        /// For any operations, no wait exceeds `gap_max`, and only a pause holds records.
         #[test]
         fn no_wait_exceeds_the_longest_silence(
             deeds in proptest::collection::vec((0u8..6, 0u64..10_000, -5000i64..50_000), 1..200),

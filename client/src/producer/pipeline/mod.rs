@@ -1,16 +1,15 @@
-//! Sends one partition's batches in order over one produce stream at a time, and sees each through to its answer.
+//! Sends one partition's batches in order, over one produce stream at a time, with retries.
 //!
 //! ```text
 //!            Records                Opened
 //!  Closed ───────────► Opening ───────────────► Open ── batches out, acknowledgements in ──┐
 //!    ▲                   │ ▲                      │                                        │
-//!    │ (nothing to do)   │ │ Tick                 │ Failed: the unanswered go first again  │
+//!    │ (nothing to do)   │ │ Tick                 │ Failed: the in-flight go first again  │
 //!    └───────────────  Paused  ◄──────────────────┘◄───────────────────────────────────────┘
 //! ```
-//! A reactive machine: time and input in, actions out. A batch that had been sent when its stream failed is sent again
-//! under the same number, by which the broker knows it ([`super::numbers`]; without numbers it may be appended twice). One
-//! that was refused for good fails alone, and those behind it are sent again. One whose time is over takes its stream with
-//! it: what was reported as not delivered is not sent afterwards.
+//! A state machine without I/O. In-flight batches of a failed stream are resent with the same sequence numbers
+//! ([`super::sequences`]); without idempotence they may be appended twice. A non-retriable error fails only its own
+//! batch. An expired batch resets its stream, so that it is not sent after its failure was reported.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -27,10 +26,10 @@ use super::SendError;
 use super::delivery::{Completer, Outcome, unacknowledged};
 use super::numbers::{Claim, Numbered, Numbers};
 
-/// Unanswered batches up to which a batch leaves that is not full: one being synced and one that waits for the next
-/// sync. Above, records gather.
+/// A partial batch is sent only while fewer are in flight: one being synced, and one waiting for the next
+/// sync.
 pub(super) const PARTLY_FILLED_ON_THEIR_WAY_MAX: usize = 2;
-/// A stream that nothing was sent on for so long is closed; the next record opens another.
+/// A stream that is idle for this long is closed; the next record opens another.
 const IDLE_STREAM_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// Longest pause while a partition waits for a leader.
@@ -44,7 +43,7 @@ pub(super) struct ReadyBatch {
     pub memory: usize,
     pub begun_at: Instant,
     pub records: u32,
-    /// `None` until the pipeline has it, and for ever if nobody numbers the partition's batches.
+    /// `None` until the pipeline receives the batch, and always without idempotence.
     pub numbered: Option<Numbered>,
     /// On how many streams it was written.
     pub times_sent: u32,
@@ -55,11 +54,10 @@ pub(super) struct ReadyBatch {
 pub(super) struct Established {
     pub opened: Opened,
     pub topic: TopicId,
-    /// Who numbers its batches.
+    /// The producer id; `None` without idempotence.
     pub producer: Option<ProducerId>,
 }
 
-/// What happened.
 #[derive(Debug)]
 pub(super) enum Input {
     /// Records wait for a batch to be taken.
@@ -68,38 +66,36 @@ pub(super) enum Input {
     Batch(ReadyBatch),
     /// The broker accepted the stream.
     Opened(Established),
-    /// No stream could be opened, or the broker refused it.
+    /// No stream could be opened, or the broker rejected it.
     Refused(Error),
-    /// The oldest unanswered batch was written; matters if no answer comes.
+    /// A batch was written to the stream. Matters only under `Acks::None`.
     Written,
-    /// The broker answered the oldest unanswered batch.
+    /// The broker acknowledged the oldest in-flight batch.
     Acked(Ack),
-    /// The stream ended: with the broker's reason, or lost.
+    /// The broker ended the stream with an error, or it was lost.
     Failed(Error),
-    /// Another partition waits for a stream: this one is to be given up once everything on it is answered.
+    /// Another partition needs a stream: release this one once nothing is in flight.
     AskedFor,
     /// Time passed.
     Tick,
 }
 
-/// What is to be done.
 #[derive(Debug)]
 pub(super) enum Action {
-    /// Open a stream; answer with `Opened` or `Refused`.
+    /// Open a stream, and report `Opened` or `Refused`.
     Open,
     /// Write a batch to the stream.
     Write(Bytes),
-    /// Drop the stream and what is not yet written to it.
+    /// Reset the stream, and discard unwritten data.
     Abandon,
-    /// End the stream: everything on it is answered.
+    /// Close the stream; nothing is in flight.
     Finish,
-    /// A batch has ended; its memory is free.
+    /// Complete a batch, and free its memory.
     Complete { completer: Completer, memory: usize, outcome: Outcome },
-    /// Everything that waits to be taken fails too.
+    /// Fail all batches in the accumulator too.
     RefuseWaiting(SendError),
 }
 
-/// How batches are to be delivered.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct DeliveryPolicy {
     pub acks: Acks,
@@ -113,7 +109,7 @@ enum Link {
     Closed,
     Opening,
     Open {
-        /// Batches that may be unanswered.
+        /// The most batches that may be in flight.
         window: usize,
         used_at: Instant,
         has_carried: bool,
@@ -140,7 +136,7 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     pub(super) fn new(policy: DeliveryPolicy, retry: Retry) -> Pipeline {
-        // Without answers nothing is sent again.
+        // Without acknowledgements nothing is retried.
         let is_numbered = policy.is_idempotent && policy.acks != Acks::None;
         Pipeline {
             numbers: is_numbered.then(Numbers::default),
@@ -153,17 +149,17 @@ impl Pipeline {
         }
     }
 
-    /// Under what a stream is to be opened; `None` if nobody numbers its batches.
+    /// Returns the producer id and epoch for a new stream; `None` without idempotence.
     pub(super) fn claim(&self) -> Option<Claim> {
         self.numbers.as_ref().map(Numbers::claim)
     }
 
-    /// What the next batch is to be built with.
+    /// Returns the producer identity and base sequence for the next batch.
     pub(super) fn next_number(&self) -> Option<(ProducerIdentity, Sequence)> {
         self.numbers.as_ref()?.next()
     }
 
-    /// Whether an answer is waited for.
+    /// Whether an acknowledgement is outstanding.
     pub(super) fn is_waiting(&self) -> bool {
         !self.unanswered.is_empty() && self.policy.acks != Acks::None
     }
@@ -183,7 +179,7 @@ impl Pipeline {
         matches!(self.link, Link::Open { has_carried: true, .. })
     }
 
-    /// Whether so little is on its way that a batch may leave that is not full.
+    /// Whether few enough batches are in flight to send a partial one.
     pub(super) fn is_idle(&self) -> bool {
         self.unanswered.len() < PARTLY_FILLED_ON_THEIR_WAY_MAX
     }
@@ -193,17 +189,14 @@ impl Pipeline {
         self.unanswered.len() + self.unsent.len()
     }
 
-    /// Whether a stream is open.
     pub(super) fn is_open(&self) -> bool {
         matches!(self.link, Link::Open { .. })
     }
 
-    /// Whether a stream is being opened.
     pub(super) fn is_opening(&self) -> bool {
         matches!(self.link, Link::Opening)
     }
 
-    /// Whether nothing is on its way.
     pub(super) fn is_empty(&self) -> bool {
         self.unanswered.is_empty() && self.unsent.is_empty()
     }
@@ -219,12 +212,12 @@ impl Pipeline {
         link.into_iter().chain(oldest).min()
     }
 
-    /// What stood in the way since something was last acknowledged.
+    /// Returns the last error since the last acknowledgement.
     pub(super) fn last_failure(&self) -> Option<&Error> {
         self.last_failure.as_ref()
     }
 
-    /// The error of a batch whose time is over.
+    /// Returns the error for an expired batch.
     pub(super) fn timed_out(&self) -> SendError {
         let cause = self.last_failure.clone().map(Box::new);
         SendError::DeliveryTimeout { after: self.policy.timeout, cause }
@@ -275,7 +268,7 @@ impl Pipeline {
         }
     }
 
-    /// Ends everything with this error; used when the producer goes away.
+    /// Fails every batch with this error, when the producer closes.
     pub(super) fn abort(&mut self, error: &SendError, actions: &mut Vec<Action>) {
         self.link = Link::Closed;
         self.requeue_unanswered();
@@ -290,7 +283,7 @@ impl Pipeline {
         self.numbers.as_ref().is_some_and(|numbers| numbers.has_left(topic))
     }
 
-    /// What waits gets other numbers where the old ones mean nothing to the broker any more.
+    /// Renumbers the pending batches after a new epoch or a re-created topic.
     fn renumber(&mut self, topic: TopicId, producer: Option<ProducerId>) {
         let (Some(numbers), Some(id)) = (&mut self.numbers, producer) else { return };
         if !numbers.opened(id, topic) {
@@ -349,7 +342,7 @@ impl Pipeline {
         }
         let concerns_one_batch = !error.is_retriable() && !is_about_topic(&error);
         if concerns_one_batch && let Some(batch) = self.unanswered.pop_front() {
-            // The others were not appended; they have done nothing wrong.
+            // The later batches were not appended, and are retried.
             actions.push(complete(batch, Err(error.into())));
             self.requeue_unanswered();
             self.gave_up();
@@ -360,19 +353,19 @@ impl Pipeline {
         self.pause(now);
     }
 
-    /// The broker does not take the numbers that batches have, and takes none of the batches. Whether that was it: then what
-    /// was certainly not appended waits to be numbered anew, and the rest has failed.
+    /// Handles a sequence or producer epoch error, and returns whether it was one. Batches that were
+    /// certainly not appended wait to be renumbered; the others fail.
     fn lost_count(&mut self, error: &Error, actions: &mut Vec<Action>) -> bool {
         let (Some(numbers), Some(code)) = (&mut self.numbers, error.code()) else { return false };
-        // Out of order: what is missing was given up here, or it was acknowledged and is lost.
+        // Without a gap of our own, out of order means that acknowledged records were lost.
         let is_loss = code == ErrorCode::OutOfOrderSequence && !numbers.has_gap();
         match code {
             ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducerId => numbers.begin_anew(),
             ErrorCode::FencedProducerEpoch => numbers.begin_under_another_id(),
             _ => return false,
         }
-        // What an earlier stream carried may have been taken there: by this broker, which has forgotten the producer since,
-        // or by another that leads while this one does not know yet that it leads no more. Those are the oldest.
+        // Batches that an earlier stream carried may have been appended: by this broker, before it forgot the
+        // producer, or by a newer leader. They are the oldest.
         let was_sent_again = |batch: &&ReadyBatch| batch.times_sent >= 2;
         let was_sent = |batch: &&ReadyBatch| batch.times_sent >= 1;
         let doubtful = self.unanswered.iter().filter(was_sent_again).count()
@@ -382,7 +375,7 @@ impl Pipeline {
         for batch in self.unsent.drain(..doubtful) {
             actions.push(complete(batch, Err(may_be_appended(code, error).into())));
         }
-        // A loss must not go unseen: the oldest is told, which certainly was not appended.
+        // Reports the loss by failing the oldest batch, which was certainly not appended.
         if is_refused && let Some(batch) = self.unsent.pop_front() {
             actions.push(complete(batch, Err(error.clone().into())));
         }
@@ -396,7 +389,7 @@ impl Pipeline {
         }
     }
 
-    /// A batch was given up that had a number.
+    /// Records that a numbered batch was abandoned.
     fn gave_up(&mut self) {
         let is_last = self.is_empty();
         if let Some(numbers) = &mut self.numbers {
@@ -442,8 +435,8 @@ impl Pipeline {
         actions.push(Action::Finish);
     }
 
-    /// Fails the batches whose time is over. One on the stream takes the stream with it: its bytes may not have left
-    /// yet, and must not once its failure was told and its memory is free.
+    /// Fails expired batches. If one is in flight, the stream is reset: its bytes must not be sent after its
+    /// failure was reported and its memory freed.
     fn expire(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let error = self.timed_out();
         let timeout = self.policy.timeout;
@@ -461,7 +454,7 @@ impl Pipeline {
         }
     }
 
-    /// What the lost stream did not answer goes first on the next one.
+    /// Moves in-flight batches to the front of the send queue.
     fn requeue_unanswered(&mut self) {
         while let Some(batch) = self.unanswered.pop_back() {
             self.unsent.push_front(batch);
@@ -477,15 +470,15 @@ impl Pipeline {
     }
 }
 
-/// Whether a leader is being elected or made known, which takes a moment and not longer.
+/// Whether the error comes from a leader change, which is brief.
 fn is_about_leadership(error: &Error) -> bool {
     use ErrorCode::{FencedLeaderEpoch, LeadershipLost, NotEnoughReplicas, NotLeader};
     let codes = [NotLeader, FencedLeaderEpoch, LeadershipLost, NotEnoughReplicas];
     matches!(error, Error::NoLeader { .. }) || error.code().is_some_and(|code| codes.contains(&code))
 }
 
-/// The error of a batch that a broker refuses now, and that it or another one may have appended before. The refusal's own code
-/// would say that it was not.
+/// Returns the error for a rejected batch that may have been appended earlier. The rejection's own code would
+/// imply that it was not.
 fn may_be_appended(code: ErrorCode, refusal: &Error) -> Error {
     let said = match refusal {
         Error::Broker { message, .. } => message.clone(),
@@ -498,7 +491,7 @@ fn may_be_appended(code: ErrorCode, refusal: &Error) -> Error {
     Error::Broker { code: ErrorCode::LeadershipLost, message, suggestion: None }
 }
 
-/// Whether the topic itself may have gone or come again, which only a look at the metadata tells.
+/// Whether the topic may have been deleted or re-created; a metadata refresh decides.
 fn is_about_topic(error: &Error) -> bool {
     matches!(error.code(), Some(ErrorCode::UnknownTopic | ErrorCode::UnknownPartition))
 }

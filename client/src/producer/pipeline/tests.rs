@@ -1,4 +1,4 @@
-//! Inputs in, a line for each action out.
+//! Feeds inputs to a pipeline, and compares its actions as text.
 
 use super::*;
 use crate::producer::delivery::Completion;
@@ -10,7 +10,7 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A pipeline, its clock, and what it did: a line for each action.
+/// A pipeline with a manual clock.
 struct Script {
     pipeline: Pipeline,
     now: Instant,
@@ -92,7 +92,7 @@ fn lost() -> Error {
     Error::ConnectionLost { address: "a:1".into(), why: "gone".into() }
 }
 
-/// A real batch of so many records, so that its number can be read off what is written.
+/// Builds a real batch, so that its sequence number can be read from the written bytes.
 fn real_batch(script: &Script, records: u32) -> Input {
     let Input::Batch(batch) = script.batch("") else { unreachable!() };
     let mut builder = BatchBuilder::new(Compression::None);
@@ -102,7 +102,7 @@ fn real_batch(script: &Script, records: u32) -> Input {
     Input::Batch(ReadyBatch { bytes, records, ..batch })
 }
 
-/// Producer, epoch and first number of each batch that is written; other actions as ever.
+/// Formats each written batch as `producer.epoch:sequence`, and other actions as usual.
 fn numbers(script: &mut Script, input: Input) -> Vec<String> {
     let mut actions = Vec::new();
     script.pipeline.handle(script.now, input, &mut actions);
@@ -143,7 +143,7 @@ fn a_batch_keeps_its_number_over_every_retry() {
     assert_eq!(claimed_epoch(&script), 0);
 }
 
-/// Four batches, of which the third waits for the window; the first is given up and the stream with it.
+/// Three batches, of which the third waits for the window. The first expires and resets the stream.
 fn given_up_before_the_window() -> Script {
     let mut script = Script::new(Acks::All);
     script.step(Input::Records);
@@ -160,9 +160,7 @@ fn given_up_before_the_window() -> Script {
     script
 }
 
-/// A leader that did not know yet that it leads no more refused what it had never got, behind a batch that was given up;
-/// the leader after it had all of it already, and got it again under new numbers. So what was sent on an earlier stream
-/// fails; what was not was refused by the only broker that ever got it.
+/// A stale leader may reject batches that the new leader already has; renumbering them would duplicate them.
 #[test]
 fn behind_a_batch_that_was_given_up_only_what_was_sent_once_is_numbered_anew() {
     let mut script = given_up_before_the_window();
@@ -182,8 +180,7 @@ fn behind_a_batch_that_was_given_up_and_appended_all_goes_on() {
     assert_eq!(claimed_epoch(&script), 0);
 }
 
-/// A broker that was behind led a deleted topic on, and acknowledged a batch of the one after it as one that it had: both
-/// had the same numbers.
+/// A stale leader of the deleted topic would acknowledge new batches as duplicates.
 #[test]
 fn a_stream_to_a_topic_that_was_made_again_since_is_given_up() {
     let mut script = three_sent();
@@ -210,7 +207,7 @@ fn what_was_given_up_and_had_been_appended_leaves_no_gap() {
     assert_eq!(refused, ["abandon", failure], "what is missing now was acknowledged once");
 }
 
-/// As `show` tells of a batch that may be in the log although it is refused now.
+/// Returns the text of a rejected batch that may be in the log.
 fn may_be_there(answer: &str) -> String {
     format!(
         "failed: it had been sent before on a stream that was lost, and whether it was appended then is unknown: the leader \
@@ -218,8 +215,7 @@ fn may_be_there(answer: &str) -> String {
     )
 }
 
-/// A batch that had been sent before, and may have been appended then, was told to be out of order, whose advice is to send it
-/// again, for it was not appended.
+/// An out-of-order error advises resending, so it is wrong for a batch that may have been appended.
 #[test]
 fn only_what_no_other_stream_carried_is_told_to_be_refused() {
     let mut script = three_sent();
@@ -240,7 +236,7 @@ fn only_what_no_other_stream_carried_is_told_to_be_refused() {
     assert_eq!(actions.iter().map(show).collect::<Vec<_>>(), ["abandon", failure, failure, failure]);
 }
 
-/// The second stream's window was smaller: what it did not carry, and the first one did, was numbered anew.
+/// The second stream has a smaller window, so it does not carry all batches of the first.
 #[test]
 fn what_only_an_earlier_stream_carried_is_not_numbered_anew() {
     let mut script = three_sent();
@@ -462,7 +458,7 @@ fn an_acknowledgement_too_many_is_a_broken_protocol() {
 }
 
 proptest! {
-    /// Whatever happens, every batch ends exactly once, and what a stream carries is in order.
+    /// For any inputs, every batch completes exactly once, and each stream carries batches in order.
     #[test]
     fn every_batch_ends_once_and_streams_carry_them_in_order(events in proptest::collection::vec(0u8..9, 1..300)) {
         let mut script = Script::with(Acks::All, false);
