@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_message_is_refused_at_once() {
+    fn invalid_tag_is_rejected_at_once() {
         let mut inbox = Inbox::default();
         assert_eq!(inbox.answer(), Ok(None));
         inbox.extend(std::iter::once(Bytes::from_static(&[200])));

@@ -10,18 +10,18 @@ use crate::config::ClientConfig;
 use crate::connection::Brokers;
 use crate::error::Error;
 use crate::metadata::Metadata;
-use crate::patience::{self, Hindrance};
 use crate::profile::Profile;
+use crate::slow_warning::{self, LastError};
 use crate::transport::Transport;
 
 /// A client of one cluster. Cheap to clone; clones share their connections.
 #[derive(Debug, Clone)]
 pub struct Client {
-    shared: Arc<Shared>,
+    shared: Arc<ClientInner>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ClientInner {
     brokers: Arc<Brokers>,
     metadata: Metadata,
     cluster_id: String,
@@ -63,8 +63,8 @@ impl Client {
         let brokers = Arc::new(Brokers::new(profile.parsed_addresses()?, transport, config));
         let addresses: Vec<_> = profile.parsed_addresses()?.iter().map(ToString::to_string).collect();
         let what = format!("waiting for a broker at {}", addresses.join(", "));
-        let connection = patience::with_warnings(&what, &Hindrance::default(), brokers.connect()).await?;
-        let shared = Shared {
+        let connection = slow_warning::with_warnings(&what, &LastError::default(), brokers.connect()).await?;
+        let shared = ClientInner {
             metadata: Metadata::new(Arc::clone(&brokers)),
             brokers,
             cluster_id: connection.greeting.cluster_id.clone(),
@@ -91,7 +91,7 @@ impl Client {
 
     /// Creates a client that has never connected.
     #[cfg(test)]
-    pub(crate) fn of_nobody() -> Client {
+    pub(crate) fn unconnected() -> Client {
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("self-signed").pem();
         let profile = Profile::new("quire://localhost").authority_pem(certificate);
@@ -105,7 +105,7 @@ impl Client {
     #[cfg(test)]
     pub(crate) fn of_brokers(brokers: Arc<Brokers>) -> Client {
         let metadata = Metadata::new(Arc::clone(&brokers));
-        let shared = Shared { brokers, metadata, cluster_id: String::new(), principal: String::new() };
+        let shared = ClientInner { brokers, metadata, cluster_id: String::new(), principal: String::new() };
         Client { shared: Arc::new(shared) }
     }
 

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn other_text_is_refused() {
+    fn invalid_addresses_are_rejected() {
         for text in
             ["", "quire://", "http://a:1", "a:0", "a:70000", "a:b", "[::1", "[::1]9", "[a]:1", "a b", "::1"]
         {

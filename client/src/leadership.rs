@@ -10,12 +10,12 @@ use crate::client::Client;
 use crate::metadata::TopicMetadata;
 
 /// After this long without a response, other brokers are asked for the leader.
-const UNANSWERED_TIME_MAX: Duration = Duration::from_millis(500);
+const FIRST_CHECK_AFTER: Duration = Duration::from_millis(500);
 /// The interval of further checks, short so that a new leader is found soon after its election.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Checks at that interval. An election takes no longer, so after them the pauses double.
-const LOOKS_IN_A_ROW_MAX: u32 = 50;
-const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(1);
+const FAST_CHECKS_MAX: u32 = 50;
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// A stream's activity, shared with the task that watches its leader.
 #[derive(Debug, Default)]
@@ -40,18 +40,18 @@ pub(crate) async fn has_moved(
     progress: Arc<Progress>,
 ) -> bool {
     let led = known.leadership(partition);
-    let mut looks = 0;
+    let mut checks = 0;
     loop {
         let before = progress.received.load(Ordering::Relaxed);
-        tokio::time::sleep(pause_before(looks)).await;
+        tokio::time::sleep(pause_before(checks)).await;
         if !progress.is_waiting.load(Ordering::Relaxed) {
             return false;
         }
         if progress.received.load(Ordering::Relaxed) != before {
-            looks = 0;
+            checks = 0;
             continue;
         }
-        looks += 1;
+        checks += 1;
         // If no broker responds, there is no other leader to switch to.
         let Ok(now) = client.metadata().refresh_from_others(&known, led).await else { continue };
         if now.id != known.id || now.leadership(partition) != led {
@@ -69,8 +69,8 @@ pub(crate) async fn all_have_moved(
 ) {
     let asked = Arc::clone(&known);
     let Some(led) = partitions.first().map(|first| asked.leadership(*first)) else { return };
-    for looks in 0.. {
-        tokio::time::sleep(pause_before(looks)).await;
+    for checks in 0.. {
+        tokio::time::sleep(pause_before(checks)).await;
         let Ok(now) = client.metadata().refresh_from_others(&known, led).await else { continue };
         if have_all_moved(&asked, &now, partitions) {
             return;
@@ -84,12 +84,12 @@ fn have_all_moved(asked: &TopicMetadata, now: &TopicMetadata, partitions: &[Part
     asked.id != now.id || partitions.iter().all(has_moved)
 }
 
-/// Returns the pause before the next check, after `looks` checks.
-fn pause_before(looks: u32) -> Duration {
-    match looks {
-        0 => UNANSWERED_TIME_MAX,
-        1..LOOKS_IN_A_ROW_MAX => LOOK_AGAIN_AFTER,
-        _ => (LOOK_AGAIN_AFTER * 2u32.pow((looks - LOOKS_IN_A_ROW_MAX + 1).min(8))).min(LOOK_INTERVAL_MAX),
+/// Returns the pause before the next check, after `checks` checks.
+fn pause_before(checks: u32) -> Duration {
+    match checks {
+        0 => FIRST_CHECK_AFTER,
+        1..FAST_CHECKS_MAX => CHECK_INTERVAL,
+        _ => (CHECK_INTERVAL * 2u32.pow((checks - FAST_CHECKS_MAX + 1).min(8))).min(CHECK_INTERVAL_MAX),
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     use quire_protocol::BrokerId;
 
     #[test]
-    fn a_broker_that_leads_some_of_what_it_was_asked_for_is_waited_for() {
+    fn request_waits_until_all_leaders_have_moved() {
         let partitions = [PartitionIndex(0), PartitionIndex(1)];
         let (one, two) = (Some(BrokerId(1)), Some(BrokerId(2)));
         let asked = led_by(7, &[one, one]);
@@ -116,12 +116,12 @@ mod tests {
     }
 
     #[test]
-    fn a_failover_is_noticed_soon_and_a_slow_broker_costs_others_little() {
-        let begun = |looks: u32| (0..=looks).map(pause_before).sum::<Duration>();
-        assert_eq!(pause_before(0), UNANSWERED_TIME_MAX);
+    fn leader_checks_start_fast_and_back_off() {
+        let begun = |checks: u32| (0..=checks).map(pause_before).sum::<Duration>();
+        assert_eq!(pause_before(0), FIRST_CHECK_AFTER);
         assert!(begun(40) <= Duration::from_secs(5));
-        assert_eq!(pause_before(60), LOOK_INTERVAL_MAX);
-        let looks_in_a_minute = (0..).take_while(|looks| begun(*looks) < Duration::from_secs(60)).count();
+        assert_eq!(pause_before(60), CHECK_INTERVAL_MAX);
+        let looks_in_a_minute = (0..).take_while(|checks| begun(*checks) < Duration::from_secs(60)).count();
         assert!(looks_in_a_minute < 120, "{looks_in_a_minute}");
     }
 }

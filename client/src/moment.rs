@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_zone_in_brackets_counts_and_one_that_nobody_knows_is_refused() {
+    fn named_zone_applies_and_unknown_zone_is_rejected() {
         // Systems without a database of zones know UTC alone.
         let berlin = parse_time("2013-01-01T10:17:00[Europe/Berlin]");
         assert!([None, Some(Timestamp(1_357_031_820_000))].contains(&berlin), "{berlin:?}");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn digits_are_a_time_where_they_give_one_of_our_days() {
+    fn digits_are_a_time_only_if_plausible() {
         let midnight = Some(Timestamp(1_371_081_600_000));
         for digits in
             [20_130_613, 1_371_081_600, 1_371_081_600_000, 1_371_081_600_000_000, 20_130_613_000_000]

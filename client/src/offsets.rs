@@ -14,9 +14,9 @@ use crate::connection::broker_error;
 use crate::error::Error;
 use crate::leadership;
 use crate::metadata::TopicMetadata;
-use crate::patience::{self, Hindrance};
 use crate::position::Position;
 use crate::retry::{Jitter, Retry};
+use crate::slow_warning::{self, LastError};
 
 /// The offset of a position in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,16 +38,16 @@ const PARTITIONS_PER_REQUEST: usize = 2048;
 
 /// Why a position has no offset.
 #[derive(Debug)]
-pub(crate) enum Refused {
+pub(crate) enum LookupError {
     UnknownPartition(PartitionIndex),
     OutOfRange { partition: PartitionIndex, offset: Offset, log_start: Offset, high_watermark: Offset },
     Other(Error),
 }
 
-impl Refused {
+impl LookupError {
     /// Whether asking again cannot help.
     pub(crate) fn is_final(&self) -> bool {
-        !matches!(self, Refused::Other(error) if error.is_retriable())
+        !matches!(self, LookupError::Other(error) if error.is_retriable())
     }
 
     /// Whether the topic may have changed since it was looked up.
@@ -55,10 +55,10 @@ impl Refused {
         use ErrorCode::{FencedLeaderEpoch, NotLeader, UnknownPartition, UnknownTopic};
         let codes = [UnknownTopic, UnknownPartition, NotLeader, FencedLeaderEpoch];
         match self {
-            Refused::UnknownPartition(_) | Refused::Other(Error::NoLeader { .. }) => true,
-            Refused::OutOfRange { .. } => false,
+            LookupError::UnknownPartition(_) | LookupError::Other(Error::NoLeader { .. }) => true,
+            LookupError::OutOfRange { .. } => false,
             // A leader that cannot be reached may lead no more.
-            Refused::Other(error) => {
+            LookupError::Other(error) => {
                 error.is_unreachable() || error.code().is_some_and(|code| codes.contains(&code))
             }
         }
@@ -66,11 +66,11 @@ impl Refused {
 
     pub(crate) fn into_error(self, topic: &TopicMetadata) -> Error {
         let (code, message) = match self {
-            Refused::UnknownPartition(partition) => (
+            LookupError::UnknownPartition(partition) => (
                 ErrorCode::UnknownPartition,
                 format!("\"{}\" has partitions 0 to {}, not {partition}", topic.name, topic.partitions() - 1),
             ),
-            Refused::OutOfRange { partition, offset, log_start, high_watermark } => (
+            LookupError::OutOfRange { partition, offset, log_start, high_watermark } => (
                 ErrorCode::OffsetOutOfRange,
                 format!(
                     "offset {offset} of partition {partition} of \"{}\" is out of range: it holds {log_start} up \
@@ -78,7 +78,7 @@ impl Refused {
                     topic.name
                 ),
             ),
-            Refused::Other(error) => return error,
+            LookupError::Other(error) => return error,
         };
         Error::Broker { code, message, suggestion: None }
     }
@@ -87,7 +87,7 @@ impl Refused {
 /// The topic's metadata, and one independent result for each position, in the order given.
 pub(crate) type Listed = (Arc<TopicMetadata>, Vec<Answer>);
 
-type Answer = Result<PartitionOffset, Refused>;
+type Answer = Result<PartitionOffset, LookupError>;
 
 /// Resolves the positions at their leaders, and retries once if the metadata was stale.
 ///
@@ -100,7 +100,7 @@ pub(crate) async fn list_of(
 ) -> Result<Listed, Error> {
     let known = client.metadata().topic(topic).await?;
     let mut answers = list(client, &known, positions).await;
-    if !answers.iter().any(|answer| answer.as_ref().is_err_and(Refused::is_outdated)) {
+    if !answers.iter().any(|answer| answer.as_ref().is_err_and(LookupError::is_outdated)) {
         return Ok((known, answers));
     }
     let refreshed = match client.metadata().refresh(&known).await {
@@ -109,7 +109,7 @@ pub(crate) async fn list_of(
         refreshed => refreshed?,
     };
     let is_another = refreshed.id != known.id;
-    let is_open = |answer: &Answer| is_another || answer.as_ref().is_err_and(Refused::is_outdated);
+    let is_open = |answer: &Answer| is_another || answer.as_ref().is_err_and(LookupError::is_outdated);
     let open: Vec<_> = (0..answers.len()).filter(|index| is_open(&answers[*index])).collect();
     let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
     for (index, answer) in open.into_iter().zip(list(client, &refreshed, &asked).await) {
@@ -120,10 +120,10 @@ pub(crate) async fn list_of(
 
 /// How long failed lookups are retried.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Waiting {
+pub(crate) struct RetryLimits {
     pub time_max: Duration,
     /// If set, a partial result is returned after this time.
-    pub spared_after: Option<Duration>,
+    pub partial_after: Option<Duration>,
 }
 
 /// As [`list_of`], but retries retriable errors, such as during an election, and logs what it waits for.
@@ -132,29 +132,29 @@ pub(crate) struct Waiting {
 /// # Errors
 /// As [`list_of`].
 pub(crate) async fn list_within(
-    waiting: Waiting,
+    waiting: RetryLimits,
     client: &Client,
     topic: &str,
     positions: &[(PartitionIndex, Position)],
 ) -> Result<Listed, Error> {
-    let hindrance = Hindrance::default();
+    let last_error = LastError::default();
     let what = format!("\"{topic}\" cannot be read yet; retrying for up to {:?}", waiting.time_max);
-    let listed = list_patiently(waiting, client, topic, positions, &hindrance);
-    patience::with_warnings(&what, &hindrance, listed).await
+    let listed = list_with_retries(waiting, client, topic, positions, &last_error);
+    slow_warning::with_warnings(&what, &last_error, listed).await
 }
 
-async fn list_patiently(
-    waiting: Waiting,
+async fn list_with_retries(
+    waiting: RetryLimits,
     client: &Client,
     topic: &str,
     positions: &[(PartitionIndex, Position)],
-    hindrance: &Hindrance,
+    last_error: &LastError,
 ) -> Result<Listed, Error> {
     let begun = Instant::now();
     let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
     let mut listed: Option<Listed> = None;
     loop {
-        let open = open_places(listed.as_ref(), positions.len());
+        let open = unresolved(listed.as_ref(), positions.len());
         let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
         let failure = match list_of(client, topic, &asked).await {
             Ok(more) => {
@@ -162,7 +162,7 @@ async fn list_patiently(
                 let Some(error) = obstacle(&all.1) else { return Ok(all) };
                 let error = error.clone();
                 let has_any = all.1.iter().any(Result::is_ok);
-                if has_any && waiting.spared_after.is_some_and(|time| begun.elapsed() >= time) {
+                if has_any && waiting.partial_after.is_some_and(|time| begun.elapsed() >= time) {
                     return Ok(all);
                 }
                 listed = Some(all);
@@ -171,7 +171,7 @@ async fn list_patiently(
             Err(error) if error.is_retriable() => error,
             Err(error) => return Err(error),
         };
-        hindrance.set(&failure);
+        last_error.set(&failure);
         let due = retry.failed(Instant::now());
         if due.duration_since(begun) > waiting.time_max {
             return listed.ok_or(failure);
@@ -182,14 +182,14 @@ async fn list_patiently(
 }
 
 /// Returns the indexes of the positions that are still unresolved.
-fn open_places(listed: Option<&Listed>, count: usize) -> Vec<usize> {
+fn unresolved(listed: Option<&Listed>, count: usize) -> Vec<usize> {
     let is_open = |index: &usize| listed.is_none_or(|(_, answers)| answers[*index].is_err());
     (0..count).filter(is_open).collect()
 }
 
 /// Merges the results for the indexes `open` into the earlier ones, which a re-created topic discards.
 fn merged(earlier: Option<Listed>, (topic, more): Listed, open: &[usize], count: usize) -> Listed {
-    let changed = || Err(Refused::Other(changed(&topic)));
+    let changed = || Err(LookupError::Other(changed(&topic)));
     let mut answers = match earlier {
         Some((known, answers)) if known.id == topic.id => answers,
         _ => std::iter::repeat_with(changed).take(count).collect(),
@@ -202,11 +202,11 @@ fn merged(earlier: Option<Listed>, (topic, more): Listed, open: &[usize], count:
 
 /// Returns a retriable error to wait for; `None` if there is none, or any error is final.
 fn obstacle(answers: &[Answer]) -> Option<&Error> {
-    if answers.iter().any(|answer| answer.as_ref().is_err_and(Refused::is_final)) {
+    if answers.iter().any(|answer| answer.as_ref().is_err_and(LookupError::is_final)) {
         return None;
     }
     answers.iter().find_map(|answer| match answer {
-        Err(Refused::Other(error)) => Some(error),
+        Err(LookupError::Other(error)) => Some(error),
         _ => None,
     })
 }
@@ -224,7 +224,7 @@ async fn list(
 ) -> Vec<Answer> {
     let mut by_leader: BTreeMap<Option<BrokerId>, Vec<usize>> = BTreeMap::new();
     let mut answers: Vec<Answer> =
-        positions.iter().map(|(partition, _)| Err(Refused::UnknownPartition(*partition))).collect();
+        positions.iter().map(|(partition, _)| Err(LookupError::UnknownPartition(*partition))).collect();
     for (index, (partition, _)) in positions.iter().enumerate() {
         if let Some(leadership) = topic.leadership(*partition) {
             by_leader.entry(leadership.leader).or_default().push(index);
@@ -257,8 +257,8 @@ async fn ask(
         () = leadership::all_have_moved(client.clone(), Arc::clone(topic), &partitions) => no_leader(topic, *first),
     };
     let failed = |partition: &PartitionIndex| match &failure {
-        Error::NoLeader { .. } => Err(Refused::Other(no_leader(topic, *partition))),
-        other => Err(Refused::Other(other.clone())),
+        Error::NoLeader { .. } => Err(LookupError::Other(no_leader(topic, *partition))),
+        other => Err(LookupError::Other(other.clone())),
     };
     partitions.iter().map(failed).collect()
 }
@@ -273,7 +273,7 @@ async fn ask_leader(
     topic: &TopicMetadata,
     first: PartitionIndex,
     asked: &[(PartitionIndex, Position)],
-) -> Result<Vec<Result<PartitionOffset, Refused>>, Error> {
+) -> Result<Vec<Result<PartitionOffset, LookupError>>, Error> {
     let connection = client.metadata().leader(topic, first).await?;
     let partitions = asked.iter().map(|(partition, position)| control::PartitionPosition {
         partition: partition.0,
@@ -304,16 +304,16 @@ async fn ask_leader(
         .collect())
 }
 
-fn parse(answer: control::PartitionOffset, position: Position) -> Result<PartitionOffset, Refused> {
+fn parse(answer: control::PartitionOffset, position: Position) -> Result<PartitionOffset, LookupError> {
     let partition = PartitionIndex(answer.partition);
     let (log_start, high_watermark) = (Offset(answer.log_start_offset), Offset(answer.high_watermark));
     if let Some(error) = answer.error.filter(|error| error.code != 0) {
         return Err(match (error.error_code(), position) {
             (ErrorCode::OffsetOutOfRange, Position::Offset(offset)) => {
-                Refused::OutOfRange { partition, offset, log_start, high_watermark }
+                LookupError::OutOfRange { partition, offset, log_start, high_watermark }
             }
-            (ErrorCode::UnknownPartition, _) => Refused::UnknownPartition(partition),
-            _ => Refused::Other(broker_error(&error, "")),
+            (ErrorCode::UnknownPartition, _) => LookupError::UnknownPartition(partition),
+            _ => LookupError::Other(broker_error(&error, "")),
         });
     }
     let timestamp = (answer.timestamp != Timestamp::NONE.0).then_some(Timestamp(answer.timestamp));
@@ -332,39 +332,39 @@ mod tests {
     }
 
     fn waits(partition: u32) -> Answer {
-        Err(Refused::Other(no_leader(&led_by(7, &[None]), PartitionIndex(partition))))
+        Err(LookupError::Other(no_leader(&led_by(7, &[None]), PartitionIndex(partition))))
     }
 
     #[test]
-    fn what_is_final_is_not_held_back_by_what_may_come() {
-        let unknown = || Err(Refused::UnknownPartition(PartitionIndex(9)));
+    fn final_error_ends_the_retries() {
+        let unknown = || Err(LookupError::UnknownPartition(PartitionIndex(9)));
         assert!(obstacle(&[answer(0), waits(1)]).is_some());
         assert!(obstacle(&[answer(0)]).is_none());
         assert!(obstacle(&[waits(1), unknown()]).is_none());
         let refused =
             Error::Broker { code: ErrorCode::NotAuthorized, message: "no".into(), suggestion: None };
-        assert!(obstacle(&[waits(1), Err(Refused::Other(refused))]).is_none());
+        assert!(obstacle(&[waits(1), Err(LookupError::Other(refused))]).is_none());
     }
 
     /// Otherwise a consumer would retry a dead leader until its timeout.
     #[test]
-    fn where_a_leader_can_not_be_reached_it_is_looked_up_again() {
+    fn unreachable_leader_triggers_a_refresh() {
         let (address, why) = ("a:1".to_owned(), "nothing listens there".to_owned());
-        assert!(Refused::Other(Error::Unreachable { address, why }).is_outdated());
+        assert!(LookupError::Other(Error::Unreachable { address, why }).is_outdated());
         let full = Error::Broker { code: ErrorCode::MemoryFull, message: "no".into(), suggestion: None };
-        assert!(!Refused::Other(full).is_outdated(), "it leads, and says so");
+        assert!(!LookupError::Other(full).is_outdated(), "it leads, and says so");
     }
 
     #[test]
-    fn answers_are_kept_and_only_what_failed_is_asked_for_again() {
+    fn only_failed_lookups_are_retried() {
         let topic = |id| Arc::new(led_by(id, &[None, None, None]));
-        assert_eq!(open_places(None, 3), [0, 1, 2]);
+        assert_eq!(unresolved(None, 3), [0, 1, 2]);
         let first = merged(None, (topic(7), vec![answer(0), waits(1), waits(2)]), &[0, 1, 2], 3);
-        assert_eq!(open_places(Some(&first), 3), [1, 2]);
+        assert_eq!(unresolved(Some(&first), 3), [1, 2]);
         let second = merged(Some(first), (topic(7), vec![waits(1), answer(2)]), &[1, 2], 3);
-        assert_eq!(open_places(Some(&second), 3), [1]);
+        assert_eq!(unresolved(Some(&second), 3), [1]);
         let another = merged(Some(second), (topic(8), vec![answer(1)]), &[1], 3);
-        assert_eq!(open_places(Some(&another), 3), [0, 2], "another topic has other offsets");
+        assert_eq!(unresolved(Some(&another), 3), [0, 2], "another topic has other offsets");
         assert!(obstacle(&another.1).is_some_and(Error::is_retriable));
     }
 }

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_position_is_refused_with_the_forms() {
+    fn invalid_position_error_lists_the_forms() {
         for text in ["", "-", "ago", "begining", "2x", "h", "99999999999999999999", "2013-13-01", "--5"] {
             let refused = Position::parse(text, NOW);
             assert!(refused.is_err(), "{text:?} gave {refused:?}");

@@ -42,7 +42,7 @@ pub(crate) struct StreamPermit {
 
 /// A commitment to release a stream for a waiting caller. Held until the stream is closed.
 #[derive(Debug)]
-pub(crate) struct Promise(Arc<StreamPool>);
+pub(crate) struct PendingRelease(Arc<StreamPool>);
 
 impl StreamPool {
     pub(crate) fn new(config: &ClientConfig) -> Arc<StreamPool> {
@@ -73,7 +73,7 @@ impl StreamPool {
     }
 
     /// Resolves when the caller should release its stream. Cancel-safe.
-    pub(crate) async fn asked_for(self: &Arc<Self>) -> Promise {
+    pub(crate) async fn release_requested(self: &Arc<Self>) -> PendingRelease {
         loop {
             let wanted = self.wanted.notified();
             if let Some(promise) = self.promise() {
@@ -94,15 +94,15 @@ impl StreamPool {
     }
 
     /// Commits at most one stream per waiting caller.
-    fn promise(self: &Arc<Self>) -> Option<Promise> {
+    fn promise(self: &Arc<Self>) -> Option<PendingRelease> {
         let waiting = self.waiting.load(Ordering::Acquire);
         let one_more = |promised| (promised < waiting).then_some(promised + 1);
         self.promised.fetch_update(Ordering::AcqRel, Ordering::Acquire, one_more).ok()?;
-        Some(Promise(Arc::clone(self)))
+        Some(PendingRelease(Arc::clone(self)))
     }
 }
 
-impl Drop for Promise {
+impl Drop for PendingRelease {
     fn drop(&mut self) {
         self.0.promised.fetch_sub(1, Ordering::AcqRel);
         // Another caller may have taken the stream, while a new waiter counted on this release.
@@ -145,10 +145,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_waits_gets_the_stream_that_another_gives_up() {
+    async fn waiter_gets_a_released_stream() {
         let pool = pool(2);
         let (first, _second) = (pool.for_producing().await, pool.for_producing().await);
-        let (mut one, mut other) = (Box::pin(pool.asked_for()), Box::pin(pool.asked_for()));
+        let (mut one, mut other) = (Box::pin(pool.release_requested()), Box::pin(pool.release_requested()));
         assert!((&mut one).now_or_never().is_none(), "nobody waits");
         assert!((&mut other).now_or_never().is_none());
         let mut third = Box::pin(pool.for_producing());
@@ -162,14 +162,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_stream_that_went_to_another_is_asked_for_again() {
+    async fn release_is_requested_again_for_a_later_waiter() {
         let pool = pool(2);
         let (first, _second) = (pool.for_producing().await, pool.for_producing().await);
-        let mut idle = Box::pin(pool.asked_for());
+        let mut idle = Box::pin(pool.release_requested());
         assert!((&mut idle).now_or_never().is_none());
         let mut third = Box::pin(pool.for_producing());
         assert!((&mut third).now_or_never().is_none());
-        let promise = pool.asked_for().now_or_never().expect("one is asked for");
+        let promise = pool.release_requested().now_or_never().expect("one is asked for");
         drop(first);
         let _third = (&mut third).now_or_never().expect("given up for it");
         let mut fourth = Box::pin(pool.for_producing());
@@ -180,17 +180,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_opening_that_gave_up_waits_no_more() {
+    async fn cancelled_waiter_requests_no_release() {
         let pool = pool(2);
         let _held = [pool.for_producing().await, pool.for_producing().await];
         let mut waiting = Box::pin(pool.for_producing());
         assert!((&mut waiting).now_or_never().is_none());
         drop(waiting);
-        assert!(pool.asked_for().now_or_never().is_none());
+        assert!(pool.release_requested().now_or_never().is_none());
     }
 
     #[tokio::test]
-    async fn a_consumer_too_many_is_refused_at_once_and_waits_for_producers_only() {
+    async fn consumer_waits_for_producers_but_fails_at_its_limit() {
         let pool = pool(3);
         let produce = [pool.for_producing().await, pool.for_producing().await];
         let _consume = pool.for_consuming().await.expect("one is free");

@@ -67,7 +67,7 @@ pub(crate) fn text_headers(headers: &[Header]) -> HashMap<String, String> {
     headers.iter().filter_map(text).collect()
 }
 
-pub(crate) fn note_place(span: &Span, partition: PartitionIndex, offset: Offset) {
+pub(crate) fn record_offset(span: &Span, partition: PartitionIndex, offset: Offset) {
     span.record("messaging.destination.partition.id", display(partition));
     span.record("messaging.quire.offset", (offset < Offset::MAX).then_some(offset.0 as i64));
 }

@@ -231,7 +231,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_without_what_tls_needs_is_refused_with_the_reason() {
+    fn incomplete_profile_is_rejected_with_the_reason() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("self-signed").pem();
         let whole = Profile::new("localhost")
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn one_cipher_is_offered_alone_and_whatever_it_is_quic_can_start() {
+    fn any_single_cipher_gives_a_valid_quic_config() {
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("self-signed").pem();
         let profile = Profile::new("localhost").authority_pem(&certificate);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_brokers_own_machine_is_localhost_and_any_other_what_it_is_called() {
+    fn server_name_is_the_host_or_localhost_for_loopback() {
         let name = |text| default_server_name(&Address::parse(text).expect("an address"));
         assert_eq!(name("127.0.0.1:1"), "localhost");
         assert_eq!(name("[::1]:1"), "localhost");

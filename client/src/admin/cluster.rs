@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use super::each_broker::{EACH_BROKER_TIME, in_time};
 use super::reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
-use super::{Admin, Broker, PartitionDescription, describe_broker, describe_partition, other_answer};
+use super::{Admin, Broker, PartitionDescription, describe_broker, describe_partition, unexpected_response};
 use crate::connection::Connection;
 use crate::error::Error;
 
@@ -232,7 +232,7 @@ impl Admin {
         let brokers = report.status.brokers.iter().map(|status| status.broker.id);
         report.status.unasked = brokers.filter(|id| !has_answered(id)).collect();
         for (answer, received) in answers {
-            report.take_own(BrokerId(answer.answered_by), answer, received);
+            report.add_broker_report(BrokerId(answer.answered_by), answer, received);
         }
         Ok(report)
     }
@@ -264,7 +264,7 @@ impl Admin {
                 response::Body::CheckInSync(control::CheckInSyncResponse { waiting_for, warnings }) => {
                     Ok(InSyncCheck { waiting_for, warnings })
                 }
-                _ => Err(other_answer(&connection, "check in sync")),
+                _ => Err(unexpected_response(&connection, "check in sync")),
             }
         };
         match ask(self.client.brokers().any().await?).await {
@@ -320,7 +320,7 @@ impl Admin {
         let body = request::Body::RemoveBroker(control::RemoveBrokerRequest { broker_id: broker.0 });
         let connection = self.other_than(broker).await?;
         let response::Body::RemoveBroker(_) = connection.rpc("remove broker", body).await? else {
-            return Err(other_answer(&connection, "remove broker"));
+            return Err(unexpected_response(&connection, "remove broker"));
         };
         // Until its next heartbeat the removed broker would answer the caller's next request, from old metadata.
         let sent_away = async {
@@ -443,7 +443,12 @@ impl Admin {
 }
 
 impl ClusterReport {
-    fn take_own(&mut self, broker: BrokerId, answer: control::ClusterStatusResponse, received: SystemTime) {
+    fn add_broker_report(
+        &mut self,
+        broker: BrokerId,
+        answer: control::ClusterStatusResponse,
+        received: SystemTime,
+    ) {
         self.details.extend(answer.details.map(|details| BrokerDetails::new(broker, details, received)));
         self.findings.extend(answer.findings.into_iter().map(|finding| Finding::new(broker, finding)));
         self.status.suspect_count += answer.suspect_count;

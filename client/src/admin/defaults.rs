@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
 
-use super::{Admin, other_answer};
+use super::{Admin, unexpected_response};
 use crate::error::Error;
 
 /// Defaults for new topics: topic settings, `partitions` and `replicas`.
@@ -44,7 +44,7 @@ impl Admin {
             response::Body::TopicDefaults(answer) => {
                 Ok(TopicDefaults { overrides: answer.overrides, values: answer.values })
             }
-            _ => Err(other_answer(&connection, "topic defaults")),
+            _ => Err(unexpected_response(&connection, "topic defaults")),
         }
     }
 }

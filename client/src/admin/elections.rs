@@ -7,7 +7,7 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 
 use super::trim::UNKNOWN_REQUEST;
-use super::{Admin, other_answer};
+use super::{Admin, unexpected_response};
 use crate::error::Error;
 
 /// The pause before brokers that still read their logs are asked again.

@@ -14,7 +14,7 @@ use quire_protocol::{
 use tokio::time::timeout;
 
 use super::each_broker::{EACH_BROKER_TIME, in_time};
-use super::{Admin, other_answer};
+use super::{Admin, unexpected_response};
 use crate::error::Error;
 use crate::group::coordinator::{Coordinator, unexpected};
 use crate::group::{committed_offset, membership};
@@ -213,7 +213,7 @@ pub struct ProgressLog {
 }
 
 /// The offsets retention of brokers that do not report theirs.
-const OFFSETS_RETENTION_UNSAID: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const OFFSETS_RETENTION_DEFAULT: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 impl Admin {
     /// Lists the cluster's groups, by querying every coordinator.
@@ -274,7 +274,7 @@ impl Admin {
         let connection = self.client.metadata().broker(broker).await?;
         match connection.rpc("list groups", request::Body::ListGroups(control::ListGroupsRequest {})).await? {
             response::Body::ListGroups(answer) => Ok(answer),
-            _ => Err(other_answer(&connection, "list groups")),
+            _ => Err(unexpected_response(&connection, "list groups")),
         }
     }
 
@@ -419,7 +419,7 @@ impl Admin {
                 match answer.unwrap_or_else(|_| Err(no_log())) {
                     Ok(logs) => logs,
                     Err(error) => {
-                        asked.iter().map(|(id, _)| (*id, Err(naming(&error, id.partition)))).collect()
+                        asked.iter().map(|(id, _)| (*id, Err(for_partition(&error, id.partition)))).collect()
                     }
                 }
             })
@@ -452,7 +452,7 @@ impl Admin {
             with_ages: true,
         });
         let response::Body::ListOffsets(answer) = connection.rpc("list offsets", body).await? else {
-            return Err(other_answer(&connection, "list offsets"));
+            return Err(unexpected_response(&connection, "list offsets"));
         };
         let logs = answer.partitions.iter().zip(asked);
         Ok(logs.map(|(answer, (id, committed))| (*id, log_of(answer, *committed, retention))).collect())
@@ -509,7 +509,7 @@ fn unknown(topic: &str, id: TopicPartition) -> GroupProgress {
 }
 
 /// The error of a request about several partitions, as that of one of them.
-fn naming(error: &Error, partition: PartitionIndex) -> Error {
+fn for_partition(error: &Error, partition: PartitionIndex) -> Error {
     match error.clone() {
         Error::NoLeader { topic, leader, .. } => Error::NoLeader { topic, partition, leader },
         other => other,
@@ -567,7 +567,7 @@ fn report(answer: control::DescribeGroupResponse) -> Result<GroupReport, Error> 
         offsets_retention: match answer.offsets_retention_ms {
             Some(0) => None,
             Some(millis) => Some(Duration::from_millis(millis)),
-            None => Some(OFFSETS_RETENTION_UNSAID),
+            None => Some(OFFSETS_RETENTION_DEFAULT),
         },
         removed: answer.removed.into_iter().map(removed).collect(),
         rewound: answer.rewound.into_iter().map(rewound).collect(),
@@ -620,9 +620,9 @@ fn member(member: control::GroupMember) -> Result<GroupMember, Error> {
     })
 }
 
-fn partitions(told: &[control::TopicPartitions]) -> Result<Vec<MemberPartition>, Error> {
-    let told = membership::read(told)?;
-    Ok(told.into_iter().map(|(id, topic)| MemberPartition { topic: topic.to_string(), id }).collect())
+fn partitions(sent: &[control::TopicPartitions]) -> Result<Vec<MemberPartition>, Error> {
+    let sent = membership::read(sent)?;
+    Ok(sent.into_iter().map(|(id, topic)| MemberPartition { topic: topic.to_string(), id }).collect())
 }
 
 fn offset(committed: control::CommittedOffset) -> Option<GroupOffset> {

@@ -14,7 +14,7 @@ use crate::error::Error;
 use crate::metadata::Metadata;
 
 /// Asks the brokers that `asked` names for each partition, all at once, and combines their answers.
-pub(super) async fn look(
+pub(super) async fn fetch_state(
     metadata: &Metadata,
     topic: &mut TopicDescription,
     asked: fn(&PartitionDescription) -> &[BrokerId],
@@ -41,7 +41,7 @@ pub(super) async fn look(
     }
     drop(asked);
     for partition in &mut topic.partitions {
-        put_together(partition, &answers);
+        merge_logs(partition, &answers);
     }
 }
 
@@ -52,7 +52,7 @@ fn by_index(topic: control::Topic) -> BTreeMap<u32, control::Partition> {
 }
 
 /// Takes the partition's state from its leader, and each replica's from its own broker.
-fn put_together(partition: &mut PartitionDescription, answers: &Answers) {
+fn merge_logs(partition: &mut PartitionDescription, answers: &Answers) {
     for broker in &partition.replicas {
         let Some(Ok(logs)) = answers.get(broker) else { continue };
         let Some(log) = logs.get(&partition.partition.0) else { continue };
@@ -117,9 +117,9 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_stands_as_its_leader_says_and_others_are_behind_it() {
+    fn partition_state_comes_from_the_leader() {
         let mut led = partition(Some(2));
-        put_together(&mut led, &answers());
+        merge_logs(&mut led, &answers());
         assert_eq!((led.log_end.0, &led.error), (52, &None));
         let behind: Vec<_> = [1, 2, 3].map(|id| led.behind(BrokerId(id))).into();
         assert_eq!(behind, [Some(12), Some(0), None]);
@@ -128,10 +128,10 @@ mod tests {
     #[test]
     fn a_leader_that_does_not_answer_is_the_partitions_error() {
         let mut led = partition(Some(3));
-        put_together(&mut led, &answers());
+        merge_logs(&mut led, &answers());
         assert!(led.error.is_some_and(|error| error.to_string().contains("broker 3")));
         let mut unled = partition(None);
-        put_together(&mut unled, &answers());
+        merge_logs(&mut unled, &answers());
         assert_eq!((unled.error, unled.logs.len()), (None, 2));
     }
 }

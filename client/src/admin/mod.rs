@@ -6,7 +6,7 @@ macro_rules! ask {
         let connection = $admin.client.brokers().any().await?;
         match connection.rpc($what, request::Body::$kind($request)).await? {
             response::Body::$kind(answer) => (answer, connection),
-            _ => return Err(other_answer(&connection, $what)),
+            _ => return Err(unexpected_response(&connection, $what)),
         }
     }};
 }
@@ -290,7 +290,7 @@ impl Admin {
                 self.client.metadata().forget(&name);
                 describe(&connection, answer.topic)
             }
-            _ => Err(other_answer(&connection, "create topic")),
+            _ => Err(unexpected_response(&connection, "create topic")),
         }
     }
 
@@ -302,7 +302,7 @@ impl Admin {
         let connection = self.client.brokers().any().await?;
         let body = request::Body::ListTopics(control::ListTopicsRequest {});
         let response::Body::ListTopics(answer) = connection.rpc("list topics", body).await? else {
-            return Err(other_answer(&connection, "list topics"));
+            return Err(unexpected_response(&connection, "list topics"));
         };
         let mut topics = answer
             .topics
@@ -328,7 +328,7 @@ impl Admin {
     pub async fn describe_topic(&self, name: &str) -> Result<TopicDescription, Error> {
         let (topic, connection) = self.client.metadata().describe(name).await?;
         let mut description = describe(&connection, Some(topic))?;
-        logs::look(self.client.metadata(), &mut description, |partition| &partition.replicas).await;
+        logs::fetch_state(self.client.metadata(), &mut description, |partition| &partition.replicas).await;
         Ok(description)
     }
 
@@ -338,7 +338,8 @@ impl Admin {
     /// As [`Admin::describe_topic`].
     pub async fn describe_topic_at_leaders(&self, name: &str) -> Result<TopicDescription, Error> {
         let mut description = self.describe_topic_metadata(name).await?;
-        logs::look(self.client.metadata(), &mut description, |partition| partition.leader.as_slice()).await;
+        logs::fetch_state(self.client.metadata(), &mut description, |partition| partition.leader.as_slice())
+            .await;
         Ok(description)
     }
 
@@ -361,7 +362,7 @@ impl Admin {
         let connection = self.client.brokers().any().await?;
         match connection.rpc("create join token", body).await? {
             response::Body::CreateJoinToken(answer) => Ok(answer.token),
-            _ => Err(other_answer(&connection, "create join token")),
+            _ => Err(unexpected_response(&connection, "create join token")),
         }
     }
 
@@ -383,7 +384,7 @@ impl Admin {
                 self.client.metadata().forget(&name);
                 describe(&connection, answer.topic)
             }
-            _ => Err(other_answer(&connection, "alter topic")),
+            _ => Err(unexpected_response(&connection, "alter topic")),
         }
     }
 
@@ -399,7 +400,7 @@ impl Admin {
                 self.client.metadata().forget(name);
                 Ok(())
             }
-            _ => Err(other_answer(&connection, "delete topic")),
+            _ => Err(unexpected_response(&connection, "delete topic")),
         }
     }
 
@@ -478,6 +479,6 @@ fn topic_id(connection: &Connection, bytes: &[u8]) -> Result<TopicId, Error> {
     TopicId::from_slice(bytes).ok_or_else(|| connection.protocol("a topic id does not have 16 bytes"))
 }
 
-fn other_answer(connection: &Connection, what: &str) -> Error {
+fn unexpected_response(connection: &Connection, what: &str) -> Error {
     connection.protocol(format!("unexpected response to {what}"))
 }

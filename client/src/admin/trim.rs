@@ -20,7 +20,7 @@ pub(super) const UNKNOWN_REQUEST: &str = "asks for nothing this broker knows";
 /// How long to wait for in-sync followers to delete the records too.
 const FOLLOW_TIME_MAX: Duration = Duration::from_secs(10);
 /// How often the followers' logs are polled meanwhile.
-const FOLLOW_LOOK_INTERVAL: Duration = Duration::from_millis(50);
+const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type Answer = Result<Offset, Error>;
 
@@ -101,7 +101,7 @@ impl Admin {
             if described.is_ok_and(|topic| topic.partitions.iter().all(is_trimmed)) {
                 return;
             }
-            sleep(FOLLOW_LOOK_INTERVAL).await;
+            sleep(FOLLOW_POLL_INTERVAL).await;
         }
     }
 
@@ -140,9 +140,9 @@ impl Admin {
             partitions: partitions.collect(),
             validate_only: mode == Mode::Plan,
         });
-        let answer = match connection.rpc("trim topic", body).await.map_err(named)? {
+        let answer = match connection.rpc("trim topic", body).await.map_err(explain_unsupported)? {
             response::Body::TrimTopic(answer) => answer,
-            _ => return Err(super::other_answer(&connection, "trim topic")),
+            _ => return Err(super::unexpected_response(&connection, "trim topic")),
         };
         let answer_of =
             |trimmed: control::TrimmedPartition| match trimmed.error.filter(|error| error.code != 0) {
@@ -161,7 +161,7 @@ fn is_outdated(answer: &Answer) -> bool {
 }
 
 /// Turns an older broker's rejection of this request into a clear error.
-fn named(error: Error) -> Error {
+fn explain_unsupported(error: Error) -> Error {
     match error {
         Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
             if message.contains(UNKNOWN_REQUEST) =>
@@ -183,10 +183,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_older_broker_is_named() {
+    fn older_broker_gives_unsupported_version() {
         let refused = |message: &str| {
             let code = ErrorCode::InvalidRequest;
-            named(Error::Broker { code, message: message.to_owned(), suggestion: None }).code()
+            explain_unsupported(Error::Broker { code, message: message.to_owned(), suggestion: None }).code()
         };
         assert_eq!(
             refused("the request asks for nothing this broker knows"),

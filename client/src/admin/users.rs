@@ -5,7 +5,7 @@ use quire_protocol::Timestamp;
 use quire_protocol::rpc::control::change_user_request::Change;
 use quire_protocol::rpc::control::{self, RotationStep, request, response};
 
-use super::{Admin, other_answer};
+use super::{Admin, unexpected_response};
 use crate::error::Error;
 use crate::profile::Profile;
 
@@ -88,7 +88,7 @@ impl Admin {
         let body = request::Body::ListUsers(control::ListUsersRequest {});
         let (answer, connection) = self.client.brokers().ask("list users", body).await?;
         let response::Body::ListUsers(answer) = answer else {
-            return Err(other_answer(&connection, "list users"));
+            return Err(unexpected_response(&connection, "list users"));
         };
         let users = answer.users.into_iter().map(|user| User {
             name: user.name,
@@ -140,7 +140,7 @@ impl Admin {
             response::Body::CertifyUser(signed) => {
                 Ok(self.client.brokers().profile().of_user(&signed, key.as_ref()))
             }
-            _ => Err(other_answer(&connection, "certify user")),
+            _ => Err(unexpected_response(&connection, "certify user")),
         }
     }
 
@@ -152,7 +152,7 @@ impl Admin {
         let connection = self.client.brokers().any().await?;
         match connection.rpc("change user", body).await? {
             response::Body::ChangeUser(_) => Ok(()),
-            _ => Err(other_answer(&connection, "change user")),
+            _ => Err(unexpected_response(&connection, "change user")),
         }
     }
 
@@ -167,7 +167,7 @@ impl Admin {
                 users_behind: answer.users_behind,
                 pem: answer.authority_pem,
             }),
-            _ => Err(other_answer(&connection, "authority")),
+            _ => Err(unexpected_response(&connection, "authority")),
         }
     }
 }

@@ -40,7 +40,7 @@ pub(crate) struct Connection {
     /// The streams that its partitions share.
     pub(crate) streams: Arc<StreamPool>,
     /// Whether the broker is too old to check a consumer's leader epoch for divergence.
-    pub(crate) compares_nothing: AtomicBool,
+    pub(crate) lacks_epoch_check: AtomicBool,
 }
 
 impl Connection {
@@ -209,14 +209,14 @@ impl Link {
         tracing::debug!(%address, broker = greeting.broker_id, principal = greeting.principal, "connected");
         quire_quic::fit_send_window(&quic);
         let (config, streams) = (Arc::clone(&self.config), StreamPool::new(&self.config));
-        let compares_nothing = AtomicBool::new(false);
-        Ok(Connection { quic, address, config, greeting, streams, compares_nothing })
+        let lacks_epoch_check = AtomicBool::new(false);
+        Ok(Connection { quic, address, config, greeting, streams, lacks_epoch_check })
     }
 }
 
 /// Which brokers get a request that any broker can serve.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Whom<'a> {
+pub(crate) enum Target<'a> {
     /// Any broker; these only if no other responds soon.
     OthersFirst(&'a [BrokerId]),
     /// Any broker but this one.
@@ -303,36 +303,36 @@ impl Brokers {
         what: &'static str,
         body: request::Body,
     ) -> Result<(response::Body, Arc<Connection>), Error> {
-        self.ask_of(Whom::OthersFirst(&[]), what, body).await
+        self.ask_of(Target::OthersFirst(&[]), what, body).await
     }
 
     /// As [`Brokers::ask`], for a choice of brokers.
     pub(crate) async fn ask_of(
         &self,
-        whom: Whom<'_>,
+        target: Target<'_>,
         what: &'static str,
         body: request::Body,
     ) -> Result<(response::Body, Arc<Connection>), Error> {
         let body = &body;
-        let attempts = self.candidates_of(whom).into_iter().map(|link| async move {
+        let attempts = self.candidates_of(target).into_iter().map(|link| async move {
             let connection = link.connection().await?;
             let answer = connection.rpc(what, body.clone()).await?;
             Ok((answer, connection, link))
         });
         let first = staggered::first_answer(attempts.collect()).await;
-        let (answer, connection, link) = first.ok_or_else(nobody_else)??;
+        let (answer, connection, link) = first.ok_or_else(no_other_broker)??;
         *lock(&self.answered) = Some(link);
         Ok((answer, connection))
     }
 
-    fn candidates_of(&self, whom: Whom<'_>) -> Vec<Arc<Link>> {
+    fn candidates_of(&self, target: Target<'_>) -> Vec<Arc<Link>> {
         let mut candidates = self.candidates();
         let addresses = lock(&self.addresses);
         let is = |link: &Link, id: &BrokerId| link.leads_to(*id) || addresses.get(id) == Some(&link.address);
-        match whom {
+        match target {
             // The sort is stable.
-            Whom::OthersFirst(last) => candidates.sort_by_key(|link| last.iter().any(|id| is(link, id))),
-            Whom::Others(id) => candidates.retain(|link| !is(link, &id)),
+            Target::OthersFirst(last) => candidates.sort_by_key(|link| last.iter().any(|id| is(link, id))),
+            Target::Others(id) => candidates.retain(|link| !is(link, &id)),
         }
         candidates
     }
@@ -396,7 +396,7 @@ impl Brokers {
     }
 }
 
-fn nobody_else() -> Error {
+fn no_other_broker() -> Error {
     Error::Unreachable { address: "any other address".into(), why: "none is known".into() }
 }
 
@@ -563,17 +563,17 @@ mod tests {
     }
 
     #[test]
-    fn who_is_doubted_is_asked_last_or_not_at_all() {
+    fn target_orders_or_excludes_brokers() {
         let brokers = three_brokers();
-        let asked = |whom| -> Vec<u32> {
-            let candidates = brokers.candidates_of(whom);
+        let asked = |target| -> Vec<u32> {
+            let candidates = brokers.candidates_of(target);
             let number = |link: &Arc<Link>| link.address.host.strip_prefix("broker-")?.parse().ok();
             candidates.iter().filter_map(number).collect()
         };
-        assert_eq!(asked(Whom::OthersFirst(&[]))[0], 1, "the profile's");
-        assert_eq!(asked(Whom::OthersFirst(&[BrokerId(1)]))[2], 1);
-        assert_eq!(asked(Whom::OthersFirst(&[BrokerId(1), BrokerId(3)]))[0], 2);
-        let mut others = asked(Whom::Others(BrokerId(1)));
+        assert_eq!(asked(Target::OthersFirst(&[]))[0], 1, "the profile's");
+        assert_eq!(asked(Target::OthersFirst(&[BrokerId(1)]))[2], 1);
+        assert_eq!(asked(Target::OthersFirst(&[BrokerId(1), BrokerId(3)]))[0], 2);
+        let mut others = asked(Target::Others(BrokerId(1)));
         others.sort_unstable();
         assert_eq!(others, [2, 3]);
     }
@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_certificate_is_told_from_another_protocol_and_from_a_dead_broker() {
+    fn certificate_protocol_and_timeout_errors_differ() {
         let refused = closed(0x100 + 48);
         assert!(matches!(refused, Error::CertificateRefused { .. }), "{refused}");
         assert!(refused.to_string().contains("unknown authority") && !refused.is_retriable(), "{refused}");
@@ -598,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_closes_with_a_code_is_understood() {
+    fn close_code_maps_to_an_error() {
         let closed = |code: ErrorCode, reason: &'static str| {
             let close = quinn::ApplicationClose {
                 error_code: quinn::VarInt::from_u32(code.number().into()),

@@ -85,7 +85,7 @@ mod tests {
 
     /// A producer waited five seconds for its id, because the brokers that responded had just lost the controller.
     #[tokio::test(start_paused = true)]
-    async fn a_silent_broker_does_not_delay_the_retry_that_another_asked_for() {
+    async fn unresponsive_broker_does_not_delay_a_retry() {
         let busy = Error::Broker { code: ErrorCode::Unavailable, message: "later".into(), suggestion: None };
         for (second_ms, expected) in [(5000, (1010, Err(busy.clone()))), (900, (910, Ok(2)))] {
             let attempts = [(10, Err(busy.clone())), (second_ms, Ok(2))].map(|(ms, outcome)| async move {

@@ -12,15 +12,15 @@ use tokio::task::{AbortHandle, JoinSet};
 use crate::client::Client;
 use crate::metadata::TopicMetadata;
 
+use super::buffer::FetchBuffers;
 use super::cursor::{Bound, Cursor};
 use super::fetcher::Fetcher;
 use super::history::Reached;
-use super::near::Near;
-use super::shelf::Shelves;
+use super::near::ReplicaSelector;
 use super::{ConsumeError, ConsumedRecord, Consumer, Order};
 
 #[derive(Debug, Clone)]
-pub(crate) struct Reading {
+pub(crate) struct ReadOptions {
     /// Bytes of records that wait to be polled, over all partitions.
     pub memory_bytes: usize,
     pub retry_timeout: Duration,
@@ -30,16 +30,16 @@ pub(crate) struct Reading {
 /// Partitions of any topics, each with its own position.
 #[derive(Debug)]
 pub(crate) struct Assigned {
-    reading: Reading,
+    reading: ReadOptions,
     consumer: Consumer,
-    partitions: BTreeMap<TopicPartition, Place>,
-    by_place: BTreeMap<usize, TopicPartition>,
+    partitions: BTreeMap<TopicPartition, Slot>,
+    by_slot: BTreeMap<usize, TopicPartition>,
     /// Unused slot indexes.
     free: Vec<usize>,
 }
 
 #[derive(Debug)]
-struct Place {
+struct Slot {
     index: usize,
     topic: Arc<TopicMetadata>,
     fetcher: AbortHandle,
@@ -52,7 +52,7 @@ struct Place {
     chosen: Option<Offset>,
 }
 
-impl Place {
+impl Slot {
     /// Where its fetcher continues.
     fn start(&self, reached: Reached) -> Start {
         match reached.last_epoch {
@@ -82,7 +82,7 @@ impl Addition {
 
 /// The progress of one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct PartitionProgress {
     pub id: TopicPartition,
     pub topic: Arc<str>,
     /// The offset of the next record to be returned.
@@ -92,13 +92,13 @@ pub(crate) struct Standing {
 }
 
 impl Assigned {
-    pub(crate) fn new(client: Client, reading: Reading) -> Assigned {
+    pub(crate) fn new(client: Client, reading: ReadOptions) -> Assigned {
         let consumer = Consumer {
             client,
             topic: "".into(),
             retry_timeout: reading.retry_timeout,
             cursors: Vec::new(),
-            shelves: Arc::new(Shelves::new([])),
+            buffers: Arc::new(FetchBuffers::new([])),
             order: Order::Turns(None),
             failures: std::collections::VecDeque::new(),
             unfinished: 0,
@@ -108,7 +108,7 @@ impl Assigned {
             reading,
             consumer,
             partitions: BTreeMap::new(),
-            by_place: BTreeMap::new(),
+            by_slot: BTreeMap::new(),
             free: Vec::new(),
         }
     }
@@ -119,22 +119,20 @@ impl Assigned {
             additions.iter().filter(|addition| !self.partitions.contains_key(&addition.id())).collect();
         let share = self.share_of(self.partitions.len() + new.len());
         // All partitions share the memory. Fetchers with more than the new share start again with less.
-        let larger: Vec<_> = self.partitions.values().filter(|place| place.share > share).collect();
-        for (index, is_paused) in
-            larger.iter().map(|place| (place.index, place.is_paused)).collect::<Vec<_>>()
-        {
-            let id = self.by_place[&index];
-            let place = self.partitions.get_mut(&id).expect("just seen");
-            place.fetcher.abort();
-            place.share = share;
+        let larger: Vec<_> = self.partitions.values().filter(|slot| slot.share > share).collect();
+        for (index, is_paused) in larger.iter().map(|slot| (slot.index, slot.is_paused)).collect::<Vec<_>>() {
+            let id = self.by_slot[&index];
+            let slot = self.partitions.get_mut(&id).expect("just seen");
+            slot.fetcher.abort();
+            slot.share = share;
             let cursor = &self.consumer.cursors[index];
             let (reached, has_failed) = (cursor.reached(), cursor.is_finished());
-            let start = (!is_paused && !has_failed).then_some(place.start(reached));
+            let start = (!is_paused && !has_failed).then_some(slot.start(reached));
             self.consumer.restart(index, reached, start);
             if has_failed {
                 self.consumer.finish(index);
             }
-            let topic = Arc::clone(&place.topic);
+            let topic = Arc::clone(&slot.topic);
             let fetcher = self.fetcher(&topic, id.partition, index, share);
             let fetcher = self.consumer._fetchers.spawn(fetcher.run());
             self.partitions.get_mut(&id).expect("just seen").fetcher = fetcher;
@@ -151,8 +149,8 @@ impl Assigned {
         let consumer = &mut self.consumer;
         let index = match self.free.pop() {
             Some(index) => {
-                let generation = consumer.shelves.restart(index, Some(start));
-                consumer.shelves.set_high_watermark(index, *high_watermark);
+                let generation = consumer.buffers.restart(index, Some(start));
+                consumer.buffers.set_high_watermark(index, *high_watermark);
                 cursor.restart(*reached, generation);
                 consumer.cursors[index] = cursor;
                 index
@@ -160,14 +158,14 @@ impl Assigned {
             None => {
                 cursor.restart(*reached, 0);
                 consumer.cursors.push(cursor);
-                consumer.shelves.add(Some(start), *high_watermark)
+                consumer.buffers.add(Some(start), *high_watermark)
             }
         };
         consumer.unfinished += 1;
         let fetcher = self.fetcher(topic, *partition, index, share);
         let fetcher = self.consumer._fetchers.spawn(fetcher.run());
         let id = addition.id();
-        let place = Place {
+        let slot = Slot {
             index,
             topic: Arc::clone(topic),
             fetcher,
@@ -176,27 +174,27 @@ impl Assigned {
             passed: reached.offset,
             chosen: None,
         };
-        self.partitions.insert(id, place);
-        self.by_place.insert(index, id);
+        self.partitions.insert(id, slot);
+        self.by_slot.insert(index, id);
     }
 
     fn fetcher(
         &self,
         topic: &Arc<TopicMetadata>,
         partition: PartitionIndex,
-        place: usize,
+        slot: usize,
         share: u64,
     ) -> Fetcher {
         Fetcher {
             client: self.consumer.client.clone(),
             topic: Arc::clone(topic),
             partition,
-            place,
-            shelves: Arc::clone(&self.consumer.shelves),
+            slot,
+            buffers: Arc::clone(&self.consumer.buffers),
             end: None,
             share,
             retry_timeout: self.reading.retry_timeout,
-            near: self.reading.rack.clone().map(Near::new),
+            near: self.reading.rack.clone().map(ReplicaSelector::new),
             is_near: false,
             waits_for_stream: true,
         }
@@ -209,26 +207,26 @@ impl Assigned {
 
     /// Stops reading this partition, and drops its buffered records.
     pub(crate) fn remove(&mut self, id: TopicPartition) {
-        let Some(place) = self.partitions.remove(&id) else { return };
-        place.fetcher.abort();
-        self.by_place.remove(&place.index);
-        self.free.push(place.index);
+        let Some(slot) = self.partitions.remove(&id) else { return };
+        slot.fetcher.abort();
+        self.by_slot.remove(&slot.index);
+        self.free.push(slot.index);
         let consumer = &mut self.consumer;
-        if consumer.cursors[place.index].is_finished() {
-            consumer.shelves.restart(place.index, None);
+        if consumer.cursors[slot.index].is_finished() {
+            consumer.buffers.restart(slot.index, None);
         } else {
-            consumer.finish(place.index);
+            consumer.finish(slot.index);
         }
-        consumer.leave_turn(place.index);
+        consumer.leave_turn(slot.index);
         // Removes the ended tasks from the set.
         while consumer._fetchers.try_join_next().is_some() {}
     }
 
     /// Returns no more records of this partition until it is resumed. `false` if it is not read.
     pub(crate) fn pause(&mut self, id: TopicPartition) -> bool {
-        let Some(place) = self.partitions.get_mut(&id) else { return false };
-        if !std::mem::replace(&mut place.is_paused, true) {
-            let index = place.index;
+        let Some(slot) = self.partitions.get_mut(&id) else { return false };
+        if !std::mem::replace(&mut slot.is_paused, true) {
+            let index = slot.index;
             let reached = self.consumer.cursors[index].reached();
             self.consumer.restart(index, reached, None);
         }
@@ -237,11 +235,11 @@ impl Assigned {
 
     /// Continues after a pause. `false` if the partition is not read.
     pub(crate) fn resume(&mut self, id: TopicPartition) -> bool {
-        let Some(place) = self.partitions.get_mut(&id) else { return false };
-        if std::mem::replace(&mut place.is_paused, false) {
-            let index = place.index;
+        let Some(slot) = self.partitions.get_mut(&id) else { return false };
+        if std::mem::replace(&mut slot.is_paused, false) {
+            let index = slot.index;
             let reached = self.consumer.cursors[index].reached();
-            let start = place.start(reached);
+            let start = slot.start(reached);
             self.consumer.restart(index, reached, Some(start));
         }
         true
@@ -249,39 +247,39 @@ impl Assigned {
 
     /// Continues at another offset, also after an error. `false` if the partition is not read.
     pub(crate) fn seek(&mut self, id: TopicPartition, offset: Offset) -> bool {
-        let Some(place) = self.partitions.get_mut(&id) else { return false };
-        place.chosen = Some(offset);
-        place.passed = place.passed.min(offset);
-        let start = (!place.is_paused).then_some(Start::Offset(offset));
-        self.consumer.restart(place.index, offset.into(), start);
+        let Some(slot) = self.partitions.get_mut(&id) else { return false };
+        slot.chosen = Some(offset);
+        slot.passed = slot.passed.min(offset);
+        let start = (!slot.is_paused).then_some(Start::Offset(offset));
+        self.consumer.restart(slot.index, offset.into(), start);
         true
     }
 
     /// As [`Assigned::seek`], for an offset that the application chose: [`Assigned::passed`] does not report
     /// it.
     pub(crate) fn jump(&mut self, id: TopicPartition, offset: Offset) -> bool {
-        if let Some(place) = self.partitions.get_mut(&id) {
-            place.passed = offset;
+        if let Some(slot) = self.partitions.get_mut(&id) {
+            slot.passed = offset;
         }
         self.seek(id, offset)
     }
 
     /// Rewinds to where the log diverges from the records read. `false` if the partition is not read.
     pub(crate) fn go_back(&mut self, id: TopicPartition, reached: Reached) -> bool {
-        let Some(place) = self.partitions.get_mut(&id) else { return false };
-        place.passed = reached.offset;
-        let start = (!place.is_paused).then_some(reached.start());
-        self.consumer.restart(place.index, reached, start);
+        let Some(slot) = self.partitions.get_mut(&id) else { return false };
+        slot.passed = reached.offset;
+        let start = (!slot.is_paused).then_some(reached.start());
+        self.consumer.restart(slot.index, reached, start);
         true
     }
 
     /// Positions that have advanced since the last call, without those of one partition.
     pub(crate) fn passed(&mut self, but: Option<TopicPartition>) -> Vec<(TopicPartition, Reached)> {
         let mut passed = Vec::new();
-        for (id, place) in self.partitions.iter_mut().filter(|(id, _)| Some(**id) != but) {
-            let reached = self.consumer.cursors[place.index].reached();
-            if reached.offset > place.passed {
-                place.passed = reached.offset;
+        for (id, slot) in self.partitions.iter_mut().filter(|(id, _)| Some(**id) != but) {
+            let reached = self.consumer.cursors[slot.index].reached();
+            if reached.offset > slot.passed {
+                slot.passed = reached.offset;
                 passed.push((*id, reached));
             }
         }
@@ -295,15 +293,15 @@ impl Assigned {
         context: &mut Context<'_>,
     ) -> Poll<Result<(TopicPartition, Reached, ConsumedRecord), ConsumeError>> {
         match self.consumer.poll_turns(context) {
-            Poll::Ready(Some((place, Ok(record)))) => {
-                let reached = self.consumer.cursors[place].reached();
-                Poll::Ready(Ok((self.by_place[&place], reached, record)))
+            Poll::Ready(Some((slot, Ok(record)))) => {
+                let reached = self.consumer.cursors[slot].reached();
+                Poll::Ready(Ok((self.by_slot[&slot], reached, record)))
             }
-            Poll::Ready(Some((place, Err(error)))) => {
+            Poll::Ready(Some((slot, Err(error)))) => {
                 if error.is_retriable() {
-                    let reached = self.consumer.cursors[place].reached();
-                    let start = self.partitions[&self.by_place[&place]].start(reached);
-                    self.consumer.restart(place, reached, Some(start));
+                    let reached = self.consumer.cursors[slot].reached();
+                    let start = self.partitions[&self.by_slot[&slot]].start(reached);
+                    self.consumer.restart(slot, reached, Some(start));
                 }
                 Poll::Ready(Err(error))
             }
@@ -318,33 +316,32 @@ impl Assigned {
 
     /// The partition with this name.
     pub(crate) fn id_of(&self, topic: &str, partition: PartitionIndex) -> Option<TopicPartition> {
-        let is_it = |(id, place): &(&TopicPartition, &Place)| {
-            id.partition == partition && &*place.topic.name == topic
-        };
+        let is_it =
+            |(id, slot): &(&TopicPartition, &Slot)| id.partition == partition && &*slot.topic.name == topic;
         self.partitions.iter().find(is_it).map(|(id, _)| *id)
     }
 
     pub(crate) fn topic_of(&self, id: TopicPartition) -> Option<&Arc<TopicMetadata>> {
-        self.partitions.get(&id).map(|place| &place.topic)
+        self.partitions.get(&id).map(|slot| &slot.topic)
     }
 
-    pub(crate) fn standings(&self) -> Vec<Standing> {
-        let standing = |(id, place): (&TopicPartition, &Place)| Standing {
+    pub(crate) fn partition_progress(&self) -> Vec<PartitionProgress> {
+        let progress = |(id, slot): (&TopicPartition, &Slot)| PartitionProgress {
             id: *id,
-            topic: Arc::clone(&place.topic.name),
-            position: self.consumer.cursors[place.index].position(),
-            high_watermark: self.consumer.shelves.high_watermark(place.index),
-            is_paused: place.is_paused,
+            topic: Arc::clone(&slot.topic.name),
+            position: self.consumer.cursors[slot.index].position(),
+            high_watermark: self.consumer.buffers.high_watermark(slot.index),
+            is_paused: slot.is_paused,
         };
-        self.partitions.iter().map(standing).collect()
+        self.partitions.iter().map(progress).collect()
     }
 }
 
 impl Consumer {
     /// Ends this partition's turn.
-    fn leave_turn(&mut self, place: usize) {
+    fn leave_turn(&mut self, slot: usize) {
         if let Order::Turns(current) = &mut self.order {
-            *current = current.filter(|current| *current != place);
+            *current = current.filter(|current| *current != slot);
         }
     }
 }
@@ -356,8 +353,8 @@ mod tests {
     use quire_protocol::batch::Compression;
 
     use super::*;
+    use crate::consumer::buffer::Status;
     use crate::consumer::cursor::tests::{compacted, slice};
-    use crate::consumer::shelf::Status;
     use crate::error::Error;
     use crate::metadata::tests::led_by;
 
@@ -370,8 +367,8 @@ mod tests {
     /// Reads this many partitions; their fetchers are never polled.
     fn reading(partitions: u32) -> Assigned {
         let reading =
-            Reading { memory_bytes: MEMORY_BYTES, retry_timeout: Duration::from_secs(60), rack: None };
-        let mut assigned = Assigned::new(Client::of_nobody(), reading);
+            ReadOptions { memory_bytes: MEMORY_BYTES, retry_timeout: Duration::from_secs(60), rack: None };
+        let mut assigned = Assigned::new(Client::unconnected(), reading);
         add(&mut assigned, 0..partitions);
         assigned
     }
@@ -391,16 +388,16 @@ mod tests {
     impl Assigned {
         /// Acts as the fetcher: buffers frames of three records each, compacted by `is_kept`.
         pub(crate) fn receive(&self, id: TopicPartition, base: u64, frames: u64, is_kept: fn(u32) -> bool) {
-            let place = self.partitions[&id].index;
+            let slot = self.partitions[&id].index;
             let slice = compacted(slice(base, frames, Compression::None), is_kept);
-            assert!(self.consumer.shelves.put(place, self.consumer.cursors[place].generation(), slice));
+            assert!(self.consumer.buffers.put(slot, self.consumer.cursors[slot].generation(), slice));
         }
 
         /// Acts as a fetcher that fails.
         fn fail(&mut self, partition: u32, error: Error) {
-            let place = self.partitions[&id(partition)].index;
-            let generation = self.consumer.cursors[place].generation();
-            assert!(self.consumer.shelves.set_status(place, generation, Status::Failed(error.into())));
+            let slot = self.partitions[&id(partition)].index;
+            let generation = self.consumer.cursors[slot].generation();
+            assert!(self.consumer.buffers.set_status(slot, generation, Status::Failed(error.into())));
         }
 
         fn poll(&mut self) -> Poll<Result<(TopicPartition, Reached, ConsumedRecord), ConsumeError>> {
@@ -408,9 +405,9 @@ mod tests {
         }
 
         fn is_read(&self, partition: u32) -> bool {
-            let place = self.partitions[&id(partition)].index;
+            let slot = self.partitions[&id(partition)].index;
             let starts = [Reached::from(Offset(3)).start(), Start::Offset(Offset(3))];
-            self.consumer.shelves.request(place).start.is_some_and(|start| starts.contains(&start))
+            self.consumer.buffers.request(slot).start.is_some_and(|start| starts.contains(&start))
         }
     }
 
@@ -424,7 +421,7 @@ mod tests {
 
     /// Otherwise a minute without a leader would stop the partition until it is reassigned.
     #[tokio::test]
-    async fn a_partition_whose_error_may_pass_is_read_on() {
+    async fn partition_continues_after_retriable_error() {
         let mut assigned = reading(2);
         for _ in 0..3 {
             assigned.fail(0, no_leader());

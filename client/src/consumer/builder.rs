@@ -11,15 +11,15 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, PartitionOffset, Refused, Waiting};
+use crate::offsets::{self, LookupError, PartitionOffset, RetryLimits};
 use crate::position::Position;
 use crate::streams;
 
+use super::buffer::FetchBuffers;
 use super::cursor::{Bound, Cursor};
 use super::fetcher::Fetcher;
 use super::merge::{Front, Merge};
-use super::near::Near;
-use super::shelf::Shelves;
+use super::near::ReplicaSelector;
 use super::{ConsumeError, Consumer, Order};
 
 /// How long a partition without a leader holds back others that have one: about as long as an election takes.
@@ -150,15 +150,14 @@ impl ConsumerBuilder {
         let ConsumerBuilder { client, options } = self;
         let begun = Instant::now();
         let partitions = options.chosen_partitions(&client).await?;
-        let questions: Vec<_> =
-            partitions.iter().flat_map(|partition| options.questions(*partition)).collect();
-        let waiting = Waiting {
+        let lookups: Vec<_> = partitions.iter().flat_map(|partition| options.lookups(*partition)).collect();
+        let waiting = RetryLimits {
             time_max: options.retry_timeout.saturating_sub(begun.elapsed()),
-            spared_after: options.can_begin_unasked().then_some(LEADER_TIME_MAX),
+            partial_after: options.can_skip_lookup().then_some(LEADER_TIME_MAX),
         };
-        let (topic, mut answers) = offsets::list_within(waiting, &client, &options.topic, &questions).await?;
+        let (topic, mut answers) = offsets::list_within(waiting, &client, &options.topic, &lookups).await?;
         // Reports final errors before retriable ones.
-        let is_final = |answer: &Result<_, Refused>| answer.as_ref().is_err_and(Refused::is_final);
+        let is_final = |answer: &Result<_, LookupError>| answer.as_ref().is_err_and(LookupError::is_final);
         if let Some(at) = answers.iter().position(is_final)
             && let Err(refused) = answers.swap_remove(at)
         {
@@ -168,7 +167,7 @@ impl ConsumerBuilder {
         let plans = partitions
             .iter()
             .map(|partition| options.plan(*partition, &mut answers))
-            .collect::<Result<Vec<_>, Refused>>()
+            .collect::<Result<Vec<_>, LookupError>>()
             .map_err(|refused| ConsumeError::of_position(refused, &topic))?;
         match options.time_as_offset(&plans) {
             Some(refused) => Err(ConsumeError::of_position(refused, &topic)),
@@ -203,7 +202,7 @@ impl ConsumerOptions {
                 chosen
             }
             None => {
-                let waiting = Waiting { time_max: self.retry_timeout, spared_after: None };
+                let waiting = RetryLimits { time_max: self.retry_timeout, partial_after: None };
                 let (topic, _) = offsets::list_within(waiting, client, &self.topic, &[]).await?;
                 (0..topic.partitions()).map(PartitionIndex).collect()
             }
@@ -219,12 +218,12 @@ impl ConsumerOptions {
     }
 
     /// Whether a partition can start without resolving its position.
-    fn can_begin_unasked(&self) -> bool {
-        self.start_unasked().is_some()
+    fn can_skip_lookup(&self) -> bool {
+        self.start_without_lookup().is_some()
     }
 
     /// Returns the start of a stream that needs no offset lookup.
-    fn start_unasked(&self) -> Option<(Start, Offset)> {
+    fn start_without_lookup(&self) -> Option<(Start, Offset)> {
         match self.from {
             _ if !self.follow || self.until.is_some() => None,
             Position::Beginning => Some((Start::Beginning, Offset::ZERO)),
@@ -234,7 +233,7 @@ impl ConsumerOptions {
     }
 
     /// Returns the positions to resolve: the start, and the end if it is a timestamp.
-    fn questions(&self, partition: PartitionIndex) -> impl Iterator<Item = (PartitionIndex, Position)> {
+    fn lookups(&self, partition: PartitionIndex) -> impl Iterator<Item = (PartitionIndex, Position)> {
         let until = self.until.filter(|until| matches!(until, Position::Timestamp(_)));
         std::iter::once(self.from).chain(until).map(move |position| (partition, position))
     }
@@ -242,10 +241,10 @@ impl ConsumerOptions {
     fn plan(
         &self,
         partition: PartitionIndex,
-        answers: &mut impl Iterator<Item = Result<PartitionOffset, Refused>>,
-    ) -> Result<Plan, Refused> {
-        let missing = || Refused::UnknownPartition(partition);
-        let from = match (answers.next().ok_or_else(missing)?, self.start_unasked()) {
+        answers: &mut impl Iterator<Item = Result<PartitionOffset, LookupError>>,
+    ) -> Result<Plan, LookupError> {
+        let missing = || LookupError::UnknownPartition(partition);
+        let from = match (answers.next().ok_or_else(missing)?, self.start_without_lookup()) {
             (Err(_), Some((start, position))) => {
                 let (start, bound) = (Some(start), Bound::default());
                 let (log_start, high_watermark) = (Offset::ZERO, Offset::ZERO);
@@ -276,11 +275,11 @@ impl ConsumerOptions {
 
     /// Rejects an end offset that looks like a time and that no partition reaches. Otherwise the whole topic
     /// would be consumed.
-    fn time_as_offset(&self, plans: &[Plan]) -> Option<Refused> {
+    fn time_as_offset(&self, plans: &[Plan]) -> Option<LookupError> {
         let Some(Position::Offset(offset)) = self.until else { return None };
         moment::meant_by(offset.0)?;
         let longest = plans.iter().max_by_key(|plan| plan.high_watermark)?;
-        (longest.high_watermark < offset).then_some(Refused::OutOfRange {
+        (longest.high_watermark < offset).then_some(LookupError::OutOfRange {
             partition: longest.partition,
             offset,
             log_start: longest.log_start,
@@ -311,19 +310,19 @@ impl ConsumerOptions {
 fn start(client: Client, options: &ConsumerOptions, topic: &Arc<TopicMetadata>, plans: &[Plan]) -> Consumer {
     let share = (options.memory_bytes / plans.len()) as u64;
     let share = share.clamp(limits::CONSUMER_CREDIT_BYTES_MIN, limits::CONSUME_CREDIT_BYTES_MAX);
-    let shelves = Arc::new(Shelves::new(plans.iter().map(|plan| (plan.start, plan.high_watermark))));
+    let buffers = Arc::new(FetchBuffers::new(plans.iter().map(|plan| (plan.start, plan.high_watermark))));
     let mut fetchers = JoinSet::new();
-    for (place, plan) in plans.iter().enumerate() {
+    for (slot, plan) in plans.iter().enumerate() {
         let fetcher = Fetcher {
             client: client.clone(),
             topic: Arc::clone(topic),
             partition: plan.partition,
-            place,
-            shelves: Arc::clone(&shelves),
+            slot,
+            buffers: Arc::clone(&buffers),
             end: plan.bound.end,
             share,
             retry_timeout: options.retry_timeout,
-            near: options.rack.clone().map(Near::new),
+            near: options.rack.clone().map(ReplicaSelector::new),
             is_near: false,
             waits_for_stream: false,
         };
@@ -338,8 +337,8 @@ fn start(client: Client, options: &ConsumerOptions, topic: &Arc<TopicMetadata>, 
         false => Order::Turns(None),
         true => {
             let mut merge = Merge::new(plans.len());
-            for (place, _) in cursors.iter().enumerate().filter(|(_, cursor)| cursor.is_finished()) {
-                merge.set(place, Front::None);
+            for (slot, _) in cursors.iter().enumerate().filter(|(_, cursor)| cursor.is_finished()) {
+                merge.set(slot, Front::None);
             }
             Order::ByTime { merge, fronts: plans.iter().map(|_| None).collect(), follow: options.follow }
         }
@@ -349,7 +348,7 @@ fn start(client: Client, options: &ConsumerOptions, topic: &Arc<TopicMetadata>, 
         topic: Arc::clone(&topic.name),
         retry_timeout: options.retry_timeout,
         cursors,
-        shelves,
+        buffers,
         order,
         failures: VecDeque::new(),
         unfinished,
@@ -387,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_stops_where_it_was_told_and_never_beyond_the_end_unless_it_follows() {
+    fn until_is_capped_at_the_end_unless_following() {
         let cases = [
             (None, false, Some(100)),
             (None, true, None),
@@ -407,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_to_stop_at_is_an_offset_if_it_was_reached_and_is_waited_for_if_one_follows() {
+    fn until_time_resolves_to_an_offset_or_is_awaited() {
         let until = Some(Position::Timestamp(Timestamp(7)));
         let bound =
             |follow, found: &PartitionOffset| options(until, follow).bound(&answer(10, None), Some(found));
@@ -419,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_in_digits_is_no_end_where_no_partition_reaches_it() {
+    fn unreached_end_offset_that_looks_like_a_time_is_rejected() {
         let refused = |offset: u64, until_end: u64| {
             let options = options(Some(Position::Offset(Offset(offset))), false);
             let answer = PartitionOffset { high_watermark: Offset(until_end), ..answer(10, None) };
@@ -433,11 +432,11 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_of_which_nothing_need_be_known_begins_without_an_answer() {
+    fn following_consumer_starts_without_offset_lookup() {
         let silent = || {
             let partition = PartitionIndex(0);
             let error = crate::Error::NoLeader { topic: "t".into(), partition, leader: None };
-            [Err(Refused::Other(error))].into_iter()
+            [Err(LookupError::Other(error))].into_iter()
         };
         let plan = |options: ConsumerOptions| options.plan(PartitionIndex(0), &mut silent()).ok();
         let from_beginning = plan(options(None, true)).expect("it may begin");

@@ -8,9 +8,9 @@ use quire_protocol::batch::{BatchHeader, RecordView, Records, RecordsError};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
+use super::buffer::Generation;
 use super::frames::Slice;
 use super::history::Reached;
-use super::shelf::Generation;
 use super::{ConsumeError, ConsumedRecord, PartitionChain};
 
 /// Where to stop in a partition.
@@ -341,7 +341,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn records_before_the_start_are_passed_over() {
+    fn records_before_the_start_are_skipped() {
         for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {
             let mut cursor = cursor(4, Bound::default());
             assert!(matches!(cursor.next(), Next::SliceNeeded { used: 0 }));
@@ -408,7 +408,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn one_that_starts_at_its_end_is_finished() {
+    fn cursor_at_its_end_is_finished() {
         assert!(matches!(cursor(5, Bound { end: Some(Offset(5)), time: None }).next(), Next::Finished));
     }
 

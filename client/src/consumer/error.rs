@@ -7,7 +7,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::Refused;
+use crate::offsets::LookupError;
 
 /// Why a partition cannot be consumed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -154,16 +154,16 @@ impl ConsumeError {
 
 impl ConsumeError {
     /// Converts the error of an offset lookup.
-    pub(super) fn of_position(refused: Refused, topic: &TopicMetadata) -> ConsumeError {
+    pub(super) fn of_position(refused: LookupError, topic: &TopicMetadata) -> ConsumeError {
         let name = Arc::clone(&topic.name);
         match refused {
-            Refused::UnknownPartition(partition) => {
+            LookupError::UnknownPartition(partition) => {
                 ConsumeError::UnknownPartition { topic: name, partition, partitions: topic.partitions() }
             }
-            Refused::OutOfRange { partition, offset, log_start, high_watermark } => {
+            LookupError::OutOfRange { partition, offset, log_start, high_watermark } => {
                 ConsumeError::OffsetOutOfRange { topic: name, partition, offset, log_start, high_watermark }
             }
-            Refused::Other(error) => ConsumeError::Broker(error),
+            LookupError::Other(error) => ConsumeError::Broker(error),
         }
     }
 }

@@ -21,12 +21,12 @@ use crate::retry::{Jitter, Retry};
 use crate::streams::StreamPermit;
 
 use super::ConsumeError;
+use super::buffer::{FetchBuffers, Generation, Status};
 use super::credit::Credit;
 use super::frames::FrameReader;
 use super::history::Reached;
-use super::lookout::{Lookout, Occasion, Seen, Sight};
-use super::near::{self, Near, Replicas};
-use super::shelf::{Generation, Shelves, Status};
+use super::leader_check::{CheckEvent, CheckPolicy, CheckResult, LeaderCheck};
+use super::near::{self, ReplicaSelector, Replicas};
 
 /// Most credit messages that may wait to be written (bytes). A broker that accepts none of them does not read.
 const CREDIT_BYTES_WAITING_MAX: usize = 4096;
@@ -45,15 +45,15 @@ pub(super) struct Fetcher {
     pub topic: Arc<TopicMetadata>,
     pub partition: PartitionIndex,
     /// The partition's index among the buffers.
-    pub place: usize,
-    pub shelves: Arc<Shelves>,
+    pub slot: usize,
+    pub buffers: Arc<FetchBuffers>,
     /// Where to stop, exclusive.
     pub end: Option<Offset>,
     /// Most bytes that it may hold.
     pub share: u64,
     pub retry_timeout: Duration,
     /// Set if replicas in the same rack are preferred.
-    pub near: Option<Near>,
+    pub near: Option<ReplicaSelector>,
     /// Whether the replica that was read last was chosen for its rack.
     pub is_near: bool,
     /// Whether it waits while other partitions use all streams to the broker, instead of failing. A group assigns members no more
@@ -75,7 +75,7 @@ struct Progress {
     /// When the stream in use was accepted.
     opened_at: Option<Instant>,
     /// The position when the divergence was first detected.
-    parted_from: Option<Offset>,
+    diverged_from: Option<Offset>,
 }
 
 /// Why reading stopped.
@@ -89,13 +89,13 @@ enum Stop {
     /// The stream is lost. Another one may work.
     Lost(Error),
     /// The log ends before the position, according to a broker that may have been deposed.
-    Beyond(ConsumeError),
+    BeyondEnd(ConsumeError),
     /// Another replica is preferred now.
     Moved,
     /// Other partitions use all streams to the broker.
-    Crowded(Error),
+    NoFreeStream(Error),
     /// The log differs from what was read. Another attempt at a lower offset follows.
-    Parted(ConsumeError),
+    Diverged(ConsumeError),
 }
 
 struct ConsumeStream {
@@ -111,10 +111,10 @@ impl Fetcher {
     /// Runs until its consumer is dropped.
     pub(super) async fn run(mut self) {
         loop {
-            let request = self.shelves.request(self.place);
+            let request = self.buffers.request(self.slot);
             match request.start {
                 Some(start) => self.serve(request.generation, start).await,
-                None => self.shelves.request_changed(self.place).await,
+                None => self.buffers.request_changed(self.slot).await,
             }
         }
     }
@@ -126,16 +126,16 @@ impl Fetcher {
         let backoff = self.client.brokers().config().backoff;
         let mut retry = Retry::new(backoff, Jitter::from_entropy());
         let (mut lost_since, mut beyond_since): (Option<Instant>, Option<Instant>) = (None, None);
-        let (mut is_crowded, mut steps_back) = (false, 0);
+        let (mut has_warned, mut steps_back) = (false, 0);
         loop {
             let before = progress.position();
             let stop = self.read(&mut progress, lost_since.is_some()).await;
-            self.shelves.set_source(self.place, None);
+            self.buffers.set_source(self.slot, None);
             if let Some(reader) = &mut progress.reader {
                 reader.restart();
             }
             let stop = match stop {
-                Stop::Failed(error) | Stop::Beyond(error) if self.is_near => {
+                Stop::Failed(error) | Stop::BeyondEnd(error) if self.is_near => {
                     tracing::info!(topic = %self.topic.name, partition = %self.partition, %error, "the replica in this rack failed");
                     Stop::Lost(Error::ConnectionLost {
                         address: "the near replica".into(),
@@ -153,7 +153,7 @@ impl Fetcher {
             let lasted = lasted >= backoff.longest;
             if lasted || progress.position() != before {
                 (lost_since, beyond_since) = (None, None);
-                if !matches!(stop, Stop::Parted(_)) {
+                if !matches!(stop, Stop::Diverged(_)) {
                     retry.succeeded();
                 }
             }
@@ -161,13 +161,13 @@ impl Fetcher {
             let (error, may_wait) = match stop {
                 Stop::Superseded => return,
                 Stop::Moved => continue,
-                Stop::Parted(_) if steps_back < STEPS_BACK_AT_ONCE => {
+                Stop::Diverged(_) if steps_back < STEPS_BACK_AT_ONCE => {
                     steps_back += 1;
                     continue;
                 }
-                Stop::Parted(error) => (error, true),
-                Stop::Crowded(error) => {
-                    if !std::mem::replace(&mut is_crowded, true) {
+                Stop::Diverged(error) => (error, true),
+                Stop::NoFreeStream(error) => {
+                    if !std::mem::replace(&mut has_warned, true) {
                         let (topic, partition) = (&self.topic.name, self.partition);
                         tracing::warn!(%topic, %partition, %error, "a partition waits for a stream to its broker");
                     }
@@ -180,12 +180,12 @@ impl Fetcher {
                     continue;
                 }
                 Stop::Ended => {
-                    self.rest(Status::Ended, generation).await;
+                    self.finish(Status::Ended, generation).await;
                     return;
                 }
                 Stop::Failed(error) => (error, false),
                 Stop::Lost(error) => (error.into(), lost_for(&mut lost_since) < self.retry_timeout),
-                Stop::Beyond(error) => {
+                Stop::BeyondEnd(error) => {
                     // Other brokers are asked for the leader before each attempt.
                     lost_for(&mut lost_since);
                     let time_max = match self.topic.is_leader_named_by_another(self.partition) {
@@ -196,7 +196,7 @@ impl Fetcher {
                 }
             };
             if !may_wait {
-                self.rest(Status::Failed(error), generation).await;
+                self.finish(Status::Failed(error), generation).await;
                 return;
             }
             tracing::debug!(topic = %self.topic.name, partition = %self.partition, %error, "reading again");
@@ -207,18 +207,18 @@ impl Fetcher {
     }
 
     /// Reports how reading ended, and waits for the next request.
-    async fn rest(&self, status: Status, generation: Generation) {
-        self.shelves.set_status(self.place, generation, status);
-        while self.shelves.request(self.place).generation == generation {
-            self.shelves.request_changed(self.place).await;
+    async fn finish(&self, status: Status, generation: Generation) {
+        self.buffers.set_status(self.slot, generation, status);
+        while self.buffers.request(self.slot).generation == generation {
+            self.buffers.request_changed(self.slot).await;
         }
     }
 
     /// Waits. Returns whether the request is still current.
     async fn pause(&self, until: Instant, generation: Generation) -> bool {
         let superseded = async {
-            while self.shelves.request(self.place).generation == generation {
-                self.shelves.request_changed(self.place).await;
+            while self.buffers.request(self.slot).generation == generation {
+                self.buffers.request_changed(self.slot).await;
             }
         };
         tokio::select! {
@@ -241,14 +241,14 @@ impl Fetcher {
         let (mut stream, opened) = match opened {
             Ok(Ok(opened)) => opened,
             Ok(Err(Refused::Failure(failure))) => return self.failed(progress, failure),
-            Ok(Err(Refused::Diverging(diverging))) => return self.parted(progress, &diverging),
+            Ok(Err(Refused::Diverging(diverging))) => return self.on_diverging(progress, &diverging),
             Err(error) if error.is_retriable() => return Stop::Lost(error),
             Err(error @ Error::TooManyPartitions { .. }) if self.waits_for_stream => {
-                return Stop::Crowded(error);
+                return Stop::NoFreeStream(error);
             }
             Err(error) => return Stop::Failed(error.into()),
         };
-        if let Some((from, reader)) = progress.parted_from.zip(progress.reader.as_ref()) {
+        if let Some((from, reader)) = progress.diverged_from.zip(progress.reader.as_ref()) {
             stream.answers.stop();
             return Stop::Failed(self.truncated(from, reader.reached()));
         }
@@ -256,55 +256,55 @@ impl Fetcher {
             stream.answers.stop();
             return Stop::Ended;
         }
-        self.shelves.set_source(self.place, Some(stream.broker()));
-        let mut lookout = Lookout::new(Instant::now(), self.occasion());
+        self.buffers.set_source(self.slot, Some(stream.broker()));
+        let mut leader_check = LeaderCheck::new(Instant::now(), self.check_policy());
         loop {
             if let Some(stop) = self.apply(progress, &mut stream) {
                 stream.answers.stop();
                 return stop;
             }
             tokio::select! {
-                exchanged = stream.exchange(&self.shelves, self.place) => match exchanged {
+                exchanged = stream.exchange(&self.buffers, self.slot) => match exchanged {
                     Err(error) => return Stop::Lost(error),
-                    Ok(Woken::Received) => lookout.received(),
+                    Ok(Woken::Received) => leader_check.received(),
                     Ok(Woken::Otherwise) => {}
                 },
-                sight = lookout.next() => match sight {
-                    Sight::Due => lookout.look(after, self.look()),
-                    Sight::Seen(Some(seen)) if self.is_elsewhere(&seen, stream.broker()) => {
+                event = leader_check.next() => match event {
+                    CheckEvent::Due => leader_check.check(after, self.check()),
+                    CheckEvent::Done(Some(seen)) if self.is_elsewhere(&seen, stream.broker()) => {
                         stream.answers.stop();
                         return Stop::Moved;
                     }
-                    Sight::Seen(_) => {}
+                    CheckEvent::Done(_) => {}
                 },
             }
         }
     }
 
-    fn occasion(&self) -> Occasion {
+    fn check_policy(&self) -> CheckPolicy {
         match self.near {
-            Some(_) => Occasion::Always,
-            None if self.topic.has_followers(self.partition) => Occasion::Quiet,
-            None => Occasion::Never,
+            Some(_) => CheckPolicy::Always,
+            None if self.topic.has_followers(self.partition) => CheckPolicy::WhenIdle,
+            None => CheckPolicy::Never,
         }
     }
 
     /// Asks other brokers for the topic, and for the racks of the brokers if they matter.
-    fn look(&self) -> impl Future<Output = Result<Seen, Error>> + Send + 'static {
+    fn check(&self) -> impl Future<Output = Result<CheckResult, Error>> + Send + 'static {
         let (client, known, partition) = (self.client.clone(), Arc::clone(&self.topic), self.partition);
         let wants_racks = self.near.is_some();
         async move {
             let topic = refreshed(&client, &known, partition).await?;
             let racks = match wants_racks {
-                true => Some(client.metadata().racks(near::LOOK_INTERVAL).await?),
+                true => Some(client.metadata().racks(near::CHECK_INTERVAL).await?),
                 false => None,
             };
-            Ok(Seen { topic, racks })
+            Ok(CheckResult { topic, racks })
         }
     }
 
     /// Whether another replica is preferred to the one of this broker.
-    fn is_elsewhere(&mut self, seen: &Seen, reads_from: BrokerId) -> bool {
+    fn is_elsewhere(&mut self, seen: &CheckResult, reads_from: BrokerId) -> bool {
         self.topic = Arc::clone(&seen.topic);
         let near = seen.racks.as_ref().and_then(|racks| self.choose(racks));
         let leader = self.topic.leadership(self.partition).and_then(|leadership| leadership.leader);
@@ -338,7 +338,7 @@ impl Fetcher {
             self.refresh().await?;
         }
         let near = match self.near {
-            Some(_) => self.choose(&*self.client.metadata().racks(near::LOOK_INTERVAL).await?),
+            Some(_) => self.choose(&*self.client.metadata().racks(near::CHECK_INTERVAL).await?),
             None => None,
         };
         self.is_near = near.is_some();
@@ -385,7 +385,7 @@ impl Fetcher {
         let start = progress.reader.as_ref().map_or(progress.start, |reader| reader.reached().start());
         loop {
             let start = match start {
-                Start::After { offset, .. } if connection.compares_nothing.load(Ordering::Relaxed) => {
+                Start::After { offset, .. } if connection.lacks_epoch_check.load(Ordering::Relaxed) => {
                     Start::Offset(offset)
                 }
                 start => start,
@@ -398,7 +398,7 @@ impl Fetcher {
             if let (Start::After { .. }, Err(Refused::Failure(failure))) = (start, &opened)
                 && failure.code == ErrorCode::UnsupportedVersion
             {
-                connection.compares_nothing.store(true, Ordering::Relaxed);
+                connection.lacks_epoch_check.store(true, Ordering::Relaxed);
                 continue;
             }
             return Ok(opened.map(|(send, answers, opened)| {
@@ -428,7 +428,7 @@ impl Fetcher {
 
     /// Handles what was received, and grants credit for what was used.
     fn apply(&self, progress: &mut Progress, stream: &mut ConsumeStream) -> Option<Stop> {
-        if self.shelves.request(self.place).generation != progress.generation {
+        if self.buffers.request(self.slot).generation != progress.generation {
             return Some(Stop::Superseded);
         }
         if let Some(stop) = self.take_frames(progress, stream) {
@@ -451,7 +451,7 @@ impl Fetcher {
             if let Some(stop) = self.take_slices(progress, stream) {
                 return Some(stop);
             }
-            if progress.reader.as_ref().is_some_and(|reader| !reader.is_at_rest()) {
+            if progress.reader.as_ref().is_some_and(|reader| !reader.is_drained()) {
                 return None;
             }
             match stream.answers.inbox.answer() {
@@ -485,7 +485,7 @@ impl Fetcher {
             };
             progress.credit.received(slice.frames.len());
             let is_end = self.end.is_some_and(|end| slice.next_offset >= end);
-            if !self.shelves.put(self.place, progress.generation, slice) {
+            if !self.buffers.put(self.slot, progress.generation, slice) {
                 return Some(Stop::Superseded);
             }
             if is_end {
@@ -497,8 +497,8 @@ impl Fetcher {
 
     /// A replica may know a lower high watermark than the leader reported.
     fn note_high_watermark(&self, high_watermark: Offset) {
-        let known = if self.is_near { self.shelves.high_watermark(self.place) } else { Offset::ZERO };
-        self.shelves.set_high_watermark(self.place, high_watermark.max(known));
+        let known = if self.is_near { self.buffers.high_watermark(self.slot) } else { Offset::ZERO };
+        self.buffers.set_high_watermark(self.slot, high_watermark.max(known));
     }
 
     /// Reports to the consumer whether everything up to the high watermark has been read.
@@ -507,12 +507,12 @@ impl Fetcher {
         if is_caught_up != progress.is_caught_up {
             progress.is_caught_up = is_caught_up;
             let status = if is_caught_up { Status::CaughtUp } else { Status::Reading };
-            self.shelves.set_status(self.place, progress.generation, status);
+            self.buffers.set_status(self.slot, progress.generation, status);
         }
     }
 
     fn note_released(&self, progress: &mut Progress) {
-        let request = self.shelves.request(self.place);
+        let request = self.buffers.request(self.slot);
         if request.generation == progress.generation {
             progress.credit.released(request.released - progress.released);
             progress.released = request.released;
@@ -533,7 +533,7 @@ impl Fetcher {
                 // The position was committed once, so this leader may be stale and another may have more
                 // records.
                 match offset > high_watermark && self.topic.has_followers(partition) {
-                    true => Stop::Beyond(error),
+                    true => Stop::BeyondEnd(error),
                     false => Stop::Failed(error),
                 }
             }
@@ -547,7 +547,7 @@ impl Fetcher {
     }
 
     /// Rewinds the reader after the broker reported a divergence.
-    fn parted(&self, progress: &mut Progress, diverging: &Diverging) -> Stop {
+    fn on_diverging(&self, progress: &mut Progress, diverging: &Diverging) -> Stop {
         let wrong = |why: &str| {
             let address = format!("the leader of \"{}\", partition {}", self.topic.name, self.partition);
             Stop::Failed(Error::Protocol { address, why: why.into() }.into())
@@ -558,17 +558,17 @@ impl Fetcher {
         let reached = reader.reached();
         if reader.is_ahead_of(diverging) {
             // The leader may be stale. If other brokers confirm it, its log was restored or truncated.
-            let error = self.truncated(reached.offset, reader.parts_at(diverging));
+            let error = self.truncated(reached.offset, reader.diverges_at(diverging));
             return match self.topic.has_followers(self.partition) {
-                true => Stop::Beyond(error),
+                true => Stop::BeyondEnd(error),
                 false => Stop::Failed(error),
             };
         }
-        if !reader.part(diverging) {
+        if !reader.rewind(diverging) {
             return wrong("it reported a difference after the last record that was read");
         }
-        let from = *progress.parted_from.get_or_insert(reached.offset);
-        Stop::Parted(self.truncated(from, reader.reached()))
+        let from = *progress.diverged_from.get_or_insert(reached.offset);
+        Stop::Diverged(self.truncated(from, reader.reached()))
     }
 
     fn truncated(&self, offset: Offset, Reached { offset: end, last_epoch }: Reached) -> ConsumeError {
@@ -593,7 +593,7 @@ impl Progress {
             high_watermark: Offset::ZERO,
             is_caught_up: false,
             opened_at: None,
-            parted_from: None,
+            diverged_from: None,
         }
     }
 
@@ -651,7 +651,7 @@ impl ConsumeStream {
     }
 
     /// Waits until something was received or the request changed, and writes credit meanwhile. Cancel-safe.
-    async fn exchange(&mut self, shelves: &Shelves, place: usize) -> Result<Woken, Error> {
+    async fn exchange(&mut self, buffers: &FetchBuffers, slot: usize) -> Result<Woken, Error> {
         let ConsumeStream { connection, send, answers, outgoing, .. } = self;
         let write = async {
             match outgoing.is_empty() {
@@ -677,7 +677,7 @@ impl ConsumeStream {
                 }
                 Err(error) => Err(connection.stream_lost(error)),
             },
-            () = shelves.request_changed(place) => Ok(Woken::Otherwise),
+            () = buffers.request_changed(slot) => Ok(Woken::Otherwise),
         }
     }
 }
@@ -699,7 +699,7 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_whose_records_before_the_end_are_gone_has_been_read() {
+    fn partition_ends_if_log_start_passed_its_bound() {
         let seed = FrameSeed::new(TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) });
         let end = Some(Offset(100));
         for (next_offset, is_read) in [(99, false), (100, true), (150, true)] {

@@ -46,7 +46,7 @@ pub(super) struct FrameReader {
     /// How many of these frames have a chain to the previous one that was recomputed.
     links: u64,
     /// `next_offset` and `chain` at the end of the last returned slice.
-    handed_on: (Offset, Option<Chain>),
+    last_slice_end: (Offset, Option<Chain>),
     history: History,
 }
 
@@ -61,7 +61,7 @@ impl FrameReader {
             buffer: BytesMut::new(),
             verified: 0,
             links: 0,
-            handed_on: (next_offset, None),
+            last_slice_end: (next_offset, None),
             history: History::default(),
         }
     }
@@ -82,15 +82,15 @@ impl FrameReader {
     }
 
     /// The position where the broker's log diverges from what was read.
-    pub(super) fn parts_at(&self, diverging: &Diverging) -> Reached {
-        self.history.reached(self.history.parts_at(diverging))
+    pub(super) fn diverges_at(&self, diverging: &Diverging) -> Reached {
+        self.history.reached(self.history.diverges_at(diverging))
     }
 
     /// Goes back to where the broker's log diverges from what was read. Returns whether that is before the current position.
-    pub(super) fn part(&mut self, diverging: &Diverging) -> bool {
-        let end = self.history.parts_at(diverging);
+    pub(super) fn rewind(&mut self, diverging: &Diverging) -> bool {
+        let end = self.history.diverges_at(diverging);
         let was_beyond = end < self.next_offset;
-        self.handed_on = (end.min(self.next_offset), None);
+        self.last_slice_end = (end.min(self.next_offset), None);
         self.restart();
         was_beyond
     }
@@ -101,13 +101,13 @@ impl FrameReader {
     }
 
     /// Whether everything that was announced has arrived.
-    pub(super) fn is_at_rest(&self) -> bool {
+    pub(super) fn is_drained(&self) -> bool {
         self.announced == 0
     }
 
     /// Starts again after a lost stream, at the end of the last slice. The next stream is still verified against the chain.
     pub(super) fn restart(&mut self) {
-        (self.next_offset, self.chain) = self.handed_on;
+        (self.next_offset, self.chain) = self.last_slice_end;
         self.history.cut(self.next_offset);
         self.is_first = true;
         self.announced = 0;
@@ -219,7 +219,7 @@ impl FrameReader {
         let mut frames = std::mem::replace(&mut self.buffer, rest);
         frames.truncate(self.verified);
         self.verified = 0;
-        self.handed_on = (self.next_offset, self.chain);
+        self.last_slice_end = (self.next_offset, self.chain);
         Slice {
             frames: frames.freeze(),
             next_offset: self.next_offset,
@@ -291,7 +291,7 @@ mod tests {
             let mut slices = Vec::new();
             for part in [first, second] {
                 slices.extend(read(&mut reader, &part.concat(), cut.max(value_len / 50 + 1)).expect("intact"));
-                prop_assert!(reader.is_at_rest());
+                prop_assert!(reader.is_drained());
             }
             prop_assert_eq!(slices.iter().flat_map(|slice| slice.frames.to_vec()).collect::<Vec<_>>(), frames.concat());
             prop_assert_eq!(reader.next_offset(), Offset(2 * count as u64));
@@ -366,7 +366,7 @@ mod tests {
 
     /// Only a compacted frame may follow a gap or lack records. The frame after it must link again.
     #[test]
-    fn compaction_leaves_gaps_where_it_says_so() {
+    fn gaps_are_valid_only_before_compacted_frames() {
         let mut frames = frames(5, 2, 10);
         frames[2] = compacted(&frames[2], |delta| delta == 1);
         let of =
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chain_is_held_against_what_comes_after_a_reconnection() {
+    fn chain_is_verified_across_a_reconnect() {
         let (frames, other) = (frames(2, 1, 10), frames(2, 1, 11));
         let mut reader = FrameReader::new(seed(0), Offset(0));
         read(&mut reader, &frames[0], 64).expect("intact");
@@ -398,7 +398,7 @@ mod tests {
 
     /// Frames that were verified but not yet returned when the stream was lost must not be skipped.
     #[test]
-    fn what_a_lost_stream_took_along_is_read_again() {
+    fn unreturned_frames_are_refetched_after_a_lost_stream() {
         let frames = frames(4, 2, 10);
         let mut reader = FrameReader::new(seed(0), Offset(0));
         read(&mut reader, &frames[0], 64).expect("intact");
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn announcing_too_much_or_too_little_is_refused() {
+    fn wrong_announced_length_is_rejected() {
         let mut reader = FrameReader::new(seed(0), Offset(0));
         assert!(reader.announce(ANNOUNCED_BYTES_MAX + 1).is_err());
         let frame = frames(1, 1, 100).concat();

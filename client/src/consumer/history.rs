@@ -5,7 +5,7 @@ use quire_protocol::{LeaderEpoch, Offset};
 
 /// Most leader epochs that a reader remembers. If a log diverges before them, which is rare, records are read again from the start of
 /// a leader epoch on.
-const LEADERSHIPS_MAX: usize = 64;
+const EPOCHS_MAX: usize = 64;
 
 /// The position up to which a partition was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl History {
             return;
         }
         self.cut(from);
-        if self.0.len() == LEADERSHIPS_MAX {
+        if self.0.len() == EPOCHS_MAX {
             self.0.remove(0);
         }
         self.0.push((epoch, from));
@@ -74,7 +74,7 @@ impl History {
     /// The log has no records of leader epochs after the one that the broker found. Where the first of them starts is known only if
     /// an earlier one is known too. A reader that continues at a committed offset knows the last one alone: it goes back to where the
     /// leader epoch that was found starts. Both logs are equal up to there if both have that leader epoch.
-    pub(super) fn parts_at(&self, diverging: &Diverging) -> Offset {
+    pub(super) fn diverges_at(&self, diverging: &Diverging) -> Offset {
         let known = self.0.partition_point(|(epoch, _)| diverging.epoch.is_some_and(|found| *epoch <= found));
         if known == 0 {
             return diverging.epoch_start;
@@ -109,15 +109,19 @@ mod tests {
     #[test]
     fn a_log_that_lacks_a_leader_epoch_diverges_before_it() {
         let history = history(&[(1, 0), (4, 10), (6, 20)]);
-        assert_eq!(history.parts_at(&diverging(Some(6), 20, 25)), Offset(25), "the last epoch was truncated");
-        assert_eq!(history.parts_at(&diverging(Some(4), 10, 15)), Offset(15));
         assert_eq!(
-            history.parts_at(&diverging(Some(5), 15, 35)),
+            history.diverges_at(&diverging(Some(6), 20, 25)),
+            Offset(25),
+            "the last epoch was truncated"
+        );
+        assert_eq!(history.diverges_at(&diverging(Some(4), 10, 15)), Offset(15));
+        assert_eq!(
+            history.diverges_at(&diverging(Some(5), 15, 35)),
             Offset(20),
             "the log has more records of an epoch than were read"
         );
-        assert_eq!(history.parts_at(&diverging(Some(3), 8, 12)), Offset(10));
-        assert_eq!(history.parts_at(&diverging(None, 7, 7)), Offset(7));
+        assert_eq!(history.diverges_at(&diverging(Some(3), 8, 12)), Offset(10));
+        assert_eq!(history.diverges_at(&diverging(None, 7, 7)), Offset(7));
     }
 
     /// A restarted member knows only its last record's epoch, and must rewind past all divergent records.
@@ -125,11 +129,15 @@ mod tests {
     fn a_restarted_member_skips_no_record_after_an_unclean_election() {
         // It has read leader epoch 5 from offset 10 and 6 from offset 20 on. The new leader has neither 6 nor its records.
         let mut history = History::of(Reached { offset: Offset(30), last_epoch: Some(LeaderEpoch(6)) });
-        assert_eq!(history.parts_at(&diverging(Some(5), 10, 29)), Offset(10), "20 to 28 differ too");
-        assert_eq!(history.parts_at(&diverging(Some(6), 20, 25)), Offset(25), "the last epoch was truncated");
+        assert_eq!(history.diverges_at(&diverging(Some(5), 10, 29)), Offset(10), "20 to 28 differ too");
+        assert_eq!(
+            history.diverges_at(&diverging(Some(6), 20, 25)),
+            Offset(25),
+            "the last epoch was truncated"
+        );
         history.read(LeaderEpoch(7), Offset(30));
-        assert_eq!(history.parts_at(&diverging(Some(6), 20, 33)), Offset(30), "it knows where 7 starts");
-        assert_eq!(history.parts_at(&diverging(Some(5), 10, 33)), Offset(10));
+        assert_eq!(history.diverges_at(&diverging(Some(6), 20, 33)), Offset(30), "it knows where 7 starts");
+        assert_eq!(history.diverges_at(&diverging(Some(5), 10, 33)), Offset(10));
     }
 
     /// A broker that was restored from a backup starts again at an earlier leader epoch.
@@ -143,10 +151,14 @@ mod tests {
     #[test]
     fn a_reader_that_forgot_leader_epochs_goes_back_further() {
         let mut history = History::default();
-        (0..=LEADERSHIPS_MAX as u32)
+        (0..=EPOCHS_MAX as u32)
             .for_each(|epoch| history.read(LeaderEpoch(2 * epoch), Offset(10 * u64::from(epoch))));
-        assert_eq!(history.parts_at(&diverging(Some(1), 5, 600)), Offset(5), "leader epoch 0 is forgotten");
-        assert_eq!(history.parts_at(&diverging(Some(3), 15, 600)), Offset(20));
+        assert_eq!(
+            history.diverges_at(&diverging(Some(1), 5, 600)),
+            Offset(5),
+            "leader epoch 0 is forgotten"
+        );
+        assert_eq!(history.diverges_at(&diverging(Some(3), 15, 600)), Offset(20));
     }
 
     #[test]

@@ -32,19 +32,19 @@ impl Merge {
         Merge { fronts: vec![Front::Awaited; partitions], awaited: partitions, records: BinaryHeap::new() }
     }
 
-    pub(super) fn front(&self, place: usize) -> Front {
-        self.fronts[place]
+    pub(super) fn front(&self, slot: usize) -> Front {
+        self.fronts[slot]
     }
 
-    pub(super) fn set(&mut self, place: usize, front: Front) {
-        match std::mem::replace(&mut self.fronts[place], front) {
+    pub(super) fn set(&mut self, slot: usize, front: Front) {
+        match std::mem::replace(&mut self.fronts[slot], front) {
             Front::Awaited => self.awaited -= 1,
-            Front::Record(_) => self.records.retain(|Reverse((_, other))| *other != place),
+            Front::Record(_) => self.records.retain(|Reverse((_, other))| *other != slot),
             Front::None => {}
         }
         match front {
             Front::Awaited => self.awaited += 1,
-            Front::Record(timestamp) => self.records.push(Reverse((timestamp, place))),
+            Front::Record(timestamp) => self.records.push(Reverse((timestamp, slot))),
             Front::None => {}
         }
     }
@@ -54,10 +54,10 @@ impl Merge {
         if self.awaited > 0 {
             return None;
         }
-        let Reverse((_, place)) = self.records.pop()?;
-        self.fronts[place] = Front::Awaited;
+        let Reverse((_, slot)) = self.records.pop()?;
+        self.fronts[slot] = Front::Awaited;
         self.awaited += 1;
-        Some(place)
+        Some(slot)
     }
 }
 
@@ -67,7 +67,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn nothing_goes_out_before_an_awaited_front() {
+    fn awaited_partition_blocks_the_merge() {
         let mut merge = Merge::new(2);
         merge.set(0, Front::Record(Timestamp(5)));
         assert_eq!(merge.pop(), None);
@@ -80,10 +80,10 @@ mod tests {
     }
 
     #[test]
-    fn a_partition_without_records_holds_up_nobody() {
+    fn idle_partition_does_not_block_the_merge() {
         let mut merge = Merge::new(3);
-        for place in 0..3 {
-            merge.set(place, Front::None);
+        for slot in 0..3 {
+            merge.set(slot, Front::None);
         }
         assert_eq!(merge.pop(), None);
         merge.set(1, Front::Record(Timestamp(9)));
@@ -108,25 +108,25 @@ mod tests {
             let mut merge = Merge::new(partitions.len());
             let mut next = vec![0; partitions.len()];
             let mut out = Vec::new();
-            let front = |place: usize, at: usize| {
-                partitions[place].get(at).map_or(Front::None, |time| Front::Record(Timestamp(*time)))
+            let front = |slot: usize, at: usize| {
+                partitions[slot].get(at).map_or(Front::None, |time| Front::Record(Timestamp(*time)))
             };
-            for place in 0..partitions.len() {
-                merge.set(place, front(place, 0));
+            for slot in 0..partitions.len() {
+                merge.set(slot, front(slot, 0));
             }
-            while let Some(place) = merge.pop() {
-                out.push((place, partitions[place][next[place]]));
-                next[place] += 1;
-                merge.set(place, front(place, next[place]));
+            while let Some(slot) = merge.pop() {
+                out.push((slot, partitions[slot][next[slot]]));
+                next[slot] += 1;
+                merge.set(slot, front(slot, next[slot]));
             }
             let mut model_next = vec![0; partitions.len()];
             let mut model = Vec::new();
-            while let Some((time, place)) = (0..partitions.len())
-                .filter_map(|place| partitions[place].get(model_next[place]).map(|time| (*time, place)))
+            while let Some((time, slot)) = (0..partitions.len())
+                .filter_map(|slot| partitions[slot].get(model_next[slot]).map(|time| (*time, slot)))
                 .min()
             {
-                model.push((place, time));
-                model_next[place] += 1;
+                model.push((slot, time));
+                model_next[slot] += 1;
             }
             prop_assert_eq!(out, model);
         }

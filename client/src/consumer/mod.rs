@@ -8,6 +8,7 @@
 //! Each partition has its own stream and share of the memory, so that one never blocks another.
 
 mod assigned;
+mod buffer;
 mod builder;
 mod credit;
 mod cursor;
@@ -15,16 +16,15 @@ mod error;
 mod fetcher;
 mod frames;
 mod history;
-mod lookout;
+mod leader_check;
 mod merge;
 mod near;
 #[cfg(test)]
-mod older;
-mod shelf;
+mod old_broker_tests;
 #[cfg(test)]
-mod slow;
+mod slow_partition_tests;
 
-pub(crate) use assigned::{Addition, Assigned, Reading};
+pub(crate) use assigned::{Addition, Assigned, ReadOptions};
 pub use builder::ConsumerBuilder;
 pub(crate) use builder::ConsumerOptions;
 pub use error::ConsumeError;
@@ -47,13 +47,13 @@ use tokio::task::JoinSet;
 use tracing::Span;
 
 use crate::client::Client;
-use crate::offsets::{self, Waiting};
+use crate::offsets::{self, RetryLimits};
 use crate::position::Position;
 use crate::traces;
 
+use buffer::{FetchBuffers, Status, Taken};
 use cursor::{Cursor, Next};
 use merge::{Front, Merge};
-use shelf::{Shelves, Status, Taken};
 
 /// A record as it was read, sharing the memory it was received into.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +81,7 @@ impl ConsumedRecord {
     pub fn receive_span<T>(&self, set_parent: impl FnOnce(&Span, &HashMap<String, String>) -> T) -> Span {
         let span = traces::receive_span(&self.topic);
         set_parent(&span, &traces::text_headers(&self.headers));
-        traces::note_place(&span, self.partition, self.offset);
+        traces::record_offset(&span, self.partition, self.offset);
         span
     }
 }
@@ -128,7 +128,7 @@ pub struct Consumer {
     topic: Arc<str>,
     retry_timeout: Duration,
     cursors: Vec<Cursor>,
-    shelves: Arc<Shelves>,
+    buffers: Arc<FetchBuffers>,
     order: Order,
     /// Errors not yet returned, each with its partition's index.
     failures: VecDeque<(usize, ConsumeError)>,
@@ -172,18 +172,18 @@ impl Consumer {
         partition: PartitionIndex,
         position: Position,
     ) -> Result<Offset, ConsumeError> {
-        let place = self.cursors.iter().position(|cursor| cursor.partition() == partition);
-        let place = place.ok_or_else(|| {
+        let slot = self.cursors.iter().position(|cursor| cursor.partition() == partition);
+        let slot = slot.ok_or_else(|| {
             ConsumeError::InvalidSettings(format!("this consumer does not read partition {partition}"))
         })?;
         let asked = [(partition, position)];
-        let waiting = Waiting { time_max: self.retry_timeout, spared_after: None };
+        let waiting = RetryLimits { time_max: self.retry_timeout, partial_after: None };
         let (topic, answers) = offsets::list_within(waiting, &self.client, &self.topic, &asked).await?;
         let answer = answers.into_iter().next().ok_or_else(|| {
             ConsumeError::InvalidSettings("the broker returned no offset for the position".into())
         })?;
         let offset = answer.map_err(|refused| ConsumeError::of_position(refused, &topic))?.offset;
-        self.jump(place, offset);
+        self.jump(slot, offset);
         Ok(offset)
     }
 
@@ -193,8 +193,8 @@ impl Consumer {
             Order::ByTime { fronts, .. } => fronts.as_slice(),
             Order::Turns(_) => &[],
         };
-        let position = |(place, cursor): (usize, &Cursor)| {
-            let front = fronts.get(place).and_then(Option::as_ref).map(|record| record.offset);
+        let position = |(slot, cursor): (usize, &Cursor)| {
+            let front = fronts.get(slot).and_then(Option::as_ref).map(|record| record.offset);
             (cursor.partition(), front.unwrap_or(cursor.position()))
         };
         self.cursors.iter().enumerate().map(position).collect()
@@ -202,8 +202,8 @@ impl Consumer {
 
     /// Returns each partition's lag. The high watermark may be as old as the last records fetched.
     pub fn lag(&self) -> Vec<PartitionLag> {
-        let lag = |(place, (partition, position)): (usize, (PartitionIndex, Offset))| {
-            let high_watermark = self.shelves.high_watermark(place);
+        let lag = |(slot, (partition, position)): (usize, (PartitionIndex, Offset))| {
+            let high_watermark = self.buffers.high_watermark(slot);
             PartitionLag { partition, position, high_watermark, records: high_watermark.since(position) }
         };
         self.positions().into_iter().enumerate().map(lag).collect()
@@ -217,13 +217,13 @@ impl Consumer {
 
     /// The broker that each partition is read from at the moment, if it is read.
     pub fn sources(&self) -> Vec<(PartitionIndex, Option<BrokerId>)> {
-        let source = |(place, cursor): (usize, &Cursor)| (cursor.partition(), self.shelves.source(place));
+        let source = |(slot, cursor): (usize, &Cursor)| (cursor.partition(), self.buffers.source(slot));
         self.cursors.iter().enumerate().map(source).collect()
     }
 
     /// Bytes of frames that were read and not yet returned.
     pub fn buffered_bytes(&self) -> usize {
-        self.shelves.bytes() + self.cursors.iter().map(Cursor::held_bytes).sum::<usize>()
+        self.buffers.bytes() + self.cursors.iter().map(Cursor::held_bytes).sum::<usize>()
     }
 
     /// Returns each partition's unread offsets; the range is empty if its end is unknown.
@@ -237,36 +237,36 @@ impl Consumer {
 
     /// As [`Consumer::seek`], to an offset that is known to be there.
     pub(crate) fn jump_to(&mut self, partition: PartitionIndex, offset: Offset) {
-        if let Some(place) = self.cursors.iter().position(|cursor| cursor.partition() == partition) {
-            self.jump(place, offset);
+        if let Some(slot) = self.cursors.iter().position(|cursor| cursor.partition() == partition) {
+            self.jump(slot, offset);
         }
     }
 
-    fn jump(&mut self, place: usize, offset: Offset) {
-        let start = (!self.cursors[place].is_end(offset)).then_some(Start::Offset(offset));
-        self.restart(place, offset.into(), start);
+    fn jump(&mut self, slot: usize, offset: Offset) {
+        let start = (!self.cursors[slot].is_end(offset)).then_some(Start::Offset(offset));
+        self.restart(slot, offset.into(), start);
     }
 
     /// Continues at this position, also after the end or an error. The fetcher starts at `start`, or waits if that is `None`.
-    fn restart(&mut self, place: usize, reached: Reached, start: Option<Start>) {
-        let cursor = &mut self.cursors[place];
+    fn restart(&mut self, slot: usize, reached: Reached, start: Option<Start>) {
+        let cursor = &mut self.cursors[slot];
         let was_finished = cursor.is_finished();
-        cursor.restart(reached, self.shelves.restart(place, start));
+        cursor.restart(reached, self.buffers.restart(slot, start));
         self.unfinished += usize::from(was_finished);
         self.unfinished -= usize::from(cursor.is_finished());
         match &mut self.order {
-            Order::Turns(current) => *current = current.filter(|current| *current != place),
+            Order::Turns(current) => *current = current.filter(|current| *current != slot),
             Order::ByTime { merge, fronts, .. } => {
-                fronts[place] = None;
-                merge.set(place, if cursor.is_finished() { Front::None } else { Front::Awaited });
+                fronts[slot] = None;
+                merge.set(slot, if cursor.is_finished() { Front::None } else { Front::Awaited });
             }
         }
     }
 
     /// Returns the partition's next record, and loads another slice if `may_take_slice`.
-    fn advance(&mut self, place: usize, may_take_slice: bool) -> Advance {
+    fn advance(&mut self, slot: usize, may_take_slice: bool) -> Advance {
         loop {
-            let cursor = &mut self.cursors[place];
+            let cursor = &mut self.cursors[slot];
             if cursor.is_finished() {
                 return Advance::Nothing(Status::Ended);
             }
@@ -274,25 +274,25 @@ impl Consumer {
                 Next::Record(record) => return Advance::Record(record),
                 Next::Unreadable(error) => return Advance::Unreadable(error),
                 Next::Finished => {
-                    self.finish(place);
+                    self.finish(slot);
                     return Advance::Nothing(Status::Ended);
                 }
                 Next::Failed(error) => {
-                    self.finish(place);
+                    self.finish(slot);
                     return Advance::Nothing(Status::Failed(error));
                 }
                 Next::SliceNeeded { used } => {
                     if used > 0 {
-                        self.shelves.release(place, cursor.generation(), used);
+                        self.buffers.release(slot, cursor.generation(), used);
                     }
                     if !may_take_slice {
                         return Advance::Nothing(Status::Reading);
                     }
-                    match self.shelves.take(place) {
+                    match self.buffers.take(slot) {
                         Taken::Slice(slice) => cursor.load(slice),
                         Taken::Nothing(status) => {
                             if matches!(status, Status::Ended | Status::Failed(_)) {
-                                self.finish(place);
+                                self.finish(slot);
                             }
                             return Advance::Nothing(status);
                         }
@@ -303,8 +303,8 @@ impl Consumer {
     }
 
     /// Stops reading this partition.
-    fn finish(&mut self, place: usize) {
-        self.cursors[place].finish(self.shelves.restart(place, None));
+    fn finish(&mut self, slot: usize) {
+        self.cursors[slot].finish(self.buffers.restart(slot, None));
         self.unfinished -= 1;
     }
 
@@ -314,27 +314,27 @@ impl Consumer {
         context: &Context<'_>,
     ) -> Poll<Option<(usize, Result<ConsumedRecord, ConsumeError>)>> {
         loop {
-            let (place, may_take_slice) = match self.order {
-                Order::Turns(Some(place)) => (place, false),
-                _ => match self.shelves.next_changed(context.waker()) {
-                    Some(place) => (place, true),
+            let (slot, may_take_slice) = match self.order {
+                Order::Turns(Some(slot)) => (slot, false),
+                _ => match self.buffers.next_changed(context.waker()) {
+                    Some(slot) => (slot, true),
                     None if self.unfinished == 0 => return Poll::Ready(None),
                     None => return Poll::Pending,
                 },
             };
-            match self.advance(place, may_take_slice) {
+            match self.advance(slot, may_take_slice) {
                 Advance::Record(record) => {
-                    self.order = Order::Turns(Some(place));
-                    return Poll::Ready(Some((place, Ok(record))));
+                    self.order = Order::Turns(Some(slot));
+                    return Poll::Ready(Some((slot, Ok(record))));
                 }
                 Advance::Unreadable(error) => {
-                    self.order = Order::Turns(Some(place));
-                    return Poll::Ready(Some((place, Err(error))));
+                    self.order = Order::Turns(Some(slot));
+                    return Poll::Ready(Some((slot, Err(error))));
                 }
                 Advance::Nothing(status) => {
                     self.order = Order::Turns(None);
                     if let Status::Failed(error) = status {
-                        return Poll::Ready(Some((place, Err(error))));
+                        return Poll::Ready(Some((slot, Err(error))));
                     }
                 }
             }
@@ -344,18 +344,18 @@ impl Consumer {
     /// Records in the order of their timestamps.
     fn poll_by_time(&mut self, context: &Context<'_>) -> Poll<Option<Result<ConsumedRecord, ConsumeError>>> {
         // A partition that had no record may have one now, which may be the oldest.
-        while let Some(place) = self.shelves.next_changed(context.waker()) {
-            self.show_front(place);
+        while let Some(slot) = self.buffers.next_changed(context.waker()) {
+            self.load_front(slot);
         }
-        if let Some((place, error)) = self.failures.pop_front() {
+        if let Some((slot, error)) = self.failures.pop_front() {
             // After an unreadable batch the partition continues.
-            self.show_front(place);
+            self.load_front(slot);
             return Poll::Ready(Some(Err(error)));
         }
         let Order::ByTime { merge, fronts, .. } = &mut self.order else { return Poll::Pending };
-        match merge.pop().and_then(|place| fronts[place].take().map(|record| (place, record))) {
-            Some((place, record)) => {
-                self.show_front(place);
+        match merge.pop().and_then(|slot| fronts[slot].take().map(|record| (slot, record))) {
+            Some((slot, record)) => {
+                self.load_front(slot);
                 Poll::Ready(Some(Ok(record)))
             }
             None if self.unfinished == 0 => Poll::Ready(None),
@@ -364,21 +364,21 @@ impl Consumer {
     }
 
     /// Decodes the record at the front of this partition, unless it is there already.
-    fn show_front(&mut self, place: usize) {
+    fn load_front(&mut self, slot: usize) {
         match &self.order {
-            Order::ByTime { merge, .. } if !matches!(merge.front(place), Front::Record(_)) => {}
+            Order::ByTime { merge, .. } if !matches!(merge.front(slot), Front::Record(_)) => {}
             _ => return,
         }
-        let advanced = self.advance(place, true);
+        let advanced = self.advance(slot, true);
         let Order::ByTime { merge, fronts, follow } = &mut self.order else { return };
         let front = match advanced {
             Advance::Record(record) => {
                 let timestamp = record.timestamp;
-                fronts[place] = Some(record);
+                fronts[slot] = Some(record);
                 Front::Record(timestamp)
             }
             Advance::Unreadable(error) => {
-                self.failures.push_back((place, error));
+                self.failures.push_back((slot, error));
                 Front::Awaited
             }
             Advance::Nothing(Status::Reading) => Front::Awaited,
@@ -386,11 +386,11 @@ impl Consumer {
             Advance::Nothing(Status::CaughtUp) => Front::Awaited,
             Advance::Nothing(Status::Ended) => Front::None,
             Advance::Nothing(Status::Failed(error)) => {
-                self.failures.push_back((place, error));
+                self.failures.push_back((slot, error));
                 Front::None
             }
         };
-        merge.set(place, front);
+        merge.set(slot, front);
     }
 }
 
@@ -406,8 +406,8 @@ impl Stream for Consumer {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let consumer = self.get_mut();
-        if let Order::Turns(Some(place)) = consumer.order
-            && let Some(record) = consumer.cursors[place].next_of_frame()
+        if let Order::Turns(Some(slot)) = consumer.order
+            && let Some(record) = consumer.cursors[slot].next_of_frame()
         {
             return Poll::Ready(Some(Ok(record)));
         }

@@ -9,18 +9,18 @@ use quire_protocol::{BrokerId, PartitionIndex};
 use crate::metadata::Racks;
 
 /// How often the choice is checked. An isolated replica can stall its reader for this long.
-pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for opening a stream at a follower.
 pub(super) const OPENING_TIME_MAX: Duration = Duration::from_secs(2);
-const REST_MIN: Duration = Duration::from_secs(5);
-const REST_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MIN: Duration = Duration::from_secs(5);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
 /// Selects the replica for one partition.
 #[derive(Debug)]
-pub(super) struct Near {
+pub(super) struct ReplicaSelector {
     rack: String,
-    rest: Duration,
-    rests_until: Option<Instant>,
+    backoff: Duration,
+    backoff_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -31,14 +31,14 @@ pub(super) struct Replicas<'a> {
     pub racks: &'a Racks,
 }
 
-impl Near {
-    pub(super) fn new(rack: String) -> Near {
-        Near { rack, rest: REST_MIN, rests_until: None }
+impl ReplicaSelector {
+    pub(super) fn new(rack: String) -> ReplicaSelector {
+        ReplicaSelector { rack, backoff: BACKOFF_MIN, backoff_until: None }
     }
 
     /// Returns the follower in the rack to fetch from; `None` means the leader.
     pub(super) fn choose(&self, now: Instant, replicas: &Replicas<'_>) -> Option<BrokerId> {
-        if self.rests_until.is_some_and(|until| now < until) {
+        if self.backoff_until.is_some_and(|until| now < until) {
             return None;
         }
         let is_near = |id: &BrokerId| replicas.racks.get(id).is_some_and(|rack| *rack == self.rack);
@@ -52,14 +52,14 @@ impl Near {
 
     /// Backs off from the follower after a failure.
     pub(super) fn failed(&mut self, now: Instant) {
-        self.rests_until = Some(now + self.rest);
-        self.rest = (self.rest * 2).min(REST_MAX);
+        self.backoff_until = Some(now + self.backoff);
+        self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
     }
 
     /// Resets the backoff if the follower served for long enough.
     pub(super) fn served(&mut self, time: Duration) {
-        if time >= REST_MIN {
-            self.rest = REST_MIN;
+        if time >= BACKOFF_MIN {
+            self.backoff = BACKOFF_MIN;
         }
     }
 }
@@ -73,7 +73,7 @@ mod tests {
     const THREE: BrokerId = BrokerId(3);
 
     fn choose(
-        near: &Near,
+        near: &ReplicaSelector,
         now: Instant,
         leader: BrokerId,
         in_sync: &[BrokerId],
@@ -86,32 +86,36 @@ mod tests {
     }
 
     #[test]
-    fn only_a_replica_in_sync_and_in_the_rack_takes_the_leaders_place() {
-        let (near, now) = (Near::new("b".into()), Instant::now());
+    fn only_in_sync_followers_in_the_rack_are_chosen() {
+        let (near, now) = (ReplicaSelector::new("b".into()), Instant::now());
         assert_eq!(choose(&near, now, ONE, &[ONE, TWO], 0), Some(TWO));
         assert_eq!(choose(&near, now, ONE, &[ONE], 0), None, "none is in sync there");
         assert_eq!(choose(&near, now, THREE, &[ONE, TWO, THREE], 0), None, "the leader is in the rack");
-        assert_eq!(choose(&Near::new("c".into()), now, ONE, &[ONE, TWO], 0), None, "nobody is there");
+        assert_eq!(
+            choose(&ReplicaSelector::new("c".into()), now, ONE, &[ONE, TWO], 0),
+            None,
+            "nobody is there"
+        );
         let shared: Vec<_> = (0..4).map(|at| choose(&near, now, ONE, &[ONE, TWO, THREE], at)).collect();
         assert_eq!(shared, [Some(TWO), Some(THREE), Some(TWO), Some(THREE)]);
     }
 
     #[test]
-    fn a_replica_that_failed_is_left_alone_the_longer_the_more_often() {
-        let (mut near, now) = (Near::new("b".into()), Instant::now());
-        let chosen = |near: &Near, after: Duration| choose(near, now + after, ONE, &[ONE, TWO], 0);
+    fn failed_follower_backs_off_exponentially() {
+        let (mut near, now) = (ReplicaSelector::new("b".into()), Instant::now());
+        let chosen = |near: &ReplicaSelector, after: Duration| choose(near, now + after, ONE, &[ONE, TWO], 0);
         near.failed(now);
-        assert_eq!(chosen(&near, REST_MIN - Duration::from_millis(1)), None);
-        assert_eq!(chosen(&near, REST_MIN), Some(TWO));
+        assert_eq!(chosen(&near, BACKOFF_MIN - Duration::from_millis(1)), None);
+        assert_eq!(chosen(&near, BACKOFF_MIN), Some(TWO));
         near.failed(now);
-        assert_eq!(chosen(&near, REST_MIN), None);
-        assert_eq!(chosen(&near, REST_MIN * 2), Some(TWO));
+        assert_eq!(chosen(&near, BACKOFF_MIN), None);
+        assert_eq!(chosen(&near, BACKOFF_MIN * 2), Some(TWO));
         for _ in 0..10 {
             near.failed(now);
         }
-        assert_eq!(chosen(&near, REST_MAX), Some(TWO), "it is tried again some time");
-        near.served(REST_MIN);
+        assert_eq!(chosen(&near, BACKOFF_MAX), Some(TWO), "it is tried again some time");
+        near.served(BACKOFF_MIN);
         near.failed(now);
-        assert_eq!(chosen(&near, REST_MIN), Some(TWO));
+        assert_eq!(chosen(&near, BACKOFF_MIN), Some(TWO));
     }
 }

@@ -10,7 +10,7 @@ use quire_protocol::limits;
 use tokio::sync::mpsc;
 
 use crate::client::Client;
-use crate::consumer::{Assigned, ConsumeError, ConsumerBuilder, ConsumerOptions, Reading};
+use crate::consumer::{Assigned, ConsumeError, ConsumerBuilder, ConsumerOptions, ReadOptions};
 use crate::position::Position;
 use crate::retry::Jitter;
 use crate::streams::consume_max;
@@ -62,7 +62,7 @@ pub struct GroupConsumerBuilder {
     client: Client,
     settings: Settings,
     options: Options,
-    reading: Reading,
+    reading: ReadOptions,
     commit_interval: Option<Duration>,
     acks: Option<RecordAcks>,
     on_assigned: Option<Listener>,
@@ -119,7 +119,7 @@ impl GroupConsumerBuilder {
                 retry_timeout,
                 poll_interval: Duration::from_secs(300),
             },
-            reading: Reading {
+            reading: ReadOptions {
                 memory_bytes: limits::CONSUMER_MEMORY_BYTES_DEFAULT,
                 retry_timeout,
                 rack: None,

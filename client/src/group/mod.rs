@@ -169,8 +169,8 @@ impl GroupConsumer {
 
     /// Returns the lag of each of its partitions.
     pub fn lag(&self) -> Vec<GroupLag> {
-        let standings = self.assigned.standings().into_iter();
-        standings
+        let partition_progress = self.assigned.partition_progress().into_iter();
+        partition_progress
             .map(|standing| GroupLag {
                 topic: standing.topic,
                 partition: standing.id.partition,

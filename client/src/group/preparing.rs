@@ -16,7 +16,7 @@ use crate::consumer::{Addition, Reached};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, PartitionOffset, Refused, Waiting};
+use crate::offsets::{self, PartitionOffset, Refused, RetryLimits};
 use crate::position::Position;
 
 use super::coordinator::{Coordinator, unexpected};
@@ -123,7 +123,7 @@ impl Preparation {
         };
         let asked: Vec<_> = partitions.keys().map(position).collect();
         // A partition without a leader delays no other.
-        let waiting = Waiting { time_max: self.time_max, spared_after: Some(UNAVAILABLE_WAIT_MAX) };
+        let waiting = RetryLimits { time_max: self.time_max, partial_after: Some(UNAVAILABLE_WAIT_MAX) };
         let (known, answers) = offsets::list_within(waiting, &self.client, name, &asked).await?;
         if known.id != topic {
             return Err(LookupError::Retriable(Error::Broker {

@@ -4,7 +4,7 @@ use quire_protocol::{LeaderEpoch, TopicId};
 
 use super::*;
 use crate::client::Client;
-use crate::consumer::{Addition, Reading};
+use crate::consumer::{Addition, ReadOptions};
 use crate::metadata::tests::led_by;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -21,8 +21,8 @@ fn offsets(of: &[(u32, u64)]) -> Offsets {
 
 /// Returns a consumer that reads partitions 0 and 1 from the start. The test plays its task and its fetchers.
 fn reading(is_manual: bool) -> GroupConsumer {
-    let client = Client::of_nobody();
-    let reading = Reading { memory_bytes: 4 << 20, retry_timeout: HOUR, rack: None };
+    let client = Client::unconnected();
+    let reading = ReadOptions { memory_bytes: 4 << 20, retry_timeout: HOUR, rack: None };
     let mut assigned = Assigned::new(client.clone(), reading);
     let topic = Arc::new(led_by(7, &[None, None]));
     let addition = |partition| Addition {

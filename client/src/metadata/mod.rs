@@ -9,7 +9,7 @@ use quire_protocol::topic_config::{MessageTimestampType, TopicConfig};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
 use tokio::time::{sleep, timeout};
 
-use crate::connection::{Brokers, Connection, Whom, broker_error};
+use crate::connection::{Brokers, Connection, Target, broker_error};
 use crate::error::Error;
 
 /// How long a second broker may take to confirm that a topic was deleted or re-created.
@@ -32,7 +32,7 @@ pub(crate) struct TopicMetadata {
     pub message_bytes_max: usize,
     pub timestamp_type: MessageTimestampType,
     /// The broker that returned this metadata.
-    told_by: BrokerId,
+    reported_by: BrokerId,
     asked_at: Instant,
 }
 
@@ -67,7 +67,7 @@ impl TopicMetadata {
     /// Whether a broker other than the leader reported the leader.
     pub(crate) fn is_leader_named_by_another(&self, partition: PartitionIndex) -> bool {
         let leader = self.leadership(partition).and_then(|leadership| leadership.leader);
-        leader.is_some_and(|leader| leader != self.told_by)
+        leader.is_some_and(|leader| leader != self.reported_by)
     }
 
     /// Keeps known leaders with a higher epoch, because the responding broker may have stale metadata.
@@ -84,7 +84,7 @@ impl TopicMetadata {
         }
     }
 
-    fn parse(topic: control::Topic, told_by: BrokerId) -> Result<TopicMetadata, String> {
+    fn parse(topic: control::Topic, reported_by: BrokerId) -> Result<TopicMetadata, String> {
         let id = TopicId::from_slice(&topic.id).ok_or("a topic id does not have 16 bytes")?;
         let mut partitions = topic.partitions;
         partitions.sort_by_key(|partition| partition.index);
@@ -115,7 +115,7 @@ impl TopicMetadata {
             in_sync,
             message_bytes_max: config.message_bytes_max,
             timestamp_type: config.timestamp_type,
-            told_by,
+            reported_by,
             asked_at: Instant::now(),
         })
     }
@@ -185,7 +185,7 @@ impl Metadata {
 
     /// Looks up the topic that replaced the deleted topic `left`. Its source and its leader are queried last,
     /// because they may be stale.
-    pub(crate) async fn instead_of(
+    pub(crate) async fn successor_of(
         &self,
         left: &TopicMetadata,
         partition: PartitionIndex,
@@ -197,7 +197,7 @@ impl Metadata {
         }
         self.forget(&left.name);
         let leader = left.leadership(partition).and_then(|leadership| leadership.leader);
-        let behind: Vec<_> = leader.into_iter().chain([left.told_by]).collect();
+        let behind: Vec<_> = leader.into_iter().chain([left.reported_by]).collect();
         self.look_up(&left.name, None, &behind).await
     }
 
@@ -356,10 +356,10 @@ impl Metadata {
         known: Option<&TopicMetadata>,
         last: &[BrokerId],
     ) -> Result<Arc<TopicMetadata>, Error> {
-        let first = self.ask(Whom::OthersFirst(last), name).await?;
+        let first = self.ask(Target::OthersFirst(last), name).await?;
         let cached = self.cached(name);
-        let believed = known.map(|topic| topic.id).into_iter().chain(cached.map(|topic| topic.id));
-        if !first.takes_back(believed) {
+        let known_ids = known.map(|topic| topic.id).into_iter().chain(cached.map(|topic| topic.id));
+        if !first.contradicts(known_ids) {
             return self.remember(name, first);
         }
         self.find_others().await;
@@ -367,7 +367,7 @@ impl Metadata {
             // A standalone broker cannot be stale.
             return self.remember(name, first);
         }
-        let asked = timeout(CONFIRMATION_TIME_MAX, self.ask(Whom::Others(first.by), name)).await;
+        let asked = timeout(CONFIRMATION_TIME_MAX, self.ask(Target::Others(first.by), name)).await;
         match asked {
             Ok(Ok(second)) if second.confirms(&first) => self.remember(name, second),
             Ok(Ok(second)) if known.is_some_and(|known| second.is_about(known.id)) => {
@@ -377,20 +377,20 @@ impl Metadata {
         }
     }
 
-    async fn ask(&self, whom: Whom<'_>, name: &str) -> Result<Said, Error> {
+    async fn ask(&self, target: Target<'_>, name: &str) -> Result<TopicReply, Error> {
         let request = describe_request(name, false);
-        let (answer, connection) = self.brokers.ask_of(whom, "describe topics", request).await?;
+        let (answer, connection) = self.brokers.ask_of(target, "describe topics", request).await?;
         let by = connection.broker_id();
         let parse = |topic| TopicMetadata::parse(topic, by).map_err(|why| connection.protocol(why));
-        Ok(Said { by, topic: described(&connection, answer).and_then(parse) })
+        Ok(TopicReply { by, topic: described(&connection, answer).and_then(parse) })
     }
 
     /// Updates the cache from a response.
-    fn remember(&self, name: &str, said: Said) -> Result<Arc<TopicMetadata>, Error> {
-        if said.topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic)) {
+    fn remember(&self, name: &str, reply: TopicReply) -> Result<Arc<TopicMetadata>, Error> {
+        if reply.topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic)) {
             self.forget(name);
         }
-        let mut topic = said.topic?;
+        let mut topic = reply.topic?;
         if let Some(known) = self.cached(name) {
             topic.keep_later_leaders(&known);
         }
@@ -403,26 +403,26 @@ impl Metadata {
 
 /// One broker's response about a topic.
 #[derive(Debug)]
-struct Said {
+struct TopicReply {
     by: BrokerId,
     topic: Result<TopicMetadata, Error>,
 }
 
-impl Said {
+impl TopicReply {
     fn is_about(&self, id: TopicId) -> bool {
         self.topic.as_ref().is_ok_and(|topic| topic.id == id)
     }
 
     /// Whether the response reports a known topic as missing, or with another id.
-    fn takes_back(&self, mut believed: impl Iterator<Item = TopicId>) -> bool {
+    fn contradicts(&self, mut known_ids: impl Iterator<Item = TopicId>) -> bool {
         match &self.topic {
-            Ok(topic) => believed.any(|id| id != topic.id),
-            Err(error) => !error.is_retriable() && believed.next().is_some(),
+            Ok(topic) => known_ids.any(|id| id != topic.id),
+            Err(error) => !error.is_retriable() && known_ids.next().is_some(),
         }
     }
 
     /// Whether this is the same response from another broker.
-    fn confirms(&self, first: &Said) -> bool {
+    fn confirms(&self, first: &TopicReply) -> bool {
         let is_same = match (&self.topic, &first.topic) {
             (Ok(second), Ok(first)) => second.id == first.id,
             (Err(second), Err(first)) => second.code() == first.code(),
@@ -432,12 +432,12 @@ impl Said {
     }
 
     fn unconfirmed(&self, name: &str) -> Error {
-        let said = match &self.topic {
+        let reply = match &self.topic {
             Ok(_) => "was deleted and created again".to_owned(),
             Err(error) => format!("is missing ({error})"),
         };
         let message =
-            format!("broker {} reports that \"{name}\" {said}, which no other broker confirms", self.by);
+            format!("broker {} reports that \"{name}\" {reply}, which no other broker confirms", self.by);
         Error::Broker { code: ErrorCode::Unavailable, message, suggestion: None }
     }
 }
@@ -460,7 +460,7 @@ fn described(connection: &Connection, answer: response::Body) -> Result<control:
 }
 
 #[cfg(test)]
-pub(crate) mod behind;
+pub(crate) mod stale_tests;
 
 #[cfg(test)]
 pub(crate) mod tests {
@@ -500,7 +500,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_broker_that_lags_behind_takes_back_no_leader() {
+    fn stale_response_does_not_lower_leader_epoch() {
         let epochs = |epochs: [u32; 2], leader: u32| {
             let mut topic = described(&[0, 1]);
             for (partition, epoch) in topic.partitions.iter_mut().zip(epochs) {
@@ -517,7 +517,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_topic_that_can_not_be_is_refused() {
+    fn malformed_topic_is_rejected() {
         for indexes in [&[][..], &[1], &[0, 0], &[0, 2]] {
             assert!(TopicMetadata::parse(described(indexes), BrokerId(1)).is_err(), "{indexes:?}");
         }
@@ -526,8 +526,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_is_believed_is_taken_back_by_two_brokers_and_not_by_one() {
-        let said = |by, id: Option<u8>| {
+    fn only_another_broker_confirms_a_contradiction() {
+        let reply = |by, id: Option<u8>| {
             let gone = || Error::Broker {
                 code: ErrorCode::UnknownTopic,
                 message: "no topic".into(),
@@ -535,17 +535,17 @@ pub(crate) mod tests {
             };
             let known = |id| control::Topic { id: vec![id; 16], ..described(&[0]) };
             let parse = |id| TopicMetadata::parse(known(id), BrokerId(by)).expect("complete");
-            Said { by: BrokerId(by), topic: id.map(parse).ok_or_else(gone) }
+            TopicReply { by: BrokerId(by), topic: id.map(parse).ok_or_else(gone) }
         };
-        let believed = || [TopicId([7; 16])].into_iter();
-        assert!(!said(1, Some(7)).takes_back(believed()));
-        assert!(!said(1, None).takes_back(std::iter::empty()), "nobody has ever heard of it");
+        let known_ids = || [TopicId([7; 16])].into_iter();
+        assert!(!reply(1, Some(7)).contradicts(known_ids()));
+        assert!(!reply(1, None).contradicts(std::iter::empty()), "nobody has ever heard of it");
         for first in [None, Some(6)] {
-            assert!(said(1, first).takes_back(believed()));
-            assert!(said(2, first).confirms(&said(1, first)));
-            assert!(!said(1, first).confirms(&said(1, first)), "it is behind still");
-            assert!(!said(2, Some(7)).confirms(&said(1, first)));
-            assert!(said(1, first).unconfirmed("t").is_retriable());
+            assert!(reply(1, first).contradicts(known_ids()));
+            assert!(reply(2, first).confirms(&reply(1, first)));
+            assert!(!reply(1, first).confirms(&reply(1, first)), "it is behind still");
+            assert!(!reply(2, Some(7)).confirms(&reply(1, first)));
+            assert!(reply(1, first).unconfirmed("t").is_retriable());
         }
     }
 

@@ -35,7 +35,7 @@ pub(super) struct SealedBatch {
     /// The producer memory that its records hold (bytes).
     pub memory: usize,
     /// When its first record was accepted.
-    pub begun_at: Instant,
+    pub created_at: Instant,
 }
 
 /// The batch that is being filled.
@@ -46,7 +46,7 @@ pub(super) enum OpenBatch {
     Full,
     HasRoom {
         records: usize,
-        begun_at: Instant,
+        created_at: Instant,
     },
 }
 
@@ -96,7 +96,7 @@ impl Accumulator {
         match &self.open {
             None => OpenBatch::None,
             Some(batch) if self.is_full_for(batch, memory) => OpenBatch::Full,
-            Some(batch) => OpenBatch::HasRoom { records: batch.builder.len(), begun_at: batch.begun_at },
+            Some(batch) => OpenBatch::HasRoom { records: batch.builder.len(), created_at: batch.created_at },
         }
     }
 
@@ -173,18 +173,18 @@ impl Accumulator {
     /// Returns when the open batch's linger ends.
     pub(super) fn linger_end(&self) -> Option<Instant> {
         let linger = self.policy.linger;
-        self.open.as_ref().filter(|_| !linger.is_zero()).map(|batch| batch.begun_at + linger)
+        self.open.as_ref().filter(|_| !linger.is_zero()).map(|batch| batch.created_at + linger)
     }
 
     /// When the oldest record was accepted.
     pub(super) fn oldest(&self) -> Option<Instant> {
-        self.sealed.front().or(self.open.as_ref()).map(|batch| batch.begun_at)
+        self.sealed.front().or(self.open.as_ref()).map(|batch| batch.created_at)
     }
 
     /// Takes every batch created at or before `time`.
-    pub(super) fn take_begun_until(&mut self, time: Instant) -> Vec<SealedBatch> {
+    pub(super) fn take_created_until(&mut self, time: Instant) -> Vec<SealedBatch> {
         let mut taken = Vec::new();
-        while self.oldest().is_some_and(|begun_at| begun_at <= time) {
+        while self.oldest().is_some_and(|created_at| created_at <= time) {
             taken.extend(self.sealed.pop_front().or_else(|| self.close_open()));
         }
         taken
@@ -239,7 +239,7 @@ impl Accumulator {
             builder: BatchBuilder::with_capacity(self.policy.compression, self.room()),
             completer: Completer::new(completion),
             memory: 0,
-            begun_at: now,
+            created_at: now,
         }
     }
 }
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn without_linger_a_batch_leaves_when_little_is_on_its_way() {
+    fn without_linger_a_batch_is_sent_when_idle() {
         let now = Instant::now();
         let mut accumulator = accumulator(10_000, Duration::ZERO);
         assert!(append(&mut accumulator, 10, now).wake, "the sender hears of a new batch");
@@ -285,12 +285,12 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_may_go_elsewhere_learns_whether_it_fits() {
+    fn open_for_reports_whether_a_record_fits() {
         let now = Instant::now();
         let mut accumulator = accumulator(1_000, Duration::ZERO);
         assert_eq!(accumulator.open_for(100), OpenBatch::None);
         let _ = append(&mut accumulator, 600, now);
-        assert_eq!(accumulator.open_for(100), OpenBatch::HasRoom { records: 1, begun_at: now });
+        assert_eq!(accumulator.open_for(100), OpenBatch::HasRoom { records: 1, created_at: now });
         assert_eq!(accumulator.open_for(600), OpenBatch::Full);
         assert_eq!(accumulator.sealed(), 0);
         accumulator.seal();
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn with_linger_a_batch_leaves_when_its_time_is_over() {
+    fn batch_is_sent_when_linger_ends() {
         let now = Instant::now();
         let linger = Duration::from_millis(5);
         let mut accumulator = accumulator(10_000, linger);
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_batch_leaves_at_once_and_a_large_record_travels_alone() {
+    fn full_batch_is_sealed_and_large_record_gets_its_own() {
         let now = Instant::now();
         let mut accumulator = accumulator(1_000, Duration::from_secs(1));
         let _ = append(&mut accumulator, 600, now);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_gets_the_room_that_the_last_one_needed() {
+    fn batch_capacity_follows_the_previous_batch() {
         let now = Instant::now();
         let mut accumulator = accumulator(10_000, Duration::from_secs(1));
         assert!(accumulator.room() < 10, "nothing is known of the first");
@@ -349,13 +349,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_old_is_taken_out_oldest_first() {
+    fn expired_batches_are_taken_oldest_first() {
         let start = Instant::now();
         let mut accumulator = accumulator(1_000, Duration::ZERO);
         for seconds in 0..4 {
             let _ = append(&mut accumulator, 980, start + Duration::from_secs(seconds));
         }
-        let expired = accumulator.take_begun_until(start + Duration::from_secs(1));
+        let expired = accumulator.take_created_until(start + Duration::from_secs(1));
         assert_eq!(expired.len(), 2);
         assert_eq!(accumulator.oldest(), Some(start + Duration::from_secs(2)));
     }
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_accumulator_gives_back_what_it_has_and_takes_no_more() {
+    fn close_drains_and_rejects_appends() {
         let mut accumulator = accumulator(1_000, Duration::ZERO);
         let _ = append(&mut accumulator, 10, Instant::now());
         assert_eq!(accumulator.close().len(), 1);

@@ -8,13 +8,13 @@ use quire_protocol::ErrorCode;
 use crate::client::Client;
 use crate::connection::lock;
 
-use super::{SendError, Shared};
+use super::{ProducerInner, SendError};
 
 /// Bounds the requests of a client that caches no metadata.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Looks up the producer's topics whenever their metadata is old. A topic without new records is looked up nowhere else.
-pub(super) async fn sweep(producer: Weak<Shared>, client: Client) {
+pub(super) async fn sweep(producer: Weak<ProducerInner>, client: Client) {
     loop {
         tokio::time::sleep(client.brokers().config().metadata_age_max.max(INTERVAL_MIN)).await;
         let Some(topics) = producer.upgrade().map(|producer| producer.topics.load_full()) else { return };
@@ -31,7 +31,7 @@ pub(super) async fn sweep(producer: Weak<Shared>, client: Client) {
 }
 
 /// Removes a topic, unless a record still waits for its outcome: a flush must see that one.
-fn forget(producer: &Shared, name: &str, why: &SendError) {
+fn forget(producer: &ProducerInner, name: &str, why: &SendError) {
     let Some(topic) = producer.known_topic(name) else { return };
     let mut accumulators: Vec<_> = topic.queues.iter().map(|queue| lock(&queue.accumulator)).collect();
     if !accumulators.iter().all(|accumulator| accumulator.is_settled()) {

@@ -135,7 +135,7 @@ impl Completion {
     fn note(&self, span: &Span, index: u32, outcome: &Outcome) {
         match outcome {
             Ok(ack) => {
-                traces::note_place(span, self.partition, self.metadata(ack, index, Timestamp::NONE).offset)
+                traces::record_offset(span, self.partition, self.metadata(ack, index, Timestamp::NONE).offset)
             }
             Err(error) => traces::note_error(span, error),
         }
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_nobody_ends_is_closed() {
+    fn dropped_completer_fails_the_batch() {
         let completer =
             Completer::new(Completion::new("t".into(), PartitionIndex(0), MessageTimestampType::CreateTime));
         let delivery = Delivery::new(Arc::clone(completer.completion()), 0, Timestamp(0));

@@ -6,7 +6,7 @@ use quire_protocol::rpc::control::{InitProducerRequest, request, response};
 use crate::connection::Brokers;
 use crate::error::Error;
 
-use super::numbers::Claim;
+use super::sequences::ProducerClaim;
 
 #[derive(Debug, Default)]
 pub(super) struct ProducerIds {
@@ -18,7 +18,7 @@ impl ProducerIds {
     ///
     /// # Errors
     /// If a new id is needed and no broker returns one.
-    pub(super) async fn id(&self, brokers: &Brokers, claim: Claim) -> Result<ProducerId, Error> {
+    pub(super) async fn id(&self, brokers: &Brokers, claim: ProducerClaim) -> Result<ProducerId, Error> {
         if let Some(id) = claim.id {
             return Ok(id);
         }

@@ -12,13 +12,13 @@ mod deleted;
 mod delivery;
 mod error;
 mod ids;
-mod numbers;
+mod load;
 mod obstacle;
 mod partitioner;
 mod pipeline;
+mod sequences;
 #[doc(hidden)]
 pub mod simulated;
-mod standing;
 mod worker;
 
 pub use delivery::{Delivery, RecordMetadata};
@@ -42,16 +42,16 @@ use tracing::Span;
 use crate::client::Client;
 use crate::connection::lock;
 use crate::metadata::TopicMetadata;
-use crate::patience::{self, Hindrance};
 use crate::retry::{Jitter, Retry};
+use crate::slow_warning::{self, LastError};
 use crate::traces::{self, Injector};
 
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use ids::ProducerIds;
+use load::{HealthCheck, PartitionLoad, SendDelay};
 use partitioner::Choice;
 use pipeline::{DeliveryPolicy, Pipeline};
-use standing::{Judgement, Prospect, Standing};
-use worker::{Delivered, PartitionQueue, Worker};
+use worker::{DeliveryState, PartitionQueue, Worker};
 
 /// Smallest batch size that can be asked for (bytes).
 const BATCH_BYTES_MIN: usize = 1024;
@@ -181,9 +181,11 @@ impl ProducerBuilder {
         options.batch_bytes = options.batch_bytes.clamp(BATCH_BYTES_MIN, limits::BATCH_BYTES_MAX);
         options.linger = options.linger.min(options.delivery_timeout / 2);
         options.memory_bytes = options.memory_bytes.clamp(1, Semaphore::MAX_PERMITS.min(u32::MAX as usize));
-        let delivered =
-            Delivered { memory: Semaphore::new(self.options.memory_bytes), first_failure: Mutex::new(None) };
-        let shared = Shared {
+        let delivered = DeliveryState {
+            memory: Semaphore::new(self.options.memory_bytes),
+            first_failure: Mutex::new(None),
+        };
+        let shared = ProducerInner {
             client: self.client,
             options: self.options,
             topics: ArcSwap::default(),
@@ -207,11 +209,11 @@ impl ProducerBuilder {
 /// or [`Producer::close`] first.
 #[derive(Debug, Clone)]
 pub struct Producer {
-    shared: Arc<Shared>,
+    shared: Arc<ProducerInner>,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct ProducerInner {
     client: Client,
     options: ProducerOptions,
     /// Sorted by name. Read for every record, and replaced only while `looking_up` is held.
@@ -222,7 +224,7 @@ struct Shared {
     ids: ArcSwap<ProducerIds>,
     /// The task that looks for deleted topics; it starts with the first topic.
     sweeper: OnceLock<AbortHandle>,
-    delivered: Arc<Delivered>,
+    delivered: Arc<DeliveryState>,
     is_closed: AtomicBool,
 }
 
@@ -321,7 +323,7 @@ impl Producer {
     }
 }
 
-impl Shared {
+impl ProducerInner {
     async fn enqueue(
         self: &Arc<Self>,
         topic: &str,
@@ -360,7 +362,7 @@ impl Shared {
         self.append(&topic, partition, record, permit)
     }
 
-    /// The fast path of [`Shared::place`], for a known topic and free memory.
+    /// The fast path of [`ProducerInner::place`], for a known topic and free memory.
     fn place_at_once(
         self: &Arc<Self>,
         topic: &str,
@@ -485,7 +487,7 @@ impl Shared {
             changed: Notify::new(),
             is_aborted: AtomicBool::new(false),
             obstacle: Mutex::default(),
-            standing: Standing::default(),
+            load: PartitionLoad::default(),
         });
         let (acks, delivery_timeout) = (self.options.acks, self.options.delivery_timeout);
         let retry = Retry::new(self.client.brokers().config().backoff, Jitter::from_entropy());
@@ -502,7 +504,7 @@ impl Shared {
             ids: self.ids.load_full(),
             pipeline: Pipeline::new(policy, retry),
             is_obstructed: false,
-            judgement: Judgement::default(),
+            health: HealthCheck::default(),
         };
         tokio::spawn(worker.run());
         queue
@@ -594,7 +596,7 @@ impl Shared {
     }
 }
 
-impl Drop for Shared {
+impl Drop for ProducerInner {
     fn drop(&mut self) {
         self.abort_workers();
     }
@@ -602,17 +604,17 @@ impl Drop for Shared {
 
 /// Looks up the topic, retrying for up to `after` with warnings in the log.
 async fn look_up(client: &Client, name: &str, after: Duration) -> Result<Arc<TopicMetadata>, SendError> {
-    let hindrance = Hindrance::default();
+    let last_error = LastError::default();
     let what = format!("\"{name}\" cannot be looked up yet, and records for it wait");
-    let looked_up = look_up_patiently(client, name, after, &hindrance);
-    patience::with_warnings(&what, &hindrance, looked_up).await
+    let looked_up = look_up_with_retries(client, name, after, &last_error);
+    slow_warning::with_warnings(&what, &last_error, looked_up).await
 }
 
-async fn look_up_patiently(
+async fn look_up_with_retries(
     client: &Client,
     name: &str,
     after: Duration,
-    hindrance: &Hindrance,
+    last_error: &LastError,
 ) -> Result<Arc<TopicMetadata>, SendError> {
     let deadline = Instant::now() + after;
     let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
@@ -622,7 +624,7 @@ async fn look_up_patiently(
             Err(error) if error.is_retriable() => error,
             Err(error) => return Err(error.into()),
         };
-        hindrance.set(&error);
+        last_error.set(&error);
         let due = retry.failed(Instant::now());
         if due >= deadline {
             return Err(SendError::DeliveryTimeout { after, cause: Some(Box::new(error)) });
@@ -673,20 +675,20 @@ impl TopicQueues {
                 queue.changed.notify_one();
                 true
             }
-            OpenBatch::HasRoom { records, begun_at } => match queue.standing.prospect(|| 0) {
-                Prospect::LeavesAtOnce => return (queue, accumulator),
+            OpenBatch::HasRoom { records, created_at } => match queue.load.send_delay(|| 0) {
+                SendDelay::Immediate => return (queue, accumulator),
                 // Reading the clock and the other partitions for each record would cost too much.
-                Prospect::Waits(_) if !records.is_power_of_two() || begun_at.elapsed() < STUCK_AFTER => {
+                SendDelay::Waits(_) if !records.is_power_of_two() || created_at.elapsed() < STUCK_AFTER => {
                     return (queue, accumulator);
                 }
                 // Every other partition may reject as well.
-                Prospect::Refused(_) if !records.is_power_of_two() => return (queue, accumulator),
-                Prospect::Waits(_) | Prospect::Refused(_) => false,
+                SendDelay::Refused(_) if !records.is_power_of_two() => return (queue, accumulator),
+                SendDelay::Waits(_) | SendDelay::Refused(_) => false,
             },
         };
         drop(accumulator);
-        let (next, prospect) = standing::best_after(current, partitions, |at| self.prospect(at));
-        if !must_leave && !prospect.is_much_better_than(self.prospect(current)) {
+        let (next, send_delay) = load::best_after(current, partitions, |at| self.send_delay(at));
+        if !must_leave && !send_delay.is_much_better_than(self.send_delay(current)) {
             return self.locked(current);
         }
         self.sticky.store(next, Ordering::Relaxed);
@@ -694,12 +696,12 @@ impl TopicQueues {
     }
 
     /// Returns how long a new batch of this partition would wait.
-    fn prospect(&self, partition: u32) -> Prospect {
+    fn send_delay(&self, partition: u32) -> SendDelay {
         let has_leader = self.metadata.leaders.get(partition as usize).is_some_and(|l| l.leader.is_some());
         if !has_leader && self.known_since.elapsed() < LEADERLESS_FOR {
-            return Prospect::Refused(0);
+            return SendDelay::Refused(0);
         }
         let queue = &self.queues[partition as usize];
-        queue.standing.prospect(|| lock(&queue.accumulator).sealed())
+        queue.load.send_delay(|| lock(&queue.accumulator).sealed())
     }
 }

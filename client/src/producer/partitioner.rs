@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_keys_partition_is_below_the_count_and_its_own() {
+    fn key_partition_is_in_range_and_stable() {
         for count in [1, 2, 7, 10_000] {
             for key in ["", "a", "abc", "21"] {
                 assert!(partition_of_key(key.as_bytes(), count) < count);
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_functions_and_neither_choose() {
+    fn each_partitioner_makes_its_choice() {
         let keyed = Record { key: Some("21".into()), ..Record::default() };
         let plain = Record::default();
         assert_eq!(Partitioner::KeyHash.choose(&keyed, 1000), Choice::Partition(340));

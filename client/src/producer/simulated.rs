@@ -158,8 +158,8 @@ impl SimulatedPipeline {
             MessageTimestampType::CreateTime,
         ));
         self.under_way.push((Arc::clone(completer.completion()), tag));
-        let begun_at = self.origin + now;
-        ReadyBatch { bytes, completer, memory: 0, begun_at, records: 1, numbered: None, times_sent: 0 }
+        let created_at = self.origin + now;
+        ReadyBatch { bytes, completer, memory: 0, created_at, records: 1, numbered: None, times_sent: 0 }
     }
 
     fn shown(&mut self, action: pipeline::Action) -> Vec<Action> {

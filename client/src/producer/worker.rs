@@ -21,17 +21,17 @@ use crate::connection::{Connection, lock};
 use crate::error::Error;
 use crate::leadership::{self, Progress};
 use crate::metadata::TopicMetadata;
-use crate::streams::{Promise, StreamPermit};
+use crate::streams::{PendingRelease, StreamPermit};
 
 use super::SendError;
 use super::accumulator::{Accumulator, SealedBatch};
 use super::alarm::Alarm;
 use super::delivery::{Completer, Outcome};
 use super::ids::ProducerIds;
-use super::numbers::Claim;
+use super::load::{HealthCheck, PartitionLoad, WorkerState};
 use super::obstacle::Obstacle;
 use super::pipeline::{Action, Established, Input, Pipeline, ReadyBatch};
-use super::standing::{Judgement, Seen, Standing};
+use super::sequences::ProducerClaim;
 
 /// How long to wait for the broker to close its side of a finished stream.
 const FINISH_TIME_MAX: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ pub(super) struct PartitionQueue {
     /// The error that delays its records, if any.
     pub obstacle: Mutex<Option<Obstacle>>,
     /// Read by the sticky partitioner.
-    pub standing: Standing,
+    pub load: PartitionLoad,
 }
 
 impl PartitionQueue {
@@ -59,14 +59,14 @@ impl PartitionQueue {
 
 /// The memory budget and first failure, shared by all of a producer's workers.
 #[derive(Debug)]
-pub(super) struct Delivered {
+pub(super) struct DeliveryState {
     /// Free bytes for new records.
     pub memory: Semaphore,
     /// The first failure that no flush has reported yet.
     pub first_failure: Mutex<Option<SendError>>,
 }
 
-impl Delivered {
+impl DeliveryState {
     fn complete(&self, completer: Completer, memory: usize, outcome: Outcome) {
         if let Err(error) = &outcome {
             lock(&self.first_failure).get_or_insert_with(|| error.clone());
@@ -87,7 +87,7 @@ struct ProduceStream {
     /// The metadata with which the stream was opened.
     known: Arc<TopicMetadata>,
     /// Set when the stream is being released for another partition.
-    promise: Option<Promise>,
+    promise: Option<PendingRelease>,
 }
 
 type Opening = Pin<Box<dyn Future<Output = Result<(ProduceStream, Established), Error>> + Send>>;
@@ -99,13 +99,13 @@ pub(super) struct Worker {
     pub acks: Acks,
     pub delivery_timeout: Duration,
     pub queue: Arc<PartitionQueue>,
-    pub delivered: Arc<Delivered>,
+    pub delivered: Arc<DeliveryState>,
     pub ids: Arc<ProducerIds>,
     pub pipeline: Pipeline,
     /// Whether the queue has an obstacle.
     pub is_obstructed: bool,
     /// Decides whether the sticky partitioner should avoid this partition.
-    pub judgement: Judgement,
+    pub health: HealthCheck,
 }
 
 enum Event {
@@ -118,7 +118,7 @@ enum Event {
     Stopped,
     Received,
     /// Another partition waits for a stream.
-    AskedFor(Promise),
+    ReleaseRequested(PendingRelease),
     Lost(Error),
     /// A leader watch ended; `true` if the leader has changed.
     Watched(bool),
@@ -126,13 +126,13 @@ enum Event {
 
 /// Whether the topic's metadata can be trusted for the next attempt.
 #[derive(Debug, Clone, Default)]
-enum Doubt {
+enum MetadataState {
     #[default]
     None,
     /// The last attempt failed, so the leader may have changed.
     Stale,
     /// A stale broker returned the metadata of a deleted topic.
-    Left(Arc<TopicMetadata>),
+    Deleted(Arc<TopicMetadata>),
 }
 
 /// The worker's stream, timer and pending futures.
@@ -140,7 +140,7 @@ enum Doubt {
 struct Io {
     stream: Option<ProduceStream>,
     opening: Option<Opening>,
-    doubt: Doubt,
+    metadata_state: MetadataState,
     /// Checks for a leader change while an acknowledgement is outstanding.
     watch: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
     progress: Arc<Progress>,
@@ -153,7 +153,7 @@ impl Worker {
         let mut io = Io::default();
         while !self.queue.is_aborted.load(Ordering::Acquire) {
             self.take_batches(&mut io);
-            self.show_standing();
+            self.publish_load();
             if let Some(deadline) = self.deadline() {
                 io.alarm.ring_by(deadline);
             }
@@ -162,29 +162,29 @@ impl Worker {
             self.watch(&mut io);
             let event = io.next_event(&self.queue, may_give_up).await;
             self.apply(event, &mut io);
-            self.show_obstacle();
+            self.publish_obstacle();
         }
         let end = if self.pipeline.is_empty() { Action::Finish } else { Action::Abandon };
         self.perform(end, &mut io);
     }
 
     /// Publishes the partition's load for the sticky partitioner.
-    fn show_standing(&mut self) {
+    fn publish_load(&mut self) {
         let pipeline = &self.pipeline;
         let (has_failed, is_opening) = (pipeline.last_failure().is_some(), pipeline.is_opening());
         let refuses = if has_failed || is_opening {
             let has_records = !pipeline.is_empty() || !lock(&self.queue.accumulator).is_empty();
-            let seen = Seen { is_opening, is_open: pipeline.is_open(), has_failed, has_records };
-            self.judgement.judge(Instant::now(), seen)
+            let seen = WorkerState { is_opening, is_open: pipeline.is_open(), has_failed, has_records };
+            self.health.update(Instant::now(), seen)
         } else {
-            self.judgement = Judgement::default();
+            self.health = HealthCheck::default();
             false
         };
-        self.queue.standing.show(pipeline.on_their_way(), refuses);
+        self.queue.load.publish(pipeline.pending_batches(), refuses);
     }
 
     /// Publishes or clears the error that delays records.
-    fn show_obstacle(&mut self) {
+    fn publish_obstacle(&mut self) {
         let is_waiting = || !self.pipeline.is_empty() || !lock(&self.queue.accumulator).is_empty();
         let error = self.pipeline.last_failure().filter(|_| is_waiting());
         if error.is_none() && !self.is_obstructed {
@@ -210,10 +210,11 @@ impl Worker {
                 (io.watch, io.progress) = (None, Arc::default());
                 self.handle(Input::Opened(established), io);
                 // The pipeline drops a new stream at once only if it leads to a deleted topic.
-                io.doubt = if io.stream.is_some() { Doubt::None } else { Doubt::Left(known) };
+                io.metadata_state =
+                    if io.stream.is_some() { MetadataState::None } else { MetadataState::Deleted(known) };
             }
             Event::Opened(Err(error)) => {
-                io.doubt = Doubt::Stale;
+                io.metadata_state = MetadataState::Stale;
                 self.handle(Input::Refused(error), io);
             }
             Event::Written => self.handle(Input::Written, io),
@@ -221,11 +222,11 @@ impl Worker {
                 io.progress.received.fetch_add(1, Ordering::Relaxed);
                 self.read_answers(io);
             }
-            Event::AskedFor(promise) => {
+            Event::ReleaseRequested(promise) => {
                 if let Some(stream) = &mut io.stream {
                     stream.promise = Some(promise);
                 }
-                self.handle(Input::AskedFor, io);
+                self.handle(Input::ReleaseRequested, io);
             }
             Event::Lost(error) => self.fail(error, io),
             Event::Watched(false) => {}
@@ -263,13 +264,13 @@ impl Worker {
                 }
             };
             let Some(batch) = taken else { return self.handle(Input::Records, io) };
-            let SealedBatch { builder, completer, memory, begun_at } = batch;
+            let SealedBatch { builder, completer, memory, created_at } = batch;
             let records = builder.len() as u32;
             match builder.finish_numbered(self.pipeline.next_number()) {
                 Ok(bytes) => {
                     let (numbered, times_sent) = (None, 0);
                     let batch =
-                        ReadyBatch { bytes, completer, memory, begun_at, records, numbered, times_sent };
+                        ReadyBatch { bytes, completer, memory, created_at, records, numbered, times_sent };
                     self.handle(Input::Batch(batch), io);
                 }
                 Err(error) => {
@@ -301,25 +302,25 @@ impl Worker {
 
     fn fail(&mut self, error: Error, io: &mut Io) {
         tracing::debug!(topic = %self.topic, partition = %self.partition, %error, "produce stream failed");
-        io.doubt = Doubt::Stale;
+        io.metadata_state = MetadataState::Stale;
         self.handle(Input::Failed(error), io);
     }
 
     fn tick(&mut self, io: &mut Io) {
         let begun_until = Instant::now().checked_sub(self.delivery_timeout);
-        let expired = begun_until.map(|time| lock(&self.queue.accumulator).take_begun_until(time));
+        let expired = begun_until.map(|time| lock(&self.queue.accumulator).take_created_until(time));
         self.refuse(expired.unwrap_or_default(), &self.pipeline.timed_out());
         self.handle(Input::Tick, io);
-        if self.judgement.must_probe(Instant::now()) {
+        if self.health.must_probe(Instant::now()) {
             self.handle(Input::Records, io);
         }
     }
 
     fn deadline(&self) -> Option<Instant> {
         let accumulator = lock(&self.queue.accumulator);
-        let delivery = accumulator.oldest().map(|begun_at| begun_at + self.delivery_timeout);
+        let delivery = accumulator.oldest().map(|created_at| created_at + self.delivery_timeout);
         let linger = accumulator.linger_end().filter(|_| self.pipeline.wants_batch());
-        let deadlines = [delivery, linger, self.pipeline.deadline(), self.judgement.deadline()];
+        let deadlines = [delivery, linger, self.pipeline.deadline(), self.health.deadline()];
         deadlines.into_iter().flatten().min()
     }
 
@@ -331,7 +332,7 @@ impl Worker {
 
     fn perform(&mut self, action: Action, io: &mut Io) {
         match action {
-            Action::Open => io.opening = Some(self.open(io.doubt.clone())),
+            Action::Open => io.opening = Some(self.open(io.metadata_state.clone())),
             Action::Write(bytes) => {
                 if let Some(stream) = &mut io.stream {
                     stream.outgoing.push_back(bytes);
@@ -365,13 +366,13 @@ impl Worker {
         }
     }
 
-    fn open(&self, doubt: Doubt) -> Opening {
+    fn open(&self, metadata_state: MetadataState) -> Opening {
         let (client, topic) = (self.client.clone(), Arc::clone(&self.topic));
         let (partition, ids) = (self.partition, Arc::clone(&self.ids));
-        let wanted = WantedStream { partition, acks: self.acks, claim: self.pipeline.claim() };
+        let wanted = StreamRequest { partition, acks: self.acks, claim: self.pipeline.claim() };
         let after = client.brokers().config().request_timeout;
         Box::pin(async move {
-            let opened = timeout(after, open_stream(client, &ids, &topic, wanted, doubt)).await;
+            let opened = timeout(after, open_stream(client, &ids, &topic, wanted, metadata_state)).await;
             opened.unwrap_or_else(|_| {
                 let address = format!("the leader of \"{topic}\", partition {partition}");
                 Err(Error::TimedOut { address, what: "opening a produce stream", after })
@@ -405,9 +406,9 @@ impl Io {
         let Io { stream, opening, watch, alarm, .. } = self;
         let streams = stream.as_ref().filter(|stream| may_give_up && stream.promise.is_none());
         let streams = streams.map(|stream| Arc::clone(&stream.connection.streams));
-        let asked_for = async {
+        let release_requested = async {
             match &streams {
-                Some(streams) => streams.asked_for().await,
+                Some(streams) => streams.release_requested().await,
                 None => std::future::pending().await,
             }
         };
@@ -436,7 +437,7 @@ impl Io {
             () = queue.changed.notified() => Event::Changed,
             event = exchanged => event,
             opened = opened => Event::Opened(opened),
-            promise = asked_for => Event::AskedFor(promise),
+            promise = release_requested => Event::ReleaseRequested(promise),
             () = alarm.rung() => Event::Deadline,
             has_moved = watched => Event::Watched(has_moved),
         };
@@ -496,26 +497,26 @@ impl ProduceStream {
 }
 
 #[derive(Clone, Copy)]
-struct WantedStream {
+struct StreamRequest {
     partition: PartitionIndex,
     acks: Acks,
     /// `None` without idempotence.
-    claim: Option<Claim>,
+    claim: Option<ProducerClaim>,
 }
 
 async fn open_stream(
     client: Client,
     ids: &ProducerIds,
     topic: &str,
-    wanted: WantedStream,
-    doubt: Doubt,
+    wanted: StreamRequest,
+    metadata_state: MetadataState,
 ) -> Result<(ProduceStream, Established), Error> {
     let metadata = client.metadata();
-    let mut known = match &doubt {
-        Doubt::Left(left) => metadata.instead_of(left, wanted.partition).await?,
-        Doubt::None | Doubt::Stale => metadata.topic(topic).await?,
+    let mut known = match &metadata_state {
+        MetadataState::Deleted(left) => metadata.successor_of(left, wanted.partition).await?,
+        MetadataState::None | MetadataState::Stale => metadata.topic(topic).await?,
     };
-    if matches!(doubt, Doubt::Stale) {
+    if matches!(metadata_state, MetadataState::Stale) {
         known = metadata.refresh_from_others(&known, known.leadership(wanted.partition)).await?;
     }
     let producer = match wanted.claim {
@@ -539,10 +540,10 @@ async fn open_stream(
 async fn open_at_leader(
     client: &Client,
     known: Arc<TopicMetadata>,
-    wanted: WantedStream,
+    wanted: StreamRequest,
     producer: Option<ProducerIdentity>,
 ) -> Result<(ProduceStream, Established), Error> {
-    let WantedStream { partition, acks, .. } = wanted;
+    let StreamRequest { partition, acks, .. } = wanted;
     let connection = client.metadata().leader(&known, partition).await?;
     let permit = connection.streams.for_producing().await;
     let leader_epoch = known.leadership(partition).map(|leadership| leadership.epoch).unwrap_or_default();

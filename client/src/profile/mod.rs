@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_saved_is_loaded_and_private() {
+    fn saved_profile_loads_and_has_mode_0600() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = profile_path(folder.path(), "dev").expect("a plain name");
         profile().save(&path).expect("the folder is ours");

@@ -11,10 +11,10 @@ use quire_protocol::{Offset, PartitionIndex, Timestamp};
 use crate::consumer::{ConsumeError, ConsumedRecord, Consumer};
 
 use super::ReplayBuilder;
-use super::tape::{Due, Speed};
+use super::schedule::{Due, Speed};
 
 /// How far before the end of a partition its last record is looked for. Not every offset holds a record.
-const LOOKED_BACK: [u64; 4] = [1, 64, 4096, u64::MAX];
+const LOOKBACK_STEPS: [u64; 4] = [1, 64, 4096, u64::MAX];
 
 /// The size and time span of a replay's range, ignoring its filters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,8 +52,8 @@ impl ReplayBuilder {
     /// # Errors
     /// As [`ReplayBuilder::build`], and if those records cannot be read.
     pub async fn extent(&self) -> Result<Extent, ConsumeError> {
-        self.tape()?;
-        let mut consumer = self.glancing().build().await?;
+        self.schedule()?;
+        let mut consumer = self.sampling_consumer().build().await?;
         let ranges: BTreeMap<_, _> =
             consumer.ranges().into_iter().filter(|(_, range)| !range.is_empty()).collect();
         let records_max = ranges.values().map(|range| range.end.since(range.start)).sum();
@@ -71,16 +71,16 @@ impl ReplayBuilder {
     /// # Errors
     /// As [`ReplayBuilder::build`], and if a partition cannot be read to its end.
     pub async fn rehearse(&self) -> Result<Rehearsal, ConsumeError> {
-        let mut tape = self.tape()?;
+        let mut schedule = self.schedule()?;
         let mut replay = self.clone().speed(Speed::FlatOut).build().await?;
         let start = Instant::now();
         let mut now = start;
         let mut rehearsal = Rehearsal { records: 0, first: None, last: None, takes: Duration::ZERO };
         while let Some(record) = next_readable(&mut replay).await? {
-            if let Due::At(at) = tape.due(now, record.timestamp) {
+            if let Due::At(at) = schedule.due(now, record.timestamp) {
                 now = at;
             }
-            tape.handed_out(now, record.timestamp);
+            schedule.handed_out(now, record.timestamp);
             rehearsal.records += 1;
             rehearsal.first.get_or_insert(record.timestamp);
             rehearsal.last = rehearsal.last.max(Some(record.timestamp));
@@ -96,7 +96,7 @@ async fn last_of(
     mut unseen: BTreeMap<PartitionIndex, Range<Offset>>,
 ) -> Result<Option<Timestamp>, ConsumeError> {
     let mut last = None;
-    for back in LOOKED_BACK {
+    for back in LOOKBACK_STEPS {
         for (partition, range) in &unseen {
             let from = Offset(range.end.0.saturating_sub(back)).max(range.start);
             consumer.jump_to(*partition, from);

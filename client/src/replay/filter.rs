@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_wish_everything_is_wanted() {
+    fn empty_filter_matches_everything() {
         assert!(Filter::default().is_met_by(&record(None, &[])));
     }
 

@@ -10,11 +10,11 @@
 mod extent;
 mod filter;
 mod player;
-mod tape;
+mod schedule;
 
 pub use extent::{Extent, Rehearsal};
 pub use player::{ReplayControl, ReplayPosition};
-pub use tape::{InvalidSpeed, Speed};
+pub use schedule::{InvalidSpeed, Speed};
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -30,7 +30,7 @@ use crate::position::Position;
 
 use filter::Filter;
 use player::Player;
-use tape::Tape;
+use schedule::Schedule;
 
 /// A replay's settings. Created by [`Client::replay`].
 #[derive(Debug, Clone)]
@@ -162,18 +162,19 @@ impl ReplayBuilder {
     /// If the speed is invalid, the topic, a partition or a position does not exist, or no broker is
     /// reachable.
     pub async fn build(self) -> Result<Replay, ConsumeError> {
-        let tape = self.tape()?;
+        let schedule = self.schedule()?;
         let consumer = self.consumer.build().await?;
         let records_max = extent::records(&consumer.ranges()).min(self.records_max);
-        Ok(Replay { player: Player::new(consumer, tape, self.filter, self.records_max), records_max })
+        Ok(Replay { player: Player::new(consumer, schedule, self.filter, self.records_max), records_max })
     }
 
-    fn tape(&self) -> Result<Tape, ConsumeError> {
-        Tape::new(self.speed, self.gap_max).map_err(|error| ConsumeError::InvalidSettings(error.to_string()))
+    fn schedule(&self) -> Result<Schedule, ConsumeError> {
+        Schedule::new(self.speed, self.gap_max)
+            .map_err(|error| ConsumeError::InvalidSettings(error.to_string()))
     }
 
     /// Returns a builder for a consumer with minimal memory, to read a few records.
-    fn glancing(&self) -> ConsumerBuilder {
+    fn sampling_consumer(&self) -> ConsumerBuilder {
         self.consumer.clone().memory_bytes(limits::CONSUMER_CREDIT_BYTES_MIN as usize)
     }
 }

@@ -12,10 +12,10 @@ use crate::connection::lock;
 use crate::consumer::{ConsumeError, ConsumedRecord};
 
 use super::filter::Filter;
-use super::tape::{Due, InvalidSpeed, Speed, Tape};
+use super::schedule::{Due, InvalidSpeed, Schedule, Speed};
 
 /// Records skipped in one poll before the task yields.
-const PASSED_OVER_MAX: u32 = 512;
+const SKIPS_PER_POLL_MAX: u32 = 512;
 
 pub(super) type Played = Result<ConsumedRecord, ConsumeError>;
 
@@ -24,7 +24,7 @@ pub(super) type Played = Result<ConsumedRecord, ConsumeError>;
 pub(super) struct Player<S> {
     source: S,
     filter: Filter,
-    deck: Arc<Deck>,
+    shared: Arc<SharedState>,
     next: Option<ConsumedRecord>,
     /// Created lazily, because it needs a runtime.
     sleep: Option<Pin<Box<Sleep>>>,
@@ -33,13 +33,13 @@ pub(super) struct Player<S> {
 
 /// The state that a player shares with its controls.
 #[derive(Debug)]
-struct Deck {
+struct SharedState {
     state: Mutex<State>,
 }
 
 #[derive(Debug)]
 struct State {
-    tape: Tape,
+    schedule: Schedule,
     /// The timestamp of the pending record.
     next: Option<Timestamp>,
     handed_out: u64,
@@ -51,7 +51,7 @@ struct State {
 /// Controls a replay from any task. Clones control the same replay.
 #[derive(Debug, Clone)]
 pub struct ReplayControl {
-    deck: Arc<Deck>,
+    shared: Arc<SharedState>,
 }
 
 /// A replay's progress.
@@ -71,12 +71,12 @@ pub struct ReplayPosition {
 
 impl<S> Player<S> {
     /// Plays at most this many records.
-    pub(super) fn new(source: S, tape: Tape, filter: Filter, records_max: u64) -> Player<S> {
-        let state = State { tape, next: None, handed_out: 0, read: 0, player: None };
+    pub(super) fn new(source: S, schedule: Schedule, filter: Filter, records_max: u64) -> Player<S> {
+        let state = State { schedule, next: None, handed_out: 0, read: 0, player: None };
         Player {
             source,
             filter,
-            deck: Arc::new(Deck { state: Mutex::new(state) }),
+            shared: Arc::new(SharedState { state: Mutex::new(state) }),
             next: None,
             sleep: None,
             records_left: records_max,
@@ -84,7 +84,7 @@ impl<S> Player<S> {
     }
 
     pub(super) fn control(&self) -> ReplayControl {
-        ReplayControl { deck: Arc::clone(&self.deck) }
+        ReplayControl { shared: Arc::clone(&self.shared) }
     }
 
     pub(super) fn source(&self) -> &S {
@@ -95,11 +95,11 @@ impl<S> Player<S> {
     fn poll_due(&mut self, timestamp: Timestamp, context: &mut Context<'_>) -> Poll<()> {
         loop {
             let at = {
-                let mut state = lock(&self.deck.state);
+                let mut state = lock(&self.shared.state);
                 let now = Instant::now().into_std();
-                match state.tape.due(now, timestamp) {
+                match state.schedule.due(now, timestamp) {
                     Due::Now => {
-                        state.tape.handed_out(now, timestamp);
+                        state.schedule.handed_out(now, timestamp);
                         state.handed_out += 1;
                         state.next = None;
                         return Poll::Ready(());
@@ -133,14 +133,14 @@ impl<S: Stream<Item = Played> + Unpin> Player<S> {
         if let Some(record) = &self.next {
             return Poll::Ready(Some(Ok(record.timestamp)));
         }
-        for _ in 0..PASSED_OVER_MAX {
+        for _ in 0..SKIPS_PER_POLL_MAX {
             let record = match ready!(Pin::new(&mut self.source).poll_next(context)) {
                 Some(Ok(record)) => record,
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 None => return Poll::Ready(None),
             };
             let is_wanted = self.filter.is_met_by(&record);
-            let mut state = lock(&self.deck.state);
+            let mut state = lock(&self.shared.state);
             state.read += 1;
             if is_wanted {
                 let timestamp = record.timestamp;
@@ -177,17 +177,17 @@ impl<S: Stream<Item = Played> + Unpin> Stream for Player<S> {
 impl ReplayControl {
     /// Pauses the replay.
     pub fn pause(&self) {
-        self.change(|tape, now, _| tape.pause(now));
+        self.change(|schedule, now, _| schedule.pause(now));
     }
 
     /// Resumes the replay, and cancels pending steps.
     pub fn resume(&self) {
-        self.change(|tape, now, _| tape.resume(now));
+        self.change(|schedule, now, _| schedule.resume(now));
     }
 
     /// Pauses, and releases this many more records at once. The position moves to the last of them.
     pub fn step(&self, records: u64) {
-        self.change(|tape, now, _| tape.step(now, records));
+        self.change(|schedule, now, _| schedule.step(now, records));
     }
 
     /// Changes the speed, also while paused.
@@ -195,25 +195,25 @@ impl ReplayControl {
     /// # Errors
     /// If the speed is not a finite number above 0; the one before stays.
     pub fn set_speed(&self, speed: Speed) -> Result<(), InvalidSpeed> {
-        self.change(|tape, now, next| tape.set_speed(now, next, speed))
+        self.change(|schedule, now, next| schedule.set_speed(now, next, speed))
     }
 
     /// Returns the replay's progress.
     pub fn position(&self) -> ReplayPosition {
-        let state = lock(&self.deck.state);
+        let state = lock(&self.shared.state);
         ReplayPosition {
-            timestamp: state.tape.position(Instant::now().into_std(), state.next),
+            timestamp: state.schedule.position(Instant::now().into_std(), state.next),
             handed_out: state.handed_out,
             read: state.read,
-            speed: state.tape.speed(),
-            is_paused: state.tape.is_paused(),
+            speed: state.schedule.speed(),
+            is_paused: state.schedule.is_paused(),
         }
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut Tape, std::time::Instant, Option<Timestamp>) -> T) -> T {
-        let mut state = lock(&self.deck.state);
+    fn change<T>(&self, change: impl FnOnce(&mut Schedule, std::time::Instant, Option<Timestamp>) -> T) -> T {
+        let mut state = lock(&self.shared.state);
         let next = state.next;
-        let changed = change(&mut state.tape, Instant::now().into_std(), next);
+        let changed = change(&mut state.schedule, Instant::now().into_std(), next);
         let player = state.player.take();
         drop(state);
         if let Some(player) = player {
@@ -250,7 +250,7 @@ mod tests {
     }
 
     fn player<S>(source: S, speed: Speed) -> Player<S> {
-        Player::new(source, Tape::new(speed, None).expect("a speed"), Filter::default(), u64::MAX)
+        Player::new(source, Schedule::new(speed, None).expect("a speed"), Filter::default(), u64::MAX)
     }
 
     async fn next<S: Stream<Item = Played> + Unpin>(player: &mut Player<S>) -> Option<u64> {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_is_slow_for_a_while_gets_the_rest_on_time() {
+    async fn slow_polling_does_not_delay_later_records() {
         let mut player = player(recorded((0..100).map(|second| second * 1000)), Speed::Recorded);
         let start = Instant::now();
         for offset in 0..100 {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_source_that_stalled_is_not_made_up_for_by_a_flood() {
+    async fn stalled_source_causes_no_burst() {
         let stalled = stream::once(Box::pin(async {
             tokio::time::sleep(Duration::from_secs(600)).await;
             Ok(record(1, 1000))
@@ -345,10 +345,11 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_passed_over_is_counted_and_not_waited_for_by_itself() {
-        let tape = Tape::new(Speed::Recorded, Some(Duration::from_secs(1))).expect("a speed");
+    async fn filtered_records_are_counted_but_add_no_wait() {
+        let schedule = Schedule::new(Speed::Recorded, Some(Duration::from_secs(1))).expect("a speed");
         let filter = Filter { keys: vec!["rare".into()], ..Filter::default() };
-        let mut player = Player::new(recorded((0..3000).map(|second| second * 1000)), tape, filter, u64::MAX);
+        let mut player =
+            Player::new(recorded((0..3000).map(|second| second * 1000)), schedule, filter, u64::MAX);
         let start = Instant::now();
         let mut came = Vec::new();
         while let Some(offset) = next(&mut player).await {
@@ -360,8 +361,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn it_ends_after_as_many_records_as_were_wanted() {
-        let tape = Tape::new(Speed::FlatOut, None).expect("a speed");
-        let mut player = Player::new(recorded(0..10), tape, Filter::default(), 2);
+        let schedule = Schedule::new(Speed::FlatOut, None).expect("a speed");
+        let mut player = Player::new(recorded(0..10), schedule, Filter::default(), 2);
         let mut came = Vec::new();
         while let Some(offset) = next(&mut player).await {
             came.push(offset);

@@ -1,4 +1,4 @@
-//! Brokers of a cluster that are away or silent.
+//! The client against a cluster with stopped or unresponsive brokers.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,19 +9,19 @@ use quire_client::{
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use crate::support::{Trio, partition, quick, record};
+use crate::support::{ThreeBrokers, partition, quick, record};
 
-/// Nothing here takes this long.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// The place of broker 3.
+/// The timeout of every wait.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The index of broker 3.
 const LAST: usize = 2;
 
 async fn next_value(consumer: &mut Consumer) -> String {
-    let next = timeout(PATIENCE, consumer.next()).await.expect("in time").expect("it follows");
+    let next = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("it follows");
     String::from_utf8_lossy(next.expect("a record").value.as_deref().unwrap_or_default()).into_owned()
 }
 
-/// A topic of one partition on each broker; gives broker 3's and another one.
+/// Creates a topic with one partition on each broker. Returns broker 3's partition and another.
 async fn spread(client: &Client) -> (PartitionIndex, PartitionIndex) {
     let placed = async {
         loop {
@@ -39,7 +39,7 @@ async fn spread(client: &Client) -> (PartitionIndex, PartitionIndex) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, placed).await.expect("it is created")
+    timeout(TIMEOUT, placed).await.expect("it is created")
 }
 
 async fn has_no_leader(client: &Client, topic: &str, partition: PartitionIndex) {
@@ -52,50 +52,48 @@ async fn has_no_leader(client: &Client, topic: &str, partition: PartitionIndex) 
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, lost).await.expect("its broker is missed");
+    timeout(TIMEOUT, lost).await.expect("its broker is missed");
 }
 
-/// One partition without a leader held back a whole consumer, and what was wrong for good was told when it had waited for that
-/// partition in vain.
+/// A leaderless partition must delay neither the other partitions nor a final error.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_without_a_leader_holds_back_no_other() {
-    let mut trio = Trio::start().await;
+    let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1]).await;
     let (lost, led) = spread(&client).await;
-    let producer = client.producer().delivery_timeout(PATIENCE).build();
+    let producer = client.producer().delivery_timeout(TIMEOUT).build();
     producer.send_to("spread", led, record("led")).await.expect("acknowledged");
     trio.kill(&[LAST]);
     has_no_leader(&client, "spread", lost).await;
 
-    let consumer = || client.consumer().topic("spread").retry_timeout(2 * PATIENCE);
-    let refused = timeout(PATIENCE / 2, consumer().partitions([lost, partition(9)]).build()).await;
+    let consumer = || client.consumer().topic("spread").retry_timeout(2 * TIMEOUT);
+    let refused = timeout(TIMEOUT / 2, consumer().partitions([lost, partition(9)]).build()).await;
     let refused = refused.expect("it does not wait for the other").expect_err("there is none");
     assert_eq!(refused.code(), Some(ErrorCode::UnknownPartition), "{refused}");
     let offsets = [(lost, Position::End), (led, Position::End)];
-    let listed = timeout(PATIENCE / 2, client.admin().list_offsets("spread", offsets)).await;
+    let listed = timeout(TIMEOUT / 2, client.admin().list_offsets("spread", offsets)).await;
     assert!(listed.expect("nothing is waited for").is_err_and(|error| error.is_retriable()));
 
-    let building = timeout(PATIENCE / 2, consumer().partitions([lost, led]).follow(true).build()).await;
+    let building = timeout(TIMEOUT / 2, consumer().partitions([lost, led]).follow(true).build()).await;
     let mut consumer = building.expect("it waits no longer").expect("one of them is led");
     assert_eq!(next_value(&mut consumer).await, "led");
-    trio.start_again(LAST);
+    trio.restart(LAST);
     producer.send_to("spread", lost, record("back")).await.expect("acknowledged");
     assert_eq!(next_value(&mut consumer).await, "back");
 }
 
-/// Records without a key gathered for the partition that took none, and waited there while the others had nothing to do.
 #[tokio::test(flavor = "multi_thread")]
-async fn records_without_a_key_avoid_a_partition_that_takes_none() {
+async fn keyless_records_avoid_an_unavailable_partition() {
     const RECORDS: usize = 2000;
-    let mut trio = Trio::start().await;
+    let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1]).await;
     let (lost, _) = spread(&client).await;
-    let producer = client.producer().delivery_timeout(4 * PATIENCE).build();
+    let producer = client.producer().delivery_timeout(4 * TIMEOUT).build();
     for number in 0..3 {
         producer.send_to("spread", partition(number), record("before")).await.expect("acknowledged");
     }
     trio.kill(&[LAST]);
-    // A producer needs a moment to notice that a broker is gone. Records that come before may wait for it.
+    // Records sent before the producer detects the dead broker may wait for it.
     let mut early = vec![producer.enqueue_to("spread", lost, record("early")).await.expect("room")];
     let noticed = async {
         loop {
@@ -107,7 +105,7 @@ async fn records_without_a_key_avoid_a_partition_that_takes_none() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, noticed).await.expect("it notices");
+    timeout(TIMEOUT, noticed).await.expect("it notices");
     let (mut taken, mut waiting) = (vec![0; 3], Vec::new());
     for _ in 0..RECORDS {
         let delivery = producer.enqueue("spread", record("after")).await.expect("room");
@@ -115,7 +113,7 @@ async fn records_without_a_key_avoid_a_partition_that_takes_none() {
             true => waiting.push(delivery),
             false => {
                 taken[delivery.partition().0 as usize] += 1;
-                timeout(PATIENCE, delivery).await.expect("nothing keeps it waiting").expect("acknowledged");
+                timeout(TIMEOUT, delivery).await.expect("nothing keeps it waiting").expect("acknowledged");
             }
         }
     }
@@ -123,7 +121,7 @@ async fn records_without_a_key_avoid_a_partition_that_takes_none() {
     for other in (0..3).map(partition).filter(|other| *other != lost) {
         assert!(taken[other.0 as usize] > RECORDS / 4, "{taken:?}");
     }
-    // Records with a key stay where their key says.
+    // Records with a key stay in their partition.
     let without_key = waiting.len();
     let keyed = (0..).map(|key: u32| Record { key: Some(key.to_string().into()), ..record("keyed") });
     for keyed in keyed.take(20) {
@@ -133,17 +131,17 @@ async fn records_without_a_key_avoid_a_partition_that_takes_none() {
         }
     }
     assert!(waiting.len() > without_key, "some keys are that partition's");
-    trio.start_again(LAST);
+    trio.restart(LAST);
     for delivery in waiting.into_iter().chain(early) {
-        timeout(PATIENCE, delivery).await.expect("it is led again").expect("acknowledged");
+        timeout(TIMEOUT, delivery).await.expect("it is led again").expect("acknowledged");
     }
 }
 
-/// So many values, as a group's member is given them; what it was given before is passed over.
+/// Reads this many values as a group member, skipping redeliveries.
 async fn values_of(consumer: &mut GroupConsumer, count: usize) -> BTreeSet<String> {
     let mut values = BTreeSet::new();
     while values.len() < count {
-        let record = timeout(2 * PATIENCE, consumer.next()).await.expect("more is there").expect("a record");
+        let record = timeout(2 * TIMEOUT, consumer.next()).await.expect("more is there").expect("a record");
         values.insert(String::from_utf8_lossy(record.value.as_deref().unwrap_or_default()).into_owned());
     }
     values
@@ -154,11 +152,10 @@ fn member_of(client: &Client, group: &str) -> GroupConsumer {
     builder.build().expect("settings that hold")
 }
 
-/// Groups went to the end of a log that was shorter than what they had read, and once it had grown again they stayed where they
-/// were: what was written in between they never got.
+/// A group whose offset lies beyond the truncated log must not skip the records written after the election.
 #[tokio::test(flavor = "multi_thread")]
 async fn groups_get_every_record_after_an_unclean_election() {
-    let mut trio = Trio::start().await;
+    let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1, 2]).await;
     let settings = [("unclean.leader.election.enable", "true"), ("min.insync.replicas", "1")];
     let topic = || {
@@ -173,14 +170,14 @@ async fn groups_get_every_record_after_an_unclean_election() {
             }
         }
     };
-    let placed = timeout(PATIENCE, created).await.expect("it is created");
+    let placed = timeout(TIMEOUT, created).await.expect("it is created");
     let leader = placed.leader.expect("it has one");
     let follower = *placed.replicas.iter().find(|replica| **replica != leader).expect("there are two");
     let place = |broker: BrokerId| broker.0 as usize - 1;
 
-    // A new producer each time: an unclean election loses the last sequence numbers of producers too, and they report that.
+    // Uses a new producer each time: an unclean election also loses sequence numbers, which producers report.
     let produce = async |what: &str, count: usize| {
-        let producer = client.producer().delivery_timeout(2 * PATIENCE).build();
+        let producer = client.producer().delivery_timeout(2 * TIMEOUT).build();
         let values: BTreeSet<_> = (0..count).map(|number| format!("{what} {number}")).collect();
         for value in &values {
             drop(producer.enqueue("torn", record(value.clone())).await.expect("room"));
@@ -199,22 +196,22 @@ async fn groups_get_every_record_after_an_unclean_election() {
     resting.leave().await.expect("it leaves");
 
     trio.kill(&[place(leader)]);
-    trio.start_again(place(follower));
+    trio.restart(place(follower));
     let after = produce("after the election", 400).await;
     assert_eq!(values_of(&mut reading, 400).await, after);
     assert_eq!(values_of(&mut member_of(&client, "resting"), 400).await, after);
 
-    // What is committed is of this history now: whoever comes next goes on from there.
+    // The committed offset now belongs to the new log, so the next member resumes there.
     reading.commit_sync().await.expect("committed");
     reading.leave().await.expect("it leaves");
     let last = produce("last", 1).await;
     assert_eq!(values_of(&mut member_of(&client, "reading"), 1).await, last);
 }
 
-/// While a quiet partition's reader asked others who leads, and those did not answer, it read nothing.
+/// A leader check that gets no response must not block fetching.
 #[tokio::test(flavor = "multi_thread")]
-async fn looking_who_leads_holds_up_no_record() {
-    let trio = Trio::start().await;
+async fn leader_check_does_not_delay_records() {
+    let trio = ThreeBrokers::start().await;
     let client = trio.client(&[0]).await;
     let created = async {
         loop {
@@ -225,7 +222,7 @@ async fn looking_who_leads_holds_up_no_record() {
             }
         }
     };
-    let leader = timeout(PATIENCE, created).await.expect("it is created").0 as usize - 1;
+    let leader = timeout(TIMEOUT, created).await.expect("it is created").0 as usize - 1;
     let mut silent = Vec::new();
     for _ in 0..8 {
         silent.push(UdpSocket::bind("127.0.0.1:0").await.expect("a free port"));
@@ -240,20 +237,20 @@ async fn looking_who_leads_holds_up_no_record() {
     assert_eq!(next_value(&mut consumer).await, "before");
 
     let mut packet = [0; 2048];
-    timeout(PATIENCE, silent[0].recv(&mut packet)).await.expect("it looks who leads").expect("a packet");
+    timeout(TIMEOUT, silent[0].recv(&mut packet)).await.expect("it looks who leads").expect("a packet");
     producer.send("quiet", record("after")).await.expect("acknowledged");
     let next = timeout(Duration::from_millis(1200), consumer.next()).await;
     let next = next.expect("it reads while it looks").expect("it follows").expect("a record");
     assert_eq!(next.value.as_deref(), Some(b"after".as_slice()));
 }
 
-/// What a record waits for was told when its time was over, half a minute later.
+/// The cause of a delay is visible before the delivery timeout.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_records_wait_for_can_be_seen_and_that_it_is_over() {
-    let mut trio = Trio::start().await;
+async fn obstacles_are_reported_and_cleared() {
+    let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1]).await;
     let (lost, led) = spread(&client).await;
-    let producer = client.producer().delivery_timeout(2 * PATIENCE).build();
+    let producer = client.producer().delivery_timeout(2 * TIMEOUT).build();
     producer.send_to("spread", lost, record("before")).await.expect("acknowledged");
     assert_eq!(producer.obstacles(), []);
     trio.kill(&[LAST]);
@@ -266,7 +263,7 @@ async fn what_records_wait_for_can_be_seen_and_that_it_is_over() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    let obstacle = timeout(PATIENCE, seen).await.expect("something stands in the way");
+    let obstacle = timeout(TIMEOUT, seen).await.expect("something stands in the way");
     assert_eq!((&*obstacle.topic, obstacle.partition), ("spread", lost));
     assert!(obstacle.error.is_retriable(), "{}", obstacle.error);
     producer
@@ -275,20 +272,20 @@ async fn what_records_wait_for_can_be_seen_and_that_it_is_over() {
         .expect("another partition is none of its business");
     let now = producer.obstacles();
     assert_eq!(now.iter().map(|other| other.since).collect::<Vec<_>>(), [obstacle.since], "it lasts");
-    trio.start_again(LAST);
-    timeout(PATIENCE, delivery).await.expect("in time").expect("acknowledged");
+    trio.restart(LAST);
+    timeout(TIMEOUT, delivery).await.expect("in time").expect("acknowledged");
     let gone = async {
         while !producer.obstacles().is_empty() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, gone).await.expect("nothing stands in the way any more");
+    timeout(TIMEOUT, gone).await.expect("nothing stands in the way any more");
 }
 
 /// As with retention, followers delete what their leader has deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn records_deleted_on_request_are_gone_from_every_replica() {
-    let trio = Trio::start().await;
+    let trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1, 2]).await;
     let topic = NewTopic::new("t").partitions(1).replicas(3).config("min.insync.replicas", "3");
     let created = async {
@@ -296,7 +293,7 @@ async fn records_deleted_on_request_are_gone_from_every_replica() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, created).await.expect("every broker is there");
+    timeout(TIMEOUT, created).await.expect("every broker is there");
     let producer = client.producer().build();
     for number in 0..5 {
         producer.send("t", record(number.to_string())).await.expect("acknowledged");
@@ -312,13 +309,13 @@ async fn records_deleted_on_request_are_gone_from_every_replica() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    timeout(PATIENCE, everywhere).await.expect("followers hear of it");
+    timeout(TIMEOUT, everywhere).await.expect("followers hear of it");
 }
 
-/// An open connection to a broker that had fallen silent took every change, until it timed out.
+/// An open connection to an unresponsive broker must not be used for admin requests.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_is_not_sent_to_a_broker_that_has_fallen_silent() {
-    let trio = Trio::start().await;
+async fn admin_request_avoids_an_unresponsive_broker() {
+    let trio = ThreeBrokers::start().await;
     let relay = crate::support::Relay::start(trio.address(LAST)).await;
     let profile = trio.profile_of(&[0]).at(format!("{},{}", relay.address, trio.address(0)));
     let client = Client::connect_with(profile).await.expect("it connects");

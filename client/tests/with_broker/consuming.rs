@@ -1,4 +1,4 @@
-//! Reading from any position to any position, in turns and by time, with little memory, again after a seek.
+//! Consuming: positions, merging by time, memory limits and seeks.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use quire_client::{
 };
 use tokio::time::timeout;
 
-use crate::support::{Rig, all, partition, profile, quick, record, timed, values};
+use crate::support::{TestBroker, all, partition, profile, quick, record, timed, values};
 
 /// A topic of one partition with the records 0 to 99, whose timestamps are ten times their offsets.
-async fn hundred() -> Rig {
-    let rig = Rig::with_topic(1).await;
+async fn hundred() -> TestBroker {
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().batch_bytes(1024).build();
     for number in 0..100i64 {
         drop(producer.enqueue("t", timed(number.to_string(), 10 * number)).await.expect("room"));
@@ -103,8 +103,8 @@ async fn a_seek_goes_back_and_forth_and_revives_a_finished_consumer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_that_follows_sees_what_comes_later_and_stops_at_its_time() {
-    let rig = Rig::with_topic(2).await;
+async fn following_consumer_gets_new_records_until_its_end_time() {
+    let rig = TestBroker::with_topic(2).await;
     let mut consumer = rig
         .client
         .consumer()
@@ -126,7 +126,7 @@ async fn one_that_follows_sees_what_comes_later_and_stops_at_its_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hundred_partitions_merge_by_time_within_tiny_memory() {
-    let rig = Rig::with_topic(100).await;
+    let rig = TestBroker::with_topic(100).await;
     let producer = rig.client.producer().batch_bytes(4096).build();
     // Partition p holds p, p + 100, ...; every record is larger than the partition's share.
     for number in 0..2_000u32 {
@@ -144,7 +144,7 @@ async fn a_hundred_partitions_merge_by_time_within_tiny_memory() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn merging_while_following_is_not_held_up_by_an_idle_partition() {
-    let rig = Rig::with_topic(3).await;
+    let rig = TestBroker::with_topic(3).await;
     let mut consumer =
         rig.client.consumer().topic("t").merge_by_time(true).follow(true).build().await.expect("built");
     let producer = rig.client.producer().build();
@@ -157,7 +157,7 @@ async fn merging_while_following_is_not_held_up_by_an_idle_partition() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_that_is_not_polled_takes_no_more_than_its_memory() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().build();
     for _ in 0..400 {
         drop(producer.enqueue("t", record(vec![3; 50_000])).await.expect("room"));
@@ -165,8 +165,8 @@ async fn a_consumer_that_is_not_polled_takes_no_more_than_its_memory() {
     producer.close().await.expect("acknowledged");
     let memory = 1 << 20;
     let mut slow = rig.client.consumer().topic("t").memory_bytes(memory).build().await.expect("built");
-    // The first record is there, and so is all that will ever come unasked; another consumer on the same connection
-    // reads everything meanwhile.
+    // The consumer has fetched all that its credit allows. Another one on the same connection reads
+    // everything meanwhile.
     slow.next().await.expect("20 MB are there").expect("a record");
     let other = rig.client.consumer().topic("t").build().await.expect("built");
     assert_eq!(all(other).await.len(), 400);
@@ -176,8 +176,8 @@ async fn a_consumer_that_is_not_polled_takes_no_more_than_its_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_client_says_at_once_that_it_can_consume_no_more_partitions() {
-    let rig = Rig::with_topic(3).await;
+async fn partition_limit_is_reported_at_once() {
+    let rig = TestBroker::with_topic(3).await;
     let config = ClientConfig { partition_streams: 4, ..quick() };
     let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");
     let too_many = client.consumer().topic("t").build().await.expect_err("three of at most two");

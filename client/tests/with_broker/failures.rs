@@ -1,15 +1,15 @@
-//! Brokers that are not there, go away, come back, or are somebody else's.
+//! Brokers that are unreachable, restart, or belong to another cluster.
 
 use std::time::{Duration, Instant};
 
 use quire_client::{Client, ClientConfig, Error, ErrorCode, NewTopic, Position, Profile, SendError};
 use tokio::time::timeout;
 
-use crate::support::{Relay, Rig, all, connect, profile, quick, record, start_broker, values};
+use crate::support::{Relay, TestBroker, all, connect, profile, quick, record, start_broker, values};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_is_not_there_is_known_at_once() {
-    let rig = Rig::start().await;
+async fn closed_port_is_detected_at_once() {
+    let rig = TestBroker::start().await;
     let profile = profile(&rig.broker);
     rig.broker.shutdown().await;
     let begun = Instant::now();
@@ -21,9 +21,9 @@ async fn a_broker_that_is_not_there_is_known_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_address_that_swallows_everything_is_given_up_in_time() {
+async fn unresponsive_address_times_out() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
-    let rig = Rig::start().await;
+    let rig = TestBroker::start().await;
     let profile = profile(&rig.broker).at(format!("quire://{}", silent.local_addr().expect("bound")));
     let config = ClientConfig { connect_timeout: Duration::from_millis(300), ..quick() };
     let error = Client::connect_configured(profile, config).await.expect_err("nobody answers");
@@ -32,7 +32,7 @@ async fn an_address_that_swallows_everything_is_given_up_in_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_another_cluster_are_refused_by_either_side() {
-    let (ours, theirs) = (Rig::start().await, Rig::start().await);
+    let (ours, theirs) = (TestBroker::start().await, TestBroker::start().await);
     let (own, other) = (ours.broker.credentials(), theirs.broker.credentials());
     let address = format!("quire://{}", ours.broker.address());
     let wrong_authority = Profile::new(&address)
@@ -57,7 +57,7 @@ async fn certificates_of_another_cluster_are_refused_by_either_side() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_producer_survives_its_brokers_restart_without_losing_or_reordering() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let address = rig.broker.address();
     let producer = rig.client.producer().build();
     producer.send("t", record("0")).await.expect("acknowledged");
@@ -82,7 +82,8 @@ async fn a_producer_survives_its_brokers_restart_without_losing_or_reordering() 
 
     let client = connect(&broker).await;
     let read = values(&all(client.consumer().topic("t").build().await.expect("built")).await);
-    // A batch whose answer was lost may be there twice, as a whole and later; nothing is missing or out of order.
+    // A batch whose acknowledgement was lost may be duplicated later as a whole; nothing is missing or
+    // reordered.
     let mut expected = 0u32;
     for value in &read {
         let number: u32 = value.parse().expect("a number");
@@ -94,7 +95,7 @@ async fn a_producer_survives_its_brokers_restart_without_losing_or_reordering() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_continues_after_its_brokers_restart() {
-    let rig = Rig::with_topic(2).await;
+    let rig = TestBroker::with_topic(2).await;
     let address = rig.broker.address();
     let producer = rig.client.producer().build();
     producer.send("t", record("before")).await.expect("acknowledged");
@@ -110,8 +111,8 @@ async fn a_consumer_continues_after_its_brokers_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_can_not_be_delivered_in_time_fails_with_its_cause() {
-    let rig = Rig::with_topic(1).await;
+async fn delivery_timeout_reports_its_cause() {
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().delivery_timeout(Duration::from_millis(400)).build();
     producer.send("t", record("a")).await.expect("acknowledged");
     let consumer = rig.client.consumer().topic("t").from(Position::End).follow(true);
@@ -129,8 +130,8 @@ async fn what_can_not_be_delivered_in_time_fails_with_its_cause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_that_falls_silent_is_noticed_and_what_was_sent_meanwhile_arrives() {
-    let rig = Rig::with_topic(1).await;
+async fn records_are_resent_after_an_idle_timeout() {
+    let rig = TestBroker::with_topic(1).await;
     let relay = Relay::start(rig.broker.address()).await;
     let profile = profile(&rig.broker).at(format!("quire://{}", relay.address));
     let config = ClientConfig { idle_timeout: Duration::from_millis(300), ..quick() };
@@ -142,7 +143,7 @@ async fn a_broker_that_falls_silent_is_noticed_and_what_was_sent_meanwhile_arriv
 
     relay.cut(true);
     let delivery = producer.enqueue("t", record("b")).await.expect("room");
-    // As when a broker was killed: nobody says that the connection is gone.
+    // As when a broker is killed: the connection is not closed.
     let lost = client.admin().list_topics().await.expect_err("nothing gets through");
     assert!(matches!(lost, Error::ConnectionLost { .. }), "{lost}");
     relay.cut(false);
@@ -154,7 +155,7 @@ async fn a_broker_that_falls_silent_is_noticed_and_what_was_sent_meanwhile_arriv
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let relay = Relay::start(rig.broker.address()).await;
     let profile = profile(&rig.broker).at(format!("quire://{}", relay.address));
     let config = ClientConfig { idle_timeout: Duration::from_millis(150), ..quick() };
@@ -163,7 +164,7 @@ async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another(
     let consumer = client.consumer().topic("t").follow(true).retry_timeout(retry_timeout);
     let mut consumer = consumer.build().await.expect("built");
     for _ in 0..2 {
-        // Longer apart than one outage may last; either is over long before that.
+        // The outages are further apart than the retry timeout, and each is much shorter.
         let nothing = timeout(retry_timeout + Duration::from_millis(100), consumer.next()).await;
         assert!(nothing.is_err(), "{nothing:?}");
         relay.cut(true);
@@ -176,8 +177,8 @@ async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_outage_longer_than_metadata_lives_holds_up_no_record() {
-    let rig = Rig::with_topic(1).await;
+async fn expired_metadata_does_not_block_during_an_outage() {
+    let rig = TestBroker::with_topic(1).await;
     let address = rig.broker.address();
     let config = ClientConfig { metadata_age_max: Duration::ZERO, ..quick() };
     let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");
@@ -205,8 +206,8 @@ async fn an_outage_longer_than_metadata_lives_holds_up_no_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_called_by_another_name_is_told_from_one_of_another_cluster() {
-    let rig = Rig::start().await;
+async fn wrong_host_name_has_its_own_error() {
+    let rig = TestBroker::start().await;
     let profile = profile(&rig.broker).server_name("elsewhere.example");
     let error = Client::connect_configured(profile, quick()).await.expect_err("not its name");
     assert!(matches!(error, Error::CertificateName { .. }) && !error.is_retriable(), "{error}");
@@ -218,10 +219,10 @@ async fn a_broker_called_by_another_name_is_told_from_one_of_another_cluster() {
     assert!(error.advice().contains("tls.names"), "{}", error.advice());
 }
 
-/// A dead machine in a profile cost every new client its whole connect timeout.
+/// A dead host in the profile must not cost a new client its whole connect timeout.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_address_does_not_hold_up_the_next() {
-    let rig = Rig::start().await;
+    let rig = TestBroker::start().await;
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let addresses = format!("{},{}", silent.local_addr().expect("bound"), rig.broker.address());
     let long = Duration::from_secs(600);
@@ -234,12 +235,11 @@ async fn a_silent_address_does_not_hold_up_the_next() {
     );
 }
 
-/// A producer kept a task for every partition that it had ever written to.
 #[test]
 fn a_producers_tasks_end_with_their_topic() {
     const PARTITIONS: usize = 20;
     let [brokers, clients] = [(); 2].map(|()| tokio::runtime::Runtime::new().expect("a runtime"));
-    let rig = brokers.block_on(Rig::with_topic(PARTITIONS as u32));
+    let rig = brokers.block_on(TestBroker::with_topic(PARTITIONS as u32));
     clients.block_on(async {
         let config = ClientConfig { metadata_age_max: Duration::from_millis(100), ..quick() };
         let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");

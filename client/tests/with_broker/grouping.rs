@@ -1,4 +1,4 @@
-//! Groups: who reads what, what is committed, what comes twice and what does not.
+//! Consumer groups: assignment, commits and redelivery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -10,9 +10,9 @@ use quire_client::{
 };
 use tokio::time::timeout;
 
-use crate::support::{Rig, connect, profile, record, start_broker};
+use crate::support::{TestBroker, connect, profile, record, start_broker};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn builder(client: &Client, group: &str) -> GroupConsumerBuilder {
     client.consumer().group(group).topics(["t"]).commit_interval(Duration::from_millis(20))
@@ -22,7 +22,7 @@ fn member(client: &Client, group: &str) -> GroupConsumer {
     builder(client, group).build().expect("settings that hold")
 }
 
-/// So many records, numbered, spread over the partitions.
+/// Produces this many numbered records, spread over the partitions.
 async fn fill(client: &Client, count: u32) {
     let producer = client.producer().build();
     for number in 0..count {
@@ -34,7 +34,7 @@ async fn fill(client: &Client, count: u32) {
 }
 
 async fn next(consumer: &mut GroupConsumer) -> ConsumedRecord {
-    timeout(PATIENCE, consumer.next()).await.expect("in time").expect("a record")
+    timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("a record")
 }
 
 fn place(record: &ConsumedRecord) -> (u32, u64) {
@@ -49,15 +49,15 @@ async fn take(consumer: &mut GroupConsumer, count: usize) -> Vec<(u32, u64)> {
     places
 }
 
-/// Polls, so that the member gives up and takes what it should, until it has so many partitions.
+/// Polls the member until this many partitions are assigned to it.
 async fn until_assigned(consumer: &mut GroupConsumer, count: usize) {
     let assigned = async {
         while consumer.assignment().len() != count {
-            // What comes meanwhile belongs to tests that do not count it.
+            // Records that arrive meanwhile are discarded.
             let _ = timeout(Duration::from_millis(5), consumer.next()).await;
         }
     };
-    timeout(PATIENCE, assigned).await.expect("in time");
+    timeout(TIMEOUT, assigned).await.expect("in time");
 }
 
 async fn committed(client: &Client, group: &str) -> BTreeMap<TopicPartition, Offset> {
@@ -70,8 +70,8 @@ async fn committed_records(client: &Client, group: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_goes_on_where_the_one_before_it_had_committed() {
-    let rig = Rig::with_topic(3).await;
+async fn member_resumes_at_the_committed_offset() {
+    let rig = TestBroker::with_topic(3).await;
     fill(&rig.client, 100).await;
     let mut first = member(&rig.client, "g");
     let mut seen = take(&mut first, 40).await;
@@ -84,7 +84,7 @@ async fn a_member_goes_on_where_the_one_before_it_had_committed() {
     assert_eq!((seen.len(), unique.len()), (100, 100), "nothing twice, nothing missing");
     second.commit_sync().await.expect("committed");
     second.leave().await.expect("told");
-    // Another group begins at the beginning, and one that is to, at the end.
+    // A new group starts at the beginning, unless it is configured to start at the end.
     let mut other = member(&rig.client, "other");
     assert_eq!(take(&mut other, 100).await.len(), 100);
     let mut late = builder(&rig.client, "late").from(Position::End).build().expect("settings that hold");
@@ -96,7 +96,7 @@ async fn a_member_goes_on_where_the_one_before_it_had_committed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_counts_as_processed_when_the_next_one_is_asked_for() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     fill(&rig.client, 3).await;
     let mut consumer = member(&rig.client, "g");
     take(&mut consumer, 2).await;
@@ -104,10 +104,10 @@ async fn a_record_counts_as_processed_when_the_next_one_is_asked_for() {
     assert_eq!(committed_records(&rig.client, "g").await, 1, "the second one is in hand");
 }
 
-/// A joining member stops nobody else: the partitions that stay are read on while the others change hands.
+/// Rebalancing is incremental: partitions that stay with their member are read without a pause.
 #[tokio::test(flavor = "multi_thread")]
-async fn members_share_the_partitions_and_whoever_stays_goes_on() {
-    let rig = Rig::with_topic(4).await;
+async fn members_share_partitions_and_rebalance_incrementally() {
+    let rig = TestBroker::with_topic(4).await;
     let events = Arc::new(Mutex::new(Vec::new()));
     let note = |what: &'static str| {
         let events = Arc::clone(&events);
@@ -128,7 +128,7 @@ async fn members_share_the_partitions_and_whoever_stays_goes_on() {
     let shared = async {
         tokio::join!(until_assigned(&mut first, 2), until_assigned(&mut second, 2));
     };
-    timeout(PATIENCE, shared).await.expect("in time");
+    timeout(TIMEOUT, shared).await.expect("in time");
     kept.extend(first.assignment().iter().map(|partition| partition.id.partition.0));
     taken.extend(second.assignment().iter().map(|partition| partition.id.partition.0));
     assert!(kept.is_disjoint(&taken) && kept.len() + taken.len() == 4, "{kept:?} {taken:?}");
@@ -152,12 +152,12 @@ async fn members_share_the_partitions_and_whoever_stays_goes_on() {
             }
         }
     };
-    timeout(PATIENCE, read).await.expect("in time");
+    timeout(TIMEOUT, read).await.expect("in time");
     assert!(by_first.iter().all(|(partition, _)| kept.contains(partition)));
     assert!(by_second.iter().all(|(partition, _)| taken.contains(partition)));
     let unique: BTreeSet<_> = by_first.iter().chain(&by_second).collect();
     assert_eq!(unique.len(), 200);
-    // Whoever leaves is replaced at once.
+    // The partitions of a leaving member are reassigned at once.
     second.commit_sync().await.expect("committed");
     second.leave().await.expect("told");
     until_assigned(&mut first, 4).await;
@@ -165,7 +165,7 @@ async fn members_share_the_partitions_and_whoever_stays_goes_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_and_members_outlive_a_restart_of_the_broker() {
-    let rig = Rig::with_topic(2).await;
+    let rig = TestBroker::with_topic(2).await;
     fill(&rig.client, 50).await;
     let mut consumer = member(&rig.client, "g");
     let mut seen = take(&mut consumer, 30).await;
@@ -175,7 +175,7 @@ async fn offsets_and_members_outlive_a_restart_of_the_broker() {
     let broker = start_broker(rig.dir.path(), address).await;
     let client = connect(&broker).await;
     assert_eq!(committed_records(&client, "g").await, 30);
-    // The member is the same, and its session goes on.
+    // The member keeps its id and session.
     let described = client.admin().describe_group("g").await.expect("it is there");
     assert_eq!(described.members.len(), 1);
     seen.extend(take(&mut consumer, 20).await);
@@ -186,15 +186,15 @@ async fn offsets_and_members_outlive_a_restart_of_the_broker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_static_member_that_comes_back_gets_its_partitions_and_disturbs_nobody() {
-    let rig = Rig::with_topic(2).await;
+async fn static_member_rejoins_without_a_rebalance() {
+    let rig = TestBroker::with_topic(2).await;
     let instance =
         |name: &str| builder(&rig.client, "g").instance_id(name).build().expect("settings that hold");
     let (mut a, mut b) = (instance("a"), instance("b"));
     let shared = async {
         tokio::join!(until_assigned(&mut a, 1), until_assigned(&mut b, 1));
     };
-    timeout(PATIENCE, shared).await.expect("in time");
+    timeout(TIMEOUT, shared).await.expect("in time");
     let had = a.assignment();
     a.leave().await.expect("told");
     let described = rig.client.admin().describe_group("g").await.expect("it is there");
@@ -202,19 +202,20 @@ async fn a_static_member_that_comes_back_gets_its_partitions_and_disturbs_nobody
     let mut again = instance("a");
     until_assigned(&mut again, 1).await;
     assert_eq!((again.assignment(), b.assignment().len()), (had, 1));
-    // Two of one name: the second waits for as long as a crashed one would be missed, and is refused.
+    // A second member with the same instance id waits until a crashed one would be detected, and is then
+    // rejected.
     let mut twice = builder(&rig.client, "g")
         .instance_id("b")
         .session_timeout(Duration::from_secs(1))
         .build()
         .expect("settings that hold");
-    let refused = timeout(PATIENCE, twice.next()).await.expect("in time").expect_err("it is taken");
+    let refused = timeout(TIMEOUT, twice.next()).await.expect("in time").expect_err("it is taken");
     assert_eq!(refused.code(), Some(ErrorCode::InstanceInUse), "{refused}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_that_asks_for_no_record_makes_room_for_others_and_comes_back() {
-    let rig = Rig::with_topic(2).await;
+async fn member_that_stops_polling_leaves_and_rejoins() {
+    let rig = TestBroker::with_topic(2).await;
     fill(&rig.client, 40).await;
     let lost = Arc::new(Mutex::new(0));
     let counted = Arc::clone(&lost);
@@ -229,19 +230,19 @@ async fn a_member_that_asks_for_no_record_makes_room_for_others_and_comes_back()
     take(&mut slow, 5).await;
     let mut other = member(&rig.client, "g");
     until_assigned(&mut other, 2).await;
-    // What it has in hand is not its own any more: it is told, and reads no more than its share.
+    // The member lost its partitions: it gets an error, and then reads only its new assignment.
     let error = slow.commit_sync().await.expect_err("it is no member");
     assert_eq!(error.code(), Some(ErrorCode::UnknownMember), "{error}");
     let shared = async {
         tokio::join!(until_assigned(&mut slow, 1), until_assigned(&mut other, 1));
     };
-    timeout(PATIENCE, shared).await.expect("in time");
+    timeout(TIMEOUT, shared).await.expect("in time");
     assert_eq!(*lost.lock().expect("no panics"), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_is_paused_and_resumed_and_read_again_from_where_one_seeks() {
-    let rig = Rig::with_topic(2).await;
+    let rig = TestBroker::with_topic(2).await;
     fill(&rig.client, 60).await;
     let mut consumer = builder(&rig.client, "g").commit_manually().build().expect("settings that hold");
     until_assigned(&mut consumer, 2).await;
@@ -264,15 +265,15 @@ async fn a_partition_is_paused_and_resumed_and_read_again_from_where_one_seeks()
     consumer.commit_sync().await.expect("committed");
     assert!(consumer.seek("t", first, Offset(0)));
     assert_eq!(place(&next(&mut consumer).await), (first.0, 0));
-    // What is committed does not go back.
+    // The committed offset does not go back.
     consumer.commit_sync().await.expect("no error");
     assert_eq!(committed_records(&rig.client, "g").await, 60);
 }
 
-/// Whoever gave up waiting has no record in hand, and was taken for waiting for ever.
+/// A cancelled poll must not count as waiting for a record.
 #[tokio::test(flavor = "multi_thread")]
-async fn only_who_waits_for_a_record_stays_a_member_without_one() {
-    let rig = Rig::with_topic(2).await;
+async fn only_a_pending_poll_keeps_an_idle_member() {
+    let rig = TestBroker::with_topic(2).await;
     let lost = Arc::new(Mutex::new(0));
     let counted = Arc::clone(&lost);
     let poll_interval = Duration::from_millis(300);
@@ -288,10 +289,10 @@ async fn only_who_waits_for_a_record_stays_a_member_without_one() {
     until_assigned(&mut other, 2).await;
 }
 
-/// The join was still under way, and the coordinator waited for a member that was gone.
+/// Otherwise the coordinator would wait for a member that left while its join was in flight.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_leaves_while_joining_is_no_member_afterwards() {
-    let rig = Rig::with_topic(1).await;
+async fn leaving_during_a_join_removes_the_member() {
+    let rig = TestBroker::with_topic(1).await;
     let mut first = member(&rig.client, "g");
     until_assigned(&mut first, 1).await;
     for wait in 0..8 {
@@ -304,10 +305,10 @@ async fn whoever_leaves_while_joining_is_no_member_afterwards() {
     }
 }
 
-/// Seeking asks for no next record: what was in hand when the record was to be tried again came never again.
+/// A seek is not a poll, so it must not mark the current record as processed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_one_seeks_away_from_is_not_processed() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     fill(&rig.client, 10).await;
     let mut consumer = member(&rig.client, "g");
     assert_eq!(take(&mut consumer, 3).await, [(0, 0), (0, 1), (0, 2)]);
@@ -316,10 +317,10 @@ async fn a_record_that_one_seeks_away_from_is_not_processed() {
     assert_eq!(committed_records(&rig.client, "g").await, 2);
 }
 
-/// The offset was taken for one that the group had read, in a log that was truncated since: everything came again.
+/// The offset must not be treated as a log truncation, which would redeliver everything.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seek_beyond_the_end_is_an_error_and_reading_continues_at_the_end() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     fill(&rig.client, 10).await;
     let mut consumer = member(&rig.client, "g");
     take(&mut consumer, 10).await;
@@ -328,7 +329,7 @@ async fn a_seek_beyond_the_end_is_an_error_and_reading_continues_at_the_end() {
         assert!(!is_paused || consumer.pause("t", partition));
         assert!(consumer.seek("t", partition, Offset(1000)));
         assert!(!is_paused || consumer.resume("t", partition));
-        let error = timeout(PATIENCE, consumer.next()).await.expect("in time").expect_err("there is none");
+        let error = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect_err("there is none");
         assert!(matches!(error, ConsumeError::OffsetOutOfRange { .. }), "{error}");
         fill(&rig.client, 1).await;
         assert_eq!(place(&next(&mut consumer).await), (0, end));
@@ -337,10 +338,10 @@ async fn a_seek_beyond_the_end_is_an_error_and_reading_continues_at_the_end() {
     }
 }
 
-/// As for ever as it gets: it overflowed a clock.
+/// The longest timeout must not overflow the clock.
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_takes_all_the_time_there_is_reads_like_others() {
-    let rig = Rig::with_topic(1).await;
+async fn maximum_timeouts_do_not_overflow() {
+    let rig = TestBroker::with_topic(1).await;
     fill(&rig.client, 3).await;
     let patient = builder(&rig.client, "g")
         .session_timeout(Duration::MAX)
@@ -355,7 +356,7 @@ async fn whoever_takes_all_the_time_there_is_reads_like_others() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manual_commits_are_all_that_is_committed() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     fill(&rig.client, 10).await;
     let mut consumer = builder(&rig.client, "g").commit_manually().build().expect("settings that hold");
     take(&mut consumer, 4).await;
@@ -369,7 +370,7 @@ async fn manual_commits_are_all_that_is_committed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_is_listed_described_moved_and_deleted() {
-    let rig = Rig::with_topic(2).await;
+    let rig = TestBroker::with_topic(2).await;
     fill(&rig.client, 20).await;
     let admin = rig.client.admin();
     assert_eq!(admin.list_groups().await.expect("asked").groups, []);
@@ -399,16 +400,16 @@ async fn a_group_is_listed_described_moved_and_deleted() {
     for partition in admin.group_progress(&described).await.expect("asked") {
         let log = partition.log.expect("its leader answers");
         assert_eq!(log.lag, log.end.0 - 3);
-        assert!(log.behind.is_some_and(|behind| behind < PATIENCE) && log.retention_in.is_some(), "{log:?}");
+        assert!(log.behind.is_some_and(|behind| behind < TIMEOUT) && log.retention_in.is_some(), "{log:?}");
     }
-    // A partition without a commit waits as well, from its beginning.
+    // A partition without a commit has lag too, from its beginning.
     let forget = progress[1].id;
     admin.reset_group("g", &BTreeMap::new(), &BTreeSet::from([forget])).await.expect("it is empty");
     let described = admin.describe_group("g").await.expect("it is there");
     let after = admin.group_progress(&described).await.expect("asked");
     let log = after[1].log.as_ref().expect("its leader answers");
     assert_eq!((after[1].committed, log.lag, log.lost), (None, log.end.0, 0));
-    assert!(log.behind.is_some_and(|behind| behind < PATIENCE) && log.retention_in.is_some(), "{log:?}");
+    assert!(log.behind.is_some_and(|behind| behind < TIMEOUT) && log.retention_in.is_some(), "{log:?}");
     admin.reset_group("g", &offsets, &BTreeSet::new()).await.expect("it is empty");
     let listed = admin.list_groups().await.expect("asked");
     let names: Vec<_> = listed.groups.iter().map(|group| (group.name.as_str(), group.state)).collect();
@@ -421,10 +422,10 @@ async fn a_group_is_listed_described_moved_and_deleted() {
     assert_eq!(refused.code(), Some(ErrorCode::UnknownGroup), "{refused}");
 }
 
-/// The topic may come after the group, and grow, and be deleted.
+/// The topic may be created after the group, grow, and be deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_follows_its_topics() {
-    let rig = Rig::start().await;
+    let rig = TestBroker::start().await;
     let admin = rig.client.admin();
     let mut consumer = member(&rig.client, "g");
     assert!(timeout(Duration::from_millis(200), consumer.next()).await.is_err());
@@ -440,13 +441,13 @@ async fn a_group_follows_its_topics() {
             let _ = timeout(Duration::from_millis(5), consumer.next()).await;
         }
     };
-    timeout(PATIENCE, gone).await.expect("in time");
+    timeout(TIMEOUT, gone).await.expect("in time");
     assert_eq!(committed(&rig.client, "g").await, BTreeMap::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_groups_are_kept_in_is_the_brokers_own() {
-    let rig = Rig::with_topic(1).await;
+async fn offsets_topic_is_internal() {
+    let rig = TestBroker::with_topic(1).await;
     let mut consumer = member(&rig.client, "g");
     until_assigned(&mut consumer, 1).await;
     let admin = rig.client.admin();
@@ -460,10 +461,10 @@ async fn what_groups_are_kept_in_is_the_brokers_own() {
     assert_eq!(refused.code(), Some(ErrorCode::NotPossible), "{refused}");
 }
 
-/// What came between two members of a group that began at the end was read by neither, until the first had committed a record.
+/// Records produced between two members must be read even if the first one committed no record.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_that_began_at_the_end_skips_nothing_after_that() {
-    let rig = Rig::with_topic(2).await;
+    let rig = TestBroker::with_topic(2).await;
     fill(&rig.client, 10).await;
     let late = || builder(&rig.client, "late").from(Position::End).commit_manually();
     let mut first = late().build().expect("settings that hold");
@@ -483,10 +484,10 @@ async fn a_group_that_began_at_the_end_skips_nothing_after_that() {
     assert!(more.is_err(), "what was there before the group is not its own: {more:?}");
 }
 
-/// Each member was given all of a topic with more partitions than one can read, failed, and left them to the next.
+/// Otherwise each member in turn would be assigned more partitions than it can read, and fail.
 #[tokio::test(flavor = "multi_thread")]
 async fn members_are_given_no_more_than_they_can_read() {
-    let rig = Rig::with_topic(5).await;
+    let rig = TestBroker::with_topic(5).await;
     let unassigned = async || {
         let report = rig.client.admin().group_report("g").await.expect("it is there");
         report.unassigned.len()
@@ -511,13 +512,13 @@ async fn members_are_given_no_more_than_they_can_read() {
             }
         }
     };
-    timeout(PATIENCE, read_all).await.expect("every partition is somebody's");
+    timeout(TIMEOUT, read_all).await.expect("every partition is somebody's");
 }
 
-/// A pool of workers is done with records in whatever order.
+/// Workers finish records in any order.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_workers_acknowledge_is_committed_up_to_the_first_that_they_do_not() {
-    let rig = Rig::with_topic(1).await;
+async fn acks_are_committed_up_to_the_first_gap() {
+    let rig = TestBroker::with_topic(1).await;
     fill(&rig.client, 6).await;
     let acks = RecordAcks::new();
     let mut consumer =
@@ -540,8 +541,8 @@ async fn what_workers_acknowledge_is_committed_up_to_the_first_that_they_do_not(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_finished_when_partitions_are_given_up_is_committed_with_them() {
-    let rig = Rig::with_topic(2).await;
+async fn finished_records_are_committed_on_revocation() {
+    let rig = TestBroker::with_topic(2).await;
     fill(&rig.client, 20).await;
     let (acks, in_hand) = (RecordAcks::new(), Arc::new(Mutex::new(Vec::<ConsumedRecord>::new())));
     let (finishing, unfinished) = (acks.clone(), Arc::clone(&in_hand));
@@ -574,31 +575,31 @@ async fn what_is_finished_when_partitions_are_given_up_is_committed_with_them() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn where_to_begin_may_be_said_before_the_group() {
-    let rig = Rig::with_topic(1).await;
+async fn start_position_may_be_set_before_the_group() {
+    let rig = TestBroker::with_topic(1).await;
     fill(&rig.client, 3).await;
     let consumer = rig.client.consumer().topic("t").from(Position::Offset(Offset(2))).group("g");
     let mut consumer = consumer.start().await.expect("settings that hold");
-    let record = timeout(PATIENCE, consumer.try_next()).await.expect("in time").expect("no error");
+    let record = timeout(TIMEOUT, consumer.try_next()).await.expect("in time").expect("no error");
     assert_eq!(record.map(|record| record.offset), Some(Offset(2)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_that_is_to_start_is_told_that_its_topic_is_not_there() {
-    let rig = Rig::with_topic(1).await;
+async fn group_start_reports_an_unknown_topic() {
+    let rig = TestBroker::with_topic(1).await;
     let refused = rig.client.consumer().group("g").topics(["nowhere"]).start().await;
     assert_eq!(refused.expect_err("it is not there").code(), Some(ErrorCode::UnknownTopic));
 }
 
-/// The group started at the end, and skipped everything that was there.
+/// A start position that is set before the group must not be ignored.
 #[tokio::test]
-async fn a_time_in_digits_is_no_offset_to_start_at() {
-    let rig = Rig::with_topic(2).await;
+async fn start_offset_that_looks_like_a_time_is_rejected() {
+    let rig = TestBroker::with_topic(2).await;
     let client = &rig.client;
     fill(client, 10).await;
     let from = Position::Offset(Offset(1_371_081_600_000));
     let mut consumer = builder(client, "g").from(from).build().expect("settings that hold");
-    let error = timeout(PATIENCE, consumer.next()).await.expect("in time").expect_err("it is a time");
+    let error = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect_err("it is a time");
     assert_eq!(error.code(), Some(ErrorCode::OffsetOutOfRange));
     assert!(error.to_string().contains("2013-06-13T00:00:00Z"), "{error}");
 }

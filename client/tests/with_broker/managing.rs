@@ -2,11 +2,11 @@
 
 use quire_client::{ErrorCode, NewTopic, Offset, Position, TopicAlteration};
 
-use crate::support::{Rig, partition, record};
+use crate::support::{TestBroker, partition, record};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_is_created_listed_described_altered_and_deleted() {
-    let rig = Rig::start().await;
+    let rig = TestBroker::start().await;
     let admin = rig.client.admin();
     let checked = admin.create_topic(NewTopic::new("flights").partitions(2).validate_only(true)).await;
     assert!(checked.is_ok() && admin.list_topics().await.expect("listed").is_empty());
@@ -48,7 +48,7 @@ async fn a_topic_is_created_listed_described_altered_and_deleted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unknown_topic_suggests_the_nearest() {
-    let rig = Rig::start().await;
+    let rig = TestBroker::start().await;
     rig.client.admin().create_topic(NewTopic::new("flights")).await.expect("created");
     let errors = [
         rig.client.admin().describe_topic("fligths").await.map(|_| ()).expect_err("no such topic"),
@@ -71,7 +71,7 @@ async fn an_unknown_topic_suggests_the_nearest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_are_listed_for_each_partition_asked() {
-    let rig = Rig::with_topic(3).await;
+    let rig = TestBroker::with_topic(3).await;
     let producer = rig.client.producer().build();
     for _ in 0..5 {
         producer.send_to("t", partition(2), record("a")).await.expect("acknowledged");
@@ -90,7 +90,7 @@ async fn offsets_are_listed_for_each_partition_asked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_cluster_names_its_brokers_and_the_client() {
-    let rig = Rig::start().await;
+    let rig = TestBroker::start().await;
     let cluster = rig.client.admin().describe_cluster().await.expect("described");
     assert_eq!(cluster.cluster_id, rig.client.cluster_id());
     assert_eq!(cluster.brokers.len(), 1);
@@ -100,13 +100,13 @@ async fn the_cluster_names_its_brokers_and_the_client() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_that_was_created_again_is_produced_to_and_consumed() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().build();
     producer.send("t", record("old")).await.expect("acknowledged");
-    // Somebody else does it, so that this client's metadata is wrong.
+    // Another client does it, so that this client's metadata is stale.
     let other = crate::support::connect(&rig.broker).await;
     other.admin().delete_topic("t").await.expect("deleted");
-    // The deletion is decided when it is answered, and done soon after.
+    // The deletion is committed when the response arrives, and applied soon after.
     let refused = loop {
         match producer.send("t", record("lost")).await {
             Ok(_) => {}
@@ -123,7 +123,7 @@ async fn a_topic_that_was_created_again_is_produced_to_and_consumed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_before_an_offset_are_deleted_on_request() {
-    let rig = Rig::with_topic(2).await;
+    let rig = TestBroker::with_topic(2).await;
     let admin = rig.client.admin();
     let producer = rig.client.producer().build();
     for number in 0..5 {

@@ -12,9 +12,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::support::{Rig, connect, record};
+use crate::support::{TestBroker, connect, record};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn start(dir: &Path) -> (Broker, Client) {
     let kafka = Some("127.0.0.1:0".parse().expect("an address"));
@@ -23,8 +23,8 @@ async fn start(dir: &Path) -> (Broker, Client) {
     (broker, client)
 }
 
-/// A broker for both protocols, with so many records in topic `t`, and group `g` at this offset.
-async fn rig(records: u64, offset: u64) -> Rig {
+/// Starts a broker for both protocols, with this many records in topic `t` and group `g` at this offset.
+async fn rig(records: u64, offset: u64) -> TestBroker {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let (broker, client) = start(dir.path()).await;
     client.admin().create_topic(NewTopic::new("t").partitions(1)).await.expect("created");
@@ -32,7 +32,7 @@ async fn rig(records: u64, offset: u64) -> Rig {
     let topic = client.admin().describe_topic_metadata("t").await.expect("it is there").id;
     let offsets = BTreeMap::from([(TopicPartition { topic, partition: PartitionIndex(0) }, Offset(offset))]);
     client.admin().reset_group("g", &offsets, &BTreeSet::new()).await.expect("it has no members");
-    Rig { broker, client, dir }
+    TestBroker { broker, client, dir }
 }
 
 async fn fill(client: &Client, offsets: Range<u64>) {
@@ -65,7 +65,7 @@ fn member(client: &Client) -> GroupConsumer {
 }
 
 async fn next(consumer: &mut GroupConsumer) -> Result<u64, ConsumeError> {
-    timeout(PATIENCE, consumer.next()).await.expect("in time").map(|record| record.offset.0)
+    timeout(TIMEOUT, consumer.next()).await.expect("in time").map(|record| record.offset.0)
 }
 
 /// Reads one record in a new member, commits it, and leaves.
@@ -82,11 +82,11 @@ async fn rewound(client: &Client) -> Vec<(u64, u64)> {
     report.rewound.iter().map(|offset| (offset.from.0, offset.to.0)).collect()
 }
 
-/// The member's commits were dropped, and the next member skipped all records up to the old offset.
+/// Otherwise the member's commits would be dropped, and the next member would skip to the old offset.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_beyond_the_end_goes_on_from_where_it_really_read() {
     for leader_epoch in [-1, 0, 1, 40] {
-        let Rig { broker, client, dir } = rig(2, 0).await;
+        let TestBroker { broker, client, dir } = rig(2, 0).await;
         kafka_commit(&broker, 100, leader_epoch).await;
         drop(client);
         broker.shutdown().await;

@@ -1,4 +1,4 @@
-//! What is sent comes back: in order, whole, acknowledged where it says.
+//! Produced records are consumed in order, intact, and at their acknowledged offsets.
 
 use std::time::Duration;
 
@@ -8,11 +8,11 @@ use quire_client::{
 };
 use tokio::time::timeout;
 
-use crate::support::{Rig, all, connect, partition, profile, quick, record, timed, values};
+use crate::support::{TestBroker, all, connect, partition, profile, quick, record, timed, values};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_comes_back_with_everything_it_had() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().build();
     let header =
         |key: &str, value: Option<&'static str>| Header { key: key.into(), value: value.map(Into::into) };
@@ -39,7 +39,7 @@ async fn a_record_comes_back_with_everything_it_had() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_compression_comes_back() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let compressions =
         [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd];
     let mut expected = Vec::new();
@@ -58,7 +58,7 @@ async fn every_compression_comes_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_records_keep_their_order_and_their_offsets() {
-    let rig = Rig::with_topic(4).await;
+    let rig = TestBroker::with_topic(4).await;
     let producer = rig.client.producer().batch_bytes(16 * 1024).build();
     let mut deliveries = Vec::new();
     for number in 0..20_000u32 {
@@ -80,7 +80,7 @@ async fn many_records_keep_their_order_and_their_offsets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn large_values_pass_and_too_large_ones_are_refused_before_they_are_sent() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().build();
     let large: Vec<u8> = (0..1024 * 1024u32).map(|n| n.wrapping_mul(2_654_435_761) as u8).collect();
     producer.send("t", record(large.clone())).await.expect("1 MiB is allowed");
@@ -100,7 +100,7 @@ async fn large_values_pass_and_too_large_ones_are_refused_before_they_are_sent()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_keep_their_partition_and_records_without_one_are_spread() {
-    let rig = Rig::with_topic(8).await;
+    let rig = TestBroker::with_topic(8).await;
     let producer = rig.client.producer().build();
     let keyed = |key: &'static str| Record { key: Some(key.into()), ..record("v") };
     // murmur2("21") = -973932308, which is positive 1173551340, which is 4 modulo 8.
@@ -122,7 +122,7 @@ async fn keys_keep_their_partition_and_records_without_one_are_spread() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lingering_records_share_a_batch_and_a_flush_does_not_wait_for_them() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().linger(Duration::from_secs(3600)).build();
     let mut deliveries = Vec::new();
     for number in 0..10 {
@@ -138,7 +138,7 @@ async fn lingering_records_share_a_batch_and_a_flush_does_not_wait_for_them() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_producer_with_little_memory_waits_for_room() {
-    let rig = Rig::with_topic(2).await;
+    let rig = TestBroker::with_topic(2).await;
     let producer = rig.client.producer().memory_bytes(20_000).linger(Duration::from_secs(3600)).build();
     for number in 0..500 {
         drop(producer.enqueue("t", timed(vec![1; 2_000], number)).await.expect("room comes"));
@@ -152,7 +152,7 @@ async fn a_producer_with_little_memory_waits_for_room() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn without_acks_records_arrive_and_their_offset_is_unknown() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().acks(Acks::None).build();
     assert_eq!(producer.send("t", record("a")).await.expect("written").offset, Offset::MAX);
     producer.flush().await.expect("written");
@@ -164,7 +164,7 @@ async fn without_acks_records_arrive_and_their_offset_is_unknown() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn under_log_append_time_producer_and_consumer_see_the_brokers_clock() {
-    let rig = Rig::start().await;
+    let rig = TestBroker::start().await;
     let topic = NewTopic::new("t").config("message.timestamp.type", "LogAppendTime");
     rig.client.admin().create_topic(topic).await.expect("created");
     let sent = rig.client.producer().build().send("t", timed("a", 5)).await.expect("acknowledged");
@@ -175,8 +175,8 @@ async fn under_log_append_time_producer_and_consumer_see_the_brokers_clock() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_closed_producer_takes_no_more_and_a_dropped_one_says_what_it_left_behind() {
-    let rig = Rig::with_topic(1).await;
+async fn closed_producer_rejects_and_dropped_one_fails_pending_records() {
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().build();
     let clone = producer.clone();
     producer.send("t", record("a")).await.expect("acknowledged");
@@ -191,12 +191,11 @@ async fn a_closed_producer_takes_no_more_and_a_dropped_one_says_what_it_left_beh
     assert!(matches!(unknown, Err(SendError::UnknownPartition { partitions: 1, .. })));
 }
 
-/// A batch that was full was followed by another one of the same partition, for as long as the load lasted. In this runtime
-/// nothing leaves before the producer is flushed, as under a load that no broker keeps up with.
+/// This runtime sends nothing before the flush, like a broker that cannot keep up with the load.
 #[tokio::test]
 async fn each_full_batch_moves_on_to_the_next_partition() {
     const PARTITIONS: usize = 4;
-    let rig = Rig::with_topic(PARTITIONS as u32).await;
+    let rig = TestBroker::with_topic(PARTITIONS as u32).await;
     let producer = rig.client.producer().batch_bytes(4 * 1024).build();
     producer.send("t", record("the topic is known")).await.expect("acknowledged");
     let mut counts = [0u32; PARTITIONS];
@@ -212,7 +211,7 @@ async fn each_full_batch_moves_on_to_the_next_partition() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_share_streams_where_there_are_fewer() {
-    let rig = Rig::with_topic(30).await;
+    let rig = TestBroker::with_topic(30).await;
     let config = ClientConfig { partition_streams: 4, ..quick() };
     let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");
     let producer = client.producer().delivery_timeout(Duration::from_secs(20)).build();
@@ -223,7 +222,7 @@ async fn partitions_share_streams_where_there_are_fewer() {
     // Requests have streams of their own, however many partitions wait for one.
     client.admin().list_topics().await.expect("answered");
     producer.flush().await.expect("all acknowledged");
-    // Idle streams are given up at once: this one does not wait for another to be closed for its age.
+    // Idle streams are released on demand, without waiting for their idle timeout.
     let one = client.consumer().topic("t").partitions([partition(7)]).build().await.expect("built");
     let number = |value: &String| value.parse().expect("a number");
     let read: Vec<u32> = values(&all(one).await).iter().map(number).collect();
@@ -234,7 +233,7 @@ async fn partitions_share_streams_where_there_are_fewer() {
 fn a_delivery_ends_with_the_runtime_of_its_producer() {
     let runtime = || tokio::runtime::Runtime::new().expect("threads");
     let (brokers, producers) = (runtime(), runtime());
-    let rig = brokers.block_on(Rig::with_topic(1));
+    let rig = brokers.block_on(TestBroker::with_topic(1));
     let (producer, delivery) = producers.block_on(async {
         let client = connect(&rig.broker).await;
         let producer = client.producer().linger(Duration::from_secs(10)).build();
@@ -253,16 +252,16 @@ fn a_delivery_ends_with_the_runtime_of_its_producer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_linger_leaves_time_for_the_delivery() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let timeout = Duration::from_secs(1);
     let producer = rig.client.producer().linger(10 * timeout).delivery_timeout(timeout).build();
     producer.send("t", record("a")).await.expect("acknowledged");
 }
 
-/// The futures held the look-up of a topic, and copying them took a quarter of a producer's processor time.
+/// Large futures are copied for each record, which can take a quarter of a producer's CPU time.
 #[tokio::test(flavor = "multi_thread")]
 async fn futures_that_are_made_for_each_record_are_small() {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().build();
     let sizes = [
         size_of_val(&producer.enqueue("t", record("a"))),

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 use crate::embedded::Embedded;
 use crate::support::{connect, partition, record, values};
 
-/// Nothing here takes this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout of every wait.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Brokers 1, 2 and 3 in racks a, b and c.
 struct Racks {
@@ -29,7 +29,7 @@ impl Racks {
         Racks { brokers, client, _dirs: dirs }
     }
 
-    /// Creates `t` on all three; gives its leader and another broker, whose rack is the third of them.
+    /// Creates `t` on all three brokers. Returns its leader, another broker, and that broker's rack.
     async fn topic(&self) -> (BrokerId, BrokerId, &'static str) {
         let created = async {
             loop {
@@ -41,7 +41,7 @@ impl Racks {
                 }
             }
         };
-        let topic = timeout(PATIENCE, created).await.expect("it is created");
+        let topic = timeout(TIMEOUT, created).await.expect("it is created");
         let leader = topic.partitions[0].leader.expect("it has one");
         // Not the one that the client's profile names, so that it can go away.
         let near = [BrokerId(2), BrokerId(3)].into_iter().find(|id| *id != leader).expect("there are two");
@@ -65,7 +65,7 @@ impl Racks {
 async fn read(consumer: &mut Consumer, count: usize) -> Vec<String> {
     let mut records = Vec::new();
     while records.len() < count {
-        let next = timeout(PATIENCE, consumer.next()).await.expect("it comes in time");
+        let next = timeout(TIMEOUT, consumer.next()).await.expect("it comes in time");
         records.push(next.expect("it follows").expect("a record"));
     }
     values(&records)

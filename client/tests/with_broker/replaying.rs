@@ -1,11 +1,11 @@
-//! Replay against a real broker: order, filters, what it would be without playing it, and pace by the wall clock.
+//! Replay against a real broker: order, filters, dry runs and pace.
 
 use std::time::{Duration, Instant};
 
 use quire_client::{Client, ConsumeError, Header, Position, Record, Replay, ReplayBuilder, Speed, Timestamp};
 use tokio::time::timeout;
 
-use crate::support::{Rig, partition, timed};
+use crate::support::{TestBroker, partition, timed};
 
 /// Record n in one of eight partitions, at n milliseconds, with a key and a header.
 async fn recorded(client: &Client, records: u64) {
@@ -22,7 +22,7 @@ async fn recorded(client: &Client, records: u64) {
     producer.close().await.expect("acknowledged");
 }
 
-fn of_t(rig: &Rig) -> ReplayBuilder {
+fn of_t(rig: &TestBroker) -> ReplayBuilder {
     rig.client.replay().topic("t")
 }
 
@@ -39,8 +39,8 @@ async fn flat_out(replay: ReplayBuilder) -> Vec<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_wanted_comes_in_the_order_of_time() {
-    let rig = Rig::with_topic(8).await;
+async fn matching_records_come_in_timestamp_order() {
+    let rig = TestBroker::with_topic(8).await;
     recorded(&rig.client, 1000).await;
     let at = |time| Position::Timestamp(Timestamp(time));
     assert_eq!(flat_out(of_t(&rig)).await, (0..1000).collect::<Vec<_>>());
@@ -57,8 +57,8 @@ async fn what_is_wanted_comes_in_the_order_of_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_replay_would_be_is_known_without_playing_it() {
-    let rig = Rig::with_topic(8).await;
+async fn extent_and_rehearsal_describe_a_replay() {
+    let rig = TestBroker::with_topic(8).await;
     let nothing = of_t(&rig).extent().await.expect("the topic is there");
     assert_eq!((nothing.records_max, nothing.first, nothing.last), (0, None, None));
     recorded(&rig.client, 1000).await;
@@ -82,8 +82,8 @@ async fn what_a_replay_would_be_is_known_without_playing_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_speed_that_is_none_is_refused_before_anything_is_asked() {
-    let rig = Rig::start().await;
+async fn invalid_speed_is_rejected_before_any_request() {
+    let rig = TestBroker::start().await;
     for wrong in [0.0, -3.0, f64::NAN, f64::INFINITY] {
         let built = of_t(&rig).speed(Speed::Times(wrong)).build().await;
         let Err(ConsumeError::InvalidSettings(why)) = built else { panic!("{wrong} is no speed: {built:?}") };
@@ -93,7 +93,7 @@ async fn a_speed_that_is_none_is_refused_before_anything_is_asked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_ends_where_the_topic_ended_when_it_was_built() {
-    let rig = Rig::with_topic(8).await;
+    let rig = TestBroker::with_topic(8).await;
     recorded(&rig.client, 100).await;
     let replay = of_t(&rig).speed(Speed::FlatOut).build().await.expect("built");
     recorded(&rig.client, 100).await;
@@ -103,10 +103,10 @@ async fn it_ends_where_the_topic_ended_when_it_was_built() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hundred_partitions_replay_within_tiny_memory_though_one_is_idle_and_one_slow() {
     const SHARE: usize = 4096;
-    let rig = Rig::with_topic(100).await;
+    let rig = TestBroker::with_topic(100).await;
     let producer = rig.client.producer().batch_bytes(4096).build();
-    // Partition 99 has one record, the oldest, and then none. Each of 98's is far larger than its share of the memory:
-    // every single one has to be asked for while all others wait. The others' last ones are long read ahead by then.
+    // Partition 99 has only the oldest record. Each record of partition 98 far exceeds its memory share, so
+    // it is fetched while all others wait.
     let times = |number: u32| if number == 98 { 0..40 } else { 0..20 };
     producer.send_to("t", partition(99), timed("oldest", 0)).await.expect("acknowledged");
     for number in 0..99u32 {
@@ -135,8 +135,8 @@ async fn a_hundred_partitions_replay_within_tiny_memory_though_one_is_idle_and_o
     println!("{held_max} bytes held at most, of {bound}");
 }
 
-/// The 99th hundredth of how far from its time each record is handed out, by the wall clock, and the time of all.
-async fn pace_error_p99(rig: &Rig, speed: f64) -> (Duration, Duration) {
+/// Returns the 99th percentile of the timing error, and the total duration.
+async fn pace_error_p99(rig: &TestBroker, speed: f64) -> (Duration, Duration) {
     let mut replay = of_t(rig).speed(Speed::Times(speed)).build().await.expect("built");
     let mut errors = Vec::new();
     let mut start = None;
@@ -151,12 +151,12 @@ async fn pace_error_p99(rig: &Rig, speed: f64) -> (Duration, Duration) {
     (errors[errors.len() * 99 / 100], start.map_or(Duration::ZERO, |start| start.elapsed()))
 }
 
-/// At 1,000 records a second as recorded, which is 10,000 a second at ten times that. The machine may be busy with other
-/// things: the best of three runs counts.
+/// Recorded at 1,000 records a second, and also played ten times as fast. The best of three runs counts,
+/// because the machine may be busy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_pace_is_kept_by_the_wall_clock() {
     for (speed, records) in [(1.0, 2000), (10.0, 20_000)] {
-        let rig = Rig::with_topic(8).await;
+        let rig = TestBroker::with_topic(8).await;
         recorded(&rig.client, records).await;
         let mut best = Duration::MAX;
         for _ in 0..3 {

@@ -18,49 +18,49 @@ use tokio::task::JoinSet;
 
 use crate::embedded::Embedded;
 
-pub struct Rig {
+pub struct TestBroker {
     pub broker: Broker,
     pub client: Client,
     pub dir: TempDir,
 }
 
-impl Rig {
-    pub async fn start() -> Rig {
+impl TestBroker {
+    pub async fn start() -> TestBroker {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let broker = start_broker(dir.path(), "127.0.0.1:0".parse().expect("an address")).await;
         let client = connect(&broker).await;
-        Rig { broker, client, dir }
+        TestBroker { broker, client, dir }
     }
 
-    /// With a topic `t` of so many partitions.
-    pub async fn with_topic(partitions: u32) -> Rig {
-        let rig = Rig::start().await;
+    /// Starts with a topic `t` of this many partitions.
+    pub async fn with_topic(partitions: u32) -> TestBroker {
+        let rig = TestBroker::start().await;
         rig.client.admin().create_topic(NewTopic::new("t").partitions(partitions)).await.expect("created");
         rig
     }
 }
 
-/// A cluster of the brokers 1, 2 and 3, each with its place before its number.
-pub struct Trio {
+/// A cluster of the brokers 1, 2 and 3, at the indexes 0, 1 and 2.
+pub struct ThreeBrokers {
     brokers: Vec<Option<Broker>>,
     addresses: Vec<SocketAddr>,
-    /// Where the others find each broker. A broker without a quorum cannot announce another address.
+    /// Each broker's peer address. A broker without a quorum cannot announce another one.
     peers: Vec<SocketAddr>,
     credentials: Profile,
-    /// Those that were started again.
+    /// The restarted brokers.
     started: JoinSet<()>,
     dirs: Vec<TempDir>,
 }
 
-impl Trio {
-    pub async fn start() -> Trio {
+impl ThreeBrokers {
+    pub async fn start() -> ThreeBrokers {
         let started = Embedded::start(3, |_, builder| builder).await;
         let Embedded { dirs, brokers } = started.expect("they start");
         let brokers: Vec<_> = brokers.into_iter().map(Some).collect();
         let addresses = brokers.iter().flatten().map(Broker::address).collect();
         let peers = brokers.iter().flatten().filter_map(Broker::peer_address).collect();
         let credentials = profile(brokers[0].as_ref().expect("it runs"));
-        Trio { brokers, addresses, peers, credentials, started: JoinSet::new(), dirs }
+        ThreeBrokers { brokers, addresses, peers, credentials, started: JoinSet::new(), dirs }
     }
 
     /// A profile that names these brokers, in this order.
@@ -77,13 +77,13 @@ impl Trio {
         Client::connect_configured(self.profile_of(places), quick()).await.expect("one of them is there")
     }
 
-    /// Ends them without a word to the others.
+    /// Kills these brokers without a clean shutdown.
     pub fn kill(&mut self, places: &[usize]) {
         places.iter().for_each(|place| drop(self.brokers[*place].take()));
     }
 
-    /// Starts one again, and waits for nothing: it may need the others for that.
-    pub fn start_again(&mut self, place: usize) {
+    /// Restarts a broker without waiting for it, because it may need the others.
+    pub fn restart(&mut self, place: usize) {
         let (dir, address) = (self.dirs[place].path().to_owned(), self.addresses[place]);
         let peer = self.peers[place];
         self.started.spawn(async move {
@@ -93,7 +93,7 @@ impl Trio {
     }
 }
 
-/// The task that owns a stopped broker's socket lets go of it a moment after the broker is down.
+/// A stopped broker's socket is released a moment after it is down.
 pub async fn start_broker(dir: &Path, listen: SocketAddr) -> Broker {
     start_when_free(Broker::builder, dir, listen).await
 }
@@ -144,7 +144,7 @@ pub fn partition(number: u32) -> PartitionIndex {
     PartitionIndex(number)
 }
 
-/// Everything up to the consumer's end.
+/// Reads all records up to the consumer's end.
 pub async fn all(mut consumer: Consumer) -> Vec<ConsumedRecord> {
     let mut records = Vec::new();
     while let Some(record) = consumer.next().await {
@@ -160,7 +160,7 @@ pub fn values(records: &[ConsumedRecord]) -> Vec<String> {
     records.iter().map(value).collect()
 }
 
-/// A UDP relay before a broker, for one client, which can be cut.
+/// A UDP relay between one client and a broker, which can be cut.
 pub struct Relay {
     pub address: SocketAddr,
     is_cut: Arc<AtomicBool>,
@@ -177,7 +177,7 @@ impl Relay {
         Relay { address, is_cut }
     }
 
-    /// While it is cut, whatever comes is lost, either way.
+    /// While it is cut, packets are dropped in both directions.
     pub fn cut(&self, is_cut: bool) {
         self.is_cut.store(is_cut, Ordering::Relaxed);
     }
@@ -188,7 +188,7 @@ impl Relay {
         loop {
             tokio::select! {
                 Ok((length, sender)) = front.recv_from(&mut from_client) => {
-                    // A client's probe for a dead host comes from a socket of its own and is no packet.
+                    // The client's closed-port probe comes from another socket and is not a QUIC packet.
                     if length > 1 {
                         client = Some(sender);
                         if !is_cut.load(Ordering::Relaxed) {

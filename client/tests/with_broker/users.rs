@@ -11,9 +11,9 @@ use quire_client::{Acl, AclOperation, Client, Error, ErrorCode, Position, Profil
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::time::timeout;
 
-use crate::support::{Rig, connect, profile, record};
+use crate::support::{TestBroker, connect, profile, record};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn may(operation: AclOperation) -> Acl {
     Acl { principal: "billing".into(), operation, prefix: "t".into() }
@@ -29,7 +29,7 @@ async fn refusal(profile: &Profile) -> String {
 
 #[tokio::test]
 async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()> {
-    let rig = Rig::with_topic(1).await;
+    let rig = TestBroker::with_topic(1).await;
     let admin = rig.client.admin();
     let first = admin.create_user("billing").await?;
     let second = admin.renew_user("billing").await?;
@@ -53,7 +53,7 @@ async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()>
     consumer.next().await.context("it follows")??;
 
     admin.revoke_user("billing").await?;
-    let ended = timeout(PATIENCE, consumer.next()).await?.context("an error")?.expect_err("revoked");
+    let ended = timeout(TIMEOUT, consumer.next()).await?.context("an error")?.expect_err("revoked");
     assert!(ended.to_string().contains("revoked"), "{ended}");
     let third = admin.renew_user("billing").await?;
     login(&third).await?;
@@ -67,8 +67,8 @@ async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()>
 }
 
 #[tokio::test]
-async fn removing_a_permission_ends_the_streams_that_rest_on_it() -> Result<()> {
-    let rig = Rig::with_topic(1).await;
+async fn removing_a_permission_ends_its_streams() -> Result<()> {
+    let rig = TestBroker::with_topic(1).await;
     let admin = rig.client.admin();
     let user = login(&admin.create_user("billing").await?).await?;
     admin.add_acl(may(AclOperation::Produce)).await?;
@@ -81,7 +81,7 @@ async fn removing_a_permission_ends_the_streams_that_rest_on_it() -> Result<()> 
     consumer.next().await.context("it follows")??;
 
     admin.remove_acl(may(AclOperation::Consume)).await?;
-    let ended = timeout(PATIENCE, consumer.next()).await?.context("an error")?.expect_err("not permitted");
+    let ended = timeout(TIMEOUT, consumer.next()).await?.context("an error")?.expect_err("not permitted");
     assert_eq!(ended.code(), Some(ErrorCode::NotAuthorized), "{ended}");
     producer.send("t", record("two")).await?;
     admin.remove_acl(may(AclOperation::Produce)).await?;
@@ -92,7 +92,7 @@ async fn removing_a_permission_ends_the_streams_that_rest_on_it() -> Result<()> 
 
 #[tokio::test]
 async fn profiles_in_use_follow_a_rotation_and_others_are_locked_out() -> Result<()> {
-    let (rig, dir) = (Rig::with_topic(1).await, tempfile::tempdir()?);
+    let (rig, dir) = (TestBroker::with_topic(1).await, tempfile::tempdir()?);
     let (admin, file) = (rig.client.admin(), dir.path().join("stored.toml"));
     let (kept, renewals) = mpsc::channel();
     let held = admin.create_user("held").await?.on_renewal(move |new| drop(kept.send(new.clone())));
@@ -124,13 +124,13 @@ async fn profiles_in_use_follow_a_rotation_and_others_are_locked_out() -> Result
 
 #[tokio::test]
 async fn a_connection_that_lasts_renews_its_certificate() -> Result<()> {
-    let rig = Rig::start().await;
+    let rig = TestBroker::start().await;
     let (kept, mut renewals) = tokio::sync::mpsc::unbounded_channel();
     let held =
         rig.client.admin().create_user("held").await?.on_renewal(move |new| drop(kept.send(new.clone())));
     let _connected = login(&held).await?;
     rig.client.admin().begin_rotation().await?;
-    let renewed = timeout(PATIENCE, renewals.recv()).await?.context("it is renewed")?;
+    let renewed = timeout(TIMEOUT, renewals.recv()).await?.context("it is renewed")?;
     assert_ne!(renewed, held);
     Ok(())
 }
@@ -189,7 +189,7 @@ async fn an_external_authority_serves_beside_the_clusters_and_is_replaced_withou
 
     install(&new)?;
     let renewed = new.profile(&broker, "billing.example")?;
-    timeout(PATIENCE, async {
+    timeout(TIMEOUT, async {
         while login(&renewed).await.is_err() {
             tokio::time::sleep(Duration::from_millis(200)).await;
         }

@@ -18,8 +18,8 @@ use crate::client::Client;
 use crate::connection::broker_error;
 use crate::consumer::{Addition, Reached};
 use crate::error::Error;
-use crate::patience::{self, Hindrance};
 use crate::position::Position;
+use crate::slow_warning::{self, LastError};
 
 use super::commits::{Commits, Completed, Offsets, Refused, Waiter};
 use super::coordinator::{Coordinator, unexpected};
@@ -88,7 +88,7 @@ pub(super) struct Task {
     /// The time of the last poll, while the member has left because the application stopped polling.
     away_since: Option<Instant>,
     /// The last heartbeat error, for the warning about a slow join.
-    hindrance: Arc<Hindrance>,
+    last_error: Arc<LastError>,
     joining: Option<BoxFuture<'static, Infallible>>,
 }
 
@@ -115,7 +115,7 @@ impl Task {
             commits,
             committing: None,
             away_since: None,
-            hindrance: Arc::default(),
+            last_error: Arc::default(),
             joining: None,
         }
     }
@@ -169,7 +169,7 @@ impl Task {
 
     fn on_heartbeat(&mut self, response: Result<GroupHeartbeatResponse, Error>) {
         if let Err(error) = &response {
-            self.hindrance.set(error);
+            self.last_error.set(error);
         }
         self.handle(Input::Response(response));
     }
@@ -304,9 +304,9 @@ impl Task {
         if !self.membership.is_joining() {
             self.joining = None;
         } else if self.joining.is_none() {
-            self.hindrance = Arc::default();
+            self.last_error = Arc::default();
             let what = format!("joining group \"{}\"", self.coordinator.group());
-            self.joining = Some(Box::pin(patience::warnings(what, Arc::clone(&self.hindrance))));
+            self.joining = Some(Box::pin(slow_warning::warnings(what, Arc::clone(&self.last_error))));
         }
     }
 

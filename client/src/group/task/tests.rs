@@ -46,7 +46,7 @@ struct Rig {
 impl Rig {
     fn new() -> Rig {
         let now = Instant::now();
-        let client = Client::of_nobody();
+        let client = Client::unconnected();
         let settings = Settings {
             group: "g".into(),
             topics: vec!["t".into()],

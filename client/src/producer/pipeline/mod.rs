@@ -4,7 +4,7 @@
 //!            Records                Opened
 //!  Closed ───────────► Opening ───────────────► Open ── batches out, acknowledgements in ──┐
 //!    ▲                   │ ▲                      │                                        │
-//!    │ (nothing to do)   │ │ Tick                 │ Failed: the in-flight go first again  │
+//!    │ (nothing to do)   │ │ Tick                 │ Failed: in-flight batches are resent   │
 //!    └───────────────  Paused  ◄──────────────────┘◄───────────────────────────────────────┘
 //! ```
 //! A state machine without I/O. In-flight batches of a failed stream are resent with the same sequence numbers
@@ -24,11 +24,11 @@ use crate::retry::Retry;
 
 use super::SendError;
 use super::delivery::{Completer, Outcome, unacknowledged};
-use super::numbers::{Claim, Numbered, Numbers};
+use super::sequences::{ProducerClaim, ProducerSequence, SequenceRange};
 
 /// A partial batch is sent only while fewer are in flight: one being synced, and one waiting for the next
 /// sync.
-pub(super) const PARTLY_FILLED_ON_THEIR_WAY_MAX: usize = 2;
+pub(super) const PARTIAL_IN_FLIGHT_MAX: usize = 2;
 /// A stream that is idle for this long is closed; the next record opens another.
 const IDLE_STREAM_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -41,10 +41,10 @@ pub(super) struct ReadyBatch {
     pub bytes: Bytes,
     pub completer: Completer,
     pub memory: usize,
-    pub begun_at: Instant,
+    pub created_at: Instant,
     pub records: u32,
     /// `None` until the pipeline receives the batch, and always without idempotence.
-    pub numbered: Option<Numbered>,
+    pub numbered: Option<SequenceRange>,
     /// On how many streams it was written.
     pub times_sent: u32,
 }
@@ -75,7 +75,7 @@ pub(super) enum Input {
     /// The broker ended the stream with an error, or it was lost.
     Failed(Error),
     /// Another partition needs a stream: release this one once nothing is in flight.
-    AskedFor,
+    ReleaseRequested,
     /// Time passed.
     Tick,
 }
@@ -105,7 +105,7 @@ pub(super) struct DeliveryPolicy {
 }
 
 #[derive(Debug)]
-enum Link {
+enum StreamState {
     Closed,
     Opening,
     Open {
@@ -113,7 +113,7 @@ enum Link {
         window: usize,
         used_at: Instant,
         has_carried: bool,
-        is_asked_for: bool,
+        must_release: bool,
     },
     Paused {
         until: Instant,
@@ -125,13 +125,13 @@ enum Link {
 pub(super) struct Pipeline {
     policy: DeliveryPolicy,
     retry: Retry,
-    link: Link,
+    stream: StreamState,
     /// On the current stream, oldest first.
-    unanswered: VecDeque<ReadyBatch>,
+    in_flight: VecDeque<ReadyBatch>,
     /// To be sent before anything new.
     unsent: VecDeque<ReadyBatch>,
     last_failure: Option<Error>,
-    numbers: Option<Numbers>,
+    sequences: Option<ProducerSequence>,
 }
 
 impl Pipeline {
@@ -139,36 +139,36 @@ impl Pipeline {
         // Without acknowledgements nothing is retried.
         let is_numbered = policy.is_idempotent && policy.acks != Acks::None;
         Pipeline {
-            numbers: is_numbered.then(Numbers::default),
+            sequences: is_numbered.then(ProducerSequence::default),
             policy,
             retry,
-            link: Link::Closed,
-            unanswered: VecDeque::new(),
+            stream: StreamState::Closed,
+            in_flight: VecDeque::new(),
             unsent: VecDeque::new(),
             last_failure: None,
         }
     }
 
     /// Returns the producer id and epoch for a new stream; `None` without idempotence.
-    pub(super) fn claim(&self) -> Option<Claim> {
-        self.numbers.as_ref().map(Numbers::claim)
+    pub(super) fn claim(&self) -> Option<ProducerClaim> {
+        self.sequences.as_ref().map(ProducerSequence::claim)
     }
 
     /// Returns the producer identity and base sequence for the next batch.
     pub(super) fn next_number(&self) -> Option<(ProducerIdentity, Sequence)> {
-        self.numbers.as_ref()?.next()
+        self.sequences.as_ref()?.next()
     }
 
     /// Whether an acknowledgement is outstanding.
     pub(super) fn is_waiting(&self) -> bool {
-        !self.unanswered.is_empty() && self.policy.acks != Acks::None
+        !self.in_flight.is_empty() && self.policy.acks != Acks::None
     }
 
     /// Whether the next batch may be taken now.
     pub(super) fn wants_batch(&self) -> bool {
-        match self.link {
-            Link::Open { window, is_asked_for: false, .. } => {
-                self.unsent.is_empty() && self.unanswered.len() < window
+        match self.stream {
+            StreamState::Open { window, must_release: false, .. } => {
+                self.unsent.is_empty() && self.in_flight.len() < window
             }
             _ => false,
         }
@@ -176,40 +176,40 @@ impl Pipeline {
 
     /// Whether anything was sent on the stream that is open.
     pub(super) fn has_carried(&self) -> bool {
-        matches!(self.link, Link::Open { has_carried: true, .. })
+        matches!(self.stream, StreamState::Open { has_carried: true, .. })
     }
 
     /// Whether few enough batches are in flight to send a partial one.
     pub(super) fn is_idle(&self) -> bool {
-        self.unanswered.len() < PARTLY_FILLED_ON_THEIR_WAY_MAX
+        self.in_flight.len() < PARTIAL_IN_FLIGHT_MAX
     }
 
     /// Batches that were taken and are neither acknowledged nor failed.
-    pub(super) fn on_their_way(&self) -> usize {
-        self.unanswered.len() + self.unsent.len()
+    pub(super) fn pending_batches(&self) -> usize {
+        self.in_flight.len() + self.unsent.len()
     }
 
     pub(super) fn is_open(&self) -> bool {
-        matches!(self.link, Link::Open { .. })
+        matches!(self.stream, StreamState::Open { .. })
     }
 
     pub(super) fn is_opening(&self) -> bool {
-        matches!(self.link, Link::Opening)
+        matches!(self.stream, StreamState::Opening)
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.unanswered.is_empty() && self.unsent.is_empty()
+        self.in_flight.is_empty() && self.unsent.is_empty()
     }
 
     /// When `Tick` is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let link = match self.link {
-            Link::Paused { until } => Some(until),
-            Link::Open { used_at, .. } if self.is_empty() => Some(used_at + IDLE_STREAM_TIME_MAX),
+        let stream = match self.stream {
+            StreamState::Paused { until } => Some(until),
+            StreamState::Open { used_at, .. } if self.is_empty() => Some(used_at + IDLE_STREAM_TIME_MAX),
             _ => None,
         };
-        let oldest = self.batches().next().map(|batch| batch.begun_at + self.policy.timeout);
-        link.into_iter().chain(oldest).min()
+        let oldest = self.batches().next().map(|batch| batch.created_at + self.policy.timeout);
+        stream.into_iter().chain(oldest).min()
     }
 
     /// Returns the last error since the last acknowledgement.
@@ -225,7 +225,7 @@ impl Pipeline {
 
     pub(super) fn handle(&mut self, now: Instant, input: Input, actions: &mut Vec<Action>) {
         self.apply(now, input, actions);
-        if matches!(self.link, Link::Open { is_asked_for: true, .. }) && self.is_empty() {
+        if matches!(self.stream, StreamState::Open { must_release: true, .. }) && self.is_empty() {
             self.finish(actions);
         }
     }
@@ -234,12 +234,12 @@ impl Pipeline {
         match input {
             Input::Records => self.open_if_closed(actions),
             Input::Batch(mut batch) => {
-                batch.numbered = self.numbers.as_mut().map(|numbers| numbers.give(batch.records));
+                batch.numbered = self.sequences.as_mut().map(|sequences| sequences.assign(batch.records));
                 self.unsent.push_back(batch);
                 self.open_if_closed(actions);
                 self.send(now, actions);
             }
-            Input::Opened(Established { topic, .. }) if self.has_left(topic) => {
+            Input::Opened(Established { topic, .. }) if self.is_deleted(topic) => {
                 actions.push(Action::Abandon);
                 self.last_failure = Some(Error::Broker {
                     code: ErrorCode::UnknownTopic,
@@ -251,18 +251,19 @@ impl Pipeline {
             Input::Opened(Established { opened, topic, producer }) => {
                 self.renumber(topic, producer);
                 let window = (opened.window as usize).max(1);
-                self.link = Link::Open { window, used_at: now, has_carried: false, is_asked_for: false };
+                self.stream =
+                    StreamState::Open { window, used_at: now, has_carried: false, must_release: false };
                 self.send(now, actions);
             }
-            Input::AskedFor => {
-                if let Link::Open { is_asked_for, .. } = &mut self.link {
-                    *is_asked_for = true;
+            Input::ReleaseRequested => {
+                if let StreamState::Open { must_release, .. } = &mut self.stream {
+                    *must_release = true;
                 }
             }
             Input::Refused(error) => self.refused(now, error, actions),
-            Input::Written if self.policy.acks == Acks::None => self.answered(now, unacknowledged(), actions),
+            Input::Written if self.policy.acks == Acks::None => self.on_ack(now, unacknowledged(), actions),
             Input::Written => {}
-            Input::Acked(ack) => self.answered(now, ack, actions),
+            Input::Acked(ack) => self.on_ack(now, ack, actions),
             Input::Failed(error) => self.failed(now, error, actions),
             Input::Tick => self.tick(now, actions),
         }
@@ -270,66 +271,66 @@ impl Pipeline {
 
     /// Fails every batch with this error, when the producer closes.
     pub(super) fn abort(&mut self, error: &SendError, actions: &mut Vec<Action>) {
-        self.link = Link::Closed;
-        self.requeue_unanswered();
+        self.stream = StreamState::Closed;
+        self.requeue_in_flight();
         self.fail_all(error, actions);
     }
 
     fn batches(&self) -> impl Iterator<Item = &ReadyBatch> {
-        self.unanswered.iter().chain(&self.unsent)
+        self.in_flight.iter().chain(&self.unsent)
     }
 
-    fn has_left(&self, topic: TopicId) -> bool {
-        self.numbers.as_ref().is_some_and(|numbers| numbers.has_left(topic))
+    fn is_deleted(&self, topic: TopicId) -> bool {
+        self.sequences.as_ref().is_some_and(|sequences| sequences.is_deleted(topic))
     }
 
     /// Renumbers the pending batches after a new epoch or a re-created topic.
     fn renumber(&mut self, topic: TopicId, producer: Option<ProducerId>) {
-        let (Some(numbers), Some(id)) = (&mut self.numbers, producer) else { return };
-        if !numbers.opened(id, topic) {
+        let (Some(sequences), Some(id)) = (&mut self.sequences, producer) else { return };
+        if !sequences.opened(id, topic) {
             return;
         }
         for ReadyBatch { bytes, numbered, times_sent, .. } in &mut self.unsent {
             if let Some(numbered) = numbered {
-                numbers.renumber(bytes, numbered);
+                sequences.renumber(bytes, numbered);
                 *times_sent = 0;
             }
         }
     }
 
     fn open_if_closed(&mut self, actions: &mut Vec<Action>) {
-        if matches!(self.link, Link::Closed) {
-            self.link = Link::Opening;
+        if matches!(self.stream, StreamState::Closed) {
+            self.stream = StreamState::Opening;
             actions.push(Action::Open);
         }
     }
 
     fn send(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let Link::Open { window, used_at, has_carried, .. } = &mut self.link else { return };
-        while self.unanswered.len() < *window
+        let StreamState::Open { window, used_at, has_carried, .. } = &mut self.stream else { return };
+        while self.in_flight.len() < *window
             && let Some(mut batch) = self.unsent.pop_front()
         {
             batch.times_sent = batch.times_sent.saturating_add(1);
             (*used_at, *has_carried) = (now, true);
             actions.push(Action::Write(batch.bytes.clone()));
-            self.unanswered.push_back(batch);
+            self.in_flight.push_back(batch);
         }
     }
 
-    fn answered(&mut self, now: Instant, ack: Ack, actions: &mut Vec<Action>) {
-        match self.unanswered.pop_front() {
+    fn on_ack(&mut self, now: Instant, ack: Ack, actions: &mut Vec<Action>) {
+        match self.in_flight.pop_front() {
             Some(batch) => actions.push(complete(batch, Ok(ack))),
             None => {
                 let why = "it acknowledged a batch that was not sent".into();
                 return self.failed(now, Error::Protocol { address: "the broker".into(), why }, actions);
             }
         }
-        if let Some(numbers) = &mut self.numbers {
-            numbers.answered();
+        if let Some(sequences) = &mut self.sequences {
+            sequences.on_ack();
         }
         self.retry.succeeded();
         self.last_failure = None;
-        if let Link::Open { used_at, .. } = &mut self.link {
+        if let StreamState::Open { used_at, .. } = &mut self.stream {
             *used_at = now;
         }
         self.send(now, actions);
@@ -337,41 +338,41 @@ impl Pipeline {
 
     fn failed(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
         actions.push(Action::Abandon);
-        if self.lost_count(&error, actions) {
+        if self.on_sequence_error(&error, actions) {
             return self.reopen(actions);
         }
         let concerns_one_batch = !error.is_retriable() && !is_about_topic(&error);
-        if concerns_one_batch && let Some(batch) = self.unanswered.pop_front() {
+        if concerns_one_batch && let Some(batch) = self.in_flight.pop_front() {
             // The later batches were not appended, and are retried.
             actions.push(complete(batch, Err(error.into())));
-            self.requeue_unanswered();
-            self.gave_up();
+            self.requeue_in_flight();
+            self.on_abandoned();
             return self.reopen(actions);
         }
-        self.requeue_unanswered();
+        self.requeue_in_flight();
         self.last_failure = Some(error);
         self.pause(now);
     }
 
     /// Handles a sequence or producer epoch error, and returns whether it was one. Batches that were
     /// certainly not appended wait to be renumbered; the others fail.
-    fn lost_count(&mut self, error: &Error, actions: &mut Vec<Action>) -> bool {
-        let (Some(numbers), Some(code)) = (&mut self.numbers, error.code()) else { return false };
+    fn on_sequence_error(&mut self, error: &Error, actions: &mut Vec<Action>) -> bool {
+        let (Some(sequences), Some(code)) = (&mut self.sequences, error.code()) else { return false };
         // Without a gap of our own, out of order means that acknowledged records were lost.
-        let is_loss = code == ErrorCode::OutOfOrderSequence && !numbers.has_gap();
+        let is_loss = code == ErrorCode::OutOfOrderSequence && !sequences.has_gap();
         match code {
-            ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducerId => numbers.begin_anew(),
-            ErrorCode::FencedProducerEpoch => numbers.begin_under_another_id(),
+            ErrorCode::OutOfOrderSequence | ErrorCode::UnknownProducerId => sequences.bump_epoch(),
+            ErrorCode::FencedProducerEpoch => sequences.reset_producer_id(),
             _ => return false,
         }
         // Batches that an earlier stream carried may have been appended: by this broker, before it forgot the
         // producer, or by a newer leader. They are the oldest.
         let was_sent_again = |batch: &&ReadyBatch| batch.times_sent >= 2;
         let was_sent = |batch: &&ReadyBatch| batch.times_sent >= 1;
-        let doubtful = self.unanswered.iter().filter(was_sent_again).count()
+        let doubtful = self.in_flight.iter().filter(was_sent_again).count()
             + self.unsent.iter().filter(was_sent).count();
-        let is_refused = is_loss && doubtful == 0 && !self.unanswered.is_empty();
-        self.requeue_unanswered();
+        let is_refused = is_loss && doubtful == 0 && !self.in_flight.is_empty();
+        self.requeue_in_flight();
         for batch in self.unsent.drain(..doubtful) {
             actions.push(complete(batch, Err(may_be_appended(code, error).into())));
         }
@@ -383,28 +384,28 @@ impl Pipeline {
     }
 
     fn reopen(&mut self, actions: &mut Vec<Action>) {
-        self.link = Link::Closed;
+        self.stream = StreamState::Closed;
         if !self.is_empty() {
             self.open_if_closed(actions);
         }
     }
 
     /// Records that a numbered batch was abandoned.
-    fn gave_up(&mut self) {
+    fn on_abandoned(&mut self) {
         let is_last = self.is_empty();
-        if let Some(numbers) = &mut self.numbers {
-            numbers.gave_up(is_last);
+        if let Some(sequences) = &mut self.sequences {
+            sequences.on_abandoned(is_last);
         }
     }
 
     fn refused(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
         actions.push(Action::Abandon);
-        self.requeue_unanswered();
+        self.requeue_in_flight();
         if error.is_retriable() {
             self.last_failure = Some(error);
             return self.pause(now);
         }
-        self.link = Link::Closed;
+        self.stream = StreamState::Closed;
         let error = SendError::from(error);
         self.fail_all(&error, actions);
         actions.push(Action::RefuseWaiting(error));
@@ -416,14 +417,14 @@ impl Pipeline {
             true => due.min(now + LEADERLESS_PAUSE_MAX),
             false => due,
         };
-        self.link = Link::Paused { until };
+        self.stream = StreamState::Paused { until };
     }
 
     fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {
         self.expire(now, actions);
-        match self.link {
-            Link::Paused { until } if until <= now => self.reopen(actions),
-            Link::Open { used_at, .. } if self.is_empty() && used_at + IDLE_STREAM_TIME_MAX <= now => {
+        match self.stream {
+            StreamState::Paused { until } if until <= now => self.reopen(actions),
+            StreamState::Open { used_at, .. } if self.is_empty() && used_at + IDLE_STREAM_TIME_MAX <= now => {
                 self.finish(actions);
             }
             _ => {}
@@ -431,7 +432,7 @@ impl Pipeline {
     }
 
     fn finish(&mut self, actions: &mut Vec<Action>) {
-        self.link = Link::Closed;
+        self.stream = StreamState::Closed;
         actions.push(Action::Finish);
     }
 
@@ -440,23 +441,23 @@ impl Pipeline {
     fn expire(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let error = self.timed_out();
         let timeout = self.policy.timeout;
-        let is_over = |batch: &ReadyBatch| batch.begun_at + timeout <= now;
-        if self.unanswered.front().is_some_and(is_over) {
+        let is_over = |batch: &ReadyBatch| batch.created_at + timeout <= now;
+        if self.in_flight.front().is_some_and(is_over) {
             actions.push(Action::Abandon);
-            self.requeue_unanswered();
+            self.requeue_in_flight();
             self.pause(now);
         }
         while self.unsent.front().is_some_and(is_over)
             && let Some(batch) = self.unsent.pop_front()
         {
             actions.push(complete(batch, Err(error.clone())));
-            self.gave_up();
+            self.on_abandoned();
         }
     }
 
     /// Moves in-flight batches to the front of the send queue.
-    fn requeue_unanswered(&mut self) {
-        while let Some(batch) = self.unanswered.pop_back() {
+    fn requeue_in_flight(&mut self) {
+        while let Some(batch) = self.in_flight.pop_back() {
             self.unsent.push_front(batch);
         }
     }
@@ -465,7 +466,7 @@ impl Pipeline {
         let has_any = !self.unsent.is_empty();
         actions.extend(self.unsent.drain(..).map(|batch| complete(batch, Err(error.clone()))));
         if has_any {
-            self.gave_up();
+            self.on_abandoned();
         }
     }
 }

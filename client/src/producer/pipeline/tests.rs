@@ -39,7 +39,7 @@ impl Script {
             bytes: Bytes::from_static(name.as_bytes()),
             completer: Completer::new(completion),
             memory: 1,
-            begun_at: self.now,
+            created_at: self.now,
             records: 1,
             numbered: None,
             times_sent: 0,
@@ -103,7 +103,7 @@ fn real_batch(script: &Script, records: u32) -> Input {
 }
 
 /// Formats each written batch as `producer.epoch:sequence`, and other actions as usual.
-fn numbers(script: &mut Script, input: Input) -> Vec<String> {
+fn sequences(script: &mut Script, input: Input) -> Vec<String> {
     let mut actions = Vec::new();
     script.pipeline.handle(script.now, input, &mut actions);
     let number = |action: &Action| {
@@ -122,7 +122,7 @@ fn three_sent() -> Script {
     script.step(opened(8));
     for (records, expected) in [(2, "7.0:0"), (3, "7.0:2"), (1, "7.0:5")] {
         let batch = real_batch(&script, records);
-        assert_eq!(numbers(&mut script, batch), [expected]);
+        assert_eq!(sequences(&mut script, batch), [expected]);
     }
     script
 }
@@ -138,43 +138,43 @@ fn a_batch_keeps_its_number_over_every_retry() {
     for _ in 0..3 {
         script.step(Input::Failed(lost()));
         script.wait_for_deadline();
-        assert_eq!(numbers(&mut script, opened(8)), ["7.0:2", "7.0:5"]);
+        assert_eq!(sequences(&mut script, opened(8)), ["7.0:2", "7.0:5"]);
     }
     assert_eq!(claimed_epoch(&script), 0);
 }
 
 /// Three batches, of which the third waits for the window. The first expires and resets the stream.
-fn given_up_before_the_window() -> Script {
+fn first_batch_abandoned() -> Script {
     let mut script = Script::new(Acks::All);
     script.step(Input::Records);
     script.step(opened(2));
     for (records, expected) in [(2, Some("7.0:0")), (3, Some("7.0:2")), (1, None)] {
         let batch = real_batch(&script, records);
-        assert_eq!(numbers(&mut script, batch), expected.into_iter().collect::<Vec<_>>());
+        assert_eq!(sequences(&mut script, batch), expected.into_iter().collect::<Vec<_>>());
     }
-    script.pipeline.unanswered[1].begun_at += Duration::from_secs(10);
-    script.pipeline.unsent[0].begun_at += Duration::from_secs(10);
+    script.pipeline.in_flight[1].created_at += Duration::from_secs(10);
+    script.pipeline.unsent[0].created_at += Duration::from_secs(10);
     assert_eq!(script.wait_for_deadline(), ["abandon", "failed: not acknowledged within 30s"]);
     script.wait_for_deadline();
-    assert_eq!(numbers(&mut script, opened(2)), ["7.0:2", "7.0:5"], "as before");
+    assert_eq!(sequences(&mut script, opened(2)), ["7.0:2", "7.0:5"], "as before");
     script
 }
 
 /// A stale leader may reject batches that the new leader already has; renumbering them would duplicate them.
 #[test]
-fn behind_a_batch_that_was_given_up_only_what_was_sent_once_is_numbered_anew() {
-    let mut script = given_up_before_the_window();
+fn after_a_gap_only_batches_sent_once_are_renumbered() {
+    let mut script = first_batch_abandoned();
     let refused = Input::Failed(broker_error(ErrorCode::OutOfOrderSequence));
     assert_eq!(script.step(refused), ["abandon", &may_be_there("OUT_OF_ORDER_SEQUENCE"), "open"]);
     assert_eq!(claimed_epoch(&script), 1, "what is left of the lost ones is shut out");
-    assert_eq!(numbers(&mut script, opened(8)), ["7.1:0"]);
+    assert_eq!(sequences(&mut script, opened(8)), ["7.1:0"]);
     let batch = real_batch(&script, 1);
-    assert_eq!(numbers(&mut script, batch), ["7.1:1"]);
+    assert_eq!(sequences(&mut script, batch), ["7.1:1"]);
 }
 
 #[test]
-fn behind_a_batch_that_was_given_up_and_appended_all_goes_on() {
-    let mut script = given_up_before_the_window();
+fn epoch_stays_if_abandoned_batch_was_appended() {
+    let mut script = first_batch_abandoned();
     assert_eq!(script.step(acked(2)), ["acked at 2"]);
     assert_eq!(script.step(acked(5)), ["acked at 5"]);
     assert_eq!(claimed_epoch(&script), 0);
@@ -182,22 +182,22 @@ fn behind_a_batch_that_was_given_up_and_appended_all_goes_on() {
 
 /// A stale leader of the deleted topic would acknowledge new batches as duplicates.
 #[test]
-fn a_stream_to_a_topic_that_was_made_again_since_is_given_up() {
+fn stream_to_a_deleted_topic_is_abandoned() {
     let mut script = three_sent();
     script.step(Input::Failed(lost()));
     script.wait_for_deadline();
     let again = opened_of(8, TopicId([2; 16]));
-    assert_eq!(numbers(&mut script, again), ["7.0:0", "7.0:2", "7.0:5"], "the new one knows no numbers");
+    assert_eq!(sequences(&mut script, again), ["7.0:0", "7.0:2", "7.0:5"], "the new one knows no numbers");
     script.step(Input::Failed(lost()));
     script.wait_for_deadline();
     assert_eq!(script.step(opened(8)), ["abandon"], "it was left");
     script.wait_for_deadline();
     let again = opened_of(8, TopicId([2; 16]));
-    assert_eq!(numbers(&mut script, again), ["7.0:0", "7.0:2", "7.0:5"]);
+    assert_eq!(sequences(&mut script, again), ["7.0:0", "7.0:2", "7.0:5"]);
 }
 
 #[test]
-fn what_was_given_up_and_had_been_appended_leaves_no_gap() {
+fn ack_after_abandoned_batch_closes_the_gap() {
     let mut script = three_sent();
     script.step(Input::Failed(broker_error(ErrorCode::RecordTooLarge)));
     script.step(opened(8));
@@ -217,7 +217,7 @@ fn may_be_there(answer: &str) -> String {
 
 /// An out-of-order error advises resending, so it is wrong for a batch that may have been appended.
 #[test]
-fn only_what_no_other_stream_carried_is_told_to_be_refused() {
+fn resent_batches_fail_with_unknown_outcome() {
     let mut script = three_sent();
     script.step(Input::Failed(lost()));
     script.wait_for_deadline();
@@ -238,11 +238,11 @@ fn only_what_no_other_stream_carried_is_told_to_be_refused() {
 
 /// The second stream has a smaller window, so it does not carry all batches of the first.
 #[test]
-fn what_only_an_earlier_stream_carried_is_not_numbered_anew() {
+fn batches_of_an_earlier_stream_are_not_renumbered() {
     let mut script = three_sent();
     script.step(Input::Failed(lost()));
     script.wait_for_deadline();
-    assert_eq!(numbers(&mut script, opened(1)), ["7.0:0"]);
+    assert_eq!(sequences(&mut script, opened(1)), ["7.0:0"]);
     let failure = &may_be_there("OUT_OF_ORDER_SEQUENCE");
     let refused = script.step(Input::Failed(broker_error(ErrorCode::OutOfOrderSequence)));
     assert_eq!(refused, ["abandon", failure, failure, failure]);
@@ -250,15 +250,15 @@ fn what_only_an_earlier_stream_carried_is_not_numbered_anew() {
 }
 
 #[test]
-fn acknowledged_records_that_are_lost_are_told_once() {
+fn loss_of_acknowledged_records_is_reported_once() {
     let mut script = three_sent();
     let refused = script.step(Input::Failed(broker_error(ErrorCode::OutOfOrderSequence)));
     assert_eq!(refused, ["abandon", "failed: no (OUT_OF_ORDER_SEQUENCE, not retriable)", "open"]);
-    assert_eq!(numbers(&mut script, opened(8)), ["7.1:0", "7.1:3"]);
+    assert_eq!(sequences(&mut script, opened(8)), ["7.1:0", "7.1:3"]);
 }
 
 #[test]
-fn after_the_last_one_was_given_up_the_next_begins_anew() {
+fn abandoning_the_last_batch_bumps_the_epoch() {
     let mut script = Script::new(Acks::All);
     script.step(Input::Records);
     script.step(opened(8));
@@ -270,11 +270,11 @@ fn after_the_last_one_was_given_up_the_next_begins_anew() {
     assert_eq!(script.step(Input::Records), ["open"]);
     script.step(opened(8));
     let batch = real_batch(&script, 2);
-    assert_eq!(numbers(&mut script, batch), ["7.1:0"]);
+    assert_eq!(sequences(&mut script, batch), ["7.1:0"]);
 }
 
 #[test]
-fn a_broker_that_forgot_the_producer_may_have_had_what_was_sent_before() {
+fn unknown_producer_id_fails_resent_batches() {
     let mut script = three_sent();
     script.step(Input::Failed(lost()));
     script.wait_for_deadline();
@@ -284,11 +284,11 @@ fn a_broker_that_forgot_the_producer_may_have_had_what_was_sent_before() {
     let failure = &may_be_there("UNKNOWN_PRODUCER_ID");
     let refused = script.step(Input::Failed(broker_error(ErrorCode::UnknownProducerId)));
     assert_eq!(refused, ["abandon", failure, failure, failure, "open"], "the fourth was sent once");
-    assert_eq!(numbers(&mut script, opened(8)), ["7.1:0"]);
+    assert_eq!(sequences(&mut script, opened(8)), ["7.1:0"]);
 }
 
 #[test]
-fn a_producer_that_was_shut_out_goes_on_under_another_id() {
+fn fenced_producer_gets_a_new_id() {
     let mut script = three_sent();
     let refused = script.step(Input::Failed(broker_error(ErrorCode::FencedProducerEpoch)));
     assert_eq!(refused, ["abandon", "open"]);
@@ -297,7 +297,7 @@ fn a_producer_that_was_shut_out_goes_on_under_another_id() {
 }
 
 #[test]
-fn who_wants_no_numbers_gets_none() {
+fn no_sequences_without_idempotence_or_acks() {
     for (acks, is_idempotent) in [(Acks::None, true), (Acks::All, false)] {
         let pipeline = Script::with(acks, is_idempotent).pipeline;
         assert_eq!((pipeline.claim(), pipeline.next_number()), (None, None));
@@ -305,7 +305,7 @@ fn who_wants_no_numbers_gets_none() {
 }
 
 #[test]
-fn a_partition_that_waits_for_a_leader_is_asked_about_often() {
+fn leaderless_backoff_is_capped() {
     let mut script = Script::new(Acks::All);
     script.step(Input::Records);
     for _ in 0..20 {
@@ -357,7 +357,7 @@ fn a_lost_stream_is_opened_again_after_a_pause_and_resends_in_order() {
 }
 
 #[test]
-fn a_batch_that_is_refused_for_good_fails_alone() {
+fn non_retriable_error_fails_only_its_batch() {
     let mut script = Script::new(Acks::All);
     script.step(Input::Records);
     script.step(opened(8));
@@ -387,7 +387,7 @@ fn a_topic_that_is_gone_fails_everything_once_the_metadata_says_so() {
 }
 
 #[test]
-fn a_batch_whose_time_is_over_takes_its_stream_with_it_and_the_others_are_sent_again() {
+fn expired_batch_resets_the_stream_and_others_are_resent() {
     let mut script = Script::new(Acks::All);
     script.step(Input::Records);
     script.step(opened(8));
@@ -404,7 +404,7 @@ fn a_batch_whose_time_is_over_takes_its_stream_with_it_and_the_others_are_sent_a
 }
 
 #[test]
-fn a_timeout_names_what_stood_in_the_way() {
+fn timeout_reports_the_last_error() {
     let mut script = Script::new(Acks::All);
     let batch = script.batch("a");
     assert_eq!(script.step(batch), ["open"]);
@@ -434,23 +434,23 @@ fn an_idle_stream_is_finished_and_the_next_batch_opens_another() {
 }
 
 #[test]
-fn a_stream_that_others_need_more_is_finished_once_all_is_answered() {
+fn stream_is_released_after_its_last_ack() {
     let mut script = Script::new(Acks::All);
     script.step(Input::Records);
     script.step(opened(8));
     let batch = script.batch("a");
     script.step(batch);
     assert!(script.pipeline.wants_batch() && script.pipeline.has_carried());
-    assert_eq!(script.step(Input::AskedFor), [""; 0], "not before its answer");
+    assert_eq!(script.step(Input::ReleaseRequested), [""; 0], "not before its answer");
     assert!(!script.pipeline.wants_batch(), "and nothing more is sent on it");
     assert_eq!(script.step(acked(1)), ["acked at 1", "finish"]);
     assert_eq!(script.step(Input::Records), ["open"]);
     script.step(opened(8));
-    assert_eq!(script.step(Input::AskedFor), ["finish"]);
+    assert_eq!(script.step(Input::ReleaseRequested), ["finish"]);
 }
 
 #[test]
-fn an_acknowledgement_too_many_is_a_broken_protocol() {
+fn unexpected_ack_is_a_protocol_error() {
     let mut script = Script::new(Acks::All);
     script.step(Input::Records);
     script.step(opened(8));
@@ -476,7 +476,7 @@ proptest! {
                 3 if wants_stream => { wants_stream = false; Input::Refused(lost()) }
                 4 | 5 if is_open && !on_stream.is_empty() => { on_stream.remove(0); acked(1) }
                 6 if is_open => Input::Failed(lost()),
-                8 if is_open => Input::AskedFor,
+                8 if is_open => Input::ReleaseRequested,
                 7 => { script.now += Duration::from_secs(7); Input::Tick }
                 _ => Input::Records,
             };

@@ -1,7 +1,7 @@
 //! The state of each partition, so that a record that may go to any partition goes to one that accepts it.
 //!
 //! ```text
-//! worker ──(after each event)──► Standing ◄──(after a batch is full or was sent)── producer: the next partition
+//! worker ──(after each event)──► PartitionLoad ◄──(after a batch is full or was sent)── producer: the next partition
 //! ```
 //! Partitions that send a new batch at once come first, then those with the fewest batches before it. A partition that rejects
 //! records, has no leader or cannot be reached gets records without a key only if every other partition is in the same state.
@@ -9,7 +9,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use super::pipeline::PARTLY_FILLED_ON_THEIR_WAY_MAX;
+use super::pipeline::PARTIAL_IN_FLIGHT_MAX;
 
 /// Opening a stream for longer than this counts as a rejection, until the stream is open.
 const OPENING_TIME_MAX: Duration = Duration::from_millis(100);
@@ -22,42 +22,42 @@ const REFUSES: u32 = 1 << 31;
 
 /// A partition's in-flight count and health, published by its worker.
 #[derive(Debug, Default)]
-pub(super) struct Standing(AtomicU32);
+pub(super) struct PartitionLoad(AtomicU32);
 
-impl Standing {
+impl PartitionLoad {
     /// Publishes the number of batches that are neither acknowledged nor failed, and the health.
-    pub(super) fn show(&self, on_their_way: usize, refuses: bool) {
-        let count = u32::try_from(on_their_way).unwrap_or(u32::MAX).min(REFUSES - 1);
+    pub(super) fn publish(&self, pending_batches: usize, refuses: bool) {
+        let count = u32::try_from(pending_batches).unwrap_or(u32::MAX).min(REFUSES - 1);
         self.0.store(if refuses { count | REFUSES } else { count }, Ordering::Relaxed);
     }
 
     /// Returns the outlook for a new batch. `sealed` counts the batches that the worker has not taken.
-    pub(super) fn prospect(&self, sealed: impl FnOnce() -> usize) -> Prospect {
+    pub(super) fn send_delay(&self, sealed: impl FnOnce() -> usize) -> SendDelay {
         let shown = self.0.load(Ordering::Relaxed);
         if shown & REFUSES != 0 {
-            return Prospect::Refused(shown & !REFUSES);
+            return SendDelay::Refused(shown & !REFUSES);
         }
         let ahead = (shown as usize).saturating_add(sealed());
-        match ahead < PARTLY_FILLED_ON_THEIR_WAY_MAX {
-            true => Prospect::LeavesAtOnce,
-            false => Prospect::Waits(ahead),
+        match ahead < PARTIAL_IN_FLIGHT_MAX {
+            true => SendDelay::Immediate,
+            false => SendDelay::Waits(ahead),
         }
     }
 }
 
 /// How soon a new batch of a partition would be sent. Smaller is better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Prospect {
-    LeavesAtOnce,
+pub(super) enum SendDelay {
+    Immediate,
     /// This many batches are ahead of it.
     Waits(usize),
     /// The partition accepts no records at the moment, and this many batches wait already.
     Refused(u32),
 }
 
-impl Prospect {
+impl SendDelay {
     /// Whether this justifies switching partitions before the batch is full. A shorter queue does not.
-    pub(super) fn is_much_better_than(self, other: Prospect) -> bool {
+    pub(super) fn is_much_better_than(self, other: SendDelay) -> bool {
         self < other && std::mem::discriminant(&self) != std::mem::discriminant(&other)
     }
 }
@@ -66,25 +66,25 @@ impl Prospect {
 pub(super) fn best_after(
     current: u32,
     partitions: u32,
-    prospect: impl Fn(u32) -> Prospect,
-) -> (u32, Prospect) {
-    let mut best: Option<(u32, Prospect)> = None;
+    send_delay: impl Fn(u32) -> SendDelay,
+) -> (u32, SendDelay) {
+    let mut best: Option<(u32, SendDelay)> = None;
     for step in 1..=partitions {
         let partition = (current + step) % partitions;
-        let prospect = prospect(partition);
-        if best.is_none_or(|(_, least)| prospect < least) {
-            best = Some((partition, prospect));
+        let send_delay = send_delay(partition);
+        if best.is_none_or(|(_, least)| send_delay < least) {
+            best = Some((partition, send_delay));
         }
-        if prospect == Prospect::LeavesAtOnce {
+        if send_delay == SendDelay::Immediate {
             break;
         }
     }
-    best.unwrap_or((current, Prospect::LeavesAtOnce))
+    best.unwrap_or((current, SendDelay::Immediate))
 }
 
 /// A snapshot of a worker's state.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Seen {
+pub(super) struct WorkerState {
     pub is_opening: bool,
     pub is_open: bool,
     /// Whether something failed since a batch was last acknowledged.
@@ -95,7 +95,7 @@ pub(super) struct Seen {
 
 /// Decides whether a partition counts as refusing records.
 #[derive(Debug, Default)]
-pub(super) struct Judgement {
+pub(super) struct HealthCheck {
     opening_since: Option<Instant>,
     /// When to probe a failing partition that has no pending records to show its recovery.
     probe_at: Option<Instant>,
@@ -104,23 +104,23 @@ pub(super) struct Judgement {
     refuses: bool,
 }
 
-impl Judgement {
+impl HealthCheck {
     /// Whether the partition rejects records at this time.
-    pub(super) fn judge(&mut self, now: Instant, seen: Seen) -> bool {
+    pub(super) fn update(&mut self, now: Instant, seen: WorkerState) -> bool {
         self.opening_since = seen.is_opening.then(|| self.opening_since.unwrap_or(now));
         let is_slow_to_open = self.opening_since.is_some_and(|since| since + OPENING_TIME_MAX <= now);
         let has_refused = match seen {
-            Seen { has_failed: false, .. } => false,
+            WorkerState { has_failed: false, .. } => false,
             // An acknowledgement shows that it accepts records again. If no record waits, an open stream counts.
-            Seen { has_records: true, .. } => true,
-            Seen { is_open, .. } => self.refuses && !is_open,
+            WorkerState { has_records: true, .. } => true,
+            WorkerState { is_open, .. } => self.refuses && !is_open,
         };
         self.refuses = is_slow_to_open || has_refused;
         self.plan_probe(now, has_refused, seen);
         self.refuses
     }
 
-    fn plan_probe(&mut self, now: Instant, has_refused: bool, seen: Seen) {
+    fn plan_probe(&mut self, now: Instant, has_refused: bool, seen: WorkerState) {
         if !has_refused || seen.has_records {
             (self.probe_at, self.probes) = (None, 0);
         } else if seen.is_opening {
@@ -148,75 +148,76 @@ impl Judgement {
 mod tests {
     use super::*;
 
-    const QUIET: Seen = Seen { is_opening: false, is_open: true, has_failed: false, has_records: false };
+    const QUIET: WorkerState =
+        WorkerState { is_opening: false, is_open: true, has_failed: false, has_records: false };
 
     #[test]
-    fn partitions_that_take_records_have_their_turn_and_others_only_if_there_is_no_better() {
-        use Prospect::{LeavesAtOnce, Refused, Waits};
-        let next = |current, prospects: [Prospect; 4]| {
+    fn sticky_partitioner_rotates_among_the_least_loaded() {
+        use SendDelay::{Immediate, Refused, Waits};
+        let next = |current, prospects: [SendDelay; 4]| {
             best_after(current, 4, |partition| prospects[partition as usize]).0
         };
-        assert_eq!(next(1, [LeavesAtOnce; 4]), 2);
-        assert_eq!(next(3, [LeavesAtOnce; 4]), 0);
-        assert_eq!(next(0, [LeavesAtOnce, Refused(0), Waits(2), LeavesAtOnce]), 3);
+        assert_eq!(next(1, [Immediate; 4]), 2);
+        assert_eq!(next(3, [Immediate; 4]), 0);
+        assert_eq!(next(0, [Immediate, Refused(0), Waits(2), Immediate]), 3);
         assert_eq!(next(0, [Waits(2), Refused(0), Waits(9), Waits(3)]), 0);
         assert_eq!(next(0, [Waits(2), Refused(0), Waits(2), Waits(2)]), 2, "it moves on among equals");
         assert_eq!(next(0, [Refused(0), Refused(3), Refused(1), Refused(1)]), 0);
-        assert!(LeavesAtOnce.is_much_better_than(Waits(2)) && Waits(9).is_much_better_than(Refused(0)));
+        assert!(Immediate.is_much_better_than(Waits(2)) && Waits(9).is_much_better_than(Refused(0)));
         assert!(!Waits(2).is_much_better_than(Waits(9)) && !Refused(0).is_much_better_than(Waits(9)));
     }
 
     #[test]
-    fn what_waits_to_be_taken_counts_as_well() {
-        let standing = Standing::default();
-        assert_eq!(standing.prospect(|| 0), Prospect::LeavesAtOnce);
-        standing.show(1, false);
-        assert_eq!(standing.prospect(|| 0), Prospect::LeavesAtOnce);
-        assert_eq!(standing.prospect(|| 3), Prospect::Waits(4));
-        standing.show(1, true);
-        assert_eq!(standing.prospect(|| 3), Prospect::Refused(1));
+    fn sealed_batches_count_as_load() {
+        let load = PartitionLoad::default();
+        assert_eq!(load.send_delay(|| 0), SendDelay::Immediate);
+        load.publish(1, false);
+        assert_eq!(load.send_delay(|| 0), SendDelay::Immediate);
+        assert_eq!(load.send_delay(|| 3), SendDelay::Waits(4));
+        load.publish(1, true);
+        assert_eq!(load.send_delay(|| 3), SendDelay::Refused(1));
     }
 
     #[test]
     fn a_partition_refuses_until_a_batch_is_acknowledged() {
         let now = Instant::now();
-        let mut judgement = Judgement::default();
-        assert!(!judgement.judge(now, Seen { has_records: true, ..QUIET }));
-        let failed = Seen { has_failed: true, has_records: true, ..QUIET };
-        assert!(judgement.judge(now, Seen { is_open: false, ..failed }));
-        assert!(judgement.judge(now, failed), "a stream takes no records by itself");
-        assert_eq!(judgement.deadline(), None);
-        assert!(!judgement.judge(now, QUIET));
+        let mut health = HealthCheck::default();
+        assert!(!health.update(now, WorkerState { has_records: true, ..QUIET }));
+        let failed = WorkerState { has_failed: true, has_records: true, ..QUIET };
+        assert!(health.update(now, WorkerState { is_open: false, ..failed }));
+        assert!(health.update(now, failed), "a stream takes no records by itself");
+        assert_eq!(health.deadline(), None);
+        assert!(!health.update(now, QUIET));
     }
 
     #[test]
-    fn a_partition_whose_records_were_given_up_is_asked_again_without_any() {
+    fn failing_partition_without_records_is_probed() {
         let now = Instant::now();
-        let mut judgement = Judgement::default();
-        let failed = Seen { is_open: false, has_failed: true, ..QUIET };
-        assert!(!judgement.judge(now, failed), "an idle stream was lost: that keeps no record waiting");
-        assert!(judgement.judge(now, Seen { has_records: true, ..failed }));
-        assert!(judgement.judge(now, failed));
+        let mut health = HealthCheck::default();
+        let failed = WorkerState { is_open: false, has_failed: true, ..QUIET };
+        assert!(!health.update(now, failed), "an idle stream was lost: that keeps no record waiting");
+        assert!(health.update(now, WorkerState { has_records: true, ..failed }));
+        assert!(health.update(now, failed));
         let due = now + PROBE_INTERVAL;
-        assert_eq!(judgement.deadline(), Some(due));
-        assert!(!judgement.must_probe(now) && judgement.must_probe(due));
-        assert!(judgement.judge(due, Seen { is_opening: true, ..failed }));
-        assert!(!judgement.must_probe(due));
-        assert!(judgement.judge(due, failed), "refused again");
-        assert_eq!(judgement.deadline(), Some(due + 2 * PROBE_INTERVAL));
-        assert!(!judgement.judge(due, Seen { is_open: true, ..failed }));
-        assert_eq!(judgement.deadline(), None);
+        assert_eq!(health.deadline(), Some(due));
+        assert!(!health.must_probe(now) && health.must_probe(due));
+        assert!(health.update(due, WorkerState { is_opening: true, ..failed }));
+        assert!(!health.must_probe(due));
+        assert!(health.update(due, failed), "refused again");
+        assert_eq!(health.deadline(), Some(due + 2 * PROBE_INTERVAL));
+        assert!(!health.update(due, WorkerState { is_open: true, ..failed }));
+        assert_eq!(health.deadline(), None);
     }
 
     #[test]
-    fn an_opening_that_takes_long_counts_as_a_refusal_until_it_is_done() {
+    fn slow_stream_open_counts_as_failing() {
         let now = Instant::now();
-        let mut judgement = Judgement::default();
-        let opening = Seen { is_opening: true, is_open: false, has_records: true, ..QUIET };
-        assert!(!judgement.judge(now, opening));
-        let late = judgement.deadline().expect("it is looked at again");
-        assert!(judgement.judge(late, opening));
-        assert_eq!(judgement.deadline(), None);
-        assert!(!judgement.judge(late, Seen { has_records: true, ..QUIET }));
+        let mut health = HealthCheck::default();
+        let opening = WorkerState { is_opening: true, is_open: false, has_records: true, ..QUIET };
+        assert!(!health.update(now, opening));
+        let late = health.deadline().expect("it is looked at again");
+        assert!(health.update(late, opening));
+        assert_eq!(health.deadline(), None);
+        assert!(!health.update(late, WorkerState { has_records: true, ..QUIET }));
     }
 }

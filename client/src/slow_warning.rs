@@ -12,14 +12,14 @@ const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The error of the latest attempt.
 #[derive(Debug, Default)]
-pub(crate) struct Hindrance(Mutex<Option<Error>>);
+pub(crate) struct LastError(Mutex<Option<Error>>);
 
-impl Hindrance {
+impl LastError {
     pub(crate) fn set(&self, error: &Error) {
         *lock(&self.0) = Some(error.clone());
     }
 
-    fn told(&self) -> String {
+    fn describe(&self) -> String {
         match &*lock(&self.0) {
             Some(error) => format!("{error}. {}", error.advice()),
             None => "no answer yet".to_owned(),
@@ -29,26 +29,26 @@ impl Hindrance {
 
 /// Runs `work`. After two seconds it logs `what` with the last error, and again when that error changes, at
 /// most every two seconds.
-pub(crate) async fn with_warnings<T>(what: &str, hindrance: &Hindrance, work: impl Future<Output = T>) -> T {
+pub(crate) async fn with_warnings<T>(what: &str, last_error: &LastError, work: impl Future<Output = T>) -> T {
     tokio::select! {
         done = work => done,
-        never = warn(what, hindrance, SILENT_TIME_MAX) => match never {},
+        never = warn(what, last_error, SILENT_TIME_MAX) => match never {},
     }
 }
 
 /// Logs the warnings of [`with_warnings`] for as long as it is polled.
-pub(crate) async fn warnings(what: String, hindrance: Arc<Hindrance>) -> Infallible {
-    warn(&what, &hindrance, SILENT_TIME_MAX).await
+pub(crate) async fn warnings(what: String, last_error: Arc<LastError>) -> Infallible {
+    warn(&what, &last_error, SILENT_TIME_MAX).await
 }
 
-async fn warn(what: &str, hindrance: &Hindrance, every: Duration) -> Infallible {
-    let mut told = String::new();
+async fn warn(what: &str, last_error: &LastError, every: Duration) -> Infallible {
+    let mut logged = String::new();
     loop {
         tokio::time::sleep(every).await;
-        let now = hindrance.told();
-        if now != told {
+        let now = last_error.describe();
+        if now != logged {
             tracing::warn!("{what}: {now}");
-            told = now;
+            logged = now;
         }
     }
 }
@@ -106,15 +106,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_waited_for_is_said_once_for_each_cause() {
+    async fn each_cause_is_logged_once() {
         let log = Arc::new(Log::default());
         let _logging = tracing::subscriber::set_default(Subscriber(Arc::clone(&log)));
-        let hindrance = Hindrance::default();
+        let last_error = LastError::default();
         let gone = |address: &str| Error::Unreachable { address: address.into(), why: "gone".into() };
         let work = async {
             log.changed.notified().await;
             for address in ["a:1", "a:1", "b:1"] {
-                hindrance.set(&gone(address));
+                last_error.set(&gone(address));
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             while lock(&log.lines).len() < 3 {
@@ -123,7 +123,7 @@ mod tests {
         };
         tokio::select! {
             () = work => {}
-            never = warn("not yet", &hindrance, Duration::from_millis(5)) => match never {},
+            never = warn("not yet", &last_error, Duration::from_millis(5)) => match never {},
         }
         let lines = lock(&log.lines);
         assert_eq!(lines.len(), 3, "{lines:?}");

@@ -20,7 +20,7 @@ pub(super) type Generation = u64;
 
 /// The buffers of all partitions of one consumer.
 #[derive(Debug)]
-pub(super) struct Shelves {
+pub(super) struct FetchBuffers {
     state: Mutex<State>,
     /// Only ever grows.
     requests: RwLock<Vec<Arc<RequestBox>>>,
@@ -28,14 +28,14 @@ pub(super) struct Shelves {
 
 #[derive(Debug)]
 struct State {
-    shelves: Vec<Shelf>,
+    buffers: Vec<FetchBuffer>,
     /// Indexes of the buffers that changed, each once.
     changed: VecDeque<usize>,
     waker: Option<Waker>,
 }
 
 #[derive(Debug)]
-struct Shelf {
+struct FetchBuffer {
     generation: Generation,
     slices: VecDeque<Slice>,
     status: Status,
@@ -80,21 +80,21 @@ pub(super) struct Request {
     pub released: u64,
 }
 
-impl Shelves {
+impl FetchBuffers {
     /// Creates a buffer for each start and high watermark.
-    pub(super) fn new(starts: impl IntoIterator<Item = (Option<Start>, Offset)>) -> Shelves {
-        let state = State { shelves: Vec::new(), changed: VecDeque::new(), waker: None };
-        let shelves = Shelves { state: Mutex::new(state), requests: RwLock::default() };
+    pub(super) fn new(starts: impl IntoIterator<Item = (Option<Start>, Offset)>) -> FetchBuffers {
+        let state = State { buffers: Vec::new(), changed: VecDeque::new(), waker: None };
+        let buffers = FetchBuffers { state: Mutex::new(state), requests: RwLock::default() };
         for (start, high_watermark) in starts {
-            shelves.add(start, high_watermark);
+            buffers.add(start, high_watermark);
         }
-        shelves
+        buffers
     }
 
     /// Adds a buffer, and returns its index.
     pub(super) fn add(&self, start: Option<Start>, high_watermark: Offset) -> usize {
         let request = Mutex::new(Request { generation: 0, start, released: 0 });
-        let shelf = Shelf {
+        let buffer = FetchBuffer {
             generation: 0,
             slices: VecDeque::new(),
             status: if start.is_some() { Status::Reading } else { Status::Ended },
@@ -104,56 +104,56 @@ impl Shelves {
         };
         let mut requests = self.requests.write().unwrap_or_else(PoisonError::into_inner);
         requests.push(Arc::new(RequestBox { request, changed: Notify::new() }));
-        lock(&self.state).shelves.push(shelf);
+        lock(&self.state).buffers.push(buffer);
         requests.len() - 1
     }
 
-    fn box_of(&self, place: usize) -> Arc<RequestBox> {
-        Arc::clone(&self.requests.read().unwrap_or_else(PoisonError::into_inner)[place])
+    fn box_of(&self, slot: usize) -> Arc<RequestBox> {
+        Arc::clone(&self.requests.read().unwrap_or_else(PoisonError::into_inner)[slot])
     }
 
     // The fetchers' side.
 
-    pub(super) fn request(&self, place: usize) -> Request {
-        *lock(&self.box_of(place).request)
+    pub(super) fn request(&self, slot: usize) -> Request {
+        *lock(&self.box_of(slot).request)
     }
 
     /// Waits until the request may have changed.
-    pub(super) async fn request_changed(&self, place: usize) {
-        self.box_of(place).changed.notified().await;
+    pub(super) async fn request_changed(&self, slot: usize) {
+        self.box_of(slot).changed.notified().await;
     }
 
     /// Buffers a slice; `false` if its generation is stale.
-    pub(super) fn put(&self, place: usize, generation: Generation, slice: Slice) -> bool {
-        self.update(place, generation, |shelf| shelf.slices.push_back(slice))
+    pub(super) fn put(&self, slot: usize, generation: Generation, slice: Slice) -> bool {
+        self.update(slot, generation, |buffer| buffer.slices.push_back(slice))
     }
 
     /// Sets the status; `false` if the generation is stale.
-    pub(super) fn set_status(&self, place: usize, generation: Generation, status: Status) -> bool {
-        self.update(place, generation, |shelf| shelf.status = status)
+    pub(super) fn set_status(&self, slot: usize, generation: Generation, status: Status) -> bool {
+        self.update(slot, generation, |buffer| buffer.status = status)
     }
 
-    pub(super) fn set_high_watermark(&self, place: usize, high_watermark: Offset) {
-        lock(&self.state).shelves[place].high_watermark = high_watermark;
+    pub(super) fn set_high_watermark(&self, slot: usize, high_watermark: Offset) {
+        lock(&self.state).buffers[slot].high_watermark = high_watermark;
     }
 
-    pub(super) fn set_source(&self, place: usize, source: Option<BrokerId>) {
-        lock(&self.state).shelves[place].source = source;
+    pub(super) fn set_source(&self, slot: usize, source: Option<BrokerId>) {
+        lock(&self.state).buffers[slot].source = source;
     }
 
     /// The broker that was last read from.
-    pub(super) fn source(&self, place: usize) -> Option<BrokerId> {
-        lock(&self.state).shelves[place].source
+    pub(super) fn source(&self, slot: usize) -> Option<BrokerId> {
+        lock(&self.state).buffers[slot].source
     }
 
-    fn update(&self, place: usize, generation: Generation, change: impl FnOnce(&mut Shelf)) -> bool {
+    fn update(&self, slot: usize, generation: Generation, change: impl FnOnce(&mut FetchBuffer)) -> bool {
         let mut state = lock(&self.state);
-        let shelf = &mut state.shelves[place];
-        if shelf.generation != generation {
+        let buffer = &mut state.buffers[slot];
+        if buffer.generation != generation {
             return false;
         }
-        change(shelf);
-        state.list(place);
+        change(buffer);
+        state.list(slot);
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -168,9 +168,9 @@ impl Shelves {
     pub(super) fn next_changed(&self, waker: &Waker) -> Option<usize> {
         let mut state = lock(&self.state);
         match state.changed.pop_front() {
-            Some(place) => {
-                state.shelves[place].is_listed = false;
-                Some(place)
+            Some(slot) => {
+                state.buffers[slot].is_listed = false;
+                Some(slot)
             }
             None => {
                 if !state.waker.as_ref().is_some_and(|known| known.will_wake(waker)) {
@@ -182,23 +182,23 @@ impl Shelves {
     }
 
     /// Takes the oldest slice. If more remain, the buffer is queued again behind all others.
-    pub(super) fn take(&self, place: usize) -> Taken {
+    pub(super) fn take(&self, slot: usize) -> Taken {
         let mut state = lock(&self.state);
-        let shelf = &mut state.shelves[place];
-        match shelf.slices.pop_front() {
+        let buffer = &mut state.buffers[slot];
+        match buffer.slices.pop_front() {
             Some(slice) => {
-                if !shelf.slices.is_empty() || shelf.status != Status::Reading {
-                    state.list(place);
+                if !buffer.slices.is_empty() || buffer.status != Status::Reading {
+                    state.list(slot);
                 }
                 Taken::Slice(slice)
             }
-            None => Taken::Nothing(shelf.status.clone()),
+            None => Taken::Nothing(buffer.status.clone()),
         }
     }
 
     /// Returns the memory of a slice.
-    pub(super) fn release(&self, place: usize, generation: Generation, bytes: usize) {
-        let request = self.box_of(place);
+    pub(super) fn release(&self, slot: usize, generation: Generation, bytes: usize) {
+        let request = self.box_of(slot);
         let mut current = lock(&request.request);
         if current.generation == generation {
             current.released += bytes as u64;
@@ -207,34 +207,34 @@ impl Shelves {
     }
 
     /// Drops the buffered slices, and restarts the fetcher at `start`; `None` stops it.
-    pub(super) fn restart(&self, place: usize, start: Option<Start>) -> Generation {
-        let request = self.box_of(place);
+    pub(super) fn restart(&self, slot: usize, start: Option<Start>) -> Generation {
+        let request = self.box_of(slot);
         let mut state = lock(&self.state);
-        let shelf = &mut state.shelves[place];
-        shelf.generation += 1;
-        shelf.slices.clear();
-        shelf.status = if start.is_some() { Status::Reading } else { Status::Ended };
-        let generation = shelf.generation;
+        let buffer = &mut state.buffers[slot];
+        buffer.generation += 1;
+        buffer.slices.clear();
+        buffer.status = if start.is_some() { Status::Reading } else { Status::Ended };
+        let generation = buffer.generation;
         *lock(&request.request) = Request { generation, start, released: 0 };
         request.changed.notify_one();
         generation
     }
 
-    pub(super) fn high_watermark(&self, place: usize) -> Offset {
-        lock(&self.state).shelves[place].high_watermark
+    pub(super) fn high_watermark(&self, slot: usize) -> Offset {
+        lock(&self.state).buffers[slot].high_watermark
     }
 
     /// Returns the total of buffered bytes.
     pub(super) fn bytes(&self) -> usize {
         let state = lock(&self.state);
-        state.shelves.iter().flat_map(|shelf| &shelf.slices).map(|slice| slice.frames.len()).sum()
+        state.buffers.iter().flat_map(|buffer| &buffer.slices).map(|slice| slice.frames.len()).sum()
     }
 }
 
 impl State {
-    fn list(&mut self, place: usize) {
-        if !std::mem::replace(&mut self.shelves[place].is_listed, true) {
-            self.changed.push_back(place);
+    fn list(&mut self, slot: usize) {
+        if !std::mem::replace(&mut self.buffers[slot].is_listed, true) {
+            self.changed.push_back(slot);
         }
     }
 }
@@ -248,52 +248,52 @@ mod tests {
         Slice { frames: vec![0; bytes].into(), next_offset: Offset(1), chain: Chain::START, links: 0 }
     }
 
-    fn shelves(count: usize) -> Shelves {
-        Shelves::new((0..count).map(|_| (Some(Start::Beginning), Offset(0))))
+    fn buffers(count: usize) -> FetchBuffers {
+        FetchBuffers::new((0..count).map(|_| (Some(Start::Beginning), Offset(0))))
     }
 
-    fn next(shelves: &Shelves) -> Option<usize> {
-        shelves.next_changed(Waker::noop())
+    fn next(buffers: &FetchBuffers) -> Option<usize> {
+        buffers.next_changed(Waker::noop())
     }
 
     #[test]
-    fn shelves_with_slices_take_turns() {
-        let shelves = shelves(2);
-        for place in [0, 0, 1, 0] {
-            assert!(shelves.put(place, 0, slice(10)));
+    fn buffers_are_drained_round_robin() {
+        let buffers = buffers(2);
+        for slot in [0, 0, 1, 0] {
+            assert!(buffers.put(slot, 0, slice(10)));
         }
         let mut turns = Vec::new();
-        while let Some(place) = next(&shelves) {
-            assert!(matches!(shelves.take(place), Taken::Slice(_)));
-            turns.push(place);
+        while let Some(slot) = next(&buffers) {
+            assert!(matches!(buffers.take(slot), Taken::Slice(_)));
+            turns.push(slot);
         }
         assert_eq!(turns, [0, 1, 0, 0]);
-        assert!(matches!(shelves.take(0), Taken::Nothing(Status::Reading)));
+        assert!(matches!(buffers.take(0), Taken::Nothing(Status::Reading)));
     }
 
     #[test]
-    fn the_end_is_seen_behind_the_last_slice() {
-        let shelves = shelves(1);
-        shelves.put(0, 0, slice(10));
-        shelves.set_status(0, 0, Status::Ended);
-        assert_eq!(next(&shelves), Some(0));
-        assert!(matches!(shelves.take(0), Taken::Slice(_)));
-        assert_eq!(next(&shelves), Some(0), "there is still its end to be seen");
-        assert!(matches!(shelves.take(0), Taken::Nothing(Status::Ended)));
-        assert_eq!(next(&shelves), None);
+    fn end_is_reported_after_the_last_slice() {
+        let buffers = buffers(1);
+        buffers.put(0, 0, slice(10));
+        buffers.set_status(0, 0, Status::Ended);
+        assert_eq!(next(&buffers), Some(0));
+        assert!(matches!(buffers.take(0), Taken::Slice(_)));
+        assert_eq!(next(&buffers), Some(0), "there is still its end to be seen");
+        assert!(matches!(buffers.take(0), Taken::Nothing(Status::Ended)));
+        assert_eq!(next(&buffers), None);
     }
 
     #[test]
-    fn a_restart_drops_what_was_read_and_what_is_still_on_its_way() {
-        let shelves = shelves(1);
-        shelves.put(0, 0, slice(10));
-        let generation = shelves.restart(0, Some(Start::End));
-        assert_eq!(shelves.bytes(), 0);
-        assert!(!shelves.put(0, 0, slice(10)), "an older generation's slice");
-        shelves.release(0, 0, 10);
-        assert_eq!(shelves.request(0).released, 0, "credit of an older generation");
-        assert!(shelves.put(0, generation, slice(10)));
-        shelves.release(0, generation, 10);
-        assert_eq!(shelves.request(0).released, 10);
+    fn restart_drops_slices_of_older_generations() {
+        let buffers = buffers(1);
+        buffers.put(0, 0, slice(10));
+        let generation = buffers.restart(0, Some(Start::End));
+        assert_eq!(buffers.bytes(), 0);
+        assert!(!buffers.put(0, 0, slice(10)), "an older generation's slice");
+        buffers.release(0, 0, 10);
+        assert_eq!(buffers.request(0).released, 0, "credit of an older generation");
+        assert!(buffers.put(0, generation, slice(10)));
+        buffers.release(0, generation, 10);
+        assert_eq!(buffers.request(0).released, 10);
     }
 }

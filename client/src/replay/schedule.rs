@@ -55,19 +55,19 @@ pub(super) enum Due {
 
 /// The schedule of one replay.
 #[derive(Debug, Clone)]
-pub(super) struct Tape {
+pub(super) struct Schedule {
     speed: Speed,
     factor: Option<f64>,
     /// The longest wait between records, in wall time.
     gap_max: Option<Duration>,
     /// `None` before the first record.
-    head: Option<Head>,
-    motion: Motion,
+    anchor: Option<Anchor>,
+    state: PlayState,
 }
 
 /// Maps recorded time to wall time.
 #[derive(Debug, Clone, Copy)]
-struct Head {
+struct Anchor {
     /// The anchor's recorded time (Unix ms, with fractions).
     recorded_ms: f64,
     /// The anchor's wall time.
@@ -78,7 +78,7 @@ struct Head {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Motion {
+enum PlayState {
     Running,
     /// `steps` more records are released despite the pause.
     Paused {
@@ -87,13 +87,13 @@ enum Motion {
     },
 }
 
-impl Tape {
+impl Schedule {
     /// Creates a schedule that starts with the first record, whenever that arrives.
     ///
     /// # Errors
     /// If the speed is invalid.
-    pub(super) fn new(speed: Speed, gap_max: Option<Duration>) -> Result<Tape, InvalidSpeed> {
-        Ok(Tape { speed, factor: speed.factor()?, gap_max, head: None, motion: Motion::Running })
+    pub(super) fn new(speed: Speed, gap_max: Option<Duration>) -> Result<Schedule, InvalidSpeed> {
+        Ok(Schedule { speed, factor: speed.factor()?, gap_max, anchor: None, state: PlayState::Running })
     }
 
     pub(super) fn speed(&self) -> Speed {
@@ -101,15 +101,15 @@ impl Tape {
     }
 
     pub(super) fn is_paused(&self) -> bool {
-        self.motion != Motion::Running
+        self.state != PlayState::Running
     }
 
     /// Returns when the next record is due: at once unless its timestamp is later than all before.
     pub(super) fn due(&self, now: Instant, timestamp: Timestamp) -> Due {
-        match self.motion {
-            Motion::Paused { steps: 0, .. } => Due::Held,
-            Motion::Paused { .. } => Due::Now,
-            Motion::Running => match self.due_at(timestamp) {
+        match self.state {
+            PlayState::Paused { steps: 0, .. } => Due::Held,
+            PlayState::Paused { .. } => Due::Now,
+            PlayState::Running => match self.due_at(timestamp) {
                 Some((at, _)) if at > now => Due::At(at),
                 _ => Due::Now,
             },
@@ -118,20 +118,20 @@ impl Tape {
 
     /// Records that the next record was returned.
     pub(super) fn handed_out(&mut self, now: Instant, timestamp: Timestamp) {
-        let now = self.standing(now);
+        let now = self.effective_now(now);
         let due = self.due_at(timestamp);
         let is_step = self.is_paused();
-        if let Motion::Paused { steps, .. } = &mut self.motion {
+        if let PlayState::Paused { steps, .. } = &mut self.state {
             *steps = steps.saturating_sub(1);
         }
-        let last = self.head.map_or(timestamp, |head| head.last.max(timestamp));
-        let at_once = Head { recorded_ms: last.0 as f64, played_at: now, last, last_due: now };
-        self.head = Some(match (self.head, due) {
-            (Some(head), Some((at, is_cut_short))) if !is_step && now <= at + LATENESS_MAX => {
+        let last = self.anchor.map_or(timestamp, |anchor| anchor.last.max(timestamp));
+        let at_once = Anchor { recorded_ms: last.0 as f64, played_at: now, last, last_due: now };
+        self.anchor = Some(match (self.anchor, due) {
+            (Some(anchor), Some((at, is_cut_short))) if !is_step && now <= at + LATENESS_MAX => {
                 if is_cut_short {
-                    Head { recorded_ms: last.0 as f64, played_at: at, last, last_due: at }
+                    Anchor { recorded_ms: last.0 as f64, played_at: at, last, last_due: at }
                 } else {
-                    Head { last, last_due: at, ..head }
+                    Anchor { last, last_due: at, ..anchor }
                 }
             }
             _ => at_once,
@@ -140,25 +140,25 @@ impl Tape {
 
     pub(super) fn pause(&mut self, now: Instant) {
         if !self.is_paused() {
-            self.motion = Motion::Paused { since: now, steps: 0 };
+            self.state = PlayState::Paused { since: now, steps: 0 };
         }
     }
 
     /// Resumes, and shifts the schedule by the length of the pause.
     pub(super) fn resume(&mut self, now: Instant) {
-        let Motion::Paused { since, .. } = self.motion else { return };
-        self.motion = Motion::Running;
-        if let Some(head) = &mut self.head {
+        let PlayState::Paused { since, .. } = self.state else { return };
+        self.state = PlayState::Running;
+        if let Some(anchor) = &mut self.anchor {
             let stood_still = now.saturating_duration_since(since);
-            head.played_at += stood_still;
-            head.last_due += stood_still;
+            anchor.played_at += stood_still;
+            anchor.last_due += stood_still;
         }
     }
 
     /// Pauses, and releases this many more records at once.
     pub(super) fn step(&mut self, now: Instant, records: u64) {
         self.pause(now);
-        if let Motion::Paused { steps, .. } = &mut self.motion {
+        if let PlayState::Paused { steps, .. } = &mut self.state {
             *steps = steps.saturating_add(records);
         }
     }
@@ -174,9 +174,9 @@ impl Tape {
         speed: Speed,
     ) -> Result<(), InvalidSpeed> {
         let factor = speed.factor()?;
-        let (now, recorded_ms) = (self.standing(now), self.recorded_ms(now, next));
-        if let Some((head, recorded_ms)) = self.head.as_mut().zip(recorded_ms) {
-            (head.recorded_ms, head.played_at) = (recorded_ms, now);
+        let (now, recorded_ms) = (self.effective_now(now), self.recorded_ms(now, next));
+        if let Some((anchor, recorded_ms)) = self.anchor.as_mut().zip(recorded_ms) {
+            (anchor.recorded_ms, anchor.played_at) = (recorded_ms, now);
         }
         (self.speed, self.factor) = (speed, factor);
         Ok(())
@@ -188,31 +188,31 @@ impl Tape {
     }
 
     fn recorded_ms(&self, now: Instant, next: Option<Timestamp>) -> Option<f64> {
-        let head = self.head?;
-        let last = head.last.0 as f64;
+        let anchor = self.anchor?;
+        let last = anchor.last.0 as f64;
         let Some(factor) = self.factor else { return Some(last) };
-        let played = self.standing(now).saturating_duration_since(head.played_at);
-        let reached = head.recorded_ms + played.as_secs_f64() * 1000.0 * factor;
+        let played = self.effective_now(now).saturating_duration_since(anchor.played_at);
+        let reached = anchor.recorded_ms + played.as_secs_f64() * 1000.0 * factor;
         Some(next.map_or(reached, |next| reached.min(next.0 as f64)).max(last))
     }
 
     /// Returns the due time, and whether `gap_max` shortened the wait. `None` means at once.
     fn due_at(&self, timestamp: Timestamp) -> Option<(Instant, bool)> {
-        let (head, factor) = self.head.zip(self.factor)?;
-        if timestamp <= head.last {
-            return Some((head.last_due, false));
+        let (anchor, factor) = self.anchor.zip(self.factor)?;
+        if timestamp <= anchor.last {
+            return Some((anchor.last_due, false));
         }
-        let wait_ms = (timestamp.0 as f64 - head.recorded_ms) / factor;
-        let at = after(head.played_at, wait_ms / 1000.0);
-        let latest = self.gap_max.map(|gap| head.last_due + gap.min(WAIT_MAX));
+        let wait_ms = (timestamp.0 as f64 - anchor.recorded_ms) / factor;
+        let at = after(anchor.played_at, wait_ms / 1000.0);
+        let latest = self.gap_max.map(|gap| anchor.last_due + gap.min(WAIT_MAX));
         Some(latest.filter(|latest| *latest < at).map_or((at, false), |latest| (latest, true)))
     }
 
     /// Returns `now`, or the start of the current pause.
-    fn standing(&self, now: Instant) -> Instant {
-        match self.motion {
-            Motion::Running => now,
-            Motion::Paused { since, .. } => since,
+    fn effective_now(&self, now: Instant) -> Instant {
+        match self.state {
+            PlayState::Running => now,
+            PlayState::Paused { since, .. } => since,
         }
     }
 }
@@ -231,21 +231,21 @@ mod tests {
         Duration::from_millis(milliseconds)
     }
 
-    fn tape(speed: Speed) -> Tape {
-        Tape::new(speed, None).expect("a speed")
+    fn schedule(speed: Speed) -> Schedule {
+        Schedule::new(speed, None).expect("a speed")
     }
 
     /// Returns when each timestamp is released by a punctual clock, relative to `start`.
-    fn play(tape: &mut Tape, start: Instant, timestamps: &[i64]) -> Vec<Duration> {
+    fn play(schedule: &mut Schedule, start: Instant, timestamps: &[i64]) -> Vec<Duration> {
         let mut now = start;
         let mut played = Vec::new();
         for timestamp in timestamps {
-            match tape.due(now, Timestamp(*timestamp)) {
+            match schedule.due(now, Timestamp(*timestamp)) {
                 Due::Now => {}
                 Due::At(at) => now = at,
                 Due::Held => panic!("nobody paused it"),
             }
-            tape.handed_out(now, Timestamp(*timestamp));
+            schedule.handed_out(now, Timestamp(*timestamp));
             played.push(now - start);
         }
         played
@@ -261,7 +261,7 @@ mod tests {
             (Speed::FlatOut, [0, 0, 0, 0]),
         ];
         for (speed, expected) in expected {
-            let played = play(&mut tape(speed), Instant::now(), &timestamps);
+            let played = play(&mut schedule(speed), Instant::now(), &timestamps);
             assert_eq!(played, expected.map(ms), "{speed:?}");
         }
     }
@@ -269,26 +269,26 @@ mod tests {
     #[test]
     fn only_numbers_above_zero_are_speeds() {
         for wrong in [0.0, -0.0, -1.0, f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
-            assert!(Tape::new(Speed::Times(wrong), None).is_err(), "{wrong}");
-            let mut tape = tape(Speed::Times(3.0));
-            assert!(tape.set_speed(Instant::now(), None, Speed::Times(wrong)).is_err(), "{wrong}");
-            assert_eq!(tape.speed(), Speed::Times(3.0));
+            assert!(Schedule::new(Speed::Times(wrong), None).is_err(), "{wrong}");
+            let mut schedule = schedule(Speed::Times(3.0));
+            assert!(schedule.set_speed(Instant::now(), None, Speed::Times(wrong)).is_err(), "{wrong}");
+            assert_eq!(schedule.speed(), Speed::Times(3.0));
         }
         let slow = Speed::Times(f64::MIN_POSITIVE);
-        assert_eq!(play(&mut tape(slow), Instant::now(), &[0, 1]), [Duration::ZERO, WAIT_MAX]);
+        assert_eq!(play(&mut schedule(slow), Instant::now(), &[0, 1]), [Duration::ZERO, WAIT_MAX]);
     }
 
     #[test]
-    fn a_silence_is_cut_short_and_what_follows_keeps_its_distance() {
-        let mut tape = Tape::new(Speed::Times(10.0), Some(ms(5000))).expect("a speed");
+    fn long_gap_is_capped_and_later_spacing_is_kept() {
+        let mut schedule = Schedule::new(Speed::Times(10.0), Some(ms(5000))).expect("a speed");
         let hour = 3_600_000;
-        let played = play(&mut tape, Instant::now(), &[0, 50_000, 50_010, hour, hour + 1000]);
+        let played = play(&mut schedule, Instant::now(), &[0, 50_000, 50_010, hour, hour + 1000]);
         assert_eq!(played, [0, 5000, 5001, 10_001, 10_101].map(ms));
     }
 
     #[test]
-    fn what_is_not_later_than_what_went_out_is_due_at_once() {
-        let played = play(&mut tape(Speed::Recorded), Instant::now(), &[1000, 3000, 500, 2999, 4000]);
+    fn earlier_timestamp_is_due_at_once() {
+        let played = play(&mut schedule(Speed::Recorded), Instant::now(), &[1000, 3000, 500, 2999, 4000]);
         assert_eq!(played, [0, 2000, 2000, 2000, 3000].map(ms));
     }
 
@@ -296,83 +296,87 @@ mod tests {
     fn a_short_stall_is_caught_up_with_and_a_long_one_shifts_the_rest() {
         let start = Instant::now();
         for (stall, expected) in [(ms(900), 2000), (ms(1001), 3001), (ms(60_000), 62_000)] {
-            let mut tape = tape(Speed::Recorded);
-            tape.handed_out(start, Timestamp(0));
-            assert_eq!(tape.due(start, Timestamp(1000)), Due::At(start + ms(1000)));
-            tape.handed_out(start + ms(1000) + stall, Timestamp(1000));
-            assert_eq!(tape.due(start, Timestamp(2000)), Due::At(start + ms(expected)), "{stall:?}");
+            let mut schedule = schedule(Speed::Recorded);
+            schedule.handed_out(start, Timestamp(0));
+            assert_eq!(schedule.due(start, Timestamp(1000)), Due::At(start + ms(1000)));
+            schedule.handed_out(start + ms(1000) + stall, Timestamp(1000));
+            assert_eq!(schedule.due(start, Timestamp(2000)), Due::At(start + ms(expected)), "{stall:?}");
         }
     }
 
     #[test]
-    fn while_it_is_paused_only_steps_go_out_and_time_stands_still() {
+    fn pause_releases_only_stepped_records() {
         let start = Instant::now();
-        let mut tape = tape(Speed::Times(2.0));
-        tape.handed_out(start, Timestamp(0));
-        tape.pause(start + ms(1000));
-        tape.pause(start + ms(1500));
+        let mut schedule = schedule(Speed::Times(2.0));
+        schedule.handed_out(start, Timestamp(0));
+        schedule.pause(start + ms(1000));
+        schedule.pause(start + ms(1500));
         let later = start + ms(50_000);
-        assert_eq!(tape.due(later, Timestamp(4000)), Due::Held);
-        assert_eq!(tape.position(later, Some(Timestamp(4000))), Some(Timestamp(2000)));
-        tape.step(later, 2);
+        assert_eq!(schedule.due(later, Timestamp(4000)), Due::Held);
+        assert_eq!(schedule.position(later, Some(Timestamp(4000))), Some(Timestamp(2000)));
+        schedule.step(later, 2);
         for timestamp in [4000, 5000] {
-            assert_eq!(tape.due(later, Timestamp(timestamp)), Due::Now);
-            tape.handed_out(later, Timestamp(timestamp));
+            assert_eq!(schedule.due(later, Timestamp(timestamp)), Due::Now);
+            schedule.handed_out(later, Timestamp(timestamp));
         }
-        assert_eq!(tape.due(later, Timestamp(6000)), Due::Held);
-        assert_eq!(tape.position(later, None), Some(Timestamp(5000)));
-        tape.resume(later);
-        assert_eq!(tape.due(later, Timestamp(6000)), Due::At(later + ms(500)), "from the last step on");
+        assert_eq!(schedule.due(later, Timestamp(6000)), Due::Held);
+        assert_eq!(schedule.position(later, None), Some(Timestamp(5000)));
+        schedule.resume(later);
+        assert_eq!(schedule.due(later, Timestamp(6000)), Due::At(later + ms(500)), "from the last step on");
     }
 
     #[test]
-    fn a_pause_puts_the_rest_off_by_as_long_as_it_lasted() {
+    fn pause_shifts_the_schedule_by_its_length() {
         let start = Instant::now();
-        let mut tape = Tape::new(Speed::Recorded, Some(ms(5000))).expect("a speed");
-        tape.handed_out(start, Timestamp(0));
-        tape.pause(start + ms(400));
-        tape.resume(start + ms(10_400));
-        assert_eq!(tape.due(start, Timestamp(1000)), Due::At(start + ms(11_000)));
-        assert_eq!(tape.due(start, Timestamp(100_000)), Due::At(start + ms(15_000)), "the silence as well");
-    }
-
-    #[test]
-    fn a_new_speed_counts_from_where_the_tape_stands() {
-        let start = Instant::now();
-        let mut tape = Tape::new(Speed::Recorded, Some(ms(5000))).expect("a speed");
-        let next = Timestamp(4000);
-        tape.handed_out(start, Timestamp(0));
-        tape.set_speed(start + ms(2000), Some(next), Speed::Times(4.0)).expect("a speed");
-        assert_eq!(tape.due(start, next), Due::At(start + ms(2500)));
+        let mut schedule = Schedule::new(Speed::Recorded, Some(ms(5000))).expect("a speed");
+        schedule.handed_out(start, Timestamp(0));
+        schedule.pause(start + ms(400));
+        schedule.resume(start + ms(10_400));
+        assert_eq!(schedule.due(start, Timestamp(1000)), Due::At(start + ms(11_000)));
         assert_eq!(
-            tape.due(start, Timestamp(1_000_000)),
+            schedule.due(start, Timestamp(100_000)),
+            Due::At(start + ms(15_000)),
+            "the silence as well"
+        );
+    }
+
+    #[test]
+    fn new_speed_applies_from_the_current_position() {
+        let start = Instant::now();
+        let mut schedule = Schedule::new(Speed::Recorded, Some(ms(5000))).expect("a speed");
+        let next = Timestamp(4000);
+        schedule.handed_out(start, Timestamp(0));
+        schedule.set_speed(start + ms(2000), Some(next), Speed::Times(4.0)).expect("a speed");
+        assert_eq!(schedule.due(start, next), Due::At(start + ms(2500)));
+        assert_eq!(
+            schedule.due(start, Timestamp(1_000_000)),
             Due::At(start + ms(5000)),
             "the silence began before"
         );
-        tape.set_speed(start + ms(2100), Some(next), Speed::FlatOut).expect("a speed");
-        assert_eq!(tape.due(start, next), Due::Now);
-        tape.handed_out(start + ms(2100), next);
-        tape.set_speed(start + ms(2100), None, Speed::Recorded).expect("a speed");
-        assert_eq!(tape.due(start, Timestamp(5000)), Due::At(start + ms(3100)));
+        schedule.set_speed(start + ms(2100), Some(next), Speed::FlatOut).expect("a speed");
+        assert_eq!(schedule.due(start, next), Due::Now);
+        schedule.handed_out(start + ms(2100), next);
+        schedule.set_speed(start + ms(2100), None, Speed::Recorded).expect("a speed");
+        assert_eq!(schedule.due(start, Timestamp(5000)), Due::At(start + ms(3100)));
     }
 
     #[test]
     fn the_position_is_never_beyond_the_record_that_waits() {
         let start = Instant::now();
-        let mut tape = tape(Speed::Recorded);
-        assert_eq!(tape.position(start, None), None);
-        tape.handed_out(start, Timestamp(1000));
-        assert_eq!(tape.position(start + ms(10), Some(Timestamp(1500))), Some(Timestamp(1010)));
-        assert_eq!(tape.position(start + ms(700), Some(Timestamp(1500))), Some(Timestamp(1500)));
-        assert_eq!(tape.position(start + ms(700), Some(Timestamp(7))), Some(Timestamp(1000)));
+        let mut schedule = schedule(Speed::Recorded);
+        assert_eq!(schedule.position(start, None), None);
+        schedule.handed_out(start, Timestamp(1000));
+        assert_eq!(schedule.position(start + ms(10), Some(Timestamp(1500))), Some(Timestamp(1010)));
+        assert_eq!(schedule.position(start + ms(700), Some(Timestamp(1500))), Some(Timestamp(1500)));
+        assert_eq!(schedule.position(start + ms(700), Some(Timestamp(7))), Some(Timestamp(1000)));
     }
 
     #[test]
     fn no_timestamp_is_too_far_away() {
         let start = Instant::now();
-        let mut tape = Tape::new(Speed::Recorded, Some(Duration::MAX)).expect("a speed");
-        tape.handed_out(start, Timestamp(i64::MIN));
-        assert_eq!(tape.due(start, Timestamp(i64::MAX)), Due::At(start + WAIT_MAX));
+        let mut schedule = Schedule::new(Speed::Recorded, Some(Duration::MAX)).expect("a speed");
+        schedule.handed_out(start, Timestamp(i64::MIN));
+        assert_eq!(schedule.due(start, Timestamp(i64::MAX)), Due::At(start + WAIT_MAX));
     }
 
     proptest! {
@@ -382,13 +386,13 @@ mod tests {
             steps in proptest::collection::vec((0i64..5000, 0u64..1000), 1..100), factor in 0.1f64..100.0,
         ) {
             let start = Instant::now();
-            let mut tape = tape(Speed::Times(factor));
-            tape.handed_out(start, Timestamp(0));
+            let mut schedule = schedule(Speed::Times(factor));
+            schedule.handed_out(start, Timestamp(0));
             let (mut now, mut timestamp) = (start, 0);
             for (gap, late) in steps {
                 timestamp += gap;
                 let due = after(start, timestamp as f64 / factor / 1000.0);
-                match tape.due(now, Timestamp(timestamp)) {
+                match schedule.due(now, Timestamp(timestamp)) {
                     Due::At(at) => {
                         prop_assert!(at.max(due) - at.min(due) < Duration::from_micros(1));
                         now = at + ms(late);
@@ -396,38 +400,38 @@ mod tests {
                     Due::Now => prop_assert!(due <= now),
                     Due::Held => prop_assert!(false, "nobody paused it"),
                 }
-                tape.handed_out(now, Timestamp(timestamp));
+                schedule.handed_out(now, Timestamp(timestamp));
             }
         }
 
         /// For any operations, no wait exceeds `gap_max`, and only a pause holds records.
         #[test]
-        fn no_wait_exceeds_the_longest_silence(
-            deeds in proptest::collection::vec((0u8..6, 0u64..10_000, -5000i64..50_000), 1..200),
+        fn no_wait_exceeds_the_maximum_gap(
+            operations in proptest::collection::vec((0u8..6, 0u64..10_000, -5000i64..50_000), 1..200),
         ) {
             let gap = ms(700);
-            let mut tape = Tape::new(Speed::Recorded, Some(gap)).expect("a speed");
+            let mut schedule = Schedule::new(Speed::Recorded, Some(gap)).expect("a speed");
             let mut now = Instant::now();
             let mut timestamp = 0;
-            for (deed, wait, gap_ms) in deeds {
+            for (operation, wait, gap_ms) in operations {
                 let next = Timestamp(timestamp + gap_ms);
-                match deed {
-                    0 => tape.pause(now),
-                    1 => tape.resume(now),
-                    2 => tape.step(now, wait % 3),
+                match operation {
+                    0 => schedule.pause(now),
+                    1 => schedule.resume(now),
+                    2 => schedule.step(now, wait % 3),
                     3 => {
                         let speed = if wait % 7 == 0 { Speed::FlatOut } else { Speed::Times(wait as f64 + 0.5) };
-                        prop_assert!(tape.set_speed(now, Some(next), speed).is_ok());
+                        prop_assert!(schedule.set_speed(now, Some(next), speed).is_ok());
                     }
                     4 => now += ms(wait),
-                    _ => match tape.due(now, next) {
-                        Due::Held => prop_assert!(tape.is_paused()),
+                    _ => match schedule.due(now, next) {
+                        Due::Held => prop_assert!(schedule.is_paused()),
                         due => {
                             if let Due::At(at) = due {
                                 prop_assert!(at <= now + gap, "{:?} to wait", at - now);
                                 now = at;
                             }
-                            tape.handed_out(now, next);
+                            schedule.handed_out(now, next);
                             timestamp = next.0;
                         }
                     },

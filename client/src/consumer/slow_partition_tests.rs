@@ -40,7 +40,7 @@ fn frame(partition: PartitionIndex, offset: u64, timestamp: i64) -> Slice {
 
 /// A mock broker and fetcher for one partition: sends a frame every few rounds while it has credit.
 struct Sender {
-    place: usize,
+    slot: usize,
     frames: VecDeque<Slice>,
     rounds_a_frame: u64,
     credit: Credit,
@@ -50,16 +50,16 @@ struct Sender {
 }
 
 impl Sender {
-    fn new(place: usize, timestamps: &[i64], rounds_a_frame: u64, share: u64) -> Sender {
-        let partition = PartitionIndex(place as u32);
+    fn new(slot: usize, timestamps: &[i64], rounds_a_frame: u64, share: u64) -> Sender {
+        let partition = PartitionIndex(slot as u32);
         let frames = (0..).zip(timestamps).map(|(offset, timestamp)| frame(partition, offset, *timestamp));
         let mut credit = Credit::new(share);
         let at_broker = credit.open() as i64;
-        Sender { place, frames: frames.collect(), rounds_a_frame, credit, at_broker, released: 0 }
+        Sender { slot, frames: frames.collect(), rounds_a_frame, credit, at_broker, released: 0 }
     }
 
-    fn take_turn(&mut self, round: u64, shelves: &Shelves) {
-        let released = shelves.request(self.place).released;
+    fn take_turn(&mut self, round: u64, buffers: &FetchBuffers) {
+        let released = buffers.request(self.slot).released;
         self.credit.released(released - std::mem::replace(&mut self.released, released));
         self.at_broker += self.credit.grant().unwrap_or(0) as i64;
         if self.at_broker <= 0 || !round.is_multiple_of(self.rounds_a_frame) {
@@ -68,9 +68,9 @@ impl Sender {
         let Some(slice) = self.frames.pop_front() else { return };
         self.at_broker -= slice.frames.len() as i64;
         self.credit.received(slice.frames.len());
-        assert!(shelves.put(self.place, 0, slice));
+        assert!(buffers.put(self.slot, 0, slice));
         if self.frames.is_empty() {
-            shelves.set_status(self.place, 0, Status::Ended);
+            buffers.set_status(self.slot, 0, Status::Ended);
         }
     }
 }
@@ -84,11 +84,11 @@ fn consumer(records: &[usize]) -> Consumer {
     };
     let fronts = records.iter().map(|_| None).collect();
     Consumer {
-        client: Client::of_nobody(),
+        client: Client::unconnected(),
         topic: "t".into(),
         retry_timeout: Duration::ZERO,
         cursors: (0..).zip(records).map(cursor).collect(),
-        shelves: Arc::new(Shelves::new(starts)),
+        buffers: Arc::new(FetchBuffers::new(starts)),
         order: Order::ByTime { merge: Merge::new(records.len()), fronts, follow: false },
         failures: VecDeque::new(),
         unfinished: records.len(),
@@ -101,20 +101,20 @@ fn a_hundred_partitions_merge_within_their_memory_though_one_is_idle_and_one_slo
     for share in [1, 2000, 64 * 1024] {
         // The partitions' timestamps interleave. The idle one has a single record in the middle, which
         // arrives late.
-        let timestamps = |place: u32| -> Vec<i64> {
-            match place {
+        let timestamps = |slot: u32| -> Vec<i64> {
+            match slot {
                 0 => vec![20_500],
-                _ => (0..50).map(|number| number * 1000 + i64::from(place)).collect(),
+                _ => (0..50).map(|number| number * 1000 + i64::from(slot)).collect(),
             }
         };
-        let rounds_a_frame = |place: u32| match place {
+        let rounds_a_frame = |slot: u32| match slot {
             0 => 5000,
             1 => 200,
             _ => 1,
         };
         let all: Vec<_> = (0..PARTITIONS).map(timestamps).collect();
-        let sender = |(place, timestamps): (u32, &Vec<i64>)| {
-            Sender::new(place as usize, timestamps, rounds_a_frame(place), share)
+        let sender = |(slot, timestamps): (u32, &Vec<i64>)| {
+            Sender::new(slot as usize, timestamps, rounds_a_frame(slot), share)
         };
         let mut senders: Vec<_> = (0..).zip(&all).map(sender).collect();
         let mut consumer = consumer(&all.iter().map(Vec::len).collect::<Vec<_>>());
@@ -123,7 +123,7 @@ fn a_hundred_partitions_merge_within_their_memory_though_one_is_idle_and_one_slo
         let ended = loop {
             let round = rounds.next().expect("they do not end");
             assert!(round < 100_000, "stuck after {} records, with {share} bytes a partition", read.len());
-            senders.iter_mut().for_each(|sender| sender.take_turn(round, &consumer.shelves));
+            senders.iter_mut().for_each(|sender| sender.take_turn(round, &consumer.buffers));
             held_max = held_max.max(consumer.buffered_bytes());
             let end = loop {
                 match consumer.next().now_or_never() {

@@ -5,16 +5,16 @@ use std::task::Waker;
 use quire_protocol::LeaderEpoch;
 
 use super::*;
-use crate::metadata::behind::Talkers;
+use crate::metadata::stale_tests::MockCluster;
 
 /// While a cluster is upgraded, members of groups also read from brokers that were not upgraded yet.
 #[tokio::test]
-async fn a_broker_that_compares_nothing_is_read_from_the_offset() {
-    let mut brokers = Talkers::new(&[Some(Some(7))]);
+async fn old_broker_is_read_without_epoch_check() {
+    let mut brokers = MockCluster::new(&[Some(Some(7))]);
     let client = brokers.client();
     let topic = client.metadata().topic("t").await.expect("it is there");
     let id = topic.partition(PartitionIndex(0));
-    let reading = Reading { memory_bytes: 1 << 20, retry_timeout: Duration::from_secs(60), rack: None };
+    let reading = ReadOptions { memory_bytes: 1 << 20, retry_timeout: Duration::from_secs(60), rack: None };
     let mut assigned = Assigned::new(client, reading);
     let reached = Reached { offset: Offset(5), last_epoch: Some(LeaderEpoch(3)) };
     let (partition, high_watermark) = (PartitionIndex(0), Offset(5));

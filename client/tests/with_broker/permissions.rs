@@ -1,4 +1,4 @@
-//! Two principals: what one may do with a group it is told, and what is missing with the command that gives it.
+//! Group permissions: errors name the missing permission and the command that grants it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,18 +13,18 @@ use tokio::time::timeout;
 
 use crate::support::{connect, quick, record};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A broker with a topic `t` of one record, its administrator, and an anonymous client.
-struct Two {
+struct AdminAndGuest {
     _broker: Broker,
     _dir: TempDir,
     admin: Client,
     nobody: Client,
 }
 
-impl Two {
-    async fn start() -> Two {
+impl AdminAndGuest {
+    async fn start() -> AdminAndGuest {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let broker = Broker::builder().data_dir(dir.path()).anonymous(true).start().await.expect("it starts");
         let admin = connect(&broker).await;
@@ -34,15 +34,15 @@ impl Two {
         assert_eq!((admin.principal(), nobody.principal()), ("admin", "anonymous"));
         admin.admin().create_topic(NewTopic::new("t")).await.expect("created");
         admin.producer().build().send("t", record("a record")).await.expect("acknowledged");
-        Two { _broker: broker, _dir: dir, admin, nobody }
+        AdminAndGuest { _broker: broker, _dir: dir, admin, nobody }
     }
 
-    fn right(operation: AclOperation, prefix: &str) -> Acl {
+    fn acl(operation: AclOperation, prefix: &str) -> Acl {
         Acl { principal: "anonymous".into(), operation, prefix: prefix.into() }
     }
 
-    async fn give(&self, operation: AclOperation, prefix: &str) {
-        self.admin.admin().add_acl(Two::right(operation, prefix)).await.expect("given");
+    async fn grant(&self, operation: AclOperation, prefix: &str) {
+        self.admin.admin().add_acl(AdminAndGuest::acl(operation, prefix)).await.expect("given");
     }
 }
 
@@ -50,22 +50,22 @@ fn builder(client: &Client, group: &str) -> GroupConsumerBuilder {
     client.consumer().group(group).topics(["t"]).commit_interval(Duration::from_millis(20))
 }
 
-/// Why a group does not take a member.
+/// Returns the error with which the group rejects a member.
 async fn refusal(client: &Client, group: &str) -> String {
     let mut consumer = builder(client, group).build().expect("settings that hold");
-    let refused = timeout(PATIENCE, consumer.next()).await.expect("in time").expect_err("it may not join");
+    let refused = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect_err("it may not join");
     assert_eq!(refused.code(), Some(ErrorCode::NotAuthorized), "{refused}");
     refused.to_string()
 }
 
 async fn takes(consumer: &mut GroupConsumer) {
-    timeout(PATIENCE, consumer.next()).await.expect("in time").expect("a record");
+    timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("a record");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_group_takes_whoever_may_join_it_and_consume_its_topics() {
-    let two = Two::start().await;
-    two.give(AclOperation::Consume, "t").await;
+async fn joining_needs_join_and_consume_permissions() {
+    let two = AdminAndGuest::start().await;
+    two.grant(AclOperation::Consume, "t").await;
     let told = refusal(&two.nobody, "billing").await;
     let missing = "\"anonymous\" may not join group \"billing\"; an administrator grants the permission with: \
                    quire acl add anonymous join --group billing";
@@ -73,14 +73,14 @@ async fn a_group_takes_whoever_may_join_it_and_consume_its_topics() {
     let described = two.nobody.admin().describe_group("billing").await.expect_err("it may not know");
     assert_eq!(described.code(), Some(ErrorCode::NotAuthorized), "{described}");
 
-    two.give(AclOperation::Join, "billing").await;
-    two.admin.admin().remove_acl(Two::right(AclOperation::Consume, "t")).await.expect("taken away");
+    two.grant(AclOperation::Join, "billing").await;
+    two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Consume, "t")).await.expect("taken away");
     let told = refusal(&two.nobody, "billing").await;
     let missing = "\"anonymous\" may not consume topic \"t\"; an administrator grants the permission with: \
                    quire acl add anonymous consume --prefix t";
     assert!(told.contains(missing), "{told}");
 
-    two.give(AclOperation::Consume, "t").await;
+    two.grant(AclOperation::Consume, "t").await;
     let mut consumer = builder(&two.nobody, "billing").build().expect("settings that hold");
     takes(&mut consumer).await;
     consumer.commit_sync().await.expect("committed");
@@ -98,17 +98,17 @@ async fn a_group_takes_whoever_may_join_it_and_consume_its_topics() {
     two.nobody.admin().delete_group("billing").await.expect("it is its own");
 }
 
-/// A member that could not go on stayed, and its partitions were read by nobody for its session.
+/// Otherwise its partitions would stay unread until its session timed out.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_right_is_taken_away_is_told_and_leaves() {
-    let two = Two::start().await;
-    two.give(AclOperation::Consume, "t").await;
-    two.give(AclOperation::Join, "").await;
+async fn member_leaves_when_its_permission_is_revoked() {
+    let two = AdminAndGuest::start().await;
+    two.grant(AclOperation::Consume, "t").await;
+    two.grant(AclOperation::Join, "").await;
     let settings = builder(&two.nobody, "billing").session_timeout(Duration::from_secs(600));
     let mut consumer = settings.commit_manually().build().expect("settings that hold");
     takes(&mut consumer).await;
-    two.admin.admin().remove_acl(Two::right(AclOperation::Join, "")).await.expect("taken away");
-    let refused = timeout(PATIENCE, consumer.next()).await.expect("in time").expect_err("its right is gone");
+    two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Join, "")).await.expect("taken away");
+    let refused = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect_err("its right is gone");
     assert_eq!(refused.code(), Some(ErrorCode::NotAuthorized), "{refused}");
     let _ = consumer.leave().await;
     let described = two.admin.admin().describe_group("billing").await.expect("it is there");
@@ -116,8 +116,8 @@ async fn a_member_whose_right_is_taken_away_is_told_and_leaves() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_client_makes_a_group_whose_name_breaks_lines() {
-    let two = Two::start().await;
+async fn group_name_with_line_break_is_rejected() {
+    let two = AdminAndGuest::start().await;
     let odd = "two\nlines";
     let builders = [
         builder(&two.admin, odd),

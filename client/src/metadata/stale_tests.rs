@@ -23,7 +23,7 @@ use crate::transport::Transport;
 /// Each broker's response: a topic id, `Some(None)` for an unknown topic, or `None` for no response.
 type Script = Arc<Mutex<Vec<Option<Option<u8>>>>>;
 
-pub(crate) struct Talkers {
+pub(crate) struct MockCluster {
     script: Script,
     brokers: Arc<Brokers>,
     metadata: Metadata,
@@ -32,9 +32,9 @@ pub(crate) struct Talkers {
     consumed: mpsc::UnboundedReceiver<Start>,
 }
 
-impl Talkers {
+impl MockCluster {
     /// Starts one broker per script entry. Each claims to lead the topic.
-    pub(crate) fn new(script: &[Option<Option<u8>>]) -> Talkers {
+    pub(crate) fn new(script: &[Option<Option<u8>>]) -> MockCluster {
         let key = rcgen::KeyPair::generate().expect("a key");
         let params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
         let certificate = params.self_signed(&key).expect("self-signed").pem();
@@ -43,14 +43,14 @@ impl Talkers {
         let (script, asked) = (Arc::new(Mutex::new(script.to_vec())), Arc::default());
         let (consumes, consumed) = mpsc::unbounded_channel();
         for (endpoint, id) in endpoints.into_iter().zip(1..) {
-            let talker = Talker {
+            let broker = MockBroker {
                 id,
                 ports: ports.clone(),
                 script: Arc::clone(&script),
                 asked: Arc::clone(&asked),
                 consumes: consumes.clone(),
             };
-            tokio::spawn(talker.run(endpoint));
+            tokio::spawn(broker.run(endpoint));
         }
         let profile = Profile::new("localhost").authority_pem(&certificate);
         let config = ClientConfig::default();
@@ -58,7 +58,7 @@ impl Talkers {
         let bootstrap = ports.iter().map(|port| Address { host: "127.0.0.1".into(), port: *port }).collect();
         let brokers = Arc::new(Brokers::new(bootstrap, transport, config));
         let metadata = Metadata::new(Arc::clone(&brokers));
-        Talkers { script, brokers, metadata, asked, consumed }
+        MockCluster { script, brokers, metadata, asked, consumed }
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -70,7 +70,7 @@ impl Talkers {
         self.consumed.recv().await.expect("the brokers run")
     }
 
-    fn say(&self, script: &[Option<Option<u8>>]) {
+    fn set_script(&self, script: &[Option<Option<u8>>]) {
         *lock(&self.script) = script.to_vec();
     }
 
@@ -97,7 +97,7 @@ fn endpoint(certificate: &str, key: &str) -> quinn::Endpoint {
 }
 
 #[derive(Clone)]
-struct Talker {
+struct MockBroker {
     id: u32,
     ports: Vec<u16>,
     script: Script,
@@ -105,10 +105,10 @@ struct Talker {
     consumes: mpsc::UnboundedSender<Start>,
 }
 
-impl Talker {
+impl MockBroker {
     async fn run(self, endpoint: quinn::Endpoint) {
         while let Some(incoming) = endpoint.accept().await {
-            let talker = self.clone();
+            let broker = self.clone();
             tokio::spawn(async move {
                 let Ok(connection) = incoming.await else { return };
                 let mut unanswered = Vec::new();
@@ -116,7 +116,7 @@ impl Talker {
                     let mut prefix = [0; stream::PREFIX_LEN];
                     receive.read_exact(&mut prefix).await.expect("every stream has it");
                     if prefix[0] == StreamKind::Consume as u8 {
-                        let answer = talker.consume(prefix[1], &mut receive).await;
+                        let answer = broker.consume(prefix[1], &mut receive).await;
                         let mut bytes = Vec::new();
                         answer.encode(&mut bytes);
                         send.write_all(&bytes).await.expect("it is read");
@@ -126,7 +126,7 @@ impl Talker {
                     let request = receive.read_to_end(limits::RPC_BYTES_MAX).await.expect("a request");
                     // After the length.
                     let request = control::Request::decode(&request[4..]).expect("a request");
-                    let Some(answer) = talker.answer(request.body.expect("a request")) else {
+                    let Some(answer) = broker.answer(request.body.expect("a request")) else {
                         unanswered.push((send, receive));
                         continue;
                     };
@@ -225,26 +225,26 @@ fn id_of(topic: &TopicMetadata) -> u8 {
 
 /// One broker with stale metadata must not make producers and consumers fail permanently.
 #[tokio::test]
-async fn what_one_broker_takes_back_is_believed_when_another_confirms_it() {
+async fn topic_deletion_needs_a_second_broker() {
     for behind in [OLD, GONE] {
-        let talkers = Talkers::new(&[NEW, NEW, NEW]);
-        let known = talkers.metadata.topic("t").await.expect("it is there");
-        talkers.say(&[behind, NEW, NEW]);
-        let again = talkers.metadata.refresh(&known).await.expect("the others know it");
+        let cluster = MockCluster::new(&[NEW, NEW, NEW]);
+        let known = cluster.metadata.topic("t").await.expect("it is there");
+        cluster.set_script(&[behind, NEW, NEW]);
+        let again = cluster.metadata.refresh(&known).await.expect("the others know it");
         assert_eq!((id_of(&known), id_of(&again)), (2, 2));
         assert_eq!(
-            id_of(&talkers.metadata.topic("t").await.expect("it is known")),
+            id_of(&cluster.metadata.topic("t").await.expect("it is known")),
             2,
             "nothing was forgotten"
         );
 
-        talkers.say(&[behind, SILENT, SILENT]);
-        let unconfirmed = talkers.metadata.refresh(&again).await;
+        cluster.set_script(&[behind, SILENT, SILENT]);
+        let unconfirmed = cluster.metadata.refresh(&again).await;
         assert!(unconfirmed.as_ref().is_err_and(Error::is_retriable), "{unconfirmed:?}");
-        assert_eq!(id_of(&talkers.metadata.topic("t").await.expect("it is known")), 2);
+        assert_eq!(id_of(&cluster.metadata.topic("t").await.expect("it is known")), 2);
 
-        talkers.say(&[behind, behind, NEW]);
-        let confirmed = talkers.metadata.refresh(&again).await;
+        cluster.set_script(&[behind, behind, NEW]);
+        let confirmed = cluster.metadata.refresh(&again).await;
         match behind {
             GONE => assert!(confirmed.is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic))),
             _ => assert_eq!(id_of(&confirmed.expect("two brokers agree")), 1),
@@ -253,39 +253,39 @@ async fn what_one_broker_takes_back_is_believed_when_another_confirms_it() {
 }
 
 #[tokio::test]
-async fn the_only_broker_there_is_needs_no_other() {
-    let talkers = Talkers::new(&[OLD]);
-    let known = talkers.metadata.topic("t").await.expect("it is there");
-    talkers.say(&[GONE]);
-    let gone = talkers.metadata.refresh(&known).await.expect_err("it was deleted");
+async fn standalone_broker_needs_no_confirmation() {
+    let cluster = MockCluster::new(&[OLD]);
+    let known = cluster.metadata.topic("t").await.expect("it is there");
+    cluster.set_script(&[GONE]);
+    let gone = cluster.metadata.refresh(&known).await.expect_err("it was deleted");
     assert_eq!(gone.code(), Some(ErrorCode::UnknownTopic));
 }
 
 /// Otherwise a producer would keep querying the broker that still reports the deleted topic.
 #[tokio::test]
-async fn who_told_of_a_topic_that_was_left_is_asked_last() {
-    let talkers = Talkers::new(&[OLD, OLD, OLD]);
-    let left = talkers.metadata.topic("t").await.expect("it is there");
-    assert_eq!(talkers.asked(), [1]);
-    talkers.say(&[OLD, NEW, NEW]);
-    let instead = talkers.metadata.instead_of(&left, PartitionIndex(0)).await.expect("others know better");
+async fn source_of_a_deleted_topic_is_queried_last() {
+    let cluster = MockCluster::new(&[OLD, OLD, OLD]);
+    let left = cluster.metadata.topic("t").await.expect("it is there");
+    assert_eq!(cluster.asked(), [1]);
+    cluster.set_script(&[OLD, NEW, NEW]);
+    let instead = cluster.metadata.successor_of(&left, PartitionIndex(0)).await.expect("others know better");
     assert_eq!(id_of(&instead), 2);
-    assert_eq!(talkers.asked(), [2]);
-    let again = talkers.metadata.instead_of(&left, PartitionIndex(0)).await.expect("it is known");
-    assert_eq!((id_of(&again), talkers.asked()), (2, vec![]));
+    assert_eq!(cluster.asked(), [2]);
+    let again = cluster.metadata.successor_of(&left, PartitionIndex(0)).await.expect("it is known");
+    assert_eq!((id_of(&again), cluster.asked()), (2, vec![]));
 }
 
 /// Every idle partition checks its leader, so without sharing, idle consumers would flood the brokers.
 #[tokio::test]
-async fn partitions_that_look_at_about_the_same_time_ask_once() {
-    let talkers = Talkers::new(&[NEW, NEW]);
-    let known = talkers.metadata.topic("t").await.expect("it is there");
-    talkers.asked();
+async fn concurrent_refreshes_share_one_request() {
+    let cluster = MockCluster::new(&[NEW, NEW]);
+    let known = cluster.metadata.topic("t").await.expect("it is there");
+    cluster.asked();
     let led = known.leadership(PartitionIndex(0));
     for _ in 0..3 {
-        talkers.metadata.refresh_from_others(&known, led).await.expect("it is there");
+        cluster.metadata.refresh_from_others(&known, led).await.expect("it is there");
     }
-    let looks = (0..10).map(|_| talkers.metadata.refresh_from_others(&known, led));
+    let looks = (0..10).map(|_| cluster.metadata.refresh_from_others(&known, led));
     futures_util::future::join_all(looks).await;
-    assert_eq!(talkers.asked(), [2], "and not the leader");
+    assert_eq!(cluster.asked(), [2], "and not the leader");
 }

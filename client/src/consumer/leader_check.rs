@@ -13,39 +13,39 @@ use super::near;
 
 /// After this long without data, other brokers are asked for the leader: an isolated leader still claims to
 /// lead, and a frozen one sends nothing.
-const QUIET_TIME_MAX: Duration = Duration::from_secs(1);
+const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
 /// The partition may just be idle, so the interval doubles up to this.
-const QUIET_LOOK_INTERVAL_MAX: Duration = Duration::from_secs(10);
+const IDLE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The timeout of one check.
-const LOOK_TIME_MAX: Duration = Duration::from_secs(2);
+const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The metadata that a check returned.
 #[derive(Debug)]
-pub(super) struct Seen {
+pub(super) struct CheckResult {
     pub topic: Arc<TopicMetadata>,
     /// The brokers' racks, if the consumer has a rack.
     pub racks: Option<Arc<Racks>>,
 }
 
 #[derive(Debug)]
-pub(super) enum Sight {
+pub(super) enum CheckEvent {
     /// A check is due.
     Due,
     /// A check has ended; `None` if it failed.
-    Seen(Option<Seen>),
+    Done(Option<CheckResult>),
 }
 
-type Looking = Pin<Box<dyn Future<Output = Option<Seen>> + Send>>;
+type CheckFuture = Pin<Box<dyn Future<Output = Option<CheckResult>> + Send>>;
 
 /// The leader checks of one stream.
-pub(super) struct Lookout {
+pub(super) struct LeaderCheck {
     schedule: Schedule,
-    looking: Option<Looking>,
+    running: Option<CheckFuture>,
 }
 
-impl Lookout {
-    pub(super) fn new(now: Instant, occasion: Occasion) -> Lookout {
-        Lookout { schedule: Schedule::new(now, occasion), looking: None }
+impl LeaderCheck {
+    pub(super) fn new(now: Instant, policy: CheckPolicy) -> LeaderCheck {
+        LeaderCheck { schedule: Schedule::new(now, policy), running: None }
     }
 
     /// Notes that data arrived from the broker.
@@ -54,51 +54,51 @@ impl Lookout {
     }
 
     /// Waits for the next event. Cancel-safe.
-    pub(super) async fn next(&mut self) -> Sight {
-        match (&mut self.looking, self.schedule.due) {
-            (Some(looking), _) => {
-                let seen = looking.await;
-                self.looking = None;
-                self.schedule.looked(Instant::now());
-                Sight::Seen(seen)
+    pub(super) async fn next(&mut self) -> CheckEvent {
+        match (&mut self.running, self.schedule.due) {
+            (Some(running), _) => {
+                let seen = running.await;
+                self.running = None;
+                self.schedule.finished(Instant::now());
+                CheckEvent::Done(seen)
             }
             (None, Some(due)) => {
                 sleep_until(due.into()).await;
-                Sight::Due
+                CheckEvent::Due
             }
             (None, None) => std::future::pending().await,
         }
     }
 
     /// Starts a check, unless it is no longer needed.
-    pub(super) fn look(
+    pub(super) fn check(
         &mut self,
         time_max: Duration,
-        look: impl Future<Output = Result<Seen, Error>> + Send + 'static,
+        check: impl Future<Output = Result<CheckResult, Error>> + Send + 'static,
     ) {
         if self.schedule.is_needed(Instant::now()) {
-            let time_max = time_max.min(LOOK_TIME_MAX);
+            let time_max = time_max.min(CHECK_TIME_MAX);
             // A failed check changes nothing.
-            self.looking =
-                Some(Box::pin(async move { timeout(time_max, look).await.ok().and_then(Result::ok) }));
+            self.running =
+                Some(Box::pin(async move { timeout(time_max, check).await.ok().and_then(Result::ok) }));
         }
     }
 }
 
 /// When a stream's leader is checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Occasion {
+pub(super) enum CheckPolicy {
     /// The partition has no other replica.
     Never,
     /// While no data arrives.
-    Quiet,
+    WhenIdle,
     /// Periodically, because a replica in the consumer's rack may become available.
     Always,
 }
 
 #[derive(Debug)]
 struct Schedule {
-    occasion: Occasion,
+    policy: CheckPolicy,
     due: Option<Instant>,
     pause: Duration,
     /// Whether data arrived since the last check was due.
@@ -106,29 +106,29 @@ struct Schedule {
 }
 
 impl Schedule {
-    fn new(now: Instant, occasion: Occasion) -> Schedule {
-        let pause = match occasion {
-            Occasion::Always => near::LOOK_INTERVAL,
-            Occasion::Quiet | Occasion::Never => QUIET_TIME_MAX,
+    fn new(now: Instant, policy: CheckPolicy) -> Schedule {
+        let pause = match policy {
+            CheckPolicy::Always => near::CHECK_INTERVAL,
+            CheckPolicy::WhenIdle | CheckPolicy::Never => IDLE_TIME_MAX,
         };
-        let due = (occasion != Occasion::Never).then(|| now + pause);
-        Schedule { occasion, due, pause, has_received: false }
+        let due = (policy != CheckPolicy::Never).then(|| now + pause);
+        Schedule { policy, due, pause, has_received: false }
     }
 
     /// Returns whether the due check is needed, and postpones it if data arrived meanwhile.
     fn is_needed(&mut self, now: Instant) -> bool {
         let has_received = std::mem::take(&mut self.has_received);
-        if self.occasion != Occasion::Quiet || !has_received {
+        if self.policy != CheckPolicy::WhenIdle || !has_received {
             return true;
         }
-        self.pause = QUIET_TIME_MAX;
+        self.pause = IDLE_TIME_MAX;
         self.due = Some(now + self.pause);
         false
     }
 
-    fn looked(&mut self, now: Instant) {
-        if self.occasion == Occasion::Quiet {
-            self.pause = (self.pause * 2).min(QUIET_LOOK_INTERVAL_MAX);
+    fn finished(&mut self, now: Instant) {
+        if self.policy == CheckPolicy::WhenIdle {
+            self.pause = (self.pause * 2).min(IDLE_CHECK_INTERVAL_MAX);
         }
         self.due = Some(now + self.pause);
     }
@@ -139,9 +139,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quiet_partition_is_looked_at_less_and_less_and_one_that_is_not_never() {
+    fn idle_checks_back_off_and_busy_partitions_skip_them() {
         let mut now = Instant::now();
-        let mut schedule = Schedule::new(now, Occasion::Quiet);
+        let mut schedule = Schedule::new(now, CheckPolicy::WhenIdle);
         let mut pauses = Vec::new();
         for has_received in [true, false, false, false, false, false, false, true, false] {
             schedule.has_received = has_received;
@@ -150,20 +150,20 @@ mod tests {
             now = due;
             assert_eq!(schedule.is_needed(now), !has_received);
             if !has_received {
-                schedule.looked(now);
+                schedule.finished(now);
             }
         }
         assert_eq!(pauses, [1, 1, 2, 4, 8, 10, 10, 10, 1]);
-        assert_eq!(Schedule::new(now, Occasion::Never).due, None);
+        assert_eq!(Schedule::new(now, CheckPolicy::Never).due, None);
     }
 
     #[test]
-    fn whether_a_replica_is_nearer_is_looked_at_however_much_comes() {
+    fn rack_check_runs_even_while_data_arrives() {
         let now = Instant::now();
-        let mut schedule = Schedule::new(now, Occasion::Always);
+        let mut schedule = Schedule::new(now, CheckPolicy::Always);
         schedule.has_received = true;
         assert!(schedule.is_needed(now));
-        schedule.looked(now);
-        assert_eq!(schedule.due, Some(now + near::LOOK_INTERVAL));
+        schedule.finished(now);
+        assert_eq!(schedule.due, Some(now + near::CHECK_INTERVAL));
     }
 }
