@@ -78,7 +78,7 @@ impl Client {
         &self.shared.cluster_id
     }
 
-    /// The principal the broker authenticated this client as.
+    /// Returns the principal the broker authenticated this client as.
     pub fn principal(&self) -> &str {
         &self.shared.principal
     }

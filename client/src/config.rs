@@ -133,11 +133,11 @@ impl Address {
 const BOOTSTRAP_MAX: usize = 64;
 
 impl Address {
-    /// Reads `quire://HOST:PORT,HOST:PORT`: any of a cluster's brokers, tried in this order, 250 ms apart, until one responds.
-    /// The scheme may stand before each.
+    /// Parses `quire://HOST:PORT,HOST:PORT`; each address may have the scheme. The brokers are tried in this
+    /// order, 250 ms apart, until one responds.
     ///
     /// # Errors
-    /// If one of them is no address, or there are none or too many.
+    /// If an address is invalid, or there are none or too many.
     pub fn parse_list(text: &str) -> Result<Vec<Address>, Error> {
         let mut addresses = Vec::new();
         for part in text.split(',').map(str::trim) {

@@ -33,7 +33,7 @@ pub struct PartitionOffset {
     pub high_watermark: Offset,
 }
 
-/// Most partitions asked about in one request.
+/// Most partitions in one request.
 const PARTITIONS_PER_REQUEST: usize = 2048;
 
 /// Why a position has no offset.
@@ -92,7 +92,7 @@ type Answer = Result<PartitionOffset, LookupError>;
 /// Resolves the positions at their leaders, and retries once if the metadata was stale.
 ///
 /// # Errors
-/// If the topic does not exist, or no broker can be asked about it.
+/// If the topic does not exist, or no broker is reachable.
 pub(crate) async fn list_of(
     client: &Client,
     topic: &str,
@@ -216,7 +216,7 @@ fn changed(topic: &TopicMetadata) -> Error {
     Error::Broker { code: ErrorCode::Unavailable, message, suggestion: None }
 }
 
-/// Asks each partition's leader, all at once; one answer for each position, in the order given.
+/// Queries the leaders concurrently. Returns one result for each position, in the order given.
 async fn list(
     client: &Client,
     topic: &Arc<TopicMetadata>,

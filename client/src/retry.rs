@@ -40,7 +40,7 @@ impl Jitter {
         Jitter(SplitMix64::new(seed))
     }
 
-    /// A sequence that differs between processes and calls.
+    /// Returns a sequence that differs between processes and calls.
     pub(crate) fn from_entropy() -> Jitter {
         Jitter::from_seed(std::hash::RandomState::new().build_hasher().finish())
     }
@@ -49,13 +49,13 @@ impl Jitter {
         self.0.next_u64()
     }
 
-    /// A number from 0 (inclusive) to 1 (exclusive).
+    /// Returns a number from 0 (inclusive) to 1 (exclusive).
     pub(crate) fn fraction(&mut self) -> f64 {
         (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64
     }
 }
 
-/// Counts failures in a row and says when the next attempt is due.
+/// Counts consecutive failures, and schedules the next attempt.
 #[derive(Debug)]
 pub(crate) struct Retry {
     backoff: Backoff,
@@ -82,7 +82,7 @@ impl Retry {
         self.due = None;
     }
 
-    /// When the next attempt is due, if a pause is under way.
+    /// Returns when the next attempt is due, if a pause is under way.
     pub(crate) fn pause_until(&self, now: Instant) -> Option<Instant> {
         self.due.filter(|due| *due > now)
     }

@@ -87,10 +87,10 @@ impl StreamPool {
         match Arc::clone(&self.all).try_acquire_owned() {
             Ok(permit) => return permit,
             Err(TryAcquireError::NoPermits) => {}
-            Err(TryAcquireError::Closed) => unreachable!("nobody closes it"),
+            Err(TryAcquireError::Closed) => unreachable!("the semaphore is never closed"),
         }
         let _waiting = Waiting::new(self);
-        Arc::clone(&self.all).acquire_owned().await.expect("nobody closes it")
+        Arc::clone(&self.all).acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Commits at most one stream per waiting caller.
@@ -149,7 +149,7 @@ mod tests {
         let pool = pool(2);
         let (first, _second) = (pool.for_producing().await, pool.for_producing().await);
         let (mut one, mut other) = (Box::pin(pool.release_requested()), Box::pin(pool.release_requested()));
-        assert!((&mut one).now_or_never().is_none(), "nobody waits");
+        assert!((&mut one).now_or_never().is_none(), "no caller waits");
         assert!((&mut other).now_or_never().is_none());
         let mut third = Box::pin(pool.for_producing());
         assert!((&mut third).now_or_never().is_none());

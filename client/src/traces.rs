@@ -59,7 +59,7 @@ pub(crate) fn receive_span(topic: &str) -> Span {
     record_span!("receive", "consumer", topic)
 }
 
-/// The headers that hold text, by their names in lower case.
+/// Returns the headers that hold text, by their names in lower case.
 pub(crate) fn text_headers(headers: &[Header]) -> HashMap<String, String> {
     let text = |header: &Header| {
         Some((header.key.to_ascii_lowercase(), str::from_utf8(header.value.as_ref()?).ok()?.to_owned()))

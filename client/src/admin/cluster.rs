@@ -173,8 +173,8 @@ pub struct Acl {
     pub principal: String,
     /// The allowed operation.
     pub operation: AclOperation,
-    /// The names of topics, with [`AclOperation::Join`] of groups, begin with this; empty is all of them. At most 249 bytes
-    /// for topics, 255 for groups.
+    /// The prefix of topic names, or of group names for [`AclOperation::Join`]; empty matches all. At most
+    /// 249 bytes for topics, 255 for groups.
     pub prefix: String,
 }
 
@@ -204,7 +204,7 @@ impl Admin {
         Ok(self.cluster_report().await?.status)
     }
 
-    /// As [`Admin::cluster_status`], with the faults that the brokers report in the same answers.
+    /// As [`Admin::cluster_status`], with the faults that the brokers report.
     ///
     /// # Errors
     /// As [`Admin::cluster_status`].
@@ -322,7 +322,7 @@ impl Admin {
         let response::Body::RemoveBroker(_) = connection.rpc("remove broker", body).await? else {
             return Err(unexpected_response(&connection, "remove broker"));
         };
-        // Until its next heartbeat the removed broker would answer the caller's next request, from old metadata.
+        // Until its next heartbeat, the removed broker would serve the next request from stale metadata.
         let sent_away = async {
             if let Some(Ok(removed)) = self.client.brokers().broker(broker).await {
                 removed.closed().await;
@@ -469,7 +469,7 @@ impl ClusterReport {
 /// A broker's response, and when it arrived.
 type StatusAnswer = (control::ClusterStatusResponse, SystemTime);
 
-/// The response with the most recent metadata; the first of equals.
+/// Returns the response with the most recent metadata; the first of equals.
 fn newest(answers: &[StatusAnswer]) -> &control::ClusterStatusResponse {
     let rank = |it: &&control::ClusterStatusResponse| {
         (!it.has_lost_controller, it.controller_term, it.controller_id == Some(it.answered_by))
@@ -477,7 +477,7 @@ fn newest(answers: &[StatusAnswer]) -> &control::ClusterStatusResponse {
     answers.iter().rev().map(|(answer, _)| answer).max_by_key(rank).expect("one broker has answered")
 }
 
-/// The part of a response that comes from the metadata.
+/// Returns the part of a response that comes from the metadata.
 fn cluster_of(
     connection: &Connection,
     answer: &control::ClusterStatusResponse,

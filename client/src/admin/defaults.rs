@@ -20,7 +20,7 @@ pub struct TopicDefaults {
 }
 
 impl Admin {
-    /// The defaults for new topics.
+    /// Returns the defaults for new topics.
     ///
     /// # Errors
     /// If the broker is too old to have any, or the request fails.

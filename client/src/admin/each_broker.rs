@@ -9,7 +9,7 @@ use crate::metadata::{FENCED_BROKER_TIME, Metadata};
 
 pub(super) const EACH_BROKER_TIME: Duration = Duration::from_secs(2);
 
-/// The broker's response, or the time limit that it missed.
+/// Returns the broker's response, or the time limit that it missed.
 pub(super) async fn in_time<T>(
     metadata: &Metadata,
     broker: BrokerId,

@@ -508,7 +508,7 @@ fn unknown(topic: &str, id: TopicPartition) -> GroupProgress {
     }
 }
 
-/// The error of a request about several partitions, as that of one of them.
+/// Returns the error of a request about several partitions, as that of one of them.
 fn for_partition(error: &Error, partition: PartitionIndex) -> Error {
     match error.clone() {
         Error::NoLeader { topic, leader, .. } => Error::NoLeader { topic, partition, leader },

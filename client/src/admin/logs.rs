@@ -13,7 +13,7 @@ use super::{PartitionDescription, ReplicaLog, TopicDescription, describe_partiti
 use crate::error::Error;
 use crate::metadata::Metadata;
 
-/// Asks the brokers that `asked` names for each partition, all at once, and combines their answers.
+/// Queries the brokers that `asked` selects for each partition concurrently, and merges the results.
 pub(super) async fn fetch_state(
     metadata: &Metadata,
     topic: &mut TopicDescription,

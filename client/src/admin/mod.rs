@@ -59,7 +59,7 @@ pub struct NewTopic {
 }
 
 impl NewTopic {
-    /// A topic of this name with one partition and the broker's default replicas and configuration.
+    /// Returns a topic of this name with one partition and the broker's default replicas and configuration.
     pub fn new(name: impl Into<String>) -> NewTopic {
         NewTopic {
             name: name.into(),

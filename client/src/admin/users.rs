@@ -80,7 +80,7 @@ impl Admin {
         self.change_user(name, Change::Delete(true)).await
     }
 
-    /// Every user, by name.
+    /// Returns every user, by name.
     ///
     /// # Errors
     /// If this client is not an administrator, or the request fails.

@@ -76,7 +76,7 @@ impl Connection {
         Error::Protocol { address: self.address.to_string(), why: why.to_string() }
     }
 
-    /// The error for a stream that ended without its last message.
+    /// Returns the error for a stream that ended without its last message.
     pub(crate) fn stream_lost(&self, why: impl ToString) -> Error {
         match self.quic.close_reason() {
             Some(reason) => self.lost(&reason),
@@ -364,7 +364,7 @@ impl Brokers {
         Arc::clone(lock(&self.links).entry(address.clone()).or_insert_with(|| new(address)))
     }
 
-    /// A connection to this broker; `None` if its address is not known.
+    /// Returns a connection to this broker; `None` if its address is not known.
     pub(crate) async fn broker(&self, id: BrokerId) -> Option<Result<Arc<Connection>, Error>> {
         let is_it = |link: &&Arc<Link>| link.leads_to(id);
         // Prefers the profile's address: the advertised one may be unreachable from here.

@@ -72,7 +72,7 @@ mod tests {
 
     use super::*;
 
-    /// The outcome of attempts that each end after this many milliseconds, and when it came.
+    /// Returns the outcome of attempts that each end after this many milliseconds, and when it came.
     async fn race(attempts: &[(u64, Result<u8, Error>)]) -> (u128, Option<Result<u8, Error>>) {
         let started = Instant::now();
         let attempts = attempts.iter().cloned().map(|(ms, outcome)| async move {

@@ -53,7 +53,7 @@ struct Slot {
 }
 
 impl Slot {
-    /// Where its fetcher continues.
+    /// Returns where its fetcher continues.
     fn start(&self, reached: Reached) -> Start {
         match reached.last_epoch {
             None if self.chosen == Some(reached.offset) => Start::Offset(reached.offset),
@@ -314,7 +314,7 @@ impl Assigned {
         self.partitions.keys().copied()
     }
 
-    /// The partition with this name.
+    /// Returns the partition with this name.
     pub(crate) fn id_of(&self, topic: &str, partition: PartitionIndex) -> Option<TopicPartition> {
         let is_it =
             |(id, slot): &(&TopicPartition, &Slot)| id.partition == partition && &*slot.topic.name == topic;

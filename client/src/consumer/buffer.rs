@@ -141,7 +141,7 @@ impl FetchBuffers {
         lock(&self.state).buffers[slot].source = source;
     }
 
-    /// The broker that was last read from.
+    /// Returns the broker that was last read from.
     pub(super) fn source(&self, slot: usize) -> Option<BrokerId> {
         lock(&self.state).buffers[slot].source
     }

@@ -189,7 +189,7 @@ struct Plan {
 }
 
 impl ConsumerOptions {
-    /// The partitions to read, each once.
+    /// Returns the partitions to read, each once.
     async fn chosen_partitions(&self, client: &Client) -> Result<Vec<PartitionIndex>, ConsumeError> {
         if self.topic.is_empty() {
             return Err(ConsumeError::InvalidSettings("no topic was given".into()));
@@ -259,7 +259,7 @@ impl ConsumerOptions {
         let bound = self.bound(&from, until.as_ref());
         let is_empty = bound.end.is_some_and(|end| from.offset >= end);
         let start = match self.from {
-            // Retention may have moved the beginning since it was asked for.
+            // Retention may have moved the log start since the lookup.
             Position::Beginning => Start::Beginning,
             _ => Start::Offset(from.offset),
         };
@@ -444,7 +444,7 @@ mod tests {
         let from = Position::Offset(Offset(7));
         let from_offset = plan(ConsumerOptions { from, ..options(None, true) }).expect("it may begin");
         assert_eq!((from_offset.start, from_offset.position), (Some(Start::Offset(Offset(7))), Offset(7)));
-        assert!(plan(options(None, false)).is_none(), "where it ends is to be told");
+        assert!(plan(options(None, false)).is_none(), "its end needs a lookup");
         assert!(plan(ConsumerOptions { from: Position::End, ..options(None, true) }).is_none());
         assert!(plan(options(Some(Position::End), true)).is_none());
     }

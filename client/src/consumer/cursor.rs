@@ -95,12 +95,12 @@ impl Cursor {
         self.generation
     }
 
-    /// The offset of the record to be decoded next.
+    /// Returns the offset of the record to be decoded next.
     pub(super) fn position(&self) -> Offset {
         self.position
     }
 
-    /// The position up to which its records were returned.
+    /// Returns the position up to which its records were returned.
     pub(super) fn reached(&self) -> Reached {
         Reached { offset: self.position, last_epoch: self.last_epoch }
     }
@@ -119,7 +119,7 @@ impl Cursor {
         self.bound.end.is_some_and(|end| offset >= end)
     }
 
-    /// The chain up to the last slice.
+    /// Returns the chain up to the last slice.
     pub(super) fn chain(&self) -> PartitionChain {
         self.chain
     }

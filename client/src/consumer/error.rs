@@ -102,7 +102,7 @@ pub enum ConsumeError {
 }
 
 impl ConsumeError {
-    /// The broker's error code, if a broker responded with one.
+    /// Returns the broker's error code, if a broker responded with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             ConsumeError::OffsetOutOfRange { .. } | ConsumeError::Truncated { .. } => {

@@ -311,7 +311,7 @@ impl Fetcher {
         near.or(leader).is_some_and(|broker| broker != reads_from)
     }
 
-    /// The replica in the same rack to read from; `None`: the leader.
+    /// Returns the replica in the same rack to read from; `None`: the leader.
     fn choose(&self, racks: &Racks) -> Option<BrokerId> {
         let replicas = Replicas {
             partition: self.partition,
@@ -614,7 +614,7 @@ impl Progress {
         end.is_some_and(|end| next_offset >= end)
     }
 
-    /// The next offset, if it is known.
+    /// Returns the next offset, if it is known.
     fn position(&self) -> Option<Offset> {
         self.reader.as_ref().map(FrameReader::next_offset)
     }

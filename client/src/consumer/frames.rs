@@ -71,7 +71,7 @@ impl FrameReader {
         FrameReader { history: History::of(reached), ..FrameReader::new(seed, reached.offset) }
     }
 
-    /// The position up to which it has read.
+    /// Returns the position up to which it has read.
     pub(super) fn reached(&self) -> Reached {
         self.history.reached(self.next_offset)
     }
@@ -81,7 +81,7 @@ impl FrameReader {
         self.history.is_ahead_of(diverging)
     }
 
-    /// The position where the broker's log diverges from what was read.
+    /// Returns the position where the broker's log diverges from what was read.
     pub(super) fn diverges_at(&self, diverging: &Diverging) -> Reached {
         self.history.reached(self.history.diverges_at(diverging))
     }
@@ -95,7 +95,7 @@ impl FrameReader {
         was_beyond
     }
 
-    /// The offset after the last verified frame.
+    /// Returns the offset after the last verified frame.
     pub(super) fn next_offset(&self) -> Offset {
         self.next_offset
     }
@@ -311,7 +311,7 @@ mod tests {
             let slices = read(&mut FrameReader::new(seed(0), Offset(0)), &bytes, 6000).expect("intact");
             for slice in slices {
                 let length = slice.frames.len();
-                let memory = slice.frames.try_into_mut().expect("nobody else has it").capacity();
+                let memory = slice.frames.try_into_mut().expect("it is not shared").capacity();
                 assert!(memory <= length.max(SLICE_ROOM_BYTES), "{memory} bytes for {length}");
             }
         }

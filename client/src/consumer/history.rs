@@ -17,7 +17,7 @@ pub(crate) struct Reached {
 }
 
 impl Reached {
-    /// Where to continue.
+    /// Returns where to continue.
     pub(crate) fn start(self) -> Start {
         Start::After { offset: self.offset, last_epoch: self.last_epoch }
     }
@@ -58,7 +58,7 @@ impl History {
         self.0.retain(|(_, from)| *from < end);
     }
 
-    /// The position at this offset, with the leader epoch of the record before.
+    /// Returns the position at this offset, with the leader epoch of the record before.
     pub(super) fn reached(&self, offset: Offset) -> Reached {
         let before = self.0.iter().rev().find(|(_, from)| *from < offset);
         Reached { offset, last_epoch: before.map(|(epoch, _)| *epoch) }
@@ -69,7 +69,7 @@ impl History {
         self.0.last().is_none_or(|(last, _)| *last > diverging.leader_epoch)
     }
 
-    /// The offset up to which a diverging log may be equal to what was read, exclusive.
+    /// Returns the offset up to which a diverging log may be equal to what was read, exclusive.
     ///
     /// The log has no records of leader epochs after the one that the broker found. Where the first of them starts is known only if
     /// an earlier one is known too. A reader that continues at a committed offset knows the last one alone: it goes back to where the

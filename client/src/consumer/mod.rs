@@ -114,14 +114,13 @@ pub struct PartitionChain {
     pub links: u64,
 }
 
-/// Reads records; a [`Stream`] of them. Created by [`Client::consumer`].
+/// A [`Stream`] of records. Created by [`Client::consumer`].
 ///
-/// A lost connection is made again, and reading continues at the next offset. A partition that cannot be read any
-/// further gives one error and then nothing; the others go on. A batch with malformed records gives
-/// [`ConsumeError::UnreadableBatch`], and its partition continues behind it. A consumer that is not to follow ends (`None`) when
-/// every partition has been read to its end.
+/// After a lost connection it reconnects and resumes at the next offset. A partition that fails returns one
+/// error; the others continue. A batch with malformed records returns [`ConsumeError::UnreadableBatch`] and
+/// is skipped. Without `follow`, the stream ends when every partition is read to its end.
 ///
-/// One that is not polled holds at most its memory's bytes, and one frame a partition.
+/// An unpolled consumer buffers at most its memory limit, plus one frame per partition.
 #[derive(Debug)]
 pub struct Consumer {
     client: Client,
@@ -147,7 +146,7 @@ enum Order {
 }
 
 impl Consumer {
-    /// The next record; `None` when the consumer has reached its end.
+    /// Returns the next record; `None` when the consumer has reached its end.
     ///
     /// Cancel-safe: no record is lost when the future is dropped.
     pub async fn next(&mut self) -> Option<Result<ConsumedRecord, ConsumeError>> {
@@ -187,7 +186,7 @@ impl Consumer {
         Ok(offset)
     }
 
-    /// The offset of the next record to be returned, for each partition.
+    /// Returns the offset of the next record to be returned, for each partition.
     pub fn positions(&self) -> Vec<(PartitionIndex, Offset)> {
         let fronts = match &self.order {
             Order::ByTime { fronts, .. } => fronts.as_slice(),
@@ -215,7 +214,7 @@ impl Consumer {
         self.cursors.iter().map(Cursor::chain).collect()
     }
 
-    /// The broker that each partition is read from at the moment, if it is read.
+    /// Returns the broker that each partition is read from at the moment, if it is read.
     pub fn sources(&self) -> Vec<(PartitionIndex, Option<BrokerId>)> {
         let source = |(slot, cursor): (usize, &Cursor)| (cursor.partition(), self.buffers.source(slot));
         self.cursors.iter().enumerate().map(source).collect()

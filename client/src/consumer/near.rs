@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(
             choose(&ReplicaSelector::new("c".into()), now, ONE, &[ONE, TWO], 0),
             None,
-            "nobody is there"
+            "no broker is there"
         );
         let shared: Vec<_> = (0..4).map(|at| choose(&near, now, ONE, &[ONE, TWO, THREE], at)).collect();
         assert_eq!(shared, [Some(TWO), Some(THREE), Some(TWO), Some(THREE)]);

@@ -17,7 +17,7 @@ const VALUE_BYTES: usize = 700;
 /// One frame of one record is no larger.
 const FRAME_BYTES_MAX: usize = VALUE_BYTES + 200;
 
-/// A frame of one record.
+/// Returns a frame of one record.
 fn frame(partition: PartitionIndex, offset: u64, timestamp: i64) -> Slice {
     let mut builder = BatchBuilder::new(Compression::None);
     let value = Some(vec![7; VALUE_BYTES].into());

@@ -119,7 +119,7 @@ pub enum Error {
 }
 
 impl Error {
-    /// The broker's error code, where a broker responded with one.
+    /// Returns the broker's error code, where a broker responded with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Error::Broker { code, .. } => Some(*code),

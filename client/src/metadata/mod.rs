@@ -148,7 +148,7 @@ impl Metadata {
         }
     }
 
-    /// The topic of this name, from the cache unless that is too old.
+    /// Returns the topic of this name, from the cache unless that is too old.
     pub(crate) async fn topic(&self, name: &str) -> Result<Arc<TopicMetadata>, Error> {
         match self.cached(name) {
             Some(topic) if topic.asked_at.elapsed() < self.age_max => Ok(topic),
@@ -208,7 +208,7 @@ impl Metadata {
         }
     }
 
-    /// A connection to the partition's leader.
+    /// Returns a connection to the partition's leader.
     pub(crate) async fn leader(
         &self,
         topic: &TopicMetadata,
@@ -223,7 +223,7 @@ impl Metadata {
         }
     }
 
-    /// A connection to this broker.
+    /// Returns a connection to this broker.
     ///
     /// # Errors
     /// If the cluster has no such broker, or it cannot be reached.
@@ -320,7 +320,7 @@ impl Metadata {
         Ok((described(&connection, answer)?, connection))
     }
 
-    /// The topic with the state of the logs that this broker holds.
+    /// Returns the topic with the state of the logs that this broker holds.
     pub(crate) async fn describe_at(&self, broker: BrokerId, name: &str) -> Result<control::Topic, Error> {
         let connection = self.broker(broker).await?;
         let answer = connection.rpc("describe topics", describe_request(name, true)).await?;
@@ -539,7 +539,7 @@ pub(crate) mod tests {
         };
         let known_ids = || [TopicId([7; 16])].into_iter();
         assert!(!reply(1, Some(7)).contradicts(known_ids()));
-        assert!(!reply(1, None).contradicts(std::iter::empty()), "nobody has ever heard of it");
+        assert!(!reply(1, None).contradicts(std::iter::empty()), "the topic was never known");
         for first in [None, Some(6)] {
             assert!(reply(1, first).contradicts(known_ids()));
             assert!(reply(2, first).confirms(&reply(1, first)));

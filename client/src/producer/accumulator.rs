@@ -176,7 +176,7 @@ impl Accumulator {
         self.open.as_ref().filter(|_| !linger.is_zero()).map(|batch| batch.created_at + linger)
     }
 
-    /// When the oldest record was accepted.
+    /// Returns when the oldest record was accepted.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.sealed.front().or(self.open.as_ref()).map(|batch| batch.created_at)
     }
@@ -276,8 +276,8 @@ mod tests {
     fn without_linger_a_batch_is_sent_when_idle() {
         let now = Instant::now();
         let mut accumulator = accumulator(10_000, Duration::ZERO);
-        assert!(append(&mut accumulator, 10, now).wake, "the sender hears of a new batch");
-        assert!(!append(&mut accumulator, 10, now).wake, "and not of every record");
+        assert!(append(&mut accumulator, 10, now).wake, "a new batch wakes the worker");
+        assert!(!append(&mut accumulator, 10, now).wake, "a further record does not");
         assert!(accumulator.take(now, false).is_none(), "it gathers while others are on their way");
         let batch = accumulator.take(now, true).expect("now it may leave");
         assert_eq!(batch.builder.len(), 2);

@@ -11,7 +11,7 @@ use tokio::time::{Sleep, sleep_until};
 pub(super) struct Alarm(Option<Pin<Box<Sleep>>>);
 
 impl Alarm {
-    /// Makes it ring at this time or before.
+    /// Sets the timer to fire at this time or earlier.
     pub(super) fn ring_by(&mut self, deadline: Instant) {
         let deadline = deadline.into();
         match &mut self.0 {

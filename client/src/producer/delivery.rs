@@ -48,7 +48,7 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// The delivery of the record that is number `index` of its batch.
+    /// Returns the delivery of the record that is number `index` of its batch.
     pub(super) fn new(completion: Arc<Completion>, index: u32, timestamp: Timestamp) -> Delivery {
         Delivery { completion, index, timestamp, waker: None }
     }
@@ -62,7 +62,7 @@ impl Delivery {
         self.completion.note(&span, self.index, &outcome);
     }
 
-    /// The partition that the record goes to.
+    /// Returns the partition that the record goes to.
     pub fn partition(&self) -> PartitionIndex {
         self.completion.partition
     }

@@ -59,14 +59,14 @@ pub enum SendError {
     /// The compressor failed. It was not sent.
     #[error("the batch could not be compressed: {0}")]
     Compression(String),
-    /// A broker rejected it, or its topic could not be looked up. It may have been appended all the same where the code says so
-    /// ([`ErrorCode::is_outcome_unknown`]).
+    /// A broker rejected the record, or the topic lookup failed. It may still have been appended if
+    /// [`ErrorCode::is_outcome_unknown`].
     #[error(transparent)]
     Broker(#[from] Error),
 }
 
 impl SendError {
-    /// The broker's error code, where a broker responded with one.
+    /// Returns the broker's error code, where a broker responded with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             SendError::RecordTooLarge { .. } => Some(ErrorCode::RecordTooLarge),

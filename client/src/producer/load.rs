@@ -137,7 +137,7 @@ impl HealthCheck {
         self.probe_at.is_some_and(|at| at <= now)
     }
 
-    /// When to judge again if nothing happens before.
+    /// Returns when to update again if nothing happens before.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let opening = self.opening_since.filter(|_| !self.refuses).map(|since| since + OPENING_TIME_MAX);
         opening.or(self.probe_at)

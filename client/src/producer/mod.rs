@@ -112,8 +112,8 @@ impl ProducerBuilder {
         self
     }
 
-    /// Bytes of encoded records at which a batch leaves without waiting. Default 256 KiB; held within 1 KiB and the
-    /// topic's `max.message.bytes`. A larger batch costs latency, a smaller one throughput.
+    /// Encoded size at which a batch is full. Default 256 KiB; clamped between 1 KiB and the topic's
+    /// `max.message.bytes`. Larger batches cost latency, smaller ones throughput.
     #[must_use]
     pub fn batch_bytes(mut self, bytes: usize) -> ProducerBuilder {
         self.options.batch_bytes = bytes;
@@ -379,7 +379,7 @@ impl ProducerInner {
         Some(self.append(topic, partition, record, permit))
     }
 
-    /// The topic's queues; looked up, with retries until the delivery timeout, the first time.
+    /// Returns the topic's queues; looked up, with retries until the delivery timeout, the first time.
     async fn topic(self: &Arc<Self>, name: &str) -> Result<Arc<TopicQueues>, SendError> {
         if self.is_closed.load(Ordering::Acquire) {
             return Err(SendError::Closed);
@@ -633,7 +633,7 @@ async fn look_up_with_retries(
     }
 }
 
-/// The topic of this name, among topics in the order of their names.
+/// Returns the topic of this name, among topics in the order of their names.
 fn find<'a>(topics: &'a [Arc<TopicQueues>], name: &str) -> Option<&'a Arc<TopicQueues>> {
     topics.binary_search_by(|topic| (*topic.metadata.name).cmp(name)).ok().map(|at| &topics[at])
 }
@@ -646,7 +646,7 @@ impl TopicQueues {
         !self.is_refused.load(Ordering::Acquire)
     }
 
-    /// The queue for a record that takes so much memory (bytes).
+    /// Returns the queue for a record that takes `memory` bytes.
     fn queue(&self, choice: Choice, memory: usize) -> Locked<'_> {
         match choice {
             Choice::Partition(partition) => self.locked(partition),

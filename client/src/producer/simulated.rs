@@ -101,7 +101,7 @@ impl SimulatedPipeline {
         }
     }
 
-    /// When [`Input::Tick`] is due.
+    /// Returns when [`Input::Tick`] is due.
     pub fn deadline(&self) -> Option<Duration> {
         let pipeline = self.pipeline.deadline().map(|due| due.saturating_duration_since(self.origin));
         let waiting = self.waiting.front().map(|(came, ..)| *came + self.timeout);

@@ -473,7 +473,7 @@ impl ProduceStream {
             Ok(())
         };
         tokio::select! {
-            // After a close, writing fails at once, and answers that arrived before it can still be read.
+            // After a close, writes fail at once, but earlier acknowledgements can still be read.
             biased;
             received = answers.fill() => match received {
                 Ok(true) => Event::Received,

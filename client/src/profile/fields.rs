@@ -14,7 +14,7 @@ pub(super) struct Field {
     pub value: String,
 }
 
-/// The fields by name, or what is wrong with the text.
+/// Returns the fields by name, or what is wrong with the text.
 pub(super) fn read(text: &str) -> Result<BTreeMap<&'static str, Field>, String> {
     let text = text.trim_start_matches('\u{feff}');
     let table = DeTable::parse(text).map_err(|error| syntax(text, &error))?;

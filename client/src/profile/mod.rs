@@ -74,7 +74,7 @@ pub(crate) struct Identity {
 }
 
 impl Profile {
-    /// A profile for the broker at `quire://HOST:PORT`, or for the cluster of which these are brokers
+    /// Returns a profile for the broker at `quire://HOST:PORT`, or for the cluster of which these are brokers
     /// (`quire://HOST:PORT,HOST:PORT`), still without certificates.
     pub fn new(address: impl Into<String>) -> Profile {
         Profile {
@@ -118,12 +118,12 @@ impl Profile {
         self
     }
 
-    /// Where the brokers listen, as it was written.
+    /// Returns where the brokers listen, as it was written.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// The file that the profile was loaded from.
+    /// Returns the file that the profile was loaded from.
     pub fn file(&self) -> Option<&Path> {
         self.origin.file.as_deref()
     }
@@ -237,7 +237,7 @@ impl Profile {
         Ok(path)
     }
 
-    /// The file of the profile of this name, whether it exists or not.
+    /// Returns the file of the profile of this name, whether it exists or not.
     ///
     /// # Errors
     /// If the name cannot be a file's, or the user has no configuration folder.
@@ -245,7 +245,7 @@ impl Profile {
         profile_path(&config_folder()?, name)
     }
 
-    /// The name of the default profile, whether it exists or not.
+    /// Returns the name of the default profile, whether it exists or not.
     ///
     /// # Errors
     /// If there is none, or the choice cannot be read.
@@ -265,7 +265,7 @@ impl Profile {
             .map_err(|e| ProfileError::File { path, why: e.to_string() })
     }
 
-    /// The names of the profiles in the user's configuration folder, sorted.
+    /// Returns the names of the profiles in the user's configuration folder, sorted.
     ///
     /// # Errors
     /// If the folder cannot be read.
@@ -345,7 +345,7 @@ impl Profile {
         }
     }
 
-    /// An error about one field, with its file and line.
+    /// Returns an error about one field, with its file and line.
     pub(crate) fn invalid(&self, field: &str, cause: &str) -> ProfileError {
         let line = self.origin.lines.get(field).map(|line| format!("line {line}: ")).unwrap_or_default();
         ProfileError::Invalid { path: self.origin.file.clone(), why: format!("{line}the {field} {cause}") }
@@ -513,7 +513,7 @@ mod tests {
         format!("\"\"\"\n-----BEGIN PRIVATE KEY-----\n{SECRET}\n-----END PRIVATE KEY-----\n\"\"\"")
     }
 
-    /// The error for this text. It must hold no part of the key, as text or as numbers.
+    /// Returns the error for this text. It must hold no part of the key, as text or as numbers.
     fn error_for(text: &str) -> Option<String> {
         let error = Profile::parse(text, Path::new("p.toml")).and_then(|profile| profile.check()).err()?;
         let shown = format!("{error} {error:?}");

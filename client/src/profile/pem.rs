@@ -15,7 +15,7 @@ pub(super) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, &
     }
 }
 
-/// A private key, or what is wrong with the text.
+/// Returns a private key, or what is wrong with the text.
 pub(super) fn key(text: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
     if text.contains("ENCRYPTED PRIVATE KEY") || text.contains(",ENCRYPTED") {
         return Err("is protected by a passphrase: paste the output of 'openssl pkey -in FILE'");
@@ -40,7 +40,7 @@ fn cause(text: &str, error: &Error) -> &'static str {
 /// PEM with its marks on lines of their own. Pasted into a file it may be indented, or one line, maybe with `\n` for its ends.
 fn tidy_pem(text: &str) -> String {
     let text = text.replace("\\r", "").replace("\\n", "\n");
-    // Marks stand between every second pair of dashes.
+    // Every second part is a BEGIN or END label.
     let parts = text.split("-----").enumerate().map(|(at, part)| match at % 2 {
         0 => part.split_whitespace().collect::<Vec<_>>().join("\n") + "\n",
         _ => format!("-----{part}-----\n"),

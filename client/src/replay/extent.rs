@@ -90,7 +90,7 @@ impl ReplayBuilder {
     }
 }
 
-/// The latest timestamp among the last records of these ranges.
+/// Returns the latest timestamp among the last records of these ranges.
 async fn last_of(
     consumer: &mut Consumer,
     mut unseen: BTreeMap<PartitionIndex, Range<Offset>>,
@@ -109,7 +109,7 @@ async fn last_of(
     Ok(last)
 }
 
-/// The next record. Unreadable batches are logged and skipped, because a replay continues behind them too.
+/// Returns the next record. Unreadable batches are logged and skipped, because a replay continues behind them too.
 async fn next_readable(
     records: &mut (impl Stream<Item = Result<ConsumedRecord, ConsumeError>> + Unpin),
 ) -> Result<Option<ConsumedRecord>, ConsumeError> {

@@ -180,7 +180,7 @@ impl ReplayBuilder {
 }
 
 impl Replay {
-    /// The next record, when it is due; `None` when the replay has reached its end.
+    /// Returns the next record, when it is due; `None` when the replay has reached its end.
     ///
     /// Cancel-safe: no record is lost when the future is dropped.
     pub async fn next(&mut self) -> Option<Result<ConsumedRecord, ConsumeError>> {

@@ -243,7 +243,7 @@ mod tests {
             match schedule.due(now, Timestamp(*timestamp)) {
                 Due::Now => {}
                 Due::At(at) => now = at,
-                Due::Held => panic!("nobody paused it"),
+                Due::Held => panic!("it was not paused"),
             }
             schedule.handed_out(now, Timestamp(*timestamp));
             played.push(now - start);
@@ -398,7 +398,7 @@ mod tests {
                         now = at + ms(late);
                     }
                     Due::Now => prop_assert!(due <= now),
-                    Due::Held => prop_assert!(false, "nobody paused it"),
+                    Due::Held => prop_assert!(false, "it was not paused"),
                 }
                 schedule.handed_out(now, Timestamp(timestamp));
             }

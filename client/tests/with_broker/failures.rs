@@ -14,7 +14,7 @@ async fn closed_port_is_detected_at_once() {
     rig.broker.shutdown().await;
     let begun = Instant::now();
     let error =
-        Client::connect_configured(profile, ClientConfig::default()).await.expect_err("nobody is there");
+        Client::connect_configured(profile, ClientConfig::default()).await.expect_err("no broker is there");
     assert!(matches!(error, Error::Unreachable { .. }) && error.is_retriable(), "{error}");
     assert!(error.advice().contains("the broker runs"), "{}", error.advice());
     assert!(begun.elapsed() < Duration::from_secs(2), "the host says that nothing listens");
@@ -26,7 +26,7 @@ async fn unresponsive_address_times_out() {
     let rig = TestBroker::start().await;
     let profile = profile(&rig.broker).at(format!("quire://{}", silent.local_addr().expect("bound")));
     let config = ClientConfig { connect_timeout: Duration::from_millis(300), ..quick() };
-    let error = Client::connect_configured(profile, config).await.expect_err("nobody answers");
+    let error = Client::connect_configured(profile, config).await.expect_err("no broker responds");
     assert!(error.to_string().contains("no answer within 300ms"), "{error}");
 }
 
@@ -122,7 +122,7 @@ async fn delivery_timeout_reports_its_cause() {
     let failed = timeout(Duration::from_secs(20), delivery).await.expect("in time").expect_err("no broker");
     let SendError::DeliveryTimeout { cause: Some(cause), .. } = &failed else { panic!("{failed:?}") };
     assert!(cause.is_retriable(), "{cause}");
-    assert_eq!(producer.flush().await, Err(failed), "a flush tells what nobody awaited");
+    assert_eq!(producer.flush().await, Err(failed), "a flush reports unawaited failures");
     assert_eq!(producer.flush().await, Ok(()), "and tells it once");
     let ended = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
     assert!(ended.expect("an error first").is_err_and(|error| error.is_retriable()));
@@ -201,7 +201,7 @@ async fn expired_metadata_does_not_block_during_an_outage() {
             }
         }
     };
-    let refused = timeout(Duration::from_secs(20), refused).await.expect("it hears of it");
+    let refused = timeout(Duration::from_secs(20), refused).await.expect("it fails in time");
     assert_eq!(refused.code(), Some(ErrorCode::UnknownTopic), "{refused}");
 }
 

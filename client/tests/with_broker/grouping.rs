@@ -77,13 +77,13 @@ async fn member_resumes_at_the_committed_offset() {
     let mut seen = take(&mut first, 40).await;
     first.commit_sync().await.expect("committed");
     assert_eq!(committed_records(&rig.client, "g").await, 40);
-    first.leave().await.expect("told");
+    first.leave().await.expect("it leaves");
     let mut second = member(&rig.client, "g");
     seen.extend(take(&mut second, 60).await);
     let unique: BTreeSet<_> = seen.iter().copied().collect();
     assert_eq!((seen.len(), unique.len()), (100, 100), "nothing twice, nothing missing");
     second.commit_sync().await.expect("committed");
-    second.leave().await.expect("told");
+    second.leave().await.expect("it leaves");
     // A new group starts at the beginning, unless it is configured to start at the end.
     let mut other = member(&rig.client, "other");
     assert_eq!(take(&mut other, 100).await.len(), 100);
@@ -100,7 +100,7 @@ async fn a_record_counts_as_processed_when_the_next_one_is_asked_for() {
     fill(&rig.client, 3).await;
     let mut consumer = member(&rig.client, "g");
     take(&mut consumer, 2).await;
-    consumer.leave().await.expect("told");
+    consumer.leave().await.expect("it leaves");
     assert_eq!(committed_records(&rig.client, "g").await, 1, "the second one is in hand");
 }
 
@@ -159,7 +159,7 @@ async fn members_share_partitions_and_rebalance_incrementally() {
     assert_eq!(unique.len(), 200);
     // The partitions of a leaving member are reassigned at once.
     second.commit_sync().await.expect("committed");
-    second.leave().await.expect("told");
+    second.leave().await.expect("it leaves");
     until_assigned(&mut first, 4).await;
 }
 
@@ -196,7 +196,7 @@ async fn static_member_rejoins_without_a_rebalance() {
     };
     timeout(TIMEOUT, shared).await.expect("in time");
     let had = a.assignment();
-    a.leave().await.expect("told");
+    a.leave().await.expect("it leaves");
     let described = rig.client.admin().describe_group("g").await.expect("it is there");
     assert_eq!(described.members.iter().filter(|member| member.is_away).count(), 1, "{described:?}");
     let mut again = instance("a");
@@ -298,7 +298,7 @@ async fn leaving_during_a_join_removes_the_member() {
     for wait in 0..8 {
         let mut consumer = member(&rig.client, "g");
         let _ = timeout(Duration::from_millis(wait), consumer.next()).await;
-        consumer.leave().await.expect("told");
+        consumer.leave().await.expect("it leaves");
         let described = rig.client.admin().describe_group("g").await.expect("it is there");
         let members: Vec<_> = described.members.iter().map(|member| member.id.as_str()).collect();
         assert_eq!(members, [first.member()]);
@@ -313,7 +313,7 @@ async fn a_record_that_one_seeks_away_from_is_not_processed() {
     let mut consumer = member(&rig.client, "g");
     assert_eq!(take(&mut consumer, 3).await, [(0, 0), (0, 1), (0, 2)]);
     assert!(consumer.seek("t", quire_client::PartitionIndex(0), Offset(2)));
-    consumer.leave().await.expect("told");
+    consumer.leave().await.expect("it leaves");
     assert_eq!(committed_records(&rig.client, "g").await, 2);
 }
 
@@ -350,7 +350,7 @@ async fn maximum_timeouts_do_not_overflow() {
         .commit_interval(Duration::MAX);
     let mut consumer = patient.build().expect("settings that hold");
     take(&mut consumer, 3).await;
-    consumer.leave().await.expect("told");
+    consumer.leave().await.expect("it leaves");
     assert_eq!(committed_records(&rig.client, "g").await, 2, "the third was not done with");
 }
 
@@ -362,7 +362,7 @@ async fn manual_commits_are_all_that_is_committed() {
     take(&mut consumer, 4).await;
     consumer.commit();
     take(&mut consumer, 3).await;
-    consumer.leave().await.expect("told");
+    consumer.leave().await.expect("it leaves");
     assert_eq!(committed_records(&rig.client, "g").await, 4);
     let mut again = member(&rig.client, "g");
     assert_eq!(place(&next(&mut again).await), (0, 4));
@@ -392,7 +392,7 @@ async fn a_group_is_listed_described_moved_and_deleted() {
     assert_eq!(refused.code(), Some(ErrorCode::GroupNotEmpty), "{refused}");
     let refused = admin.delete_group("g").await.expect_err("it has a member");
     assert_eq!(refused.code(), Some(ErrorCode::GroupNotEmpty), "{refused}");
-    consumer.leave().await.expect("told");
+    consumer.leave().await.expect("it leaves");
 
     admin.reset_group("g", &offsets, &BTreeSet::new()).await.expect("it is empty");
     assert_eq!(committed(&rig.client, "g").await, offsets);
@@ -416,7 +416,7 @@ async fn a_group_is_listed_described_moved_and_deleted() {
     assert_eq!((names.as_slice(), listed.unknown.len()), ([("g", GroupState::Empty)].as_slice(), 0));
     let mut again = member(&rig.client, "g");
     assert_eq!(next(&mut again).await.offset, Offset(3));
-    again.leave().await.expect("told");
+    again.leave().await.expect("it leaves");
     admin.delete_group("g").await.expect("it is empty");
     let refused = admin.describe_group("g").await.expect_err("it is gone");
     assert_eq!(refused.code(), Some(ErrorCode::UnknownGroup), "{refused}");
@@ -452,7 +452,7 @@ async fn offsets_topic_is_internal() {
     until_assigned(&mut consumer, 1).await;
     let admin = rig.client.admin();
     let producer = rig.client.producer().build();
-    let refused = producer.send("__consumer_offsets", record("x")).await.expect_err("nobody else writes it");
+    let refused = producer.send("__consumer_offsets", record("x")).await.expect_err("the topic is internal");
     assert_eq!(refused.code(), Some(ErrorCode::NotAuthorized), "{refused}");
     let refused = admin.delete_topic("__consumer_offsets").await.expect_err("it stays");
     assert_eq!(refused.code(), Some(ErrorCode::NotPossible), "{refused}");
@@ -469,7 +469,7 @@ async fn a_group_that_began_at_the_end_skips_nothing_after_that() {
     let late = || builder(&rig.client, "late").from(Position::End).commit_manually();
     let mut first = late().build().expect("settings that hold");
     until_assigned(&mut first, 2).await;
-    first.leave().await.expect("told");
+    first.leave().await.expect("it leaves");
     fill(&rig.client, 7).await;
     rig.client
         .admin()
@@ -507,7 +507,7 @@ async fn members_are_given_no_more_than_they_can_read() {
         while seen.len() < 100 {
             for (_, member) in &mut members {
                 if let Ok(record) = timeout(Duration::from_millis(5), member.next()).await {
-                    seen.insert(place(&record.expect("nobody fails")));
+                    seen.insert(place(&record.expect("no member fails")));
                 }
             }
         }
@@ -536,7 +536,7 @@ async fn acks_are_committed_up_to_the_first_gap() {
     consumer.commit_sync().await.expect("committed");
     assert_eq!(committed_records(&rig.client, "g").await, 3);
     acks.ack(&records[3]);
-    consumer.leave().await.expect("told");
+    consumer.leave().await.expect("it leaves");
     assert_eq!(committed_records(&rig.client, "g").await, 4, "leaving commits what was acknowledged");
 }
 

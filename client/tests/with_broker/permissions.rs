@@ -66,25 +66,25 @@ async fn takes(consumer: &mut GroupConsumer) {
 async fn joining_needs_join_and_consume_permissions() {
     let two = AdminAndGuest::start().await;
     two.grant(AclOperation::Consume, "t").await;
-    let told = refusal(&two.nobody, "billing").await;
+    let message = refusal(&two.nobody, "billing").await;
     let missing = "\"anonymous\" may not join group \"billing\"; an administrator grants the permission with: \
                    quire acl add anonymous join --group billing";
-    assert!(told.contains(missing), "{told}");
+    assert!(message.contains(missing), "{message}");
     let described = two.nobody.admin().describe_group("billing").await.expect_err("it may not know");
     assert_eq!(described.code(), Some(ErrorCode::NotAuthorized), "{described}");
 
     two.grant(AclOperation::Join, "billing").await;
     two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Consume, "t")).await.expect("taken away");
-    let told = refusal(&two.nobody, "billing").await;
+    let message = refusal(&two.nobody, "billing").await;
     let missing = "\"anonymous\" may not consume topic \"t\"; an administrator grants the permission with: \
                    quire acl add anonymous consume --prefix t";
-    assert!(told.contains(missing), "{told}");
+    assert!(message.contains(missing), "{message}");
 
     two.grant(AclOperation::Consume, "t").await;
     let mut consumer = builder(&two.nobody, "billing").build().expect("settings that hold");
     takes(&mut consumer).await;
     consumer.commit_sync().await.expect("committed");
-    consumer.leave().await.expect("told");
+    consumer.leave().await.expect("it leaves");
     let mut other = builder(&two.admin, "audit").build().expect("settings that hold");
     takes(&mut other).await;
     let names =

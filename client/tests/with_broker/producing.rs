@@ -242,10 +242,10 @@ fn a_delivery_ends_with_the_runtime_of_its_producer() {
     });
     producers.shutdown_timeout(Duration::from_secs(10));
     brokers.block_on(async {
-        let ended = timeout(Duration::from_secs(10), delivery).await.expect("nobody waits for ever");
+        let ended = timeout(Duration::from_secs(10), delivery).await.expect("the delivery ends");
         assert_eq!(ended, Err(SendError::Closed));
         let later = producer.enqueue("t", record("b")).await;
-        assert!(matches!(later, Err(SendError::Closed)), "nobody would send it");
+        assert!(matches!(later, Err(SendError::Closed)), "the worker is gone");
         rig.broker.shutdown().await;
     });
 }

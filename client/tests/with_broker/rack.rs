@@ -86,7 +86,7 @@ async fn records_come_from_the_near_replica_and_from_the_leader_once_that_is_gon
     assert_eq!(read(&mut consumer, 100).await, numbers(0..100));
     assert_eq!(read(&mut far, 100).await, numbers(0..100));
     assert_eq!(consumer.sources(), [(partition(0), Some(near))]);
-    assert_eq!(far.sources(), [(partition(0), Some(leader))], "nobody is in that rack");
+    assert_eq!(far.sources(), [(partition(0), Some(leader))], "no broker is in that rack");
 
     racks.produce(100..200).await;
     assert_eq!(read(&mut consumer, 50).await, numbers(100..150));

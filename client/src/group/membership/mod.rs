@@ -145,7 +145,7 @@ struct Session {
 enum Ownership {
     /// The start offset is being looked up. The partition counts as owned, because reading may start at any time.
     Taking,
-    ReadOptions,
+    Reading,
     Releasing,
 }
 
@@ -183,7 +183,7 @@ impl Session {
     fn reconcile(&mut self, incarnation: Incarnation, actions: &mut Vec<Action>) {
         let mut revoked = BTreeSet::new();
         for (id, ownership) in &mut self.owned {
-            if *ownership == Ownership::ReadOptions && !self.assigned.contains_key(id) {
+            if *ownership == Ownership::Reading && !self.assigned.contains_key(id) {
                 *ownership = Ownership::Releasing;
                 revoked.insert(*id);
             }
@@ -237,7 +237,7 @@ impl Membership {
     #[cfg(test)]
     pub(super) fn is_settled(&self) -> bool {
         self.state.session().is_some_and(|Session { owned, assigned, .. }| {
-            owned.keys().eq(assigned.keys()) && owned.values().all(|it| *it == Ownership::ReadOptions)
+            owned.keys().eq(assigned.keys()) && owned.values().all(|it| *it == Ownership::Reading)
         })
     }
 
@@ -281,7 +281,7 @@ impl Membership {
                 session.has_changed = true;
             }
             (Input::Taken(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {
-                session.owned.extend(partitions.into_iter().map(|id| (id, Ownership::ReadOptions)));
+                session.owned.extend(partitions.into_iter().map(|id| (id, Ownership::Reading)));
                 session.reconcile(incarnation, &mut actions);
             }
             (Input::NotTaken(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {

@@ -201,7 +201,7 @@ impl Pipeline {
         self.in_flight.is_empty() && self.unsent.is_empty()
     }
 
-    /// When `Tick` is due.
+    /// Returns when `Tick` is due.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let stream = match self.stream {
             StreamState::Paused { until } => Some(until),

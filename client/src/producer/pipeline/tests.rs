@@ -115,7 +115,7 @@ fn sequences(script: &mut Script, input: Input) -> Vec<String> {
     actions.iter().map(number).collect()
 }
 
-/// A stream with batches of 2, 3 and 1 records on it.
+/// Returns a stream with batches of 2, 3 and 1 records on it.
 fn three_sent() -> Script {
     let mut script = Script::new(Acks::All);
     script.step(Input::Records);
