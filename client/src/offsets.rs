@@ -38,16 +38,16 @@ const PARTITIONS_PER_REQUEST: usize = 2048;
 
 /// Why a position has no offset.
 #[derive(Debug)]
-pub(crate) enum LookupError {
+pub(crate) enum OffsetError {
     UnknownPartition(PartitionIndex),
     OutOfRange { partition: PartitionIndex, offset: Offset, log_start: Offset, high_watermark: Offset },
     Other(Error),
 }
 
-impl LookupError {
+impl OffsetError {
     /// Whether asking again cannot help.
     pub(crate) fn is_final(&self) -> bool {
-        !matches!(self, LookupError::Other(error) if error.is_retriable())
+        !matches!(self, OffsetError::Other(error) if error.is_retriable())
     }
 
     /// Whether the topic may have changed since it was looked up.
@@ -55,10 +55,10 @@ impl LookupError {
         use ErrorCode::{FencedLeaderEpoch, NotLeader, UnknownPartition, UnknownTopic};
         let codes = [UnknownTopic, UnknownPartition, NotLeader, FencedLeaderEpoch];
         match self {
-            LookupError::UnknownPartition(_) | LookupError::Other(Error::NoLeader { .. }) => true,
-            LookupError::OutOfRange { .. } => false,
+            OffsetError::UnknownPartition(_) | OffsetError::Other(Error::NoLeader { .. }) => true,
+            OffsetError::OutOfRange { .. } => false,
             // A leader that cannot be reached may lead no more.
-            LookupError::Other(error) => {
+            OffsetError::Other(error) => {
                 error.is_unreachable() || error.code().is_some_and(|code| codes.contains(&code))
             }
         }
@@ -66,11 +66,11 @@ impl LookupError {
 
     pub(crate) fn into_error(self, topic: &TopicMetadata) -> Error {
         let (code, message) = match self {
-            LookupError::UnknownPartition(partition) => (
+            OffsetError::UnknownPartition(partition) => (
                 ErrorCode::UnknownPartition,
                 format!("\"{}\" has partitions 0 to {}, not {partition}", topic.name, topic.partitions() - 1),
             ),
-            LookupError::OutOfRange { partition, offset, log_start, high_watermark } => (
+            OffsetError::OutOfRange { partition, offset, log_start, high_watermark } => (
                 ErrorCode::OffsetOutOfRange,
                 format!(
                     "offset {offset} of partition {partition} of \"{}\" is out of range: it holds {log_start} up \
@@ -78,7 +78,7 @@ impl LookupError {
                     topic.name
                 ),
             ),
-            LookupError::Other(error) => return error,
+            OffsetError::Other(error) => return error,
         };
         Error::Broker { code, message, suggestion: None }
     }
@@ -87,7 +87,7 @@ impl LookupError {
 /// The topic's metadata, and one independent result for each position, in the order given.
 pub(crate) type Listed = (Arc<TopicMetadata>, Vec<Answer>);
 
-type Answer = Result<PartitionOffset, LookupError>;
+type Answer = Result<PartitionOffset, OffsetError>;
 
 /// Resolves the positions at their leaders, and retries once if the metadata was stale.
 ///
@@ -100,7 +100,7 @@ pub(crate) async fn list_of(
 ) -> Result<Listed, Error> {
     let known = client.metadata().topic(topic).await?;
     let mut answers = list(client, &known, positions).await;
-    if !answers.iter().any(|answer| answer.as_ref().is_err_and(LookupError::is_outdated)) {
+    if !answers.iter().any(|answer| answer.as_ref().is_err_and(OffsetError::is_outdated)) {
         return Ok((known, answers));
     }
     let refreshed = match client.metadata().refresh(&known).await {
@@ -109,7 +109,7 @@ pub(crate) async fn list_of(
         refreshed => refreshed?,
     };
     let is_another = refreshed.id != known.id;
-    let is_open = |answer: &Answer| is_another || answer.as_ref().is_err_and(LookupError::is_outdated);
+    let is_open = |answer: &Answer| is_another || answer.as_ref().is_err_and(OffsetError::is_outdated);
     let open: Vec<_> = (0..answers.len()).filter(|index| is_open(&answers[*index])).collect();
     let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
     for (index, answer) in open.into_iter().zip(list(client, &refreshed, &asked).await) {
@@ -189,7 +189,7 @@ fn unresolved(listed: Option<&Listed>, count: usize) -> Vec<usize> {
 
 /// Merges the results for the indexes `open` into the earlier ones, which a re-created topic discards.
 fn merged(earlier: Option<Listed>, (topic, more): Listed, open: &[usize], count: usize) -> Listed {
-    let changed = || Err(LookupError::Other(changed(&topic)));
+    let changed = || Err(OffsetError::Other(changed(&topic)));
     let mut answers = match earlier {
         Some((known, answers)) if known.id == topic.id => answers,
         _ => std::iter::repeat_with(changed).take(count).collect(),
@@ -202,11 +202,11 @@ fn merged(earlier: Option<Listed>, (topic, more): Listed, open: &[usize], count:
 
 /// Returns a retriable error to wait for; `None` if there is none, or any error is final.
 fn obstacle(answers: &[Answer]) -> Option<&Error> {
-    if answers.iter().any(|answer| answer.as_ref().is_err_and(LookupError::is_final)) {
+    if answers.iter().any(|answer| answer.as_ref().is_err_and(OffsetError::is_final)) {
         return None;
     }
     answers.iter().find_map(|answer| match answer {
-        Err(LookupError::Other(error)) => Some(error),
+        Err(OffsetError::Other(error)) => Some(error),
         _ => None,
     })
 }
@@ -224,7 +224,7 @@ async fn list(
 ) -> Vec<Answer> {
     let mut by_leader: BTreeMap<Option<BrokerId>, Vec<usize>> = BTreeMap::new();
     let mut answers: Vec<Answer> =
-        positions.iter().map(|(partition, _)| Err(LookupError::UnknownPartition(*partition))).collect();
+        positions.iter().map(|(partition, _)| Err(OffsetError::UnknownPartition(*partition))).collect();
     for (index, (partition, _)) in positions.iter().enumerate() {
         if let Some(leadership) = topic.leadership(*partition) {
             by_leader.entry(leadership.leader).or_default().push(index);
@@ -257,8 +257,8 @@ async fn ask(
         () = leadership::all_have_moved(client.clone(), Arc::clone(topic), &partitions) => no_leader(topic, *first),
     };
     let failed = |partition: &PartitionIndex| match &failure {
-        Error::NoLeader { .. } => Err(LookupError::Other(no_leader(topic, *partition))),
-        other => Err(LookupError::Other(other.clone())),
+        Error::NoLeader { .. } => Err(OffsetError::Other(no_leader(topic, *partition))),
+        other => Err(OffsetError::Other(other.clone())),
     };
     partitions.iter().map(failed).collect()
 }
@@ -273,7 +273,7 @@ async fn ask_leader(
     topic: &TopicMetadata,
     first: PartitionIndex,
     asked: &[(PartitionIndex, Position)],
-) -> Result<Vec<Result<PartitionOffset, LookupError>>, Error> {
+) -> Result<Vec<Result<PartitionOffset, OffsetError>>, Error> {
     let connection = client.metadata().leader(topic, first).await?;
     let partitions = asked.iter().map(|(partition, position)| control::PartitionPosition {
         partition: partition.0,
@@ -304,16 +304,16 @@ async fn ask_leader(
         .collect())
 }
 
-fn parse(answer: control::PartitionOffset, position: Position) -> Result<PartitionOffset, LookupError> {
+fn parse(answer: control::PartitionOffset, position: Position) -> Result<PartitionOffset, OffsetError> {
     let partition = PartitionIndex(answer.partition);
     let (log_start, high_watermark) = (Offset(answer.log_start_offset), Offset(answer.high_watermark));
     if let Some(error) = answer.error.filter(|error| error.code != 0) {
         return Err(match (error.error_code(), position) {
             (ErrorCode::OffsetOutOfRange, Position::Offset(offset)) => {
-                LookupError::OutOfRange { partition, offset, log_start, high_watermark }
+                OffsetError::OutOfRange { partition, offset, log_start, high_watermark }
             }
-            (ErrorCode::UnknownPartition, _) => LookupError::UnknownPartition(partition),
-            _ => LookupError::Other(broker_error(&error, "")),
+            (ErrorCode::UnknownPartition, _) => OffsetError::UnknownPartition(partition),
+            _ => OffsetError::Other(broker_error(&error, "")),
         });
     }
     let timestamp = (answer.timestamp != Timestamp::NONE.0).then_some(Timestamp(answer.timestamp));
@@ -332,27 +332,27 @@ mod tests {
     }
 
     fn waits(partition: u32) -> Answer {
-        Err(LookupError::Other(no_leader(&led_by(7, &[None]), PartitionIndex(partition))))
+        Err(OffsetError::Other(no_leader(&led_by(7, &[None]), PartitionIndex(partition))))
     }
 
     #[test]
     fn final_error_ends_the_retries() {
-        let unknown = || Err(LookupError::UnknownPartition(PartitionIndex(9)));
+        let unknown = || Err(OffsetError::UnknownPartition(PartitionIndex(9)));
         assert!(obstacle(&[answer(0), waits(1)]).is_some());
         assert!(obstacle(&[answer(0)]).is_none());
         assert!(obstacle(&[waits(1), unknown()]).is_none());
         let refused =
             Error::Broker { code: ErrorCode::NotAuthorized, message: "no".into(), suggestion: None };
-        assert!(obstacle(&[waits(1), Err(LookupError::Other(refused))]).is_none());
+        assert!(obstacle(&[waits(1), Err(OffsetError::Other(refused))]).is_none());
     }
 
     /// Otherwise a consumer would retry a dead leader until its timeout.
     #[test]
     fn unreachable_leader_triggers_a_refresh() {
         let (address, why) = ("a:1".to_owned(), "nothing listens there".to_owned());
-        assert!(LookupError::Other(Error::Unreachable { address, why }).is_outdated());
+        assert!(OffsetError::Other(Error::Unreachable { address, why }).is_outdated());
         let full = Error::Broker { code: ErrorCode::MemoryFull, message: "no".into(), suggestion: None };
-        assert!(!LookupError::Other(full).is_outdated(), "it leads, and says so");
+        assert!(!OffsetError::Other(full).is_outdated(), "it leads, and says so");
     }
 
     #[test]

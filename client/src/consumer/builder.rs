@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 use crate::client::Client;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, LookupError, PartitionOffset, RetryLimits};
+use crate::offsets::{self, OffsetError, PartitionOffset, RetryLimits};
 use crate::position::Position;
 use crate::streams;
 
@@ -157,7 +157,7 @@ impl ConsumerBuilder {
         };
         let (topic, mut answers) = offsets::list_within(waiting, &client, &options.topic, &lookups).await?;
         // Reports final errors before retriable ones.
-        let is_final = |answer: &Result<_, LookupError>| answer.as_ref().is_err_and(LookupError::is_final);
+        let is_final = |answer: &Result<_, OffsetError>| answer.as_ref().is_err_and(OffsetError::is_final);
         if let Some(at) = answers.iter().position(is_final)
             && let Err(refused) = answers.swap_remove(at)
         {
@@ -167,7 +167,7 @@ impl ConsumerBuilder {
         let plans = partitions
             .iter()
             .map(|partition| options.plan(*partition, &mut answers))
-            .collect::<Result<Vec<_>, LookupError>>()
+            .collect::<Result<Vec<_>, OffsetError>>()
             .map_err(|refused| ConsumeError::of_position(refused, &topic))?;
         match options.time_as_offset(&plans) {
             Some(refused) => Err(ConsumeError::of_position(refused, &topic)),
@@ -241,9 +241,9 @@ impl ConsumerOptions {
     fn plan(
         &self,
         partition: PartitionIndex,
-        answers: &mut impl Iterator<Item = Result<PartitionOffset, LookupError>>,
-    ) -> Result<Plan, LookupError> {
-        let missing = || LookupError::UnknownPartition(partition);
+        answers: &mut impl Iterator<Item = Result<PartitionOffset, OffsetError>>,
+    ) -> Result<Plan, OffsetError> {
+        let missing = || OffsetError::UnknownPartition(partition);
         let from = match (answers.next().ok_or_else(missing)?, self.start_without_lookup()) {
             (Err(_), Some((start, position))) => {
                 let (start, bound) = (Some(start), Bound::default());
@@ -275,11 +275,11 @@ impl ConsumerOptions {
 
     /// Rejects an end offset that looks like a time and that no partition reaches. Otherwise the whole topic
     /// would be consumed.
-    fn time_as_offset(&self, plans: &[Plan]) -> Option<LookupError> {
+    fn time_as_offset(&self, plans: &[Plan]) -> Option<OffsetError> {
         let Some(Position::Offset(offset)) = self.until else { return None };
         moment::meant_by(offset.0)?;
         let longest = plans.iter().max_by_key(|plan| plan.high_watermark)?;
-        (longest.high_watermark < offset).then_some(LookupError::OutOfRange {
+        (longest.high_watermark < offset).then_some(OffsetError::OutOfRange {
             partition: longest.partition,
             offset,
             log_start: longest.log_start,
@@ -436,7 +436,7 @@ mod tests {
         let silent = || {
             let partition = PartitionIndex(0);
             let error = crate::Error::NoLeader { topic: "t".into(), partition, leader: None };
-            [Err(LookupError::Other(error))].into_iter()
+            [Err(OffsetError::Other(error))].into_iter()
         };
         let plan = |options: ConsumerOptions| options.plan(PartitionIndex(0), &mut silent()).ok();
         let from_beginning = plan(options(None, true)).expect("it may begin");

@@ -7,7 +7,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::LookupError;
+use crate::offsets::OffsetError;
 
 /// Why a partition cannot be consumed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -154,16 +154,16 @@ impl ConsumeError {
 
 impl ConsumeError {
     /// Converts the error of an offset lookup.
-    pub(super) fn of_position(refused: LookupError, topic: &TopicMetadata) -> ConsumeError {
+    pub(super) fn of_position(refused: OffsetError, topic: &TopicMetadata) -> ConsumeError {
         let name = Arc::clone(&topic.name);
         match refused {
-            LookupError::UnknownPartition(partition) => {
+            OffsetError::UnknownPartition(partition) => {
                 ConsumeError::UnknownPartition { topic: name, partition, partitions: topic.partitions() }
             }
-            LookupError::OutOfRange { partition, offset, log_start, high_watermark } => {
+            OffsetError::OutOfRange { partition, offset, log_start, high_watermark } => {
                 ConsumeError::OffsetOutOfRange { topic: name, partition, offset, log_start, high_watermark }
             }
-            LookupError::Other(error) => ConsumeError::Broker(error),
+            OffsetError::Other(error) => ConsumeError::Broker(error),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::consumer::{Addition, Reached};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::moment;
-use crate::offsets::{self, LookupError, PartitionOffset, RetryLimits};
+use crate::offsets::{self, OffsetError, PartitionOffset, RetryLimits};
 use crate::position::Position;
 
 use super::coordinator::{Coordinator, unexpected};
@@ -132,7 +132,7 @@ impl Preparation {
                 suggestion: None,
             }));
         }
-        let is_beyond = |response: &Result<_, LookupError>| matches!(response, Err(LookupError::OutOfRange { offset, high_watermark, .. }) if offset > high_watermark);
+        let is_beyond = |response: &Result<_, OffsetError>| matches!(response, Err(OffsetError::OutOfRange { offset, high_watermark, .. }) if offset > high_watermark);
         if let Position::Offset(from) = self.from
             && let Some(time) = moment::meant_by(from.0)
             && answers.iter().any(is_beyond)
@@ -165,7 +165,7 @@ pub(super) async fn fetch_committed(
 }
 
 /// Returns whether some partition has reached this offset, or may have because its leader did not respond.
-fn may_have(offset: Offset, ends: &[Result<PartitionOffset, LookupError>]) -> bool {
+fn may_have(offset: Offset, ends: &[Result<PartitionOffset, OffsetError>]) -> bool {
     ends.iter().any(|end| !matches!(end, Ok(end) if end.high_watermark < offset))
 }
 
@@ -201,12 +201,12 @@ fn each_topic(
 fn addition(
     group: &str,
     topic: &Arc<TopicMetadata>,
-    response: Result<PartitionOffset, LookupError>,
+    response: Result<PartitionOffset, OffsetError>,
     committed: &Committed,
 ) -> Option<Addition> {
     let (partition, mut offset, log_start, high_watermark) = match response {
         Ok(response) => (response.partition, response.offset, response.log_start, response.high_watermark),
-        Err(LookupError::OutOfRange { partition, offset, log_start, high_watermark }) => {
+        Err(OffsetError::OutOfRange { partition, offset, log_start, high_watermark }) => {
             let nearest = if offset < log_start { log_start } else { high_watermark };
             tracing::warn!(
                 group, topic = %topic.name, %partition,
@@ -296,7 +296,7 @@ mod tests {
         assert!(!may_have(time, &[end(7), end(100)]));
         assert!(may_have(time, &[end(7), end(30_000_000)]));
         assert!(
-            may_have(time, &[end(7), Err(LookupError::UnknownPartition(partition))]),
+            may_have(time, &[end(7), Err(OffsetError::UnknownPartition(partition))]),
             "the end is unknown"
         );
     }
@@ -333,13 +333,13 @@ mod tests {
         let (partition, log_start, high_watermark) = (PartitionIndex(0), Offset(10), Offset(20));
         let started = |offset, committed: &BTreeMap<_, _>| {
             let refused =
-                LookupError::OutOfRange { partition, offset: Offset(offset), log_start, high_watermark };
+                OffsetError::OutOfRange { partition, offset: Offset(offset), log_start, high_watermark };
             addition("g", &topic, Err(refused), committed)
                 .map(|started| (started.reached.offset.0, started.high_watermark.0, started.is_new))
         };
         assert_eq!(started(3, &BTreeMap::new()), Some((10, 20, true)));
         assert_eq!(started(70, &BTreeMap::new()), Some((20, 20, true)));
-        let unknown = Err(LookupError::UnknownPartition(partition));
+        let unknown = Err(OffsetError::UnknownPartition(partition));
         assert!(addition("g", &topic, unknown, &BTreeMap::new()).is_none(), "it may come");
         // A committed offset takes precedence.
         let response =
