@@ -138,7 +138,7 @@ pub(crate) async fn list_within(
     positions: &[(PartitionIndex, Position)],
 ) -> Result<Listed, Error> {
     let last_error = LastError::default();
-    let what = format!("\"{topic}\" cannot be read yet; retrying for up to {:?}", waiting.time_max);
+    let what = format!("\"{topic}\" cannot be read yet; retrying for up to {:.0?}", waiting.time_max);
     let listed = list_with_retries(waiting, client, topic, positions, &last_error);
     slow_warning::with_warnings(&what, &last_error, listed).await
 }

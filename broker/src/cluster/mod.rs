@@ -563,6 +563,8 @@ pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Resul
 /// Rate-limits the log messages of a startup step that is being retried.
 struct WaitLog {
     what: &'static str,
+    /// Follows `what` when the wait becomes an error.
+    advice: &'static str,
     last_logged: Option<Instant>,
     /// When the wait becomes an error; `None` once that is logged.
     alarm: Option<Instant>,
@@ -572,12 +574,13 @@ impl WaitLog {
     const ALARM_AFTER: Duration = Duration::from_secs(30);
 
     fn new(what: &'static str) -> WaitLog {
-        WaitLog { what, last_logged: None, alarm: Some(Instant::now() + WaitLog::ALARM_AFTER) }
+        let advice = "check that the other brokers run and can be reached";
+        WaitLog { what, advice, last_logged: None, alarm: Some(Instant::now() + WaitLog::ALARM_AFTER) }
     }
 
     fn report(&mut self, why: &str) {
         if self.alarm.take_if(|at| *at <= Instant::now()).is_some() {
-            tracing::error!(why, "{}: check that the other brokers run and can be reached", self.what);
+            tracing::error!(why, "{}: {}", self.what, self.advice);
         } else if self.last_logged.is_none_or(|last_logged| last_logged.elapsed() >= WAIT_WARN_INTERVAL) {
             self.last_logged = Some(Instant::now());
             tracing::warn!(why, "{}", self.what);

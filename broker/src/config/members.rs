@@ -1,6 +1,6 @@
 //! The brokers of a cluster that forms without an operator: their addresses, and a secret that all of them have.
 
-use super::{Config, HostPort};
+use super::{Config, HostPort, reachable};
 use crate::tls::join_secret::JoinSecret;
 
 /// Brokers that found and join their cluster by themselves: see [`Config::set_members`].
@@ -42,7 +42,7 @@ pub enum InvalidMembers {
 
 impl Config {
     /// Lets a broker with an empty data directory found or join the cluster of `members`, whatever `first_start` says. Every broker gets the
-    /// same list and the same secret. Each entry is a broker's `network.advertise`, so set that first.
+    /// same list and the same secret. Each entry is a broker's `network.advertise`, or else its `network.listen`, so set those first.
     ///
     /// # Errors
     /// If this broker is not listed, an address is listed twice, or the secret is short.
@@ -50,8 +50,10 @@ impl Config {
         if let Some((_, twice)) = members.iter().enumerate().find(|(at, it)| members[..*at].contains(it)) {
             return Err(InvalidMembers::Repeated(twice.clone()));
         }
-        let own = self.network.advertise.clone().filter(|own| members.contains(own));
-        let own = own.ok_or(InvalidMembers::NotListed)?;
+        let own = self.network.advertise.clone().unwrap_or_else(|| reachable(self.network.listen));
+        if !members.contains(&own) {
+            return Err(InvalidMembers::NotListed);
+        }
         self.additions_mut().members = Some(Members {
             others: members.iter().filter(|member| **member != own).cloned().collect(),
             founder: members[0].clone(),
@@ -72,6 +74,7 @@ mod tests {
     fn members(own: Option<&str>, list: &[&str], secret: &str) -> Result<Members, InvalidMembers> {
         let parse = |text: &str| text.parse::<HostPort>().expect("an address");
         let mut config = Config::new("data");
+        config.network.listen = "127.0.0.1:2".parse().expect("an address");
         config.network.advertise = own.map(parse);
         config.set_members(&list.iter().copied().map(parse).collect::<Vec<_>>(), secret)?;
         Ok(config.additions().members.clone().expect("they are set"))
@@ -83,6 +86,13 @@ mod tests {
         let [a, b] = ["a:1", "b:1"].map(|own| members(Some(own), &list, SECRET).expect("valid"));
         assert_eq!((a.is_founder(), b.is_founder()), (true, false));
         assert_eq!(b.others.iter().map(ToString::to_string).collect::<Vec<_>>(), ["a:1", "c:1"]);
+    }
+
+    #[test]
+    fn the_listen_address_is_used_only_without_advertise() {
+        let list = ["127.0.0.1:1", "127.0.0.1:2"];
+        assert_eq!(members(None, &list, SECRET).expect("valid").own.to_string(), list[1]);
+        assert_eq!(members(Some("a:2"), &list, SECRET), Err(InvalidMembers::NotListed));
     }
 
     #[test]

@@ -31,7 +31,8 @@ pub(super) async fn report(partitions: Partitions, opened: Vec<Arc<SharedPartiti
     if let Some(topics) = missing(false) {
         tracing::error!(
             "logs without another replica are missing on this broker's disk: {topics}. To serve them again, stop the broker and \
-             restore them from a backup, or delete the topics"
+             restore them from a backup. Or delete the topics, or accept the loss of each partition's records: \
+             quire topic elect TOPIC --unclean PARTITION"
         );
     }
 }

@@ -422,10 +422,15 @@ impl Shard {
                 Slot::Open { partition, end }
             }
             Err(error) => {
-                let what = error.to_string();
+                let mut what = error.to_string();
                 let is_missing = matches!(error, OpenError::Missing { .. });
                 if is_missing {
                     shared.mark_missing();
+                    if !shared.is_replicated() {
+                        let (topic, partition) = (shared.topic_name(), id.partition);
+                        what +=
+                            &format!(". To accept the loss: quire topic elect {topic} --unclean {partition}");
+                    }
                 }
                 let (failed, recovery) = match error {
                     OpenError::Io { .. } => (PartitionState::Failed { what }, OpenRecovery::Retry),

@@ -59,7 +59,10 @@ pub(crate) enum RedeemError {
         "the cluster knows no such token: it was mistyped, or forgotten after it expired; make a new one with 'quire cluster token'"
     )]
     Unknown,
-    #[error("the cluster cannot take a broker now: {0}; try again")]
+    #[error(
+        "the cluster cannot take a broker now: {0}; try again. A cluster that has lost its quorum for good needs \
+         'quire cluster recover'"
+    )]
     Unavailable(String),
 }
 
@@ -262,7 +265,8 @@ pub(crate) fn check_names(names: &[String]) -> Result<(), String> {
 pub(super) fn wrong_secret() -> Refusal {
     refuse(
         ErrorCode::NotAuthorized,
-        "this broker has another secret, or none; start all members with the same one",
+        "the joining broker's secret differs from that of the broker it asked, or that broker has none; start all members \
+         with the same secret",
     )
 }
 

@@ -116,7 +116,9 @@ fn decide(members: &Members, replies: &[(&HostPort, MemberResponse)]) -> Result<
     let obstacles: Vec<_> = members.others.iter().filter_map(obstacle).collect();
     match (obstacles.is_empty(), members.is_founder()) {
         (true, true) => Ok(JoinDecision::Found),
-        (true, false) => Err("the first member has not founded the cluster yet".to_owned()),
+        (true, false) => {
+            Err(format!("the first member, {}, has not founded the cluster yet", members.founder))
+        }
         (false, _) => Err(obstacles.join("; ")),
     }
 }
@@ -125,6 +127,7 @@ impl MemberClient<'_> {
     async fn run(&self) -> JoinDecision {
         let mut wait_log =
             WaitLog::new("the data directory is empty, and the broker waits for the other members");
+        wait_log.advice = "it cannot start until the following cause is fixed";
         loop {
             match self.round().await {
                 Ok(entry) => return entry,
@@ -187,7 +190,7 @@ impl MemberClient<'_> {
         .await?;
         Ok(match response.result {
             Some(join_response::Result::Refusal(refusal)) => {
-                MemberResponse::Failed(format!("{member} refuses: {}", refusal.message.escape_debug()))
+                MemberResponse::Failed(format!("{member} refuses: {}", refusal.message))
             }
             _ if !secret.verify(Prover::Server, &connection, &response.proof) => {
                 MemberResponse::Failed(format!("{member} does not prove that it has the members' secret"))
@@ -298,7 +301,7 @@ mod tests {
         let both = [(&b, empty("b:1")), (&c, empty("c:1"))];
         assert_eq!(decide(&members(true, 's'), &both), Ok(JoinDecision::Found));
         let led_by_b = [(&b, empty_in_list_of("b:1", "b:1")), (&c, empty_in_list_of("b:1", "c:1"))];
-        assert!(decide(&members(false, 's'), &led_by_b).is_err());
+        assert!(decide(&members(false, 's'), &led_by_b).is_err_and(|why| why.contains("first member, b:1,")));
         assert_eq!(decide(&members(true, 's'), &both[..1]), Err("c:1 has not answered".to_owned()));
         for (reply, why) in [
             (MemberResponse::Failed("silent".to_owned()), "silent"),
@@ -342,7 +345,7 @@ mod tests {
         assert_eq!(ask_member('s').await, empty_in_list_of("b:1", "a:1"));
         let refused = ask_member('t').await;
         assert!(
-            matches!(&refused, MemberResponse::Failed(why) if why.contains("another secret")),
+            matches!(&refused, MemberResponse::Failed(why) if why.contains("joining broker's secret differs")),
             "{refused:?}"
         );
     }

@@ -15,8 +15,9 @@ storage:
   className: ""
 
 # A broker sizes its memory budgets and threads by the limits. The page cache counts towards the memory limit.
+# Kubernetes sets the memory request to the limit, unless you give one.
 resources:
-  requests: {cpu: "1", memory: 2Gi}
+  requests: {cpu: "1"}
   limits: {memory: 2Gi}
 
 # A Secret whose key "secret" has at least 32 random characters. It admits brokers to the cluster, so its readers are administrators.

@@ -1,3 +1,9 @@
+{{- if not .Values.image }}
+{{- fail "image is not set; build the image, push it to your registry, and add --set image=NAME:TAG" }}
+{{- end }}
+{{- if eq (int .Values.replicas) 2 }}
+{{- fail "replicas must be 1, or at least 3: two brokers lose their quorum when either stops" }}
+{{- end }}
 {{- $name := include "quire.name" . }}
 {{- $address := printf "$(POD_NAME).%s:9440" (include "quire.domain" .) }}
 {{- $any := .Values.listenAddress }}
@@ -5,7 +11,13 @@
 {{- $listen := list }}
 {{- $advertise := list }}
 {{- $security := list }}
+{{- $ports := dict }}
 {{- range $listenerName, $listener := $listeners }}
+{{- $port := toString (int $listener.port) }}
+{{- with get $ports $port }}
+{{- fail (printf "the Kafka listeners %s and %s both use port %s; give each its own" . $listenerName $port) }}
+{{- end }}
+{{- $_ := set $ports $port $listenerName }}
 {{- $listen = append $listen (printf "%s=%s:%d" $listenerName $any (int $listener.port)) }}
 {{- $advertise = append $advertise (printf "%s=%s" $listenerName (include "quire.kafkaAddress" (list $ $listener))) }}
 {{- $security = append $security (printf "%s=%s" $listenerName $listener.security) }}
