@@ -132,9 +132,9 @@ async fn members_share_partitions_and_rebalance_incrementally() {
     kept.extend(first.assignment().iter().map(|partition| partition.id.partition.0));
     taken.extend(second.assignment().iter().map(|partition| partition.id.partition.0));
     assert!(kept.is_disjoint(&taken) && kept.len() + taken.len() == 4, "{kept:?} {taken:?}");
-    let told = events.lock().expect("no panics").clone();
-    assert_eq!(told[0], ("assigned", BTreeSet::from([0, 1, 2, 3])));
-    assert_eq!(told[1..], [("revoked", taken.clone())], "what stays is not given up first");
+    let seen_events = events.lock().expect("no panics").clone();
+    assert_eq!(seen_events[0], ("assigned", BTreeSet::from([0, 1, 2, 3])));
+    assert_eq!(seen_events[1..], [("revoked", taken.clone())], "what stays is not given up first");
 
     let described = rig.client.admin().describe_group("g").await.expect("it is there");
     assert_eq!((described.summary.state, described.members.len()), (GroupState::Stable, 2));

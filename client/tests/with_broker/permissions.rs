@@ -20,7 +20,7 @@ struct AdminAndGuest {
     _broker: Broker,
     _dir: TempDir,
     admin: Client,
-    nobody: Client,
+    guest: Client,
 }
 
 impl AdminAndGuest {
@@ -30,11 +30,11 @@ impl AdminAndGuest {
         let admin = connect(&broker).await;
         let profile = Profile::new(format!("quire://{}", broker.address()))
             .authority_pem(broker.credentials().authority_pem);
-        let nobody = Client::connect_configured(profile, quick()).await.expect("it is let in");
-        assert_eq!((admin.principal(), nobody.principal()), ("admin", "anonymous"));
+        let guest = Client::connect_configured(profile, quick()).await.expect("it is let in");
+        assert_eq!((admin.principal(), guest.principal()), ("admin", "anonymous"));
         admin.admin().create_topic(NewTopic::new("t")).await.expect("created");
         admin.producer().build().send("t", record("a record")).await.expect("acknowledged");
-        AdminAndGuest { _broker: broker, _dir: dir, admin, nobody }
+        AdminAndGuest { _broker: broker, _dir: dir, admin, guest }
     }
 
     fn acl(operation: AclOperation, prefix: &str) -> Acl {
@@ -66,22 +66,22 @@ async fn takes(consumer: &mut GroupConsumer) {
 async fn joining_needs_join_and_consume_permissions() {
     let two = AdminAndGuest::start().await;
     two.grant(AclOperation::Consume, "t").await;
-    let message = refusal(&two.nobody, "billing").await;
+    let message = refusal(&two.guest, "billing").await;
     let missing = "\"anonymous\" may not join group \"billing\"; an administrator grants the permission with: \
                    quire acl add anonymous join --group billing";
     assert!(message.contains(missing), "{message}");
-    let described = two.nobody.admin().describe_group("billing").await.expect_err("it may not know");
+    let described = two.guest.admin().describe_group("billing").await.expect_err("it may not know");
     assert_eq!(described.code(), Some(ErrorCode::NotAuthorized), "{described}");
 
     two.grant(AclOperation::Join, "billing").await;
     two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Consume, "t")).await.expect("taken away");
-    let message = refusal(&two.nobody, "billing").await;
+    let message = refusal(&two.guest, "billing").await;
     let missing = "\"anonymous\" may not consume topic \"t\"; an administrator grants the permission with: \
                    quire acl add anonymous consume --prefix t";
     assert!(message.contains(missing), "{message}");
 
     two.grant(AclOperation::Consume, "t").await;
-    let mut consumer = builder(&two.nobody, "billing").build().expect("settings that hold");
+    let mut consumer = builder(&two.guest, "billing").build().expect("settings that hold");
     takes(&mut consumer).await;
     consumer.commit_sync().await.expect("committed");
     consumer.leave().await.expect("it leaves");
@@ -89,13 +89,13 @@ async fn joining_needs_join_and_consume_permissions() {
     takes(&mut other).await;
     let names =
         |groups: quire_client::Groups| groups.groups.into_iter().map(|group| group.name).collect::<Vec<_>>();
-    let seen = names(two.nobody.admin().list_groups().await.expect("a list"));
+    let seen = names(two.guest.admin().list_groups().await.expect("a list"));
     assert_eq!(seen, ["billing"], "one's own, and no other");
     let seen = names(two.admin.admin().list_groups().await.expect("a list"));
     assert_eq!(seen, ["audit", "billing"]);
-    let refused = two.nobody.admin().delete_group("audit").await.expect_err("it is not its own");
+    let refused = two.guest.admin().delete_group("audit").await.expect_err("it is not its own");
     assert_eq!(refused.code(), Some(ErrorCode::NotAuthorized), "{refused}");
-    two.nobody.admin().delete_group("billing").await.expect("it is its own");
+    two.guest.admin().delete_group("billing").await.expect("it is its own");
 }
 
 /// Otherwise its partitions would stay unread until its session timed out.
@@ -104,7 +104,7 @@ async fn member_leaves_when_its_permission_is_revoked() {
     let two = AdminAndGuest::start().await;
     two.grant(AclOperation::Consume, "t").await;
     two.grant(AclOperation::Join, "").await;
-    let settings = builder(&two.nobody, "billing").session_timeout(Duration::from_secs(600));
+    let settings = builder(&two.guest, "billing").session_timeout(Duration::from_secs(600));
     let mut consumer = settings.commit_manually().build().expect("settings that hold");
     takes(&mut consumer).await;
     two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Join, "")).await.expect("taken away");
