@@ -104,8 +104,9 @@ impl TopicMetadata {
         let replicas = partitions.iter().map(|partition| partition.replicas.len()).collect();
         let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId).collect();
         let in_sync = partitions.iter().map(|partition| ids(&partition.in_sync_replicas)).collect();
-        // Unknown keys come from a newer broker, and are no error.
-        let overrides = topic.overrides.into_iter().collect();
+        // A newer broker may send other settings that this version cannot parse.
+        let is_used = |key: &str| matches!(key, "max.message.bytes" | "message.timestamp.type");
+        let overrides = topic.overrides.into_iter().filter(|(key, _)| is_used(key)).collect();
         let config = TopicConfig::with_overrides(&overrides).unwrap_or_default();
         Ok(TopicMetadata {
             name: topic.name.into(),
@@ -474,6 +475,19 @@ pub(crate) mod tests {
             partition.leader = leader.map(|leader| leader.0);
         }
         TopicMetadata::parse(topic, BrokerId(1)).expect("complete")
+    }
+
+    #[test]
+    fn unknown_setting_does_not_hide_the_known_ones() {
+        let overrides =
+            [("max.message.bytes", "4096"), ("message.timestamp.type", "LogAppendTime"), ("new", "1")];
+        let overrides = overrides.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+        let topic = TopicMetadata::parse(control::Topic { overrides, ..described(&[0]) }, BrokerId(1))
+            .expect("valid");
+        assert_eq!(
+            (topic.message_bytes_max, topic.timestamp_type),
+            (4096, MessageTimestampType::LogAppendTime)
+        );
     }
 
     pub(super) fn described(indexes: &[u32]) -> control::Topic {
