@@ -16,7 +16,7 @@ pub(crate) fn client_config(
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(match authority {
         Some(path) => certificates(path)?,
-        None => rustls_native_certs::load_native_certs().certs,
+        None => super::roots::system_roots(),
     });
     if roots.is_empty() {
         return Err(match authority {

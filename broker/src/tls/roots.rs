@@ -10,6 +10,16 @@ use rustls_pki_types::pem::PemObject;
 use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
+/// Loads the roots in `SSL_CERT_FILE` or the system's bundle, or else those of the platform's store. Blocking.
+///
+/// Other files in the bundle's directory are not trusted, because servers keep their own certificates there.
+pub(super) fn system_roots() -> Vec<CertificateDer<'static>> {
+    match openssl_probe::probe().cert_file {
+        Some(bundle) => rustls_native_certs::load_certs_from_paths(Some(&bundle), None).certs,
+        None => rustls_native_certs::load_native_certs().certs,
+    }
+}
+
 /// Certificates in any order. Unparsable ones are skipped.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Bundle(Vec<Entry>);
@@ -39,7 +49,7 @@ impl Bundle {
 
     /// Loads the system's trusted roots. Blocking.
     pub(crate) fn of_system() -> Bundle {
-        Bundle::from_der(&rustls_native_certs::load_native_certs().certs)
+        Bundle::from_der(&system_roots())
     }
 
     /// Returns the missing issuer, if this chain leads to no root in `trusted`. The server's certificate must

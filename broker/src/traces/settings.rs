@@ -75,7 +75,12 @@ impl Variables<'_> {
             .then(|| collector::client_config(authority.as_deref(), certificate.zip(key)))
             .transpose()?;
         let is_gzip = self.expect(&self.of_exporter("COMPRESSION"), &["none", "gzip"])? == "gzip";
-        Ok(Collector { url, tls, is_gzip, headers: self.pairs(&self.of_exporter("HEADERS"))? })
+        let variable = self.of_exporter("HEADERS");
+        let headers = self.pairs(&variable)?;
+        if headers.keys().any(|name| hyper::header::HeaderName::try_from(name).is_err()) {
+            return Err(format!("{variable} has a name that HTTP does not allow for a header"));
+        }
+        Ok(Collector { url, tls, is_gzip, headers })
     }
 
     /// The name of the variable that sets an option: the one for traces, or else the one for all signals.
