@@ -157,7 +157,7 @@ fn page(report: &ClusterReport, palette: Palette) -> String {
 fn feature_level(level: &FeatureLevel) -> String {
     let rollback = match &level.oldest_rollback {
         Some(release) => {
-            format!("the current metadata allows a rollback as far as {release}; other data may not")
+            format!("a rollback may work as far as {release}; the manual lists its conditions")
         }
         None => "a rollback is no longer possible".to_owned(),
     };
@@ -440,6 +440,6 @@ mod tests {
         level.supported = 2;
         assert_eq!(feature_level(&level), " feature level 2   a rollback is no longer possible\n");
         level.oldest_rollback = Some("0.1.1".to_owned());
-        assert!(feature_level(&level).ends_with("a rollback as far as 0.1.1; other data may not\n"));
+        assert!(feature_level(&level).ends_with("as far as 0.1.1; the manual lists its conditions\n"));
     }
 }
