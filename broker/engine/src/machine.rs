@@ -27,8 +27,7 @@ pub struct Decision<Record, Response> {
     pub response: Response,
 }
 
-/// A state machine that changes only by applying committed records, so that all its replicas have the same
-/// state.
+/// A state machine that changes only by applying committed records, so that all its replicas agree.
 ///
 /// decide → append → (pending) → commit → apply → respond. Decisions see applied *and* pending records, so
 /// two requests in flight cannot contradict each other. A replica that loses leadership calls

@@ -36,8 +36,7 @@ pub enum Mutant {
     DedupeWindow,
     /// A suspect replica stays out of leadership and in-sync replicas until it caught up.
     SuspectRule,
-    /// A log that is closed without room for a checkpoint records its synced end. The storage crate has the
-    /// switch.
+    /// A log closed without room for a checkpoint records its synced end. The storage crate has the switch.
     SyncedEndNoted,
     /// A broker whose stored epoch is older than the last one that it served in is suspect.
     RememberedEpoch,

@@ -27,8 +27,7 @@ impl TimestampFloor {
     /// No minimum: timestamps follow the wall clock.
     pub const NONE: TimestampFloor = TimestampFloor(i64::MIN);
 
-    /// Returns the timestamp for a record written now. A forward jump is accepted, because it may be correct,
-    /// as after a suspend.
+    /// Returns the timestamp for a record written now. It follows forward jumps, as a suspend causes them.
     pub fn stamp(self, now: Time, wall: Timestamp) -> Timestamp {
         wall.max(Timestamp(self.0.saturating_add(elapsed_ms(now))))
     }

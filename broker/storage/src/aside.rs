@@ -25,7 +25,6 @@ pub(crate) struct FrameFile {
     pub(crate) offsets: Range<Offset>,
 }
 
-/// A segment that was set aside.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct AsideFile {
     /// Counts the resets. The files of one generation were one log.
@@ -33,7 +32,6 @@ pub(crate) struct AsideFile {
     pub(crate) file: FrameFile,
 }
 
-/// The files that were set aside beside one log.
 #[derive(Debug, Default)]
 pub(crate) struct Aside {
     /// Sorted by their ends.
@@ -174,8 +172,7 @@ pub fn set_log_aside(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let stays = |name: &str| {
         AsideFile::parse(name).is_some() || (name == suspicion::FILE_NAME && !aside.files.is_empty())
     };
-    // The manifest is removed last, so that a half-emptied directory fails to open instead of looking like an
-    // empty log.
+    // The manifest goes last, so that a half-emptied directory fails to open instead of looking empty.
     for name in names.iter().filter(|name| !stays(name) && *name != manifest::FILE_NAME) {
         ignore_not_found(disk.remove(&dir.join(name)))?;
     }

@@ -40,8 +40,7 @@ pub struct Checkpoint {
     pub last_append_time: Timestamp,
     /// The leader epoch of the last frame before the point.
     pub leader_epoch: LeaderEpoch,
-    /// The high watermark at that time. It exceeds `next_offset` if records are committed before they are
-    /// synced here.
+    /// The high watermark at that time. It exceeds `next_offset` if records commit before they sync here.
     pub high_watermark: Offset,
     /// Whether the log synced everything before acknowledging it. If not, acknowledged records after the
     /// point may be lost, and the replica is suspect after an unclean stop.

@@ -268,8 +268,7 @@ mod tests {
     }
 
     proptest! {
-        /// Epochs and offsets stay strictly monotonic under any operations, and the cache survives a round
-        /// trip through its file.
+        /// Epochs and offsets stay strictly monotonic under any operations, and survive a store and load.
         #[test]
         fn it_is_always_strictly_monotonic(steps in proptest::collection::vec(step(), 0..40)) {
             let mut cache = EpochCache::new();

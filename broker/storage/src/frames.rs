@@ -12,7 +12,6 @@ const BLOCK_BYTES: usize = 1024;
 /// The bytes needed to verify a frame header's CRC.
 const SEAL_LEN: u64 = (frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
 
-/// A source of a segment file's bytes.
 pub(crate) trait FrameBytes {
     type Error;
 
@@ -20,7 +19,6 @@ pub(crate) trait FrameBytes {
     fn bytes(&self, range: Range<u64>) -> Result<Bytes, Self::Error>;
 }
 
-/// Why there is no next frame.
 #[derive(Debug)]
 pub(crate) enum WalkError<E> {
     Read(E),
@@ -37,7 +35,6 @@ pub(crate) type WholeFrame = (u64, FrameHeader, Bytes);
 /// A cursor over consecutive frames.
 pub(crate) struct Walk<'a, B: FrameBytes> {
     source: &'a B,
-    /// Where the next frame begins.
     position: u64,
     /// No frame reaches beyond this.
     end: u64,
@@ -54,8 +51,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         Walk { source, position, end, window_len, window: Bytes::new(), window_start: position }
     }
 
-    /// Returns the next frame's position and unchecked header, which is enough for seeking but not for
-    /// serving.
+    /// Returns the next frame's position and unchecked header: enough for seeking, but not for serving.
     pub(crate) fn next_header(&mut self) -> Result<Option<(u64, FrameHeader)>, WalkError<B::Error>> {
         let position = self.position;
         if position >= self.end {

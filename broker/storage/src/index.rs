@@ -90,8 +90,7 @@ impl SegmentIndex {
         }
     }
 
-    /// The largest record timestamp; `None` before the first frame. After [`SegmentIndex::up_to`] it may come
-    /// from a dropped frame.
+    /// The largest record timestamp, if any. After [`SegmentIndex::up_to`] it may be a dropped frame's.
     pub fn max_timestamp(&self) -> Option<Timestamp> {
         self.max_timestamp
     }
@@ -282,7 +281,6 @@ mod tests {
 
     const NAME: SegmentName = SegmentName { base_offset: Offset(1000), serial: 4 };
 
-    /// The parts of a frame that an index uses.
     #[derive(Debug, Clone, Copy)]
     struct Frame {
         header: FrameHeader,

@@ -1,7 +1,6 @@
 //! The manifest: the list of a log's segments and their lengths.
 //!
-//! Truncation, retention and rolling each replace this one file. Segment files that it does not list are
-//! garbage. See `FORMAT.md`.
+//! Truncation, retention and rolling each replace this file. Unlisted segments are garbage. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;
@@ -14,9 +13,7 @@ use crate::disk::Disk;
 use crate::small_file::{self, Format, LoadError, ReplaceError};
 
 pub const FILE_NAME: &str = "manifest";
-/// The format version of the log's frames and indexes.
 const LOG_VERSION: u16 = 1;
-/// The version of a log with compacted frames.
 const LOG_VERSION_COMPACTED: u16 = 2;
 /// The version of a compacted log with tombstones that will expire.
 const LOG_VERSION_TOMBSTONES: u16 = 3;
@@ -211,8 +208,7 @@ impl Manifest {
             TopicPartition { topic: TopicId(topic), partition: PartitionIndex(head.get_u32_le()) };
         let (log_start, next_serial) = (Offset(head.get_u64_le()), head.get_u32_le());
         let count = head.get_u32_le() as usize;
-        // Compaction raises the version, so that older releases reject the log instead of treating its gaps
-        // as damage.
+        // Compaction raises the version, so that older releases reject the log and do not see gaps as damage.
         let compacted = match version {
             LOG_VERSION => None,
             LOG_VERSION_COMPACTED => Some(Compacted { next_horizon: None }),
@@ -402,8 +398,7 @@ mod tests {
             prop_assert_eq!(Manifest::load(&disk, Path::new("/")).expect("intact"), manifest);
         }
 
-        /// Damage that the CRC would have caught must not panic either, and whatever decodes must encode to
-        /// the same bytes.
+        /// Damage that the CRC would catch must not panic either, and decoded bytes must encode identically.
         #[test]
         fn damaged_bytes_are_an_error_or_another_manifest(
             manifest in any_manifest(),

@@ -73,8 +73,7 @@ impl FileExtent {
     }
 }
 
-/// A read-only map of the start of a file. Clones share it, and it is unmapped when the last clone and slice
-/// are dropped.
+/// A read-only map of the start of a file. Clones and slices share it, and dropping the last unmaps it.
 #[derive(Debug, Clone)]
 pub struct Mapping(Arc<Map>);
 

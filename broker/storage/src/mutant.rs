@@ -1,5 +1,4 @@
-//! Switches that disable safety rules, so that tests can prove that the simulator notices. Never enabled in
-//! production builds.
+//! Switches that disable safety rules, to prove that the simulator notices. Never on in production builds.
 
 use std::cell::Cell;
 

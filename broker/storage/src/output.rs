@@ -1,5 +1,4 @@
-//! Writes replacement segments that no manifest lists yet, for compaction and for recovery after a failed
-//! sync.
+//! Writes replacement segments that no manifest lists yet, for compaction and recovery after a failed sync.
 
 use std::io::IoSlice;
 use std::path::PathBuf;
@@ -20,7 +19,6 @@ const WRITE_BYTES: u64 = 1024 * 1024;
 /// Bytes between two syncs, so that the disk never has to flush a whole segment at once.
 const SYNC_BYTES: u64 = 16 * 1024 * 1024;
 
-/// Where new segments go, and when one is full.
 #[derive(Debug)]
 pub(crate) struct OutputOptions {
     pub(crate) disk: Arc<dyn Disk>,
@@ -32,7 +30,6 @@ pub(crate) struct OutputOptions {
     pub(crate) index_interval: u64,
 }
 
-/// The segments written so far.
 #[derive(Debug)]
 pub(crate) struct Outputs {
     options: OutputOptions,
@@ -40,7 +37,6 @@ pub(crate) struct Outputs {
     pub(crate) spare_serial: Option<u32>,
     /// The offset after the last frame written: where the next segment begins.
     pub(crate) next: Offset,
-    /// The segment being written.
     current: Option<Output>,
     /// The finished segments, durable with their indexes.
     pub(crate) done: Vec<SegmentEntry>,
@@ -69,7 +65,6 @@ impl Outputs {
         Outputs { options, spare_serial: None, next: Offset::ZERO, current: None, done: Vec::new() }
     }
 
-    /// Sets the base offset of the first segment.
     pub(crate) fn start_at(&mut self, base_offset: Offset) {
         self.next = base_offset;
     }
@@ -120,7 +115,6 @@ impl Outputs {
         synced.map_err(Failure::of_sync("syncing the log's directory"))
     }
 
-    /// Removes all files.
     pub(crate) fn discard(&mut self) {
         let current = self.current.take().map(|current| current.name);
         for name in self.done.drain(..).map(|entry| entry.name).chain(current) {

@@ -1,5 +1,4 @@
-//! The producer snapshot stored next to a log: opaque bytes from the owner, and the offset up to which they
-//! cover the log.
+//! The producer snapshot next to a log: the owner's opaque bytes, and the offset up to which they cover it.
 //!
 //! The snapshot is never ahead of the log. It is written only once everything it covers is durable, and
 //! removed before a cut below its offset. Replaying the later frames therefore brings it up to date. See

@@ -35,8 +35,7 @@ impl RetentionClocks {
     }
 }
 
-/// A segment that appears older than the uptime allows by more than this (ms) was stamped by a clock that was
-/// behind.
+/// A segment older than the uptime allows by more than this (ms) was stamped by a clock that was behind.
 const BEHIND_MS_MIN: i64 = 60_000;
 
 /// A range of records that was deleted from a log.
@@ -206,7 +205,6 @@ pub fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Treats `NotFound` as success.
 pub(crate) fn ignore_not_found<T: Default>(done: io::Result<T>) -> io::Result<T> {
     match done {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),

@@ -7,7 +7,6 @@ use crate::disk::{Disk, DiskFile, OpenMode};
 
 /// Recovery removes it after a crash, like every temporary file.
 const FILE_NAME: &str = "room.tmp";
-/// The size of the probe.
 const PROOF_BYTES: u64 = 1024 * 1024;
 
 /// Zeros written with one call.

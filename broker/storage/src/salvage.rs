@@ -35,7 +35,6 @@ const WINDOW_BYTES: u64 = 1024 * 1024;
 /// After a read error, a range is read again in blocks of this size (bytes).
 const BLOCK_BYTES: u64 = 4096;
 
-/// An intact frame.
 #[derive(Debug)]
 pub(crate) struct IntactFrame {
     pub(crate) header: FrameHeader,

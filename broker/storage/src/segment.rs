@@ -28,13 +28,11 @@ pub(crate) struct Segment {
     position: AtomicU64,
     /// The offset after the last frame.
     end: AtomicU64,
-    /// The largest record timestamp.
     max_timestamp: AtomicI64,
     /// The timestamps that lookups by time have read, while no batch has a max timestamp.
     searched: Mutex<Option<Searched>>,
     /// The append time of the first frame; `i64::MIN` if unknown.
     first_append_time: AtomicI64,
-    /// The append time of the last frame.
     last_append_time: AtomicI64,
     /// The written length at the last age check.
     aged_position: AtomicU64,
@@ -68,7 +66,6 @@ pub(crate) struct Recent {
     pub(crate) written_before: u64,
 }
 
-/// The bounds of the frames in an existing segment.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Extent {
     pub(crate) position: u64,
@@ -95,7 +92,6 @@ impl Segment {
     /// Stands for the largest timestamp of a segment that was not read yet, which may hold any.
     pub(crate) const TIMESTAMP_UNKNOWN: Timestamp = Timestamp(i64::MAX);
 
-    /// Creates an empty active segment.
     pub(crate) fn new(name: SegmentName, size_limit: u64, index_interval: u64, written: u64) -> Segment {
         let extent = Extent {
             position: 0,
@@ -207,7 +203,6 @@ impl Segment {
         }
     }
 
-    /// The append time of the first frame, if it is known.
     pub(crate) fn first_append_time(&self) -> Option<Timestamp> {
         let time = Timestamp(self.first_append_time.load(Ordering::Acquire));
         Some(time).filter(|time| *time != Timestamp(i64::MIN))
@@ -279,7 +274,6 @@ impl Segment {
         }
     }
 
-    /// Returns the manifest entry that seals the segment.
     pub(crate) fn sealed_entry(&self) -> SegmentEntry {
         SegmentEntry { name: self.name, sealed: Some(self.sealed()), is_compacted: false }
     }

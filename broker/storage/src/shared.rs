@@ -1,5 +1,4 @@
-//! The state that a log shares with its readers: the segment list, which is swapped whole, and the offsets
-//! that bound reads.
+//! The state that a log shares with its readers: the segment list, swapped whole, and the read bounds.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,8 +16,7 @@ use crate::epochs::EpochCache;
 use crate::recency::Recency;
 use crate::segment::Segment;
 
-/// Old segments of one log that stay open: enough for two sequential readers, each with the next segment read
-/// ahead.
+/// Old segments kept open per log: enough for two sequential readers, each reading one segment ahead.
 const OPEN_SEGMENTS_MAX: usize = 4;
 
 /// The state shared by a log and its readers. The owner publishes changes without blocking them.
@@ -99,8 +97,7 @@ impl SharedLog {
         self.written.load(Ordering::Acquire)
     }
 
-    /// Returns the point, in bytes written since the log was opened, from which data is likely in the page
-    /// cache.
+    /// Returns the point, in bytes written since the log opened, from which data is likely in page cache.
     pub(crate) fn recent_from(&self) -> u64 {
         self.recency.recent_from(self.written())
     }
@@ -164,8 +161,7 @@ impl SharedLog {
         self.lock_opened().clear();
     }
 
-    /// Takes over the contents of `other`, after the log was reopened. The high watermark does not go back,
-    /// unless the log end does.
+    /// Takes the contents of `other` after a reopen. The high watermark goes back only with the log end.
     pub(crate) fn replace_with(&self, other: &SharedLog) {
         self.recency.forget();
         self.written.store(other.written(), Ordering::Release);
@@ -191,7 +187,6 @@ impl SharedLog {
         Ok(file)
     }
 
-    /// Closes every descriptor and map.
     pub(crate) fn release_files(&self) {
         self.recency.forget();
         self.lock_opened().clear();

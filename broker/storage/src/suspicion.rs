@@ -51,7 +51,6 @@ impl Suspicion {
         self != Suspicion::default()
     }
 
-    /// Returns the union of both sets of reasons.
     pub(crate) fn and(self, other: Suspicion) -> Suspicion {
         Suspicion {
             is_unclean: self.is_unclean || other.is_unclean,

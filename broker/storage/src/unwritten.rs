@@ -1,5 +1,4 @@
-//! The marker of a log that never had a segment. It is an empty file, so that an idle partition uses no block
-//! beyond its directory.
+//! Marks a log that never had a segment. It is empty, so that an idle partition uses only its directory.
 //!
 //! Its name is `unwritten-<topic id>-<partition>`. It exists, durably, from the log's creation until the
 //! first segment. Then the manifest is written and the marker removed, both durably, before the first append.
@@ -19,7 +18,6 @@ use crate::manifest::{Manifest, SegmentFile, SegmentName};
 use crate::small_file;
 
 const PREFIX: &str = "unwritten-";
-/// The name of every log's first segment.
 const FIRST_SEGMENT: SegmentName = SegmentName { base_offset: Offset::ZERO, serial: 0 };
 
 pub fn file_name(partition: TopicPartition) -> String {

@@ -97,7 +97,6 @@ pub(super) fn redeem_token(
     }
 }
 
-/// Stores the encrypted certificate authority.
 pub(super) fn set_authority(image: &Image, sealed: Arc<[u8]>) -> Result<Vec<Record>, Refusal> {
     if sealed.is_empty() || sealed.len() > limits::AUTHORITY_BYTES_MAX {
         return Err(Refusal::AuthorityLength { given: sealed.len() });

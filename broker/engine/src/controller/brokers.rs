@@ -111,8 +111,7 @@ pub(super) fn fence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<R
 
 /// Unfences a broker, which then leads the leaderless partitions that it is eligible for.
 ///
-/// A cluster's only broker registers unfenced. It still gets one record, which stores the epoch in which it
-/// serves.
+/// A cluster's only broker registers unfenced. It still gets one record, with its serving epoch.
 pub(super) fn unfence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
     let known = current(image, broker, epoch)?;
     let (state, is_noted) = (known.state, !known.is_remembered || known.served_epoch == epoch);

@@ -56,8 +56,7 @@ struct BrokerClock {
 }
 
 impl Clocks {
-    /// Creates the state for a newly active controller. Every live broker sends its clock within one
-    /// `session`.
+    /// Creates a newly active controller's state. Every live broker sends its clock within one `session`.
     pub fn new(now: Time, session: Duration, offset_max: Duration) -> Clocks {
         let offset_max_ms = u64::try_from(offset_max.as_millis()).unwrap_or(u64::MAX);
         Clocks { offset_max_ms, session, wait_until: now + session, brokers: BTreeMap::new() }
@@ -92,8 +91,7 @@ impl Clocks {
             known.is_starting &= verdict != ClockVerdict::Right;
             return verdict;
         }
-        // After a suspend of all machines, or of the controller's, every clock appears to jump, and the first
-        // one to arrive differs.
+        // After the controller's machine or all are suspended, all clocks jump, and the first report differs.
         let wrong_from = known.wrong_from.get_or_insert(now + self.session);
         // A broker whose clock has been behind since startup needs the correct time before it appends.
         if known.is_starting && matches!(verdict, ClockVerdict::Wrong { ahead_ms: ..0 }) {
@@ -109,8 +107,7 @@ impl Clocks {
 
     fn judge(&self, image: &Image, broker: BrokerId, offset_ms: i64) -> ClockVerdict {
         if self.brokers.len() == 1 {
-            // After a power loss the first broker to return may have a wrong clock, and the others start
-            // later.
+            // After a power loss the first broker back may have a wrong clock, and the others start later.
             let is_only_broker = image.brokers().count() == 1;
             return if is_only_broker { ClockVerdict::Alone } else { ClockVerdict::Uncompared };
         }
@@ -122,8 +119,7 @@ impl Clocks {
         ClockVerdict::Wrong { ahead_ms: offset_ms.saturating_sub(self.median_of_others(broker, offset_ms)) }
     }
 
-    /// Returns the median of the other clocks. Of two middle values, picks the one closer to the broker's
-    /// own.
+    /// Returns the median of the other clocks; of two middle values, the one closer to the broker's.
     fn median_of_others(&self, broker: BrokerId, offset_ms: i64) -> i64 {
         let others = self.brokers.iter().filter(|(id, _)| **id != broker);
         let mut others: Vec<i64> = others.map(|(_, known)| known.offset_ms).collect();

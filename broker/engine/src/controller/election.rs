@@ -33,8 +33,7 @@ impl Plan {
 pub fn plan(partition: &Partition, logs: &BTreeMap<BrokerId, LogContents>) -> Option<Plan> {
     let start = logs.values().map(|log| log.start).max()?;
     let epoch_starts = epoch_starts(logs.values());
-    // An earlier unclean election invalidates a replica's high watermark, unless the replica has fetched
-    // since.
+    // An earlier unclean election invalidates a replica's high watermark, unless it has fetched since.
     let committed = |log: &LogContents| match log.runs.last() {
         Some(last) if Some(last.leader_epoch) < partition.unclean_epoch => start,
         _ => log.high_watermark,

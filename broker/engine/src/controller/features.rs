@@ -121,8 +121,7 @@ pub(super) fn raise(image: &Image, level: Level) -> Result<Vec<Record>, Refusal>
     }
 }
 
-/// Records a broker's level. Always returns a record, because another broker's image may lack the level even
-/// if this one has it.
+/// Records a broker's level, even if this image has it, because another broker's image may not.
 pub(super) fn announce(
     image: &Image,
     broker: BrokerId,

@@ -46,8 +46,7 @@ fn check_proposer(before: &Partition, request: &ChangeInSync) -> Result<(), Refu
     Ok(())
 }
 
-/// Checks that every proposed member is an unfenced replica, and still has the broker epoch with which it
-/// fetched.
+/// Checks that each proposed member is an unfenced replica, still in the broker epoch of its fetch.
 fn check_members(image: &Image, before: &Partition, request: &ChangeInSync) -> Result<(), Refusal> {
     let refuse =
         |broker: BrokerId, why| Err(Refusal::Ineligible { partition: request.partition, broker, why });

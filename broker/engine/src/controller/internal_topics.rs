@@ -1,12 +1,10 @@
-//! Adds replicas to internal topics as brokers join. Runs on the active controller, and proposes
-//! reassignments.
+//! Proposes reassignments that add replicas to internal topics as brokers join, on the active controller.
 //!
 //! A topic created in a small cluster has few replicas. Users manage that for their own topics, but overlook
 //! the internal ones, which hold every group's offsets. So their partitions grow to three replicas on live
 //! brokers, one partition at a time.
 //!
-//! Also raises `min.insync.replicas` of any topic where it was capped by the replica count, once the topic
-//! has more replicas.
+//! Also raises any topic's `min.insync.replicas` that its replica count capped, once that count grows.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -138,8 +136,7 @@ fn pick_broker(image: &Image, replicas: &[BrokerId]) -> Option<BrokerId> {
     best.map(|broker| broker.id)
 }
 
-/// Sets the default `min.insync.replicas` once the topic has three replicas, so that commits survive the loss
-/// of any one broker.
+/// Sets the default `min.insync.replicas` at three replicas, so that commits survive the loss of a broker.
 fn default_min_isr(topic: &Topic) -> Option<Request> {
     let is_due = topic.replicas >= MIN_IN_SYNC_FROM_REPLICAS
         && !topic.overrides.contains_key(MIN_IN_SYNC)

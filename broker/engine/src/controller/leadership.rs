@@ -18,7 +18,6 @@ use super::successors::Successors;
 use super::{Feature, Refusal, reassignment, topics};
 use crate::mutant::{self, Mutant};
 
-/// The context in which a partition is reconciled.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ReconcileContext<'a> {
     /// The image after the change that triggers the reconciliation.
@@ -218,8 +217,7 @@ pub(super) fn preferred_leader(image: &Image, partition: &Partition) -> Option<B
     (is_able && partition.leader != Some(preferred)).then_some(preferred)
 }
 
-/// Runs an unclean election for a leaderless partition, or lets a leader whose witnesses are all down
-/// continue without them.
+/// Runs an unclean election if there is no leader, or lets a leader go on with all witnesses down.
 ///
 /// # Errors
 /// If the partition has any other leader, or no replica is alive.

@@ -64,8 +64,7 @@ pub enum Action {
     },
 }
 
-/// A failed proposal is retried after the session timeout divided by this, so that immediate rejections cause
-/// no busy loop.
+/// A failed proposal is retried after the session timeout divided by this, to avoid a busy loop.
 const RETRIES_PER_SESSION: u32 = 8;
 
 /// Sessions of all registered brokers.
@@ -159,8 +158,7 @@ impl Liveness {
         }
     }
 
-    /// A cluster's only broker is never fenced: no other broker could lead, and it runs in this controller's
-    /// own process.
+    /// A cluster's only broker is never fenced: no other could lead, and it runs in this process.
     fn is_only_broker(&self) -> bool {
         self.sessions.len() == 1
     }

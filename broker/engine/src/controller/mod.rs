@@ -61,8 +61,7 @@ pub use request::{AlterTopic, ChangeInSync, CreateTopic, Reassign, RegisterBroke
 pub use settings::{ConfigNotes, TopicDefaults};
 pub use topics::check_name as check_topic_name;
 
-/// The controller's state: the applied image, and the image that results once all pending records are
-/// committed.
+/// The controller's state: the applied image, and the image once all pending records are committed.
 #[derive(Debug, Clone, Default)]
 pub struct Controller {
     applied: Arc<Image>,

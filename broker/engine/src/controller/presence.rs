@@ -1,8 +1,6 @@
-//! Rejects a second process with the same broker id, such as one started on a copy of the data directory,
-//! while the first is alive.
+//! Rejects a second process with a live broker's id, such as one started on a copy of its data directory.
 //!
-//! The active controller records each heartbeat. A newly active controller has received none, and rejects no
-//! process.
+//! The active controller records each heartbeat. A newly active one has none, and rejects no process.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,10 +22,8 @@ pub struct Presence {
     alive: BTreeMap<BrokerId, LiveProcess>,
 }
 
-/// A process that sent a heartbeat.
 #[derive(Debug, Clone, Copy)]
 struct LiveProcess {
-    /// Its broker epoch.
     epoch: u64,
     last: Time,
     /// The times of the first and the last attempt by another process to take its place.
@@ -51,8 +47,7 @@ impl Presence {
         self.alive.insert(broker, LiveProcess { epoch, last: now, challenged });
     }
 
-    /// Returns the client address of the broker's registered process, if it is alive. `at` is the peer
-    /// address of the new process.
+    /// Returns the registered process's client address, if it is alive. `at` is the new one's peer address.
     ///
     /// In a restart the old process ends before the new one starts. If a heartbeat arrives after the new
     /// process's first attempt, both are running, and the full session timeout applies.

@@ -145,12 +145,10 @@ pub struct Proposals {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Active {
     leadership: RaftTerm,
-    /// The last serial assigned.
     last_serial: u64,
     /// The serial that the next decision depends on.
     latest: u64,
-    /// Decisions pause until this serial is applied: the pending state was discarded, but entries up to here
-    /// may still commit.
+    /// Decisions pause until this serial is applied: discarded entries up to here may still commit.
     decide_from: u64,
 }
 
@@ -321,8 +319,7 @@ impl Proposals {
         Ok(())
     }
 
-    /// Advances to a new term. All entries of older terms are applied by now, so requests that still wait for
-    /// one have failed.
+    /// Advances to a new term. Older terms are fully applied, so requests that wait for them have failed.
     fn advance_term(&mut self, leadership: RaftTerm, actions: &mut Vec<Action>) {
         if leadership <= self.applied.leadership {
             assert!(leadership == self.applied.leadership, "leaderships do not decrease along the log");

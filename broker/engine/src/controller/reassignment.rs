@@ -7,7 +7,6 @@ use super::leadership::{ReconcileContext, partitions_record, reconcile};
 use super::records::Record;
 use super::{Reassign, Refusal, topics};
 
-/// Starts or cancels a reassignment.
 pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, request.partition)?;
     let draft = match &request.replicas {

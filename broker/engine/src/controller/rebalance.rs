@@ -73,7 +73,6 @@ pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan 
     Plan { moves: draft.moves(), stuck: draft.stuck(without), before, after: draft.loads }
 }
 
-/// The assignment after the steps planned so far.
 struct Draft<'a> {
     image: &'a Image,
     /// The brokers that can take replicas.
@@ -103,7 +102,6 @@ struct TopicDraft {
 #[derive(Default)]
 struct Tally(BTreeMap<BrokerId, u32>);
 
-/// The source and destination of a move.
 #[derive(Clone, Copy)]
 struct Route {
     from: BrokerId,
@@ -206,8 +204,7 @@ impl<'a> Draft<'a> {
         has_moved
     }
 
-    /// Returns the swap that narrows the gap between two brokers most, if the gain exceeds half the bytes
-    /// copied.
+    /// Returns the swap that best narrows two brokers' gap, if the gain exceeds half the bytes copied.
     fn exchange(&self, route: Route) -> Option<(usize, usize)> {
         let fuller = self.loads[&route.from].bytes;
         let gap = fuller - self.loads[&route.to].bytes;
@@ -262,8 +259,7 @@ impl<'a> Draft<'a> {
         has_changed
     }
 
-    /// Finds the first possible step between two brokers whose weights differ by two or more, trying heaviest
-    /// to lightest first.
+    /// Finds the first possible step between brokers whose weights differ by two or more, heaviest first.
     fn find_route<T>(
         &self,
         weight: impl Fn(BrokerId) -> u64,

@@ -42,7 +42,6 @@ pub enum Obstacle {
     NoSpace,
 }
 
-/// A broker that can accept replicas.
 struct Destination {
     replicas: u32,
     /// `None` if it did not report its disk.
@@ -115,8 +114,7 @@ fn destinations(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Destination>
     image.brokers().map(|broker| broker.id).filter(|id| image.is_unfenced(*id)).map(destination).collect()
 }
 
-/// Reserves a replica on the broker with the fewest replicas that has space, preferring racks without a live
-/// replica.
+/// Reserves a replica on the broker with space and fewest replicas, preferring racks with no live one.
 fn reserve(
     image: &Image,
     destinations: &mut BTreeMap<BrokerId, Destination>,

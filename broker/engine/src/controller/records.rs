@@ -1,7 +1,6 @@
 //! The records of the metadata log, and their protobuf encoding (`metadata.proto`).
 //!
-//! A broker stops at a kind of record that it does not know, so a new kind needs a feature level. `legacy`
-//! has the exceptions.
+//! A broker stops at an unknown kind of record, so new kinds need a feature level, except those in `legacy`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,8 +21,7 @@ pub enum Record {
         /// The id.
         cluster_id: Arc<str>,
     },
-    /// A broker started. If it registers unfenced, it is its own controller, and the partitions that it leads
-    /// get a new leader epoch.
+    /// A broker started. If unfenced, it is its own controller, and its leaderships get a new leader epoch.
     BrokerRegistered(Broker),
     /// A broker is fenced, unfenced, relieved, or drains.
     BrokerStateChanged {

@@ -13,7 +13,6 @@ use super::image::{Broker, BrokerState, Image, Partition, Topic};
 
 /// How many broker, leader and partition epochs, and blocks of producer ids, are skipped.
 const SKIPPED: u32 = 1 << 16;
-/// How many broker ids are skipped.
 const SKIPPED_BROKERS: u32 = 10;
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 

@@ -39,8 +39,7 @@ pub(super) fn remove(
     let mut records = Vec::new();
     for topic in image.topics().filter(|topic| held(topic, broker).next().is_some()) {
         let unchanged = AlterTopic { name: topic.name.to_string(), ..AlterTopic::default() };
-        // `min.insync.replicas` must fit the smaller replica set first. It is unset afterwards, so that it
-        // can grow again.
+        // `min.insync.replicas` must first fit the smaller set. It is then unset, so that it can grow again.
         if is_small {
             let lowered =
                 AlterTopic { set_config: [(MIN_IN_SYNC.into(), "1".into())].into(), ..unchanged.clone() };

@@ -16,8 +16,7 @@ use super::logins::LoginRequest;
 pub enum Request {
     /// A broker started.
     RegisterBroker(RegisterBroker),
-    /// Fences a broker whose session expired or that is stopping. It loses every leadership and leaves every
-    /// ISR.
+    /// Fences a broker whose session expired or that is stopping. It stops leading and leaves all ISRs.
     FenceBroker {
         /// The broker.
         broker: BrokerId,
@@ -31,8 +30,7 @@ pub enum Request {
         /// Its broker epoch.
         epoch: u64,
     },
-    /// Moves a broker's leaderships to other in-sync replicas before it stops. Repeated while leaderships
-    /// remain.
+    /// Moves a stopping broker's leaderships to other in-sync replicas. Repeated while any remain.
     DrainBroker {
         /// The broker.
         broker: BrokerId,
@@ -54,8 +52,7 @@ pub enum Request {
     },
     /// Changes a partition's ISR.
     ChangeInSync(ChangeInSync),
-    /// Marks a replica as suspect: a sync to disk failed, it is damaged, or it leads and lacks committed
-    /// records.
+    /// Marks a replica as suspect: a disk sync failed, it is damaged, or it leads but lacks committed data.
     ReportSuspect {
         /// The broker that holds it.
         broker: BrokerId,

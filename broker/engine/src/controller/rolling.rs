@@ -100,8 +100,7 @@ fn needed(topic: &Topic) -> usize {
     topic.config.min_insync_replicas.max(1) as usize
 }
 
-/// Returns a broker that is about to become a voter: it has returned as a new Raft node, or there are too few
-/// voters.
+/// Returns a broker about to become a voter: it is back as a new Raft node, or voters are too few.
 fn missing_voter(image: &Image, voters: &Voters) -> Option<BrokerId> {
     let is_voter = |id: BrokerId| voters.values().any(|voter| *voter == id);
     let is_due = |id, state| {

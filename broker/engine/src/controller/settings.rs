@@ -98,7 +98,6 @@ impl Topic {
     }
 }
 
-/// A topic's settings while a request modifies them.
 #[derive(Debug)]
 pub(super) struct Settings {
     config: BTreeMap<String, String>,
@@ -222,7 +221,6 @@ pub(super) fn repeat_defaults(image: &Image) -> Option<Record> {
     defaults_record(image, defaults.clone())
 }
 
-/// Validates the overrides of a topic with this replica count.
 fn check(config: &BTreeMap<String, String>, replicas: u32) -> Result<TopicConfig, Refusal> {
     if config.len() > ENTRIES_MAX {
         return Err(Refusal::TooManySettings { given: config.len(), max: ENTRIES_MAX });
@@ -243,8 +241,7 @@ fn defaults_record(image: &Image, defaults: TopicDefaults) -> Option<Record> {
     Some(Record::TopicDefaultsChanged { cluster_id: image.cluster_id.clone()?, defaults })
 }
 
-/// Returns the defaults for a topic. Internal topics get none: a default of `sync` or `replicas` must not
-/// weaken committed offsets.
+/// Returns a topic's defaults. Internal topics get none: `sync` or `replicas` could weaken committed offsets.
 pub(super) fn defaults_for<'a>(image: &'a Image, topic: &str) -> &'a TopicDefaults {
     static NONE: TopicDefaults = TopicDefaults(BTreeMap::new());
     if is_internal_topic(topic) { &NONE } else { image.topic_defaults() }

@@ -45,8 +45,7 @@ pub(super) fn create(
     Ok((id, Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at: now }))
 }
 
-/// Alters a topic; returns no records if nothing changes. `chosen` is a manual replica assignment for the
-/// added partitions.
+/// Alters a topic; returns no records if nothing changes. `chosen` assigns the added partitions' replicas.
 pub(super) fn alter(
     image: &Image,
     random: &mut dyn Random,
@@ -176,7 +175,6 @@ fn check_replicas(image: &Image, replicas: u32) -> Result<u32, Refusal> {
     Ok(replicas)
 }
 
-/// Validates a manual replica assignment.
 fn check_chosen(
     image: &Image,
     chosen: &[Vec<BrokerId>],
@@ -228,8 +226,7 @@ fn assign(
     Ok(assignments)
 }
 
-/// Returns a random id that no existing or recently deleted topic has, outside the range reserved for the
-/// broker's own logs.
+/// Returns a random id, neither of an existing or recently deleted topic nor reserved for broker logs.
 fn random_topic_id(image: &Image, random: &mut dyn Random) -> TopicId {
     loop {
         let id = TopicId(random.next_id());

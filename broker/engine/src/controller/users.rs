@@ -38,8 +38,7 @@ pub(super) fn decide(image: &Image, now: Timestamp, request: LoginRequest) -> Re
     }
 }
 
-/// A broker that misses two steps of a rotation trusts no authority in common with the others, and could not
-/// fetch the new one.
+/// A broker that misses two rotation steps shares no authority with the rest, so cannot fetch the new one.
 fn check_all_alive(image: &Image) -> Result<(), Refusal> {
     match image.brokers().find(|broker| !broker.is_active()) {
         Some(down) => Err(Refusal::RotationNeedsBroker { broker: down.id }),

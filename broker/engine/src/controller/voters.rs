@@ -97,7 +97,6 @@ fn successor(image: &Image, nodes: &[Node], staying: &[Node]) -> Option<Node> {
     learners.min_by_key(|node| (on_rack(image, staying, node), node.broker)).copied()
 }
 
-/// How many of `others` share this node's rack.
 fn on_rack(image: &Image, others: &[Node], node: &Node) -> usize {
     let rack = |node: &Node| image.broker(node.broker).map(|broker| broker.rack.as_str());
     others.iter().filter(|other| rack(other) == rack(node)).count()

@@ -1,7 +1,6 @@
 //! Assigns partitions to members.
 //!
-//! An assignor assigns each partition of the subscribed topics to exactly one subscriber. The same input always has the same
-//! result.
+//! An assignor deterministically assigns each partition of the subscribed topics to exactly one subscriber.
 //!
 //! - **range**: each topic separately, in ranges that are as equal as possible, longer ones first. Topics with the same number of
 //!   partitions get the same ranges.
@@ -80,7 +79,6 @@ pub fn assign(
     members.into_iter().map(|(id, _)| id.clone()).zip(assigned).collect()
 }
 
-/// The partitions that an assignor distributes.
 #[derive(Clone, Copy)]
 struct Assignable<'a> {
     topics: &'a Topics,
@@ -133,11 +131,9 @@ fn subscribers_of(members: &Members<'_>, topic: TopicId) -> impl Iterator<Item =
         .map(|(index, _)| index)
 }
 
-/// The working state of the sticky assignor.
 struct Sticky<'a> {
     members: &'a Members<'a>,
     assignable: Assignable<'a>,
-    /// The partitions of each member so far.
     assigned: Vec<Partitions>,
     /// Those of them that the member had before. Other partitions can move at no cost.
     kept: Vec<Partitions>,
@@ -236,8 +232,7 @@ impl<'a> Sticky<'a> {
         }
     }
 
-    /// Balances the subscribers of each topic until no partition moves. This terminates, because each move
-    /// brings two loads closer.
+    /// Balances each topic's subscribers until nothing moves. It ends, as each move brings two loads closer.
     fn balance_by_topic(&mut self) {
         let subscribed = subscribed(self.members);
         let mut has_moved = true;

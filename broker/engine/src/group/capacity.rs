@@ -18,8 +18,7 @@ use crate::mutant::{self, Mutant};
 
 type Targets = BTreeMap<Arc<str>, Partitions>;
 
-/// Returns whether an assignor could exceed a member's read limit. Most groups have too few partitions for
-/// that.
+/// Returns whether an assignor could exceed a member's read limit. Most groups have too few partitions.
 pub(super) fn may_exceed_limits(members: &Members<'_>, topics: &Topics) -> bool {
     if mutant::is_on(Mutant::ReadableAssignment) {
         return false;
@@ -31,8 +30,7 @@ pub(super) fn may_exceed_limits(members: &Members<'_>, topics: &Topics) -> bool 
     })
 }
 
-/// Returns the partitions that exceed the members' combined read limit. Previously unassigned ones are chosen
-/// first.
+/// Returns the partitions beyond the members' combined read limit, previously unassigned ones first.
 pub(super) fn excess(members: &Members<'_>, topics: &Topics, previous: &Targets) -> Partitions {
     let capacity = members.iter().map(|(_, subscriber)| subscriber.reads_max).sum::<usize>();
     let mut by_broker: BTreeMap<Option<BrokerId>, Vec<TopicPartition>> = BTreeMap::new();

@@ -58,8 +58,7 @@ pub struct GroupMachine {
     groups: Groups,
     /// The latest topics. `groups` gets them only while records can be committed.
     topics: Option<Arc<Topics>>,
-    /// Recently added partitions, each with the time until which it counts as recent. The previous coordinator may have missed
-    /// them.
+    /// Recently added partitions, which the previous coordinator may have missed, and until when they count.
     added: BTreeMap<TopicId, (Time, Added)>,
     /// The timers of native members.
     sessions: Sessions,
@@ -256,7 +255,6 @@ impl GroupMachine {
         }
     }
 
-    /// Queues one group's records, and updates its sessions.
     fn append(&mut self, now: Now, records: &[Record], output: &mut Output) {
         let Some(first) = records.first() else { return };
         if records.iter().any(|record| !matches!(record, Record::Offset { .. })) {

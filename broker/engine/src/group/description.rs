@@ -132,8 +132,7 @@ pub enum MemberState {
 }
 
 impl Groups {
-    /// Returns the committed offsets of the first groups by id: at most `limit` groups, and `limit` offsets
-    /// in total.
+    /// Returns the committed offsets of the first groups by id: at most `limit` groups and `limit` offsets.
     pub fn positions(&self, limit: usize) -> Vec<GroupPosition> {
         let mut left = limit;
         let positions = self.groups.iter().take(limit).map(|(id, group)| {

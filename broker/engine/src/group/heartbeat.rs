@@ -330,8 +330,7 @@ impl GroupUpdate<'_> {
     /// Removes members that contradict later records: they hold a partition that another member got since, or
     /// their epoch is above the group's. If it returns `true`, the caller must start a new generation.
     ///
-    /// A replica that was offline for longer than tombstones are kept still has the records of removed
-    /// members.
+    /// A replica offline for longer than tombstones are kept still has the records of removed members.
     pub(super) fn drop_contradicted(&mut self) -> bool {
         let state = self.state();
         let is_contradicted = |(member, current): (&Arc<str>, &CurrentAssignment)| {
@@ -351,7 +350,6 @@ impl GroupUpdate<'_> {
         !members.is_empty()
     }
 
-    /// Starts the next generation, with a new assignment.
     pub(super) fn start_generation(&mut self) {
         let state = self.state();
         let record = state.record.as_ref();

@@ -13,7 +13,6 @@ pub struct MemberRef {
     pub epoch: Generation,
     /// The principal that sends the request.
     pub principal: Arc<str>,
-    /// The instance id of a static classic member. The request is rejected if another member has taken it
-    /// over.
+    /// A static classic member's instance id. The request is rejected if another member has taken it over.
     pub instance: Option<Arc<str>>,
 }

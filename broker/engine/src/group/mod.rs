@@ -213,8 +213,7 @@ impl Replicated for Groups {
     type Refusal = CoordinatorError;
     type Conflict = Infallible;
 
-    /// Decides a request, and changes the state at once. The response must wait until the records are
-    /// committed.
+    /// Decides a request and changes the state at once. The response must wait for the records to commit.
     fn decide(
         &mut self,
         now: Timestamp,

@@ -299,8 +299,7 @@ impl GroupUpdate<'_> {
         }
     }
 
-    /// Removes the offsets of deleted topics. A topic that is merely unknown is kept: the metadata may be
-    /// behind.
+    /// Removes the offsets of deleted topics, but not of unknown ones: the metadata may be behind.
     pub(super) fn remove_deleted_topics(&mut self) {
         let topics = self.groups.topics.clone();
         self.remove_offsets_where(|topic| topics.is_deleted(topic), |_| true);

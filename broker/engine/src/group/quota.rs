@@ -35,15 +35,12 @@ pub struct Evicted {
     pub offsets: usize,
 }
 
-/// The quota usage of all users.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Quotas {
     users: BTreeMap<Arc<str>, Usage>,
-    /// Bytes of all groups.
     bytes: usize,
 }
 
-/// The quota usage of one user.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Usage {
     groups: usize,
@@ -123,8 +120,7 @@ impl Groups {
         Some((Evicted { group, owner: principal.clone(), unused_since, offsets }, records))
     }
 
-    /// Checks that a request of this principal may add `more` bytes to a group. A request that adds none
-    /// always passes.
+    /// Checks that this principal may add `more` bytes to a group. Adding none always passes.
     pub(super) fn check_quota(
         &self,
         group: &str,

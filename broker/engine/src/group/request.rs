@@ -100,8 +100,7 @@ pub struct Commit {
     pub group: Arc<str>,
     /// The member, in its current epoch; `None`: a consumer that is not a member, while the group has no members.
     pub sender: Option<MemberRef>,
-    /// The offsets. A native member can commit partitions that it owns or is revoking; a classic member can
-    /// commit any.
+    /// The offsets. A native member can commit partitions that it owns or is revoking; a classic one, any.
     pub offsets: Vec<OffsetToCommit>,
     /// Whether lower offsets replace the committed ones. True for Kafka's clients.
     pub may_rewind: bool,

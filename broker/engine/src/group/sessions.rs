@@ -1,7 +1,6 @@
 //! The session and revocation timers of native members.
 //!
-//! They are not in the log. After a load, every member gets a full session timeout and a full rebalance
-//! timeout.
+//! They are not in the log. After a load, every member gets full session and rebalance timeouts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,7 +13,6 @@ use crate::Time;
 /// The members of one group that have timed out, with the reason.
 pub(super) type OverdueMembers = BTreeMap<Arc<str>, RemovalReason>;
 
-/// The timers of all native members at one coordinator.
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     groups: BTreeMap<Arc<str>, GroupSessions>,
@@ -51,8 +49,7 @@ impl Session {
 }
 
 impl Sessions {
-    /// Updates the timers after a group has changed: starts those of new members, and drops those of removed
-    /// ones.
+    /// Updates the timers of a changed group: starts those of new members, and drops those of removed ones.
     pub(super) fn update(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>) {
         let mut sessions = self.groups.remove(id).unwrap_or_default();
         for (member, session) in &sessions.members {
@@ -76,7 +73,6 @@ impl Sessions {
         self.groups.insert(id.clone(), sessions);
     }
 
-    /// Restarts a member's session timer.
     pub(super) fn keep_alive(&mut self, now: Time, group: &Arc<str>, member: &Arc<str>) {
         let sessions = self.groups.get_mut(group).and_then(|sessions| sessions.members.get_mut(member));
         let Some(session) = sessions else { return };
@@ -104,22 +100,18 @@ impl Sessions {
         Some((group.clone(), members.map(overdue).collect()))
     }
 
-    /// Returns the time that a member has left to revoke partitions.
     pub(super) fn revoke_within(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
         Some(self.session(group, member)?.revoking?.until.since(now))
     }
 
-    /// Returns how long a member has been revoking partitions.
     pub(super) fn revoking_for(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
         Some(now.since(self.session(group, member)?.revoking?.since))
     }
 
-    /// Returns the time since a member's last heartbeat.
     pub(super) fn silent_for(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
         Some(now.since(self.session(group, member)?.last_seen))
     }
 
-    /// Returns how long a group has been rebalancing.
     pub(super) fn rebalancing_for(&self, now: Time, group: &str) -> Option<Duration> {
         Some(now.since(self.groups.get(group)?.rebalancing_since?))
     }

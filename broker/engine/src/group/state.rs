@@ -35,7 +35,6 @@ static NO_NATIVE: NativeMembers = NativeMembers {
 };
 static NO_CLASSIC: ClassicMembers = ClassicMembers::new();
 
-/// A group that does not exist.
 pub(super) static NO_GROUP: Group = Group {
     record: None,
     kind: GroupKind::Empty,
@@ -50,8 +49,7 @@ const RECORD_BYTES: usize = 96;
 /// The estimated memory of one partition in a set.
 const PARTITION_BYTES: usize = 24;
 
-/// The state of one group. A compacted log may hold its records in any order, so no field may depend on
-/// another.
+/// One group's state. A compacted log may hold its records in any order, so no field may depend on another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Group {
     pub(super) record: Option<GroupRecord>,
@@ -274,7 +272,6 @@ impl Group {
         std::iter::successors(next(Bound::Unbounded), move |topic| next(Bound::Excluded(last(*topic))))
     }
 
-    /// Returns the committed offsets of one topic.
     pub(super) fn committed_of(
         &self,
         topic: TopicId,
@@ -300,8 +297,7 @@ impl Group {
         self.native().currents.get(member).unwrap_or(&NO_CURRENT)
     }
 
-    /// Returns whether a member has reached its target assignment. True for a static member that has left
-    /// temporarily.
+    /// Returns whether a member has reached its target assignment, or is static and has left temporarily.
     pub(super) fn is_settled(&self, member: &str) -> bool {
         let current = self.current(member);
         current.epoch == Generation::LEAVES_TEMPORARILY
@@ -310,8 +306,7 @@ impl Group {
                 && current.assigned == *self.target(member)
     }
 
-    /// Returns the assignor that most members prefer: the first one in a tie, the default if there are no
-    /// preferences.
+    /// Returns the assignor that most members prefer: the first in a tie, the default if none prefers one.
     pub(super) fn preferred_assignor(&self) -> Assignor {
         let votes = |assignor: Assignor| {
             self.native().members.values().filter(|member| member.assignor == Some(assignor)).count()
@@ -380,8 +375,7 @@ impl Group {
         left
     }
 
-    /// Returns whether the targets assign every subscribed partition to exactly one subscriber, as far as the
-    /// read limits allow.
+    /// Returns whether the targets give each subscribed partition one subscriber, as read limits allow.
     pub(super) fn has_current_targets(&self, topics: &Topics) -> bool {
         let subscribers = self.subscribers(topics);
         let expected = self.subscribed_partitions(topics);

@@ -8,8 +8,7 @@ use quire_protocol::TopicId;
 /// A member, as input for an assignor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Subscriber {
-    /// The sort key. It is the instance id if there is one, so that a restarted static member keeps its
-    /// position.
+    /// The sort key: the instance id if there is one, so that a restarted static member keeps its position.
     pub order: Arc<str>,
     /// Its rack, if it has one.
     pub rack: Option<Arc<str>>,

@@ -109,7 +109,6 @@ impl Topics {
         self.topic(id).map_or(0, |topic| topic.partitions as usize)
     }
 
-    /// Returns the preferred leader of a partition.
     pub(super) fn leader(&self, partition: TopicPartition) -> Option<BrokerId> {
         self.topic(partition.topic)?.leaders.get(partition.partition.0 as usize).copied()
     }

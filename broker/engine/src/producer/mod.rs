@@ -208,7 +208,6 @@ struct Postponed {
 pub struct ProducerStates {
     limits: ProducerLimits,
     producers: BTreeMap<ProducerId, Producer>,
-    /// The number of batches over all producers.
     batches: usize,
     /// Producers with batches that are admitted but not appended yet.
     admitted: BTreeMap<ProducerId, Expected>,

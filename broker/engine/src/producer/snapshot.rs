@@ -22,7 +22,6 @@ const PRODUCER_LEN: usize = 23;
 const BATCH_LEN: usize = 56;
 const WINDOW_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 
-/// Maximum batches in a snapshot, over all producers.
 pub(super) const BATCHES_MAX: usize =
     (limits::PRODUCER_SNAPSHOT_BYTES_MAX - HEAD_LEN - limits::PRODUCERS_PER_PARTITION * PRODUCER_LEN)
         / BATCH_LEN;

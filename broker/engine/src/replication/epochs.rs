@@ -31,7 +31,6 @@ pub struct EpochEnd {
     pub end: Offset,
 }
 
-/// How a follower's log compares with the leader's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Comparison {
     /// It is a prefix of the leader's.

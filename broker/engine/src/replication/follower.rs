@@ -89,7 +89,6 @@ enum Reset {
     Due,
 }
 
-/// The state of the follow request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     /// The leader is unreachable, or rejected the request.

@@ -8,7 +8,6 @@ use quire_protocol::topic_config::Sync;
 use super::progress::Progress;
 use crate::Time;
 
-/// A leader's state for one follower.
 #[derive(Debug, Clone)]
 pub(super) struct Peer {
     pub(super) progress: Progress,
@@ -47,7 +46,6 @@ impl Peer {
         }
     }
 
-    /// Handles an append to the leader's log.
     pub(super) fn log_grew(&mut self, now: Time, end: Offset) {
         if self.lag.mark.is_none() {
             self.lag = Lag { caught_up_at: now, mark: Some(Mark { at: now, end }) };

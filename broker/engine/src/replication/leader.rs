@@ -49,7 +49,6 @@ pub struct LeaderStart<'a> {
 pub struct Leader {
     broker: BrokerId,
     leader_epoch: LeaderEpoch,
-    /// The log end at the start of the leader epoch.
     epoch_start: Offset,
     rule: CommitRule,
     replica_lag: Duration,
@@ -62,7 +61,6 @@ pub struct Leader {
     /// Members of proposals with an unknown outcome. They may be in the ISR until the partition epoch ends.
     unresolved: BTreeSet<BrokerId>,
     proposals: u64,
-    /// No proposal is sent before this time.
     propose_after: Option<Time>,
     log_start: Offset,
     high_watermark: Offset,
@@ -337,8 +335,7 @@ impl Leader {
         }
         self.propose_after = None;
         let wanted = self.wanted_in_sync(now);
-        // A proposal with an unknown outcome holds commits back until one for the same partition epoch gets a
-        // response.
+        // A proposal of unknown outcome holds commits back until one of its partition epoch gets a response.
         if wanted == self.membership.in_sync && self.unresolved.is_empty() {
             return;
         }

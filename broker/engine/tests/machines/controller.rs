@@ -231,8 +231,7 @@ fn partitions_spread_over_racks_and_brokers() {
     assert_eq!(image.replica_counts().into_values().collect::<Vec<_>>(), [6; 6]);
 }
 
-/// Regression: new topics got leaders 0/3/3 while one broker led more of the older partitions than the
-/// others.
+/// Regression: new topics got leaders 0/3/3 while one broker led more older partitions than the others.
 #[test]
 fn the_leaders_of_a_new_topic_spread_whatever_the_brokers_lead_already() {
     let (mut controller, mut random) = controller(1, 1);

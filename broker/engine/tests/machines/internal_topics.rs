@@ -95,7 +95,6 @@ impl Cluster {
         }
     }
 
-    /// Returns the target replicas of each partition of a topic.
     fn replicas(&self, name: &str) -> Vec<Vec<u32>> {
         let topic = self.controller.image().topic_named(name).expect("it exists");
         topic.partitions.iter().map(|partition| partition.target().map(|id| id.0).collect()).collect()

@@ -1,5 +1,4 @@
-//! A partition's state for idempotent producers: each rule by itself, then all together against a model of
-//! the log.
+//! A partition's idempotent producer state: each rule by itself, then all against a model of the log.
 
 use std::collections::BTreeMap;
 

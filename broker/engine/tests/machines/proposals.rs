@@ -1,5 +1,4 @@
-//! The controller on a faulty log, which rejects, loses, repeats and reorders entries, changes leaders, and
-//! responds late or never.
+//! The controller on a log that rejects, loses, repeats, reorders and delays entries, and changes leaders.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -32,7 +31,6 @@ fn create(name: &str) -> Request {
     })
 }
 
-/// A single node.
 struct Single {
     machine: Proposals,
     random: SplitMix64,
@@ -208,7 +206,6 @@ fn snapshot_makes_the_outcome_of_covered_proposals_unknown() {
 
 const NODES: u64 = 3;
 
-/// How an append can fail.
 #[derive(Debug)]
 enum AppendFailure {
     AppendRejected(Entry),

@@ -519,8 +519,7 @@ fn follower_stops_after_a_disk_failure() {
     assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), []);
 }
 
-/// Regression: a damaged frame lay at the truncation point, and the replica stayed out of the ISR until its
-/// broker was restarted.
+/// Regression: a damaged frame at the truncation point kept the replica out of the ISR until a restart.
 #[test]
 fn failed_truncation_resets_the_log() {
     let mut follower = follower(9, 3, true);
@@ -546,8 +545,7 @@ fn failed_truncation_resets_the_log() {
     assert_eq!(follower_input(&mut follower, is_accepted(2, 5)), [restart]);
 }
 
-/// Regression: a damaged replica reported an empty log, and so was reset by a leader restored from an older
-/// copy.
+/// Regression: a damaged replica reported an empty log, so a leader restored from an older copy reset it.
 #[test]
 fn damaged_follower_resets_only_if_the_leader_has_its_committed_records() {
     let diverging = |epoch, end| FollowerInput::Diverging {

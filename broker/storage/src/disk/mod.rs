@@ -31,8 +31,7 @@ pub enum OpenMode {
     CreateNew,
 }
 
-/// A file system. A new file is durable after `sync_data` on it and `sync_dir` on its directory. An empty
-/// file needs only `sync_dir`.
+/// A file system. A new file is durable after `sync_data` (unless empty) and `sync_dir` on its directory.
 pub trait Disk: Debug + Send + Sync + 'static {
     /// Creates a directory and its missing parents. Durable after `sync_dir` on each parent.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;

@@ -174,8 +174,7 @@ fn write_all_at(file: &File, mut position: u64, slices: &[IoSlice<'_>]) -> io::R
     Ok(position)
 }
 
-/// Emulates allocation by writing zeros. The range must be past the end of the file, so that nothing is
-/// overwritten.
+/// Emulates allocation by writing zeros. The range must be past the file's end, so as to overwrite nothing.
 fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
     let zeros = vec![0; ZEROS_LEN];
     let mut position = range.start;

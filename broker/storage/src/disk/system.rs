@@ -1,7 +1,6 @@
 //! The system calls that differ between operating systems.
 //!
-//! The default methods of [`System`] are portable. Each system overrides those for which it has a better or a
-//! necessary call.
+//! The defaults of [`System`] are portable. Each system overrides them where it has or needs its own call.
 
 use std::fs::File;
 use std::io;
@@ -10,13 +9,11 @@ use std::ops::Range;
 /// How [`System::reserve`] ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reserved {
-    /// The file has its new length.
     Done,
     /// The file system cannot reserve space: the caller writes zeros.
     Unsupported,
 }
 
-/// The calls of one operating system.
 pub(crate) trait System {
     /// Makes a file's bytes and length durable. Never repeated on an error, `EINTR` included: a second call may succeed although the
     /// bytes are lost. `File::sync_data` would repeat it.
@@ -29,8 +26,7 @@ pub(crate) trait System {
         Ok(rustix::fs::fsync(dir)?)
     }
 
-    /// Extends a file by `range`, which starts at its end. The default reserves nothing, so only a later
-    /// write detects a full disk.
+    /// Extends a file by `range`, from its end. The default reserves nothing: only writes find a full disk.
     fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<Reserved> {
         rustix::io::retry_on_intr(|| rustix::fs::ftruncate(file, range.end)).map(|()| Reserved::Done)
     }
@@ -55,7 +51,6 @@ pub(crate) trait System {
     }
 }
 
-/// The system that this process runs on.
 pub(crate) fn current() -> &'static dyn System {
     #[cfg(test)]
     if portable::IS_CHOSEN.get() {
@@ -215,7 +210,6 @@ pub(crate) mod portable {
 
     impl super::System for Portable {}
 
-    /// Runs `test` with the portable paths on this thread.
     pub(crate) fn run(test: impl FnOnce()) {
         IS_CHOSEN.set(true);
         test();

@@ -38,7 +38,6 @@ const WINDOW_BYTES: u64 = 1024 * 1024;
 /// The operation's name in errors.
 const RECORDING_RESET: &str = "recording that the replica is reset";
 
-/// The inputs of a truncation or reset.
 #[derive(Debug)]
 pub(crate) struct CutWork {
     pub(crate) shared: Arc<SharedLog>,
@@ -55,7 +54,6 @@ pub(crate) struct CutWork {
     pub(crate) is_new: bool,
 }
 
-/// Where the log ends after a cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CutTo {
     /// Truncate to the last frame boundary at or before this offset.
@@ -64,7 +62,6 @@ pub(crate) enum CutTo {
     Reset(Offset),
 }
 
-/// The state of a log after a cut.
 #[derive(Debug)]
 pub(crate) struct CutDone {
     pub(crate) manifest: Manifest,
@@ -81,9 +78,7 @@ pub(crate) struct CutDone {
     pub(crate) aside: Option<Aside>,
 }
 
-/// The last segment that a truncation keeps.
 struct Kept {
-    /// How many segments are kept.
     count: usize,
     segment: Arc<Segment>,
     sealed: Sealed,
@@ -93,8 +88,7 @@ struct Kept {
 impl JobContext {
     pub(super) fn cut(&self, work: CutWork) -> Result<MaintenanceDone, Failure> {
         let is_reset = matches!(work.to, CutTo::Reset(at) if !(work.is_new && at == Offset::ZERO));
-        // The replica must not lead until it has caught up, so it is marked suspect before its records are
-        // removed.
+        // Mark the replica suspect before removing its records: it must not lead until it has caught up.
         let held = match is_reset {
             true => Suspicion::UNCLEAN.add(&*self.disk, &self.dir).map_err(fatal(RECORDING_RESET))?,
             false => Suspicion::default(),
@@ -318,8 +312,7 @@ impl JobContext {
     }
 }
 
-/// Makes every error fatal: a log that should have been cut diverges from its leader, and must accept no more
-/// records.
+/// Makes every error fatal: an uncut log diverges from its leader, and must accept no more records.
 fn fatal(operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure { operation, error, kind: FailureKind::Fatal }
 }

@@ -1,5 +1,4 @@
-//! File work that runs off the owner's thread. A job carries its inputs, blocks on the disk, and returns a
-//! result for the log.
+//! Blocking file work that runs off the owner's thread. A job carries its inputs and returns a result.
 
 mod compact;
 mod cut;
@@ -93,7 +92,6 @@ pub(crate) enum Outcome {
     Compacted { result: Result<StepOutcome, StepError> },
 }
 
-/// The log directory that a job works on.
 #[derive(Debug)]
 pub(crate) struct JobContext {
     pub(crate) disk: Arc<dyn Disk>,
@@ -129,12 +127,9 @@ pub(crate) enum MaintenanceWork {
     MarkCompacted(Manifest),
 }
 
-/// A change to the replica's stored suspicion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SuspicionUpdate {
-    /// Adds these reasons.
     Suspect(Suspicion),
-    /// Clears all reasons.
     Trusted,
 }
 
@@ -212,7 +207,6 @@ pub(crate) enum MaintenanceDone {
     Marked { manifest: Manifest },
 }
 
-/// A failed maintenance job.
 #[derive(Debug)]
 pub(crate) struct Failure {
     pub(crate) operation: &'static str,
@@ -489,8 +483,7 @@ impl JobContext {
             if failure.kind != FailureKind::DiskFull {
                 return Err(failure);
             }
-            // The disk has no free block. Indexes can be rebuilt, so delete them to make space for the
-            // manifest.
+            // The disk has no free block. Delete the indexes, which can be rebuilt, to fit the manifest.
             removed.iter().for_each(|name| recovery::remove_indexes(&*self.disk, &self.dir, *name));
             self.replace_manifest(&manifest)
         })?;
@@ -528,14 +521,12 @@ impl JobContext {
 }
 
 impl Failure {
-    /// Wraps the error of an operation that changed nothing important, so that resource exhaustion is
-    /// retriable.
+    /// Wraps the error of an operation that changed nothing important: resource exhaustion is retriable.
     pub(crate) fn of(operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
         move |error| Failure { operation, kind: FailureKind::of(&error), error }
     }
 
-    /// Wraps a sync error. It is fatal, because data may be lost, unless the sync never ran for lack of a
-    /// descriptor.
+    /// Wraps a sync error. Data may be lost, so it is fatal, unless the sync lacked a descriptor to run.
     pub(crate) fn of_sync(operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
         move |error| {
             let is_untried = matches!(Errno::from_io_error(&error), Some(Errno::MFILE | Errno::NFILE));

@@ -55,11 +55,9 @@ pub(super) struct Compacting {
     is_cancelled: bool,
     /// The copy that is due, with the settings at the time of the decision.
     wanted: Option<CopyKind>,
-    /// Whether the copy that was decided last is a merge.
     pub(super) is_merge: bool,
     /// Segments that left the manifest and whose files still exist.
     replaced: Vec<SegmentName>,
-    /// When the last copy was decided.
     decided_at: Timestamp,
     /// After a full disk, no copy starts before this time.
     postponed_until: Option<Timestamp>,
@@ -154,8 +152,7 @@ impl Log {
         self.compacting.decided_at = now;
         self.compacting.postponed_until = None;
         let last = self.manifest.segments[count - 1].sealed;
-        // The checkpoint also removes the clean marker. That must precede the output files, which a clean
-        // open would not delete.
+        // The checkpoint removes the clean marker first, as a clean open would not delete output files.
         if self.maintenance.directory == DirectoryState::MarkedClean
             || last.is_some_and(|sealed| sealed.end_offset > self.compactable_end())
         {
@@ -224,8 +221,7 @@ impl Log {
             Some(Timestamp(self.compacting.decided_at.0.saturating_add(wait_ms)));
     }
 
-    /// Takes the read error that compaction hit, if any. Handle it like a reader's, with
-    /// [`Log::mark_corrupt`].
+    /// Takes compaction's read error, if any. Handle it like a reader's, with [`Log::mark_corrupt`].
     pub fn take_damage(&mut self) -> Option<ReadError> {
         self.compacting.damage.take()
     }
@@ -270,8 +266,7 @@ impl Log {
             .or_else(|| before().map(|before| before.last_append_time))
     }
 
-    /// Whether to seal the active segment early, so that a quiet log is compacted without waiting for a full
-    /// segment.
+    /// Whether to seal the active segment early, so that a quiet log is compacted before it fills one.
     fn should_seal_active(&self, now: Timestamp, settings: &CompactionSettings, eligible: &Eligible) -> bool {
         let Some(active) = &self.active else { return false };
         let len = active.segment.position();
@@ -479,7 +474,6 @@ impl Log {
         }
     }
 
-    /// Clears the compaction state after a cut.
     pub(super) fn forget_compaction(&mut self) {
         self.compacting = Compacting::default();
     }

@@ -1,12 +1,10 @@
-//! Chooses small old segments to merge into a large one, because a manifest lists at most
-//! [`limits::SEGMENTS_MAX`].
+//! Chooses small old segments to merge, because a manifest lists at most [`limits::SEGMENTS_MAX`].
 //!
 //! Retention deletes whole segments. A merged segment therefore spans only a small fraction of its age, and
 //! holds only a small fraction of the bytes that follow it. Any retention, even one set years later, then
 //! keeps at most that fraction too much.
 //!
-//! A merge multiplies the size of its largest segment. That bounds how often a byte is copied, however long
-//! the log gets.
+//! A merge multiplies its largest segment's size, which bounds how often a byte is copied in any log.
 
 use std::ops::Range;
 
@@ -66,8 +64,7 @@ impl MergeSettings {
         })
     }
 
-    /// Returns how many of the first entries to merge. `bytes_left` is the log's size from the first entry
-    /// on.
+    /// Returns how many leading entries to merge. `bytes_left` is the log's size from the first entry on.
     fn longest_run(&self, entries: &[SegmentEntry], bytes_left: u64, now: Timestamp) -> Option<usize> {
         let first = entries.first()?;
         let bytes_max = self.segment_bytes_max.min(limits::SEGMENT_BYTES_MAX);

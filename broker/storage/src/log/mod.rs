@@ -47,8 +47,7 @@ pub use compacting::CompactionSettings;
 pub use merging::MergeSettings;
 pub use schedule::{Completed, Want};
 
-/// After a full disk, the log counts as writable again once this much is allocated (bytes), or a segment if
-/// that is smaller.
+/// After a full disk, the log is writable again once this many bytes (at most a segment) are allocated.
 const ROOM_BYTES_MIN: u64 = 1024 * 1024;
 
 /// The settings of a log. Changes take effect from the next segment on.
@@ -64,8 +63,7 @@ pub struct LogOptions {
     pub digest: Digest,
     /// Retention seals an active segment whose first frame is older than this (ms).
     pub segment_age_ms: u64,
-    /// Whether records are synced before they are acknowledged. If not, an unclean stop makes the replica
-    /// suspect.
+    /// Whether records are synced before the ack. If not, an unclean stop makes the replica suspect.
     pub is_synced: bool,
 }
 
@@ -96,8 +94,7 @@ pub struct NewBatch {
 pub struct AppendContext {
     /// The current leader epoch, at least that of the last frame.
     pub leader_epoch: LeaderEpoch,
-    /// The leader's wall clock. If it is behind the last frame's append time, that time is used, except as
-    /// `may_set_back` allows.
+    /// The leader's wall clock. Unless `may_set_back` allows less, the last append time is the minimum.
     pub now: Timestamp,
     /// Whether append times may go back to `now` when the last frame is far ahead of it, because a wrong
     /// clock stamped that frame. Set only if every replica accepts this.
@@ -125,8 +122,7 @@ pub struct Log {
     durable: Checkpoint,
     /// Records below this offset may have been acknowledged before they were synced.
     acked_unsynced_to: Offset,
-    /// Frames below this offset may carry a durable floor that was not yet synced on this replica when they
-    /// were appended.
+    /// Frames below this offset may carry a durable floor that was not yet synced here at their append.
     behind_to: Offset,
     epochs: EpochCache,
     flush: Flush,
@@ -136,7 +132,6 @@ pub struct Log {
     corruption: Option<Corruption>,
     /// A reader found damage, now or in an earlier process.
     is_marked_corrupt: bool,
-    /// Why the replica is suspect, if it is.
     suspicion: Suspicion,
     /// Segments of the log before it was reset, until this log has replaced them.
     aside: Aside,
@@ -146,7 +141,6 @@ pub struct Log {
     producer_snapshot_offset: Offset,
 }
 
-/// The segment that receives appends.
 #[derive(Debug)]
 pub(crate) struct Active {
     pub(crate) segment: Arc<Segment>,
@@ -352,8 +346,7 @@ impl Log {
         self.tail.chain
     }
 
-    /// Like [`Log::chain`], but `None` if the log was reset to the middle of its leader's and has no frame
-    /// yet.
+    /// Like [`Log::chain`], but `None` if the log was reset to the middle of its leader's and is empty.
     pub fn known_chain(&self) -> Option<Chain> {
         self.is_chain_known.then_some(self.tail.chain)
     }
@@ -383,14 +376,12 @@ impl Log {
         self.poisoned().is_some()
     }
 
-    /// The exhausted resource that poisoned the log, if any. Once it is available, the log can be reopened as
-    /// after a crash.
+    /// The exhausted resource that poisoned the log, if any. Once it is back, reopen as after a crash.
     pub fn poisoning_shortage(&self) -> Option<Shortage> {
         self.poisoned().and_then(|reason| reason.shortage)
     }
 
-    /// Redirects the readers of this partition's previous `Log`, which must not be written any more, to this
-    /// one.
+    /// Redirects the readers of the partition's previous `Log` here. That log must get no more writes.
     pub fn adopt_readers(&mut self, readers: &LogReader) {
         self.shared = readers.switch_to(&self.shared);
     }
@@ -475,8 +466,7 @@ impl Log {
         self.space_for(self.room_wanted(), 1).is_ok()
     }
 
-    /// Schedules a job that allocates that space although no append waits. [`Completed::space`] signals its
-    /// end.
+    /// Schedules a job to allocate that space although no append waits. [`Completed::space`] signals its end.
     pub fn request_room(&mut self) {
         if let Err(wanted) = self.space_for(self.room_wanted(), 1)
             && !self.maintenance.is_rolling()
@@ -497,8 +487,7 @@ impl Log {
         self.maintenance.allocation.rejected_bytes.max(ROOM_BYTES_MIN.min(self.options.segment_bytes))
     }
 
-    /// Syncs everything, writes a checkpoint and the indexes, and marks the log clean. Blocks on the disk.
-    /// Readers stay usable.
+    /// Syncs, writes a checkpoint and the indexes, and marks the log clean. It blocks; readers stay usable.
     ///
     /// # Errors
     /// If the log cannot be marked clean. The next open then recovers it.
@@ -628,8 +617,7 @@ impl Log {
             // Zero the header, so that recovery does not resurrect the rejected frames. If this fails too,
             // the append may survive a crash, like one whose response was lost.
             let _ = file.write_at(position, &[IoSlice::new(&[0; frame::HEADER_LEN])]);
-            // The file system allocates without reserving, so the next attempt writes zeros to claim the
-            // space.
+            // The file system allocates without reserving, so the next attempt writes zeros instead.
             self.active.as_mut().expect("it was written").writable = position;
             self.maintenance.allocation.is_unreserved = true;
             return AppendErrorKind::DiskFull;
@@ -640,8 +628,7 @@ impl Log {
     /// Advances the log end past written frames, and publishes them to readers.
     fn appended(&mut self, frames: &[FrameHeader]) {
         if frames[0].append_time < self.tail.last_append_time {
-            // The clock was corrected backwards. Retention can then estimate this segment's age from the next
-            // one.
+            // The clock was set back. Retention can then estimate this segment's age from the next one.
             self.seal_active();
         }
         let active = self.active.as_mut().expect("it was written");

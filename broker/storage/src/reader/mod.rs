@@ -57,8 +57,7 @@ impl LogReader {
         LogReader { shared }
     }
 
-    /// Switches this reader's shared state to the contents of `other`, and returns it for the owner to use
-    /// instead of `other`.
+    /// Switches this reader's shared state to the contents of `other`, and returns it to replace `other`.
     pub(crate) fn switch_to(&self, other: &SharedLog) -> Arc<SharedLog> {
         self.shared.replace_with(other);
         Arc::clone(&self.shared)
@@ -121,8 +120,7 @@ impl LogReader {
         }
     }
 
-    /// Returns `end` and the chain of the frame that ends there. `None` if no frame does, which includes one
-    /// that compaction removed.
+    /// Returns `end` and the chain of the frame that ends there; `None` if none does or it was compacted.
     ///
     /// # Errors
     /// As [`LogReader::read`].

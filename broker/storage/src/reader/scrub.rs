@@ -1,5 +1,4 @@
-//! Scrubbing: rereads all committed frames in bounded steps, to find damage while another replica still has a
-//! good copy.
+//! Scrubbing: rereads committed frames in bounded steps, to find damage while a replica has a good copy.
 //!
 //! Every frame is fully checked, including its link to the previous one. The caller sets the pace. Bytes are
 //! read from the file and not from a map, so that an unreadable page is an error.

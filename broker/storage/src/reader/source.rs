@@ -24,7 +24,6 @@ const WINDOW_BYTES: u64 = 16 * 1024;
 
 const ENDS_EARLY: &str = "the segment ends before this offset";
 
-/// One read's view of a segment.
 pub(super) struct SegmentView<'a> {
     pub(super) shared: &'a SharedLog,
     pub(super) segment: &'a Arc<Segment>,
@@ -252,8 +251,7 @@ impl<'a> SegmentView<'a> {
     fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
         let file = self.shared.open_old(self.segment)?;
         match read_all(&*file, range.clone()) {
-            // Another process truncated the file. Serve what is left; the frame that it ends in is reported
-            // as damaged.
+            // Another process truncated the file. Serve the rest; the cut frame is reported as damaged.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 let len = file.len()?;
                 read_all(&*file, range.start..range.end.min(len.max(range.start)))

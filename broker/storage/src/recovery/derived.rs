@@ -22,7 +22,6 @@ use crate::small_file::LoadError;
 /// Bytes read at once.
 const WINDOW_BYTES: u64 = 256 * 1024;
 
-/// Loads the index of a segment for readers, or rebuilds it.
 pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()> {
     let (disk, dir) = (&*shared.disk, shared.dir.as_path());
     match SegmentIndex::load(disk, dir, segment.name(), &segment.sealed()) {
@@ -61,7 +60,6 @@ pub(crate) fn load_active_index(shared: &SharedLog, segment: &Segment) -> io::Re
     Ok(())
 }
 
-/// How much of a segment an index covers.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Covered {
     pub(super) name: SegmentName,
@@ -121,7 +119,6 @@ fn for_each_intact(
     }
 }
 
-/// Loads or rebuilds the leader epochs up to the checkpoint.
 pub(super) fn load_epochs(
     opening: &OpenContext<'_>,
     manifest: &Manifest,

@@ -149,7 +149,6 @@ impl DirectoryState {
     }
 }
 
-/// What to do if the directory holds no log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IfMissing {
     Create,
@@ -157,7 +156,6 @@ pub(crate) enum IfMissing {
     Fail,
 }
 
-/// The inputs of every step of opening a log.
 struct OpenContext<'a> {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -165,7 +163,6 @@ struct OpenContext<'a> {
     options: &'a LogOptions,
     /// A write or sync failed in this process.
     has_failed: bool,
-    /// Names of all files in the directory.
     names: Vec<String>,
 }
 
@@ -223,7 +220,6 @@ impl OpenContext<'_> {
         }
     }
 
-    /// Loads the suspicion that an earlier process stored.
     fn noted_suspicion(&self) -> Result<Suspicion, OpenError> {
         if !self.has(suspicion::FILE_NAME) {
             return Ok(Suspicion::default());
@@ -383,7 +379,6 @@ impl OpenContext<'_> {
     }
 }
 
-/// A segment's file, read into the heap.
 #[derive(Debug, Clone)]
 pub(crate) struct FileBytes(pub(crate) Arc<dyn DiskFile>);
 

@@ -27,7 +27,6 @@ use crate::jobs::Failure;
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX, Sealed, SegmentEntry};
 use crate::output::{OutputOptions, Outputs};
 
-/// A copy in progress of the frames after the recovery point.
 pub(super) struct TailRewrite {
     outputs: Outputs,
     /// The segments still to copy, starting with the one that holds the next frame.
@@ -76,7 +75,6 @@ impl TailRewrite {
         }
     }
 
-    /// Copies the next good frame.
     pub(super) fn push(&mut self, frame: &FrameHeader, batch: Bytes) {
         if self.failure.is_none() {
             self.failure = self.copy(frame, batch).err();
@@ -97,7 +95,6 @@ impl TailRewrite {
         self.outputs.push(frame, [Bytes::copy_from_slice(&frame.encode()), batch])
     }
 
-    /// Finishes the copy of the current source segment.
     fn end_source(&mut self) -> Result<(), Failure> {
         let before = self.outputs.done.len();
         self.outputs.finish()?;
@@ -112,8 +109,7 @@ impl TailRewrite {
         Ok(())
     }
 
-    /// Makes the copies durable, and replaces the entries of `manifest` from `start` on with them. The caller
-    /// stores it.
+    /// Syncs the copies and puts them in place of `manifest`'s entries from `start` on. The caller stores it.
     pub(super) fn list(
         &mut self,
         opening: &OpenContext<'_>,
@@ -142,7 +138,6 @@ impl TailRewrite {
         Ok(())
     }
 
-    /// Deletes the copies.
     pub(super) fn discard(mut self) {
         self.outputs.discard();
     }

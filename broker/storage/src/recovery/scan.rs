@@ -31,7 +31,6 @@ pub(crate) struct ScannedSegment<'a> {
     pub(crate) path: PathBuf,
     pub(crate) entry: SegmentEntry,
     pub(crate) is_missing: bool,
-    /// The position at which the scan starts.
     pub(crate) start: u64,
     /// The end of the frames: the sealed length, or the end of the file.
     pub(crate) limit: u64,
@@ -39,7 +38,6 @@ pub(crate) struct ScannedSegment<'a> {
     pub(crate) position: u64,
     /// The offset after the last good frame.
     pub(crate) end: Offset,
-    /// Good frames that were scanned.
     pub(crate) frames: u64,
     pub(crate) last_append_time: Timestamp,
     pub(crate) index: SegmentIndex,
@@ -67,7 +65,6 @@ pub(crate) struct Scan {
     pub(crate) is_rewriting: bool,
 }
 
-/// Totals over all good frames.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Totals {
     pub(crate) frames: u64,
@@ -77,7 +74,6 @@ pub(crate) struct Totals {
     pub(crate) links: u64,
 }
 
-/// The bad frame at which a log must be truncated.
 pub(crate) struct Cut {
     /// The index of its segment. Later segments are dropped.
     pub(crate) piece: usize,
@@ -131,7 +127,6 @@ pub(crate) fn run(
     Ok(None)
 }
 
-/// A frame that failed a check.
 #[derive(Debug)]
 pub(crate) struct BadFrame {
     pub(crate) position: u64,
@@ -145,8 +140,7 @@ impl BadFrame {
         BadFrame { position, why: why.to_string(), was_synced: false }
     }
 
-    /// Reports lost data that was synced: the manifest lists only durable files, and a checkpoint covers only
-    /// durable frames.
+    /// Reports lost data that was synced: manifest and checkpoint cover only durable files and frames.
     fn lost(position: u64, why: &str) -> BadFrame {
         BadFrame { position, why: why.to_owned(), was_synced: true }
     }
@@ -298,10 +292,8 @@ impl Scan {
     }
 }
 
-/// Good frames that wait to be rewritten in place. These are the bytes that were checked, because a second
-/// read might differ.
+/// Good frames to rewrite in place. The checked bytes are kept, because a second read might differ.
 struct Rewrite {
-    /// The position of the first frame.
     position: u64,
     frames: Vec<Bytes>,
     len: u64,

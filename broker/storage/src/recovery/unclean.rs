@@ -28,7 +28,6 @@ use crate::small_file::{self, LoadError, ReplaceError};
 use crate::suspicion::{self, Suspicion};
 use crate::synced_end;
 
-/// Where the scan starts.
 pub(super) struct Start {
     /// The segment's index in the manifest.
     segment: usize,
@@ -272,7 +271,6 @@ fn keeps_failed_files() -> bool {
     false
 }
 
-/// A log that was scanned to its end.
 struct ScannedLog<'a> {
     opening: &'a OpenContext<'a>,
     manifest: Manifest,
@@ -369,8 +367,7 @@ impl ScannedLog<'_> {
             (self.start.point.segment_serial, self.start.point.position) = (name.serial, sealed.len);
         }
         self.manifest = manifest;
-        // If the disk was full before, only a temporary file records the suspicion, and those are removed
-        // next.
+        // If the disk was full, only a temporary file records the suspicion, and those are removed next.
         self.report.suspicion.add_if_possible(disk, dir);
         self.finish(None)
     }
@@ -444,8 +441,7 @@ impl ScannedLog<'_> {
         }
         self.report.torn_tail = torn;
         if cut.is_loss_possible {
-            // Either a write was torn while the replica was behind, or this is damage. Other replicas have
-            // the missing records.
+            // This is damage, or a write torn while the replica was behind. Other replicas have the records.
             self.report.suspicion.is_unclean = true;
             self.report.suspicion.add_if_possible(disk, dir);
         }
@@ -511,8 +507,7 @@ impl ScannedLog<'_> {
         })
     }
 
-    /// Stores indexes, epochs and a checkpoint, so that the next recovery need not scan again. Returns
-    /// `false` on a full disk.
+    /// Stores indexes, epochs and a checkpoint to spare the next recovery a scan; `false` on a full disk.
     fn store_derived(&self, tail: &Checkpoint, epochs: &EpochCache) -> Result<bool, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         let stored = self

@@ -1,5 +1,4 @@
-//! After any interruption, a compacted log has the latest value of every key, unchanged offsets, and no value
-//! of a deleted key.
+//! After any interruption, a compacted log keeps its offsets and each key's latest value, unless deleted.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,12 +12,10 @@ use quire_protocol::limits;
 use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk, Survival};
 use quire_storage::{CompactionSettings, JobKind, Residency, Want, inspect};
 
-/// Something that happens to a log.
 #[derive(Debug, Clone)]
 enum Step {
     Append(Vec<BatchSpec>),
     Commit,
-    /// The active segment is sealed.
     Roll,
     Compact {
         keys_max: usize,
@@ -273,8 +270,7 @@ fn a_log_is_compacted_once_enough_of_it_is_dirty_or_for_too_long() {
     log.check();
 }
 
-/// The lag was measured from the end of the previous segment, long ago in an idle log, or from the end of the
-/// dirty one.
+/// The lag was measured from the end of the dirty segment or the previous one, long ago in an idle log.
 #[test]
 fn max_lag_counts_from_the_first_dirty_record() {
     let settings =

@@ -11,7 +11,6 @@ use quire_storage::{CompactionSettings, JobKind, MergeSettings, Want};
 use crate::harness::{Harness, NO_SYNC, SYNC, config, new_batch, open, options, read_all, rounds};
 use crate::merging::EAGER;
 
-/// Something that happens to a log.
 #[derive(Debug, Clone)]
 enum Step {
     Append {

@@ -12,7 +12,6 @@ use crate::harness::{self, DIR, Harness, new_batch, open, options, partition, re
 
 const MANIFEST: &str = "manifest";
 
-/// The name of the `unwritten` marker.
 fn marker() -> String {
     format!("unwritten-{}", partition())
 }

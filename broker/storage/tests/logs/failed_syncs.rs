@@ -144,7 +144,6 @@ fn a_stop_at_every_operation_while_a_failed_log_is_opened_loses_nothing_durable(
     }
 }
 
-/// A seeded random number generator.
 struct Random(u64);
 
 impl Random {

@@ -653,8 +653,7 @@ fn log_truncated_on_a_full_disk_closes_cleanly_once_there_is_space() {
     log.close().expect("healthy");
 }
 
-/// A power loss can lose acknowledged records while any of them is unsynced, even if the settings have
-/// changed since.
+/// A power loss can lose acknowledged records while any is unsynced, even if the settings changed since.
 #[test]
 fn a_log_is_suspect_until_all_that_was_acknowledged_unsynced_is_synced() {
     let interval = LogOptions { is_synced: false, ..options() };

@@ -201,7 +201,6 @@ fn open_handles(dir: &Path) -> usize {
     open.filter(|path| path.starts_with(dir)).count() + maps.lines().filter(|line| line.contains(dir)).count()
 }
 
-/// The files with frames, in offset order.
 fn segments(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir.join("log")).expect("there");
     let paths = entries.map(|entry| entry.expect("listed").path());
@@ -345,7 +344,6 @@ impl UncachedLog {
         panic!("what was taken out of memory is always there");
     }
 
-    /// Reads one frame.
     fn read(&self, from: Offset, residency: Residency) -> Result<(), ReadError> {
         let slice =
             self.log.reader().read(from, self.frame_len as usize, self.log.end_offset(), residency)?;

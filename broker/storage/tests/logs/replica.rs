@@ -48,7 +48,6 @@ fn take(follower: &mut Harness, frames: &[ModelFrame]) {
     }
 }
 
-/// Runs the requested cut, and returns the new log end.
 fn cut(follower: &mut Harness) -> Option<Offset> {
     let completed = follower.log.run_jobs(NO_SYNC);
     completed.cut
@@ -153,8 +152,7 @@ fn frames_from_behind_wait_while_a_caught_up_checkpoint_is_written() {
     let mut follower = follower(2);
     take(&mut follower, &leader.frames[..1]);
     follower.commit();
-    // The follower falls behind, records that once, and catches up far enough for another checkpoint to be
-    // due.
+    // The follower falls behind, records that once, and catches up until another checkpoint is due.
     take(&mut follower, pairs[0]);
     take(&mut follower, pairs[1]);
     let sync = follower.log.next_job(SYNC).expect("there is something to sync");
@@ -179,8 +177,7 @@ fn frames_from_behind_wait_while_a_caught_up_checkpoint_is_written() {
 proptest! {
     #![proptest_config(config(200))]
 
-    /// A truncated log ends with the last whole frame before the cut, accepts further frames, and survives a
-    /// power loss.
+    /// A truncated log ends with the last whole frame before the cut, takes more, and survives power loss.
     #[test]
     fn truncated_log_is_a_prefix_of_the_original(
         lens in prop::collection::vec(prop_oneof![3 => 0usize..400, 1 => 1000usize..3900], 1..14),
@@ -400,8 +397,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-/// Truncates the follower where it diverges from the leader, or resets it if it has nothing in common with
-/// the leader's log.
+/// Truncates the follower where it diverges from the leader, or resets it if they have nothing in common.
 fn reconcile(follower: &mut Harness, leader: &Harness) {
     let same = follower.frames.iter().zip(leader.frames.iter().skip_while(|frame| {
         follower.frames.first().is_some_and(|first| frame.header.base_offset < first.header.base_offset)

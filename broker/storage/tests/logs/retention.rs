@@ -79,8 +79,7 @@ fn a_record_from_the_future_is_kept_no_longer_than_others_from_when_it_was_found
     assert_eq!(retain(&mut harness, 9, None), deleted(1, 2));
 }
 
-/// A broker started with a clock ten years behind, accepted records, and deleted them as soon as the clock
-/// was corrected.
+/// A broker with a clock ten years behind accepted records, and deleted them once the clock was corrected.
 #[test]
 fn records_appended_while_the_clock_was_behind_are_no_older_than_they_are() {
     let mut harness = Harness::new(SimDisk::new(1), options());

@@ -26,8 +26,7 @@ fn finds_room(harness: &mut Harness) -> bool {
     harness.log.has_room()
 }
 
-/// The log reported space right after a failed write, or after reopening its file, and its broker became
-/// leader again.
+/// The log reported space right after a failed write or a reopen, and its broker became leader again.
 #[test]
 fn unreserved_space_counts_only_after_it_is_filled_with_zeros() {
     for rests in [false, true] {

@@ -1,5 +1,4 @@
-//! Applies records to the image. Consequences such as elections are not derived here: they have their own
-//! records.
+//! Applies records to the image. Consequences such as elections are not derived: they have their own records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -90,8 +90,7 @@ pub enum BrokerState {
     Unfenced,
     /// It cannot write records, or its wall clock is wrong. It is treated as draining until that ends.
     Relieved,
-    /// It is about to stop or be removed. It stays in sync, but leads only partitions that no other broker
-    /// can lead.
+    /// It is about to stop or be removed. It stays in sync, but leads only where no other broker can.
     Draining,
     /// Its session has expired, or it has not caught up with the metadata. It leads nothing and is in no ISR.
     Fenced,
@@ -137,8 +136,7 @@ pub struct Held {
 pub struct Partition {
     /// The partition index.
     pub index: PartitionIndex,
-    /// The replicas, preferred leader first. During a reassignment the target replicas come first, and those
-    /// being removed last.
+    /// The replicas, preferred leader first. In a reassignment, the targets precede those being removed.
     pub replicas: Vec<BrokerId>,
     /// The leader; `None` while no replica with every committed record is available.
     pub leader: Option<BrokerId>,
@@ -157,11 +155,9 @@ pub struct Partition {
     pub removing: Vec<BrokerId>,
     /// Whether the leader was elected uncleanly, and no follower has caught up with it yet.
     pub is_recovering: bool,
-    /// Replicas that are damaged or may lack committed records, and have not caught up since. The most
-    /// recently reported comes last.
+    /// Replicas that are damaged or may lack committed records, until they catch up; latest report last.
     pub suspects: Vec<BrokerId>,
-    /// The leader epoch of the last unclean election. Earlier committed records that its leader lacked are
-    /// lost.
+    /// The leader epoch of the last unclean election. Committed records that its leader lacked are lost.
     pub unclean_epoch: Option<LeaderEpoch>,
     /// The replicas that had an intact log when an eligible replica restarted. That replica may run on an
     /// older copy of its data directory, which only they can detect. Empty once enough replicas are in sync.
@@ -201,8 +197,7 @@ pub enum Operation {
     Produce,
     /// Read records.
     Consume,
-    /// Join and describe groups, and commit their offsets. Reading the topics also needs
-    /// [`Operation::Consume`].
+    /// Join and describe groups, and commit offsets. Reading topics also needs [`Operation::Consume`].
     Join,
     /// Create, alter and delete topics.
     Manage,
@@ -377,8 +372,7 @@ impl Held {
         index.0 < self.partitions && !self.missing.contains(&index)
     }
 
-    /// Merges a broker's report. A log that was reported once stays recorded, even if a later report lacks
-    /// it.
+    /// Merges a broker's report. A log reported once stays recorded, even if a later report lacks it.
     pub(super) fn with(&self, partitions: u32, missing: &BTreeSet<PartitionIndex>) -> Held {
         let reported = missing.iter().filter(|index| index.0 < partitions && !self.has(**index));
         let not_covered = self.missing.iter().filter(|index| index.0 >= partitions);

@@ -19,7 +19,6 @@ use crate::mutant::{self, Mutant};
 /// The length of a member id's random suffix, with its hyphen.
 const ID_BYTES: usize = 33;
 
-/// The identity of a joining member.
 struct Joiner {
     member: Arc<str>,
     /// The member that had the instance id before.
@@ -80,7 +79,6 @@ impl Transition<'_> {
         Ok(None)
     }
 
-    /// Checks that the group can have members of this protocol type.
     fn check_group(&self, request: &JoinGroup) -> Result<(), CoordinatorError> {
         let state = self.change.state();
         let group = &request.group;
@@ -196,8 +194,7 @@ impl Transition<'_> {
         self.put_member(before, None);
     }
 
-    /// Starts the next generation once every member has joined, or the rebalance has timed out and only
-    /// static members are missing.
+    /// Starts the next generation once all members have joined, or all but static ones after the timeout.
     pub(super) fn end_joining_if_complete(&mut self) {
         let Some(protocol) = self.protocol().filter(|protocol| protocol.phase == Phase::Joining).cloned()
         else {
@@ -275,7 +272,6 @@ fn session(request: &JoinGroup) -> Duration {
     whole_millis(request.session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX))
 }
 
-/// Builds the member's record from its request.
 fn member_record(request: &JoinGroup) -> ClassicMember {
     let protocols = request.protocols.iter();
     let protocols = protocols

@@ -41,7 +41,6 @@ use crate::{Random, Time};
 use request::{ClassicRequest, ClassicResponse};
 use timers::{GroupTimers, Parked};
 
-/// The effects of a request or a timeout.
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     /// Records to commit, in this order. They are already applied.
@@ -118,7 +117,6 @@ impl ClassicTimers {
         transition.finish()
     }
 
-    /// Restarts a member's session timer.
     pub(super) fn keep_alive(&mut self, now: Time, group: &str, member: &str) {
         if let Some(timers) = self.groups.get_mut(group) {
             timers.keep_alive(now, member);
@@ -163,7 +161,6 @@ impl ClassicTimers {
     }
 }
 
-/// Applies one request or timeout to one classic group.
 struct Transition<'a> {
     change: GroupUpdate<'a>,
     timers: GroupTimers,
@@ -265,7 +262,6 @@ impl<'a> Transition<'a> {
         self.outcome.responses.push((id, response));
     }
 
-    /// Rejects the parked requests of a member.
     fn reject_parked(&mut self, member: &str, error: &CoordinatorError) {
         let Some(timers) = self.timers.members.get_mut(member) else { return };
         // The member was alive while it waited, and gets a full session for its next request.
@@ -325,7 +321,6 @@ impl<'a> Transition<'a> {
         }
     }
 
-    /// Handles the deadlines that have passed.
     fn expire(&mut self) {
         let now = self.now.time;
         let phase = self.phase();
@@ -362,21 +357,18 @@ impl<'a> Transition<'a> {
         if have != given && !mutant::is_on(Mutant::GenerationOnSync) {
             return Err(CoordinatorError::StaleMemberEpoch { member: sender.member.clone(), have, given });
         }
-        // Only after the checks: heartbeats of an old generation must not keep a static member alive that
-        // never rejoins.
+        // After the checks: an old generation's heartbeats must not keep a static member alive forever.
         self.timers.keep_alive(self.now.time, &sender.member);
         Ok(())
     }
 }
 
-/// Copies a client's bytes. They may be a slice of a large buffer, which would stay in memory as long as the
-/// member.
+/// Copies a client's bytes, which may be a slice of a large buffer that the member would keep in memory.
 fn owned(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
 impl Groups {
-    /// Checks that a request comes from a classic member.
     pub(super) fn check_classic_member(
         &self,
         group: &Arc<str>,

@@ -15,8 +15,7 @@ use crate::group::records::{Generation, MemberProtocol};
 pub enum ClassicRequest {
     /// Joins the group or its next generation. The response is sent when the generation starts.
     Join(JoinGroup),
-    /// Fetches the member's assignment; the leader also sends all assignments. The response waits for the
-    /// leader's request.
+    /// Fetches the member's assignment, once the leader has sent all assignments in its own request.
     Sync(SyncGroup),
     /// Keeps the member's session alive.
     Heartbeat(ClassicHeartbeat),
@@ -40,8 +39,7 @@ pub struct JoinGroup {
     pub group: Arc<str>,
     /// The member's id; empty if it has none yet.
     pub member: Arc<str>,
-    /// The instance id of a static member. A request without a member id replaces the member that has this
-    /// instance id.
+    /// A static member's instance id. A request without a member id replaces the member that has it.
     pub instance: Option<Arc<str>>,
     /// The principal that sends the request.
     pub principal: Arc<str>,

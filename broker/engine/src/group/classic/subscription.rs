@@ -30,8 +30,7 @@ pub fn topics(metadata: &[u8]) -> Option<BTreeSet<Arc<str>>> {
     Some(topics)
 }
 
-/// Decodes the partitions of an assignment, without those of unknown topics; `None` if it is not a consumer's
-/// assignment.
+/// Decodes an assignment's partitions, skipping unknown topics; `None` if it is not a consumer's.
 pub fn partitions(assignment: &[u8], topics: &Topics) -> Option<Partitions> {
     let mut fields = Fields(assignment);
     fields.version()?;

@@ -107,8 +107,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Removes members. Any principal that may join the group may do so, because operators remove members
-    /// too.
+    /// Removes members. Any principal that may join the group may do so, since operators do it too.
     pub(super) fn leave(&mut self, request: &LeaveGroup) -> Result<ClassicResponse, CoordinatorError> {
         if request.members.len() > limits::GROUP_MEMBERS_MAX {
             let (what, given) = ("members that leave", request.members.len());

@@ -24,21 +24,18 @@ pub(super) struct Parked {
     since: Time,
 }
 
-/// The timers and parked requests of one member.
 #[derive(Debug)]
 pub(super) struct MemberTimers {
     pub(super) last_seen: Time,
     join: Option<Parked>,
     sync: Option<Parked>,
-    /// Whether the member has never got a response. Its client may have given up without the coordinator
-    /// noticing.
+    /// Whether the member has never got a response. Its client may have given up unnoticed.
     is_new: bool,
     /// Since when the coordinator has been waiting for the member's `SyncGroup`.
     syncs_since: Option<Time>,
 }
 
 impl MemberTimers {
-    /// Returns when the member was last known to be alive.
     pub(super) fn alive_at(&self, now: Time) -> Time {
         if self.join.is_some() || self.sync.is_some() { now } else { self.last_seen }
     }
@@ -52,7 +49,6 @@ impl MemberTimers {
     }
 }
 
-/// The timers and parked requests of one group.
 #[derive(Debug, Default)]
 pub(super) struct GroupTimers {
     pub(super) members: BTreeMap<Arc<str>, MemberTimers>,
@@ -101,7 +97,6 @@ impl GroupTimers {
         Some(timers.sync.replace(Parked { id, since: now })?.id)
     }
 
-    /// Records that the member's `SyncGroup` has arrived.
     pub(super) fn record_sync(&mut self, member: &str) {
         if let Some(timers) = self.members.get_mut(member) {
             timers.syncs_since = None;
@@ -156,7 +151,6 @@ impl GroupTimers {
         self.members.iter().filter_map(overdue).collect()
     }
 
-    /// Returns the group's next deadline.
     pub(super) fn next_due(&self, now: Time, members: &ClassicMembers, phase: Phase) -> Option<Time> {
         let longest = longest(members);
         let of_members = self.members.iter().filter_map(|(member, timers)| {

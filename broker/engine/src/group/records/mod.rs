@@ -100,8 +100,7 @@ pub struct GroupRecord {
     pub created_at: Timestamp,
     /// When its last member left; `None` if it has members.
     pub empty_since: Option<Timestamp>,
-    /// The user that created it, whose quota it counts against. `None` if a release without owners wrote the
-    /// record.
+    /// The user that created it, whose quota it counts against. `None` from a release without owners.
     pub owner: Option<Arc<str>>,
 }
 
@@ -498,7 +497,6 @@ fn assignor_number(assignor: Assignor) -> u8 {
     }
 }
 
-/// Encodes fields in sequence.
 struct Writer(Vec<u8>);
 
 impl Writer {
@@ -556,7 +554,6 @@ impl Writer {
     }
 }
 
-/// Decodes fields from the front of a key or value.
 struct Fields<'a> {
     rest: &'a [u8],
     what: &'static str,

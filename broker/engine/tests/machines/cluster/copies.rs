@@ -148,8 +148,7 @@ fn second_process_is_rejected_while_the_first_is_alive() {
     assert!(!is_refused(&presence, 1, &second), "it is about to stop");
 }
 
-/// Regression: a copy with the same settings on another machine replaced a live broker whose heartbeat was
-/// late.
+/// Regression: a copy with the same settings on another machine replaced a broker with a late heartbeat.
 #[test]
 fn late_heartbeat_does_not_let_a_copy_with_the_same_address_register() {
     let (mut cluster, _) = Cluster::of_three("1");

@@ -32,8 +32,7 @@ fn plan(
     Some((plan.leader.0, plan.lost.iter().map(|lost| (lost.start.0, lost.end.0)).collect()))
 }
 
-/// Regression: two replicas had lost their files and the third one byte. An empty one was elected, and the
-/// third was truncated.
+/// Regression: two replicas lost their files, the third one byte. An empty one won and truncated the third.
 #[test]
 fn the_replica_with_the_most_intact_records_leads() {
     let logs = [log(0, &[]), damaged(log(5001, &[(1, 0, 5000)])), log(0, &[])];

@@ -1,5 +1,4 @@
-//! Tests of brokers, leader election and the ISR: the effect of each request on a partition, and the
-//! invariants after any sequence.
+//! Tests of brokers, elections and the ISR: each request's effect, and the invariants after any sequence.
 
 mod acls;
 mod copies;
@@ -97,7 +96,6 @@ impl Cluster {
         }
     }
 
-    /// Registers a broker and unfences it.
     fn start(&mut self, broker: u32) {
         let registration = self.registration(broker);
         self.request(Request::RegisterBroker(registration));
@@ -324,7 +322,6 @@ fn drain_moves_the_leaderships_that_other_replicas_can_take() {
 }
 
 impl Cluster {
-    /// Puts all replicas into the ISR.
     fn change_in_sync_all(&mut self, id: TopicPartition) {
         let replicas: Vec<u32> = self.partition(id).replicas.iter().map(|id| id.0).collect();
         self.change_in_sync(id, &replicas);

@@ -1,5 +1,4 @@
-//! The leaderships of a stopping broker spread over all other brokers, rather than going to the next replica
-//! in order.
+//! A stopping broker's leaderships spread over all other brokers, instead of going to the next replica.
 
 use super::*;
 

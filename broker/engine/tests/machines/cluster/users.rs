@@ -1,5 +1,4 @@
-//! Users and rotation of the certificate authority: rejections, and that every state survives the log, a
-//! snapshot and the wire.
+//! Users and certificate authority rotation: rejections, and round trips through log, snapshot and wire.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;

@@ -44,13 +44,11 @@ pub struct Client {
     /// Whether the next heartbeat carries the full state.
     pub sends_full_state: bool,
     pub node: usize,
-    /// Its read limit.
     pub reads_max: Option<u32>,
     /// Its position in each owned partition, once it has fetched the committed offset.
     pub positions: BTreeMap<TopicPartition, u64>,
 }
 
-/// The client's request timeout.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Client {
@@ -77,7 +75,6 @@ impl Client {
         format!("c{}-{}", self.number, self.life).into()
     }
 
-    /// Returns the partitions that it believes it may process now.
     pub fn owned(&self, now: Time) -> Option<&Partitions> {
         let member = self.membership.as_ref()?;
         let is_in_time = now < member.session_ends && member.revoke_by.is_none_or(|by| now < by);
@@ -104,7 +101,6 @@ impl Client {
         }
     }
 
-    /// Drops all partitions, and rejoins.
     pub fn lose_all(&mut self) {
         self.membership = None;
         self.positions.clear();

@@ -15,13 +15,10 @@ pub struct Log {
     pub leader: usize,
     /// The end of each earlier leader epoch.
     pub ends: BTreeMap<u32, usize>,
-    /// The group's generation at the log end.
     pub generation: Generation,
     /// Whether offsets may go back.
     pub may_rewind: bool,
-    /// Each member's assignment at the log end.
     pub members: BTreeMap<Arc<str>, CurrentAssignment>,
-    /// The committed offsets at the log end.
     pub offsets: BTreeMap<TopicPartition, u64>,
 }
 

@@ -76,8 +76,7 @@ fn by_kafka_client(offset: OffsetToCommit) -> Request {
     Request::Commit(Commit { may_rewind: true, ..commit_request(GROUP, None, offsets) })
 }
 
-/// After a migration a group's offset may be beyond the log end. The member goes back, and its commits must
-/// not be ignored.
+/// A migrated offset may be beyond the log end. The member goes back, and its commits must still count.
 #[test]
 fn the_first_commit_of_a_member_replaces_the_offset_of_a_kafka_client() {
     let mut rig = Rig::with(topics(&[("a", 1)]));

@@ -24,7 +24,6 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, To
 
 pub const GROUP: &str = "billing";
 
-/// Derives a topic id from a short name.
 pub fn topic_id(name: &str) -> TopicId {
     let mut id = [9; 16];
     id[..name.len()].copy_from_slice(name.as_bytes());
@@ -62,7 +61,6 @@ pub fn offset(partition: TopicPartition, offset: u64) -> OffsetToCommit {
     }
 }
 
-/// The heartbeat of a joining member.
 pub fn join(member: &str, topics: &[&str]) -> Heartbeat {
     Heartbeat {
         group: GROUP.into(),
@@ -76,7 +74,6 @@ pub fn join_as(instance: &str, member: &str, topics: &[&str]) -> Heartbeat {
     Heartbeat { instance: Some(instance.into()), ..join(member, topics) }
 }
 
-/// An ordinary heartbeat.
 pub fn beat(member: &str, epoch: i32) -> Heartbeat {
     Heartbeat { group: GROUP.into(), member: member.into(), epoch: Generation(epoch), ..Heartbeat::default() }
 }
@@ -100,7 +97,6 @@ pub fn commit(member: &str, epoch: i32, offsets: Vec<OffsetToCommit>) -> Request
     Request::Commit(Commit { group: GROUP.into(), sender, offsets, may_rewind: false, principal: "".into() })
 }
 
-/// A request id and its response.
 pub type Responded = (u64, Result<Response, CoordinatorError>);
 
 /// An active coordinator with its log and clocks.
@@ -117,7 +113,6 @@ pub struct Rig {
     pub removed: Vec<String>,
     /// The partition counts of `Unassigned` notices.
     pub unassigned: Vec<usize>,
-    /// The evicted groups.
     pub evicted: Vec<Arc<str>>,
 }
 
@@ -271,7 +266,6 @@ impl Rig {
         }
     }
 
-    /// Fetches the committed offsets.
     pub fn offsets(&mut self) -> BTreeMap<TopicPartition, u64> {
         let request = FetchOffsets { group: GROUP.into(), partitions: None };
         match self.request(Request::FetchOffsets(request)) {
@@ -310,7 +304,6 @@ pub fn without_no_ops(mut records: Vec<KeyValue>) -> Vec<KeyValue> {
     records
 }
 
-/// Replays a log.
 pub fn rebuild(log: &[KeyValue], topics: Arc<Topics>) -> Groups {
     let mut groups = Groups::new(GroupSettings::default(), topics);
     apply(&mut groups, log);

@@ -23,8 +23,7 @@ pub(super) struct Inode {
     dirty: Vec<Version>,
     /// Every length the file had since its length was last clean.
     dirty_lens: Vec<(WriteOrder, u64)>,
-    /// Sectors whose block mapping was lost in a failed write-back. Later writes to them are lost too,
-    /// although every sync succeeds.
+    /// Sectors unmapped by a failed write-back. Later writes to them are lost too, although syncs succeed.
     misplaced: BTreeSet<u64>,
     /// Whether a sync failed, so that the cache may show what the device does not hold.
     is_diverged: bool,
@@ -122,8 +121,7 @@ impl Inode {
             .append(&mut dirty.into_iter().filter(|number| self.stored.get(*number).is_none()).collect());
     }
 
-    /// The failure count that a new handle starts with: all failures, except a last one that no handle has
-    /// received.
+    /// A new handle's initial failure count: all failures, except a last one that no handle has received.
     pub(super) fn failures_reported_at_open(&self) -> u64 {
         if self.is_failure_reported { self.failures } else { self.failures.saturating_sub(1) }
     }
@@ -145,7 +143,6 @@ impl Inode {
         }
     }
 
-    /// Whether a sync has anything to do.
     pub(super) fn is_dirty(&self) -> bool {
         !(self.dirty.is_empty() && self.dirty_lens.is_empty())
     }

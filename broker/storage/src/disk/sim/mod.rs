@@ -373,7 +373,6 @@ impl State {
         Arc::make_mut(self.inodes.get_mut(&inode).expect("a file that is open or has a name is kept"))
     }
 
-    /// Returns the inode at `path`, and panics if there is none.
     fn linked(&self, path: &Path) -> InodeId {
         self.names.file(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
     }
@@ -560,7 +559,6 @@ impl Drop for SimFile {
     }
 }
 
-/// A file lock of the current process.
 struct SimLock {
     disk: SimDisk,
     path: PathBuf,

@@ -15,7 +15,6 @@ pub(super) struct InodeId(pub(super) u64);
 /// Every name on the disk. The root, `/` and the empty path, is always there. No result depends on the order of the maps.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Names {
-    /// The visible entries.
     live: HashMap<PathBuf, Entry>,
     /// The entries that are certain to survive a power loss.
     stored: HashMap<PathBuf, Entry>,
@@ -154,7 +153,6 @@ impl Names {
         self.live = self.stored.clone();
     }
 
-    /// Files that have a name now.
     pub(super) fn linked(&self) -> impl Iterator<Item = InodeId> {
         self.live.values().filter_map(Entry::inode)
     }

@@ -47,7 +47,6 @@ impl Sectors {
         self.0[number].get_or_insert_default()
     }
 
-    /// Discards all bytes from `len` on.
     pub(super) fn truncate(&mut self, len: u64) {
         let (last, within) = (len as usize / SECTOR_LEN, len as usize % SECTOR_LEN);
         self.0.truncate(last + 1);

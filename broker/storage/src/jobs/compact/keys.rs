@@ -25,7 +25,6 @@ impl Hash for KeyHash {
     }
 }
 
-/// A hasher for values that are already hashes.
 #[derive(Debug, Default)]
 struct IdentityHasher(u64);
 
@@ -54,7 +53,6 @@ impl OffsetMap {
         !self.last.is_empty() && self.last.len() + records as usize > self.keys_max
     }
 
-    /// Adds a batch's keys.
     pub(super) fn note(&mut self, header: &BatchHeader, batch: &[u8]) {
         if header.is_control || header.is_transactional {
             return;

@@ -49,14 +49,11 @@ const STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Bytes read at once.
 const WINDOW_BYTES: u64 = 1024 * 1024;
 
-/// The inputs and settings of one compaction or merge.
 #[derive(Debug)]
 pub(crate) struct Plan {
     pub(crate) shared: Arc<SharedLog>,
-    /// Whether the sources are only merged.
     pub(crate) is_merge: bool,
-    /// For a compaction, the log's first segments, the last of them not empty. For a merge, any adjacent
-    /// segments.
+    /// For a compaction, the log's first segments, the last not empty. For a merge, any adjacent ones.
     pub(crate) sources: Vec<SourceSegment>,
     /// How many of them were compacted before.
     pub(crate) compacted: usize,
@@ -66,7 +63,6 @@ pub(crate) struct Plan {
     pub(crate) now: Timestamp,
     /// How long tombstones are kept (ms).
     pub(crate) delete_retention_ms: i64,
-    /// The capacity of the offset map.
     pub(crate) keys_max: usize,
     /// New segments are filled up to this size (bytes).
     pub(crate) segment_bytes: u64,
@@ -81,7 +77,6 @@ pub(crate) struct SourceSegment {
     pub(crate) sealed: Sealed,
 }
 
-/// A compaction in progress.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     plan: Plan,
@@ -112,10 +107,8 @@ struct Cursor {
     leader_epoch: Option<LeaderEpoch>,
 }
 
-/// The result of a step.
 #[derive(Debug)]
 pub(crate) enum StepOutcome {
-    /// More steps are needed.
     Again(Box<Compaction>),
     /// The output is durable, and waits for the manifest change.
     Written(Box<Written>),
@@ -136,13 +129,10 @@ pub(crate) struct Written {
 /// Why a step failed. Its output has been removed.
 #[derive(Debug)]
 pub(crate) enum StepError {
-    /// A source cannot be read.
     Unreadable(ReadError),
-    /// The output cannot be written.
     Failed(Failure),
 }
 
-/// What compaction does with a frame.
 enum FrameAction {
     Remove,
     Keep,
@@ -215,7 +205,6 @@ impl Compaction {
         }
     }
 
-    /// Deletes the output.
     pub(crate) fn discard(mut self) {
         self.outputs.discard();
     }
@@ -235,8 +224,7 @@ impl Compaction {
         }
     }
 
-    /// Checks that the disk has space for a full copy of the sources from `first` on, plus a reserve for
-    /// appends.
+    /// Checks for disk space for a full copy of the sources from `first` on, plus a reserve for appends.
     fn check_room(&self, first: usize) -> Result<(), StepError> {
         let shared = &self.plan.shared;
         let free = shared.disk.free_bytes(&shared.dir).map_err(Failure::of("looking for free space"));
@@ -333,8 +321,7 @@ impl Compaction {
         let Ok(batch_header) = BatchHeader::parse(&batch) else { unreachable_batch() };
         let is_mapped = header.base_offset < self.mapped_to;
         let end = header.next_offset();
-        // Tombstones stay until every replica has them, because a replica that missed one would keep the
-        // deleted value.
+        // Tombstones stay until every replica has them: one that missed them would keep deleted values.
         let are_tombstones_due = is_mapped
             && end <= self.plan.tombstones_to
             && batch_header.delete_horizon.is_some_and(|horizon| horizon <= self.plan.now);
@@ -380,8 +367,7 @@ impl Compaction {
         Ok(true)
     }
 
-    /// Decides what to do with a batch. Sets `horizon` to the delete horizon of the tombstones that it keeps,
-    /// if any.
+    /// Decides what to do with a batch. Sets `horizon` to the delete horizon of any tombstones kept.
     fn frame_action(
         &self,
         header: &BatchHeader,
@@ -431,8 +417,7 @@ impl Compaction {
         file.map(|file| Some(FileBytes(file))).map_err(|error| self.unreadable(error))
     }
 
-    /// Returns the next frame and the position after it. At the end of a source, moves to the next source and
-    /// returns `None`.
+    /// Returns the next frame and the position after it, or `None` when it moves on to the next source.
     fn next_frame(
         &mut self,
         walk: &mut Walk<'_, FileBytes>,

@@ -30,7 +30,6 @@ impl Producers {
         self.age_ms(append_time) >= limits::PRODUCER_EXPIRY.as_millis() as i64
     }
 
-    /// Records the next frame.
     pub(super) fn note(&mut self, frame: &FrameHeader, batch: &BatchHeader) {
         let Ok(Some(numbering)) = batch.numbering() else { return };
         if self.is_expired(frame.append_time) {

@@ -59,8 +59,7 @@ pub struct Completed {
     pub retained: Option<Retained>,
     /// Why the log accepts no more records, if this job failed fatally.
     pub poisoned: Option<PoisonReason>,
-    /// Whether an attempt to allocate space has ended. Retry appends that got `NoSpaceYet`: they now succeed
-    /// or get the real error.
+    /// Whether an allocation has ended. Retry appends that got `NoSpaceYet`: they now succeed or fail.
     pub space: bool,
     /// The new log end, if the log was truncated or reset.
     pub cut: Option<Offset>,
@@ -71,7 +70,6 @@ pub struct Completed {
     pub is_cut_refused: bool,
 }
 
-/// The sync state of a log.
 #[derive(Debug, Default)]
 pub(super) struct Flush {
     pub(super) is_running: bool,
@@ -97,8 +95,7 @@ impl Log {
     /// After appends and completions, call this until it returns `None`. At most one sync, one maintenance
     /// job and one compaction step are outstanding at a time.
     pub fn next_job(&mut self, want: Want) -> Option<Job> {
-        // A reset replaces damaged files and those whose write or sync failed, so it runs on a poisoned log
-        // too.
+        // A reset replaces damaged files and those whose I/O failed, so it runs on a poisoned log too.
         let is_reset = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
         if self.is_poisoned() && !is_reset {
             // A compaction holds memory, and other logs wait for it to end.
@@ -118,8 +115,7 @@ impl Log {
         {
             return Some(job);
         }
-        // A cut waits for the running sync and for a compaction to be cancelled. It syncs the remaining
-        // frames itself.
+        // A cut waits for the running sync and a cancelled compaction. It syncs the other frames itself.
         let is_waiting = self.is_cutting() && (self.flush.is_running || self.compacting.is_busy());
         if self.maintenance.running.is_none()
             && !is_waiting
@@ -203,8 +199,7 @@ impl Log {
         self.maintenance.retention_reason = Some(reason);
     }
 
-    /// Like [`Log::retain_from`], for a segment boundary. Nothing is deleted if compaction removes that
-    /// boundary first.
+    /// Like [`Log::retain_from`], for a segment boundary. Does nothing if compaction removes it first.
     pub(crate) fn retain_from_segment(&mut self, offset: Offset, reason: RetentionReason) {
         // A requested log start that deletes more is not replaced, because the request may not come again.
         if self.maintenance.due.deletion.is_some_and(|due| !due.is_segment_end && due.before >= offset) {
@@ -622,14 +617,12 @@ impl Log {
         let allocation = &mut self.maintenance.allocation;
         allocation.error = None;
         allocation.is_unreserved = false;
-        // A single append may still fit on a nearly full disk, so only successful preallocation ends the
-        // shortage.
+        // One append may still fit on a nearly full disk, so only successful preallocation ends the shortage.
         let is_recovering = allocation.is_for_append && allocation.status != AllocationStatus::Healthy;
         allocation.status =
             if is_recovering { AllocationStatus::Recovering } else { AllocationStatus::Healthy };
     }
 
-    /// Switches appends to a new segment.
     fn rolled(&mut self, name: SegmentName, file: Arc<dyn DiskFile>, writable: u64) {
         if let Some(Active { segment, file: Some(file), .. }) = self.active.take()
             && segment.end() > self.durable.next_offset

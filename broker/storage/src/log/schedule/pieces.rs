@@ -4,8 +4,7 @@
 //! acknowledgements of other topics, and this log's appends when it needs a new segment. Each piece is a job,
 //! so that a busy disk is not mistaken for a hung one.
 //!
-//! Once started, the pieces continue, whether or not the owner asks for a sync, until an ordinary sync covers
-//! the log end.
+//! Once started, the pieces continue unprompted until an ordinary sync covers the log end.
 
 use std::sync::Arc;
 

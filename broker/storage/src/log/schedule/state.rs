@@ -95,7 +95,6 @@ pub(crate) struct Deletion {
     pub(crate) is_segment_end: bool,
 }
 
-/// The outcome of recent attempts to get disk space.
 #[derive(Debug, Default)]
 pub(crate) struct Allocation {
     pub(crate) status: AllocationStatus,
@@ -119,7 +118,6 @@ pub(crate) enum AllocationStatus {
     Recovering,
 }
 
-/// The checkpoint on disk.
 #[derive(Debug, Default)]
 pub(crate) struct StoredCheckpoint {
     /// Everything below was synced when it was written.

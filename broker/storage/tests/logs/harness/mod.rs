@@ -145,7 +145,6 @@ impl Harness {
         self.frames.last().map_or(self.log_start, |frame| frame.header.next_offset())
     }
 
-    /// Appends once.
     pub fn try_append(&mut self, batches: Vec<NewBatch>) -> Result<(), AppendError> {
         let contents: Vec<_> = batches.iter().map(|batch| batch.bytes.to_vec()).collect();
         let end = self.log.end_offset();
@@ -187,7 +186,6 @@ impl Harness {
         self.out.extend(self.log.next_job(want));
     }
 
-    /// Runs the outstanding jobs.
     pub fn finish(&mut self) {
         for job in std::mem::take(&mut self.out) {
             let completed = self.log.complete(job.run());

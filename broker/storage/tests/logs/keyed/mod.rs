@@ -1,5 +1,4 @@
-//! A log of keyed records on a simulated disk, checked against a model: every record ever appended, by
-//! offset.
+//! A log of keyed records on a simulated disk, checked against a model of every record ever appended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -24,7 +23,6 @@ pub fn compaction() -> CompactionSettings {
     CompactionSettings { dirty_millionths_min: 0, ..CompactionSettings::default() }
 }
 
-/// A record to be appended.
 #[derive(Debug, Clone, Copy)]
 pub struct NewRecord {
     pub key: Option<u8>,
@@ -32,7 +30,6 @@ pub struct NewRecord {
     pub len: usize,
 }
 
-/// A batch to be appended.
 #[derive(Debug, Clone)]
 pub struct BatchSpec {
     pub records: Vec<NewRecord>,
@@ -40,7 +37,6 @@ pub struct BatchSpec {
     pub producer: Option<u64>,
 }
 
-/// A record as it was appended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ModelRecord {
     pub offset: Offset,
@@ -100,15 +96,13 @@ impl KeyedLog {
         }
     }
 
-    /// Opens the log on a copy of the disk.
     pub fn fork(&mut self) -> KeyedLog {
         let disk = self.disk.fork(1);
         let (log, _) = open(&disk, &keyed_options()).expect("intact");
         KeyedLog::with(disk, log)
     }
 
-    /// Appends a batch. Does nothing once the disk has stopped, because the previous batch may be in the log
-    /// after all.
+    /// Appends a batch, unless the disk has stopped: the previous batch may be in the log after all.
     pub fn append(&mut self, sent: &BatchSpec) {
         if self.disk.is_stopped() {
             return;
@@ -305,7 +299,6 @@ impl KeyedLog {
         (Path::new(DIR).join(&first.file_name), first.log_bytes.expect("it is sealed"))
     }
 
-    /// The log version in the manifest.
     pub fn log_version(&self) -> u16 {
         let manifest = self.disk.open(&Path::new(DIR).join("manifest"), OpenMode::Read).expect("there");
         let mut head = [0; 14];
@@ -324,7 +317,6 @@ impl KeyedLog {
         frames.map(|frame| frame.map(|(head, bytes)| (head, header(&bytes))).expect("intact")).collect()
     }
 
-    /// Every record in the log.
     pub fn read(&self) -> Result<Vec<ModelRecord>, ReadError> {
         self.read_with(&self.log.reader())
     }

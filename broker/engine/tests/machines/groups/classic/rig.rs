@@ -21,7 +21,6 @@ pub type ClassicResult = Result<ClassicResponse, CoordinatorError>;
 pub const SESSION: Duration = Duration::from_secs(10);
 pub const REBALANCE: Duration = Duration::from_secs(60);
 
-/// Encodes a consumer's subscription.
 pub fn subscription(topics: &[&str]) -> Bytes {
     let mut bytes = vec![0, 1];
     bytes.extend((topics.len() as u32).to_be_bytes());
@@ -32,7 +31,6 @@ pub fn subscription(topics: &[&str]) -> Bytes {
     bytes.into()
 }
 
-/// Encodes a consumer's assignment.
 pub fn assignment(partitions: &[(&str, &[u32])]) -> Bytes {
     let mut bytes = vec![0, 1];
     bytes.extend((partitions.len() as u32).to_be_bytes());
@@ -224,7 +222,6 @@ impl ClassicRig {
     }
 }
 
-/// Returns the error for a group that is rebalancing.
 pub fn rebalancing() -> ClassicResult {
     Err(CoordinatorError::Rebalancing { group: GROUP.into() })
 }

@@ -1,5 +1,4 @@
-//! Simulated classic members. Like Kafka's consumers, they join, sync, send heartbeats, commit, and rejoin
-//! after a rebalance.
+//! Simulated classic members. Like Kafka's consumers, they join, sync, heartbeat, commit and rejoin.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -188,7 +187,6 @@ fn read(assignment: &[u8]) -> Option<(i32, Partitions)> {
 }
 
 impl World {
-    /// Runs a seed with classic members to its end.
     pub fn run_classic(seed: u64) -> Result<super::Coverage, String> {
         let mut world = World::new(seed, true);
         world.run_to_end()?;
@@ -444,8 +442,7 @@ impl World {
         }
     }
 
-    /// Checks that all members are in one generation in the end, every partition has an owner, and no request
-    /// is unanswered.
+    /// Checks that in the end members share a generation, all partitions have owners, and no request waits.
     fn check_consumers_healed(&self) -> Result<(), String> {
         let end = Time::after_origin(END);
         for sent in self.consumers.sent.values() {

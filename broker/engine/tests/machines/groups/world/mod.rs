@@ -24,7 +24,6 @@ use classic::Consumers;
 const NODES: usize = 3;
 /// The read limit in groups of four or more members. Together they can read all partitions.
 const READS_MAX: u32 = 5;
-/// Faults stop at this time.
 const FAULTS_END: Duration = Duration::from_secs(45);
 /// The group must have recovered by this time.
 const END: Duration = Duration::from_secs(100);
@@ -125,7 +124,6 @@ pub struct World {
 }
 
 impl World {
-    /// Runs a seed to its end.
     pub fn run(seed: u64) -> Result<Coverage, String> {
         let mut world = World::new(seed, false);
         world.run_to_end()?;
