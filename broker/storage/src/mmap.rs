@@ -163,10 +163,10 @@ impl Map {
         let address = unsafe { self.raw.as_ptr().add(start) };
         // SAFETY: the bytes lie inside a live map, which is only queried, and `pages` has a byte for each of
         // their pages.
-        let asked =
+        let status =
             unsafe { libc::mincore(address.cast_mut().cast(), range.end - start, pages.as_mut_ptr().cast()) };
         // The other bits are undefined.
-        asked == 0 && pages.iter().all(|page| page & 1 == 1)
+        status == 0 && pages.iter().all(|page| page & 1 == 1)
     }
 
     /// Reads a range into the page cache and maps its pages. Returns an error where an access would raise

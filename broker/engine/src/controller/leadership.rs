@@ -198,8 +198,8 @@ pub(super) fn partitions_record(id: TopicId, partitions: Vec<Partition>) -> Opti
 pub(super) fn elect_preferred(image: &Image, partitions: &[TopicPartition]) -> (u32, Vec<Record>) {
     let records = changes(image, |topic, partition| {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
-        let is_asked = partitions.is_empty() || partitions.contains(&id);
-        let preferred = preferred_leader(image, partition).filter(|_| is_asked)?;
+        let is_requested = partitions.is_empty() || partitions.contains(&id);
+        let preferred = preferred_leader(image, partition).filter(|_| is_requested)?;
         let draft = Partition { leader: Some(preferred), ..partition.clone() };
         reconcile(ReconcileContext::new(image, topic), partition, draft)
     });

@@ -273,7 +273,7 @@ impl Leader {
         peer.measure(now, sync, log_end);
     }
 
-    fn answered(&mut self, now: Time, number: u64, outcome: ProposalOutcome) {
+    fn on_proposal_outcome(&mut self, now: Time, number: u64, outcome: ProposalOutcome) {
         // Ignore a late response: a newer partition epoch has resolved its proposal.
         let Some(proposal) = self.proposal.take_if(|proposal| proposal.number == number) else { return };
         match outcome {
@@ -441,7 +441,7 @@ impl Reactive for Leader {
             LeaderInput::Progress { follower, broker_epoch, ends } => {
                 self.on_progress(now, follower, broker_epoch, ends);
             }
-            LeaderInput::ProposalAnswered { number, outcome } => self.answered(now, number, outcome),
+            LeaderInput::ProposalAnswered { number, outcome } => self.on_proposal_outcome(now, number, outcome),
             LeaderInput::Reconfigured { membership, sync, min_insync_replicas } => {
                 self.rule = CommitRule { sync, min_insync_replicas };
                 self.adopt(now, membership);

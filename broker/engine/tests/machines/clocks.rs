@@ -44,16 +44,28 @@ fn image_with_fenced(unfenced: u32, fenced: u32) -> Image {
     Image::clone(controller.image())
 }
 
+/// Returns a function from the time (ms), a broker and its clock's offset (ms) to the verdict on that clock.
+fn comparer(image: Image) -> impl FnMut(u64, u32, i64) -> ClockVerdict {
+    let mut clocks = Clocks::new(at(0), SESSION, OFFSET_MAX);
+    move |ms, id, ahead| clocks.compare(at(ms), &image, BrokerId(id), Timestamp(NOON + ms as i64 + ahead))
+}
+
+/// Returns a function that stamps a record, applies a verdict, and returns the timestamp's offset (ms).
+fn stamper() -> impl FnMut(u64, i64, Option<ClockVerdict>) -> i64 {
+    let mut clock = WallClock::new(ClockVerdict::Pending);
+    move |ms, ahead, verdict| {
+        let wall = Timestamp(NOON + ms as i64 + ahead);
+        clock.sample(at(ms), wall);
+        let stamped = clock.timestamp_floor(at(ms)).stamp(at(ms), wall);
+        verdict.into_iter().for_each(|verdict| clock.on_verdict(at(ms), verdict));
+        stamped.0 - NOON - ms as i64
+    }
+}
+
 /// Returns the verdicts on clocks with these offsets (ms), after two session timeouts.
 fn verdicts(ahead_ms: &[i64]) -> Vec<ClockVerdict> {
-    let image = image(ahead_ms.len() as u32);
-    let mut clocks = Clocks::new(at(0), SESSION, OFFSET_MAX);
-    let mut round = |ms: u64| {
-        let compare = |(id, ahead): (u32, &i64)| {
-            clocks.compare(at(ms), &image, BrokerId(id), Timestamp(NOON + ms as i64 + ahead))
-        };
-        (1..).zip(ahead_ms).map(compare).collect::<Vec<_>>()
-    };
+    let mut shows = comparer(image(ahead_ms.len() as u32));
+    let mut round = |ms| (1..).zip(ahead_ms).map(|(id, ahead)| shows(ms, id, *ahead)).collect::<Vec<_>>();
     round(100);
     round(1100);
     round(2100)
@@ -81,11 +93,7 @@ fn where_no_time_has_a_majority_every_clock_is_wrong() {
 
 #[test]
 fn verdicts_wait_one_session_for_missing_clocks() {
-    let image = image(3);
-    let mut clocks = Clocks::new(at(0), SESSION, OFFSET_MAX);
-    let mut shows = |ms: u64, id: u32, ahead: i64| {
-        clocks.compare(at(ms), &image, BrokerId(id), Timestamp(NOON + ms as i64 + ahead))
-    };
+    let mut shows = comparer(image(3));
     assert_eq!(shows(10, 1, 0), ClockVerdict::Pending);
     assert_eq!(shows(20, 2, DAY_MS), ClockVerdict::Pending, "two that differ would make each other wrong");
     assert_eq!(shows(1001, 2, DAY_MS), ClockVerdict::Pending, "broker 3 may show the same");
@@ -101,11 +109,7 @@ fn verdicts_wait_one_session_for_missing_clocks() {
 /// that had not expired.
 #[test]
 fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
-    let image = image_with_fenced(1, 2);
-    let mut clocks = Clocks::new(at(0), SESSION, OFFSET_MAX);
-    let mut shows = |ms: u64, id: u32, ahead: i64| {
-        clocks.compare(at(ms), &image, BrokerId(id), Timestamp(NOON + ms as i64 + ahead))
-    };
+    let mut shows = comparer(image_with_fenced(1, 2));
     for ms in [1500, 3499] {
         assert_eq!(shows(ms, 1, DAY_MS), ClockVerdict::Pending, "the others may be starting too");
     }
@@ -119,11 +123,7 @@ fn a_clock_is_not_trusted_while_all_other_brokers_are_away() {
 /// clock appeared to have jumped.
 #[test]
 fn a_jump_of_all_clocks_makes_none_wrong() {
-    let image = image(3);
-    let mut clocks = Clocks::new(at(0), SESSION, OFFSET_MAX);
-    let mut shows = |ms: u64, id: u32, ahead: i64| {
-        clocks.compare(at(ms), &image, BrokerId(id), Timestamp(NOON + ms as i64 + ahead))
-    };
+    let mut shows = comparer(image(3));
     for id in 1..=3 {
         shows(5000, id, 0);
     }
@@ -156,14 +156,7 @@ fn a_clock_is_trusted_once_others_confirm_it_and_not_after_it_jumped() {
 /// of days ago, and the next leader deleted them as expired.
 #[test]
 fn timestamps_do_not_follow_a_backward_jump() {
-    let mut clock = WallClock::new(ClockVerdict::Pending);
-    let mut stamp = |ms: u64, ahead: i64, verdict: Option<ClockVerdict>| {
-        let wall = Timestamp(NOON + ms as i64 + ahead);
-        clock.sample(at(ms), wall);
-        let stamped = clock.timestamp_floor(at(ms)).stamp(at(ms), wall);
-        verdict.into_iter().for_each(|verdict| clock.on_verdict(at(ms), verdict));
-        stamped.0 - NOON - ms as i64
-    };
+    let mut stamp = stamper();
     assert_eq!(stamp(0, 0, Some(ClockVerdict::Right)), 0);
     assert_eq!(stamp(1000, -DAY_MS, None), 0);
     assert_eq!(stamp(2000, -2 * DAY_MS, Some(ClockVerdict::Wrong { ahead_ms: -2 * DAY_MS })), 0);
@@ -176,14 +169,7 @@ fn timestamps_do_not_follow_a_backward_jump() {
 /// the next leader deleted its records as expired.
 #[test]
 fn timestamps_do_not_follow_a_backward_jump_before_the_first_verdict() {
-    let mut clock = WallClock::new(ClockVerdict::Pending);
-    let mut stamp = |ms: u64, ahead: i64, verdict: Option<ClockVerdict>| {
-        let wall = Timestamp(NOON + ms as i64 + ahead);
-        clock.sample(at(ms), wall);
-        let stamped = clock.timestamp_floor(at(ms)).stamp(at(ms), wall);
-        verdict.into_iter().for_each(|verdict| clock.on_verdict(at(ms), verdict));
-        stamped.0 - NOON - ms as i64
-    };
+    let mut stamp = stamper();
     assert_eq!(stamp(0, -3 * DAY_MS, None), -3 * DAY_MS);
     assert_eq!(stamp(1000, 0, None), 0, "it was set");
     assert_eq!(stamp(2000, -DAY_MS, Some(ClockVerdict::Pending)), 0);

@@ -145,7 +145,7 @@ fn script_requests() -> Vec<(&'static str, Request)> {
         ("everything is so already", alter(Some(3), &[("sync", "interval")], &[])),
         ("a partition count does not shrink", alter(Some(2), &[], &[])),
         ("unsetting what does not exist", alter(None, &[], &["retention"])),
-        ("the broker starts again: its leaderships begin anew", register_again(0, "a", 2)),
+        ("the broker starts again: its leaderships get new epochs", register_again(0, "a", 2)),
         ("a mistyped name", Request::DeleteTopic { name: "flihgts".into() }),
         ("deleted", Request::DeleteTopic { name: "flights".into() }),
         ("deleted twice", Request::DeleteTopic { name: "flights".into() }),
@@ -204,7 +204,7 @@ fn validate_only_changes_nothing() {
     let decision =
         decide(&mut controller, &mut random, Request::CreateTopic(request)).expect("it could be made");
     assert_eq!(decision.records, []);
-    let Response::Topic(topic) = decision.response else { panic!("a topic is answered") };
+    let Response::Topic(topic) = decision.response else { panic!("the response is a topic") };
     assert_eq!(topic.partitions.len(), 3);
     decide(&mut controller, &mut random, Request::CreateTopic(create("flights", 3)))
         .expect("the name is still free");
@@ -279,7 +279,7 @@ fn logs_on_disk_are_tracked_per_broker_and_partition() {
     else {
         panic!("the name is free")
     };
-    assert!(!topic.is_held(PartitionIndex(0), BrokerId(0)), "not before the broker said so");
+    assert!(!topic.is_held(PartitionIndex(0), BrokerId(0)), "not before the broker reports it");
     let hold_but = |partitions, missing: &[u32]| Request::HoldTopic {
         id: topic.id,
         broker: BrokerId(0),

@@ -55,7 +55,7 @@ impl Cluster {
 
     /// Commits proposals until there are no more, and returns their number.
     fn settle(&mut self) -> usize {
-        let mut asked = 0;
+        let mut proposed = 0;
         let mut inputs = vec![Input::Image(Arc::clone(self.controller.image()))];
         loop {
             let mut actions = Vec::new();
@@ -64,13 +64,13 @@ impl Cluster {
             }
             assert!(actions.len() < 2, "one at a time: {actions:?}");
             for Action::Propose(request) in actions {
-                asked += 1;
+                proposed += 1;
                 self.commit(request);
                 let image = Arc::clone(self.controller.image());
                 inputs = vec![Input::Image(image), Input::Completed];
             }
             if inputs.is_empty() {
-                let Some(deadline) = self.internal.deadline() else { return asked };
+                let Some(deadline) = self.internal.deadline() else { return proposed };
                 self.now = deadline.since(Time::ZERO);
                 inputs.push(Input::TimePassed);
             }

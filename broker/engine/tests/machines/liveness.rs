@@ -127,7 +127,7 @@ fn heartbeat_unfences_once_and_session_expiry_fences_once() {
     assert_eq!(harness.handle(seconds(8) - Duration::from_nanos(1), Input::TimePassed), []);
     let fence = harness.fence(TWO);
     assert_eq!(harness.handle(seconds(8), Input::TimePassed), slice::from_ref(&fence));
-    assert_eq!(harness.handle(seconds(9), Input::TimePassed), [], "it is asked for already");
+    assert_eq!(harness.handle(seconds(9), Input::TimePassed), [], "it is already proposed");
     assert_eq!(harness.commit(seconds(9), fence), []);
     assert_eq!(harness.deadline(), Some(seconds(13)));
     assert_eq!(harness.beat(seconds(10), TWO), [harness.unfence(TWO)], "it is back");
@@ -224,7 +224,7 @@ fn a_broker_that_cannot_write_is_relieved_until_it_can() {
     let full = Heartbeat { cannot_write: true, ..harness.heartbeat(ONE) };
     let relieve = Request::RelieveBroker { broker: ONE, epoch: full.epoch };
     assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), slice::from_ref(&relieve));
-    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), [], "it is asked for already");
+    assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), [], "it is already proposed");
     harness.commit(seconds(1), relieve.clone());
     assert_eq!(harness.image().broker(ONE).map(|broker| broker.state), Some(BrokerState::Relieved));
     let again = slice::from_ref(&relieve);

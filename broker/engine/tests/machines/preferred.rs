@@ -165,11 +165,11 @@ fn failed_preferred_election_is_retried_after_the_interval() {
     let mut cluster = Cluster::new();
     cluster.come_back();
     cluster.show(seconds(0));
-    let asked = cluster.handle(seconds(60), Input::TimePassed);
-    assert_eq!(asked.len(), 1);
+    let proposed = cluster.handle(seconds(60), Input::TimePassed);
+    assert_eq!(proposed.len(), 1);
     assert_eq!(cluster.handle(seconds(60), Input::Completed), []);
     assert_eq!(cluster.deadline(), Some(seconds(61)));
-    assert_eq!(cluster.handle(seconds(61), Input::TimePassed), asked);
+    assert_eq!(cluster.handle(seconds(61), Input::TimePassed), proposed);
 }
 
 #[test]
@@ -201,9 +201,9 @@ fn frequent_image_changes_do_not_postpone_the_election() {
     let mut cluster = Cluster::new();
     cluster.come_back();
     cluster.show(seconds(0));
-    let mut asked = Vec::new();
+    let mut proposed = Vec::new();
     for tenth in 1..=620 {
-        asked.extend(cluster.show(Duration::from_millis(100 * tenth)));
+        proposed.extend(cluster.show(Duration::from_millis(100 * tenth)));
     }
-    assert_eq!(asked.len(), 1);
+    assert_eq!(proposed.len(), 1);
 }

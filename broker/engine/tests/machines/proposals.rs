@@ -328,7 +328,7 @@ impl World {
                 Action::Publish(_) => {}
                 Action::Respond { proposal, result } => {
                     if self.answered.insert(proposal, result).is_some() {
-                        return Err(format!("{proposal:?} is answered twice"));
+                        return Err(format!("{proposal:?} got two responses"));
                     }
                 }
             }
@@ -438,7 +438,7 @@ impl World {
         }
         match self.nodes.iter().map(|node| node.machine.waiting()).sum::<usize>() {
             0 => Ok(()),
-            waiting => Err(format!("{waiting} requests are never answered")),
+            waiting => Err(format!("{waiting} requests got no response")),
         }
     }
 
@@ -454,10 +454,10 @@ impl World {
             let is_effective = decision.is_some_and(|decision| self.effective.contains(decision));
             match result {
                 Ok(_) if decision.is_some() && !is_effective => {
-                    return Err(format!("{proposal:?} was answered and is not there"));
+                    return Err(format!("{proposal:?} succeeded but is not in the log"));
                 }
                 Err(ProposalError::NotApplied | ProposalError::NotActive) if is_effective => {
-                    return Err(format!("{proposal:?} is there and was answered {result:?}"));
+                    return Err(format!("{proposal:?} is in the log but got {result:?}"));
                 }
                 Ok(Response::Topic(topic)) if image.topic(topic.id).is_none() => {
                     return Err(format!("topic {} was created and is not there", topic.name));

@@ -95,7 +95,7 @@ fn propose(number: u64, partition_epoch: u32, in_sync: &[u32]) -> LeaderAction {
     LeaderAction::Propose(Proposal { number, leader_epoch: EPOCH, partition_epoch, in_sync })
 }
 
-fn answered(number: u64, outcome: ProposalOutcome) -> LeaderInput {
+fn outcome_of(number: u64, outcome: ProposalOutcome) -> LeaderInput {
     LeaderInput::ProposalAnswered { number, outcome }
 }
 
@@ -123,9 +123,9 @@ fn high_watermark_is_the_durable_end_that_the_whole_isr_reported_in_this_epoch()
 fn follower_needs_the_current_leader_epoch_and_broker_epoch() {
     let mut leader = leader(&[0, 1, 2], 2, 8, 3);
     let refusal = |leader: &mut Leader, change: &dyn Fn(&mut Follow)| {
-        let LeaderInput::Follow(mut asked) = follow(1, Some(4), 8, Some((4, 8))) else { unreachable!() };
-        change(&mut asked);
-        match leader_input(leader, 1, LeaderInput::Follow(asked)).as_slice() {
+        let LeaderInput::Follow(mut request) = follow(1, Some(4), 8, Some((4, 8))) else { unreachable!() };
+        change(&mut request);
+        match leader_input(leader, 1, LeaderInput::Follow(request)).as_slice() {
             [LeaderAction::Respond(FollowResponse::Refused(why))] => *why,
             other => panic!("{other:?}"),
         }
@@ -242,16 +242,16 @@ fn proposed_replica_holds_back_commits_until_the_isr_change_is_settled() {
         "maybe it is in sync"
     );
     // The outcome is unknown, so the replica still counts and is proposed again.
-    assert_eq!(leader_input(&mut leader, 4, answered(1, ProposalOutcome::Unknown)), []);
+    assert_eq!(leader_input(&mut leader, 4, outcome_of(1, ProposalOutcome::Unknown)), []);
     let retry = 4 + limits::IN_SYNC_RETRY_INTERVAL.as_millis() as u64;
     assert_eq!(leader.deadline(), Some(at(retry)));
     assert_eq!(leader_input(&mut leader, retry, LeaderInput::TimePassed), [propose(2, 1, &[0, 1])]);
-    assert_eq!(leader_input(&mut leader, retry + 1, answered(2, ProposalOutcome::Refused)), []);
+    assert_eq!(leader_input(&mut leader, retry + 1, outcome_of(2, ProposalOutcome::Refused)), []);
     assert_eq!(leader.high_watermark(), Offset(8), "the first may be taken yet");
     // The partition epoch advanced without the change, so it can no longer be applied.
     let settled = reconfigured(membership(2, &[0]), 1);
     assert_eq!(leader_input(&mut leader, retry + 2, settled), [advance(10)]);
-    assert_eq!(leader_input(&mut leader, retry + 3, answered(1, ProposalOutcome::Refused)), [], "late");
+    assert_eq!(leader_input(&mut leader, retry + 3, outcome_of(1, ProposalOutcome::Refused)), [], "late");
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn lagging_follower_leaves_the_isr_exactly_after_the_lag_time() {
     assert_eq!(leader_input(&mut leader, 1099, LeaderInput::TimePassed), []);
     assert_eq!(leader_input(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
-    assert_eq!(leader_input(&mut leader, 1101, answered(1, taken)), [advance(9)]);
+    assert_eq!(leader_input(&mut leader, 1101, outcome_of(1, taken)), [advance(9)]);
     assert_eq!(leader_input(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
 }
 
@@ -287,12 +287,12 @@ fn lagging_follower_at_the_high_watermark_does_not_rejoin_until_it_keeps_up() {
     leader_input(&mut leader, 101, progress(1, 9));
     assert_eq!(leader_input(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
-    assert_eq!(leader_input(&mut leader, 1101, answered(1, taken)), [], "it is gone, whatever it had");
+    assert_eq!(leader_input(&mut leader, 1101, outcome_of(1, taken)), [], "it is gone, whatever it had");
     assert_eq!(leader_input(&mut leader, 1102, progress(1, 9)), []);
     assert_eq!(leader.deadline(), None);
     assert_eq!(leader_input(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
     let taken = ProposalOutcome::Accepted(membership(3, &[0, 1, 2]));
-    assert_eq!(leader_input(&mut leader, 1201, answered(2, taken)), [advance(9)]);
+    assert_eq!(leader_input(&mut leader, 1201, outcome_of(2, taken)), [advance(9)]);
 }
 
 #[test]
@@ -302,7 +302,7 @@ fn nothing_commits_below_min_isr_and_a_stale_broker_epoch_does_not_count() {
     joins(&mut leader, 1, 1, 8);
     assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
-    assert_eq!(leader_input(&mut leader, 3, answered(1, taken)), [advance(8)]);
+    assert_eq!(leader_input(&mut leader, 3, outcome_of(1, taken)), [advance(8)]);
     // The broker has registered again, and has not fetched since.
     let mut restarted = membership(3, &[0, 1]);
     restarted.replicas.insert(BrokerId(1), Replica { broker_epoch: 20, is_eligible: true });
@@ -640,8 +640,8 @@ proptest! {
             actions = match action {
                 FollowerAction::Follow { last_epoch, end, .. } => {
                     let known = last_epoch.and_then(|epoch| end_of(&ours, epoch.0)).map(|k| (k.epoch.0, k.end.0));
-                    let asked = follow(1, last_epoch.map(|epoch| epoch.0), end.0, known);
-                    match leader_input(&mut leader, 1, asked).first() {
+                    let request = follow(1, last_epoch.map(|epoch| epoch.0), end.0, known);
+                    match leader_input(&mut leader, 1, request).first() {
                         Some(LeaderAction::Respond(FollowResponse::Accepted { from })) => {
                             follower_input(&mut follower, is_accepted(from.0, 0))
                         }
@@ -717,7 +717,7 @@ proptest! {
                             (false, 6) => ProposalOutcome::Refused,
                             _ => ProposalOutcome::Unknown,
                         };
-                        answered(proposal.number, outcome)
+                        outcome_of(proposal.number, outcome)
                     }
                     None => reconfigured(committed.clone(), 2),
                 },

@@ -30,27 +30,27 @@ impl ReadAhead {
 
 impl LogReader {
     /// Requests read-ahead of [`limits::READ_AHEAD_BYTES`] from `next` on, across segments, except for the
-    /// range already `asked` for. Blocks to open files, but does not wait for the data. Returns `None` if the
+    /// range already `requested`. Blocks to open files, but does not wait for the data. Returns `None` if the
     /// next data is recent or unwritten, so that read-ahead can stop.
     ///
     /// # Errors
     /// If `next` is outside the log, or a segment cannot be opened. A read reports the same error.
-    pub fn read_ahead(&self, next: Offset, asked: ReadAhead) -> Result<Option<ReadAhead>, ReadError> {
+    pub fn read_ahead(&self, next: Offset, requested: ReadAhead) -> Result<Option<ReadAhead>, ReadError> {
         let half = limits::READ_AHEAD_BYTES / 2;
-        let Some(again_from) = self.request_ahead(next, half, asked.until)? else {
+        let Some(again_from) = self.request_ahead(next, half, requested.until)? else {
             return Ok(None);
         };
-        let until = self.request_ahead(again_from, half, asked.until)?.unwrap_or(again_from);
+        let until = self.request_ahead(again_from, half, requested.until)?.unwrap_or(again_from);
         Ok(Some(ReadAhead { until, again_from }))
     }
 
-    /// Requests about `bytes` from `from` on, skipping offsets below `asked`. Returns the offset reached, or
+    /// Requests about `bytes` from `from` on, skipping offsets below `requested`. Returns where it got, or
     /// `None` if the data at `from` is recent or unwritten.
     fn request_ahead(
         &self,
         mut from: Offset,
         bytes: u64,
-        asked: Offset,
+        requested: Offset,
     ) -> Result<Option<Offset>, ReadError> {
         let mut reached = None;
         let mut left = bytes;
@@ -65,8 +65,8 @@ impl LogReader {
                 return Ok(reached);
             }
             let stop = (start + left).min(source.end);
-            let unasked = segment.find_offset(asked.max(from)).unwrap_or(start);
-            source.will_need(unasked.min(stop)..stop)?;
+            let first_new = segment.find_offset(requested.max(from)).unwrap_or(start);
+            source.will_need(first_new.min(stop)..stop)?;
             left -= stop - start;
             from = if stop == source.end { segment.end() } else { segment.offset_near(stop).unwrap_or(from) };
             reached = Some(from);

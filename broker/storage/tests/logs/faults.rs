@@ -226,9 +226,9 @@ fn check_times(log: &Log) {
     let records: Vec<(Offset, Timestamp)> = found.iter().flat_map(ModelFrame::records).collect();
     let times = records.iter().map(|(_, timestamp)| timestamp.0);
     let (first, last) = (times.clone().min().unwrap_or(0), times.max().unwrap_or(0));
-    for asked in (first - 1..=last + 1).step_by(((last - first) / 60).max(1) as usize) {
-        let expected = records.iter().find(|(_, timestamp)| timestamp.0 >= asked).copied();
-        assert_eq!(reader.offset_at_time(Timestamp(asked), end).expect("intact"), expected, "at {asked}");
+    for time in (first - 1..=last + 1).step_by(((last - first) / 60).max(1) as usize) {
+        let expected = records.iter().find(|(_, timestamp)| timestamp.0 >= time).copied();
+        assert_eq!(reader.offset_at_time(Timestamp(time), end).expect("intact"), expected, "at {time}");
     }
 }
 

@@ -298,7 +298,7 @@ fn a_checkpoint_that_recovery_had_no_room_for_is_written_on_request() {
 fn busy_log_takes_and_stores_one_producer_snapshot_per_checkpoint() {
     let options = LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 10_000, ..options() };
     let mut harness = Harness::new(SimDisk::new(1), options);
-    let mut asked = 0;
+    let mut snapshots = 0;
     for _ in 0..100 {
         let sync = harness.log.next_job(SYNC).map(Job::run);
         if let Some(done) = sync {
@@ -307,12 +307,12 @@ fn busy_log_takes_and_stores_one_producer_snapshot_per_checkpoint() {
         }
         harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
         if harness.log.wants_producer_snapshot() {
-            asked += 1;
+            snapshots += 1;
             harness.log.set_producer_snapshot("known".into());
         }
         harness.settle(NO_SYNC);
     }
-    assert!((2..=4).contains(&asked), "{asked} snapshots for about 26,000 bytes");
+    assert!((2..=4).contains(&snapshots), "{snapshots} snapshots for about 26,000 bytes");
     assert!(harness.log.reader().producers().expect("readable").is_some_and(|stored| stored.covers.0 > 50));
 }
 

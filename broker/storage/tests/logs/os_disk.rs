@@ -369,9 +369,9 @@ fn read_ahead_caches_data_across_segments() {
     let middle = offsets[0];
     let due = ReadAhead::due_at(middle);
     assert!(due.is_due(middle));
-    let asked = cold.log.reader().read_ahead(middle, due).expect("healthy").expect("nothing is recent");
-    assert!(!asked.is_due(middle), "so much was asked for");
-    assert!(asked.is_due(cold.log.end_offset()), "and no more");
+    let requested = cold.log.reader().read_ahead(middle, due).expect("healthy").expect("nothing is recent");
+    assert!(!requested.is_due(middle), "this much was requested");
+    assert!(requested.is_due(cold.log.end_offset()), "and no more");
     for offset in offsets {
         cold.await_resident(offset);
     }

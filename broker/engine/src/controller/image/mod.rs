@@ -6,7 +6,6 @@ pub(super) mod apply;
 pub mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 use std::sync::Arc;
 
 use quire_protocol::nearest::nearest;
@@ -422,12 +421,6 @@ impl Image {
     /// Every topic, by name.
     pub fn topics(&self) -> impl ExactSizeIterator<Item = &Arc<Topic>> {
         self.names.values().map(|id| &self.topics[id])
-    }
-
-    /// The topics with this name prefix, ordered by name.
-    pub fn topics_with_prefix<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = &'a Arc<Topic>> {
-        let from = self.names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-        from.take_while(move |(name, _)| name.starts_with(prefix)).map(|(_, id)| &self.topics[id])
     }
 
     /// One partition, if topic and partition exist.

@@ -441,7 +441,7 @@ fn join_token_is_single_use_and_expires() {
     cluster.request(issue([1; 32], NOW.0 + 1));
     let given = Response::TokenRedeemed { broker: BrokerId(1) };
     assert_eq!(cluster.request(redeem([1; 32], [7; 32])), given);
-    assert_eq!(cluster.request(redeem([1; 32], [7; 32])), given, "its answer may have been lost");
+    assert_eq!(cluster.request(redeem([1; 32], [7; 32])), given, "its response may have been lost");
     assert_eq!(cluster.try_request(redeem([1; 32], [8; 32])), Err(Refusal::InvalidToken));
     assert_eq!(cluster.try_request(redeem([2; 32], [8; 32])), Err(Refusal::InvalidToken));
     assert_eq!(cluster.try_request(issue([3; 32], NOW.0)), Err(Refusal::TokenAge));
@@ -658,7 +658,7 @@ impl Run {
         self.lose_what_a_start_loses(&request);
         match self.cluster.try_request(request) {
             Ok(response) => {
-                assert_eq!(Response::decode(&response.encode()), Ok(response), "so does an answer");
+                assert_eq!(Response::decode(&response.encode()), Ok(response), "so does a response");
                 for (member, _) in proposed.iter().flat_map(|proposal| &proposal.in_sync) {
                     self.logs.catch_up(proposed.as_ref().expect("it is one").partition, *member);
                 }

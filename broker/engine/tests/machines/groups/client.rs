@@ -145,10 +145,10 @@ impl Client {
         &mut self,
         now: Time,
         sent: Time,
-        answer: &HeartbeatResponse,
+        response: &HeartbeatResponse,
         slowness: Duration,
     ) -> Partitions {
-        let session_ends = sent + answer.session;
+        let session_ends = sent + response.session;
         if session_ends <= now {
             self.lose_all();
             return Partitions::new();
@@ -156,16 +156,16 @@ impl Client {
         let before = self.membership.take();
         let (assigned, owned) =
             before.map_or_else(Default::default, |before| (before.assigned, before.owned));
-        let assigned = answer.assignment.clone().unwrap_or(assigned);
+        let assigned = response.assignment.clone().unwrap_or(assigned);
         let added = &assigned - &owned;
         let owned = &owned | &assigned;
-        self.beats_at = now + answer.interval;
+        self.beats_at = now + response.interval;
         self.sends_full_state = false;
         let mut member = Membership {
-            epoch: answer.epoch,
-            revision: answer.revision,
+            epoch: response.epoch,
+            revision: response.revision,
             session_ends,
-            revoke_by: answer.revoke_within.map(|within| sent + within),
+            revoke_by: response.revoke_within.map(|within| sent + within),
             revokes_at: None,
             assigned,
             owned,

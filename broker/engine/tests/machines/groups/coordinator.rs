@@ -17,10 +17,9 @@ use crate::groups::rig::{GROUP, Rig, beat, commit, join, offset, owns, partition
 
 #[test]
 fn responses_wait_for_commit() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     rig.joins(join("m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     rig.holds_appends = true;
     let (given_up, at_once) = rig.send(Request::Heartbeat(owns("m1", 1, partitions("a", 0..1))));
     assert_eq!(at_once, []);
@@ -34,30 +33,29 @@ fn responses_wait_for_commit() {
     let sizes: Vec<usize> = rig.held.iter().map(|(_, records)| records.len()).collect();
     assert_eq!(sizes, [1, 1], "each change is sent at once, up to the limit in flight");
     for expected in [&[(given_up, "Ok(Heartbeat")][..], &[(stale, "Err(Stale"), (taken, "Ok(Heartbeat")]] {
-        let answers = rig.commit_one();
-        assert_eq!(answers.len(), expected.len(), "{answers:?}");
-        for ((answered, result), (id, begins)) in answers.into_iter().zip(expected) {
-            assert!(answered == *id && format!("{result:?}").starts_with(begins), "{result:?}");
+        let responses = rig.commit_one();
+        assert_eq!(responses.len(), expected.len(), "{responses:?}");
+        for ((responded, result), (id, begins)) in responses.into_iter().zip(expected) {
+            assert!(responded == *id && format!("{result:?}").starts_with(begins), "{result:?}");
         }
     }
     assert_eq!(rig.held[0].1.len(), 0, "it makes sure that it still leads");
-    let answers = rig.commit_one();
-    assert!(matches!(answers[..], [(id, Ok(Response::Groups(_)))] if id == list), "{answers:?}");
+    let responses = rig.commit_one();
+    assert!(matches!(responses[..], [(id, Ok(Response::Groups(_)))] if id == list), "{responses:?}");
     let all = topics(&[("a", 2)]);
     assert_eq!(rig.rebuilt(all), *rig.coordinator().groups());
 }
 
 #[test]
 fn out_of_order_commit_waits_for_earlier_appends() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     rig.holds_appends = true;
     let (one, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
     let (two, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 10)]));
     let [first, second] = [rig.held[0].0, rig.held[1].0];
     assert_eq!(rig.handle(Input::Committed(second)), []);
-    let answers = rig.handle(Input::Committed(first));
-    assert_eq!(answers.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), [one, two]);
+    let responses = rig.handle(Input::Committed(first));
+    assert_eq!(responses.into_iter().map(|(id, _)| id).collect::<Vec<_>>(), [one, two]);
 }
 
 #[test]
@@ -79,15 +77,14 @@ fn queued_records_share_one_append() {
 
 #[test]
 fn failed_append_discards_uncommitted_state() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     rig.commits("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
     rig.holds_appends = true;
     let (write, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
     let (read, _) = rig.send(Request::List);
     let serial = rig.held[0].0;
-    let answers = rig.handle(Input::Failed(serial));
-    assert_eq!(answers, [(write, Err(CoordinatorError::Unknown)), (read, Err(CoordinatorError::Loading))]);
+    let responses = rig.handle(Input::Failed(serial));
+    assert_eq!(responses, [(write, Err(CoordinatorError::Unknown)), (read, Err(CoordinatorError::Loading))]);
     assert_eq!(rig.handle(Input::Committed(serial)), [], "it is not waited for any more");
     rig.holds_appends = false;
     assert_eq!(rig.offsets(), [(partition("a", 0), 5)].into());
@@ -118,12 +115,12 @@ fn follower_and_loading_coordinator_reject_requests() {
     assert_eq!(give(Input::LoadEnd(second)), []);
     assert_eq!(give(list()), refused(CoordinatorError::Loading), "it does not know the topics");
     assert_eq!(give(Input::Topics(topics(&[]))), []);
-    let answered = [Action::Respond { id: RequestId(1), result: Ok(Response::Groups(Vec::new())) }];
+    let responded = [Action::Respond { id: RequestId(1), result: Ok(Response::Groups(Vec::new())) }];
     let [Action::Confirm { serial, leader_epoch }] = give(list())[..] else {
         panic!("it makes sure that it leads")
     };
     assert_eq!(leader_epoch, LeaderEpoch(4));
-    assert_eq!(give(Input::Committed(serial)), answered);
+    assert_eq!(give(Input::Committed(serial)), responded);
     assert_eq!(give(Input::BecameLeader(LeaderEpoch(2))), [], "late");
     let [Action::Confirm { .. }] = give(list())[..] else { panic!("it makes sure each time") };
     assert_eq!(give(Input::BecameFollower), refused(CoordinatorError::NotCoordinator));
@@ -147,14 +144,13 @@ fn follower_and_loading_coordinator_reject_requests() {
 /// Requests must neither wait forever nor cause a reload of the log.
 #[test]
 fn requests_are_rejected_while_isr_is_too_small() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     rig.holds_appends = true;
     let (write, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
     let (read, _) = rig.send(Request::List);
     let short = || CoordinatorError::NotAppended { code: ErrorCode::NotEnoughReplicas };
-    let answers = rig.handle(Input::Replicas { are_enough: false });
-    assert_eq!(answers, [(write, Err(CoordinatorError::Unknown)), (read, Err(short()))]);
+    let responses = rig.handle(Input::Replicas { are_enough: false });
+    assert_eq!(responses, [(write, Err(CoordinatorError::Unknown)), (read, Err(short()))]);
     let held = rig.held.len();
     assert_eq!(rig.request(Request::Heartbeat(beat("m1", 1))), Err(short()));
     assert_eq!(short().code(), ErrorCode::NotEnoughReplicas);
@@ -186,8 +182,8 @@ fn rejected_append_fails_requests_as_not_appended() {
     let first = rig.held[0].0;
     assert_eq!(rig.handle(Input::Committed(first)).len(), 1);
     let not_made = || Err(CoordinatorError::NotAppended { code });
-    let answers = rig.handle(Input::Rejected { serial: refused, code });
-    assert_eq!(answers, [(puts[1], not_made()), (puts[2], not_made()), (read, not_made())]);
+    let responses = rig.handle(Input::Rejected { serial: refused, code });
+    assert_eq!(responses, [(puts[1], not_made()), (puts[2], not_made()), (read, not_made())]);
     assert_eq!(rig.coordinator().waiting(), 0);
 }
 
@@ -207,17 +203,16 @@ fn waiting_requests_are_limited() {
 
 #[test]
 fn new_coordinator_gives_every_member_a_full_session() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     rig.joins(join("m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
     rig.lead();
     rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
     assert_eq!(rig.removed.len(), 0);
-    let answer = rig.heartbeat(beat("m1", 1)).expect("the member exists");
+    let response = rig.heartbeat(beat("m1", 1)).expect("the member exists");
     let left = limits::GROUP_REBALANCE_DEFAULT + Duration::from_secs(1) - limits::GROUP_SESSION_DEFAULT;
-    assert_eq!((answer.epoch, answer.revoke_within), (Generation(1), Some(left)));
+    assert_eq!((response.epoch, response.revoke_within), (Generation(1), Some(left)));
     rig.wait(Duration::from_secs(1));
     assert_eq!(rig.removed, ["m2 Silent"]);
 }
@@ -236,8 +231,8 @@ fn full_append_queue_rejects_requests_as_busy() {
             offset.metadata = text.as_str().into();
             offset
         };
-        let (_, answers) = rig.send(commit("m1", 1, (0..400).map(wordy).collect()));
-        busy += answers.iter().filter(|(_, result)| *result == Err(CoordinatorError::Busy)).count();
+        let (_, responses) = rig.send(commit("m1", 1, (0..400).map(wordy).collect()));
+        busy += responses.iter().filter(|(_, result)| *result == Err(CoordinatorError::Busy)).count();
     }
     assert_eq!(busy, 10 - 1 - limits::GROUP_QUEUED_APPENDS_MAX);
     let mut taken = 0;
@@ -270,9 +265,9 @@ fn a_hundred_members_share_a_thousand_partitions() {
         rounds += 1;
         assert!(rounds < 10, "it settles");
         for (id, (epoch, owned)) in &mut has {
-            let answer = rig.heartbeat(owns(id, epoch.0, owned.clone())).expect("the member exists");
-            *epoch = answer.epoch;
-            *owned = answer.assignment.unwrap_or(std::mem::take(owned));
+            let response = rig.heartbeat(owns(id, epoch.0, owned.clone())).expect("the member exists");
+            *epoch = response.epoch;
+            *owned = response.assignment.unwrap_or(std::mem::take(owned));
         }
     }
     println!(

@@ -18,11 +18,11 @@ use crate::groups::rig::{
 #[test]
 fn first_member_gets_all_partitions_at_once() {
     let mut rig = Rig::with(topics(&[("a", 3), ("b", 1), ("c", 2)]));
-    let answer = rig.heartbeat(join("m1", &["a", "b", "missing"])).expect("it joins");
+    let response = rig.heartbeat(join("m1", &["a", "b", "missing"])).expect("it joins");
     let everything = &partitions("a", 0..3) | &partitions("b", 0..1);
-    assert_eq!((answer.epoch, answer.assignment), (Generation(1), Some(everything.clone())));
-    assert_eq!((answer.session, answer.revoke_within), (limits::GROUP_SESSION_DEFAULT, None));
-    assert_eq!(answer.interval, limits::GROUP_HEARTBEAT_INTERVAL);
+    assert_eq!((response.epoch, response.assignment), (Generation(1), Some(everything.clone())));
+    assert_eq!((response.session, response.revoke_within), (limits::GROUP_SESSION_DEFAULT, None));
+    assert_eq!(response.interval, limits::GROUP_HEARTBEAT_INTERVAL);
     let again = rig.heartbeat(beat("m1", 1)).expect("the member exists");
     assert_eq!(
         (again.epoch, again.assignment),
@@ -40,9 +40,9 @@ fn second_member_gets_partitions_after_the_first_revokes_them() {
     assert_eq!(rig.joins(join("m2", &["a"])), (2, partitions("a", [])), "it waits for the revocation");
     assert_eq!(rig.commits("m1", 1, vec![offset(partition("a", 3), 7)]), Ok(vec![CommitOutcome::Accepted]));
 
-    let asked = rig.heartbeat(beat("m1", 1)).expect("the member exists");
-    assert_eq!((asked.epoch, asked.assignment), (Generation(1), Some(partitions("a", 0..2))));
-    assert_eq!(asked.revoke_within, Some(limits::GROUP_REBALANCE_DEFAULT));
+    let revoking = rig.heartbeat(beat("m1", 1)).expect("the member exists");
+    assert_eq!((revoking.epoch, revoking.assignment), (Generation(1), Some(partitions("a", 0..2))));
+    assert_eq!(revoking.revoke_within, Some(limits::GROUP_REBALANCE_DEFAULT));
     rig.wait(Duration::from_secs(1));
     assert_eq!(
         rig.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
@@ -68,11 +68,10 @@ fn second_member_gets_partitions_after_the_first_revokes_them() {
 /// A heartbeat that the member has timed out may still arrive, after later ones.
 #[test]
 fn stale_heartbeat_does_not_acknowledge_a_revocation() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     let joined = rig.heartbeat(join("m2", &["a"])).expect("it joins");
     let late = Heartbeat { seen: Some(joined.revision), ..owns("m2", 2, partitions("a", [])) };
-    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it has given one up");
     let taken = rig.heartbeat(late.clone()).expect("the member exists");
     assert_eq!(taken.assignment, Some(partitions("a", 1..2)));
@@ -80,28 +79,27 @@ fn stale_heartbeat_does_not_acknowledge_a_revocation() {
     rig.joins(join("m0", &["a"]));
     rig.joins(join("m3", &["a"]));
     // Two of the three members get one partition each. Make m2 revoke its own.
-    let mut asked = rig.heartbeat(beat("m2", 2)).expect("the member exists");
-    if asked.revoke_within.is_none() {
-        rig.heartbeat(Heartbeat { topics: Some(Vec::new()), ..beat("m2", asked.epoch.0) })
+    let mut revoking = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    if revoking.revoke_within.is_none() {
+        rig.heartbeat(Heartbeat { topics: Some(Vec::new()), ..beat("m2", revoking.epoch.0) })
             .expect("the member exists");
-        asked = rig.heartbeat(beat("m2", asked.epoch.0)).expect("the member exists");
+        revoking = rig.heartbeat(beat("m2", revoking.epoch.0)).expect("the member exists");
     }
-    assert!(asked.revoke_within.is_some(), "{asked:?}");
-    let late = Heartbeat { epoch: asked.epoch, ..late };
-    let answer = rig.heartbeat(late).expect("its epoch is current");
-    assert!(answer.revoke_within.is_some(), "the heartbeat predates the assignment");
-    let current = Heartbeat { seen: Some(asked.revision), ..owns("m2", asked.epoch.0, partitions("a", [])) };
+    assert!(revoking.revoke_within.is_some(), "{revoking:?}");
+    let late = Heartbeat { epoch: revoking.epoch, ..late };
+    let response = rig.heartbeat(late).expect("its epoch is current");
+    assert!(response.revoke_within.is_some(), "the heartbeat predates the assignment");
+    let current = Heartbeat { seen: Some(revoking.revision), ..owns("m2", revoking.epoch.0, partitions("a", [])) };
     assert_eq!(rig.heartbeat(current).expect("the member exists").revoke_within, None);
 }
 
 #[test]
 fn leaving_member_frees_its_partitions_at_once() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     rig.joins(join("m2", &["a"]));
     assert_eq!(rig.leaves("m1", Generation::LEAVES), Ok(Response::Left));
-    let answer = rig.heartbeat(beat("m2", 2)).expect("the member exists");
-    assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(partitions("a", 0..2))));
+    let response = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..2))));
     let gone = rig.heartbeat(beat("m1", 1)).expect_err("it left");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
     assert_eq!(rig.leaves("m2", Generation::LEAVES), Ok(Response::Left));
@@ -112,14 +110,13 @@ fn leaving_member_frees_its_partitions_at_once() {
 
 #[test]
 fn member_with_wrong_epoch_is_fenced_and_rejoins() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     for epoch in [2, 7] {
         let fenced = rig.heartbeat(beat("m1", epoch)).expect_err("that is not its epoch");
         assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
     }
     rig.joins(join("m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it gives one up");
     let fenced = rig.heartbeat(beat("m1", 1)).expect_err("that was its epoch");
     assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
@@ -136,7 +133,7 @@ fn static_member_gets_its_partitions_back() {
     let mut rig = Rig::with(topics(&[("a", 4)]));
     rig.joins(join_as("i1", "m1", &["a"]));
     rig.joins(join_as("i2", "m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("it gives two up");
     assert_eq!(
         rig.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
@@ -146,8 +143,8 @@ fn static_member_gets_its_partitions_back() {
     let in_use = rig.heartbeat(join_as("i1", "m3", &["a"])).expect_err("the member exists");
     assert_eq!(in_use.code(), ErrorCode::InstanceInUse);
     assert_eq!(rig.leaves("m1", Generation::LEAVES_TEMPORARILY), Ok(Response::Left));
-    let answer = rig.heartbeat(beat("m2", 2)).expect("the member exists");
-    assert_eq!((answer.epoch, answer.assignment), (Generation(2), None), "no rebalance starts");
+    let response = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    assert_eq!((response.epoch, response.assignment), (Generation(2), None), "no rebalance starts");
     let stale = rig.commits("m1", 2, vec![offset(partition("a", 0), 1)]).expect_err("it is away");
     assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
     assert_eq!(rig.joins(join_as("i1", "m3", &["a"])), (2, partitions("a", 0..2)), "no new generation");
@@ -159,8 +156,8 @@ fn static_member_gets_its_partitions_back() {
     rig.heartbeat(beat("m2", 2)).expect("the member exists");
     rig.wait(limits::GROUP_SESSION_DEFAULT / 2);
     assert_eq!(rig.removed, ["m3 Silent"], "its session still ends");
-    let answer = rig.heartbeat(beat("m2", 2)).expect("the member exists");
-    assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(partitions("a", 0..4))));
+    let response = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..4))));
     rig.joins(join("m4", &["a"]));
     let dynamic = rig.leaves("m4", Generation::LEAVES_TEMPORARILY).expect_err("it has no instance id");
     assert_eq!(dynamic.code(), ErrorCode::InvalidRequest);
@@ -176,8 +173,8 @@ fn a_silent_member_is_removed_after_its_session() {
     assert_eq!(rig.removed.len(), 0);
     rig.wait(Duration::from_millis(1));
     assert_eq!(rig.removed, ["m1 Silent"]);
-    let answer = rig.heartbeat(beat("m2", 2)).expect("the member exists");
-    assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(partitions("a", 0..2))));
+    let response = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..2))));
     let gone = rig.commits("m1", 1, vec![offset(partition("a", 0), 1)]).expect_err("it is removed");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
 }
@@ -202,12 +199,12 @@ fn member_that_does_not_revoke_is_removed_after_rebalance_timeout() {
     let mut rig = Rig::with(topics(&[("a", 2)]));
     rig.joins(Heartbeat { rebalance: Some(Duration::from_secs(15)), ..join("m1", &["a"]) });
     rig.joins(join("m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     for second in 1..15u64 {
         rig.wait(Duration::from_secs(1));
         rig.heartbeat(beat("m2", 2)).expect("the member exists");
-        let answer = rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("the member exists");
-        assert_eq!(answer.revoke_within, Some(Duration::from_secs(15 - second)));
+        let response = rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("the member exists");
+        assert_eq!(response.revoke_within, Some(Duration::from_secs(15 - second)));
     }
     rig.wait(Duration::from_secs(1));
     assert_eq!(rig.removed, ["m1 Revoking"]);
@@ -223,12 +220,12 @@ fn created_grown_and_deleted_topics_start_generations() {
     rig.joins(join("m1", &["a", "b"]));
     rig.commits("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
     rig.handle(Input::Topics(topics(&[("a", 2), ("c", 1)])));
-    let answer = rig.heartbeat(beat("m1", 1)).expect("the member exists");
-    assert_eq!((answer.epoch, answer.assignment), (Generation(2), Some(partitions("a", 0..2))));
+    let response = rig.heartbeat(beat("m1", 1)).expect("the member exists");
+    assert_eq!((response.epoch, response.assignment), (Generation(2), Some(partitions("a", 0..2))));
     rig.handle(Input::Topics(topics(&[("a", 2), ("b", 1), ("c", 7)])));
-    let answer = rig.heartbeat(beat("m1", 2)).expect("the member exists");
+    let response = rig.heartbeat(beat("m1", 2)).expect("the member exists");
     let both = &partitions("a", 0..2) | &partitions("b", 0..1);
-    assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(both)));
+    assert_eq!((response.epoch, response.assignment), (Generation(3), Some(both)));
     // A topic that the metadata lacks may still exist.
     rig.handle(Input::Topics(topics(&[("b", 1)])));
     assert_eq!(
@@ -237,8 +234,8 @@ fn created_grown_and_deleted_topics_start_generations() {
     );
     rig.handle(Input::Topics(topics(&[("a", 0), ("b", 1)])));
     assert_eq!(rig.offsets(), [(partition("b", 0), 0)].into(), "topic a is deleted");
-    let answer = rig.heartbeat(beat("m1", 3)).expect("the member exists");
-    assert_eq!((answer.epoch, answer.assignment), (Generation(3), Some(partitions("b", 0..1))));
+    let response = rig.heartbeat(beat("m1", 3)).expect("the member exists");
+    assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("b", 0..1))));
     let epoch = rig.heartbeat(owns("m1", 3, partitions("b", 0..1))).expect("the member exists").epoch;
     assert_eq!(epoch, Generation(4), "one generation for the topic that went");
 }
@@ -248,8 +245,8 @@ fn subscription_change_triggers_reassignment() {
     let mut rig = Rig::with(topics(&[("a", 2), ("b", 2)]));
     rig.joins(join("m1", &["a"]));
     let other = Heartbeat { topics: Some(vec!["b".into()]), ..beat("m1", 1) };
-    let asked = rig.heartbeat(other.clone()).expect("the member exists");
-    assert_eq!((asked.epoch, asked.assignment), (Generation(1), Some(partitions("a", []))));
+    let revoking = rig.heartbeat(other.clone()).expect("the member exists");
+    assert_eq!((revoking.epoch, revoking.assignment), (Generation(1), Some(partitions("a", []))));
     let again =
         rig.heartbeat(Heartbeat { owned: Some(partitions("a", [])), ..other }).expect("the member exists");
     assert_eq!((again.epoch, again.assignment), (Generation(2), Some(partitions("b", 0..2))));
@@ -261,8 +258,7 @@ fn subscription_change_triggers_reassignment() {
 
 #[test]
 fn description_shows_waiting_and_revoking_members() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     rig.joins(join("m2", &["a"]));
     rig.wait(Duration::from_secs(2));
     let group = rig.describe();
@@ -271,7 +267,7 @@ fn description_shows_waiting_and_revoking_members() {
     assert_eq!(group.members[1].state, waits);
     assert_eq!(group.rebalancing_for, Some(Duration::from_secs(2)));
     assert_eq!(group.members[1].silent_for, Some(Duration::from_secs(2)));
-    rig.heartbeat(beat("m1", 1)).expect("it is asked to revoke");
+    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     rig.wait(Duration::from_secs(1));
     let group = rig.describe();
     let (partitions, revoking_for) = (partitions("a", 1..2), Some(Duration::from_secs(1)));
@@ -320,8 +316,7 @@ fn requests_from_another_principal_are_rejected() {
 /// Older releases stored members without a principal.
 #[test]
 fn member_without_stored_principal_adopts_the_next_one() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     for (key, value) in &mut rig.log {
         let record = Record::decode(key, value.as_deref()).expect("written records decode");
         if let Record::Member { group, member, value: Some(about) } = record {
@@ -399,8 +394,8 @@ fn heartbeats_beyond_limits_are_rejected() {
     assert_eq!(rig.heartbeat(nothing).expect_err("no topics").code(), ErrorCode::InvalidRequest);
     let nothing = rig.heartbeat(join("m1", &[])).expect_err("no topics");
     assert_eq!(nothing.code(), ErrorCode::InvalidRequest);
-    let (_, answers) = rig.send(commit("m9", 1, Vec::new()));
-    assert!(matches!(answers[..], [(_, Err(CoordinatorError::UnknownMember { .. }))]), "{answers:?}");
+    let (_, responses) = rig.send(commit("m9", 1, Vec::new()));
+    assert!(matches!(responses[..], [(_, Err(CoordinatorError::UnknownMember { .. }))]), "{responses:?}");
     let drawn = rig.heartbeat(Heartbeat { group: "other".into(), ..join("", &["a"]) }).expect("it joins");
     assert_eq!(drawn.member.len(), 32, "an id is drawn for who has none");
 }
@@ -447,11 +442,11 @@ fn partitions_beyond_read_limits_stay_unassigned_until_a_member_joins() {
     assert_eq!((assigned.len(), &rig.unassigned[..]), (4, &[6][..]));
     // The next coordinator learns the limit from a heartbeat, and keeps the assignment meanwhile.
     rig.lead();
-    let answer = rig.heartbeat(reads(beat("m1", epoch), 4)).expect("the member exists");
-    assert!(answer.assignment.is_none_or(|now| now == assigned));
+    let response = rig.heartbeat(reads(beat("m1", epoch), 4)).expect("the member exists");
+    assert!(response.assignment.is_none_or(|now| now == assigned));
     assert_eq!(rig.unassigned.last(), Some(&6));
     let reported = rig.unassigned.len();
-    rig.heartbeat(reads(beat("m1", answer.epoch.0), 4)).expect("the member exists");
+    rig.heartbeat(reads(beat("m1", response.epoch.0), 4)).expect("the member exists");
     assert_eq!(rig.unassigned.len(), reported, "the notice is not repeated");
     let group = rig.describe();
     assert_eq!(group.unassigned.len(), 6);
@@ -471,7 +466,7 @@ fn members_with_high_read_limit_keep_partitions_after_failover() {
     rig.lead();
     rig.handle(Input::Topics(topics(&[("a", count as u32), ("b", 1)])));
     rig.wait(Duration::from_secs(1));
-    let answer = rig.heartbeat(reads(beat("m1", epoch))).expect("the member exists");
-    assert_eq!(answer.epoch.0, epoch, "no reassignment");
-    assert!(answer.assignment.is_none_or(|now| now == assigned));
+    let response = rig.heartbeat(reads(beat("m1", epoch))).expect("the member exists");
+    assert_eq!(response.epoch.0, epoch, "no reassignment");
+    assert!(response.assignment.is_none_or(|now| now == assigned));
 }

@@ -21,8 +21,7 @@ fn reset(offsets: Vec<OffsetToCommit>) -> Request {
 
 #[test]
 fn offsets_go_forwards_only() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     let [zero, one] = [partition("a", 0), partition("a", 1)];
     let taken = rig.commits("m1", 1, vec![offset(zero, 10), offset(one, 4), offset(partition("a", 2), 1)]);
     assert_eq!(

@@ -135,6 +135,6 @@ fn member_ids_with_long_sessions_do_not_displace_those_of_other_clients() {
     (0..limits::GROUP_PENDING_MEMBER_IDS_MAX).for_each(|_| drop(id(limits::GROUP_SESSION_MAX)));
     let first = id(limits::GROUP_SESSION_DEFAULT);
     id(limits::GROUP_SESSION_DEFAULT);
-    let (_, answers) = rig.send(request(&first, limits::GROUP_SESSION_DEFAULT));
-    assert_eq!(answers, [], "it waits for the first generation");
+    let (_, responses) = rig.send(request(&first, limits::GROUP_SESSION_DEFAULT));
+    assert_eq!(responses, [], "it waits for the first generation");
 }

@@ -353,9 +353,9 @@ fn members_with_missed_tombstones_are_dropped() {
     let later = rig.log.split_off(missed_from);
     rig.log.extend(later.into_iter().filter(|record| !is_tombstone(record)));
     rig.lead();
-    let answer = rig.heartbeat(beat("m2", epoch)).expect("the member survives the repair");
+    let response = rig.heartbeat(beat("m2", epoch)).expect("the member survives the repair");
     let all_of_it = [partition("a", 0), partition("a", 1)].into();
-    assert_eq!(answer.assignment, Some(all_of_it), "it has what it had, in a generation of its own");
+    assert_eq!(response.assignment, Some(all_of_it), "it has what it had, in a generation of its own");
     assert_eq!(rig.heartbeat(beat("m1", 1)).expect_err("it was removed").code(), ErrorCode::UnknownMember);
     assert_eq!(rig.rebuilt(all.clone()), *rig.coordinator().groups(), "its tombstones are in the log now");
     assert_eq!(rebuild(&compacted(&rig.log), all), *rig.coordinator().groups());
@@ -385,8 +385,7 @@ fn member_of_a_deleted_group_with_same_id_is_dropped() {
 
 #[test]
 fn a_group_whose_last_member_is_dropped_is_empty() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_one_member();
     let ahead = CurrentAssignment { epoch: Generation(7), ..CurrentAssignment::default() };
     let member = Record::Current { group: GROUP.into(), member: "m1".into(), value: Some(ahead) };
     rig.log.push(member.encode());
@@ -429,10 +428,10 @@ fn run_steps(steps: &[(u32, u8)]) -> Rig {
             }
         };
         match rig.try_heartbeat(heartbeat_sent) {
-            Some(answer) => {
+            Some(response) => {
                 let entry = assigned.entry(*member).or_default();
-                entry.0 = answer.epoch.0;
-                entry.1 = answer.assignment.unwrap_or(std::mem::take(&mut entry.1));
+                entry.0 = response.epoch.0;
+                entry.1 = response.assignment.unwrap_or(std::mem::take(&mut entry.1));
             }
             None => {
                 assigned.remove(member);

@@ -105,7 +105,7 @@ pub struct Rig {
     pub log: Vec<KeyValue>,
     pub now: Now,
     pub random: SplitMix64,
-    asked: u64,
+    last_id: u64,
     /// Uncommitted appends, while `holds_appends` is set.
     pub held: Vec<(Serial, Vec<KeyValue>)>,
     pub holds_appends: bool,
@@ -122,6 +122,13 @@ impl Rig {
         Rig::of(GroupSettings::default(), topics)
     }
 
+    /// Creates a coordinator whose member "m1" owns both partitions of topic "a".
+    pub fn with_one_member() -> Rig {
+        let mut rig = Rig::with(topics(&[("a", 2)]));
+        rig.joins(join("m1", &["a"]));
+        rig
+    }
+
     pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> Rig {
         let now = Now {
             time: Time::after_origin(Duration::from_secs(1000)),
@@ -134,7 +141,7 @@ impl Rig {
             log: Vec::new(),
             now,
             random: SplitMix64::new(1),
-            asked: 0,
+            last_id: 0,
             held: Vec::new(),
             holds_appends: false,
             epoch: 0,
@@ -160,7 +167,7 @@ impl Rig {
     }
 
     fn report(&mut self, event: Event<GroupMachine>) -> Vec<Responded> {
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             for command in self.driver.handle(self.now, event, &mut self.random) {
@@ -182,7 +189,7 @@ impl Rig {
                             events.push_back(Event::Appended(serial, Ok(())));
                         }
                     }
-                    Command::Respond(id, result) => answers.push((id.0, result)),
+                    Command::Respond(id, result) => responses.push((id.0, result)),
                     Command::Notice(Notice::Unassigned { partitions, .. }) => {
                         self.unassigned.push(partitions)
                     }
@@ -193,7 +200,7 @@ impl Rig {
                 }
             }
         }
-        answers
+        responses
     }
 
     pub fn coordinator(&self) -> &Coordinator {
@@ -209,22 +216,22 @@ impl Rig {
 
     /// Sends a request, and returns its id and the immediate responses.
     pub fn send(&mut self, request: Request) -> (u64, Vec<Responded>) {
-        self.asked += 1;
-        (self.asked, self.handle(Input::Request { id: RequestId(self.asked), request }))
+        self.last_id += 1;
+        (self.last_id, self.handle(Input::Request { id: RequestId(self.last_id), request }))
     }
 
     /// Sends a request that gets a response at once.
     pub fn request(&mut self, request: Request) -> Result<Response, CoordinatorError> {
-        let (id, mut answers) = self.send(request);
-        assert_eq!(answers.len(), 1, "{answers:?}");
-        let (answered, result) = answers.remove(0);
-        assert_eq!(answered, id);
+        let (id, mut responses) = self.send(request);
+        assert_eq!(responses.len(), 1, "{responses:?}");
+        let (responded, result) = responses.remove(0);
+        assert_eq!(responded, id);
         result
     }
 
     pub fn heartbeat(&mut self, heartbeat: Heartbeat) -> Result<HeartbeatResponse, CoordinatorError> {
         match self.request(Request::Heartbeat(heartbeat))? {
-            Response::Heartbeat(answer) => Ok(answer),
+            Response::Heartbeat(response) => Ok(response),
             other => panic!("{other:?}"),
         }
     }
@@ -232,7 +239,7 @@ impl Rig {
     /// Sends a heartbeat; `None` if the member left or was rejected.
     pub fn try_heartbeat(&mut self, heartbeat: Heartbeat) -> Option<HeartbeatResponse> {
         match self.request(Request::Heartbeat(heartbeat)) {
-            Ok(Response::Heartbeat(answer)) => Some(answer),
+            Ok(Response::Heartbeat(response)) => Some(response),
             _ => None,
         }
     }
@@ -243,8 +250,8 @@ impl Rig {
 
     /// Joins, and returns epoch and assignment.
     pub fn joins(&mut self, heartbeat: Heartbeat) -> (i32, Partitions) {
-        let answer = self.heartbeat(heartbeat).expect("it joins");
-        (answer.epoch.0, answer.assignment.expect("a join returns the assignment"))
+        let response = self.heartbeat(heartbeat).expect("it joins");
+        (response.epoch.0, response.assignment.expect("a join returns the assignment"))
     }
 
     pub fn commits(

@@ -52,7 +52,7 @@ fn the_script_gives_its_recorded_output() {
     for (what, step) in steps() {
         writeln!(script, "# {what}").expect("writing to a string cannot fail");
         let before = rig.log.len();
-        let answer = match step {
+        let result = match step {
             Step::Asks(request) => Some(rig.request(*request)),
             Step::Waits(seconds) => {
                 rig.wait(Duration::from_secs(seconds));
@@ -74,7 +74,7 @@ fn the_script_gives_its_recorded_output() {
         for removed in rig.removed.drain(..) {
             writeln!(script, "removed: {removed}").expect("writing to a string cannot fail");
         }
-        match answer {
+        match result {
             None => {}
             Some(Ok(response)) => {
                 writeln!(script, "answer: {response:?}").expect("writing to a string cannot fail")

@@ -320,7 +320,7 @@ fn a_process_stops_after_so_many_operations() {
         disk.inject(Fault::StopsAfter { operations });
         let error = run().expect_err("it stops at every one of five operations");
         assert!(Stopped::is_cause_of(&error) && disk.is_stopped());
-        assert!(disk.list(Path::new("/")).is_err(), "nothing answers any more");
+        assert!(disk.list(Path::new("/")).is_err(), "every operation fails");
         let trace = disk.take_trace();
         assert_eq!(trace.len() as u64, operations + 1);
         assert!(trace.iter().take(operations as usize).all(|event| event.succeeded));

@@ -160,7 +160,7 @@ fn a_large_assignment_takes_several_appends() {
     classic.send(ClassicRequest::Sync(sync_group(&leader, 1, assignments)));
     let mut appends = 0;
     while !classic.rig.held.is_empty() {
-        assert!(classic.answers.is_empty(), "the response waits for all appends");
+        assert!(classic.responses.is_empty(), "the response waits for all appends");
         let bytes: usize =
             classic.rig.held[0].1.iter().map(|(_, value)| value.as_ref().map_or(0, Bytes::len)).sum();
         assert!(bytes < limits::BATCH_BYTES_MAX);

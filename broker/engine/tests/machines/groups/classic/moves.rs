@@ -28,14 +28,14 @@ fn parked_requests_are_rejected_on_failover() {
     let (members, generation) = classic.stable(2);
     let joins = classic.join(again(&members[0]));
     classic.handle(Input::BecameFollower);
-    assert_eq!(classic.answer(joins), Some(Err(CoordinatorError::NotCoordinator)));
+    assert_eq!(classic.take(joins), Some(Err(CoordinatorError::NotCoordinator)));
     classic.rig.lead();
     assert_eq!(classic.beat(&members[1], generation), rebalancing(), "the rebalance goes on");
     let rejoins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
     assert_eq!(rejoins.map(|id| classic.joined(id).generation.0), [generation + 1; 2]);
     let waits = classic.sync(&members[1], generation + 1, &[]);
     classic.handle(Input::Replicas { are_enough: false });
-    let Some(Err(refusal)) = classic.answer(waits) else { panic!("the request is rejected") };
+    let Some(Err(refusal)) = classic.take(waits) else { panic!("the request is rejected") };
     assert_eq!(refusal.code(), ErrorCode::NotEnoughReplicas);
     classic.handle(Input::Replicas { are_enough: true });
     let waits = classic.sync(&members[1], generation + 1, &[]);
@@ -74,11 +74,11 @@ fn leader_that_does_not_sync_after_failover_is_removed() {
     classic.rig.lead();
     let waits = classic.sync(&members[1], generation + 1, &[]);
     for _ in 0..REBALANCE.as_secs() / 5 {
-        assert!(classic.answer(waits).is_none());
+        assert!(classic.take(waits).is_none());
         let _ = classic.beat(&members[0], generation + 1);
         classic.wait(Duration::from_secs(5));
     }
-    assert_eq!(classic.answer(waits), Some(rebalancing()));
+    assert_eq!(classic.take(waits), Some(rebalancing()));
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn members_without_assignment_are_removed_on_failover() {
     let mut classic = ClassicRig::of(GroupSettings::default(), topics(&[("a", 2)]));
     let joins = classic.join(consumer("c0"));
     classic.handle(Input::BecameFollower);
-    assert_eq!(classic.answer(joins), Some(Err(CoordinatorError::NotCoordinator)));
+    assert_eq!(classic.take(joins), Some(Err(CoordinatorError::NotCoordinator)));
     classic.rig.lead();
     let group = classic.rig.describe();
     assert_eq!((group.members.len(), group.empty_since), (0, Some(classic.rig.now.wall)));

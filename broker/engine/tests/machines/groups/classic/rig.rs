@@ -91,7 +91,7 @@ pub fn leaver(member: &str) -> LeavingMember {
 /// An active coordinator, and the responses that it has sent so far.
 pub struct ClassicRig {
     pub rig: Rig,
-    pub answers: BTreeMap<u64, ClassicResult>,
+    pub responses: BTreeMap<u64, ClassicResult>,
 }
 
 impl ClassicRig {
@@ -104,29 +104,29 @@ impl ClassicRig {
     }
 
     pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> ClassicRig {
-        ClassicRig { rig: Rig::of(settings, topics), answers: BTreeMap::new() }
+        ClassicRig { rig: Rig::of(settings, topics), responses: BTreeMap::new() }
     }
 
-    fn keep(&mut self, answers: Vec<Responded>) {
-        for (id, answer) in answers {
-            let answer = answer.map(|response| match response {
+    fn keep(&mut self, responses: Vec<Responded>) {
+        for (id, result) in responses {
+            let result = result.map(|response| match response {
                 Response::Classic(response) => response,
                 other => panic!("{other:?}"),
             });
-            assert!(self.answers.insert(id, answer).is_none(), "each request gets one response");
+            assert!(self.responses.insert(id, result).is_none(), "each request gets one response");
         }
     }
 
     /// Sends a request whose response may come later, and returns its id.
     pub fn send(&mut self, request: ClassicRequest) -> u64 {
-        let (id, answers) = self.rig.send(Request::Classic(request));
-        self.keep(answers);
+        let (id, responses) = self.rig.send(Request::Classic(request));
+        self.keep(responses);
         id
     }
 
     pub fn handle(&mut self, input: Input) {
-        let answers = self.rig.handle(input);
-        self.keep(answers);
+        let responses = self.rig.handle(input);
+        self.keep(responses);
     }
 
     pub fn wait(&mut self, duration: Duration) {
@@ -136,14 +136,14 @@ impl ClassicRig {
     }
 
     /// Takes the response to a request, if there is one yet.
-    pub fn answer(&mut self, id: u64) -> Option<ClassicResult> {
-        self.answers.remove(&id)
+    pub fn take(&mut self, id: u64) -> Option<ClassicResult> {
+        self.responses.remove(&id)
     }
 
     /// Sends a request that gets a response at once.
     pub fn request(&mut self, request: ClassicRequest) -> ClassicResult {
         let id = self.send(request);
-        self.answer(id).expect("the response is immediate")
+        self.take(id).expect("the response is immediate")
     }
 
     pub fn join(&mut self, request: JoinGroup) -> u64 {
@@ -152,7 +152,7 @@ impl ClassicRig {
 
     /// Takes the successful response to a join.
     pub fn joined(&mut self, id: u64) -> Joined {
-        match self.answer(id) {
+        match self.take(id) {
             Some(Ok(ClassicResponse::Joined(joined))) => joined,
             other => panic!("{other:?}"),
         }
@@ -170,7 +170,7 @@ impl ClassicRig {
 
     /// Takes the assignment from the response to a sync.
     pub fn synced(&mut self, id: u64) -> String {
-        match self.answer(id) {
+        match self.take(id) {
             Some(Ok(ClassicResponse::Synced(synced))) => {
                 String::from_utf8(synced.assignment.to_vec()).expect("tests assign texts")
             }

@@ -25,7 +25,7 @@ fn pair() -> (ClassicRig, [Arc<str>; 2], i32) {
     let own = [(&*leader, "a0"), (&*joined.member, "a1")];
     classic.sync(&leader, generation, &own);
     classic.sync(&joined.member, generation, &[]);
-    classic.answers.clear();
+    classic.responses.clear();
     (classic, [leader, joined.member], generation)
 }
 
@@ -97,12 +97,12 @@ fn static_member_returning_while_syncing_triggers_rebalance() {
     let waits = classic.sync(&member, generation + 1, &[]);
     let back = classic.join(static_consumer("i1"));
     assert!(matches!(
-        classic.answer(waits),
+        classic.take(waits),
         Some(Err(CoordinatorError::InstanceInUse { .. } | CoordinatorError::Rebalancing { .. }))
     ));
-    assert!(classic.answer(back).is_none());
+    assert!(classic.take(back).is_none());
     let late = classic.sync(&leader, generation + 1, &[(&leader, "a0"), (&member, "a1")]);
-    assert_eq!(classic.answer(late), Some(rebalancing()));
+    assert_eq!(classic.take(late), Some(rebalancing()));
     let rejoins = classic.join(JoinGroup { member: leader.clone(), ..static_consumer("i0") });
     let (leads, back) = (classic.joined(rejoins), classic.joined(back));
     let seen: Vec<_> = leads.members.iter().map(|member| &member.member).collect();
@@ -114,7 +114,7 @@ fn a_static_member_that_subscribes_to_other_topics_needs_another_assignment() {
     let (mut classic, [leader, _], generation) = pair();
     let other = protocols(&["range"], &subscription(&["a", "b"]));
     let back = classic.join(JoinGroup { protocols: other, ..static_consumer("i1") });
-    assert!(classic.answer(back).is_none());
+    assert!(classic.take(back).is_none());
     assert_eq!(classic.beat(&leader, generation), rebalancing());
 }
 
@@ -125,7 +125,7 @@ fn parked_request_is_fenced_when_instance_is_replaced() {
     let changed = JoinGroup { protocols: protocols(&["range"], &metadata), ..static_consumer("i1") };
     let waits = classic.join(JoinGroup { member, ..changed.clone() });
     classic.join(changed);
-    assert!(matches!(classic.answer(waits), Some(Err(CoordinatorError::InstanceInUse { .. }))));
+    assert!(matches!(classic.take(waits), Some(Err(CoordinatorError::InstanceInUse { .. }))));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn a_static_member_that_is_away_for_a_session_is_removed() {
     }
     assert_eq!(classic.rig.removed, [format!("{member} Silent")]);
     let back = classic.join(static_consumer("i1"));
-    assert!(classic.answer(back).is_none(), "it is a new member");
+    assert!(classic.take(back).is_none(), "it is a new member");
     let rejoins = classic.join(JoinGroup { member: leader, ..static_consumer("i0") });
     assert_eq!(
         (classic.joined(back).generation.0, classic.joined(rejoins).members.len()),
@@ -174,7 +174,7 @@ fn with_absent_member() -> (ClassicRig, [Arc<str>; 2]) {
     classic.sync(&absent, 1, &[(&absent, "all")]);
     let second = classic.join(patient("i1"));
     classic.wait(REBALANCE - Duration::from_millis(1));
-    assert!(classic.answer(second).is_none(), "it has the whole rebalance timeout");
+    assert!(classic.take(second).is_none(), "it has the whole rebalance timeout");
     classic.wait(Duration::from_millis(1));
     let joined = classic.joined(second);
     assert_eq!((joined.generation.0, &joined.leader, joined.members.len()), (2, &joined.member, 2));
@@ -215,10 +215,10 @@ fn a_rebalance_that_no_static_member_joins_waits_again() {
     let (mut classic, [absent, leader]) = with_absent_member();
     let third = classic.join(patient("i2"));
     classic.leave(vec![LeavingMember { member: Arc::default(), instance: Some("i2".into()) }]);
-    classic.answer(third);
+    classic.take(third);
     classic.wait(REBALANCE);
     let first = classic.join(JoinGroup { member: leader, ..patient("i1") });
-    assert!(classic.answer(first).is_none(), "the other member has another rebalance timeout");
+    assert!(classic.take(first).is_none(), "the other member has another rebalance timeout");
     classic.join(JoinGroup { member: absent, ..patient("i0") });
     assert_eq!(classic.joined(first).generation.0, 3);
     assert!(classic.rig.removed.is_empty());

@@ -17,8 +17,8 @@ fn classic() -> ClassicRig {
     ClassicRig::with(topics(&[("a", 4)]))
 }
 
-fn code(answer: Option<super::rig::ClassicResult>) -> ErrorCode {
-    answer.expect("there is a response").expect_err("it is rejected").code()
+fn code(result: Option<super::rig::ClassicResult>) -> ErrorCode {
+    result.expect("there is a response").expect_err("it is rejected").code()
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn new_member_must_rejoin_with_issued_id() {
     let id = classic.join(JoinGroup { member: member.clone(), ..first.clone() });
     assert_eq!(classic.joined(id).member, member);
     let unknown = classic.join(JoinGroup { member: "x-1".into(), ..first.clone() });
-    assert_eq!(code(classic.answer(unknown)), ErrorCode::UnknownMember, "that id was never issued");
+    assert_eq!(code(classic.take(unknown)), ErrorCode::UnknownMember, "that id was never issued");
     let Err(CoordinatorError::MemberIdRequired { member }) =
         classic.request(ClassicRequest::Join(first.clone()))
     else {
@@ -45,7 +45,7 @@ fn new_member_must_rejoin_with_issued_id() {
     };
     classic.rig.now.time = classic.rig.now.time + SESSION;
     let late = classic.join(JoinGroup { member, ..first });
-    assert_eq!(code(classic.answer(late)), ErrorCode::UnknownMember, "an id is valid for a session");
+    assert_eq!(code(classic.take(late)), ErrorCode::UnknownMember, "an id is valid for a session");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_group_that_was_empty_waits_for_more_members() {
     let first = classic.join(consumer("c0"));
     classic.wait(limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT - A_MOMENT);
     let second = classic.join(consumer("c1"));
-    assert!(classic.answers.is_empty(), "it waits for more");
+    assert!(classic.responses.is_empty(), "it waits for more");
     classic.wait(A_MOMENT);
     let (first, second) = (classic.joined(first), classic.joined(second));
     assert_eq!((first.generation.0, second.generation.0), (1, 1), "both are in the first generation");
@@ -73,13 +73,13 @@ fn members_join_a_generation_together_and_get_the_leaders_assignment() {
     let (members, generation) = classic.stable(1);
     let leader = &members[0];
     let joins = classic.join(consumer("c1"));
-    assert!(classic.answer(joins).is_none(), "it waits for the other member");
+    assert!(classic.take(joins).is_none(), "it waits for the other member");
     assert_eq!(classic.beat(leader, generation), rebalancing(), "which learns of it by its heartbeat");
     let rejoins = classic.join(again(leader));
     let (first, second) = (classic.joined(rejoins), classic.joined(joins));
     assert_eq!((first.generation.0, &first.leader), (generation + 1, leader), "the leader stays the same");
     let waits = classic.sync(&second.member, generation + 1, &[("nobody", "x")]);
-    assert!(classic.answer(waits).is_none(), "it waits for the leader's assignment");
+    assert!(classic.take(waits).is_none(), "it waits for the leader's assignment");
     let own = classic.sync(leader, generation + 1, &[(leader, "a0"), (&second.member, "a1")]);
     assert_eq!((classic.synced(own), classic.synced(waits)), ("a0".into(), "a1".into()));
     assert_eq!(classic.beat(leader, generation + 1), Ok(ClassicResponse::Alive));
@@ -92,17 +92,17 @@ fn join_and_sync_responses_wait_for_commit() {
     let mut classic = classic();
     classic.rig.holds_appends = true;
     let joins = classic.join(consumer("c0"));
-    assert!(classic.answers.is_empty());
+    assert!(classic.responses.is_empty());
     while !classic.rig.held.is_empty() {
-        let answers = classic.rig.commit_one();
-        classic.answers.extend(answers.into_iter().map(|(id, answer)| match answer {
-            Ok(quire_engine::group::Response::Classic(answer)) => (id, Ok(answer)),
+        let responses = classic.rig.commit_one();
+        classic.responses.extend(responses.into_iter().map(|(id, result)| match result {
+            Ok(quire_engine::group::Response::Classic(result)) => (id, Ok(result)),
             other => panic!("{other:?}"),
         }));
     }
     let member = classic.joined(joins).member;
     classic.sync(&member, 1, &[(&member, "a0")]);
-    assert!(classic.answers.is_empty());
+    assert!(classic.responses.is_empty());
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn rejoin_with_same_protocols_causes_no_rebalance() {
     assert_eq!(classic.beat(&members[0], generation), Ok(ClassicResponse::Alive));
     let other = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..again(&members[1]) };
     let other = classic.join(other);
-    assert!(classic.answer(other).is_none(), "a new subscription starts a rebalance");
+    assert!(classic.take(other).is_none(), "a new subscription starts a rebalance");
     assert_eq!(classic.beat(&members[0], generation), rebalancing());
 }
 
@@ -124,7 +124,7 @@ fn leader_rejoin_triggers_rebalance() {
     let mut classic = classic();
     let (members, generation) = classic.stable(2);
     let rejoins = classic.join(again(&members[0]));
-    assert!(classic.answer(rejoins).is_none());
+    assert!(classic.take(rejoins).is_none());
     assert_eq!(classic.beat(&members[1], generation), rebalancing());
     let other = classic.join(again(&members[1]));
     assert_eq!(classic.joined(rejoins).generation.0, generation + 1);
@@ -141,7 +141,7 @@ fn a_member_that_does_not_rejoin_in_time_is_removed() {
         assert_eq!(classic.beat(&members[1], generation), rebalancing(), "it is alive, and does not rejoin");
     }
     classic.wait(Duration::from_secs(5) - A_MOMENT);
-    assert!(classic.answer(joins).is_none());
+    assert!(classic.take(joins).is_none());
     classic.wait(A_MOMENT);
     let joined = classic.joined(joins);
     assert_eq!(joined.members.len(), 1);
@@ -157,13 +157,13 @@ fn selected_protocol_is_common_and_most_preferred() {
     let joins = [&["range", "sticky", "other"][..], &["sticky", "range"], &["mine", "sticky", "range"]];
     let joins = joins.map(|names| classic.join(with(names)));
     let refused = classic.join(with(&["mine"]));
-    let Some(Err(CoordinatorError::OtherProtocol { have, .. })) = classic.answer(refused) else {
+    let Some(Err(CoordinatorError::OtherProtocol { have, .. })) = classic.take(refused) else {
         panic!("not all have that protocol");
     };
     assert_eq!(&*have, "mine, other, range, sticky");
     let connect = JoinGroup { protocol_type: "connect".into(), ..with(&["range"]) };
     let refused = classic.join(connect);
-    assert_eq!(code(classic.answer(refused)), ErrorCode::NotPossible);
+    assert_eq!(code(classic.take(refused)), ErrorCode::NotPossible);
     classic.wait(limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT);
     let chosen = joins.map(|id| classic.joined(id).protocol.to_string());
     assert_eq!(chosen, ["sticky", "sticky", "sticky"]);
@@ -182,13 +182,13 @@ fn repeated_join_while_syncing_gets_same_generation() {
     let same = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..again(&members[0]) };
     let same = classic.join(same);
     assert_eq!(classic.joined(same).members.len(), 2, "the leader's response was lost");
-    assert!(classic.answer(waits).is_none(), "no rebalance starts");
+    assert!(classic.take(waits).is_none(), "no rebalance starts");
     let third = classic.join(consumer("c2"));
-    assert_eq!(classic.answer(waits), Some(rebalancing()), "but a new member starts a rebalance");
-    assert!(classic.answer(third).is_none());
+    assert_eq!(classic.take(waits), Some(rebalancing()), "but a new member starts a rebalance");
+    assert!(classic.take(third).is_none());
     let late = classic.sync(&members[0], generation + 1, &[(&members[0], "all")]);
     assert_eq!(
-        classic.answer(late),
+        classic.take(late),
         Some(rebalancing()),
         "an assignment without the new member is not taken"
     );
@@ -205,9 +205,9 @@ fn a_leader_that_does_not_assign_in_time_is_removed() {
         classic.wait(Duration::from_secs(5));
         assert_eq!(classic.beat(&members[0], generation + 1), Ok(ClassicResponse::Alive));
     }
-    assert!(classic.answer(waits).is_none());
+    assert!(classic.take(waits).is_none());
     classic.wait(Duration::from_secs(5));
-    assert_eq!(classic.answer(waits), Some(rebalancing()));
+    assert_eq!(classic.take(waits), Some(rebalancing()));
     assert_eq!(classic.rig.removed, [format!("{} Late", members[0])]);
     let next = classic.join(again(&members[1]));
     assert_eq!(classic.joined(next).leader, members[1]);
@@ -327,11 +327,11 @@ fn a_new_member_that_waits_for_too_long_is_removed() {
     classic.sync(&member, 1, &[]);
     let new = classic.join(consumer("c1"));
     for _ in 0..limits::GROUP_NEW_MEMBER_TIME_MAX.as_secs() / 5 {
-        assert!(classic.answer(new).is_none());
+        assert!(classic.take(new).is_none());
         classic.wait(Duration::from_secs(5));
         let _ = classic.beat(&member, 1);
     }
-    assert_eq!(code(classic.answer(new)), ErrorCode::UnknownMember);
+    assert_eq!(code(classic.take(new)), ErrorCode::UnknownMember);
     let rejoins = classic.join(JoinGroup { member, ..patient });
     assert_eq!(classic.joined(rejoins).members.len(), 1);
 }
@@ -342,7 +342,7 @@ fn repeated_request_fails_the_parked_one() {
     let (members, generation) = classic.stable(2);
     let lost = classic.join(again(&members[0]));
     let joins = classic.join(again(&members[0]));
-    assert_eq!(classic.answer(lost), Some(rebalancing()), "no request waits forever");
+    assert_eq!(classic.take(lost), Some(rebalancing()), "no request waits forever");
     let rejoins = classic.join(again(&members[1]));
     assert_eq!(
         (classic.joined(joins).generation, classic.joined(rejoins).members.len()),
@@ -350,7 +350,7 @@ fn repeated_request_fails_the_parked_one() {
     );
     let lost = classic.sync(&members[1], generation + 1, &[]);
     let waits = classic.sync(&members[1], generation + 1, &[]);
-    assert_eq!(classic.answer(lost), Some(rebalancing()));
+    assert_eq!(classic.take(lost), Some(rebalancing()));
     classic.sync(&members[0], generation + 1, &[(&members[1], "a1")]);
     assert_eq!(classic.synced(waits), "a1");
 }
@@ -382,5 +382,5 @@ fn wrong_generation_protocol_member_or_principal_is_rejected() {
         assert!(matches!(classic.request(other), Err(CoordinatorError::OtherProtocol { .. })));
     }
     let join = classic.join(JoinGroup { principal: "mallory".into(), ..again(member) });
-    assert_eq!(code(classic.answer(join)), ErrorCode::NotAuthorized);
+    assert_eq!(code(classic.take(join)), ErrorCode::NotAuthorized);
 }

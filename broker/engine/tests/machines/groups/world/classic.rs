@@ -262,12 +262,7 @@ impl World {
         let id = self.numbers;
         let Consumer { life, node, .. } = self.consumers.all[number];
         self.consumers.sent.insert(id, Sent { consumer: number, life, request, at: None, was_stale: false });
-        if !self.is_calm() && self.chance(3) {
-            return id;
-        }
-        let delay =
-            if !self.is_calm() && self.chance(15) { self.millis(500, 7000) } else { self.millis(1, 10) };
-        self.after(delay, Event::Arrives { id, node });
+        self.transmit(id, node);
         id
     }
 
@@ -292,7 +287,7 @@ impl World {
     ) -> Result<(), String> {
         let Some(sent) = self.consumers.sent.get_mut(&id) else { return Ok(()) };
         if sent.at.take().is_none() {
-            return Err(format!("{:?} is answered twice", sent.request));
+            return Err(format!("{:?} got two responses", sent.request));
         }
         match (result, &sent.request) {
             (Ok(Response::Classic(ClassicResponse::Joined(joined))), _)
@@ -340,7 +335,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn answered_classic(
+    pub(super) fn on_classic_response(
         &mut self,
         id: u64,
         result: Result<Response, CoordinatorError>,
@@ -450,7 +445,7 @@ impl World {
                 && self.is_running(node, incarnation)
                 && end.since(at) > WAIT_MAX
             {
-                return Err(format!("{:?} was never answered", sent.request));
+                return Err(format!("{:?} got no response", sent.request));
             }
         }
         let mut free = Partitions::new();

@@ -96,7 +96,7 @@ impl Node {
 struct SentRequest {
     client: usize,
     life: u32,
-    sent: Time,
+    at: Time,
     request: Request,
     /// The offsets that were known to be committed when the request was sent.
     floor: BTreeMap<TopicPartition, u64>,
@@ -117,7 +117,7 @@ pub struct World {
     /// Classic members, used instead of `clients`.
     consumers: Consumers,
     is_classic: bool,
-    asked: BTreeMap<u64, SentRequest>,
+    requests: BTreeMap<u64, SentRequest>,
     partitions: BTreeMap<&'static str, u32>,
     floor: BTreeMap<TopicPartition, u64>,
     pub coverage: Coverage,
@@ -162,7 +162,7 @@ impl World {
             clients: (0..clients).map(|number| Client::new(number, subscribes(number), reads_max)).collect(),
             consumers: Consumers::new(count - clients),
             is_classic,
-            asked: BTreeMap::new(),
+            requests: BTreeMap::new(),
             partitions: [("a", 4), ("b", 2)].into(),
             floor: BTreeMap::new(),
             coverage: Coverage::default(),
@@ -223,8 +223,8 @@ impl World {
             Event::Enters { node, pending } => self.enter(node, pending),
             Event::Arrives { id, node } if self.is_classic => self.arrive_classic(id, node),
             Event::Arrives { id, node } => self.arrive(id, node),
-            Event::Responded { id, result } if self.is_classic => self.answered_classic(id, result),
-            Event::Responded { id, result } => self.answered(id, result),
+            Event::Responded { id, result } if self.is_classic => self.on_classic_response(id, result),
+            Event::Responded { id, result } => self.on_response(id, result),
             Event::Wakes(client) => {
                 match self.is_classic {
                     true => self.wake_consumer(client),
@@ -268,7 +268,7 @@ impl World {
                 }
                 Command::Respond(id, result) => {
                     self.check_response(id.0, &result)?;
-                    self.answer(id.0, result);
+                    self.respond(id.0, result);
                 }
                 Command::Notice(Notice::Removed { .. }) => self.coverage.removed += 1,
                 // Expected until more members have joined.
@@ -617,31 +617,36 @@ impl World {
         self.numbers += 1;
         let id = self.numbers;
         let (life, node) = (self.clients[client].life, self.clients[client].node);
-        let (sent, floor) = (self.now, self.floor.clone());
-        self.asked.insert(id, SentRequest { client, life, sent, request, floor, was_stale: false });
+        let (at, floor) = (self.now, self.floor.clone());
+        self.requests.insert(id, SentRequest { client, life, at, request, floor, was_stale: false });
+        self.transmit(id, node);
+        id
+    }
+
+    /// Delivers a request, unless the network loses it.
+    fn transmit(&mut self, id: u64, node: usize) {
         if !self.is_calm() && self.chance(3) {
-            return id;
+            return;
         }
         let delay =
             if !self.is_calm() && self.chance(15) { self.millis(500, 7000) } else { self.millis(1, 10) };
         self.after(delay, Event::Arrives { id, node });
-        id
     }
 
     fn arrive(&mut self, id: u64, node: usize) -> Result<(), String> {
         if !self.nodes[node].is_up {
             return Ok(());
         }
-        let asked = self.asked.get_mut(&id).expect("it was sent");
-        let request = asked.request.clone();
+        let sent = self.requests.get_mut(&id).expect("it was sent");
+        let request = sent.request.clone();
         if let Request::Commit(Commit { sender: Some(sender), .. }) = &request {
             let epoch = self.log.members.get(&sender.member).map(|current| current.epoch);
-            asked.was_stale = epoch != Some(sender.epoch);
+            sent.was_stale = epoch != Some(sender.epoch);
         }
         self.handle(node, Input::Request { id: RequestId(id), request })
     }
 
-    fn answer(&mut self, id: u64, result: Result<Response, CoordinatorError>) {
+    fn respond(&mut self, id: u64, result: Result<Response, CoordinatorError>) {
         if !self.is_calm() && self.chance(3) {
             return;
         }
@@ -650,20 +655,20 @@ impl World {
         self.after(delay, Event::Responded { id, result });
     }
 
-    fn answered(&mut self, id: u64, result: Result<Response, CoordinatorError>) -> Result<(), String> {
-        let asked = self.asked.remove(&id).expect("each request gets one response");
+    fn on_response(&mut self, id: u64, result: Result<Response, CoordinatorError>) -> Result<(), String> {
+        let sent = self.requests.remove(&id).expect("each request gets one response");
         self.note(4, id);
-        match (&result, &asked.request) {
-            (Ok(Response::Heartbeat(answer)), Request::Heartbeat(heartbeat)) => {
-                let assigned = answer.assignment.as_ref().map_or(0, Partitions::len);
+        match (&result, &sent.request) {
+            (Ok(Response::Heartbeat(response)), Request::Heartbeat(heartbeat)) => {
+                let assigned = response.assignment.as_ref().map_or(0, Partitions::len);
                 if heartbeat.reads_max.is_some_and(|max| assigned > max as usize) {
                     return Err(format!(
                         "{} is assigned {assigned} partitions, and cannot read them",
-                        answer.member
+                        response.member
                     ));
                 }
             }
-            (Ok(Response::Commit(outcomes)), _) => self.check_commit(&asked, outcomes)?,
+            (Ok(Response::Commit(outcomes)), _) => self.check_commit(&sent, outcomes)?,
             (Ok(Response::Offsets(_)), _) => {}
             (Err(refusal), Request::Heartbeat(_)) => {
                 let code = refusal.code();
@@ -677,13 +682,13 @@ impl World {
         }
         if let Ok(Response::Offsets(offsets)) = &result {
             let read = offsets.iter().map(|(partition, committed)| (*partition, committed.offset.0));
-            self.check_read(&asked, &read.collect())?;
+            self.check_read(&sent, &read.collect())?;
         }
-        let client = &mut self.clients[asked.client];
-        if client.life != asked.life || !client.is_alive || self.now < client.starts_at {
+        let client = &mut self.clients[sent.client];
+        if client.life != sent.life || !client.is_alive || self.now < client.starts_at {
             return Ok(());
         }
-        match (result, asked.request) {
+        match (result, sent.request) {
             (Ok(Response::Offsets(offsets)), _) => {
                 let Some(member) = &client.membership else { return Ok(()) };
                 for partition in &member.owned {
@@ -694,7 +699,7 @@ impl World {
                 Ok(())
             }
             (result, Request::Heartbeat(_)) if client.beating.is_some_and(|(beat, _)| beat == id) => {
-                self.on_heartbeat_response(asked.client, asked.sent, result)
+                self.on_heartbeat_response(sent.client, sent.at, result)
             }
             _ => Ok(()),
         }
@@ -719,8 +724,8 @@ impl World {
         let slowness = if self.chance(25) { self.millis(500, 14_000) } else { self.millis(1, 400) };
         let slowness = if self.is_calm() { slowness.min(Duration::from_secs(1)) } else { slowness };
         match result {
-            Ok(Response::Heartbeat(answer)) => {
-                let added = self.clients[number].take(self.now, sent, &answer, slowness);
+            Ok(Response::Heartbeat(response)) => {
+                let added = self.clients[number].take(self.now, sent, &response, slowness);
                 self.check_exclusive(number, &added)
             }
             Ok(other) => Err(format!("unexpected response to a heartbeat: {other:?}")),
@@ -756,10 +761,10 @@ impl World {
 
     fn check_commit(
         &mut self,
-        asked: &SentRequest,
+        sent: &SentRequest,
         outcomes: &[(TopicPartition, CommitOutcome)],
     ) -> Result<(), String> {
-        let Request::Commit(Commit { sender: Some(sender), offsets, .. }) = &asked.request else {
+        let Request::Commit(Commit { sender: Some(sender), offsets, .. }) = &sent.request else {
             return Err("a commit response to another kind of request".to_owned());
         };
         for ((partition, outcome), offset) in outcomes.iter().zip(offsets) {
@@ -768,7 +773,7 @@ impl World {
                 continue;
             }
             self.coverage.committed += 1;
-            if asked.was_stale {
+            if sent.was_stale {
                 return Err(format!("{} committed in epoch {}, which is over", sender.member, sender.epoch));
             }
             if self.log.offsets.get(partition).is_none_or(|committed| *committed < offset.offset.0) {
@@ -782,11 +787,11 @@ impl World {
 
     fn check_read(
         &mut self,
-        asked: &SentRequest,
+        sent: &SentRequest,
         read: &BTreeMap<TopicPartition, u64>,
     ) -> Result<(), String> {
         self.coverage.read += 1;
-        for (partition, floor) in &asked.floor {
+        for (partition, floor) in &sent.floor {
             let offset = read.get(partition).copied().unwrap_or_default();
             if offset < *floor {
                 return Err(format!("{partition}: {offset} was read after {floor}"));
