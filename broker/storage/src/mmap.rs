@@ -124,9 +124,8 @@ impl Mapping {
         is_inside && self.0.is_resident(&(range.start as usize..range.end as usize))
     }
 
-    /// Returns a zero-copy slice that keeps the map alive. Blocks on the device if the pages are not cached.
-    /// Returns `None` if the range is outside the map or the file, or is unreadable: read the file instead to
-    /// get the error.
+    /// Returns a zero-copy slice that keeps the map alive. Blocks if the pages are not cached. `None` if the
+    /// range is outside the map or the file, or is unreadable: read the file to get the error.
     ///
     /// Request only bytes that are completely written, because they can never be written again.
     pub fn slice(&self, range: Range<u64>) -> Option<Bytes> {
@@ -169,9 +168,8 @@ impl Map {
         status == 0 && pages.iter().all(|page| page & 1 == 1)
     }
 
-    /// Reads a range into the page cache and maps its pages. Returns an error where an access would raise
-    /// SIGBUS, and always on Linux before 5.14. On a system without such a call, it fails unless the pages
-    /// are already cached.
+    /// Reads a range into the page cache and maps it. Fails where an access would raise SIGBUS, and always on
+    /// Linux before 5.14. On a system without such a call, it fails unless the pages are cached.
     fn populate(&self, range: &Range<usize>) -> io::Result<()> {
         let Some(advice) = system::current().populate_advice() else {
             let is_resident = !self.extent.hides_residency && self.is_resident(range);

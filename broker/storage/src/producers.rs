@@ -1,8 +1,7 @@
 //! The producer snapshot next to a log: the owner's opaque bytes, and the offset up to which they cover it.
 //!
-//! The snapshot is never ahead of the log. It is written only once everything it covers is durable, and
-//! removed before a cut below its offset. Replaying the later frames therefore brings it up to date. See
-//! `FORMAT.md`.
+//! The snapshot is never ahead of the log: it is written only once all that it covers is durable, and removed
+//! before a cut below its offset. So replaying later frames brings it up to date. See `FORMAT.md`.
 
 use std::io;
 use std::path::Path;

@@ -97,9 +97,8 @@ pub(super) fn advertise_kafka(
     Ok(image.cluster_id.clone().map(record).into_iter().collect())
 }
 
-/// Whether the data directory was restored from an older copy: the broker has served in a later epoch than
-/// the one stored on disk. A broker stores its epoch before it serves, so an interrupted start is not
-/// mistaken for a copy.
+/// Whether the data directory is an older copy: the broker has served in a later epoch than the stored one. A
+/// broker stores its epoch before it serves, so an interrupted start is not mistaken for a copy.
 fn is_older_copy(known: &Broker, remembered: Option<u64>) -> bool {
     remembered.is_some_and(|epoch| epoch < known.served_epoch) && !mutant::is_on(Mutant::RememberedEpoch)
 }
@@ -165,9 +164,8 @@ pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32,
 
 /// Moves leaderships off a broker that cannot write records.
 ///
-/// The broker also leaves the ISR of those partitions if enough replicas remain, so that commits do not wait
-/// for it. A relieved broker is never the new leader, so brokers with full disks do not pass a partition back
-/// and forth.
+/// The broker also leaves their ISRs if enough replicas remain, so that commits do not wait for it. A
+/// relieved broker is never the new leader, so full brokers do not pass a partition back and forth.
 pub(super) fn relieve(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
     let mut records = match current(image, broker, epoch)?.state {
         BrokerState::Unfenced => {

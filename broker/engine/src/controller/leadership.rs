@@ -77,9 +77,8 @@ pub(super) fn reconcile(
         return None;
     }
     draft.partition_epoch = before.partition_epoch + 1;
-    // A removed replica may delete its log and be added again before the leader notices either change, and
-    // its old progress must not count then. So each removal bumps the leader epoch, as in Kafka's
-    // PartitionChangeBuilder.
+    // A removed replica may delete its log and be added again before the leader notices, and its old progress
+    // must not count. So each removal bumps the leader epoch, as in Kafka.
     let has_lost_replicas = before.replicas.iter().any(|id| !draft.replicas.contains(id));
     if draft.leader != before.leader || has_lost_replicas {
         draft.leader_epoch.0 = before.leader_epoch.0 + 1;

@@ -1,8 +1,7 @@
 //! Moves leaderships back to preferred leaders some time after they return. Runs on the active controller.
 //!
-//! A leader change briefly pauses producers, so it is paced: the broker must have been unfenced for a while,
-//! its replica must be in sync, and only a few partitions move at a time. Partitions that are being
-//! reassigned are skipped.
+//! A leader change briefly pauses producers, so it is paced: the broker must be in sync and unfenced for a
+//! while, and only a few partitions move at a time. Partitions in reassignment are skipped.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,8 +1,7 @@
 //! Removes a broker from the cluster permanently.
 //!
-//! Its replicas must move first. Internal topics are the exception: they grow with the cluster, so they
-//! shrink with it. If every other broker already has an in-sync replica, the leaving broker's replica is
-//! dropped in the same decision.
+//! Its replicas must move first, except that internal topics grow and shrink with the cluster: if every other
+//! broker has an in-sync replica, the leaving broker's is dropped in the same decision.
 
 use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
 

@@ -161,9 +161,8 @@ impl Groups {
         Ok(())
     }
 
-    /// Checks a classic member's commit. It is also accepted while the group waits for rejoins, because
-    /// members commit before they revoke partitions. While the group waits for the assignment, no member owns
-    /// a partition.
+    /// Checks a classic member's commit. It is accepted while the group waits for rejoins, because members
+    /// commit before they revoke. While the group waits for the assignment, no member owns a partition.
     fn check_classic_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<(), CoordinatorError> {
         self.check_classic_member(group, sender)?;
         let state = self.state(group)?;
@@ -261,9 +260,8 @@ impl GroupUpdate<'_> {
         }
     }
 
-    /// Commits offset 0 for partitions that were added to the group's topics. Otherwise a group that starts
-    /// at the log end would skip the records that were produced before a member looked up the new partition's
-    /// end.
+    /// Commits offset 0 for partitions added to the group's topics. Otherwise a group that starts at the log
+    /// end would skip the records produced before a member looked up the new partition's end.
     pub(super) fn init_added_offsets(&mut self, added: &Additions) {
         if added.is_empty() {
             return;

@@ -1,12 +1,10 @@
 //! Per-user quotas for the groups in one partition of the internal topic.
 //!
-//! A group counts against its owner, the user that created it. Every user has the same limits on groups and
-//! bytes. A request that exceeds them evicts that user's own unused groups, or is rejected. It never evicts
-//! another user's group.
+//! A group counts against its owner, the user that created it. All users have the same limits on groups and
+//! bytes. A request beyond them evicts that user's unused groups, never another's, or is rejected.
 //!
 //! All users together may use two full quotas. Beyond that only small users may grow, into a reserve of one
-//! more quota. Groups without an owner, written by older releases, fit into one quota and count against no
-//! user.
+//! more. Ownerless groups from older releases fit into one quota and count against no user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -120,9 +120,8 @@ impl Leader {
         self.high_watermark
     }
 
-    /// Returns whether the high watermark has reached the start of the leader epoch. Until then the previous
-    /// leader may have exposed a higher one, so readers must get neither the end offset nor an out-of-range
-    /// error beyond it.
+    /// Returns whether the high watermark has reached the leader epoch's start. Until then readers get no end
+    /// offset and no out-of-range error beyond it: the previous leader may have exposed a higher one.
     pub fn is_settled(&self) -> bool {
         self.high_watermark >= self.epoch_start
     }
@@ -441,7 +440,9 @@ impl Reactive for Leader {
             LeaderInput::Progress { follower, broker_epoch, ends } => {
                 self.on_progress(now, follower, broker_epoch, ends);
             }
-            LeaderInput::ProposalAnswered { number, outcome } => self.on_proposal_outcome(now, number, outcome),
+            LeaderInput::ProposalAnswered { number, outcome } => {
+                self.on_proposal_outcome(now, number, outcome)
+            }
             LeaderInput::Reconfigured { membership, sync, min_insync_replicas } => {
                 self.rule = CommitRule { sync, min_insync_replicas };
                 self.adopt(now, membership);

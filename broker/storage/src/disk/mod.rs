@@ -1,8 +1,7 @@
 //! The file system abstraction.
 //!
-//! All file access in storage goes through [`Disk`] and [`DiskFile`], so that a simulated disk can inject the
-//! lost writes, torn writes and errors of a real one. There is no truncation, because a mapped file must
-//! never shrink.
+//! All file access in storage goes through [`Disk`] and [`DiskFile`], so that a simulated disk can inject
+//! lost writes, torn writes and errors. There is no truncation, because a mapped file must never shrink.
 
 mod os;
 mod sim;

@@ -151,9 +151,8 @@ pub(crate) struct Active {
 }
 
 impl Log {
-    /// Opens the log in `dir`. After an unclean stop this runs recovery, which reads, rewrites and syncs up
-    /// to one checkpoint interval. If there is no log, it durably creates one; from then on, use
-    /// [`Log::open_existing`].
+    /// Opens the log in `dir`. After an unclean stop, recovery reads, rewrites and syncs up to one checkpoint
+    /// interval. If there is no log, it durably creates one; from then on, use [`Log::open_existing`].
     ///
     /// # Errors
     /// If missing or damaged files leave the log's contents unknown, or on an I/O error. A damaged record is
@@ -423,9 +422,8 @@ impl Log {
         }
     }
 
-    /// Whether a checkpoint is near and the producer snapshot is out of date. A pending snapshot is replaced
-    /// only by one that the checkpoint can store, because each costs time and under load the newest is never
-    /// durable.
+    /// Whether a checkpoint is near and the producer snapshot is stale. A pending snapshot is replaced only
+    /// by one that the checkpoint can store: each costs time, and under load the newest is never durable.
     pub fn wants_producer_snapshot(&self) -> bool {
         let is_storable = self.maintenance.due.contains(Due::Checkpoint)
             && self.durable.next_offset == self.tail.next_offset;

@@ -62,8 +62,7 @@ impl Log {
     }
 
     /// Holds back frames whose durable floor is above this replica's durable end until the checkpoint has
-    /// `is_behind` set. Otherwise recovery would treat that floor as proof that a torn frame had been synced
-    /// here.
+    /// `is_behind` set. Otherwise recovery would treat the floor as proof that a torn frame was synced.
     fn require_behind_mark(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
         let durable = self.durable.next_offset;
         let Some(last) = headers.iter().rfind(|header| header.durable_floor > durable) else {

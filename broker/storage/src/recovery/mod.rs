@@ -72,8 +72,7 @@ pub struct RecoveryReport {
 }
 
 /// A damaged log end that is not proven to have been synced. An interrupted write leaves one, but so does
-/// damage to the last frames after they were synced and acknowledged. The frames alone cannot distinguish the
-/// two.
+/// damage to the last synced and acknowledged frames. The frames alone cannot distinguish the two.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TornTail {
     /// The log end offset after the truncation.

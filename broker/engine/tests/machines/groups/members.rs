@@ -89,7 +89,8 @@ fn stale_heartbeat_does_not_acknowledge_a_revocation() {
     let late = Heartbeat { epoch: revoking.epoch, ..late };
     let response = rig.heartbeat(late).expect("its epoch is current");
     assert!(response.revoke_within.is_some(), "the heartbeat predates the assignment");
-    let current = Heartbeat { seen: Some(revoking.revision), ..owns("m2", revoking.epoch.0, partitions("a", [])) };
+    let current =
+        Heartbeat { seen: Some(revoking.revision), ..owns("m2", revoking.epoch.0, partitions("a", [])) };
     assert_eq!(rig.heartbeat(current).expect("the member exists").revoke_within, None);
 }
 

@@ -187,11 +187,7 @@ fn repeated_join_while_syncing_gets_same_generation() {
     assert_eq!(classic.take(waits), Some(rebalancing()), "but a new member starts a rebalance");
     assert!(classic.take(third).is_none());
     let late = classic.sync(&members[0], generation + 1, &[(&members[0], "all")]);
-    assert_eq!(
-        classic.take(late),
-        Some(rebalancing()),
-        "an assignment without the new member is not taken"
-    );
+    assert_eq!(classic.take(late), Some(rebalancing()), "an assignment without the new member is not taken");
 }
 
 #[test]

@@ -785,11 +785,7 @@ impl World {
         Ok(())
     }
 
-    fn check_read(
-        &mut self,
-        sent: &SentRequest,
-        read: &BTreeMap<TopicPartition, u64>,
-    ) -> Result<(), String> {
+    fn check_read(&mut self, sent: &SentRequest, read: &BTreeMap<TopicPartition, u64>) -> Result<(), String> {
         self.coverage.read += 1;
         for (partition, floor) in &sent.floor {
             let offset = read.get(partition).copied().unwrap_or_default();
