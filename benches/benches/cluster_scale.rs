@@ -25,7 +25,6 @@ const TOPIC: &str = "many";
 /// The goal for moving a dead broker's leaderships after it is fenced.
 const MOVED_BAR: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn main() -> Result<()> {

@@ -206,7 +206,6 @@ impl Process {
         Ok(used)
     }
 
-    /// Stops the process cleanly.
     fn stop(mut self) -> Result<()> {
         drop(self.child.stdin.take());
         ensure!(self.child.wait()?.success(), "a process of the bench failed");

@@ -107,8 +107,7 @@ fn append(file: &mut impl Write, payload: &[u8]) -> io::Result<()> {
     file.write_all(&payload[written..])
 }
 
-/// A file whose blocks are already written, so that a sync needs no journal commit. This is the cheapest
-/// synced write.
+/// A file whose blocks are already written. Its syncs are the cheapest, as they need no journal commit.
 #[derive(Debug)]
 pub struct WrittenFile {
     file: File,
@@ -139,8 +138,7 @@ impl Drop for WrittenFile {
     }
 }
 
-/// Runs `rounds` rounds, in which `threads` threads append `payload` to each of `files` files and sync it.
-/// Returns each round's time.
+/// Times each of `rounds` rounds, in which `threads` threads append `payload` to `files` files and sync them.
 pub fn flush_rounds(
     dir: &Path,
     payload: &[u8],

@@ -115,8 +115,7 @@ impl BareQuic {
         Ok(BareQuic { connection, payload, _endpoint: endpoint, _child: child })
     }
 
-    /// Transfers `bytes` over `streams` concurrent streams, and returns the time until the receiver has read
-    /// them all.
+    /// Sends `bytes` over `streams` concurrent streams. Returns the time until the receiver has read all.
     ///
     /// # Errors
     /// If the connection fails or bytes are missing.

@@ -1,5 +1,4 @@
-//! Child processes of a benchmark, so that the other end of each connection is a separate process, as in
-//! production.
+//! Child processes of a benchmark, so that each connection is between two processes, as in production.
 //!
 //! A benchmark runs its own binary again with a [`Role`]. The child prints its address as one line of JSON,
 //! and serves until its standard input closes, so that it never outlives its parent.

@@ -1,5 +1,4 @@
-//! Open-loop latencies. Each starts when its operation was due, so a stall counts for every operation that it
-//! delays.
+//! Open-loop latencies, measured from the due time, so that a stall counts for every operation it delays.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -53,8 +53,7 @@ impl Pairs {
         spread(self.0.iter().filter_map(|pair| pair.bare))
     }
 
-    /// Returns the spread of each pair's ratio of Quire to baseline. Noise that affects both runs cancels
-    /// out.
+    /// Returns the spread of each pair's ratio of Quire to baseline. Noise common to both runs cancels out.
     pub fn ratio(&self) -> Option<Spread> {
         spread(self.0.iter().filter_map(|pair| Some(pair.quire / pair.bare?)))
     }

@@ -12,9 +12,7 @@ use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The default of `QUIRE_SIM_FROM`.
 const SWEEP_FROM: u64 = 100_000;
-/// The default of `QUIRE_SIM_SECONDS`.
 const SWEEP_SECONDS: u64 = 5;
 
 fn run(seed: u64) -> Coverage {

@@ -244,8 +244,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
 }
 
-/// Reports a slow start to systemd and extends its timeout: a restart would not speed up recovery or the
-/// quorum.
+/// Reports a slow start to systemd and extends its timeout: a restart speeds up neither recovery nor quorum.
 async fn report_start(progress: &StartProgress) -> Infallible {
     const INTERVAL: Duration = Duration::from_secs(2);
     const EXTENSION_MICROS: u32 = 30_000_000;
@@ -300,8 +299,7 @@ impl LocalProfile {
     }
 }
 
-/// Prints the broker's id and address. For a new cluster, also saves a join token and prints the join
-/// command.
+/// Prints the broker's id and address. For a new cluster, saves a join token and prints the join command.
 async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str) -> Result<(), Failure> {
     let id = broker.id();
     if !args.init && args.members.len() < 2 && broker.client_addresses().now().len() < 2 {

@@ -25,7 +25,6 @@ use crate::record_input::{LineFormat, RecordInput};
 const SAMPLE: &[u8] = include_bytes!("demo/flights.ndjson.gz");
 const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 8;
-/// The number of records between progress bar updates.
 const RECORDS_PER_STEP: u64 = 256;
 
 /// Produce, consume and replay 11,045 real departures on a throwaway broker.

@@ -36,7 +36,6 @@ pub fn run(args: &ManPagesArgs, command: Command) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// The name and the text of every page.
 fn pages(mut command: Command) -> Vec<(String, String)> {
     // This gives subcommands their full names and the global options.
     command.build();

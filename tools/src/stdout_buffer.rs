@@ -87,8 +87,7 @@ impl Write for StdoutBuffer {
     }
 }
 
-/// Waits until a write would not block. Polls on a thread, because the descriptor is shared and must stay
-/// blocking.
+/// Waits until a write would not block. Polls on a thread: the shared descriptor must stay blocking.
 async fn room() {
     while !has_room(Duration::ZERO) {
         if !matches!(spawn_blocking(|| has_room(WAIT_TIME)).await, Ok(false)) {

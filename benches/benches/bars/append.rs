@@ -1,5 +1,4 @@
-//! Append throughput of one log, with its background jobs on the same thread, against bare writes of the same
-//! batches.
+//! Append throughput of one log, its background jobs on the same thread, against bare writes of its batches.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -123,7 +122,6 @@ fn append(dir: &Path, header: BatchHeader, bytes: &Bytes, count: u64, synced: Sy
     Ok(took)
 }
 
-/// Runs all of the log's pending jobs on this thread.
 fn run_jobs(log: &mut Log, sync: bool) {
     while let Some(job) = log.next_job(Want { sync }) {
         log.complete(job.run());

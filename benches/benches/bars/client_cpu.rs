@@ -66,8 +66,7 @@ async fn run(settings: &Settings, record_bytes: u64, count: u64) -> Result<f64> 
     Ok(cpu_seconds() - before)
 }
 
-/// Returns the CPU time of all threads, to the nanosecond. The ticks of `/proc` are too coarse for short
-/// runs.
+/// Returns all threads' CPU time, to the nanosecond. The ticks of `/proc` are too coarse for short runs.
 fn cpu_seconds() -> f64 {
     let used = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
     used.tv_sec as f64 + used.tv_nsec as f64 / 1e9

@@ -1,5 +1,4 @@
-//! Consume throughput of one consumer that reads a whole topic and verifies every checksum and hash chain
-//! link.
+//! Throughput of one consumer that reads a whole topic and verifies every checksum and hash chain link.
 
 use anyhow::{Result, ensure};
 use quire_benches::bare_disk;

@@ -1,5 +1,4 @@
-//! End-to-end latency with `sync = always`, from a record's scheduled send time until the consumer receives
-//! it.
+//! End-to-end latency with `sync = always`, from a record's scheduled send until the consumer receives it.
 
 use std::time::Duration;
 

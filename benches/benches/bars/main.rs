@@ -1,5 +1,4 @@
-//! Measures each of Quire's performance goals against the bare operation that bounds it. See this crate's
-//! README.md.
+//! Measures each performance goal against the bare operation that bounds it. See this crate's README.md.
 
 mod append;
 mod client_cpu;

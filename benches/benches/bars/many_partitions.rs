@@ -20,7 +20,6 @@ const RECORD_BYTES: usize = 100;
 /// The size on disk of such a record in its own batch.
 const FRAME_BYTES: usize = 256;
 const FLUSHERS: usize = 16;
-/// Rounds per second on a fast disk.
 const ROUNDS_A_SECOND: f64 = 20.0;
 
 pub fn measurements() -> Vec<Measurement> {

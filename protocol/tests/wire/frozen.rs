@@ -1,5 +1,4 @@
-//! Released encodings: the code must still read them, and write the same bytes unless a compressor is
-//! involved.
+//! Released encodings: the code must still read them, and write the same bytes unless they are compressed.
 //!
 //! Files in `testdata/` never change. Run with `QUIRE_FREEZE=1` to write missing ones.
 

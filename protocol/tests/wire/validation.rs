@@ -44,8 +44,7 @@ fn compressed(compression: Compression, records: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Validates a batch and returns its records. Asserts that compaction reads it too, and that its header is
-/// right.
+/// Validates a batch and returns its records. Asserts that compaction reads it and that its header is right.
 fn accepted(batch: &[u8], rules: RecordRules) -> Result<Vec<RecordView>, ValidationError> {
     let (mut header, mut batch) =
         (BatchHeader::check(batch).expect("its header is right"), BytesMut::from(batch));

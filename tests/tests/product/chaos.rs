@@ -22,13 +22,11 @@ fn ms(millis: u64) -> Duration {
     Duration::from_millis(millis)
 }
 
-/// Sets the links from `broker` to the other brokers.
 fn set_outbound(trial: &Trial, broker: BrokerId, conditions: Conditions) {
     let others = BROKERS.into_iter().filter(|other| *other != broker);
     others.for_each(|other| trial.cluster.set_link(broker, other, conditions));
 }
 
-/// Sets the links from the other brokers to `broker`.
 fn set_inbound(trial: &Trial, broker: BrokerId, conditions: Conditions) {
     let others = BROKERS.into_iter().filter(|other| *other != broker);
     others.for_each(|other| trial.cluster.set_link(other, broker, conditions));

@@ -24,7 +24,6 @@ const RETENTION_ROUND: Duration = Duration::from_secs(12);
 const WRONG: BrokerId = BrokerId(2);
 const TEN_DAYS_MS: i64 = 10 * 24 * 3600 * 1000;
 
-/// Polls until the condition holds.
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -52,7 +51,6 @@ async fn ahead_ms(client: &Client) -> Result<Option<i64>> {
     Ok(report.wrong_clocks.first().map(|wrong| wrong.ahead_ms))
 }
 
-/// Returns the log start offset of [`LONE`].
 async fn lone_start(client: &Client) -> Result<Offset> {
     let described = client.admin().describe_topic(LONE).await?;
     Ok(described.partitions.first().context("it has a partition")?.log_start)

@@ -82,7 +82,6 @@ async fn wait_for(
     }
 }
 
-/// Waits until every replica has compacted its log.
 async fn all_compacted(client: &Client, replicas: usize) -> Result<()> {
     wait_for(client, "not every replica was compacted", |partition| {
         partition.logs.len() == replicas && partition.logs.iter().all(|log| log.size_bytes < COMPACTED_BYTES)

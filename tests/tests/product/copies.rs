@@ -60,7 +60,6 @@ impl LoadedCluster {
         copied
     }
 
-    /// Waits until every replica of a topic is in sync.
     async fn wait_in_sync(&self, topic: &str) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
@@ -76,7 +75,6 @@ impl LoadedCluster {
         }
     }
 
-    /// Waits until every broker is a voter.
     async fn wait_for_voters(&self) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         loop {

@@ -27,7 +27,6 @@ const RUNNING_ROUNDS: usize = 3;
 const STOPPED_ROUNDS: usize = 2;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A broker and its configuration.
 struct Node {
     dir: TempDir,
     config: Config,
@@ -129,7 +128,6 @@ impl Three {
         Ok(topic.partitions.iter().all(|partition| partition.in_sync_replicas.len() == 3))
     }
 
-    /// Waits until the broker's replicas are healthy and in sync.
     async fn until_healthy(&self, node: usize) -> Result<()> {
         self.until("its replicas are in sync", node, async |three| {
             let impaired = three.nodes[node].metric("quire_partitions_impaired").await?;
@@ -161,8 +159,7 @@ impl Three {
         Ok(())
     }
 
-    /// Waits until the broker has refetched its logs and is in sync. `before` is its earlier count of fetched
-    /// bytes.
+    /// Waits until the broker has refetched its logs and is in sync. It had fetched `before` bytes earlier.
     async fn until_repaired(&self, node: usize, before: f64) -> Result<()> {
         let log_bytes = self.nodes[(node + 1) % 3].metric("quire_log_bytes").await?;
         self.until("what is damaged is fetched again", node, async |three| {

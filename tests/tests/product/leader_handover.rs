@@ -35,7 +35,6 @@ struct Scenario {
     producers: Vec<JoinHandle<Result<SendLog>>>,
 }
 
-/// Polls until a value is returned.
 async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
     let deadline = Instant::now() + TIMEOUT;
     loop {

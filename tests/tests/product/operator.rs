@@ -33,7 +33,6 @@ impl Operator {
         Ok(operator)
     }
 
-    /// Starts one broker with these environment variables.
     pub async fn of_one(settings: &[&str]) -> Result<Operator> {
         let folder = tempfile::tempdir()?;
         let wrappers = [(BrokerId(1), environment(settings))].into();
@@ -115,7 +114,6 @@ pub fn environment(settings: &[&str]) -> Vec<String> {
     ["env"].iter().chain(settings).map(|word| (*word).to_owned()).collect()
 }
 
-/// Retries until success or the timeout.
 pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
     let deadline = Instant::now() + TIMEOUT;
     loop {

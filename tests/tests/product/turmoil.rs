@@ -257,8 +257,7 @@ impl Node {
         Ok(())
     }
 
-    /// Cuts the host's sockets and crashes a fork of its disk. The old broker continues unobserved on the old
-    /// disk.
+    /// Cuts the host's sockets and crashes a fork of its disk. The old broker runs on with the old disk.
     fn lose_power(&mut self, network: &Network, seed: u64) -> Result<()> {
         network.hosts[&self.host].cut();
         self.disk = self.disk.fork(seed);
@@ -326,7 +325,6 @@ impl Cluster {
         self.nodes.iter().position(is_it).context("it is one of these")
     }
 
-    /// Consumes the whole topic.
     async fn read(&self) -> Result<Vec<(u64, String)>> {
         let mut consumer = self.client.consumer().topic(TOPIC).build().await?;
         let mut records = Vec::new();

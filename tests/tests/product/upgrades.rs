@@ -52,7 +52,6 @@ async fn read_as_group(
     }
 }
 
-/// Waits until every replica of all topics is in sync.
 async fn wait_in_sync(client: &Client, step: &str) -> Result<()> {
     let deadline = Instant::now() + TIMEOUT;
     loop {

@@ -21,7 +21,6 @@ use super::warm_up;
 const CLIENTS_MAX: i64 = 10_000;
 /// Limit on distinct keys, because they are kept in memory.
 const KEYS_MAX: u64 = 1_000_000;
-/// Default size of the prefill.
 const PREFILL_BYTES: u64 = 1024 * 1024 * 1024;
 const DURATION_DEFAULT: Duration = Duration::from_secs(5);
 const WARM_UP_DEFAULT: Duration = Duration::from_secs(1);

@@ -1,5 +1,4 @@
-//! The brokers under load: a running cluster, or child processes, whose CPU time and memory can be measured
-//! apart from the client's.
+//! The brokers under load: a running cluster, or child processes whose CPU and memory are measured apart.
 //!
 //! Several replicas need a cluster of processes, started as in `quire drill`. A single broker is this binary
 //! running `bench serve`. It prints its address as one line on standard output. When its standard input
@@ -114,8 +113,7 @@ impl Target {
         Target { profile, probe, data: None, own: None }
     }
 
-    /// Starts `brokers` brokers, with their data in a temporary folder under `data` or under the system's
-    /// default.
+    /// Starts `brokers` brokers, with their data in a temporary folder under `data` or the system default.
     pub async fn start(data: Option<&Path>, brokers: u32) -> Result<Target, Failure> {
         match brokers {
             1 => Target::start_child(data).await,

@@ -275,8 +275,7 @@ pub fn headline(report: &Report) -> Option<&'static Figure> {
     FIGURES.iter().find(|figure| figure.unit == Unit::RecordsPerSecond && figure.of(report).is_some())
 }
 
-/// Returns the index of the median repetition: by throughput, or by p99 latency if the rate was fixed. The
-/// first wins a tie.
+/// Returns the index of the median repetition by throughput, or by p99 at a fixed rate. The first wins a tie.
 pub fn median_run(report: &Report) -> usize {
     let is_tail = |figure: &&Figure| ["end_to_end_p99_us", "acknowledgement_p99_us"].contains(&figure.key);
     // Reversed, to prefer the end-to-end latency.

@@ -175,8 +175,7 @@ impl<'a> Session<'a> {
         Session { args, profile, target: None, topic: None, reports, missing }
     }
 
-    /// Runs every plan. In a matrix, a failed plan does not stop the others, unless the error would affect
-    /// them too.
+    /// Runs every plan. In a matrix, a failed plan stops the others only if its error would affect them too.
     async fn run(&mut self, plans: &[Plan]) -> Result<(), Failure> {
         for plan in plans {
             let measured = self.report(plan).await;
@@ -226,8 +225,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// The benchmark fails if a record failed, verification found a fault, or a combination could not be
-    /// measured.
+    /// The benchmark fails if a record failed, verification found a fault, or a combination was not measured.
     fn verdict(&self) -> Exit {
         let is_fine = |report: &Report| report.summary.failed == 0 && report.summary.is_clean != Some(false);
         let is_done = self.missing.is_empty() && self.reports.iter().all(is_fine);
@@ -288,8 +286,7 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Runs every repetition, each on a new topic unless it only consumes. `topic` tracks the current topic for
-/// cleanup.
+/// Runs every repetition, each on a new topic unless it only consumes. `topic` tracks it for cleanup.
 async fn repetitions(bench: &Bench<'_>, topic: &mut Option<String>) -> Result<Vec<report::Run>, Failure> {
     let settings = &bench.plan.settings;
     let mut runs = Vec::with_capacity(settings.repeat as usize);

@@ -1,5 +1,4 @@
-//! A thread that wakes producers when records are due. Tokio's timers have millisecond resolution, which is
-//! too coarse.
+//! A thread that wakes producers when records are due. Tokio's millisecond timers are too coarse for this.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

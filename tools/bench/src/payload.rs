@@ -45,8 +45,7 @@ pub struct Stamp {
     pub phase: Phase,
     /// Its sequence number within its producer, from 0.
     pub sequence: u64,
-    /// Its scheduled send time, or its enqueue time if there is no schedule (nanoseconds on the load's
-    /// clock).
+    /// Its scheduled send time, or its enqueue time without a schedule (nanoseconds on the load's clock).
     pub time_ns: u64,
 }
 
@@ -206,8 +205,7 @@ impl RecordGenerator {
     }
 }
 
-/// Returns a copy that is already in `BytesMut`'s shared representation, so that freezing and reclaiming it
-/// allocates nothing.
+/// Returns a copy in `BytesMut`'s shared representation, so that freezing and reclaiming do not allocate.
 fn writable(bytes: &[u8]) -> BytesMut {
     let mut copy = BytesMut::from(bytes);
     drop(copy.split_off(bytes.len()));

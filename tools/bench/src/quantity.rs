@@ -49,8 +49,7 @@ pub fn share(value: f64) -> String {
     format!("{} %", number(significant(value * 100.0, 2)))
 }
 
-/// Formats a measurement with trailing zeros, `3.40 ms`, so that all values in a column have the same
-/// precision.
+/// Formats a measurement with trailing zeros, `3.40 ms`, so that a column's values have the same precision.
 pub fn measured(value: f64, units: Units) -> String {
     let (rounded, unit) = scaled(value, units);
     let text = number(rounded);

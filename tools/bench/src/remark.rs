@@ -24,8 +24,7 @@ pub fn is_behind(report: &Report) -> bool {
     report.settings.rate.is_some_and(|rate| slowest(report) < rate * RATE_SHARE_MIN)
 }
 
-/// Returns whether latencies include queueing in the producer, because only its memory limits the records in
-/// flight.
+/// Whether latencies include queueing in the producer, because only its memory limits the records in flight.
 pub fn is_queued(settings: &Settings) -> bool {
     settings.scenario != Scenario::Consume && settings.rate.is_none() && settings.in_flight.is_none()
 }
@@ -54,8 +53,7 @@ fn behind(reports: &[Report]) -> Option<String> {
     ))
 }
 
-/// Warns if throughput changed during the run, because the mean then describes neither the burst nor the
-/// sustained rate.
+/// Warns if throughput changed during the run: the mean is then neither the burst nor the sustained rate.
 fn unsteady(reports: &[Report]) -> Option<String> {
     let halves: Vec<_> = reports.iter().filter_map(halves).collect();
     let is_unsteady =

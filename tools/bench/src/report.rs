@@ -83,8 +83,7 @@ pub struct Settings {
     pub compression: String,
     /// `all`, `leader` or `none`.
     pub acks: String,
-    /// Records per second over all producers, sent on schedule even if the broker stalls; `None` for
-    /// unthrottled.
+    /// Records per second of all producers, sent on schedule even if the broker stalls; `None` is unlimited.
     pub rate: Option<f64>,
     /// How long a repetition is measured (seconds), unless [`Settings::count`] ends it.
     pub duration_seconds: Option<f64>,
@@ -179,8 +178,7 @@ pub enum LatencyKind {
 pub struct Latency {
     /// The event at which the latencies end.
     pub kind: LatencyKind,
-    /// Whether latencies start at the scheduled send time, which corrects coordinated omission, or at the
-    /// actual one.
+    /// Whether latencies start at the scheduled send (corrects coordinated omission) or at the actual one.
     pub is_corrected: bool,
     /// Records measured.
     pub count: u64,
@@ -200,8 +198,7 @@ pub struct Latency {
     pub p9999_us: f64,
     /// The maximum.
     pub max_us: f64,
-    /// The histogram, ascending. A bucket counts latencies above the previous bucket's `upper_us`, up to its
-    /// own.
+    /// The histogram, ascending. A bucket counts latencies above the previous `upper_us`, up to its own.
     pub buckets: Vec<Bucket>,
 }
 

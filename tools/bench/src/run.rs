@@ -295,7 +295,6 @@ impl Bench<'_> {
         Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, producers })
     }
 
-    /// Measures the consume scenario.
     async fn consume(
         &self,
         topic: &Arc<str>,
@@ -383,7 +382,6 @@ impl Bench<'_> {
     }
 }
 
-/// The raw result of a measurement.
 struct Measurement {
     samples: Samples,
     seconds: f64,
@@ -422,7 +420,6 @@ impl ProducerTotals {
     }
 }
 
-/// Prints the error of the first failed record.
 fn print_first_failure(producers: &[LoadProducer]) {
     if let Some(failure) = producers.iter().find_map(|producer| producer.outcomes().first_failure.as_ref()) {
         output::note(&format!("the first record that failed: {failure}"));

@@ -47,7 +47,6 @@ fn topic_settings(settings: &Settings) -> String {
     if given.is_empty() { "as by default".to_owned() } else { given.join(", ") }
 }
 
-/// Describes the brokers that the benchmark started.
 fn started(replicas: u32) -> String {
     match replicas {
         1 => "started for the benchmark".to_owned(),
@@ -183,7 +182,6 @@ pub fn warnings(reports: &[Report]) -> Vec<String> {
     warnings
 }
 
-/// Returns the rows whose value is not the same in all `columns`.
 fn differing_rows(columns: &[Vec<Row>]) -> Vec<(&'static str, Vec<String>)> {
     let Some(first) = columns.first() else { return Vec::new() };
     let values = |index: usize| columns.iter().filter_map(move |rows| Some(rows.get(index)?.1.clone()));
@@ -275,7 +273,6 @@ mod tests {
         }
     }
 
-    /// Returns the settings that a command line gives.
     fn parse_settings(line: &str) -> Settings {
         let (scenario, args) = match sample::parse(line) {
             BenchCommand::Produce(args) => (Scenario::Produce, args),

@@ -151,8 +151,7 @@ pub fn bytes(text: &str) -> Result<u64, String> {
     quantity::bytes(text).ok_or_else(|| format!("\"{text}\" is not a size: write 100, 64KiB or 2GB"))
 }
 
-/// The record sizes of a matrix: `100,1KiB,64KiB`. A weighted distribution contains commas, so it cannot be
-/// part of a list.
+/// A matrix's record sizes: `100,1KiB,64KiB`. Weighted distributions contain commas, so they are not allowed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordSizes(pub Vec<RecordSize>);
 

@@ -58,7 +58,6 @@ mod tests {
     use super::*;
     use crate::report::{Flow, Process, Verification};
 
-    /// Returns a repetition with this produce throughput.
     fn run(records_per_second: f64) -> Run {
         let flow =
             Flow { records: 10, bytes: 100, records_per_second, bytes_per_second: 10.0 * records_per_second };

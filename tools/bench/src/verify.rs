@@ -222,8 +222,7 @@ mod tests {
 
     #[test]
     fn reordering_counts_only_within_a_producer_and_partition() {
-        // Records 0 and 4 are producer 0's first two in partition 0. Records 0 and 1 have different
-        // producers.
+        // Records 0 and 4 are producer 0's first two in partition 0. Record 1 has another producer.
         let found = check(&sent(), |records| records.swap(0, 4));
         assert_eq!((found.reordered, found.is_clean), (1, false));
         assert!(check(&sent(), |records| records.swap(0, 1)).is_clean);

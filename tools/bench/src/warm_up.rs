@@ -90,8 +90,7 @@ fn spawn(bytes: u64) -> io::Result<Child> {
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn()
 }
 
-/// Runs in the helper: touches the memory, reports that it is ready, and releases memory on demand until
-/// standard input closes.
+/// Runs in the helper: touches the memory, reports readiness, and frees memory on demand until stdin closes.
 ///
 /// # Errors
 /// If the memory cannot be allocated.

@@ -1,5 +1,4 @@
-//! Selects the profile: `--profile`, else `QUIRE_PROFILE`, else the default. `--broker` replaces its
-//! addresses.
+//! Selects the profile: `--profile`, else `QUIRE_PROFILE`, else the default. `--broker` sets its addresses.
 
 use clap::Args;
 use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError};

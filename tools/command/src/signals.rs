@@ -37,8 +37,7 @@ impl StopSignals {
         })
     }
 
-    /// Also stops on SIGHUP, except under `nohup`. For processes that must leave cleanly, such as group
-    /// members.
+    /// Also stops on SIGHUP, except under `nohup`. For processes that must leave cleanly, like group members.
     ///
     /// # Errors
     /// As [`StopSignals::listen`].

@@ -48,8 +48,7 @@ impl Availability {
     pub fn end_fault(&mut self, now: Duration) -> Option<Duration> {
         let fault = self.fault.take()?;
         let open = self.last.iter().map(|last| now.saturating_sub(fault.since.max(*last)));
-        // Count the open gaps too: a partition that has not recovered has been unavailable for at least that
-        // long.
+        // Count open gaps too: a partition that has not recovered was unavailable for at least that long.
         let outage = open.max().unwrap_or_default().max(fault.longest);
         self.outages.push(outage);
         Some(outage)

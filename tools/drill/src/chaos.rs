@@ -29,8 +29,7 @@ pub struct FaultOutcome {
     pub has_resumed: bool,
 }
 
-/// Executes one step of a plan. Returns when writes have resumed, or [`RESUME_TIME_MAX`] after the fault
-/// ended.
+/// Executes one step of a plan. Returns when writes resume, or [`RESUME_TIME_MAX`] after the fault ended.
 ///
 /// # Errors
 /// If a broker cannot be signalled, stopped or restarted.
@@ -133,8 +132,7 @@ fn describe(fault: Fault, target: Option<&Target>, brokers: u32) -> String {
     }
 }
 
-/// Waits up to [`RESUME_TIME_MAX`] for a new acknowledgement from every partition, and returns whether all
-/// arrived.
+/// Returns whether every partition acknowledges a new record within [`RESUME_TIME_MAX`].
 pub async fn resumed(journal: &Journal) -> bool {
     let since = journal.elapsed();
     let deadline = since + RESUME_TIME_MAX;

@@ -1,5 +1,4 @@
-//! Runs brokers as local child processes that can be killed, paused, stopped, and restarted with the same
-//! data and ports.
+//! Brokers as child processes that can be killed, paused, stopped, and restarted on the same data and ports.
 //!
 //! No broker outlives its parent:
 //! - It is killed when its [`Node`] is dropped, even by a panic.
@@ -512,8 +511,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a standalone broker, or a cluster that broker 1 bootstraps and the others join. Waits until all
-    /// are ready.
+    /// Starts a standalone broker, or a cluster that broker 1 bootstraps. Waits until all are ready.
     pub async fn start(setup: ClusterSetup) -> Result<Cluster, ClusterError> {
         let brokers = setup.brokers;
         let mut cluster = Cluster { setup, nodes: Vec::new() };
@@ -570,8 +568,7 @@ impl Cluster {
         self.nodes[0].profile()
     }
 
-    /// Sets the network conditions for traffic from one broker to another, until the next [`Cluster::heal`].
-    /// Needs peer relays.
+    /// Sets the link from one broker to another, until the next [`Cluster::heal`]. Needs peer relays.
     pub fn set_link(&self, from: BrokerId, to: BrokerId, conditions: Conditions) {
         let node = |id: BrokerId| self.nodes.iter().find(|node| node.id() == id);
         let (Some(from), Some(to)) = (node(from), node(to)) else { return };
@@ -622,12 +619,10 @@ fn system(broker: BrokerId, what: &'static str) -> impl Fn(io::Error) -> Cluster
     move |source| ClusterError::System { broker, what, source }
 }
 
-/// Returns a loopback address whose UDP port is currently free.
 fn free_udp_address(host: Ipv4Addr) -> io::Result<SocketAddr> {
     UdpSocket::bind((host, 0))?.local_addr()
 }
 
-/// Returns a loopback address whose TCP port is currently free.
 fn free_tcp_address() -> io::Result<SocketAddr> {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()
 }

@@ -1,5 +1,4 @@
-//! A consumer group whose members keep joining and leaving during a drill. Every record must be delivered at
-//! least once.
+//! A consumer group whose members keep joining and leaving. Every record must be delivered at least once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,7 +15,6 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(200);
 /// A member stays for `STAY` plus its index times `STAY_STEP`, so that members do not leave together.
 const STAY: Duration = Duration::from_secs(4);
 const STAY_STEP: Duration = Duration::from_millis(1300);
-/// How often committed offsets are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A running consumer group.

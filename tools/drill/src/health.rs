@@ -1,5 +1,4 @@
-//! Checks that a cluster becomes healthy once the faults stop. The history cannot show this liveness
-//! property.
+//! Checks that a cluster becomes healthy once faults stop. The history cannot show this liveness property.
 
 use std::time::{Duration, Instant};
 
@@ -11,8 +10,7 @@ pub const HEAL_TIME_MAX: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// Waits until every broker is unfenced and every partition has a leader and a full ISR. Returns how long
-/// that took.
+/// Waits until every broker is unfenced and every partition has a leader and a full ISR. Returns the wait.
 ///
 /// # Errors
 /// The problems that remain after [`HEAL_TIME_MAX`].
@@ -37,7 +35,6 @@ pub async fn healthy(client: &Client) -> Result<Duration, String> {
     }
 }
 
-/// Describes the cluster's problems, if it has any.
 fn problems(status: &ClusterStatus) -> Option<String> {
     let fenced = status.brokers.iter().filter(|broker| broker.state != BrokerState::Unfenced).count();
     let counts = [

@@ -31,8 +31,7 @@ pub struct Value {
 }
 
 impl Value {
-    /// Returns the value for a corrupt record, which no producer can have sent. Equal bytes must give an
-    /// equal `digest`.
+    /// Returns a value for a corrupt record, which no producer sends. Equal bytes must have equal `digest`s.
     pub fn unreadable(digest: u64) -> Value {
         Value { producer: u32::MAX, counter: digest }
     }
@@ -100,8 +99,7 @@ pub enum Action {
         /// The records.
         records: Vec<Read>,
     },
-    /// Records of one replica below the high watermark, in order. One pass over a replica yields many of
-    /// these.
+    /// Records of one replica below the high watermark, in order. One pass over a replica yields many.
     Replica {
         /// The partition.
         partition: TopicPartition,

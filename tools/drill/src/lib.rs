@@ -239,7 +239,6 @@ async fn drill(choice: &Choice, args: &DrillArgs, folder: &Path) -> Result<Repor
     Ok(report)
 }
 
-/// The results of the load phase.
 struct LoadOutcome {
     duration: Duration,
     faults: Vec<FaultOutcome>,
@@ -373,7 +372,6 @@ impl Folder {
         }
     }
 
-    /// Keeps the folder if it is not empty.
     fn keep_if_used(self) -> Option<PathBuf> {
         let is_used = fs::read_dir(self.path()).is_ok_and(|mut files| files.next().is_some());
         is_used.then(|| self.keep())

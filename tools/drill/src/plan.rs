@@ -78,8 +78,7 @@ pub struct Step {
     pub fault: Fault,
 }
 
-/// Returns the faults of a drill of this duration, in order. The last one has time to end before the drill
-/// does.
+/// Returns the faults of a drill of this duration, in order. The last can end before the drill does.
 pub fn plan(scenario: Scenario, duration: Duration, partitions: u32, seed: u64) -> Vec<Step> {
     let interval = (duration / 4).clamp(INTERVAL_MIN, INTERVAL_MAX);
     let mut drawn = 0;

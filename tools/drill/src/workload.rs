@@ -1,5 +1,4 @@
-//! The load of a drill: producers at a fixed rate, consumers with a fixed assignment, and a final read of
-//! everything.
+//! A drill's load: producers at a fixed rate, consumers with a fixed assignment, and a final full read.
 //!
 //! Each client adds a request to the [`Journal`] before sending it, and the outcome when it arrives. The load
 //! is open-loop: a stalled cluster does not delay a producer until its buffer is full.
@@ -24,7 +23,6 @@ use super::history::{Action, Kind, Phase, Process, Read, Value};
 use super::journal::Journal;
 use super::payload;
 
-/// Most records in one poll.
 const POLL_RECORDS_MAX: usize = 256;
 /// The delivery timeout, which must outlast faults and retries.
 const DELIVERY_TIME_MAX: Duration = Duration::from_secs(60);
@@ -293,7 +291,6 @@ fn kind_of(error: &SendError) -> Kind {
     }
 }
 
-/// One consumer with its partitions.
 struct ConsumerTask {
     load: Arc<Load>,
     journal: Arc<Journal>,

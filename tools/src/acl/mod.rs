@@ -223,7 +223,6 @@ fn with(acl: &Acl) -> String {
     }
 }
 
-/// Returns the kind of resource that an operation applies to.
 fn resource_kind(operation: AclOperation) -> &'static str {
     if operation == AclOperation::Join { "groups" } else { "topics" }
 }

@@ -1,5 +1,4 @@
-//! Detects principals and prefixes in other systems' syntax. Brokers compare exactly, so they would never
-//! match.
+//! Detects principals and prefixes in other systems' syntax. Brokers compare exactly, so these never match.
 
 use quire_command::failure::Failure;
 use quire_command::output::quoted;

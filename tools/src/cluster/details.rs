@@ -1,5 +1,4 @@
-//! The second table of `quire cluster status`: each broker's quorum role, version, disk, clock and
-//! certificate.
+//! The second table of `quire cluster status`: brokers' quorum role, version, disk, clock and certificate.
 
 use quire_client::{BrokerDetails, BrokerId, ClusterReport, ClusterStatus, Finding};
 use quire_command::output::{self, Align, Palette, Table, counted};

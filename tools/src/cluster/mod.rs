@@ -181,7 +181,6 @@ async fn refresh_profile(choice: &Choice) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Fetches the client address of every broker.
 async fn brokers_of(profile: &Profile) -> Result<Vec<String>, quire_client::Error> {
     let client = Client::connect_with(profile.clone()).await?;
     let described = client.admin().describe_cluster().await;
@@ -213,7 +212,6 @@ pub(crate) fn bootstrap_list(known: &str, others: impl IntoIterator<Item = Strin
     format!("quire://{}", all.join(","))
 }
 
-/// Splits a profile's bootstrap list.
 fn addresses(address: &str) -> impl Iterator<Item = &str> {
     address.trim_start_matches("quire://").split(',').map(str::trim)
 }

@@ -26,8 +26,7 @@ impl<'a> EndOffsets<'a> {
         Ok(EndOffsets { client, group, topic: topic.name.clone(), ends })
     }
 
-    /// Returns whether the group has committed every end offset, including those of other members'
-    /// partitions.
+    /// Returns whether the group has committed every end offset, even in other members' partitions.
     pub(super) async fn are_reached(&self) -> bool {
         // After an error, the caller polls again.
         let Ok(group) = self.client.admin().describe_group(self.group).await else {

@@ -19,7 +19,6 @@ use super::at_end::CaughtUpNotice;
 use super::ends::EndOffsets;
 use super::{ConsumeArgs, OutputFormat, RECORDS_PER_CHECK, RecordWriter, StopReason, describe};
 
-/// The time between commits while records keep arriving.
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between commits while standard output is blocked.
 const BLOCKED_COMMIT_INTERVAL: Duration = Duration::from_millis(100);

@@ -322,7 +322,6 @@ async fn pump(
     }
 }
 
-/// Writes records to standard output, and counts them.
 pub(crate) struct RecordWriter<W = BufWriter<StdoutLock<'static>>> {
     pub(crate) out: W,
     form: OutputFormat,
@@ -347,7 +346,6 @@ impl OutputFormat {
         }
     }
 
-    /// Returns whether each record ends with a newline.
     pub(crate) fn ends_lines(&self) -> bool {
         match self {
             OutputFormat::Json { .. } => true,

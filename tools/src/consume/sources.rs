@@ -43,7 +43,6 @@ impl Sources {
         Sources { added, watch: Some(watch), ..Sources::only(consumer) }
     }
 
-    /// Returns whether the command waits for new records.
     pub(super) fn follow(&self) -> bool {
         self.watch.is_some()
     }

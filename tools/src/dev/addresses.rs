@@ -17,13 +17,11 @@ use quire_command::output;
 
 use super::DevArgs;
 
-/// The default address of Kafka clients.
 pub(super) const KAFKA: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
 /// The port for Kafka's clients in other containers.
 const NETWORK_KAFKA_PORT: u16 = 19092;
 /// The default ports for other brokers and for Kafka's clients.
 const RESERVED_PORTS: &[u16] = &[9441, KAFKA.port()];
-/// How many ports are tried in the search for a free one.
 const PORTS_TRIED: u16 = 100;
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -93,7 +91,6 @@ impl Addresses {
         Ok(all)
     }
 
-    /// Configures a broker to listen on these addresses.
     pub(super) fn apply(&self, builder: Builder, is_cluster: bool) -> Builder {
         let builder = builder.listen(self.listen).admin(Some(self.admin));
         let builder = match self.kafka {

@@ -27,7 +27,6 @@ use cluster::{BrokerJson, Cluster};
 use environment::Environment;
 use written::WrittenProfile;
 
-/// The default name of the profile and of the data directory.
 const NAME: &str = "dev";
 
 /// Run a broker on this machine, everything made for you.

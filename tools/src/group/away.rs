@@ -1,5 +1,4 @@
-//! Explains why a group with members cannot be reset or deleted. Departed static members count until their
-//! session expires.
+//! Explains why members block a group's reset or deletion. Departed static ones count until their timeout.
 
 use std::time::Duration;
 

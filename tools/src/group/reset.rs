@@ -59,7 +59,6 @@ fn shift(text: &str) -> Result<i64, String> {
     digits.parse().map_err(|_| "write a number of records, e.g. -1000 or +1".to_owned())
 }
 
-/// The planned offset change of one partition.
 struct Move {
     topic: String,
     id: TopicPartition,

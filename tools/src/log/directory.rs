@@ -20,7 +20,6 @@ const METADATA: &str = "metadata";
 const JOURNAL: &str = "journal";
 const TOPICS: &str = "topics";
 const LOCK: &str = "lock";
-/// How many characters of a topic id are shown.
 const ID_SHOWN: usize = 4;
 
 /// The logs of a directory.
@@ -53,7 +52,6 @@ impl FoundLog {
         FoundLog { name, path, partition, topic: None, is_held: false, is_orphan: false }
     }
 
-    /// Returns the name to display.
     pub(super) fn title(&self) -> String {
         match (&self.topic, self.partition) {
             (Some(topic), Some(TopicPartition { topic: id, partition })) => {

@@ -122,7 +122,6 @@ fn topic_id(logs: &Logs, args: &ExportArgs) -> Result<TopicId, Failure> {
     })
 }
 
-/// Reports partitions that have no log here.
 fn report_absent(logs: &Logs, id: TopicId, args: &ExportArgs, is_wanted: impl Fn(PartitionIndex) -> bool) {
     let found = |index| {
         logs.found.iter().any(|log| log.partition.is_some_and(|f| (f.topic, f.partition) == (id, index)))

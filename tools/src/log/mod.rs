@@ -94,12 +94,10 @@ fn find_logs(disk: &OsDisk, dir: &Path) -> Result<Vec<directory::FoundLog>, Fail
     Ok(logs.found)
 }
 
-/// Describes a partition that was created but never written.
 fn never_written(name: &str) -> String {
     format!("{name}: no log yet: it was made and never written\n")
 }
 
-/// Whether the log is not there at all.
 fn is_absent(error: &InspectError) -> bool {
     match error {
         InspectError::NoLog(_) => true,
@@ -129,7 +127,6 @@ fn hex(chain: &Chain) -> String {
     chain.0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Abbreviates a chain hash for display.
 fn short_hex(chain: &Chain) -> String {
     hex(chain).chars().take(12).collect()
 }

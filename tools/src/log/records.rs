@@ -49,14 +49,12 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], segment: Option<&str>) -> 
     Ok(writer.skipped.exit(exit))
 }
 
-/// Returns the offset range of the segment with this file name.
 fn segment_range(report: &LogReport, file_name: &str) -> Result<Range<Position>, Failure> {
     let at = segment_at(report, file_name)?;
     let end = report.segments.get(at + 1).map_or(Position::End, |next| Position::Offset(next.base_offset));
     Ok(Position::Offset(report.segments[at].base_offset)..end)
 }
 
-/// Returns the index of the segment with this file name.
 pub(super) fn segment_at(report: &LogReport, file_name: &str) -> Result<usize, Failure> {
     let found = report.segments.iter().position(|segment| segment.file_name == file_name);
     found.ok_or_else(|| {
@@ -65,7 +63,6 @@ pub(super) fn segment_at(report: &LogReport, file_name: &str) -> Result<usize, F
     })
 }
 
-/// The log of one partition.
 pub(super) struct LogRecords<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) log: &'a FoundLog,
@@ -138,8 +135,7 @@ impl LogRecords<'_> {
         }
     }
 
-    /// Resolves positions to offsets. Timestamps and positions relative to the end need an extra pass over
-    /// the log.
+    /// Resolves positions to offsets. Timestamps and positions relative to the end need an extra pass.
     fn range(&self, from: Position, until: Position) -> Result<Range<Offset>, Stopped> {
         let is_known = |position| matches!(position, Position::Beginning | Position::Offset(_));
         let mut times = [(from, None), (until, None)].map(|(position, found)| match position {
@@ -196,8 +192,7 @@ impl LogRecords<'_> {
         }
     }
 
-    /// Includes segments that a replica set aside during a refetch: they may hold the only copy of some
-    /// records.
+    /// Includes segments that a replica set aside during a refetch: they may hold a record's only copy.
     fn each_frame(
         &self,
         each: &mut dyn FnMut(&FrameHeader, Bytes) -> io::Result<()>,
@@ -250,7 +245,6 @@ fn first_at_time(header: &BatchHeader, batch: &Bytes, time: Timestamp) -> Option
     None
 }
 
-/// The result of reading a whole log.
 struct Read {
     report: VerifyReport,
     /// The frame headers show that every record before this offset was committed.

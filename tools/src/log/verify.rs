@@ -51,7 +51,6 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit
     Ok(if verdict.damaged == 0 { Exit::Done } else { Exit::Failed })
 }
 
-/// The totals and findings of all logs.
 struct Summary {
     table: Table,
     findings: Vec<String>,

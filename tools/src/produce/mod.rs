@@ -236,7 +236,6 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure>
     }
 }
 
-/// Why the run stopped reading its input.
 enum Stopped {
     BadInput(InputError),
     NotDelivered(NotDelivered),
@@ -327,8 +326,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Enqueues records and collects acknowledgements until the input ends or fails. Cancelling it keeps the
-    /// in-flight deliveries.
+    /// Enqueues records and collects acks until the input ends or fails. Cancelling keeps those in flight.
     async fn pump(&mut self) -> Result<(), Stopped> {
         loop {
             let has_room = self.outstanding.len() < limits::PRODUCE_OUTSTANDING_RECORDS;

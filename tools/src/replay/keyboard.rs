@@ -72,8 +72,7 @@ impl Keyboard {
         Some(keyboard).filter(|keyboard| keyboard.is_listening)
     }
 
-    /// Waits for the next key. Restores the terminal on Ctrl-Z, and takes it again in the foreground. Cancel
-    /// safe.
+    /// Waits for a key. Restores the terminal on Ctrl-Z, and takes it again in the foreground. Cancel safe.
     pub async fn key(&mut self) -> Key {
         loop {
             if let Some(key) = self.keys.pop_front() {

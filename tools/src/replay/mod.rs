@@ -234,7 +234,6 @@ enum Sink {
     Copy(Copy),
 }
 
-/// The state of a running replay.
 struct Run<'a> {
     args: &'a ReplayArgs,
     sink: Sink,

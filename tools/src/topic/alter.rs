@@ -117,8 +117,7 @@ async fn set_min_in_sync(client: &Client, args: &AlterArgs, replicas: usize) -> 
     Ok(())
 }
 
-/// Waits until the reassignments finish. Also checks the replica count, because stale metadata shows no
-/// reassignment.
+/// Waits until the reassignments finish. Stale metadata shows none, so this also checks the replica count.
 async fn until_in_sync(
     client: &Client,
     topic: &str,

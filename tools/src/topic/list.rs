@@ -14,7 +14,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{record_count_cell, records};
 
-/// How many topics are described at once.
 const DESCRIBES_AT_ONCE: usize = 32;
 /// The time limit for describing all topics. Figures that arrive later are omitted.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -432,8 +432,7 @@ fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String 
     )
 }
 
-/// Warns of leaders and ISR members that did not respond. Without a quorum, the metadata never shows their
-/// loss.
+/// Warns of leaders and ISR members that did not respond. Without a quorum, metadata never shows their loss.
 fn silent_brokers(topic: &TopicDescription) -> Option<String> {
     let is_doubtful = |partition: &&PartitionDescription| {
         let has_answered = |id: &BrokerId| partition.logs.iter().any(|log| log.broker == *id);

@@ -71,7 +71,6 @@ pub(super) async fn run(client: &Client, args: &TrimArgs) -> Result<(), Failure>
     Ok(())
 }
 
-/// The planned trim of each partition.
 struct Plan<'a> {
     /// The requested log start offsets.
     wanted: &'a [PartitionOffset],

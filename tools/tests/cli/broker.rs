@@ -86,8 +86,7 @@ fn dev_kafka_listener_is_loopback_only() {
     assert!(refused.contains("other machines can connect to 0.0.0.0:9092"), "{refused}");
 }
 
-/// Regression: a mistyped --data silently created a broker, and a standalone broker printed no way to
-/// connect.
+/// Regression: a mistyped --data silently created a broker, and a standalone one printed no way to connect.
 #[test]
 fn new_data_directory_is_logged_and_provides_profile() {
     let home = Home::new();

@@ -14,7 +14,6 @@ fn data(home: &Home, broker: u32) -> PathBuf {
     home.path().join(format!("broker-{broker}"))
 }
 
-/// Starts a broker of the example on free ports.
 fn start(home: &Home, broker: u32, flags: &[&str]) -> Running {
     let config =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../config/cluster/broker-{broker}.toml"));

@@ -11,8 +11,7 @@ fn topic(dev: &Dev, name: &str, partitions: &str) {
     dev.home.stdout(&["topic", "create", name, "--partitions", partitions]);
 }
 
-/// Starts a broker with ten records in two partitions. Record n has timestamp n s + 7 ms, key n % 2, and a
-/// `half` header.
+/// Starts a broker with ten records in two partitions: timestamp n s + 7 ms, key n % 2, and a `half` header.
 fn with_ten() -> Dev {
     let dev = Dev::start();
     topic(&dev, "t", "2");

@@ -10,7 +10,6 @@ use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An empty temporary home directory.
 pub struct Home(tempfile::TempDir);
 
 impl Home {
@@ -22,7 +21,6 @@ impl Home {
         self.0.path()
     }
 
-    /// Writes a file in the home directory.
     pub fn file(&self, name: &str, bytes: impl AsRef<[u8]>) -> PathBuf {
         let path = self.path().join(name);
         std::fs::write(&path, bytes).expect("a file in a temporary folder can be written");
@@ -55,7 +53,6 @@ impl Home {
         command
     }
 
-    /// Starts `quire` in the background.
     pub fn spawn(&self, args: &[&str]) -> Running {
         self.spawn_with(args, &[])
     }
@@ -173,7 +170,6 @@ impl Running {
         line.trim_end().to_owned()
     }
 
-    /// Stops reading its standard output, as `head` does.
     pub fn close_stdout(&mut self) {
         self.stdout = None;
     }
@@ -226,7 +222,6 @@ pub struct Dev {
 }
 
 impl Dev {
-    /// Starts an ephemeral broker.
     pub fn start() -> Dev {
         Dev::start_in(Home::new(), &["--ephemeral"])
     }
@@ -261,7 +256,6 @@ impl Dev {
     }
 }
 
-/// Returns the path of the sample data.
 pub fn sample() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/samples/flights.ndjson.gz")
 }

@@ -125,7 +125,6 @@ impl Terminal {
         modes.contains(LocalModes::ECHO | LocalModes::ICANON)
     }
 
-    /// Waits for the exit code.
     pub fn ends(&mut self) -> Option<i32> {
         self.child.wait().expect("it ends").code()
     }

@@ -6,7 +6,6 @@ use std::path::Path;
 
 use crate::support::{Dev, Home, path, text};
 
-/// Asserts recursively that only the owner has access.
 fn assert_private(path: &Path) {
     assert_eq!(path.metadata().expect("it exists").permissions().mode() & 0o077, 0, "{}", path.display());
     fs::read_dir(path).into_iter().flatten().flatten().for_each(|entry| assert_private(&entry.path()));

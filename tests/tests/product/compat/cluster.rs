@@ -23,7 +23,6 @@ const BROKERS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns a broker configuration with free ports.
 fn config(data: &Path) -> Result<Config> {
     let mut config = Config::new(data);
     config.network.listen = free_address()?;

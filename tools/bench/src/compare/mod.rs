@@ -1,5 +1,4 @@
-//! `quire bench compare`: shows reports side by side. A difference counts only if the ranges of their
-//! repetitions do not overlap.
+//! `quire bench compare`. A difference between reports counts only if their repetitions do not overlap.
 
 mod read;
 mod table;

@@ -27,7 +27,6 @@ const ROW: [(&str, &str, &str); 10] = [
 ];
 const FILES: [(&str, &str); COLUMNS_MAX] = [("A", ""), ("B", "B ÷ A"), ("C", "C ÷ A"), ("D", "D ÷ A")];
 
-/// Formats the whole comparison.
 pub(super) fn page(files: &[&Path], reports: &[Report], palette: Palette) -> String {
     let mut page = String::new();
     for (index, (file, report)) in files.iter().zip(reports).enumerate() {

@@ -17,8 +17,7 @@ const LEVEL_CORES_MAX: f64 = 8.0;
 /// Extracts a value from a timeline entry, given the entry's length in seconds.
 type Value = fn(&Second, f64) -> Option<f64>;
 
-/// Returns a chart with its caption, drawn for both wide and narrow screens. `title` and `note` are plain
-/// text.
+/// Returns a captioned chart, drawn for both wide and narrow screens. `title` and `note` are plain text.
 pub fn figure(size: Size, title: &str, note: &str, draw: impl Fn(Size) -> String) -> String {
     let class = if size == Size::Full { "full" } else { "half" };
     format!(
@@ -276,7 +275,6 @@ pub fn has_other_sizes(reports: &[Report]) -> bool {
     sizes().fold(0.0, f64::max) > sizes().fold(f64::INFINITY, f64::min) * 1.01
 }
 
-/// Returns the legend for strong and faint lines.
 fn weights(reports: &[Report]) -> String {
     match reports {
         [only] if only.runs.len() > 1 => {

@@ -15,7 +15,6 @@ use crate::{FailedCombination, remark, setting};
 /// Most reports whose lines are overlaid in one chart.
 pub const OVERLAID_MAX: usize = 6;
 
-/// The figures shown as bar charts.
 const BARS: [&str; 11] = [
     "produced_records_per_second",
     "produced_bytes_per_second",
@@ -108,7 +107,6 @@ fn contents(reports: &[Report]) -> String {
     format!("<ul class=\"contents\">\n{}</ul>\n", reports.iter().enumerate().map(item).collect::<String>())
 }
 
-/// Summarizes a report's repetitions, verification and failures.
 fn reliability_summary(report: &Report) -> String {
     let repetitions = quire_command::output::counted(report.runs.len() as u64, "repetition");
     let verified = match report.summary.is_clean {
@@ -136,7 +134,6 @@ fn settings_that_differ(reports: &[Report], differing: &[(&'static str, Vec<Stri
     }
 }
 
-/// Draws the main figures as bar charts.
 fn overview(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> String {
     let is_matrix = reports.len() > OVERLAID_MAX;
     let mut drawn = String::new();

@@ -7,7 +7,6 @@ use crate::figure::Unit;
 use crate::quantity;
 use crate::report::{Bucket, Latency, Spread};
 
-/// Histogram bars per power of ten.
 const BARS_PER_DECADE: f64 = 20.0;
 /// A bucket extends down to the previous one, but by at most this factor. A wider gap held no latencies.
 const BUCKET_FACTOR_MAX: f64 = 1.26;
@@ -118,8 +117,7 @@ fn draw_front(plot: &mut Plot, distribution: &Distribution<'_>, with_labels: boo
         if with_labels {
             let text = format!("{} {}", point.name, Unit::Microseconds.show(point.spread.median));
             let is_at_left = middle.0 - text.chars().count() as f64 * CHARACTER < plot.corners().0.0 + 10.0;
-            // The line rises to the right, so the label goes above left of the dot, or below right if there
-            // is no room.
+            // The line rises, so the label goes above left of the dot, or below right if there is no room.
             let (at, anchor) = match is_at_left {
                 true => ((middle.0 + 6.0, middle.1 + 17.0), Anchor::Start),
                 false => ((middle.0 - 9.0, middle.1 - 9.0), Anchor::End),
@@ -134,8 +132,7 @@ fn draw_curve(plot: &mut Plot, latency: &Latency, class: &str) {
     plot.canvas.path(class, &points);
 }
 
-/// Returns (fraction, latency) points for the minimum, each bucket's upper bound and the maximum, which is at
-/// 1 - 1/count.
+/// Returns (fraction, latency) for the minimum, each bucket's upper bound and the maximum (at 1 - 1/count).
 fn curve(latency: &Latency) -> Vec<(f64, f64)> {
     let total: u64 = latency.buckets.iter().fold(0, |sum, bucket| sum.saturating_add(bucket.count));
     if total == 0 {

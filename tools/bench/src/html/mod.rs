@@ -28,8 +28,7 @@ const STYLE: &str = include_str!("style.css");
 const DATA_BEGIN: &str = "<script type=\"application/json\" id=\"quire-bench\">";
 const DATA_END: &str = "</script>";
 
-/// Renders one report, or a comparison of several. `missing` lists the combinations that could not be
-/// measured.
+/// Renders one report, or a comparison of several. `missing` lists the combinations that were not measured.
 ///
 /// # Panics
 /// If `reports` is empty.

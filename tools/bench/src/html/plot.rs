@@ -11,8 +11,7 @@ pub const CHARACTER: f64 = 6.9;
 /// The height of a line of labels (pixels).
 const LINE: f64 = 15.0;
 
-/// The size of a chart. Each chart is drawn at a wide and a narrow size, so that scaling never makes its text
-/// unreadable.
+/// A chart's size. Each chart is drawn both wide and narrow, so that scaling never makes its text unreadable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Size {
     /// The page's width.

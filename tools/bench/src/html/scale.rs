@@ -59,8 +59,7 @@ impl Scale {
         Scale::Linear { low: 0.0, high: seconds, step: step.unwrap_or(seconds / marks) }
     }
 
-    /// Returns a log scale around the positive `values`, rounded outwards to 1, 2 or 5, that spans at least a
-    /// factor of ten.
+    /// Returns a log scale of at least a decade around the positive `values`, rounded outwards to 1, 2 or 5.
     pub fn log(values: impl Iterator<Item = f64>) -> Scale {
         let positive = values.filter(|value| *value > 0.0).map(|value| value.clamp(SMALLEST, LARGEST));
         let (smallest, largest) =

@@ -76,7 +76,6 @@ pub fn badges(report: &Report) -> String {
     format!("<ul class=\"badges\">\n{}</ul>\n", items.collect::<String>())
 }
 
-/// Returns the tiles with the main figures.
 fn tiles(report: &Report) -> String {
     let chosen = [
         ("produced_records_per_second", "produced_bytes_per_second", ""),

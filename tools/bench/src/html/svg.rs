@@ -1,5 +1,4 @@
-//! Writes SVG. Shapes get their colours from the page's CSS classes, so that one drawing works in light mode,
-//! dark mode and print.
+//! Writes SVG. Colours come from CSS classes, so that one drawing works in light mode, dark mode and print.
 
 use std::fmt::Write;
 

@@ -9,7 +9,6 @@ use crate::figure::{FIGURES, Figure, median_run};
 use crate::report::{Report, Run, Verification};
 use crate::setting::Row;
 
-/// The placeholder for a missing value.
 const NONE: &str = "–";
 
 /// Returns a table of names and values.

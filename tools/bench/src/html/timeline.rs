@@ -10,10 +10,8 @@ use crate::report::{Run, Second};
 const STEPS_MAX: usize = 20;
 /// Most points in a line. Longer series are reduced to their local extremes.
 const POINTS_MAX: usize = 900;
-/// Most hover columns in a chart.
 const COLUMNS_MAX: usize = 90;
-/// A final interval shorter than this (seconds) is merged into the previous one, because its rate is
-/// unreliable.
+/// A final interval shorter than this (seconds) has an unreliable rate, so it is merged into the previous.
 const LAST_SECOND_MIN: f64 = 0.5;
 
 /// One value of a time series.
@@ -269,13 +267,11 @@ impl Timeline {
     }
 }
 
-/// Splits a series at its missing values.
 fn pieces(intervals: &[Interval]) -> impl Iterator<Item = &[Interval]> {
     intervals.split(|interval| interval.value.is_none()).filter(|piece| !piece.is_empty())
 }
 
-/// Returns the points of a gapless series: steps if it is short, local extremes if it is very long, and
-/// otherwise midpoints.
+/// Returns a gapless series as steps if it is short, as local extremes if very long, or else as midpoints.
 fn outline(piece: &[Interval]) -> Vec<(f64, f64)> {
     let value = |interval: &Interval| interval.value.unwrap_or(0.0);
     let middle = |interval: &Interval| (interval.from + interval.to) / 2.0;

@@ -1,5 +1,4 @@
-//! A benchmark consumer, which counts records and measures the end-to-end latency of those in the measured
-//! phase.
+//! A benchmark consumer. It counts records, and measures end-to-end latency in the measured phase.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -86,8 +86,7 @@ impl Outstanding {
         }
     }
 
-    /// Waits until a record completes, then collects all completed ones. Never returns if none is in flight.
-    /// Cancel-safe.
+    /// Waits for a completion, then collects all of them. Never returns if none is in flight. Cancel safe.
     pub async fn arrived(&mut self, clock: Clock, meter: &Meter, outcomes: &mut Outcomes) {
         std::future::poll_fn(|context| self.poll_arrived(context, clock, meter, outcomes)).await;
     }

@@ -126,8 +126,7 @@ impl LoadProducer {
         &self.outcomes
     }
 
-    /// Sends a phase's records and waits until each is acknowledged or has failed. A non-retriable error ends
-    /// the phase early.
+    /// Sends a phase's records and waits for each outcome. A non-retriable error ends the phase early.
     pub async fn run(&mut self, part: &PhasePlan) {
         let mut number = 0;
         while !self.is_over(part.limit, number) {
@@ -201,8 +200,7 @@ impl LoadProducer {
         self.work += 1 + bytes / BYTES_PER_WORK;
         if self.work >= WORK_PER_TURN {
             self.work = 0;
-            // Enqueuing may never block. Yield, so that other tasks run and acknowledgements are timed
-            // promptly.
+            // Enqueuing may never block. Yield, so that other tasks run and acks are timed promptly.
             tokio::task::yield_now().await;
             self.outstanding.take_arrived(self.clock, &self.meter, &mut self.outcomes).await;
         }

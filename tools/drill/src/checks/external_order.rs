@@ -1,5 +1,4 @@
-//! External order: a record sent after an offset was acknowledged gets a higher offset, and no offset is
-//! acknowledged twice.
+//! External order: a record sent after an acknowledgement gets a higher offset; none is acknowledged twice.
 
 use super::state::HistoryState;
 use super::{Check, Event, EventContext, Findings};

@@ -1,5 +1,4 @@
-//! Tests with generated histories: a clean one passes, and one with a planted violation fails exactly that
-//! property.
+//! Tests with generated histories: a clean one passes, and a planted violation fails exactly its property.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -42,7 +42,6 @@ fn is_lost(sent: &Sent, partition: &Partition) -> bool {
         // A value that was never read, with no read above it, is only unseen.
         return offset < partition.judged_end() || sent.read_at.is_some();
     }
-    // It was read but not acknowledged. If another value replaced it, that is reported as an inconsistent
-    // offset.
+    // It was read but not acknowledged. A replaced value is reported as an inconsistent offset.
     partition.slots.get(&offset).is_none_or(|slot| !slot.is_read_finally)
 }

@@ -59,8 +59,7 @@ pub(super) struct Partition {
     pub final_end: Option<Offset>,
 }
 
-/// The values observed at one offset. Only the first of each kind is kept, because a different one is a
-/// violation.
+/// The values observed at one offset. Only the first of each kind is kept: a different one is a violation.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Slot {
     pub acknowledged: Option<Value>,
@@ -221,8 +220,7 @@ impl Partition {
         }
     }
 
-    /// Returns the end of the final read, or of all reads if there was none. Every lower offset should have
-    /// been read.
+    /// Returns the end of the final read, or else of all reads. Every lower offset should have been read.
     pub fn judged_end(&self) -> Offset {
         self.final_end.unwrap_or(self.read_end)
     }

@@ -146,8 +146,7 @@ impl Relaying {
     }
 }
 
-/// One direction of one sender. Undelayed datagrams are sent at once, and dropped if the socket's buffer is
-/// full.
+/// One direction of one sender. Undelayed datagrams are sent at once, or dropped if the socket is full.
 struct Lane {
     injector: FaultInjector,
     send: Forward,

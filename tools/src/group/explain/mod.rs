@@ -102,8 +102,7 @@ pub fn member_name(member: &GroupMember) -> String {
     quire_command::output::one_line(&member.instance_id.clone().unwrap_or_else(|| short(&member.id)))
 }
 
-/// Shortens a member id. A classic id is a shared client name plus 32 random digits, so only the digits are
-/// used.
+/// Shortens a member id. A classic id is a shared client name plus 32 random digits; only digits are used.
 fn short(id: &str) -> String {
     let drawn = id.rsplit_once('-').map(|(_, drawn)| drawn).filter(|drawn| drawn.len() == 32);
     drawn.unwrap_or(id).chars().take(8).collect()
@@ -227,7 +226,6 @@ fn empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
     add(findings, weight, format!("the group has had no members{since}: {waiting}"), todo);
 }
 
-/// Returns the advice for an empty group without lag.
 fn idle_advice(now: &Snapshot) -> String {
     let next = "nothing to do: a consumer that joins continues with the next record";
     match (now.offsets_retention, now.group.since) {
@@ -465,7 +463,6 @@ fn partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Returns whether the member has stopped sending heartbeats.
 fn is_silent(member: &GroupMember) -> bool {
     member.is_away || member.silent_for.is_some_and(|silent| silent >= SILENT_FROM)
 }
