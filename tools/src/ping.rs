@@ -43,12 +43,12 @@ pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
         let name = choice.name()?;
         output::note(&format!("profile {name}   {}", profile.address()));
     }
-    let answers = join_all(brokers.iter().map(async |broker| (broker, ping(&profile, broker).await))).await;
+    let responses = join_all(brokers.iter().map(async |broker| (broker, ping(&profile, broker).await))).await;
     match args.output.json {
-        true => answers.iter().try_for_each(|(broker, answer)| output::print_json(&json(broker, answer)))?,
-        false => output::print(&page(&answers, Palette::stdout()))?,
+        true => responses.iter().try_for_each(|(broker, response)| output::print_json(&json(broker, response)))?,
+        false => output::print(&page(&responses, Palette::stdout()))?,
     }
-    let silent = answers.iter().filter(|(_, answer)| answer.is_err()).count() as u64;
+    let silent = responses.iter().filter(|(_, response)| response.is_err()).count() as u64;
     match silent {
         0 => Ok(Exit::Done),
         silent => Err(Failure::failed(format!("{} without an answer", counted(silent, "broker")))
@@ -57,9 +57,9 @@ pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
 }
 
 async fn ping(profile: &Profile, broker: &Broker) -> Result<Times, String> {
-    let asked = timeout(RESPONSE_TIMEOUT, ask(profile.clone().at(format!("quire://{}", address(broker)))));
-    match asked.await {
-        Ok(answer) => answer.map_err(|error| error.to_string()),
+    let pending = timeout(RESPONSE_TIMEOUT, ask(profile.clone().at(format!("quire://{}", address(broker)))));
+    match pending.await {
+        Ok(response) => response.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer in {RESPONSE_TIMEOUT:?} on UDP port {}", broker.port)),
     }
 }
@@ -85,7 +85,7 @@ fn address(broker: &Broker) -> String {
     }
 }
 
-fn page(answers: &[(&Broker, Result<Times, String>)], palette: Palette) -> String {
+fn page(responses: &[(&Broker, Result<Times, String>)], palette: Palette) -> String {
     let mut table = Table::new(&[
         ("BROKER", Align::Right),
         ("ADDRESS", Align::Left),
@@ -93,9 +93,9 @@ fn page(answers: &[(&Broker, Result<Times, String>)], palette: Palette) -> Strin
         ("ROUND TRIP", Align::Right),
     ]);
     let millis = |time: Duration| format!("{:.1} ms", time.as_secs_f64() * 1000.0);
-    for (broker, answer) in answers {
+    for (broker, response) in responses {
         let mut cells = vec![broker.id.to_string(), address(broker)];
-        match answer {
+        match response {
             Ok(times) => cells.extend([millis(times.connect), millis(times.round_trip)]),
             Err(why) => {
                 cells.extend([
@@ -120,15 +120,15 @@ struct PingJson<'a> {
     error: Option<&'a str>,
 }
 
-fn json<'a>(broker: &'a Broker, answer: &'a Result<Times, String>) -> PingJson<'a> {
+fn json<'a>(broker: &'a Broker, response: &'a Result<Times, String>) -> PingJson<'a> {
     let micros =
-        |time: fn(&Times) -> Duration| answer.as_ref().ok().map(|times| time(times).as_micros() as u64);
+        |time: fn(&Times) -> Duration| response.as_ref().ok().map(|times| time(times).as_micros() as u64);
     PingJson {
         broker: broker.id.0,
         host: &broker.host,
         port: broker.port,
         connect_us: micros(|times| times.connect),
         round_trip_us: micros(|times| times.round_trip),
-        error: answer.as_ref().err().map(String::as_str),
+        error: response.as_ref().err().map(String::as_str),
     }
 }

@@ -92,9 +92,9 @@ async fn use_cluster(broker: &Broker) -> Result<Client> {
 async fn scrape(address: SocketAddr) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer.split_once("\r\n\r\n").context("no body")?.1.to_owned())
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response.split_once("\r\n\r\n").context("no body")?.1.to_owned())
 }
 
 /// Adds the metrics of a page in Prometheus's text format.

@@ -570,13 +570,13 @@ async fn slow_disk() -> Result<()> {
     trial.node(slow)?.ready().await?;
     trial.fault("the others go on");
     // The slow broker must stay responsive: serving threads do not block on the disk.
-    let (answer, now) = tokio::join!(
+    let (slowest, now) = tokio::join!(
         slowest_response(
             trial.cluster.nodes().iter().find(|node| node.id() == slow).context("it is one of three")?
         ),
         produce_p99(&trial)
     );
-    let (answer, now) = (answer?, now?);
+    let (slowest, now) = (slowest?, now?);
     let gap = trial.resumed().await?;
     ensure!(gap < Duration::from_secs(1), "a slow follower that is not in sync held writes back for {gap:?}");
     trial.node(slow)?.kill()?;
@@ -585,12 +585,12 @@ async fn slow_disk() -> Result<()> {
     trial.cluster.heal().await?;
     trial.whole().await?;
     trial.finish().await?;
-    println!("slow disk: p99 elsewhere {now:?}, before {usual:?}; its slowest answer took {answer:?}");
+    println!("slow disk: p99 elsewhere {now:?}, before {usual:?}; its slowest answer took {slowest:?}");
     let p99_max = usual * 3 + ms(50);
     ensure!(
         now < p99_max,
         "acknowledged within {now:?} at the 99th percentile elsewhere, and {usual:?} before"
     );
-    ensure!(answer < Duration::from_secs(1), "a broker whose disk is slow took {answer:?} to answer");
+    ensure!(slowest < Duration::from_secs(1), "a broker whose disk is slow took {slowest:?} to answer");
     Ok(())
 }

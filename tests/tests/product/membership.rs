@@ -133,8 +133,8 @@ async fn remove_running(operator: &mut Operator, broker: u64, remaining: usize) 
 /// Sends Kafka's `ApiVersions` v0 and reads the response.
 async fn ask_versions(stream: &mut TcpStream) -> Result<()> {
     stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0]).await?;
-    let mut answer = vec![0; stream.read_u32().await? as usize];
-    stream.read_exact(&mut answer).await?;
+    let mut response = vec![0; stream.read_u32().await? as usize];
+    stream.read_exact(&mut response).await?;
     Ok(())
 }
 

@@ -133,8 +133,8 @@ pub fn containing(text: String, expected: &str) -> Result<String> {
 pub async fn get(address: SocketAddr, path: &str, status: u16) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
-    let mut answer = String::new();
-    timeout(TIMEOUT, stream.read_to_string(&mut answer)).await??;
-    ensure!(answer.split(' ').nth(1) == Some(&status.to_string()), "{path}: {answer}");
-    Ok(answer.split_once("\r\n\r\n").context("no body")?.1.to_owned())
+    let mut response = String::new();
+    timeout(TIMEOUT, stream.read_to_string(&mut response)).await??;
+    ensure!(response.split(' ').nth(1) == Some(&status.to_string()), "{path}: {response}");
+    Ok(response.split_once("\r\n\r\n").context("no body")?.1.to_owned())
 }

@@ -96,8 +96,8 @@ struct Target {
 }
 
 async fn target(client: &Client, topic: &str, partition: u32, cluster: &mut Cluster) -> Target {
-    let asked = tokio::time::timeout(LOOKUP_TIME_MAX, client.admin().describe_topic(topic)).await;
-    let partitions = asked.ok().and_then(Result::ok).map(|topic| topic.partitions).unwrap_or_default();
+    let described = tokio::time::timeout(LOOKUP_TIME_MAX, client.admin().describe_topic(topic)).await;
+    let partitions = described.ok().and_then(Result::ok).map(|topic| topic.partitions).unwrap_or_default();
     let index = PartitionIndex(partition);
     let leader = partitions.iter().find(|found| found.partition == index).and_then(|found| found.leader);
     match leader.filter(|leader| cluster.node(*leader).is_some()) {

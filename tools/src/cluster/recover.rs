@@ -100,10 +100,10 @@ async fn alive<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a LostBroker>
         client.close().await;
         (described.ok()?.cluster_id == recovery.cluster_id()).then_some(broker)
     };
-    let mut asked: FuturesUnordered<_> =
+    let mut pending: FuturesUnordered<_> =
         recovery.lost_brokers().iter().map(|broker| timeout(RESPONSE_TIMEOUT, ask(broker))).collect();
-    while let Some(answer) = asked.next().await {
-        if let Ok(Some(broker)) = answer {
+    while let Some(response) = pending.next().await {
+        if let Ok(Some(broker)) = response {
             return Some(broker);
         }
     }

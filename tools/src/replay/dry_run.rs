@@ -28,13 +28,13 @@ struct DryRunJson<'a> {
 /// The outer error if the topic cannot be read, the inner one if the output cannot be written.
 pub async fn run(builder: &ReplayBuilder, args: &ReplayArgs) -> Result<Result<Exit, Failure>, ConsumeError> {
     let must_read = args.is_filtered() || args.max_gap.is_some() || args.count.is_some();
-    let answer = match must_read {
+    let json = match must_read {
         true => exact(args, &builder.rehearse().await?),
         false => estimate(args, &builder.extent().await?),
     };
     let printed = match args.json {
-        true => output::print_json(&answer),
-        false => output::print(&text(&answer, args)),
+        true => output::print_json(&json),
+        false => output::print(&text(&json, args)),
     };
     Ok(printed.map(|()| Exit::Done))
 }
@@ -64,25 +64,25 @@ fn estimate<'a>(args: &'a ReplayArgs, extent: &Extent) -> DryRunJson<'a> {
 }
 
 /// Formats two lines: the range, and the duration.
-fn text(answer: &DryRunJson<'_>, args: &ReplayArgs) -> String {
-    let records = counted(answer.records, "record");
-    let (Some(first), Some(last)) = (answer.first, answer.last) else {
-        return format!("{}   nothing to replay\n", answer.topic);
+fn text(json: &DryRunJson<'_>, args: &ReplayArgs) -> String {
+    let records = counted(json.records, "record");
+    let (Some(first), Some(last)) = (json.first, json.last) else {
+        return format!("{}   nothing to replay\n", json.topic);
     };
-    let at_most = if answer.is_exact { "" } else { "at most " };
+    let at_most = if json.is_exact { "" } else { "at most " };
     let recorded = time::show_length(Duration::from_millis(last.abs_diff(first)));
     let (first, last) = (time::show(Timestamp(first)), time::show(Timestamp(last)));
-    let takes = match answer.takes_ms {
+    let takes = match json.takes_ms {
         None => "flat out: as fast as it can be read and written".to_owned(),
         Some(takes_ms) => {
-            let about = if answer.is_exact { "" } else { "about " };
+            let about = if json.is_exact { "" } else { "about " };
             let length = time::show_took(Duration::from_millis(takes_ms));
             format!("at {}: {about}{length}", status::show_speed(args.speed()))
         }
     };
-    let how = match answer.is_exact {
+    let how = match json.is_exact {
         true => "every record was read for this",
         false => "from offsets and the ends of partitions; not every offset need hold a record",
     };
-    format!("{}   {at_most}{records}   {first} to {last}, {recorded}\n{takes}   ({how})\n", answer.topic)
+    format!("{}   {at_most}{records}   {first} to {last}, {recorded}\n{takes}   ({how})\n", json.topic)
 }

@@ -105,17 +105,17 @@ async fn wanted(client: &Client, args: &TrimArgs) -> Result<Vec<PartitionOffset>
         true => described.partitions.iter().map(|partition| partition.partition).collect(),
         false => args.partition.iter().flat_map(PartitionRange::partitions).collect(),
     };
-    let (asked, position) = match args.before.0 {
+    let (requested, position) = match args.before.0 {
         Position::Offset(offset) => (Some(offset), Position::End),
         position => (None, position),
     };
     let at = partitions.into_iter().map(|partition| (partition, position));
     let mut found = client.admin().list_offsets(&args.topic, at).await.map_err(about)?;
-    reject_time_as_offset(args.before.0, |asked| found.iter().any(|at| at.high_watermark >= asked))?;
-    if let Some(asked) = asked {
+    reject_time_as_offset(args.before.0, |requested| found.iter().any(|at| at.high_watermark >= requested))?;
+    if let Some(requested) = requested {
         for partition in &mut found {
             partition.offset =
-                asked.clamp(partition.log_start, partition.high_watermark.max(partition.log_start));
+                requested.clamp(partition.log_start, partition.high_watermark.max(partition.log_start));
         }
     }
     Ok(found)

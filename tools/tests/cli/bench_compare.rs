@@ -10,9 +10,9 @@ pub fn fixture(sync: &str) -> String {
 }
 
 fn compared(home: &Home, files: &[&str]) -> Value {
-    let answer = home.json(&[&["bench", "compare", "--json"], files].concat());
-    let [answer] = <[Value; 1]>::try_from(answer).expect("one object");
-    answer
+    let json = home.json(&[&["bench", "compare", "--json"], files].concat());
+    let [json] = <[Value; 1]>::try_from(json).expect("one object");
+    json
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn compares_two_reports() {
 
 #[test]
 fn ratio_is_relative_to_first_median() {
-    let answer = compared(&Home::new(), &[&fixture("always"), &fixture("interval")]);
+    let json = compared(&Home::new(), &[&fixture("always"), &fixture("interval")]);
     let medians: Vec<f64> = ["always", "interval"]
         .iter()
         .map(|sync| {
@@ -37,7 +37,7 @@ fn ratio_is_relative_to_first_median() {
             report["summary"]["produced_records_per_second"]["median"].as_f64().expect("a number")
         })
         .collect();
-    let figure = &answer["figures"][0];
+    let figure = &json["figures"][0];
     assert_eq!(
         figure["spreads"][1]["median"].as_f64(),
         Some(medians[1]),
@@ -49,9 +49,9 @@ fn ratio_is_relative_to_first_median() {
 
 #[test]
 fn a_report_beside_itself_shows_no_difference() {
-    let answer = compared(&Home::new(), &[&fixture("always"), &fixture("always")]);
-    assert_eq!(answer["settings"], Value::Array(Vec::new()));
-    for figure in answer["figures"].as_array().expect("figures") {
+    let json = compared(&Home::new(), &[&fixture("always"), &fixture("always")]);
+    assert_eq!(json["settings"], Value::Array(Vec::new()));
+    for figure in json["figures"].as_array().expect("figures") {
         assert_eq!(figure["verdicts"][1], "within_spread", "{figure}");
     }
 }

@@ -25,14 +25,14 @@ fn the_demo_succeeds_with_the_samples_totals_and_leaves_nothing_behind() {
 
 #[test]
 fn demo_prints_json() {
-    let answers = Home::new().json(&["demo", "--json"]);
-    let [answer] = answers.as_slice() else { panic!("one object: {answers:?}") };
-    assert_eq!(answer["departures"], 11_045);
-    assert_eq!(answer["delay_min"], 72_532);
-    assert_eq!(answer["one_day"]["departures"], 908);
-    assert_eq!(answer["replicas_on_disk"], 1);
-    assert_eq!(answer["as_expected"], true);
-    assert_eq!(answer["carriers"].as_array().map(Vec::len), Some(15));
+    let objects = Home::new().json(&["demo", "--json"]);
+    let [summary] = objects.as_slice() else { panic!("one object: {objects:?}") };
+    assert_eq!(summary["departures"], 11_045);
+    assert_eq!(summary["delay_min"], 72_532);
+    assert_eq!(summary["one_day"]["departures"], 908);
+    assert_eq!(summary["replicas_on_disk"], 1);
+    assert_eq!(summary["as_expected"], true);
+    assert_eq!(summary["carriers"].as_array().map(Vec::len), Some(15));
 }
 
 #[test]
