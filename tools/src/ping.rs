@@ -45,7 +45,9 @@ pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
     }
     let responses = join_all(brokers.iter().map(async |broker| (broker, ping(&profile, broker).await))).await;
     match args.output.json {
-        true => responses.iter().try_for_each(|(broker, response)| output::print_json(&json(broker, response)))?,
+        true => {
+            responses.iter().try_for_each(|(broker, response)| output::print_json(&json(broker, response)))?
+        }
         false => output::print(&page(&responses, Palette::stdout()))?,
     }
     let silent = responses.iter().filter(|(_, response)| response.is_err()).count() as u64;

@@ -32,6 +32,11 @@ fn set_inbound(trial: &Trial, broker: BrokerId, conditions: Conditions) {
     others.for_each(|other| trial.cluster.set_link(other, broker, conditions));
 }
 
+async fn wait_for_sole_replica(trial: &Trial, broker: BrokerId) -> Result<()> {
+    let is_alone = |found: &PartitionDescription| found.in_sync_replicas == [broker];
+    trial.wait_for("a stopped replica is still in sync", |found| found.iter().all(is_alone)).await
+}
+
 /// Repeatedly kills a random subset of the brokers, possibly all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
@@ -49,8 +54,7 @@ async fn kill_random_brokers() -> Result<()> {
             trial.node(*broker)?.kill()?;
             killed += 1;
         }
-        let away = trial.draw_time(ms(0), ms(500));
-        sleep(away).await;
+        sleep(trial.draw_time(ms(0), ms(500))).await;
         for broker in &subset {
             trial.node(*broker)?.start()?;
         }
@@ -63,15 +67,14 @@ async fn kill_random_brokers() -> Result<()> {
                 trial.resumed().await?;
             }
             _ => {
-                let pause = trial.draw_time(ms(500), ms(1500));
-                sleep(pause).await;
+                sleep(trial.draw_time(ms(500), ms(1500))).await;
                 trial.fault_goes_over();
             }
         }
         round += 1;
     }
     restarts.sort_unstable();
-    let restart = quire::drill::availability::percentile(&restarts, 0.99).unwrap_or_default();
+    let restart = percentile(&restarts, 0.99).unwrap_or_default();
     trial.finish().await?;
     println!("kill -9: {killed} kills in {round} rounds; a broker serves again after {restart:?} (p99)");
     Ok(())
@@ -91,8 +94,7 @@ async fn failover_time_after_a_leader_is_killed() -> Result<()> {
         trial.cluster.heal().await?;
         trial.whole().await?;
         trial.client.admin().elect_preferred_leaders(None).await?;
-        let pause = trial.draw_time(ms(200), ms(700));
-        sleep(pause).await;
+        sleep(trial.draw_time(ms(200), ms(700))).await;
     }
     trial.finish().await?;
     Ok(())
@@ -145,8 +147,7 @@ async fn power_loss_of_all() -> Result<()> {
     })
     .await?;
     for _ in 0..rounds(8, 30) {
-        let pause = trial.draw_time(ms(100), ms(1000));
-        sleep(pause).await;
+        sleep(trial.draw_time(ms(100), ms(1000))).await;
         trial.fault("all lose power");
         for disk in &disks {
             disk.cut_power()?;
@@ -162,8 +163,7 @@ async fn power_loss_of_all() -> Result<()> {
         for place in 0..3 {
             let broker = BrokerId((begin + place * step) % 3 + 1);
             trial.node(broker)?.start()?;
-            let pause = trial.draw_time(ms(0), ms(300));
-            sleep(pause).await;
+            sleep(trial.draw_time(ms(0), ms(300))).await;
         }
         trial.cluster.heal().await?;
         trial.resumed().await?;
@@ -206,8 +206,7 @@ async fn failed_syncs() -> Result<()> {
         trial.node(failing)?.kill()?;
         trial.node(failing)?.start()?;
         trial.node(failing)?.ready().await?;
-        let served = trial.draw_time(ms(0), ms(1000));
-        sleep(served).await;
+        sleep(trial.draw_time(ms(0), ms(1000))).await;
         disk.cut_power()?;
         trial.node(failing)?.kill()?;
         disk.restore_power()?;
@@ -247,15 +246,11 @@ async fn shrink_then_lose_the_leader() -> Result<()> {
         trial.fault("the followers are paused");
         trial.node(one)?.pause()?;
         trial.node(other)?.pause()?;
-        trial
-            .wait_for("more are in sync than run", |found| {
-                found.iter().all(|found| found.in_sync_replicas == [leader])
-            })
-            .await?;
+        wait_for_sole_replica(&trial, leader).await?;
         let producer = trial.client.producer().delivery_timeout(Duration::from_secs(1)).build();
         let sent = producer.send_to("probe", PartitionIndex(0), Record::default()).await;
         let code = sent.as_ref().err().and_then(quire_client::SendError::code);
-        ensure!(code == Some(ErrorCode::NotEnoughReplicas), "one replica alone answered {sent:?}");
+        ensure!(code == Some(ErrorCode::NotEnoughReplicas), "one replica alone returned {sent:?}");
         let before = trial.record.counts().acknowledged;
         sleep(ms(300)).await;
         ensure!(trial.record.counts().acknowledged == before, "one replica alone acknowledged");
@@ -290,11 +285,7 @@ async fn the_last_replica_standing() -> Result<()> {
         trial.fault("kill -9 two of three");
         trial.node(first)?.kill()?;
         trial.node(second)?.kill()?;
-        trial
-            .wait_for("more are in sync than run", |found| {
-                found.iter().all(|found| found.in_sync_replicas == [last])
-            })
-            .await?;
+        wait_for_sole_replica(&trial, last).await?;
         trial.resumed().await?;
         trial.fault("kill -9 the last one; the two others come back");
         trial.node(last)?.kill()?;
@@ -384,8 +375,7 @@ async fn failover_storm() -> Result<()> {
             let admin = trial.client.admin();
             admin.reassign(topic, partition, Some(&order)).await?;
             admin.elect_preferred_leaders(Some(topic)).await?;
-            let pause = trial.draw_time(ms(50), ms(300));
-            sleep(pause).await;
+            sleep(trial.draw_time(ms(50), ms(300))).await;
         }
         trial.resumed().await?;
         changed += epochs(&trial.partitions().await?) - before;
@@ -434,8 +424,7 @@ async fn network_partitions() -> Result<()> {
         while Instant::now() < end {
             let (from, to) = (trial.draw(3) as usize, trial.draw(3) as usize);
             trial.cluster.set_link(BROKERS[from], BROKERS[to], Conditions::CUT);
-            let pause = trial.draw_time(ms(50), ms(400));
-            sleep(pause).await;
+            sleep(trial.draw_time(ms(50), ms(400))).await;
             if trial.draw(2) == 0 {
                 trial.cluster.heal().await?;
             }
@@ -585,12 +574,12 @@ async fn slow_disk() -> Result<()> {
     trial.cluster.heal().await?;
     trial.whole().await?;
     trial.finish().await?;
-    println!("slow disk: p99 elsewhere {now:?}, before {usual:?}; its slowest answer took {slowest:?}");
+    println!("slow disk: p99 elsewhere {now:?}, before {usual:?}; its slowest response took {slowest:?}");
     let p99_max = usual * 3 + ms(50);
     ensure!(
         now < p99_max,
         "acknowledged within {now:?} at the 99th percentile elsewhere, and {usual:?} before"
     );
-    ensure!(slowest < Duration::from_secs(1), "a broker whose disk is slow took {slowest:?} to answer");
+    ensure!(slowest < Duration::from_secs(1), "a broker whose disk is slow took {slowest:?} to respond");
     Ok(())
 }

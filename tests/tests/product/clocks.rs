@@ -4,12 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
-use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionDescription, PartitionIndex, Record};
+use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex, Record};
 use quire_tests::load::{self, Load, TOPIC};
 use quire_tests::process::{FakeClock, quire_binary, standalone};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
+
+use crate::support::{TIMEOUT, partitions, until, verify};
 
 /// A topic whose only replica is on the broker with the wrong clock.
 const LONE: &str = "lone";
@@ -18,27 +20,10 @@ const SMALL: &str = "small";
 const PARTITIONS: u32 = 2;
 /// Minimum number of acknowledged records across all partitions.
 const ACKNOWLEDGED_MIN: u64 = 5_000;
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// Covers one retention check, which runs every ten seconds.
 const RETENTION_ROUND: Duration = Duration::from_secs(12);
 const WRONG: BrokerId = BrokerId(2);
 const TEN_DAYS_MS: i64 = 10 * 24 * 3600 * 1000;
-
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match condition().await {
-            Ok(true) => return Ok(()),
-            Ok(false) | Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
-            Ok(false) => bail!("{what}: not within {TIMEOUT:?}"),
-            Err(error) => return Err(error.context(what.to_owned())),
-        }
-    }
-}
-
-async fn partitions(client: &Client) -> Result<Vec<PartitionDescription>> {
-    Ok(client.admin().describe_topic(TOPIC).await?.partitions)
-}
 
 async fn leads(client: &Client) -> Result<usize> {
     Ok(partitions(client).await?.iter().filter(|found| found.leader == Some(WRONG)).count())
@@ -158,13 +143,7 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     );
 
     load.stop.store(true, Ordering::Relaxed);
-    let mut all = 0;
-    for (partition, producer) in (0..PARTITIONS).zip(producers) {
-        let account = producer.await??;
-        let found = load::read(&client, partition).await?;
-        load::check(partition, &account, &found)?;
-        all += account.acknowledged.len() as u64;
-    }
+    let all = verify(&client, producers).await?;
     ensure!(all >= ACKNOWLEDGED_MIN, "only {all} records were acknowledged");
     println!("{all} records acknowledged, none lost");
     client.close().await;

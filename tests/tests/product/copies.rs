@@ -15,11 +15,12 @@ use quire_tests::process::quire_binary;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::support::{TIMEOUT, verify};
+
 const PARTITIONS: u32 = 4;
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
 /// Records acknowledged before the snapshot, and before the stop.
 const ACKNOWLEDGED: (u64, u64) = (1_000, 5_000);
-const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Three brokers under a load of numbered, fully replicated records.
@@ -90,13 +91,7 @@ impl LoadedCluster {
     /// Stops the load and verifies every acknowledged record.
     async fn check(mut self) -> Result<u64> {
         self.load.stop.store(true, Ordering::Relaxed);
-        let mut all = 0;
-        for (partition, producer) in (0..PARTITIONS).zip(std::mem::take(&mut self.producers)) {
-            let account = producer.await??;
-            let found = load::read(&self.client, partition).await?;
-            load::check(partition, &account, &found)?;
-            all += account.acknowledged.len() as u64;
-        }
+        let all = verify(&self.client, self.producers).await?;
         self.client.close().await;
         self.cluster.terminate().await?;
         Ok(all)

@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, ClusterReport, NewTopic, PartitionDescription, PartitionIndex};
 use quire_tests::load::{self, Load, SendLog, TOPIC};
@@ -13,7 +12,9 @@ use quire_tests::power_loss::SmallDisk;
 use quire_tests::process::{FailingSyncs, quire_binary, require_strace};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
+
+use crate::support::{TIMEOUT, partitions, until, until_some, verify};
 
 const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 2;
@@ -22,7 +23,6 @@ const ACKNOWLEDGED_MIN: u64 = 5_000;
 /// Caps the load during recovery at 35 MiB, which fits on the small disk. The broker may take 10 s to recheck
 /// for space, and a fast machine would fill the disk meanwhile.
 const RECOVERY_RECORDS_MAX: u64 = 100_000;
-const TIMEOUT: Duration = Duration::from_secs(60);
 /// The initial leader.
 const LEADER: BrokerId = BrokerId(2);
 
@@ -33,22 +33,6 @@ struct Scenario {
     load: Arc<Load>,
     acknowledged: watch::Receiver<u64>,
     producers: Vec<JoinHandle<Result<SendLog>>>,
-}
-
-async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match ask().await {
-            Ok(Some(found)) => return Ok(found),
-            Ok(None) | Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(50)).await,
-            Ok(None) => bail!("{what}: not within {TIMEOUT:?}"),
-            Err(error) => return Err(error.context(what.to_owned())),
-        }
-    }
-}
-
-async fn partitions(client: &Client) -> Result<Vec<PartitionDescription>> {
-    Ok(client.admin().describe_topic(TOPIC).await?.partitions)
 }
 
 /// Returns the reported reason why [`LEADER`] cannot write.
@@ -71,7 +55,7 @@ impl Scenario {
         }
         client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
         let leads = |found: &[PartitionDescription]| found.iter().all(|found| found.leader == Some(LEADER));
-        until("it does not lead", async || Ok(leads(&partitions(&client).await?).then_some(()))).await?;
+        until("it does not lead", async || Ok(leads(&partitions(&client).await?))).await?;
         let load = Arc::new(Load::default());
         let produce = |partition| tokio::spawn(load::produce(client.clone(), partition, Arc::clone(&load)));
         let producers = (0..PARTITIONS).map(produce).collect();
@@ -93,20 +77,17 @@ impl Scenario {
     async fn wait_for_handover(&mut self) -> Result<String> {
         let began = Instant::now();
         let client = self.client.clone();
-        let why = until("it does not say that it cannot write", async || {
+        let why = until_some("it does not report that it cannot write", async || {
             Ok(why_unwritable(&client.admin().cluster_report().await?).map(str::to_owned))
         })
         .await?;
-        let said_after = began.elapsed();
+        let reported_after = began.elapsed();
         let is_elsewhere = |it: &PartitionDescription| it.leader.is_some_and(|leader| leader != LEADER);
-        until("it still leads", async || {
-            Ok(partitions(&client).await?.iter().all(is_elsewhere).then_some(()))
-        })
-        .await?;
+        until("it still leads", async || Ok(partitions(&client).await?.iter().all(is_elsewhere))).await?;
         let led_after = began.elapsed();
         self.acknowledges("others lead").await?;
         println!(
-            "{why}: said after {said_after:?}, led by others after {led_after:?}, and {ACKNOWLEDGED_MIN}/2 records acknowledged after {:?}",
+            "{why}: reported after {reported_after:?}, led by others after {led_after:?}, and {ACKNOWLEDGED_MIN}/2 records acknowledged after {:?}",
             began.elapsed()
         );
         Ok(why)
@@ -125,19 +106,13 @@ impl Scenario {
         let recovered = until("it is not in sync again", async || {
             let report = client.admin().cluster_report().await?;
             let is_whole = partitions(&client).await?.iter().all(|found| found.in_sync_replicas.len() == 3);
-            Ok((why_unwritable(&report).is_none() && is_whole).then_some(()))
+            Ok(why_unwritable(&report).is_none() && is_whole)
         })
         .await;
         let log = self.cluster.node(LEADER).context("it is one of the three")?.log_tail();
         recovered.with_context(|| format!("the log of broker {LEADER} ends with:\n{log}"))?;
         self.load.stop.store(true, Ordering::Relaxed);
-        let mut all = 0;
-        for (partition, producer) in (0..PARTITIONS).zip(self.producers) {
-            let account = producer.await??;
-            let found = load::read(&client, partition).await?;
-            load::check(partition, &account, &found)?;
-            all += account.acknowledged.len() as u64;
-        }
+        let all = verify(&client, self.producers).await?;
         ensure!(all >= ACKNOWLEDGED_MIN, "only {all} records were acknowledged");
         println!("{all} records acknowledged, none lost");
         client.close().await;

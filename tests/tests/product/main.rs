@@ -20,6 +20,7 @@ mod operator;
 mod pages;
 mod readers;
 mod retries;
+mod support;
 mod traces;
 mod turmoil;
 mod upgrades;

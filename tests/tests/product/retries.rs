@@ -52,8 +52,7 @@ async fn retries_after_lost_responses_are_deduplicated() -> Result<()> {
     for _ in 0..rounds(3, 50) {
         trial.fault("three answers of ten are lost");
         set_responses(&trial, None, Conditions { loss: LOSS, ..Conditions::default() });
-        let pause = trial.draw_time(Duration::from_millis(500), Duration::from_secs(1));
-        sleep(pause).await;
+        sleep(trial.draw_time(Duration::from_millis(500), Duration::from_secs(1))).await;
         set_responses(&trial, None, Conditions::default());
         trial.resumed().await?;
 

@@ -3,7 +3,7 @@
 use quire_broker::KafkaProbe;
 use serde_json::Value;
 
-use crate::support::{Dev, Home};
+use crate::support::{Dev, Home, dev_args};
 
 fn brokers(dev: &Dev) -> &[Value] {
     dev.ready["brokers"].as_array().expect("it lists its brokers")
@@ -50,14 +50,14 @@ fn ephemeral_cluster_starts_ready_and_leaves_no_data() {
 #[test]
 fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink() {
     let dev = Dev::start_in(Home::new(), &[]);
-    dev.home.stdout(&["topic", "create", "orders", "--partitions", "3"]);
+    dev.create_topic("orders", "3");
     dev.home.pipe(&["produce", "orders"], "a\nb\n");
 
     let dev = Dev::start_in(dev.stop().0, &["--brokers", "3"]);
     assert_three_are_ready(&dev);
     dev.home.stdout(&["topic", "alter", "orders", "--replicas", "3"]);
     dev.home.pipe(&["produce", "orders"], "c\n");
-    dev.home.stdout(&["topic", "create", "spread", "--partitions", "3"]);
+    dev.create_topic("spread", "3");
     let (home, _) = dev.stop();
 
     let refusal = home.failure(&["dev", "--brokers", "1", "--no-kafka"], 2);
@@ -91,19 +91,7 @@ fn the_directory_of_a_removed_broker_is_named_and_can_be_deleted() {
     let elsewhere = home.path().join("elsewhere");
     std::fs::create_dir(&elsewhere).expect("it is writable");
     std::os::unix::fs::symlink(&removed, elsewhere.join("broker-2")).expect("it is writable");
-    let refusal = home.failure(
-        &[
-            "dev",
-            "--listen",
-            "127.0.0.1:0",
-            "--admin",
-            "127.0.0.1:0",
-            "--no-kafka",
-            "--data",
-            elsewhere.to_str().expect("text"),
-        ],
-        2,
-    );
+    let refusal = home.failure(&dev_args(&elsewhere), 2);
     assert!(refusal.contains("another cluster"), "{refusal}");
     std::fs::remove_dir_all(removed).expect("it is there");
     assert_eq!(brokers(&Dev::start_in(home, &[])).len(), 2);

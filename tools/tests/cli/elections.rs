@@ -21,7 +21,7 @@ const INTACT: &str = "0 first\n1 second\n3 fourth\n4 fifth\n";
 fn fill(home: &Home, options: &[&str]) {
     home.stdout(&[&["topic", "create", "orders", "--partitions", "1"], options].concat());
     for value in VALUES {
-        home.answer(&["produce", "orders", value]);
+        home.stdout_unchecked(&["produce", "orders", value]);
     }
 }
 
@@ -53,7 +53,7 @@ fn flip(file: &Path, positions: &[usize]) {
 }
 
 fn consumed(home: &Home, count: &str) -> String {
-    home.answer(&["consume", "orders", "--from", "beginning", "-n", count, "--format", "%o %s\\n"])
+    home.stdout_unchecked(&["consume", "orders", "--from", "beginning", "-n", count, "--format", "%o %s\\n"])
 }
 
 /// Corrupts the leader's log and deletes the other two replicas. Returns the leader, which restarts last.
@@ -81,7 +81,7 @@ fn lose_two_and_damage_one(three: &mut Three, options: &[&str]) -> u32 {
 
 fn check_repaired(three: &Three) {
     three.wait_for_status(1, "all replicas are in sync", |status| status["is_well"] == true);
-    three.home.answer(&["produce", "orders", "sixth"]);
+    three.home.stdout_unchecked(&["produce", "orders", "sixth"]);
     assert_eq!(consumed(&three.home, "5"), format!("{INTACT}5 sixth\n"));
 }
 
@@ -97,7 +97,7 @@ fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
             && brokers.filter(|it| it["state"] == "serving" && it["epoch"] == 2).count() == 3
     });
     let home = &three.home;
-    let shown = home.answer(&["cluster", "elect", "--dry-run"]);
+    let shown = home.stdout_unchecked(&["cluster", "elect", "--dry-run"]);
     let headline =
         format!("orders partition 0: broker {leader} would lead, and 1 record would be lost (offsets 2)");
     assert!(shown.starts_with(&headline) && shown.contains("4  0 to 1, 3 to 4  damaged"), "{shown}");
@@ -135,7 +135,7 @@ fn plan_lists_brokers_that_may_hold_lost_records() {
     let damaged = ["second", "fourth"].map(|value| position_of(value, &bytes).expect("it is stored"));
     flip(&file, &damaged);
     let plan = |three: &Three, expected: &str| {
-        let shown = three.home.answer(&[
+        let shown = three.home.stdout_unchecked(&[
             "--profile",
             "broker-1",
             "topic",
@@ -194,10 +194,10 @@ fn damaged_sole_replica_accepts_writes_after_unclean_election() {
         elected.status.success() && text(&elected.stderr).contains("1 record would be lost (offsets 2)"),
         "{elected:?}"
     );
-    home.answer(&["produce", "orders", "sixth"]);
+    home.stdout_unchecked(&["produce", "orders", "sixth"]);
     assert_eq!(consumed(home, "5"), format!("{INTACT}5 sixth\n"));
     let (home, _) = dev.stop();
-    home.answer(&["log", "verify", path(&data)]);
+    home.stdout_unchecked(&["log", "verify", path(&data)]);
 }
 
 /// Regression: a replica being refetched exported nothing, although the election plan counted its records.
@@ -215,6 +215,9 @@ fn export_reads_the_segments_that_a_reset_has_set_aside() {
     log.restart_at(Offset::ZERO);
     log.run_jobs(Want { sync: true });
     log.close().expect("room");
-    assert!(home.answer(&["log", "verify", path(&data)]).contains("set aside"));
-    assert_eq!(home.answer(&["log", "export", path(&data), "orders", "--format", "%o %s\\n"]), INTACT);
+    assert!(home.stdout_unchecked(&["log", "verify", path(&data)]).contains("set aside"));
+    assert_eq!(
+        home.stdout_unchecked(&["log", "export", path(&data), "orders", "--format", "%o %s\\n"]),
+        INTACT
+    );
 }

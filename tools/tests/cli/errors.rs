@@ -4,8 +4,7 @@ use crate::support::{Dev, Home, path, text};
 
 #[test]
 fn unknown_topic_suggests_nearest_name() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "flights"]);
+    let dev = Dev::with_topic("flights");
     let expected = "error: no topic \"fligths\" (UNKNOWN_TOPIC, not retriable)\n  \
                     did you mean \"flights\"?   or: quire topic create fligths\n";
     for command in [["produce", "fligths"], ["consume", "fligths"]] {
@@ -16,8 +15,7 @@ fn unknown_topic_suggests_nearest_name() {
 
 #[test]
 fn failed_command_closes_its_connection() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     dev.home.failure(&["consume", "t", "--from", "99"], 1);
     dev.home.failure(&["consume", "u"], 1);
     dev.home.failure(&["produce", "u"], 1);
@@ -27,8 +25,7 @@ fn failed_command_closes_its_connection() {
 
 #[test]
 fn an_offset_out_of_range_names_the_range() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     dev.home.pipe(&["produce", "t"], "a\nb\n");
     let failure = dev.home.failure(&["consume", "t", "--from", "99"], 1);
     assert!(failure.contains("OFFSET_OUT_OF_RANGE, not retriable"), "{failure}");
@@ -37,8 +34,7 @@ fn an_offset_out_of_range_names_the_range() {
 
 #[test]
 fn unknown_partition_error_lists_valid_range() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t", "--partitions", "2"]);
+    let dev = Dev::with_partitions("t", "2");
     for command in [["produce", "t", "--partition", "5"], ["consume", "t", "--partition", "5"]] {
         let failure = dev.home.failure(&command, 1);
         assert!(
@@ -50,8 +46,7 @@ fn unknown_partition_error_lists_valid_range() {
 
 #[test]
 fn bad_input_line_reports_where_to_resume() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     let file = dev.home.file("in.ndjson", "{\"value\":1}\n{\"value\":2}\n{\"valeu\":3}\n{\"value\":4}\n");
     let failed =
         dev.home.quire(&["produce", "t", "-i", "ndjson", "-f", path(&file)]).assert().failure().code(1);

@@ -5,8 +5,7 @@ use crate::terminal::Terminal;
 
 #[test]
 fn escape_sequences_are_text_on_a_terminal_and_bytes_in_a_pipe() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t", "--partitions", "1"]);
+    let dev = Dev::with_partitions("t", "1");
     let record = r#"{"key":"\u001b[2J","value":"\u001b]0;x\u0007\u009b","headers":{"\u001bc":"\r"}}"#;
     dev.home.pipe(&["produce", "t", "--input", "ndjson"], record);
     let format = ["--format", "<%k|%s|%h>\\n"];
@@ -29,8 +28,7 @@ fn an_error_shows_escape_sequences_as_text() {
 
 #[test]
 fn a_dump_of_kcat_is_read_as_the_same_records() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t", "--partitions", "1"]);
+    let dev = Dev::with_partitions("t", "1");
     let dump = r#"{"topic":"a","partition":2,"offset":7,"tstype":"create","ts":1357035420000,"broker":1,"headers":["h","1"],"key":"k","payload":"v"}"#;
     dev.home.pipe(&["produce", "t", "--input", "ndjson"], dump);
     let read = dev.home.stdout(&["consume", "t", "--no-follow", "--format", "%T %k %s %h"]);

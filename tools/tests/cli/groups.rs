@@ -7,7 +7,7 @@ use rustix::process::Signal;
 use crate::support::{Dev, Running, ignores, text};
 
 fn filled(dev: &Dev) {
-    dev.home.stdout(&["topic", "create", "flights", "--partitions", "2"]);
+    dev.create_topic("flights", "2");
     let lines: String = (0..100).map(|number| format!("{number}:{number}\n")).collect();
     dev.home.pipe(&["produce", "flights", "--key-separator", ":"], lines.as_str());
 }
@@ -98,9 +98,8 @@ fn stop_when_it_reads(mut consumer: Running) {
 
 #[test]
 fn new_group_has_lag_and_shift_needs_committed_offsets() {
-    let dev = Dev::start();
+    let dev = Dev::with_partitions("t", "2");
     let home = &dev.home;
-    home.stdout(&["topic", "create", "t", "--partitions", "2"]);
     stop_when_it_reads(home.spawn(&["consume", "t", "--group", "sp ace"]));
     let described = &home.json(&["group", "describe", "sp ace", "--json"])[0];
     assert_eq!((&described["lag"], &described["behind_ms"]), (&0.into(), &().into()), "{described}");

@@ -103,15 +103,14 @@ fn idle_connections_leave_descriptors_for_the_logs() {
     let admin = dev.ready["admin"].as_str().expect("it says where").trim_start_matches("http://");
     let scraper = || TcpStream::connect(admin).expect("it listens");
     let _idle: Vec<_> = (0..260).map(|_| (connect(&dev), scraper())).collect();
-    dev.home.stdout(&["topic", "create", "flights", "--partitions", "8"]);
+    dev.create_topic("flights", "8");
     dev.home.pipe(&["produce", "flights"], "a\nb\n");
     assert_eq!(dev.home.consume_each("flights", 8).lines().count(), 2);
 }
 
 #[test]
 fn group_commands_work_on_classic_groups() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "flights"]);
+    let dev = Dev::with_topic("flights");
     let (stream, one) = (connect(&dev), &1_u32.to_be_bytes()[..]);
     let subscription = [&[0, 0], one, &text("flights")].concat();
     let assignment = [&subscription, one, &[0; 4]].concat();
@@ -153,7 +152,7 @@ fn group_commands_work_on_classic_groups() {
     let described = dev.home.stdout(&["group", "describe", "billing"]);
     let drawn = String::from_utf8_lossy(&member["..consumer-billing-".len()..][..8]);
     assert!(described.contains("protocol classic") && described.contains(&*drawn), "{described}");
-    let explained = dev.home.answer(&["group", "explain", "workers"]);
+    let explained = dev.home.stdout_unchecked(&["group", "explain", "workers"]);
     assert!(
         explained.contains("its members are not consumers") && !explained.contains("no member has"),
         "{explained}"

@@ -9,7 +9,7 @@ use crate::support::{Dev, Home, path, sample};
 fn stopped() -> (Home, Home) {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
-    dev.home.stdout(&["topic", "create", "flights", "--partitions", "2"]);
+    dev.create_topic("flights", "2");
     dev.home.stdout(&["produce", "flights", "--file", path(&sample()), "--input", "ndjson"]);
     (dev.stop().0, data)
 }

@@ -9,9 +9,8 @@ use crate::three::Three;
 
 #[test]
 fn cluster_and_acl_commands_work_on_one_broker() {
-    let dev = Dev::start();
+    let dev = Dev::with_partitions("flights", "3");
     let home = &dev.home;
-    home.stdout(&["topic", "create", "flights", "--partitions", "3"]);
 
     let status = home.stdout(&["cluster", "status"]);
     assert!(
@@ -264,7 +263,7 @@ fn rack_aware_consumer_fails_over_to_another_rack() {
 fn a_replica_whose_log_is_gone_is_shown_as_suspect() {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
-    dev.home.stdout(&["topic", "create", "flights", "--partitions", "2"]);
+    dev.create_topic("flights", "2");
     dev.home.pipe(&["produce", "flights"], "1\n2\n3\n");
     let (home, _) = dev.stop();
     let topics = std::fs::read_dir(data.path().join("topics")).expect("there are topics");
@@ -276,6 +275,6 @@ fn a_replica_whose_log_is_gone_is_shown_as_suspect() {
     let suspects = &status["suspect_replicas"];
     assert_eq!((&status["suspect"], suspects.as_array().map(Vec::len)), (&1.into(), Some(1)), "{status}");
     assert_eq!((&suspects[0]["topic"], &suspects[0]["partition"]), (&"flights".into(), &0.into()));
-    let page = dev.home.answer(&["cluster", "status"]);
+    let page = dev.home.stdout_unchecked(&["cluster", "status"]);
     assert!(page.contains("1 suspect") && page.contains("flights partition 0 is suspect: "), "{page}");
 }

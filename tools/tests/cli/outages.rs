@@ -124,8 +124,7 @@ fn a_client_stops_connecting_to_a_broker_that_is_fenced_meanwhile() {
 /// QUIC drains a connection for a multiple of its round trip, and the first round trip included the broker's pause.
 #[test]
 fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     dev.broker.signal(Signal::STOP);
     let mut list = dev.home.spawn(&["topic", "list", "--json"]);
     assert!(list.error_line().contains("waiting for a broker"));

@@ -7,14 +7,9 @@ use serde_json::{Value, json};
 
 use crate::support::{Dev, path, sample, text};
 
-fn topic(dev: &Dev, name: &str, partitions: &str) {
-    dev.home.stdout(&["topic", "create", name, "--partitions", partitions]);
-}
-
 #[test]
 fn keyed_lines_round_trip() {
-    let dev = Dev::start();
-    topic(&dev, "users", "1");
+    let dev = Dev::with_partitions("users", "1");
     let acknowledged = dev.home.pipe(&["produce", "users", "--key-separator", ":"], "ann:1:2\nbob:\n");
     assert!(acknowledged.starts_with("users   2 records acknowledged   "), "{acknowledged}");
     assert!(acknowledged.contains("    0        2  0 to 1   1 replica\n"), "{acknowledged}");
@@ -24,8 +19,7 @@ fn keyed_lines_round_trip() {
 
 #[test]
 fn ndjson_keeps_the_text_the_time_and_the_headers_of_each_record() {
-    let dev = Dev::start();
-    topic(&dev, "events", "1");
+    let dev = Dev::with_partitions("events", "1");
     let lines = concat!(
         r#"{"key":"k","value":{"b": 1.50, "a":[ ]},"timestamp":5,"headers":{"trace":"x"}}"#,
         "\n\n",
@@ -51,7 +45,7 @@ fn ndjson_keeps_the_text_the_time_and_the_headers_of_each_record() {
     let parsed = dev.home.stdout(&["consume", "events", "--json", "--parse-json", "-n", "1"]);
     assert!(parsed.contains(r#""value":{"b": 1.50, "a":[ ]}"#), "{parsed}");
 
-    topic(&dev, "copy", "1");
+    dev.create_topic("copy", "1");
     let written = dev.home.stdout(&["consume", "events", "--json"]);
     dev.home.pipe(&["produce", "copy", "--input", "ndjson"], written);
     let mut copied = dev.home.json(&["consume", "copy", "--json"]);
@@ -61,8 +55,7 @@ fn ndjson_keeps_the_text_the_time_and_the_headers_of_each_record() {
 
 #[test]
 fn files_are_read_plain_gzip_and_zstd() {
-    let dev = Dev::start();
-    topic(&dev, "t", "1");
+    let dev = Dev::with_partitions("t", "1");
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     gzip.write_all(b"two\n").expect("memory takes it");
     let files = [
@@ -78,8 +71,7 @@ fn files_are_read_plain_gzip_and_zstd() {
 
 #[test]
 fn from_and_until_select_records() {
-    let dev = Dev::start();
-    topic(&dev, "t", "2");
+    let dev = Dev::with_partitions("t", "2");
     for (partition, first) in [("0", 0), ("1", 10)] {
         let lines: String = (first..first + 5)
             .map(|n| format!("{{\"value\":\"{n}\",\"timestamp\":\"2013-01-0{}\"}}\n", n % 10 + 1))
@@ -109,8 +101,7 @@ fn from_and_until_select_records() {
 
 #[test]
 fn the_sample_adds_up_and_every_aircraft_keeps_its_order() {
-    let dev = Dev::start();
-    topic(&dev, "flights", "8");
+    let dev = Dev::with_partitions("flights", "8");
     let acknowledged =
         dev.home.json(&["produce", "flights", "--file", path(&sample()), "--input", "ndjson", "--json"]);
     let produced: u64 = acknowledged.iter().filter_map(|partition| partition["records"].as_u64()).sum();
@@ -126,8 +117,7 @@ fn the_sample_adds_up_and_every_aircraft_keeps_its_order() {
 
 #[test]
 fn records_spread_by_key_and_keys_stay_together() {
-    let dev = Dev::start();
-    topic(&dev, "t", "4");
+    let dev = Dev::with_partitions("t", "4");
     let lines: String = (0..100).map(|n| format!("key{}:{n}\n", n % 10)).collect();
     dev.home.pipe(&["produce", "t", "-k", ":"], lines);
     let mut homes: HashMap<Value, Value> = HashMap::new();
@@ -140,8 +130,7 @@ fn records_spread_by_key_and_keys_stay_together() {
 
 #[test]
 fn consume_exits_quietly_on_closed_stdout() {
-    let dev = Dev::start();
-    topic(&dev, "t", "1");
+    let dev = Dev::with_partitions("t", "1");
     dev.home.pipe(&["produce", "t"], "x".repeat(100).add_lines(20_000));
     let mut consume = dev.home.spawn(&["consume", "t"]);
     assert_eq!(consume.line(), "x".repeat(100));
@@ -162,8 +151,7 @@ impl Lines for String {
 
 #[test]
 fn produce_sends_lines_before_stdin_closes() {
-    let dev = Dev::start();
-    topic(&dev, "t", "1");
+    let dev = Dev::with_partitions("t", "1");
     let mut produce = dev.home.spawn(&["produce", "t"]);
     produce.write(b"first\n");
     let mut consume = dev.home.spawn(&["consume", "t", "--follow"]);
@@ -174,8 +162,7 @@ fn produce_sends_lines_before_stdin_closes() {
 
 #[test]
 fn one_record_is_produced_from_the_command_line() {
-    let dev = Dev::start();
-    topic(&dev, "users", "1");
+    let dev = Dev::with_partitions("users", "1");
     let flags = ["--key", "ann", "--header", "source=sign=up", "-H", "a="];
     let produced = dev.home.stdout(&[&["produce", "users", "{\"name\": \"Ann\"}"], &flags[..]].concat());
     assert!(produced.starts_with("users   1 record acknowledged"), "{produced}");
@@ -194,8 +181,7 @@ fn one_record_is_produced_from_the_command_line() {
 
 #[test]
 fn an_empty_input_is_no_failure_and_a_carriage_return_can_be_kept() {
-    let dev = Dev::start();
-    topic(&dev, "t", "1");
+    let dev = Dev::with_partitions("t", "1");
     let empty = dev.home.quire(&["produce", "t"]).write_stdin("").assert().success();
     assert_eq!(text(&empty.get_output().stderr), "no records in the input\n");
     dev.home.pipe(&["produce", "t"], "a\r\n");

@@ -70,7 +70,7 @@ fn cluster_recovers_from_one_surviving_broker() {
     home.stdout(&["cluster", "profile", "--data", path(&dir)]);
     wait(home, "it leads everything", |home| {
         let status: Option<serde_json::Value> =
-            serde_json::from_str(&home.answer(&["cluster", "status", "--json"])).ok();
+            serde_json::from_str(&home.stdout_unchecked(&["cluster", "status", "--json"])).ok();
         status.is_some_and(|status| {
             status["offline"] == 0 && status["brokers"].as_array().map(Vec::len) == Some(1)
         })

@@ -7,14 +7,9 @@ use serde_json::{Value, json};
 
 use crate::support::{Dev, Home, path, sample, text};
 
-fn topic(dev: &Dev, name: &str, partitions: &str) {
-    dev.home.stdout(&["topic", "create", name, "--partitions", partitions]);
-}
-
 /// Starts a broker with ten records in two partitions: timestamp n s + 7 ms, key n % 2, and a `half` header.
 fn with_ten() -> Dev {
-    let dev = Dev::start();
-    topic(&dev, "t", "2");
+    let dev = Dev::with_partitions("t", "2");
     for partition in [0, 1] {
         let line = |n: u64| {
             let half = if n < 5 { "first" } else { "second" };
@@ -30,8 +25,7 @@ fn with_ten() -> Dev {
 
 #[test]
 fn replay_merges_partitions_by_timestamp() {
-    let dev = Dev::start();
-    topic(&dev, "flights", "8");
+    let dev = Dev::with_partitions("flights", "8");
     dev.home.stdout(&["produce", "flights", "--file", path(&sample()), "--input", "ndjson"]);
     let day = ["replay", "flights", "--from", "2013-01-08", "--until", "2013-01-09"];
     let replayed =
@@ -116,9 +110,8 @@ fn dry_run_estimates_records_and_duration() {
 #[test]
 fn records_without_a_key_are_spread_over_all_partitions() {
     const RECORDS: u64 = 12_000;
-    let dev = Dev::start();
-    topic(&dev, "source", "4");
-    topic(&dev, "copy", "4");
+    let dev = Dev::with_partitions("source", "4");
+    dev.create_topic("copy", "4");
     let lines: String = (0..RECORDS).map(|number| format!("{number:0500}\n")).collect();
     dev.home.pipe(&["produce", "source"], lines);
     dev.home.json(&["replay", "source", "--flat-out", "--into", "copy", "--json"]);
@@ -135,7 +128,7 @@ fn records_without_a_key_are_spread_over_all_partitions() {
 #[test]
 fn replay_into_topic_adds_origin_headers() {
     let dev = with_ten();
-    topic(&dev, "copy", "1");
+    dev.create_topic("copy", "1");
     let started = quire::time::now().0;
     let answer = dev.home.json(&["replay", "t", "--flat-out", "--from", "-2", "--into", "copy", "--json"]);
     assert_eq!((answer[0]["records"].clone(), answer[0]["acknowledged"].clone()), (json!(4), json!(4)));
@@ -192,8 +185,7 @@ fn a_topic_is_replayed_into_another_cluster() {
 
 #[test]
 fn unacknowledged_records_fail_the_replay() {
-    let dev = Dev::start();
-    topic(&dev, "t", "1");
+    let dev = Dev::with_partitions("t", "1");
     dev.home.stdout(&["topic", "create", "small", "--config", "max.message.bytes=1024"]);
     for length in [10, 5000] {
         dev.home.pipe(&["produce", "t"], "x".repeat(length));

@@ -8,8 +8,7 @@ use crate::terminal::Terminal;
 
 /// Starts a broker with four records, one hour apart.
 fn with_four() -> Dev {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     let line = |n: u64| format!(r#"{{"value":"{n}","timestamp":{}}}"#, 3_600_000 * n);
     let lines: Vec<_> = (0..4).map(line).collect();
     dev.home.pipe(&["produce", "t", "--input", "ndjson"], lines.join("\n"));

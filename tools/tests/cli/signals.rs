@@ -4,14 +4,14 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{Dev, Home, path, text};
+use crate::support::{Dev, Home, dev_args, path, text};
 
 #[test]
 fn ctrl_c_stops_dev_cleanly_and_its_data_stays() {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
     assert_eq!(dev.ready["ephemeral"], false);
-    dev.home.stdout(&["topic", "create", "t", "--partitions", "2"]);
+    dev.create_topic("t", "2");
     dev.home.pipe(&["produce", "t"], "kept\n");
     let (home, last) = dev.stop();
     assert!(last.starts_with("stopping: ") && last.contains("2 partitions synced, clean ("), "{last}");
@@ -34,25 +34,14 @@ fn sigterm_stops_dev_as_well_and_hangup_does_not() {
 fn a_data_folder_belongs_to_one_broker() {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
-    let args = [
-        "dev",
-        "--data",
-        path(data.path()),
-        "--listen",
-        "127.0.0.1:0",
-        "--admin",
-        "127.0.0.1:0",
-        "--no-kafka",
-    ];
-    let failure = dev.home.failure(&args, 1);
+    let failure = dev.home.failure(&dev_args(data.path()), 1);
     assert!(failure.contains("is in use by another broker"), "{failure}");
     assert!(failure.contains("--data DIR"), "{failure}");
 }
 
 #[test]
 fn ctrl_c_ends_a_following_consume_with_its_count() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     dev.home.pipe(&["produce", "t"], "one\ntwo\n");
     let mut consume = dev.home.spawn(&["consume", "t", "--follow"]);
     assert_eq!((consume.line(), consume.line()), ("one".to_owned(), "two".to_owned()));
@@ -64,8 +53,7 @@ fn ctrl_c_ends_a_following_consume_with_its_count() {
 
 #[test]
 fn ctrl_c_ends_a_produce_with_its_count() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     let mut produce = dev.home.spawn(&["produce", "t"]);
     produce.write(b"one\n");
     let mut consume = dev.home.spawn(&["consume", "t", "--follow"]);
@@ -79,8 +67,7 @@ fn ctrl_c_ends_a_produce_with_its_count() {
 
 #[test]
 fn ctrl_c_ends_a_produce_that_waits_for_its_first_line() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     let produce = dev.home.spawn_interruptible(&["produce", "t"]);
     // Usually long enough to reach the read. An earlier signal has the same effect.
     std::thread::sleep(Duration::from_millis(500));
@@ -99,17 +86,7 @@ fn sigterm_ends_a_broker_that_is_still_starting() {
     std::fs::remove_file(&authority).expect("the first start made it");
     let made = std::process::Command::new("mkfifo").arg(&authority).status().expect("it is installed");
     assert!(made.success());
-    let args = [
-        "dev",
-        "--data",
-        path(data.path()),
-        "--listen",
-        "127.0.0.1:0",
-        "--admin",
-        "127.0.0.1:0",
-        "--no-kafka",
-    ];
-    let starting = home.spawn(&args);
+    let starting = home.spawn(&dev_args(data.path()));
     let has_begun = || {
         let inspected = home.quire(&["log", "inspect", path(data.path())]).assert().success();
         text(&inspected.get_output().stderr).contains("a broker has this directory open")
@@ -134,8 +111,7 @@ fn interrupted_produce_reports_in_flight_records() {
 /// Produces one line, pauses the broker, produces another, and interrupts after `pause`. Checks the output,
 /// or returns false if the second line was not read yet.
 fn interrupt_in_flight(pause: Duration) -> bool {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     let mut produce = dev.home.spawn(&["produce", "t"]);
     let mut consume = dev.home.spawn(&["consume", "t", "--follow"]);
     produce.write(
@@ -176,8 +152,7 @@ fn interrupt_in_flight(pause: Duration) -> bool {
 /// Regression: the broker waited for a killed client as long as for a slow one.
 #[test]
 fn shutdown_does_not_wait_for_killed_client() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     dev.home.stdout(&["produce", "t", "one"]);
     let mut consume = dev.home.spawn(&["consume", "t", "--follow"]);
     assert_eq!(consume.line(), "one");

@@ -102,14 +102,14 @@ impl Home {
     }
 
     /// Returns stdout, whatever the exit code.
-    pub fn answer(&self, args: &[&str]) -> String {
+    pub fn stdout_unchecked(&self, args: &[&str]) -> String {
         text(&self.quire(args).assert().get_output().stdout)
     }
 
     /// Returns the JSON of `quire cluster status`, even if the cluster is unhealthy.
     pub fn status(&self, flags: &[&str]) -> Value {
-        let answer = self.answer(&[flags, &["cluster", "status", "--json"]].concat());
-        serde_json::from_str(&answer).unwrap_or_else(|error| panic!("{error} in {answer:?}"))
+        let json = self.stdout_unchecked(&[flags, &["cluster", "status", "--json"]].concat());
+        serde_json::from_str(&json).unwrap_or_else(|error| panic!("{error} in {json:?}"))
     }
 
     /// Expects success and parses each line of stdout as JSON.
@@ -226,6 +226,23 @@ impl Dev {
         Dev::start_in(Home::new(), &["--ephemeral"])
     }
 
+    /// Starts an ephemeral broker with a topic that has the default settings.
+    pub fn with_topic(name: &str) -> Dev {
+        let dev = Dev::start();
+        dev.home.stdout(&["topic", "create", name]);
+        dev
+    }
+
+    pub fn with_partitions(topic: &str, partitions: &str) -> Dev {
+        let dev = Dev::start();
+        dev.create_topic(topic, partitions);
+        dev
+    }
+
+    pub fn create_topic(&self, name: &str, partitions: &str) {
+        self.home.stdout(&["topic", "create", name, "--partitions", partitions]);
+    }
+
     pub fn start_in(home: Home, flags: &[&str]) -> Dev {
         let (broker, ready) = Dev::spawn(&home, flags);
         Dev { home, broker, ready }
@@ -258,6 +275,11 @@ impl Dev {
 
 pub fn sample() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/samples/flights.ndjson.gz")
+}
+
+/// Returns the arguments of a `quire dev` on `data`, with free ports and no Kafka listener.
+pub fn dev_args(data: &Path) -> [&str; 8] {
+    ["dev", "--data", path(data), "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"]
 }
 
 pub fn path(path: &Path) -> &str {

@@ -113,7 +113,7 @@ impl Three {
     /// Waits until a restarted broker responds to clients.
     pub fn wait_responsive(&self, broker: u32) {
         let (began, profile) = (Instant::now(), format!("broker-{broker}"));
-        while self.home.answer(&["--profile", &profile, "cluster", "status", "--json"]).is_empty() {
+        while self.home.stdout_unchecked(&["--profile", &profile, "cluster", "status", "--json"]).is_empty() {
             assert!(began.elapsed() < TIMEOUT, "broker {broker} does not answer");
             std::thread::sleep(POLL_INTERVAL);
         }

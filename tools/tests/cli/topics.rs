@@ -55,9 +55,8 @@ fn topic_is_created_altered_and_deleted() {
 
 #[test]
 fn topic_errors_have_code_and_hint() {
-    let dev = Dev::start();
+    let dev = Dev::with_topic("flights");
     let home = &dev.home;
-    home.stdout(&["topic", "create", "flights"]);
     let twice = home.failure(&["topic", "create", "flights"], 1);
     assert!(twice.contains("(TOPIC_ALREADY_EXISTS, not retriable)\n  use the existing topic"), "{twice}");
     let name = home.failure(&["topic", "create", "a/b"], 1);
@@ -105,9 +104,8 @@ fn a_script_that_sets_up_topics_can_run_twice() {
 
 #[test]
 fn list_shows_sizes_and_hides_internal_topics() {
-    let dev = Dev::start();
+    let dev = Dev::with_partitions("t", "2");
     let home = &dev.home;
-    home.stdout(&["topic", "create", "t", "--partitions", "2"]);
     home.pipe(&["produce", "t"], "a\nb\nc\n");
     home.stdout(&["consume", "t", "--group", "g", "--no-follow"]);
     let listed = home.json(&["topic", "list", "--json"]);
@@ -121,9 +119,8 @@ fn list_shows_sizes_and_hides_internal_topics() {
 
 #[test]
 fn trim_needs_confirmation() {
-    let dev = Dev::start();
+    let dev = Dev::with_topic("t");
     let home = &dev.home;
-    home.stdout(&["topic", "create", "t"]);
     for value in ["a", "b", "c"] {
         home.stdout(&["produce", "t", value]);
     }
@@ -141,9 +138,8 @@ fn trim_needs_confirmation() {
 
 #[test]
 fn trimmed_topic_is_read_from_log_start() {
-    let dev = Dev::start();
+    let dev = Dev::with_topic("t");
     let home = &dev.home;
-    home.stdout(&["topic", "create", "t"]);
     home.pipe(&["produce", "t"], "0\n1\n2\n");
     home.pipe(&["produce", "t"], "3\n4\n");
     let planned = home.quire(&["topic", "trim", "t", "--before", "2", "--dry-run"]).assert().success();

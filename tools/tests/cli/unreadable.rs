@@ -56,7 +56,7 @@ fn append(data: &Path, batches: Vec<NewBatch>) {
 fn old_data() -> (Home, Home) {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
-    dev.home.stdout(&["topic", "create", "t", "--partitions", "1"]);
+    dev.create_topic("t", "1");
     dev.home.pipe(&["produce", "t"], "first\n");
     let home = dev.stop().0;
     let false_gzip = |keys| forged(keys, 0, |bytes| bytes[22] = Compression::Gzip.number());

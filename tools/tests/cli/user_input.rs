@@ -5,8 +5,7 @@ use serde_json::json;
 use crate::support::{Dev, Home, path, text};
 
 fn with_topic(name: &str) -> Dev {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", name]);
+    let dev = Dev::with_topic(name);
     dev
 }
 

@@ -13,8 +13,7 @@ fn assert_private(path: &Path) {
 
 #[test]
 fn new_user_gets_private_profile_with_granted_permissions() {
-    let Dev { home, broker: _broker, .. } = Dev::start();
-    home.stdout(&["topic", "create", "flights"]);
+    let Dev { home, broker: _broker, .. } = Dev::with_topic("flights");
     home.stdout(&["produce", "flights", "one"]);
     let file = home.file("billing.toml", "");
     let mut create = home.command(env!("CARGO_BIN_EXE_quire"));

@@ -25,8 +25,7 @@ fn waiting_for_silent_broker_is_reported() {
 /// Regression: produce was silent for 30 s while its broker was down or returned retriable errors.
 #[test]
 fn blocked_produce_reports_cause_and_hint() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     let mut produce = dev.home.spawn(&["produce", "t"]);
     produce.write(b"one\n");
     assert_eq!(dev.home.stdout(&["consume", "t", "-n", "1", "--follow"]), "one\n");
@@ -40,8 +39,7 @@ fn blocked_produce_reports_cause_and_hint() {
 /// Without this note, a consumer at the log end seems to hang.
 #[test]
 fn reaching_log_end_is_reported_on_terminal() {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "t"]);
+    let dev = Dev::with_topic("t");
     dev.home.stdout(&["produce", "t", "one"]);
     for args in [&["consume", "t", "--follow"][..], &["consume", "t", "--group", "g"]] {
         let mut terminal = Terminal::start(&dev.home, args);

@@ -72,8 +72,7 @@ fn year() -> PathBuf {
 
 /// Starts a broker with the `records` of a file in the topic `flights`.
 fn with_departures(file: &Path, records: u64) -> Dev {
-    let dev = Dev::start();
-    dev.home.stdout(&["topic", "create", "flights", "--partitions", "8"]);
+    let dev = Dev::with_partitions("flights", "8");
     let acknowledged =
         dev.home.json(&["produce", "flights", "--file", path(file), "--input", "ndjson", "--json"]);
     let produced: u64 = acknowledged.iter().filter_map(|partition| partition["records"].as_u64()).sum();
