@@ -1,5 +1,4 @@
-//! Reads the metadata log of a stopped broker, so that tools can map partition directories to topics and find
-//! missing ones.
+//! Reads a stopped broker's metadata log, for tools to map log directories to topics and find missing ones.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -34,8 +33,7 @@ impl Catalog {
     /// # Errors
     /// If the directory or a file cannot be read. Damage is not an error: the records before it are used.
     pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Catalog, InspectError> {
-        // An interrupted conversion leaves Raft files beside the standalone log, which is still
-        // authoritative.
+        // An interrupted conversion leaves Raft files beside the standalone log, which stays authoritative.
         let identity = dir.parent().and_then(|data| BrokerIdentity::peek(disk, data));
         let is_converted = identity.is_none_or(|found| found.membership == Membership::Cluster);
         if is_converted && offline::is_node(disk, dir) {
@@ -105,8 +103,7 @@ impl Catalog {
         })
     }
 
-    /// Returns the broker that owns the directory. The metadata identifies it only if it lists a single
-    /// broker.
+    /// Returns the broker that owns the directory. The metadata identifies it only if it lists one broker.
     fn broker(&self) -> Option<BrokerId> {
         if self.broker.is_some() {
             return self.broker;

@@ -16,8 +16,7 @@ use tokio::sync::watch;
 pub struct Now {
     /// Monotonic time, for deadlines.
     pub time: Time,
-    /// The time for record timestamps: the wall clock, except that it does not jump back while it is
-    /// untrusted.
+    /// The time for record timestamps: the wall clock, but it does not jump back while it is untrusted.
     pub timestamp: Timestamp,
     /// The raw wall clock, which may be wrong.
     pub wall: Timestamp,
@@ -26,8 +25,7 @@ pub struct Now {
     /// Whether append times may go back when the last record's is far in the future. True if this clock is
     /// trusted, so that the record's clock was wrong, and every broker can read such logs.
     pub may_set_back: bool,
-    /// Whether appends must wait, because the wall clock has not been compared with the other brokers' clocks
-    /// yet.
+    /// Whether appends must wait, because the wall clock is not compared with other brokers' clocks yet.
     pub awaits_verdict: bool,
 }
 
@@ -120,8 +118,7 @@ impl SystemClock {
         self.state.allows_set_back.store(is_allowed, Ordering::Relaxed);
     }
 
-    /// Returns how far a wrong wall clock is ahead of the other brokers' clocks (ms); negative if it is
-    /// behind.
+    /// Returns how far a wrong wall clock is ahead of other brokers' clocks (ms); negative if it is behind.
     pub(crate) fn wrong_by_ms(&self) -> Option<i64> {
         match self.wall().verdict() {
             ClockVerdict::Wrong { ahead_ms } => Some(ahead_ms),

@@ -24,7 +24,6 @@ pub struct RequestError {
 }
 
 impl RequestError {
-    /// Returns the error for an invalid request.
     pub(crate) fn invalid(message: impl Into<String>) -> RequestError {
         RequestError::new(ErrorCode::InvalidRequest, message)
     }
@@ -34,8 +33,7 @@ impl RequestError {
         RequestError::new(ErrorCode::Unavailable, message)
     }
 
-    /// Creates an error without an offset range. The message is truncated to
-    /// [`limits::ERROR_TEXT_BYTES_MAX`].
+    /// Creates an error without an offset range. The message is cut to [`limits::ERROR_TEXT_BYTES_MAX`].
     pub fn new(code: ErrorCode, message: impl Into<String>) -> RequestError {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(limits::ERROR_TEXT_BYTES_MAX));

@@ -1,5 +1,4 @@
-//! The broker's identity file, written at the first start, and the lock that keeps a second broker out of the
-//! data directory.
+//! The identity file, written at the first start, and the lock that keeps other brokers out of the directory.
 
 use std::fmt;
 use std::io;
@@ -45,8 +44,7 @@ pub(crate) enum Membership {
     Cluster = 1,
 }
 
-/// How long a starting broker waits for the data directory's lock. A killed process takes a moment to release
-/// it.
+/// How long a starting broker waits for the data directory's lock. A killed process releases it with a delay.
 const LOCK_WAIT_MAX: Duration = Duration::from_secs(3);
 const LOCK_TRY_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -163,8 +161,7 @@ fn lock_within<L>(
     }
 }
 
-/// Creates the directory and its missing parents, and syncs them. Synced files are lost if their directory
-/// is.
+/// Creates the directory and its missing parents, durably. Synced files are lost if their directory is.
 fn create_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let is_missing = |dir: &Path| match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),

@@ -27,8 +27,7 @@ pub(crate) fn memory() -> Option<Memory> {
     parse(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
-/// Returns the size and free space of the file system that holds `dir`; `None` if it reports no size.
-/// Blocking.
+/// Returns the size and free space of the file system of `dir`; `None` if it reports no size. Blocking.
 pub(crate) fn disk_space(dir: &Path) -> Option<DiskSpace> {
     let stat = rustix::fs::statvfs(dir).ok().filter(|stat| stat.f_blocks > 0)?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);

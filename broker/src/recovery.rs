@@ -1,5 +1,4 @@
-//! Disaster recovery: turns one surviving broker into the whole cluster. Works on the data directory of a
-//! stopped broker.
+//! Disaster recovery: turns one surviving broker into the whole cluster. The broker must be stopped.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -63,8 +62,7 @@ pub struct LostBroker {
     pub port: u16,
 }
 
-/// A planned recovery. Nothing changes before [`Recovery::carry_out`]. It locks the data directory until it
-/// is dropped.
+/// A planned recovery. Nothing changes before [`Recovery::carry_out`]. It holds the data directory's lock.
 pub struct Recovery {
     disk: Arc<dyn Disk>,
     metadata_dir: PathBuf,

@@ -1,5 +1,4 @@
-//! Helpers for a graceful shutdown: reject new requests, finish accepted ones, close the connections, then
-//! the logs.
+//! Graceful shutdown: reject new requests, finish accepted ones, close the connections, then the logs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,8 +19,7 @@ pub struct ShutdownReport {
     pub took: Duration,
 }
 
-/// The deadlines of one shutdown. All count from its start, and leave a part of `broker.drain_ms` for closing
-/// the logs.
+/// Shutdown deadlines. All count from its start, and leave part of `broker.drain_ms` for closing the logs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct StopBudget {
     started: Instant,
@@ -29,8 +27,7 @@ pub(crate) struct StopBudget {
 }
 
 impl StopBudget {
-    /// A closing message gets this long even when no time is left, because a peer that misses it waits for a
-    /// timeout.
+    /// A closing message gets this long even past the deadline, because a peer that misses it must time out.
     const CLOSING_MESSAGE_MIN: Duration = Duration::from_millis(100);
     const CLOSING_MESSAGE_MAX: Duration = Duration::from_secs(1);
 

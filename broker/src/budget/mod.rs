@@ -250,8 +250,7 @@ impl State {
     }
 }
 
-/// Returns whether the amount is within the connection's limit. The limit does not apply to a connection's
-/// only reservation.
+/// Whether the amount is within the connection's limit. A connection's only reservation is exempt.
 fn fits_connection(balance: &Balance, want: Demand, amount: usize) -> bool {
     let held = balance.of_connection.load(Relaxed);
     held == want.held || held + amount <= balance.budget.connection_max

@@ -1,5 +1,4 @@
-//! Detects a client that holds a reservation and sends or reads too slowly. That is allowed while no other
-//! client waits.
+//! Detects a client that holds a reservation and transfers too slowly. That is allowed while no other waits.
 
 use std::future::{Future, pending};
 

@@ -21,8 +21,7 @@ pub(super) async fn announce_level(metadata: Arc<dyn Metadata>, broker: BrokerId
     announce(&*metadata, broker, |own| own.level == Level::CURRENT, request).await;
 }
 
-/// Repeats an announcement whenever it may be missing, until the metadata is closed. `request` builds it for
-/// a broker epoch.
+/// Repeats an announcement whenever it may be missing, until metadata closes. `request` takes a broker epoch.
 pub(crate) async fn announce(
     metadata: &dyn Metadata,
     broker: BrokerId,

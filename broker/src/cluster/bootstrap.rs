@@ -152,8 +152,7 @@ fn is_only_broker(disk: &dyn Disk, dir: &Path, broker: BrokerId) -> bool {
     metadata.is_ok_and(|node| node.is_alone() && node.image.brokers().all(|known| known.id == broker))
 }
 
-/// Whether the directory belongs to a broker that was started standalone, and that no other broker has
-/// joined.
+/// Whether the directory belongs to a broker that started standalone, and that no other broker has joined.
 async fn is_standalone(identity: &BrokerIdentity, peer_port: &PeerPort) -> Result<bool, ClusterError> {
     let (PeerPort { disk, dir }, broker) = (peer_port.clone(), identity.broker);
     Ok(identity.membership == Membership::Alone
@@ -161,8 +160,7 @@ async fn is_standalone(identity: &BrokerIdentity, peer_port: &PeerPort) -> Resul
             && blocking(move || is_only_broker(&*disk, &dir, broker)).await)
 }
 
-/// Whether the directory belongs to a broker that was first started standalone, without `--init` or a peer
-/// address.
+/// Whether the directory belongs to a broker first started standalone, without `--init` or a peer address.
 async fn is_founder(identity: &BrokerIdentity, peer_port: &PeerPort) -> Result<bool, ClusterError> {
     if identity.membership == Membership::Alone {
         return Ok(true);
@@ -174,8 +172,7 @@ async fn is_founder(identity: &BrokerIdentity, peer_port: &PeerPort) -> Result<b
     Ok(kept.is_some() && identity.broker == BrokerIdentity::FOUNDER)
 }
 
-/// Creates the certificates and the metadata of a new cluster. With `peer_port`, also picks the broker's peer
-/// port.
+/// Creates a new cluster's certificates and metadata. With `peer_port`, also picks the broker's peer port.
 async fn found(
     disk: Arc<dyn Disk>,
     dir: &Path,

@@ -17,9 +17,7 @@ use crate::controller::raft::{self, standalone};
 use crate::identity::{BrokerIdentity, Membership};
 use crate::tls::member::{self, ExistingAuthority};
 
-/// The inputs of a conversion.
 pub(super) struct Converting {
-    /// The data directory.
     pub(super) dir: PathBuf,
     pub(super) peer_port: PeerPort,
     /// Host names and addresses in the broker's certificate.

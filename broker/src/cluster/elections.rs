@@ -63,8 +63,7 @@ impl Survey {
         self.replicas.iter().any(|(_, replica)| matches!(replica, ReplicaSurvey::Pending))
     }
 
-    /// Returns the request that executes the plan. The controller rejects it if the partition has had a
-    /// leader since the survey.
+    /// Returns the plan's request. The controller rejects it if the partition had a leader since the survey.
     pub(crate) fn request(&self) -> Option<Request> {
         let (partition, leader_epoch) = (self.partition, self.leader_epoch);
         Some(Request::ElectReplica { partition, leader: self.plan.as_ref()?.leader, leader_epoch })

@@ -1,5 +1,4 @@
-//! Sends a broker's heartbeats to the active controller. Runs on the control runtime, so that load cannot
-//! delay them.
+//! Sends heartbeats to the active controller. Runs on the control runtime, so that load cannot delay them.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -83,8 +82,7 @@ impl HeartbeatHandle {
         *self.shared.wants_drain.borrow()
     }
 
-    /// Watches whether the controller has accepted a heartbeat within the session timeout. If not, the local
-    /// metadata may be stale.
+    /// Watches whether a heartbeat was accepted within the session timeout. If not, metadata may be stale.
     pub(super) fn has_session(&self) -> watch::Receiver<bool> {
         self.shared.has_session.subscribe()
     }
@@ -201,8 +199,7 @@ fn log_write_blocker(write_blocker: Option<WriteBlocker>) {
 }
 
 impl Heartbeats {
-    /// Applies the controller's verdict on this broker's wall clock, and the feature level that comes with
-    /// it.
+    /// Applies the controller's verdict on this broker's wall clock, and the feature level sent with it.
     fn on_clock_verdict(&self, shown: Now, reply: Option<&peer::ClockVerdict>) {
         // An older controller compares no clocks.
         let verdict = reply.map_or(ClockVerdict::Alone, |reply| match reply.state() {

@@ -194,8 +194,7 @@ impl Drop for ControlRuntime {
 }
 
 impl Cluster {
-    /// Opens the metadata log and starts serving other brokers. Returns once this broker is a member of the
-    /// log.
+    /// Opens the metadata log and starts serving other brokers. Returns once this broker belongs to the log.
     pub(crate) async fn start(options: ClusterOptions<'_>) -> Result<Cluster, ClusterError> {
         let ClusterOptions { settings, disk, clock, identity, member, tls } = options;
         let control = ControlRuntime::start().map_err(ClusterError::Threads)?;
@@ -238,8 +237,7 @@ impl Cluster {
             blocking(move || bootstrap::finish_new_node(disk, &dir)).await?;
         }
         let mut metadata = open().await?;
-        // The node is not reachable yet, so it cannot vote before it is known whether it has lost earlier
-        // votes.
+        // The node is not reachable yet, so it cannot vote before it knows whether it lost earlier votes.
         let check = {
             let (peers, metadata, at) = (peers.clone(), metadata.clone(), advertised.clone());
             let (broker, duplicate_timeout) =
@@ -415,8 +413,7 @@ impl Cluster {
         bootstrap::forget_seeds(&*disk, &dir)
     }
 
-    /// Registers this process with the controller, retrying until it succeeds. Registers again whenever the
-    /// registration is lost.
+    /// Registers this process with the controller, with retries, and again whenever the registration is lost.
     pub(crate) async fn register(
         &mut self,
         mut broker: RegisterBroker,
@@ -450,8 +447,7 @@ impl Cluster {
         Ok(epoch)
     }
 
-    /// Moves the certificate authority's key from the local disk into the metadata, encrypted, if this broker
-    /// still has the key.
+    /// Moves the authority's key from local disk into the metadata, encrypted, if this broker still has it.
     pub(crate) async fn hand_over_authority(
         &self,
         settings: &Settings,
@@ -484,8 +480,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Renews the certificates that are due, and starts periodic renewal. `names` are the hosts in the
-    /// broker's certificate.
+    /// Renews due certificates, and starts periodic renewal. `names` are the broker certificate's hosts.
     pub(crate) async fn keep_certificates(
         &mut self,
         settings: &Settings,

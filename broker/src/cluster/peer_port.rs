@@ -1,5 +1,4 @@
-//! The peer port of a broker without a configured peer address: a loopback port that stays the same across
-//! restarts.
+//! The peer port of a broker without a configured peer address: a loopback port that is kept across restarts.
 //!
 //! Other brokers connect to the last known address, so the port is stored in the data directory. The file is
 //! deleted once an operator configures an address; from then on the configuration and its default apply.
@@ -23,7 +22,6 @@ const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 #[derive(Debug, Clone)]
 pub(super) struct PeerPort {
     pub(super) disk: Arc<dyn Disk>,
-    /// The data directory.
     pub(super) dir: PathBuf,
 }
 

@@ -10,7 +10,6 @@ use super::peers::{PeerError, Peers};
 use crate::config::HostPort;
 use crate::controller::raft::{Member, Transport, TransportError};
 
-/// The Raft transport over [`Peers`].
 #[derive(Debug, Clone)]
 pub(crate) struct PeerTransport {
     peers: Peers,
@@ -33,8 +32,7 @@ impl Transport for PeerTransport {
         Box::pin(async move {
             let call = |request| peers.call(to.broker, request::Body::Raft(request), time);
             let reply = match call(request.clone()).await {
-                // The image may not have this broker's address yet, because its registration arrives through
-                // this log.
+                // The image may not have this broker's address yet, as its registration arrives via this log.
                 Err(PeerError::Unknown(_)) => {
                     peers.set_address(to.broker, HostPort { host: to.host.clone(), port: to.port });
                     call(request).await

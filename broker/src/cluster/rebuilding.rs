@@ -97,8 +97,7 @@ async fn step(
     has_started
 }
 
-/// Returns the replicas that a rebuild waits for. Planned ones count, because the controller may keep
-/// rejecting them.
+/// Returns the replicas a rebuild awaits. Planned ones count, because the controller may keep rejecting them.
 fn copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<Replica> {
     let mut copies = Vec::new();
     for (topic, partition) in

@@ -24,8 +24,7 @@ use crate::threads::blocking;
 
 /// The pause before a request to the controller is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The initial backoff when the registration is lost repeatedly, as when a second process competes for the
-/// same broker id.
+/// The initial backoff after repeated loss of the registration, as when two processes share a broker id.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The backoff doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -250,8 +249,7 @@ mod tests {
         kept.abort();
     }
 
-    /// Regression: a broker restored from a backup became leader, and its followers truncated acknowledged
-    /// records.
+    /// Regression: a broker restored from a backup became leader, and followers dropped acknowledged records.
     #[tokio::test]
     async fn an_older_copy_of_a_directory_is_recognized_by_the_epoch_in_it() {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));

@@ -1,5 +1,4 @@
-//! Detects that this broker was removed. The metadata log no longer reaches it, so the record may never
-//! arrive.
+//! Detects that this broker was removed. The metadata log no longer reaches it, so the record may not arrive.
 
 use std::time::Duration;
 
@@ -10,8 +9,7 @@ use crate::metadata_log::Metadata;
 
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Detects a removal that no heartbeat response reports, because the last controller that this broker knows
-/// is gone.
+/// Detects a removal that no heartbeat response reports, because this broker's last known controller is gone.
 pub(super) async fn watch(view: ClusterView) {
     let mut has_session = view.heartbeat.has_session();
     while has_session.wait_for(|has_session| !has_session).await.is_ok() && !view.heartbeat.is_removed() {

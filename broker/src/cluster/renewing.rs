@@ -32,7 +32,6 @@ const SIGN_TIME_MAX: Duration = Duration::from_secs(3);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-/// The state of the certificate renewal task.
 pub(super) struct CertificateRenewal {
     pub(super) dir: PathBuf,
     pub(super) broker: BrokerId,
@@ -109,8 +108,7 @@ impl CertificateRenewal {
         Ok(())
     }
 
-    /// Creates a key and its certificate. Another broker signs it if this one cannot decrypt the authority's
-    /// key.
+    /// Creates a certified key. Another broker signs it if this one cannot decrypt the authority's key.
     async fn new_identity(&self, subject: Subject) -> Result<Identity, Failure> {
         let key = authority::new_key()?;
         let public_key = PublicKey::of(&key);

@@ -34,8 +34,7 @@ use crate::shard::Partitions;
 use crate::tls::authority::PublicKey;
 use crate::tls::peers::broker_subject;
 
-/// The lifetime of the token that is created for a join by shared secret. It exceeds any difference between
-/// the brokers' clocks.
+/// The lifetime of the token for a join by shared secret. It exceeds any clock skew between brokers.
 const ENROLLMENT_AGE_MS: i64 = 3_600_000;
 
 /// The broker's implementation of [`PeerService`].

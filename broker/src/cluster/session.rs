@@ -1,5 +1,4 @@
-//! The broker's side of its controller session: when to send heartbeats, and when the session has expired. No
-//! I/O.
+//! The broker's side of its controller session: when to send heartbeats, and when it has expired. No I/O.
 
 use std::time::Duration;
 
@@ -26,12 +25,10 @@ pub(super) struct SessionStatus {
     pub(super) may_stop: bool,
 }
 
-/// The outcome of a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     Accepted(SessionStatus),
-    /// The receiver is not the active controller, or none is known. The next heartbeat follows after a short
-    /// pause.
+    /// The receiver is not the active controller, or none is known. The next heartbeat follows shortly.
     NotController,
     /// No response arrived.
     Lost,

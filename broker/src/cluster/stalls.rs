@@ -28,8 +28,7 @@ impl<K: Ord + Copy> Stalls<K> {
     pub(super) fn observe(&mut self, now: Time, copies: impl IntoIterator<Item = (K, u64)>) -> Vec<K> {
         let mark = |(key, lacking)| match self.marks.get(&key).filter(|mark| lacking >= mark.lacking) {
             Some(mark) if now.since(mark.at) < self.stall_time => (key, *mark),
-            // Measure a stalled replica from here, so that it need not first make up all the ground that it
-            // lost.
+            // Measure a stalled replica from here, so it need not first make up all the ground it lost.
             earlier => (key, Mark { at: now, lacking, is_stalled: earlier.is_some() }),
         };
         self.marks = copies.into_iter().map(mark).collect();

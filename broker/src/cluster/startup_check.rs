@@ -41,8 +41,7 @@ pub(super) async fn run(
     let (others, entries) = metadata.others();
     let others: Vec<_> = others.into_iter().filter(|member| member.broker != broker).collect();
     let began = Instant::now();
-    // If all brokers start at once there is no active controller, and no node starts an election sooner than
-    // this.
+    // If all brokers start at once there is no active controller, and no node starts an election any sooner.
     let search_time = metadata.timing().election_min;
     let mut wait_log = WaitLog::new("another process runs with this data directory, or with a copy of it");
     while !others.is_empty() {

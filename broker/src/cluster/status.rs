@@ -13,7 +13,6 @@ use crate::metadata_log::Metadata;
 /// A broker that lags by more than this many entries is behind in the metadata log.
 const ENTRIES_BEHIND_MAX: u64 = 64;
 
-/// The outcome of a status request.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum PeerStatus {
     Reported(StatusResponse),

@@ -1,5 +1,4 @@
-//! Controlled shutdown: hands over partition leaderships, then the controller role, and closes the metadata
-//! log.
+//! Controlled shutdown: hands over leaderships and the controller role, then closes the metadata log.
 
 use quire_engine::controller::Request;
 use tokio::task::JoinHandle;

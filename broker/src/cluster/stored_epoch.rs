@@ -16,7 +16,6 @@ const FORMAT: Format = Format { magic: *b"QREG", version: 1, body_len_max: EPOCH
 #[derive(Debug, Clone)]
 pub(super) struct StoredEpoch {
     pub(super) disk: Arc<dyn Disk>,
-    /// The data directory.
     pub(super) dir: PathBuf,
 }
 

@@ -74,8 +74,7 @@ impl ClusterView {
         self.heartbeat.is_removed() || self.metadata.image().is_removed(self.broker)
     }
 
-    /// Waits until this broker is known to be removed. Its metadata is then frozen, so it must not serve
-    /// clients.
+    /// Waits until this broker learns of its removal. Its metadata then freezes, so it must not serve.
     pub(crate) async fn removed(&self) {
         self.heartbeat.removed().await;
     }

@@ -1,4 +1,3 @@
-//! Runs the controller (`quire_engine::controller`) on a metadata log that [`raft`] replicates among the
-//! brokers.
+//! Runs the controller (`quire_engine::controller`) on a metadata log that [`raft`] replicates among brokers.
 
 pub mod raft;

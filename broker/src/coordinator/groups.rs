@@ -41,8 +41,7 @@ impl Hosted for GroupMachine {
         request.timeout()
     }
 
-    /// Joins and syncs take no slot: they are parked outside the queue, and the group quota limits their
-    /// number.
+    /// Joins and syncs take no slot: they are parked outside the queue, and the group quota limits them.
     fn queue_slots(request: &Request) -> Option<usize> {
         match request {
             Request::Classic(ClassicRequest::Join(_) | ClassicRequest::Sync(_)) => None,

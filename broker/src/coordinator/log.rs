@@ -29,8 +29,7 @@ pub(super) enum LogError {
     Batch(Offset),
 }
 
-/// Reads all records below `below` and sends them in chunks, until the receiver is dropped. Blocks on disk
-/// I/O.
+/// Reads records below `below` and sends them in chunks, until the receiver is dropped. Blocks on disk I/O.
 pub(super) fn read_all(
     partition: &PartitionHandle,
     below: Offset,

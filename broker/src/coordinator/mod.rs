@@ -1,5 +1,4 @@
-//! The coordinators of this broker: one for each local replica of an internal topic, active where this broker
-//! leads.
+//! This broker's coordinators: one per local replica of an internal topic, active where this broker leads.
 //!
 //! `quire_engine` makes the decisions; this module does the I/O. `hosted`, `run`, `queue` and `log` work for
 //! any state machine. `groups` plugs in the group machine, and `topic` creates `__consumer_offsets`.
@@ -175,8 +174,7 @@ mod tests {
     use super::*;
     use crate::replication::tests::{SharedMetadata, broker};
 
-    /// The error must be retriable: a member that received `UnknownGroup` from a broker with stale metadata
-    /// would stop.
+    /// The error must be retriable: `UnknownGroup` from a broker with stale metadata would stop the member.
     #[tokio::test]
     async fn missing_offsets_topic_is_a_retriable_error() {
         let metadata = SharedMetadata::new();

@@ -1,5 +1,4 @@
-//! The request queue of one coordinator. Its slots are shared fairly, so that one user cannot get the
-//! requests of others rejected.
+//! A coordinator's request queue. Its slots are shared fairly, so that one user cannot crowd out others.
 
 use std::sync::Arc;
 

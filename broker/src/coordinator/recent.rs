@@ -1,5 +1,4 @@
-//! Recent events of groups, for diagnostics. They are kept in memory, and do not follow a group to another
-//! coordinator.
+//! Recent group events, for diagnostics. They stay in memory, and do not follow a group to a new coordinator.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

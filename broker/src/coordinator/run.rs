@@ -1,5 +1,4 @@
-//! The task of one partition's coordinator: it reports events to the driver, and executes the driver's
-//! commands.
+//! The task of one partition's coordinator: it reports events to the driver, and executes its commands.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::{BuildHasher, RandomState};
@@ -256,8 +255,7 @@ async fn drain<M: Hosted>(
     let _ = events.send(Event::Drained(load, handle.reader().end_offset())).await;
 }
 
-/// Reads the log below `end`. Retries after a disk error for as long as this broker leads in the load's
-/// epoch.
+/// Reads the log below `end`. Retries after a disk error while this broker leads in the load's epoch.
 async fn read_log<M: Hosted>(
     handle: PartitionHandle,
     load: Load,
@@ -288,8 +286,7 @@ async fn read_log<M: Hosted>(
                 return;
             }
             Ok(Err(LogError::Disk(error))) if is_wanted => {
-                // If the log is corrupt, another replica takes over soon. Replaying records twice is
-                // harmless.
+                // If the log is corrupt, another replica soon leads. Replaying records twice is harmless.
                 let error = handle.read_failed(error).await;
                 tracing::warn!(partition = %handle, %error, "the log of the {}s cannot be read; trying again", M::SUBJECT);
                 tokio::time::sleep(READ_RETRY_INTERVAL).await;

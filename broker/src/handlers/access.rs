@@ -54,8 +54,7 @@ impl<'a> Permission<'a> {
     }
 }
 
-/// Fails unless the caller may perform the operation on the named topic or group. The empty name means the
-/// cluster.
+/// Fails unless the caller may perform the operation on the topic or group. An empty name means the cluster.
 pub(super) fn authorize(caller: &Caller, operation: Operation, topic: &str) -> Result<(), RequestError> {
     check_topic(&caller.image(), &caller.principal, operation, topic)
 }

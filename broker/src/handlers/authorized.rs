@@ -96,7 +96,6 @@ impl<'a, P: Purpose> AuthorizedTopic<'a, P> {
         self.id
     }
 
-    /// Returns a partition that this broker leads.
     pub(crate) fn leader(
         self,
         partition: PartitionIndex,

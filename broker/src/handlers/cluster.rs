@@ -29,8 +29,7 @@ pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32, Requ
     }
 }
 
-/// Lets a drained broker lead again. A fenced broker stays fenced, because only its heartbeats show that it
-/// is alive.
+/// Lets a drained broker lead again. A fenced one stays fenced, because only its heartbeats show it is alive.
 pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let metadata = &caller.context.metadata;

@@ -65,8 +65,7 @@ pub(crate) struct Memory {
     pub(crate) cold_read: Arc<Budget>,
     /// One permit for each read-ahead call in progress.
     pub(crate) read_aheads: Arc<Semaphore>,
-    /// One permit for each timestamp lookup. Separate from reads, which wait for clients; a lookup waits only
-    /// for the disk.
+    /// Permits for timestamp lookups. Unlike reads, which wait for clients, they wait only for the disk.
     pub(crate) time_lookups: Arc<Budget>,
     /// Threads and memory for validating produced records.
     pub(crate) validation: ValidationPool,
@@ -75,7 +74,6 @@ pub(crate) struct Memory {
 }
 
 impl Context {
-    /// Returns the current metadata image.
     pub(crate) fn image(&self) -> Arc<Image> {
         self.metadata.image()
     }

@@ -66,8 +66,7 @@ pub(crate) fn permissions(caller: &Caller, image: &Image, name: &str) -> impl It
     all.into_iter().filter(move |operation| access::is_allowed(image, &caller.principal, *operation, name))
 }
 
-/// Finds each topic; an unknown one does not fail the others. Fails if they have more partitions than one
-/// response holds.
+/// Finds each topic; an unknown one does not fail the others. Fails if their partitions exceed one response.
 pub(crate) fn find(
     caller: &Caller,
     names: &[String],
@@ -81,8 +80,7 @@ pub(crate) fn find(
         let message = format!("the topics have {partitions} partitions together; ask for fewer at once");
         return Err(RequestError::new(ErrorCode::LimitExceeded, message));
     }
-    // A suggestion compares the name with all topics. That is worthwhile for names typed by hand, not for
-    // thousands.
+    // A suggestion compares the name with all topics. That suits names typed by hand, but not thousands.
     let is_typed = names.len() <= SUGGESTED_NAMES_MAX;
     let found = names.iter().map(|name| match by_name(caller, &image, name) {
         Err(error) => Err(TopicLookupError { error, suggestion: None }),

@@ -13,8 +13,7 @@ use super::cluster::find;
 use crate::cluster::elections::{ReplicaSurvey, Survey};
 use crate::error::{RequestError, unexpected};
 
-/// How long an election waits for the replicas' logs to be scanned. Older clients do not plan the election
-/// first.
+/// How long an election waits for replica logs to be scanned. Older clients do not plan the election first.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 

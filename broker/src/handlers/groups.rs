@@ -112,8 +112,7 @@ pub(crate) async fn heartbeat(
     }
 }
 
-/// Commits offsets, with one outcome for each. Fails if the member is unknown or belongs to another
-/// principal.
+/// Commits offsets, one outcome for each. Fails if the member is unknown or belongs to another principal.
 pub(crate) async fn commit(
     caller: &Caller,
     commit: Commit,
@@ -136,7 +135,6 @@ pub(crate) async fn commit(
     Ok(outcomes)
 }
 
-/// Fetches committed offsets.
 pub(crate) async fn fetch(
     caller: &Caller,
     fetch: FetchOffsets,
@@ -172,8 +170,7 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
     (visible.map(shown).collect(), loading)
 }
 
-/// Describes a group's members, assignments and committed offsets. The caller must be allowed to describe all
-/// its topics.
+/// Describes a group's members, assignments and offsets. The caller must have `describe` on all its topics.
 pub(crate) async fn describe<'a>(
     caller: &'a Caller,
     group: &'a str,
@@ -198,8 +195,7 @@ pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<(), Re
     }
 }
 
-/// Deletes a group that has no members. The caller must be allowed to consume every topic that the group has
-/// offsets for.
+/// Deletes a group without members. The caller must be allowed to consume every topic it has offsets for.
 pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestError> {
     let authorized = Group::open(caller, "delete", group)?;
     let description = authorized.description().await?;

@@ -43,7 +43,6 @@ enum Proof {
 }
 
 impl Login {
-    /// Creates a login without credentials.
     pub(crate) fn without_credentials(principal: &str) -> Login {
         Login { principal: principal.to_owned(), proof: Proof::None }
     }
@@ -80,8 +79,7 @@ impl Login {
         if is_valid { Ok(login) } else { Err(REVOKED) }
     }
 
-    /// Creates the login of a client that has proven this password. Returns `None` if the password has
-    /// changed since.
+    /// Creates the login of a client that has proven this password. `None` if the password has changed since.
     pub(crate) fn by_password(image: &Image, user: &str, password: Arc<Password>) -> Option<Login> {
         Some(Login { principal: user.to_owned(), proof: Proof::Password(password) })
             .filter(|login| login.is_valid(image))
@@ -192,8 +190,7 @@ impl Login {
     }
 }
 
-/// Forwards only the images that can revoke a login or a permission, because each one wakes every connection
-/// and stream.
+/// Forwards only images that can revoke a login or a permission, as each wakes every connection and stream.
 pub(crate) fn watch_access(
     mut images: watch::Receiver<Arc<Image>>,
     mut stopping: Stopping,

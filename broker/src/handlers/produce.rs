@@ -110,11 +110,9 @@ impl<'a> Appender<'a> {
     }
 }
 
-/// Checks that a produce stream may be opened to a partition that this broker leads, and returns the first
-/// response.
+/// Checks that a produce stream may be opened to a partition led by this broker. Returns the first response.
 ///
-/// # Errors
-/// If the client has another leader epoch, or requests `acks=all` while too few replicas are in sync.
+/// # Errors If the client has another leader epoch, or requests `acks=all` while the ISR is too small.
 pub fn admit(partition: &PartitionHandle, header: &ProduceHeader) -> Result<Opened, RequestError> {
     let role = partition.role();
     let current = role.leader_epoch;

@@ -55,8 +55,7 @@ pub(crate) fn check(context: &Context, disk: Option<DiskSpace>) {
     context.cluster.findings.report(Check::Resources, findings.into_iter().flatten().collect());
 }
 
-/// Returns when each user's certificate expires. Omits users with a password, because they may never use
-/// their certificate.
+/// Returns when each user's certificate expires. Omits users with a password, who may never use theirs.
 pub(crate) fn user_expiries(image: &Image) -> Vec<(Timestamp, &str)> {
     let users = image.logins().users().filter(|user| user.password.is_none());
     users.filter_map(|user| Some((user.expires_at?, &*user.name))).collect()
@@ -98,8 +97,7 @@ fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Fi
     })
 }
 
-/// Kafka's clients reach other brokers only through a listener with the same name as the one they connected
-/// to.
+/// Kafka's clients reach other brokers only through a listener with the name of the one they connected to.
 fn listeners_finding(brokers: &[(BrokerId, BTreeSet<&str>)]) -> Option<Finding> {
     let all: BTreeSet<&str> = brokers.iter().flat_map(|(_, names)| names).copied().collect();
     let lacking = brokers

@@ -43,7 +43,6 @@ pub(crate) struct Counts {
     pub(crate) brokers: BTreeMap<BrokerId, BrokerCounts>,
 }
 
-/// Partition counts of one broker.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct BrokerCounts {
     pub(crate) replicas: u32,

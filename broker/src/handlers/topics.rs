@@ -69,8 +69,7 @@ pub(crate) fn preview(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, 
     dry_run(&caller.context, Request::AlterTopic(alter))
 }
 
-/// Raises a topic's partition count to `partitions`, with the replicas of each new partition if the caller
-/// chose them.
+/// Raises a topic's partition count to `partitions`, with the new partitions' replicas if given.
 pub(crate) async fn grow(
     caller: &Caller,
     name: &str,

@@ -48,7 +48,6 @@ pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<(), RequestErr
     change(caller, name, UserChange::Revoke(new_series()), "user revoked").await
 }
 
-/// Deletes a user with its permissions.
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
     change(caller, name, UserChange::Delete, "user deleted").await
 }

@@ -1,5 +1,4 @@
-//! Schedules the validation of produced records ([`batch::validate`]) for both protocols, so that no client
-//! delays others.
+//! Schedules record validation ([`batch::validate`]) for both protocols, so that no client delays others.
 //!
 //! A few uncompressed batches are validated inline, on the network thread. All others take turns on blocking
 //! threads: one turn at a time for each connection, within its user's share of a [`Budget`].
@@ -64,8 +63,7 @@ impl ValidationPool {
 }
 
 impl Validator {
-    /// Checks and repairs the records of each batch, and returns the results in order. Fails if the broker
-    /// stops meanwhile.
+    /// Checks and repairs each batch's records, and returns the results in order. Fails on shutdown.
     pub(crate) async fn validate(
         &self,
         batches: Vec<Unvalidated>,

@@ -8,7 +8,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 use metrics::Counter;
 use quire_protocol::limits;
 
-/// A counter for each key.
 #[derive(Debug)]
 pub(crate) struct KeyedCounters<K>(RwLock<BTreeMap<K, Arc<AtomicU64>>>);
 

@@ -280,7 +280,6 @@ pub(crate) struct Metrics {
     pub(crate) shards: Arc<ShardMetrics>,
 }
 
-/// The metrics of one Kafka API.
 pub(crate) struct KafkaApiMetrics {
     pub(crate) seconds: Histogram,
     pub(crate) received_bytes: Counter,
@@ -369,7 +368,6 @@ impl Metrics {
         }
     }
 
-    /// Returns the metrics of the Kafka API with this name.
     pub(crate) fn kafka_api(&self, api: &'static str) -> KafkaApiMetrics {
         let recorder = &self.registry.0;
         let key = |description: &Description| Key::from_parts(description.name, &[("api", api)]);
@@ -387,8 +385,7 @@ impl Metrics {
         }
     }
 
-    /// Counts a response once for each of its error codes, or as code 0 if it has none. `None`: the
-    /// connection was closed instead.
+    /// Counts a response once per error code, or as code 0 without any. `None`: the connection was closed.
     pub(crate) fn count_kafka_response(&self, api: &'static str, errors: Option<&[i16]>) {
         let count = |code| self.kafka_responses.of(&(api, code)).increment(1);
         match errors {
@@ -412,8 +409,7 @@ impl Metrics {
         self.handle.render()
     }
 
-    /// Folds histogram samples into their buckets. Must be called every few seconds, or the samples
-    /// accumulate.
+    /// Folds histogram samples into their buckets. Must be called every few seconds, or the samples pile up.
     pub(crate) fn run_upkeep(&self) {
         self.handle.run_upkeep();
     }

@@ -5,7 +5,6 @@ use std::fmt::{Display, Write};
 
 use quire_protocol::limits;
 
-/// The labels of one series.
 pub(crate) type Labels<'a> = &'a [(&'static str, &'a dyn Display)];
 
 /// A scrape response that is being written.

@@ -18,7 +18,6 @@ use super::Dial;
 use crate::metadata_log::Metadata;
 use crate::shard::{Event, FetchedFrames, Router, Uplink};
 
-/// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
     #[error("nothing is followed any more")]

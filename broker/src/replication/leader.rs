@@ -27,7 +27,6 @@ use super::feed::{Feed, Next, Requests, TooManyPartitions};
 /// Bytes gathered for one write.
 const WRITE_BYTES: usize = 1024 * 1024;
 
-/// Why a stream ended.
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
     /// The follower closed it, or is gone.
@@ -59,7 +58,6 @@ pub(crate) async fn serve(
     }
 }
 
-/// Runs the receiving half.
 async fn receive_all(link: &Arc<Downlink>, partitions: &Partitions, recv: &mut RecvStream) -> StreamEnd {
     let router = partitions.router();
     let mut requests = Requests::new(Arc::clone(link));
@@ -86,7 +84,6 @@ async fn receive(recv: &mut RecvStream) -> Result<FollowerMessage, StreamEnd> {
     Ok(FollowerMessage::decode(tag[0], body, &entries)?)
 }
 
-/// The sending half.
 struct Sending<'a> {
     link: &'a Downlink,
     partitions: &'a Partitions,

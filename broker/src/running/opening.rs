@@ -31,7 +31,6 @@ pub(super) struct Logs {
     pub(super) directory: DataDirectory,
 }
 
-/// The result of closing [`Logs`].
 pub(super) struct ClosedLogs {
     pub(super) partitions: usize,
     pub(super) is_clean: bool,
@@ -41,7 +40,6 @@ pub(super) struct ClosedLogs {
     pub(super) directory: DataDirectory,
 }
 
-/// The inputs for opening the logs.
 pub(super) struct LogOpener<'a> {
     pub(super) settings: &'a Settings,
     pub(super) disk: Arc<dyn Disk>,

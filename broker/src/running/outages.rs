@@ -13,15 +13,13 @@ const PARTITIONS_NAMED: usize = 5;
 
 #[derive(Default)]
 pub(super) struct Outages {
-    /// Separate from the broker's findings, because `quire cluster status` derives outages from the metadata
-    /// itself.
+    /// Separate from the broker's findings, because `quire cluster status` derives outages from the metadata.
     logged: Findings,
     seen: BTreeSet<String>,
 }
 
 impl Outages {
-    /// Logs an outage once two checks in a row have found it. A failover or a quick restart needs no
-    /// operator.
+    /// Logs an outage once two checks in a row find it. A failover or a quick restart needs no operator.
     pub(super) fn check(&mut self, image: &Image) {
         let mut found = find(image);
         let before = std::mem::replace(&mut self.seen, found.iter().map(|it| it.summary.clone()).collect());

@@ -1,5 +1,4 @@
-//! The state that a partition has in every role: its log, its health, its running jobs, and the values it
-//! publishes.
+//! A partition's state in every role: its log, its health, its running jobs, and the values it publishes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -95,7 +94,6 @@ pub(super) enum Outbound {
     ReportSuspectLeader { leader: BrokerId, leader_epoch: LeaderEpoch },
 }
 
-/// Derives log options from a topic's settings.
 pub(super) fn log_options(config: &TopicConfig) -> LogOptions {
     LogOptions {
         segment_bytes: config.segment_bytes,
@@ -114,7 +112,6 @@ fn retention_clocks(now: Now) -> RetentionClocks {
     }
 }
 
-/// Derives compaction settings from a topic's settings.
 fn compaction(config: &TopicConfig) -> CompactionSettings {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     CompactionSettings {
@@ -462,7 +459,6 @@ impl Core {
         }
     }
 
-    /// Returns the maximum bytes in one append.
     pub(super) fn append_bytes_max(&self) -> usize {
         APPEND_BYTES_MAX.min(usize::try_from(self.config.segment_bytes).unwrap_or(usize::MAX))
     }

@@ -99,7 +99,6 @@ impl Following {
         following
     }
 
-    /// Ends the role.
     pub(super) fn end(self, core: &mut Core) {
         if let Some(slot) = self.slot {
             core.outbound.push(Outbound::Unfollow { leader: self.leader, slot });

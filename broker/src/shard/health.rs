@@ -23,7 +23,6 @@ pub enum WriteBlocker {
     Slow = 1,
     /// The process is out of file descriptors or memory.
     Exhausted = 2,
-    /// The disk is full.
     DiskFull = 3,
 }
 

@@ -74,7 +74,6 @@ pub(super) struct PendingReplies {
     broken: Vec<mpsc::WeakSender<ProduceReply>>,
 }
 
-/// A follower's stream.
 #[derive(Debug)]
 struct FollowerStream {
     link: Arc<Downlink>,
@@ -598,7 +597,6 @@ impl Leading {
     }
 }
 
-/// Why a batch is not appended.
 #[derive(Debug)]
 enum NotAppended {
     /// Its stream was already sent an error, so no reply is expected.

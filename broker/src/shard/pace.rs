@@ -19,7 +19,6 @@ pub(super) struct TokenBucket {
 }
 
 impl TokenBucket {
-    /// Creates an empty bucket.
     pub(super) fn new(bytes_per_second: u64, now: Time) -> TokenBucket {
         TokenBucket { bytes_per_second: bytes_per_second.max(1), earned: 0, at: now }
     }

@@ -491,7 +491,6 @@ impl Partition {
         self.core.log.poisoning_shortage().is_some() && self.core.is_idle()
     }
 
-    /// Ends the current role.
     pub(super) fn end_current_role(&mut self) {
         self.end_role(false);
     }

@@ -1,5 +1,4 @@
-//! A shard's side of replication: tracks which partitions follow which leader in which slot, and fills the
-//! streams' mailboxes.
+//! A shard's side of replication: tracks each follower's leader and slot, and fills the streams' mailboxes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -216,7 +215,6 @@ impl Shard {
         }
     }
 
-    /// Sends a partition's outbound messages and its progress.
     pub(super) fn send_outbound(&mut self, id: TopicPartition) {
         let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else { return };
         let replication = &mut self.replication;

@@ -40,7 +40,6 @@ impl DirectSender {
 pub(crate) struct Router(pub(super) Arc<[DirectSender]>);
 
 impl Router {
-    /// Returns the number of shards.
     pub(crate) fn shards(&self) -> usize {
         self.0.len()
     }

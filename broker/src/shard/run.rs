@@ -48,7 +48,6 @@ impl Inbox {
     }
 }
 
-/// The destinations of a shard's output.
 pub(super) struct Outputs<'a> {
     /// The shard's index.
     pub(super) number: usize,
@@ -119,8 +118,7 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
     refuse_rest(shard, inbox, clock.now());
 }
 
-/// Decides which syncs run on the shard's own thread: a small one, while no other task runs and no event
-/// waits.
+/// Decides which syncs run on the shard's thread: a small one, while no other task runs and no event waits.
 ///
 /// That saves two thread switches, worth a sixth of the throughput of many producers with one record in
 /// flight each. A request that arrives meanwhile has to wait for its own sync anyway. After a slow sync,
@@ -137,8 +135,7 @@ pub(super) struct InlineSyncs {
 }
 
 impl InlineSyncs {
-    /// Removes the sync to run inline from `tasks`, if there is one. The caller must call
-    /// [`InlineSyncs::done`] afterwards.
+    /// Removes the sync to run inline from `tasks`, if any. The caller must call [`InlineSyncs::done`] later.
     pub(super) fn take(
         &mut self,
         now: Time,

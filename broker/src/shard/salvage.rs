@@ -1,5 +1,4 @@
-//! A replica's part in an unclean election: it reports its intact records, and rebuilds its log from them if
-//! it is elected.
+//! A replica's part in an unclean election: it reports intact records and, if elected, rebuilds from them.
 
 use quire_protocol::contents::LogContents;
 use quire_protocol::{ErrorCode, TopicPartition};

@@ -29,7 +29,6 @@ pub struct ScrubOptions {
     pub interval: Duration,
 }
 
-/// A shard's scrubbing progress.
 #[derive(Debug)]
 pub(super) struct Scrubbing {
     options: ScrubOptions,

@@ -1,5 +1,4 @@
-//! The cluster's certificate authority and the certificates that it signs, stored as PEM files in one
-//! directory.
+//! The cluster's certificate authority and the certificates it signs, stored as PEM files in one directory.
 //!
 //! The first broker creates them. The authority is valid for ten years. A certificate is valid for one, and
 //! is renewed halfway. One that does not match its key, names or authority is reissued, so the next start

@@ -24,8 +24,7 @@ use super::verifier::Verifier;
 /// The principal of clients without a certificate.
 pub(crate) const ANONYMOUS: &str = "anonymous";
 
-/// Returns the server configuration for client connections. Each handshake presents the current
-/// `certificate`.
+/// Returns the server config for client connections. Each handshake presents the current `certificate`.
 pub(crate) fn server_config(
     trust: Arc<Trust>,
     certificate: Arc<BrokerCertificate>,

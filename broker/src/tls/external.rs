@@ -1,5 +1,4 @@
-//! Certificates from an external authority, such as a company's, in files that the operator provides and
-//! replaces.
+//! Certificates from an external authority, such as a company's, in files that the operator maintains.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};

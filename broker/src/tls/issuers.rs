@@ -1,7 +1,6 @@
 //! A set of trusted certificate authorities.
 //!
-//! The crypto provider is always passed explicitly: an embedded broker must neither depend on the process's
-//! default nor set it.
+//! The crypto provider is passed explicitly: an embedded broker must not use or set the process's default.
 
 use std::sync::Arc;
 
@@ -33,7 +32,6 @@ pub enum TlsError {
 #[derive(Debug)]
 pub(super) struct Issuers {
     pub(super) roots: Arc<RootCertStore>,
-    /// Verifies client certificates.
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
 }
 

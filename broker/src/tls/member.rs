@@ -9,8 +9,7 @@
 //! | `authority.key` | on the first broker, until the metadata stores it encrypted |
 //! | `reset.key` | see `reset.rs` |
 //!
-//! A joining broker's keys are durable before it sends its request, so that it retries with the same ones
-//! after a crash.
+//! A joining broker's keys are durable before its request, so that it retries with them after a crash.
 
 use std::path::Path;
 

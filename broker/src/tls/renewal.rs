@@ -13,7 +13,6 @@ use super::signer::{SealedAuthority, SignError, Signer};
 /// covers one that died just then and is not fenced yet.
 const SWITCH_TIME: Duration = Duration::from_secs(300);
 
-/// A step of the authority's rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     Begin,

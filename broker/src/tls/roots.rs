@@ -52,8 +52,7 @@ impl Bundle {
         Bundle::from_der(&system_roots())
     }
 
-    /// Returns the missing issuer, if this chain leads to no root in `trusted`. The server's certificate must
-    /// be first.
+    /// Returns the missing issuer, if this chain leads to no root in `trusted`. The leaf must be first.
     pub(crate) fn missing_root(&self, trusted: &Bundle) -> Option<String> {
         self.follow(self.0.first()?, trusted).err()
     }

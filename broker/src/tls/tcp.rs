@@ -1,5 +1,4 @@
-//! TLS over TCP, for Kafka clients. Only here is version 1.2 allowed, because older Java and .NET have no
-//! newer one.
+//! TLS over TCP, for Kafka clients. Only here is TLS 1.2 allowed, because older Java and .NET lack TLS 1.3.
 
 use std::sync::Arc;
 

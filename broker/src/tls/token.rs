@@ -52,7 +52,6 @@ impl Fingerprint {
 }
 
 impl JoinToken {
-    /// Generates a token with a new secret.
     pub(crate) fn generate(fingerprint: Fingerprint) -> JoinToken {
         JoinToken { fingerprint, secret: random() }
     }

@@ -66,14 +66,12 @@ struct TracedRecords {
     first: u64,
     count: u64,
     state: String,
-    /// A slot in the export queue. Reserved early, so that the queue also bounds the spans that wait for a
-    /// response.
+    /// An export queue slot. Reserved early, so that the queue also bounds the spans awaiting a response.
     slot: mpsc::OwnedPermit<Span>,
 }
 
 impl Tracer {
-    /// Returns `None` unless the `OTEL_` variables name a collector. The exporter can finish once the tracer
-    /// is dropped.
+    /// Returns `None` unless `OTEL_` variables name a collector. The exporter can end once the tracer drops.
     pub(crate) fn start(
         identity: &BrokerIdentity,
         metrics: &Metrics,
@@ -108,8 +106,7 @@ impl Tracer {
         Some((Tracer { copies, memory, skipped: metrics.trace_batches_skipped.clone() }, exporter))
     }
 
-    /// Starts tracing a batch, with `span` as the template for its spans. Returns `None` if the reader thread
-    /// is too far behind.
+    /// Starts tracing a batch, with `span` as the template. `None` if the reader thread is too far behind.
     pub(crate) fn follow(
         &self,
         header: BatchHeader,

@@ -50,8 +50,7 @@ impl Exporter {
         Exporter::start(&[("service.name", "quire-cli")], time_max, reports)
     }
 
-    /// Starts an exporter. Invalid variables only disable tracing, because they are often set for all
-    /// programs of a machine.
+    /// Starts an exporter. Invalid variables only disable tracing, because they are often set machine-wide.
     pub(super) fn start(
         defaults: &[(&str, &str)],
         time_max: Duration,

@@ -1,5 +1,4 @@
-//! Posts to a collector over HTTP/1.1, with one connection per request. Redirects and proxies are not
-//! supported.
+//! Posts to a collector over HTTP/1.1, one connection per request. Redirects and proxies are not supported.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -66,7 +65,6 @@ impl Url {
         Some(Url { is_secure, authority: authority.to_owned(), host, port, target })
     }
 
-    /// Extends the path.
     pub(super) fn append(&mut self, relative: &str) {
         let (path, query) = self.target.split_at(self.target.find('?').unwrap_or(self.target.len()));
         self.target = format!("{}/{relative}{query}", path.trim_end_matches('/'));

@@ -91,8 +91,7 @@ async fn cluster_recovers_after_a_full_stop() -> Result<()> {
 /// A socket that the broker bound, with its address.
 type Bound = (SocketAddr, Weak<dyn AsyncUdpSocket>);
 
-/// Wraps real sockets and files, and records which sockets were still open when the data directory was
-/// unlocked.
+/// Wraps real sockets and files, and records which sockets were open when the data directory was unlocked.
 #[derive(Debug, Clone, Default)]
 struct SocketWatcher {
     bound: Arc<Mutex<Vec<Bound>>>,

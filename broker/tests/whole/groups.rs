@@ -85,8 +85,7 @@ async fn send_heartbeat(
     }
 }
 
-/// Regression: a coordinator that lost its partition while all brokers were up reported forever that it was
-/// loading.
+/// Regression: a coordinator that lost its partition while all brokers were up reported loading forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     let cluster = Cluster::start().await?;

@@ -1,5 +1,4 @@
-//! The outgoing connection to one broker in one lane: connects on demand, one attempt at a time, with backoff
-//! after failures.
+//! The outgoing connection to a broker in a lane: connects on demand, one attempt at a time, with backoff.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -31,13 +30,17 @@ pub(super) struct Link {
 #[derive(Debug, Clone)]
 enum Phase {
     /// Not used yet, or ready for an immediate retry.
-    Idle { failures: u32 },
-    /// An attempt is in progress.
+    Idle {
+        failures: u32,
+    },
     Connecting,
     /// Usable, unless it was closed since.
     Connected(Connection),
-    /// Backing off until `until`.
-    BackingOff { failures: u32, until: Instant, why: Arc<str> },
+    BackingOff {
+        failures: u32,
+        until: Instant,
+        why: Arc<str>,
+    },
 }
 
 impl Link {

@@ -1,5 +1,4 @@
-//! The framing of a request and its response on a control stream: stream kind (request only), length,
-//! protobuf message.
+//! The framing of requests and responses on a control stream: stream kind (requests only), length, protobuf.
 
 use bytes::Bytes;
 use prost::Message;
@@ -53,7 +52,6 @@ pub(super) async fn read_length(recv: &mut RecvStream, bytes_max: usize) -> Resu
     }
 }
 
-/// Reads the rest of a message.
 pub(super) async fn read_body(recv: &mut RecvStream, length: usize) -> Result<Bytes, String> {
     let mut bytes = vec![0; length];
     recv.read_exact(&mut bytes).await.map_err(|error| error.to_string())?;

@@ -53,12 +53,10 @@ use link::Link;
 
 /// Handles requests from other brokers. The sender is authenticated, but its input is untrusted.
 pub(crate) trait PeerService: Send + Sync + 'static {
-    /// Handles one request on a control connection. Runs on the control runtime, so slow work must move
-    /// elsewhere.
+    /// Handles a request of a control connection. Slow work must move off the control runtime.
     fn serve(&self, from: BrokerId, request: request::Body) -> BoxFuture<'static, response::Body>;
 
-    /// Serves one stream of a data connection, whose prefix has already been read. The stream ends with the
-    /// future.
+    /// Serves one stream of a data connection, after its prefix was read. The stream ends with the future.
     fn stream(
         &self,
         from: BrokerId,
@@ -103,7 +101,6 @@ pub enum PeersOpenError {
 /// Why a request to another broker failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerError {
-    /// The broker's address is unknown.
     #[error("broker {0} is not known")]
     Unknown(BrokerId),
     /// Connecting failed, so the broker has not seen the request.
@@ -285,8 +282,7 @@ impl Peers {
         }
     }
 
-    /// Sends a request to a broker, which may be this one, and waits for the response for at most
-    /// `time_limit`.
+    /// Sends a request to a broker, which may be this one, and waits for the response up to `time_limit`.
     ///
     /// # Errors
     /// If the request fails; [`PeerError::is_outcome_unknown`] shows whether it may have been processed.

@@ -1,5 +1,4 @@
-//! Distinguishes a stopped broker from an unreachable one, with a plain UDP probe. QUIC ignores ICMP errors
-//! for closed ports.
+//! A plain UDP probe distinguishes stopped from unreachable brokers. QUIC ignores ICMP port errors.
 
 use std::io;
 use std::net::SocketAddr;

@@ -169,7 +169,6 @@ enum ProposalSource {
     InternalTopics,
 }
 
-/// An input for [`ActiveMachines`].
 enum Event {
     Heartbeat(liveness::Heartbeat),
     Image(Arc<Image>),
@@ -315,8 +314,7 @@ impl Node {
         self.clock.now().time
     }
 
-    /// Compares a broker's wall clock with those received in this term. A broker that sends none is treated
-    /// as right.
+    /// Compares a broker's wall clock with those received in this term. A broker that sends none passes.
     fn compare_clock(&self, heartbeat: &Heartbeat, image: &Image) -> ClockVerdict {
         let (leadership, now) = (self.driver().deciding(), self.now());
         let mut current = self.clocks.lock().expect("the lock is not poisoned");

@@ -1,5 +1,4 @@
-//! Executes the actions of the engine's `Proposals`: submits entries to Raft, responds to callers, and
-//! publishes the image.
+//! Executes the actions of `Proposals`: submits entries to Raft, responds to callers, and publishes images.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -19,7 +18,6 @@ use crate::clock::Clock;
 /// The driver, shared between openraft's state machine and the callers that propose.
 pub(super) type SharedDriver = Arc<Mutex<Driver>>;
 
-/// The result of a proposal.
 #[derive(Debug)]
 pub(super) struct Completion {
     pub(super) result: Result<Response, ProposalError>,
@@ -87,7 +85,6 @@ impl Driver {
         self.proposals.deciding()
     }
 
-    /// Watches [`Driver::deciding`].
     pub(super) fn watch_deciding(&self) -> watch::Receiver<Option<RaftTerm>> {
         self.deciding.subscribe()
     }
@@ -131,7 +128,6 @@ impl Driver {
         self.membership = membership;
     }
 
-    /// Installs a snapshot.
     pub(super) fn install(
         &mut self,
         last: Option<LogId>,

@@ -25,7 +25,6 @@ use quire_storage::small_file::{self, Format, LoadError};
 use super::types::Vote;
 use super::wire as convert;
 
-/// The directory of the journal.
 pub(super) const JOURNAL: &str = "journal";
 const NODE: &str = "node";
 const NODE_FORMAT: Format = Format { magic: *b"QRND", version: 1, body_len_max: 1024 };

@@ -22,8 +22,7 @@ impl RaftMetadata {
         }
     }
 
-    /// Triggers an election at once if this node is the only voter. Waits until it is the active controller,
-    /// for at most `time`.
+    /// Starts an election if this node is the only voter. Waits up to `time` to become the active controller.
     pub async fn lead_if_only_voter(&self, time: Duration) {
         let leading = async {
             let mut metrics = self.node.raft.metrics();

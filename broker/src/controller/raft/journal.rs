@@ -36,7 +36,6 @@ use crate::findings::RESOLVED;
 use crate::threads;
 
 const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
-/// The pause between retries on a full disk.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The Raft log, as replayed from the journal.
@@ -44,7 +43,6 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) struct Contents {
     /// The entries by index, each with its encoded length in bytes.
     pub(super) entries: BTreeMap<u64, (Entry, usize)>,
-    /// The last purged entry.
     pub(super) purged: Option<LogId>,
     /// The last entry known to be committed at the time of the last write.
     pub(super) committed: Option<LogId>,
@@ -67,11 +65,18 @@ pub enum JournalError {
 /// A command for the journal's thread. Commands complete in order, and only once they are durable.
 pub(super) enum Command {
     /// Append records.
-    Write { records: Vec<wire::JournalRecord>, done: Done },
+    Write {
+        records: Vec<wire::JournalRecord>,
+        done: Done,
+    },
     /// Replace the vote.
-    Vote { vote: Vote, done: oneshot::Sender<io::Result<()>> },
-    /// Close the log and exit.
-    Close { done: oneshot::Sender<Result<(), CloseError>> },
+    Vote {
+        vote: Vote,
+        done: oneshot::Sender<io::Result<()>>,
+    },
+    Close {
+        done: oneshot::Sender<Result<(), CloseError>>,
+    },
 }
 
 /// The completion callback of a write.
@@ -442,7 +447,6 @@ impl Journal {
 }
 
 impl Contents {
-    /// Replays one journal record.
     pub(super) fn apply(&mut self, record: wire::JournalRecord) -> Result<(), String> {
         use wire::journal_record::Body;
         if let Some(committed) = record.committed {
@@ -490,7 +494,6 @@ impl Contents {
     }
 }
 
-/// Encodes one record as a batch.
 fn encode(record: &wire::JournalRecord, now: Timestamp) -> NewBatch {
     let mut builder = BatchBuilder::new(Compression::None);
     let value = Some(Bytes::from(record.encode_to_vec()));

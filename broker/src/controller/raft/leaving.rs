@@ -32,8 +32,7 @@ impl Node {
         }
     }
 
-    /// Transfers leadership to another voter, if this node leads and one is alive. Waits for at most one
-    /// election timeout.
+    /// Transfers leadership to another live voter, if this node leads. Waits up to one election timeout.
     pub(super) async fn resign(&self) {
         let Some(successor) = self.successor() else { return };
         tracing::info!(to = successor.broker.0, "handing over the controller's role");

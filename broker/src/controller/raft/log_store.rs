@@ -18,7 +18,6 @@ use super::journal::{Command, Contents, Done, JournalHandle, gone};
 use super::types::{Entry, Types, Vote};
 use super::wire as convert;
 
-/// The log of this node.
 #[derive(Debug, Clone)]
 pub(crate) struct LogStore {
     state: Arc<Mutex<State>>,
@@ -109,8 +108,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// The commit index is written with the next append. After a restart before that, the node learns it from
-    /// the leader.
+    /// The commit index is written with the next append. After an earlier restart, the leader supplies it.
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
         self.state().contents.committed = committed;
         Ok(())

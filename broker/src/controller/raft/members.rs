@@ -16,14 +16,12 @@ use quire_protocol::limits;
 use super::Node;
 use super::types::{Member, Types};
 
-/// The interval between checks of the membership.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A node that lags by at most this many entries counts as caught up.
 const BEHIND_MAX: u64 = 64;
 /// A learner is removed if its broker has not registered with it within this time.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// A change of the Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Change {
     /// These nodes vote from now on; the others are learners.

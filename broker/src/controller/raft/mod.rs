@@ -205,8 +205,7 @@ pub enum RaftOpenError {
     Engine(String),
 }
 
-/// Formats a metadata directory for the Raft node `node`. If it is interrupted, it can safely be called
-/// again.
+/// Formats a metadata directory for the Raft node `node`. It is safe to call again after an interruption.
 ///
 /// # Errors
 /// If the directory already belongs to a node, or a disk operation fails.
@@ -575,8 +574,7 @@ impl Node {
         response.body.ok_or_else(|| unreadable("an empty response".to_owned()))
     }
 
-    /// Waits until the local image shows a change that another node decided. A timeout is harmless: the
-    /// change is committed.
+    /// Waits until the local image shows a change decided elsewhere. A timeout is harmless: it is committed.
     async fn wait_applied(&self, applied: u64, deadline: Instant) {
         let mut here = self.applied.clone();
         let _ = tokio::time::timeout_at(deadline, here.wait_for(|here| *here >= applied)).await;
@@ -634,8 +632,7 @@ impl Metadata for RaftMetadata {
         let has_failed = metrics.running_state.is_err();
         Quorum {
             node: self.node.id,
-            // A node with a failed log reports no leader, so that its broker stops sending heartbeats and is
-            // fenced.
+            // A node with a failed log reports no leader, so its broker stops its heartbeats and is fenced.
             leader: metrics.current_leader.filter(|_| !has_failed).and_then(broker),
             term: metrics.current_term,
             voters: membership.voter_ids().filter_map(broker).collect(),

@@ -51,8 +51,7 @@ pub(super) struct Network {
     transport: Arc<dyn Transport>,
     /// The id of the next snapshot transfer.
     transfers: Arc<AtomicU64>,
-    /// The timeout of an append. openraft suggests less than a heartbeat interval, which a slow sync alone
-    /// can exceed.
+    /// The append timeout. openraft suggests less than a heartbeat interval, which one slow sync can exceed.
     append_time: Duration,
 }
 

@@ -24,7 +24,6 @@ const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, part
 /// The metadata of a stopped node.
 #[derive(Debug)]
 pub(crate) struct OfflineNode {
-    /// The Raft node id.
     pub(super) node: Option<u64>,
     pub(super) vote: Option<Vote>,
     /// The last entry of its log.

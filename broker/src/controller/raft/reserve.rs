@@ -1,7 +1,6 @@
 //! Disk space reserved for the metadata, so that a broker with a full disk can start and delete a topic.
 //!
-//! The reserve is a file of zeros. It is deleted when the log runs out of space, and created again once there
-//! is plenty.
+//! The reserve is a file of zeros, deleted when the log runs out of space and recreated once there is plenty.
 
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
@@ -29,8 +28,7 @@ impl Reserve {
         Reserve { disk, dir, is_kept }
     }
 
-    /// Creates the file if it is missing and the disk has enough space. A failure matters only once the disk
-    /// is full.
+    /// Creates the file if it is missing and there is space. A failure matters only once the disk is full.
     pub(super) fn keep(&mut self) {
         if !self.is_kept && self.disk.free_bytes(&self.dir).is_ok_and(|free| free >= FREE_BYTES_MIN) {
             self.is_kept = self.make().is_ok();

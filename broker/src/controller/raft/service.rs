@@ -98,8 +98,7 @@ impl Node {
         Ok(write_proposed(self.decide(request, deadline).await))
     }
 
-    /// Adds a chunk to the incoming snapshot, and installs it after the last one. Returns the vote for the
-    /// response.
+    /// Adds a chunk to the new snapshot, and installs it after the last. Returns the vote to respond with.
     async fn receive_chunk(&self, piece: form::SnapshotPiece) -> Result<Vote, Unserved> {
         let vote =
             convert::to_vote(piece.vote.ok_or_else(|| Unserved("a snapshot without a vote".to_owned()))?);

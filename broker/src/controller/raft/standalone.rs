@@ -7,8 +7,7 @@
 //! 2. The identity file marks the broker as a cluster member.
 //! 3. [`remove_log`] deletes the old log.
 //!
-//! A start that was interrupted before step 2 converts again from the old log. Afterwards only step 3 is
-//! left.
+//! A start interrupted before step 2 converts again from the old log. Afterwards only step 3 is left.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -64,7 +63,6 @@ pub enum ConversionError {
     },
 }
 
-/// The contents of the old log.
 #[derive(Debug)]
 pub(crate) struct OldLog {
     /// The metadata after all of its records.
@@ -163,7 +161,6 @@ fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<OldLog>, ConversionError> 
     }
 }
 
-/// Applies the records of one batch.
 fn apply(image: &mut Image, batch: &Bytes) -> Result<(), String> {
     let header = BatchHeader::parse(batch).map_err(|error| error.to_string())?;
     for record in Records::open(&header, batch).map_err(|error| error.to_string())? {

@@ -18,8 +18,7 @@ pub struct KnownBroker {
 }
 
 impl RaftMetadata {
-    /// Looks up a starting broker, whose peer address is `at`. `None` if this node is not the active
-    /// controller.
+    /// Looks up a starting broker with peer address `at`. `None` if this node is not the active controller.
     pub fn known_broker(&self, broker: BrokerId, at: (&str, u16)) -> Option<KnownBroker> {
         let node = &self.node;
         if node.driver().deciding().is_none() || !self.has_quorum() {

@@ -62,12 +62,10 @@ impl fmt::Display for Decision {
     }
 }
 
-/// Returns the log id for a term and index.
 pub(super) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(committed_leader(term), index)
 }
 
-/// Converts a term to openraft's committed leader id.
 pub(super) fn committed_leader(term: u64) -> alias::CommittedLeaderIdOf<Types> {
     use openraft::vote::RaftLeaderId;
     LeaderId::new(term, 0).to_committed()

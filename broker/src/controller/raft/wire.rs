@@ -1,7 +1,6 @@
 //! Converts between openraft's types and `raft.proto`, which is sent and stored.
 //!
-//! The fields of a message are counted before it is decoded, so that allocations stay proportional to its
-//! length.
+//! A message's fields are counted before decoding, so that allocations stay proportional to its length.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -31,10 +30,8 @@ pub(crate) enum Malformed {
     /// Invalid protobuf, or too many fields.
     #[error("{0}")]
     Message(String),
-    /// A required field is missing.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// A field is out of range.
     #[error("{0} is out of range")]
     Range(&'static str),
     /// A metadata record cannot be decoded.

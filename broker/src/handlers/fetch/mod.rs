@@ -126,8 +126,7 @@ async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> 
             offsets::end_is_known(partition)?;
             Ok(readable_end(partition))
         }
-        // The consumer may have read further at the leader. This follower's high watermark will catch up
-        // shortly.
+        // The consumer may have read further at the leader. This follower's high watermark soon catches up.
         Start::Offset(offset) | Start::After { offset, .. }
             if !partition.role().is_leading && is_in_log(reader, offset) =>
         {

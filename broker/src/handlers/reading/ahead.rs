@@ -9,7 +9,6 @@ use quire_storage::{LogReader, ReadAhead};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::{JoinHandle, spawn_blocking};
 
-/// The read-ahead state of one consumer.
 #[derive(Debug, Default)]
 pub(crate) enum ReadAheadState {
     /// The consumer reads from memory.
@@ -17,7 +16,6 @@ pub(crate) enum ReadAheadState {
     Off,
     /// This range was requested from the disk.
     Requested(ReadAhead),
-    /// A call is in progress.
     InProgress(JoinHandle<Option<ReadAhead>>),
 }
 

@@ -24,8 +24,7 @@ pub(crate) struct Read<'a> {
     pub(crate) memory: Option<ColdRead<'a>>,
 }
 
-/// The resources of a read from disk: the connection's permit, then the broker's memory, acquired in this
-/// order.
+/// The resources of a disk read: the connection's permit, then the broker's memory, acquired in this order.
 pub(crate) struct ColdRead<'a> {
     _permit: SemaphorePermit<'a>,
     _memory: Reservation,

@@ -1,5 +1,4 @@
-//! Broker addresses for Kafka's clients. A client gets each broker's listener with the same name as the one
-//! it connected to.
+//! Broker addresses for Kafka's clients. A client gets the listeners named like the one it connected to.
 
 use std::net::SocketAddr;
 

@@ -1,5 +1,4 @@
-//! The table of supported APIs. The ApiVersions response, the dispatch and the request checks all derive from
-//! it.
+//! The supported APIs. The ApiVersions response, the dispatch and the request checks all derive from this.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Encodable};
@@ -17,13 +16,11 @@ use super::{
 use crate::budget::Reservation;
 use crate::handlers::reading::ColdRead;
 
-/// One Kafka API.
 #[derive(Debug)]
 pub(super) struct Api {
     pub(super) key: i16,
     pub(super) name: &'static str,
-    /// The lowest version that ApiVersions advertises. Some clients infer features from it, and then use a
-    /// later version.
+    /// The lowest advertised version. Some clients infer features from it, and then use a later version.
     pub(super) advertised_from: i16,
     /// The supported versions, inclusive.
     pub(super) since: i16,
@@ -143,8 +140,7 @@ impl RequestHeader {
         let mut bytes = BytesMut::with_capacity(9 + body_len);
         bytes.put_i32(0);
         bytes.put_i32(self.correlation);
-        // The ApiVersions response never has a flexible header: clients parse it before they know the
-        // broker's versions.
+        // ApiVersions responses never have a flexible header: clients parse it before they know the versions.
         if self.is_flexible() && self.api.key != API_VERSIONS {
             bytes.put_u8(0);
         }

@@ -1,5 +1,4 @@
-//! Processes the topics or groups of one request concurrently, so that their changes share syncs and round
-//! trips.
+//! Processes the topics or groups of a request concurrently, so their changes share syncs and round trips.
 
 use futures_util::stream::{self, StreamExt};
 use quire_protocol::limits;

@@ -29,8 +29,7 @@ use crate::metrics::{KafkaApiMetrics, Metrics};
 
 /// The maximum number of buffers in one vectored write, within the kernel's limit.
 const PIECES_MAX: usize = 256;
-/// A connection starts no further request while this many bytes are in flight: more would take memory without
-/// syncing faster.
+/// A connection starts no request with this many bytes in flight: more would cost memory and sync no faster.
 const OVERLAP_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Yields `None` if the request has no response (`acks=0`).
@@ -157,8 +156,7 @@ async fn first<'a>(queue: &mut VecDeque<InFlight<'a>>) -> Result<Option<EncodedR
     response
 }
 
-/// Writes a response together with those that are ready behind it: one sync commits the records of many
-/// requests.
+/// Writes a response with those that are ready behind it: one sync commits the records of many requests.
 async fn write_ready<'a>(
     to: &mut (impl AsyncWrite + Unpin),
     response: Option<EncodedResponse<'a>>,
@@ -175,8 +173,7 @@ async fn write_ready<'a>(
     write(to, response, accounts).await.and(outcome)
 }
 
-/// `accounts` are all that hold memory for the connection; none of it is released while the client does not
-/// read.
+/// `accounts` are all that hold memory for the connection; none is released while the client does not read.
 pub(super) async fn write(
     to: &mut (impl AsyncWrite + Unpin),
     response: EncodedResponse<'_>,

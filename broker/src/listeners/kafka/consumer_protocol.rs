@@ -1,5 +1,4 @@
-//! Encodes a native member's subscription and assignment in Kafka's consumer protocol, version 0, for
-//! monitoring tools.
+//! Encodes a native member's subscription and assignment in Kafka's consumer protocol v0, for monitoring.
 
 use std::collections::BTreeMap;
 

@@ -19,8 +19,7 @@ use crate::handlers::trim::{self, Trim, TrimPoint};
 /// The offset that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
-/// Returns one result for each partition. If the request names a partition twice, the last offset counts, as
-/// in Kafka.
+/// Returns one result per partition. If a partition is named twice, the last offset counts, as in Kafka.
 pub(super) async fn delete(client: &Client, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let mut wanted = BTreeMap::<TopicName, BTreeMap<i32, i64>>::new();
     for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {

@@ -1,5 +1,4 @@
-//! OffsetForLeaderEpoch: the end offset of a leader epoch. Consumers use it to detect truncation after a
-//! leader change.
+//! OffsetForLeaderEpoch: a leader epoch's end offset. Consumers need it to find truncation after elections.
 
 use kafka_protocol::messages::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderTopicResult,

@@ -20,7 +20,6 @@ const START_LEN: usize = 8;
 /// The size of the length field, which the length excludes.
 const LENGTH_LEN: usize = 4;
 
-/// A completely received request.
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) api: &'static Api,
@@ -81,7 +80,6 @@ pub(super) struct RequestMemory<'a> {
     pub(super) control: &'a Account,
 }
 
-/// Reads the requests of one connection.
 pub(super) struct RequestReader<'a> {
     budget: RequestMemory<'a>,
     start: [u8; START_LEN],

@@ -35,8 +35,7 @@ impl Client {
         }
     }
 
-    /// Fails, and schedules the close of the connection, if isolation may have made the partition's leader
-    /// stale.
+    /// Fails, and schedules the connection's close, if isolation may have made the partition's leader stale.
     pub(super) fn check_leader_known(&self, id: TopicPartition) -> Result<(), RequestError> {
         let context = &self.caller.context;
         let Some(isolation) = context.cluster.isolation() else { return Ok(()) };
@@ -51,8 +50,7 @@ impl Client {
         Err(RequestError::new(ErrorCode::NotLeader, message))
     }
 
-    /// Fails, and schedules the close of the connection, if isolation may have made the group's coordinator
-    /// stale.
+    /// Fails, and schedules the connection's close, if isolation may have made the group's coordinator stale.
     pub(super) fn check_coordinator_known(&self, group: &str) -> Result<(), RequestError> {
         if !self.is_isolated() {
             return Ok(());
@@ -66,8 +64,7 @@ impl Client {
     }
 }
 
-/// Handles Metadata. An isolated broker keeps the connection only if the request names topics whose leaders
-/// are all known.
+/// Handles Metadata. An isolated broker keeps the connection only for named topics with known leaders.
 pub(super) async fn metadata(client: &Client, request: MetadataRequest, version: i16) -> MetadataResponse {
     if !client.is_isolated() {
         return metadata::describe(client, request, version).await;

@@ -112,8 +112,7 @@ fn on_cluster(client: &Client, image: &Image, is_wanted: bool) -> i32 {
     if is_wanted { operations::on_cluster(client, image) } else { i32::MIN }
 }
 
-/// Returns the brokers that the client can connect to. Tools contact each of them, and would wait for one
-/// that is down.
+/// Returns the brokers the client can reach. Tools contact each one, and would wait for one that is down.
 fn listed<'a>(
     client: &'a Client,
     image: &'a Image,

@@ -39,8 +39,7 @@ use super::partitions::{self, partition};
 const HAS_ERROR: i16 = 2;
 const HAS_MANY_GROUPS: i16 = 8;
 
-/// Commits offsets, with one result for each. An offset may move back, because a consumer that seeks wants to
-/// resume there.
+/// Commits offsets, one result each. An offset may move back, so that a consumer resumes where it seeked.
 pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> OffsetCommitResponse {
     let image = client.caller.image();
     let mut offsets = Vec::new();
@@ -100,8 +99,7 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
     OffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// Converts one partition's commit. A negative offset removes the committed offset, as Kafka's consumers
-/// interpret it.
+/// Converts a partition's commit. A negative offset removes the stored offset, as Kafka's consumers expect.
 ///
 /// A leader epoch that the partition has not reached was copied from another cluster, and is dropped.
 /// Consumers would wait for a leader of that epoch, or treat the log as truncated.
@@ -130,8 +128,7 @@ fn error_code(outcome: CommitOutcome) -> i16 {
     }
 }
 
-/// Decodes OffsetCommit version 1, which old sarama sends and which has a timestamp for each offset. The
-/// schema check has passed.
+/// Decodes OffsetCommit version 1, from old sarama, with a timestamp per offset. The schema check has passed.
 pub(super) fn decode_v1(mut body: Bytes) -> Option<OffsetCommitRequest> {
     let group = GroupId(take_text(&mut body)??);
     let generation = body.try_get_i32().ok()?;

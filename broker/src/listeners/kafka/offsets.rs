@@ -25,8 +25,7 @@ const OF_MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
-/// Returns one result for each partition. The replica id is ignored: replicas use another protocol, and Kafka
-/// accepts any.
+/// Returns one result per partition. The replica id is ignored: replicas use QUIC, and Kafka accepts any.
 pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in request.topics {

@@ -1,5 +1,4 @@
-//! Reports a client's permissions as Kafka's authorized operations. Web consoles offer only the operations
-//! listed here.
+//! Reports a client's permissions as Kafka's authorized operations. Web consoles offer only these operations.
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::Operation;

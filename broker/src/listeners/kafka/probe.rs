@@ -158,8 +158,7 @@ async fn exchange(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, S
     }
 }
 
-/// Sends a request and returns the response's body. `closed` explains the error if the broker closes the
-/// connection.
+/// Sends a request and returns the response body. `closed` explains the error if the broker disconnects.
 async fn call(
     stream: &mut Box<dyn Stream>,
     (key, version): (i16, i16),
@@ -180,8 +179,7 @@ async fn call(
     Ok(Bytes::copy_from_slice(response.strip_prefix(&correlation).ok_or(NOT_KAFKA)?))
 }
 
-/// Parses a Metadata response of version 2. Each broker reports itself as the controller, unless it is
-/// isolated.
+/// Parses a version 2 Metadata response. Each broker reports itself as the controller, unless isolated.
 fn view(mut response: Bytes, missing_root: Option<String>) -> Option<KafkaView> {
     let mut brokers = Vec::new();
     for _ in 0..response.try_get_i32().ok()? {

@@ -74,8 +74,7 @@ pub(super) fn reassignments(
     ListPartitionReassignmentsResponse::default().with_error_message(None).with_topics(topics.collect())
 }
 
-/// Describes the named partitions, or all, of the topics that the client may describe. Omits topics without a
-/// result.
+/// Describes the named partitions, or all, of topics the client may describe. Omits topics with no result.
 fn described<T>(
     client: &Client,
     named: Option<Vec<(TopicName, Vec<i32>)>>,

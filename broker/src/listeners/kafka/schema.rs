@@ -5,8 +5,7 @@
 //! bytes field by field. It rejects lengths and counts that the bytes cannot hold, and counts whose decoded
 //! elements would take far more memory than the request itself. Recursion is bounded by the schema's depth.
 //!
-//! Clients are written against Kafka's parser, which is more lenient than the definitions and than our
-//! decoder:
+//! Clients are written against Kafka's parser, which is more lenient than the definitions and our decoder:
 //!
 //! | Kafka's parser | here |
 //! |---|---|
@@ -56,7 +55,6 @@ pub(super) enum Kind {
     Text,
     /// A length and bytes.
     Bytes,
-    /// A sequence of fields.
     Struct(&'static [Field]),
     /// A count and elements; the number is the memory of one decoded element (bytes).
     List(&'static Kind, usize),
@@ -150,8 +148,7 @@ enum Violation {
     Items,
 }
 
-/// Checks a request's body, and returns it in the form that the decoder reads. It is copied only if a field
-/// must be rewritten.
+/// Checks a request's body, and returns it ready for the decoder. It is copied only to rewrite a field.
 pub(super) fn check(schema: &Schema, version: i16, mut body: BytesMut) -> Result<BytesMut, SchemaError> {
     let mut walk = Walk::new(&body, version, version >= schema.flexible_from);
     walk.fields(schema.fields).map_err(|why| SchemaError { field: walk.field, why })?;
@@ -178,7 +175,6 @@ pub(super) fn tags_len(bytes: &[u8]) -> Option<usize> {
     Some(walk.position())
 }
 
-/// Writes an unsigned varint.
 pub(super) fn put_varint(bytes: &mut impl BufMut, mut value: u32) {
     while value >= 0x80 {
         bytes.put_u8(value as u8 | 0x80);

@@ -24,7 +24,6 @@ const MALFORMED: &str = "the SCRAM message is malformed";
 /// The maximum iteration count that our client accepts from a broker.
 const ITERATIONS_MAX: u32 = 16_384;
 
-/// The client's first message.
 #[derive(Debug)]
 pub(super) struct ClientFirst<'a> {
     pub(super) user: String,
@@ -86,7 +85,6 @@ impl<'a> Challenge<'a> {
     }
 }
 
-/// Returns a client's first message.
 pub(super) fn client_first(user: &str) -> String {
     format!("n,,n={},r={}", user.replace('=', "=3D").replace(',', "=2C"), nonce())
 }

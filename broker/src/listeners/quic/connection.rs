@@ -214,8 +214,7 @@ async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: Re
     // This fails harmlessly if the stream was reset or its connection is gone.
     let _ = send.finish();
     if session.caller.context.stopping.is_requested() {
-        // An acknowledgement lost with the connection makes the client resend the batch. The shutdown bounds
-        // the wait.
+        // An acknowledgement lost with the connection makes the client resend. Shutdown bounds the wait.
         tokio::select! {
             _ = send.stopped() => {}
             () = wait_for_silence(&session.connection) => {}
@@ -238,8 +237,7 @@ async fn wait_for_silence(connection: &Connection) {
 
 /// Reads a stream's prefix, and calls the handler for its kind.
 ///
-/// Handlers are boxed: thousands of consumers wait for records, and each must cost no more than its own
-/// future.
+/// Handlers are boxed: thousands of consumers wait for records; each must cost no more than its own future.
 async fn dispatch(
     session: &Arc<Session>,
     send: &mut SendStream,

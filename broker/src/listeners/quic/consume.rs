@@ -40,8 +40,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Flow control: the bytes that a consumer still accepts. The client grants them, and one frame may overdraw
-/// them.
+/// Flow control: the bytes a consumer still accepts. The client grants them; one frame may overdraw them.
 #[derive(Debug, Default)]
 struct Credit {
     bytes: i64,
@@ -160,8 +159,7 @@ async fn write(
     match timeout(limits::CONSUME_STALL_MAX, write_paced(send, &mut chunks, memory.as_slice())).await {
         Ok(Ok(written)) => written.map_err(|_| StreamEnd::Gone),
         Ok(Err(_)) | Err(_) => {
-            // Part of the response may have been written. Only a reset keeps the client from treating it as
-            // complete.
+            // Part of the response may be written. Only a reset keeps the client from seeing it as complete.
             let _ = send.reset(close_code(ErrorCode::TimedOut));
             Err(StreamEnd::Gone)
         }

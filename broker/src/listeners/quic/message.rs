@@ -87,7 +87,6 @@ pub(crate) async fn fail(send: &mut SendStream, recv: &mut RecvStream, error: &R
     }
 }
 
-/// Returns the error for a malformed message.
 pub(crate) fn malformed(error: &StreamError) -> RequestError {
     let code = match error {
         StreamError::Version(_) => ErrorCode::UnsupportedVersion,

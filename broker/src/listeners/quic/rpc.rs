@@ -109,8 +109,7 @@ struct Memory<'a> {
 }
 
 impl<'a> Memory<'a> {
-    /// Acquires the connection's share first, so that a response waiting for it holds nothing that others
-    /// need.
+    /// Acquires the connection's share first, so a response waiting for it holds nothing that others need.
     async fn of_response(session: &'a Session, bytes: usize) -> Option<Memory<'a>> {
         if bytes <= limits::HELLO_BYTES_MAX {
             return None;

@@ -1,5 +1,4 @@
-//! Damaged, lost and suspect replicas leave the ISR, do not lead, refetch their log, and are then trusted
-//! again.
+//! Damaged, lost and suspect replicas leave the ISR, do not lead, refetch their log, and then regain trust.
 
 use std::collections::BTreeSet;
 use std::path::Path;

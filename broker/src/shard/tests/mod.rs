@@ -224,7 +224,6 @@ impl Rig {
         }
     }
 
-    /// Returns the kinds of the pending jobs.
     fn job_kinds(&self) -> Vec<JobKind> {
         let kind = |(_, task): &(_, Task)| match task {
             Task::Job(job) => Some(job.kind()),

@@ -27,7 +27,6 @@ fn interval() -> TopicConfig {
     TopicConfig { sync: Sync::Interval, ..TopicConfig::default() }
 }
 
-/// Takes the last follow request.
 pub(super) fn last_follow(uplink: &Uplink) -> Option<Follow> {
     let follow = |message| match message {
         FollowerMessage::Follow(follow) => Some(follow),

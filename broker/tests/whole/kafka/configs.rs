@@ -128,8 +128,7 @@ async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
     Ok(())
 }
 
-/// MirrorMaker 2 copies every setting that is not read-only, and Kafka rejects a topic with an unknown
-/// setting.
+/// MirrorMaker 2 copies every setting that is not read-only, and Kafka rejects a topic with an unknown one.
 #[tokio::test]
 async fn settings_that_kafka_4_rejects_are_described_as_read_only() -> Result<()> {
     let broker = start().await?;

@@ -10,8 +10,7 @@ use super::records::{TOPIC, batch, values};
 use super::{Client, name, start, until};
 
 impl Client {
-    /// Takes partitions and offsets. Returns the error code and the low watermark of each partition in the
-    /// response.
+    /// Takes partitions and offsets. Returns each partition's error code and low watermark in the response.
     pub(super) async fn delete_records(
         &mut self,
         topic: &str,

@@ -122,8 +122,7 @@ impl Client {
     }
 }
 
-/// Waits until the broker reports that it has lost the controller, and then until it has decided whether it
-/// is isolated.
+/// Waits until the broker reports losing the controller, and then until it decides whether it is isolated.
 async fn has_lost_controller(broker: &TestBroker) -> Result<()> {
     let client = RawClient::connect(&broker.broker).await?;
     let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };

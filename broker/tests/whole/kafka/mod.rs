@@ -36,7 +36,6 @@ async fn start() -> Result<TestBroker> {
     Ok(TestBroker { broker: broker.start().await?, dir })
 }
 
-/// One connection.
 struct Client {
     stream: TcpStream,
     correlation: i32,
@@ -50,7 +49,6 @@ impl Client {
         Ok(Client { stream, correlation: 0 })
     }
 
-    /// Sends a request and reads its response.
     async fn call<Q: Request>(&mut self, version: i16, request: &Q) -> Result<Q::Response> {
         self.send(version, request).await?;
         let response = self.read::<Q>(version);
@@ -136,7 +134,6 @@ fn name(name: &str) -> TopicName {
     TopicName(text(name))
 }
 
-/// Polls until the condition holds.
 async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let asking = async {
         while !condition().await? {

@@ -28,8 +28,7 @@ async fn api_versions_advertises_produce_v0_and_no_telemetry() -> Result<()> {
             let api = offered.api_keys.iter().find(|api| api.api_key == key);
             api.map(|api| (api.min_version, api.max_version))
         };
-        // librdkafka stops compressing without version 0, and fails an assertion if telemetry APIs are
-        // advertised.
+        // librdkafka stops compressing without version 0, and fails an assert if telemetry APIs are listed.
         assert_eq!(versions(0).map(|(min, _)| min), Some(0));
         assert_eq!((versions(71), versions(72)), (None, None));
     }

@@ -1,5 +1,4 @@
-//! Storage tests: openraft's conformance suite, and that a node which may have lost votes or entries does not
-//! start.
+//! Runs openraft's storage suite, and tests that a node which may have lost votes or entries cannot start.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -151,8 +150,7 @@ fn gap_between_snapshot_and_log_is_detected() {
     assert!(has_gap_before_log(None, Some(&id(4))) && has_gap_before_log(Some(&id(3)), Some(&id(4))));
 }
 
-/// A standalone broker must start on a full disk, so that it can serve reads and retention or an operator can
-/// free space.
+/// A standalone broker must start on a full disk, to serve reads and let retention or an operator free space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_only_node_decides_while_its_disk_is_full() {
     let (host, mesh) = (Host::new(1), Mesh::new(1));

@@ -104,8 +104,7 @@ async fn alter(
         .map(|entry| entry.name.to_owned())
         .filter(|name| mode.replaces || deleted.contains(name))
         .collect();
-    // Without a cluster default, an unset `min.insync.replicas` would be 1. It gets the value of a new topic
-    // instead.
+    // Without a cluster default, an unset `min.insync.replicas` would be 1. It gets a new topic's value.
     let defaults = image.topic_defaults();
     let implied =
         defaults.of_new_topic(topic.replicas).into_iter().filter(|(key, _)| !defaults.0.contains_key(key));

@@ -85,8 +85,7 @@ fn clients_give_up_after_a_permanent_condition() {
     }
 }
 
-/// Whether the controller rejected a request that the broker made on its own. The client's request is not at
-/// fault.
+/// Whether the controller rejected a request of the broker's own. The client's request is not at fault.
 fn is_internal_step(code: ErrorCode, kind: RequestKind) -> bool {
     match kind {
         RequestKind::Coordinator => matches!(code, ErrorCode::InvalidReplicaCount | ErrorCode::LimitExceeded),

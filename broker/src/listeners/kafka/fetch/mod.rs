@@ -42,8 +42,7 @@ pub(super) async fn respond<'a>(
         let parts = parts(&request, |_| Err(errors::INVALID_REQUEST));
         return FetchEncoder::new(head, errors::INVALID_REQUEST).frame(&request.topics, parts, None);
     }
-    // Subscribe before authorizing: a poll ends when permissions change, and the next one is authorized
-    // again.
+    // Subscribe before authorizing: a poll ends when permissions change, and the next is authorized again.
     let access = client.caller.permission_changes();
     let mut parts = parts(&request, |topic| {
         match partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)? {

@@ -26,8 +26,7 @@ pub(super) struct FetchContext<'a, 'b> {
     pub(super) bytes_max: usize,
     /// Whether the response takes no more batches.
     pub(super) is_full: bool,
-    /// The memory of a read from disk. Its holder must not wait for more, so that read is the response's
-    /// last.
+    /// The memory of a disk read. Its holder must not wait for more, so that read is the response's last.
     pub(super) cold_read: Option<ColdRead<'a>>,
 }
 
@@ -77,8 +76,7 @@ impl<'a> PartitionRead<'a> {
         self.topic.is_none() || self.preferred.is_some()
     }
 
-    /// Returns the bytes that count towards `min_bytes`: the partition's whole limit if more records are
-    /// available than fit.
+    /// Returns the bytes counted for `min_bytes`: the partition's whole limit if not all records fit.
     pub(super) fn available_bytes(&self) -> usize {
         if self.next < self.readable_end { self.len.max(self.bytes_max) } else { self.len }
     }
@@ -146,8 +144,7 @@ impl<'a> PartitionRead<'a> {
             let (before, from) = (self.len, Offset(self.next as u64));
             let room_in_answer = fetch.bytes_max.saturating_sub(fetch.bytes);
             let room = self.bytes_max.saturating_sub(self.len).min(room_in_answer);
-            // A read verifies at least one batch. Skip it if the next batch, assumed as long as the last,
-            // would not fit.
+            // A read verifies at least one batch. Skip it if another batch as long as the last would not fit.
             if self.batches.last().is_some_and(|last| last.len() > room) {
                 break;
             }

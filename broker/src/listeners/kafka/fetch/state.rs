@@ -33,8 +33,7 @@ impl FetchState {
         }
     }
 
-    /// Subscribes to the partition's next change. Call this before reading its state, so that no change is
-    /// missed.
+    /// Subscribes to the partition's next change. Call before reading its state, so that no change is missed.
     pub(super) fn watch(&mut self, partition: &ReadablePartition<'_>) {
         let id = partition.id();
         if self.watched.insert(id) {
@@ -47,8 +46,7 @@ impl FetchState {
         }
     }
 
-    /// Waits for a change, and returns the changed partitions, sorted. They are no longer watched.
-    /// Cancel-safe.
+    /// Waits for a change and returns the changed partitions in order. Stops watching them. Cancel-safe.
     pub(super) async fn changed(&mut self) -> Vec<TopicPartition> {
         let Some(first) = self.changes.next().await else { return std::future::pending().await };
         let mut changed = vec![first];

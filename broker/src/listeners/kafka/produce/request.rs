@@ -1,5 +1,4 @@
-//! Parses a Produce request without copying its records: each batch stays in the receive buffer, and is
-//! modified in place.
+//! Parses a Produce request without copying its records: batches are modified in place in the receive buffer.
 
 use bytes::{Buf, BytesMut};
 use kafka_protocol::messages::TopicName;
@@ -36,8 +35,7 @@ pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option
         if version >= NAMES_BY_ID {
             target.id = Uuid::from_u128(fields.rest.try_get_u128().ok()?);
         } else {
-            // Copy the name: it is kept for the response, while the buffer is released once the records are
-            // written.
+            // Copy the name: the response needs it, but the buffer is freed once the records are written.
             target.name = TopicName(String::from_utf8(fields.bytes(size_of::<i16>())?.to_vec()).ok()?.into());
         }
         let mut batches = Vec::new();

@@ -1,5 +1,4 @@
-//! Checks the schemas against the decoder: a request that passes is decoded to its last byte, and no other
-//! reaches the decoder.
+//! Checks the schemas against the decoder: only requests that pass reach it, and it decodes them fully.
 
 mod served;
 
@@ -20,8 +19,7 @@ fn api_named(name: &str) -> &'static Api {
     APIS.iter().find(|api| api.name == name).expect("it is served")
 }
 
-/// Decodes a request. Returns the number of bytes left and the re-encoded request, or `None` if decoding
-/// fails.
+/// Decodes a request. Returns the bytes left and the re-encoded request, or `None` if decoding fails.
 type Codec = fn(Bytes, i16) -> Option<(usize, Vec<u8>)>;
 
 fn codec<Q: Decodable + Encodable>(mut bytes: Bytes, version: i16) -> Option<(usize, Vec<u8>)> {
@@ -120,8 +118,7 @@ impl Writer<'_> {
                     [0, 0, 1, 2, 4, 1000, -1, -1, -3, i128::MAX >> (128 - 8 * len)][self.below(10) as usize];
                 self.bytes.extend_from_slice(&number.to_be_bytes()[16 - len..]);
             }
-            // Flags are one byte. Other numbers avoid default values, which the encoder would omit from
-            // tagged fields.
+            // Flags are one byte. Other numbers avoid default values, which are omitted from tagged fields.
             Kind::Fixed(1) => self.bytes.push(self.random.next_u64() as u8 % 2),
             Kind::Fixed(len) => {
                 let number = self.random.next_id();
