@@ -12,7 +12,7 @@ use quire_protocol::stream::{Answer, Start};
 use crate::support::{RawClient, code, failure};
 
 /// Starts a broker that allows anonymous clients, and connects an administrator and an anonymous client.
-async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
+pub async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).anonymous(true).start().await?;
     let admin = RawClient::connect(&broker).await?;

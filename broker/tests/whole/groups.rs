@@ -8,6 +8,7 @@ use quire_protocol::rpc::control::{
 };
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, TopicId};
 
+use crate::access;
 use crate::embedded::Embedded;
 use crate::support::{RawClient, TestBroker, code, start, until};
 
@@ -124,16 +125,9 @@ async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     Ok(())
 }
 
-/// Starts a broker that allows anonymous clients and coordinates groups, and connects an administrator and an
-/// anonymous client.
+/// Like [`access::start_with_anonymous`], but also waits for a group coordinator.
 async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
-    let dir = tempfile::tempdir()?;
-    let broker = Broker::builder().data_dir(dir.path()).shards(1).anonymous(true).start().await?;
-    let admin = RawClient::connect(&broker).await?;
-    let anonymous =
-        RawClient::connect_as(broker.address(), &broker.credentials().authority_pem, None).await?;
-    let hello = control::HelloRequest { version_min: 1, version_max: 1, ..Default::default() };
-    anonymous.rpc(request::Body::Hello(hello)).await?;
+    let (broker, dir, admin, anonymous) = access::start_with_anonymous().await?;
     until("there is a coordinator", async || {
         let found = admin.rpc(find_request(GROUP)).await?;
         Ok(matches!(found, response::Body::FindCoordinator(_)).then_some(()))

@@ -1,8 +1,7 @@
 //! Which syncs run inline on the shard's thread.
 
-use quire_protocol::batch::TimestampType;
 use quire_protocol::limits;
-use quire_storage::{AppendContext, NewBatch, Want};
+use quire_storage::{NewBatch, Want};
 
 use super::super::run::InlineSyncs;
 use super::*;
@@ -14,20 +13,13 @@ fn sync_of(bytes: usize) -> (TopicPartition, Task) {
     let (mut log, _) = Log::open(Arc::new(disk), "/data/0".as_ref(), PARTITION, options).expect("a new log");
     let bytes = batch(&"x".repeat(bytes));
     let header = BatchHeader::check(&bytes).expect("just built");
-    let at = AppendContext {
-        leader_epoch: LeaderEpoch(1),
-        may_set_back: false,
-        now: Timestamp(1),
-        high_watermark: Offset::ZERO,
-        timestamp_type: TimestampType::CreateTime,
-    };
     let mut batches = vec![NewBatch { header, bytes: bytes[..].into() }];
-    while let Err(refused) = log.append(batches, at) {
+    while let Err(refused) = log.append(batches, CONTEXT) {
         batches = refused.batches;
-        let job = log.next_job(Want { sync: false }).expect("space is to be made");
+        let job = log.next_job(Want { sync: false }).expect("a job allocates space");
         log.complete(job.run());
     }
-    let job = log.next_job(Want { sync: true }).expect("a record is to be synced");
+    let job = log.next_job(Want { sync: true }).expect("a job syncs the record");
     assert_eq!(job.kind(), JobKind::Sync);
     (PARTITION, Task::Job(job))
 }

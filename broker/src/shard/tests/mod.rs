@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::producer::UnknownProducerPolicy;
-use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
+use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::TopicConfig;
@@ -29,7 +29,7 @@ use quire_protocol::{
     BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
 use quire_storage::disk::SimDisk;
-use quire_storage::{JobKind, Log, Residency};
+use quire_storage::{AppendContext, JobKind, Log, Residency};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::event::Closed;
@@ -37,6 +37,13 @@ use super::handle::{PartitionHandle, SharedPartition};
 use super::*;
 
 const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
+const CONTEXT: AppendContext = AppendContext {
+    leader_epoch: LeaderEpoch(1),
+    may_set_back: false,
+    now: Timestamp(1),
+    high_watermark: Offset::ZERO,
+    timestamp_type: TimestampType::CreateTime,
+};
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum batches in flight on one stream.
 const WINDOW: usize = 64;

@@ -7,10 +7,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
 use quire_engine::producer::UnknownProducerPolicy;
-use quire_protocol::batch::TimestampType;
 use quire_protocol::limits;
 use quire_storage::disk::{Disk, OpenMode, Operation};
-use quire_storage::{AppendContext, NewBatch, Want, remove_log};
+use quire_storage::{NewBatch, Want, remove_log};
 
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -360,15 +359,9 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
     let (mut log, _) = Log::open(Arc::new(disk), &dir.join("1"), PARTITION, options).expect("a new log");
     let bytes = batch("needs a segment");
     let header = BatchHeader::check(&bytes).expect("just built");
-    let at = AppendContext {
-        leader_epoch: LeaderEpoch(1),
-        may_set_back: false,
-        now: Timestamp(1),
-        high_watermark: Offset::ZERO,
-        timestamp_type: TimestampType::CreateTime,
-    };
-    log.append(vec![NewBatch { header, bytes: bytes[..].into() }], at).expect_err("there is no segment yet");
-    let job = log.next_job(Want { sync: false }).expect("one is to be made");
+    let batches = vec![NewBatch { header, bytes: bytes[..].into() }];
+    log.append(batches, CONTEXT).expect_err("there is no segment yet");
+    let job = log.next_job(Want { sync: false }).expect("a job creates the segment");
     let (events, done) = crossbeam_channel::unbounded();
     queue.submit(PARTITION, Task::Job(job), &back(events));
     let event = done.recv_timeout(Duration::from_secs(20)).expect("the job is done");
