@@ -236,10 +236,10 @@ mod tests {
         assert!(!clock.now().is_trusted);
         // Prevents a new sample, however slow this machine is.
         clock.state.next_sample_ms.fetch_add(3_600_000, Ordering::Relaxed);
-        let (shard, (sender, answer)) = (clock.clone(), std::sync::mpsc::channel());
+        let (shard, (sender, receiver)) = (clock.clone(), std::sync::mpsc::channel());
         let held = clock.wall();
         std::thread::spawn(move || sender.send(shard.now().is_trusted));
-        let is_trusted = answer.recv_timeout(std::time::Duration::from_secs(20));
+        let is_trusted = receiver.recv_timeout(std::time::Duration::from_secs(20));
         drop(held);
         assert_eq!(is_trusted, Ok(false));
     }

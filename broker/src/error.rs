@@ -46,9 +46,9 @@ impl RequestError {
     }
 
     /// Returns the error for an offset outside the readable range.
-    pub fn out_of_range(asked: Offset, log_start: Offset, high_watermark: Offset) -> RequestError {
+    pub fn out_of_range(offset: Offset, log_start: Offset, high_watermark: Offset) -> RequestError {
         let message = format!(
-            "offset {asked} is out of range: offsets {log_start} to {high_watermark} can be asked for"
+            "offset {offset} is out of range: offsets {log_start} to {high_watermark} can be asked for"
         );
         RequestError::new(ErrorCode::OffsetOutOfRange, message).with_range(log_start, high_watermark)
     }

@@ -104,7 +104,7 @@ pub(crate) async fn open_data_directory(
         }
         (None, FirstStart::Join { at, token }) => {
             let keys = joining_keys(&dir).await?;
-            let asked = JoinOptions {
+            let joining = JoinOptions {
                 at: at.clone(),
                 token: token.clone(),
                 broker_key: keys.broker,
@@ -113,7 +113,7 @@ pub(crate) async fn open_data_directory(
                 is_controller: true,
                 sockets: settings.network.sockets.clone(),
             };
-            store_admission(disk.clone(), &dir, join_with_token(asked).await.map_err(ClusterError::Join)?)
+            store_admission(disk.clone(), &dir, join_with_token(joining).await.map_err(ClusterError::Join)?)
                 .await?
         }
     };

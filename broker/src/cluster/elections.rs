@@ -155,8 +155,7 @@ impl LocalSurveys {
         };
         let mut surveys = self.surveys.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        surveys
-            .retain(|key, (survey, asked_at)| is_current(key) && is_usable(survey.peek(), now - *asked_at));
+        surveys.retain(|key, (survey, used_at)| is_current(key) && is_usable(survey.peek(), now - *used_at));
         let start = || {
             let readers = Arc::clone(&self.readers);
             let read = async move {
@@ -167,8 +166,8 @@ impl LocalSurveys {
             tokio::spawn(survey.clone());
             (survey, now)
         };
-        let (survey, asked_at) = is_current(&key).then(|| surveys.entry(key).or_insert_with(start))?;
-        *asked_at = now;
+        let (survey, used_at) = is_current(&key).then(|| surveys.entry(key).or_insert_with(start))?;
+        *used_at = now;
         Some(survey.clone())
     }
 }

@@ -70,8 +70,8 @@ async fn survey(view: &ClusterView) {
     while !view.is_removed() {
         let image = view.metadata.image();
         let others = image.brokers().map(|broker| broker.id).filter(|id| *id != view.broker);
-        let asked = join_all(others.map(|id| async move { (id, evidence(view, id).await) }));
-        let (found, ()) = tokio::join!(asked, sleep(ROUND_TIME));
+        let queries = join_all(others.map(|id| async move { (id, evidence(view, id).await) }));
+        let (found, ()) = tokio::join!(queries, sleep(ROUND_TIME));
         let now = Instant::now();
         valid_until.extend(found.into_iter().filter_map(|(id, valid_for)| Some((id, now + valid_for?))));
         valid_until.retain(|_, until| *until > now);

@@ -92,10 +92,10 @@ impl PeerService for Service {
                 .map(response::Body::Usage)
                 .boxed(),
             request::Body::Status(_) => std::future::ready(response::Body::Status(self.status())).boxed(),
-            request::Body::Survey(asked) => {
+            request::Body::Survey(survey) => {
                 let (surveys, image) = (Arc::clone(&self.surveys), self.metadata.image());
                 let partitions = self.partitions.get().cloned();
-                async move { surveys.respond(&image, partitions, asked).await }.boxed()
+                async move { surveys.respond(&image, partitions, survey).await }.boxed()
             }
             request::Body::Hello(_) => {
                 let failure = Failure::new(ErrorCode::InvalidRequest, "hello was already sent");

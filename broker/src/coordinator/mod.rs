@@ -118,13 +118,13 @@ impl Coordinators {
         let running: Vec<_> =
             self.groups.running().iter().map(|(id, messages)| (*id, messages.clone())).collect();
         let leading = running.into_iter().filter(|(id, _)| is_leading(id));
-        let asked = leading.map(async |(id, messages)| {
+        let queries = leading.map(async |(id, messages)| {
             let result =
                 timeout(limits::GROUP_LIST_TIME_MAX, messages.send(principal, request.clone())).await;
             result.ok().and_then(Result::ok).ok_or(id.partition)
         });
         let (mut responses, mut unavailable) = (Vec::new(), Vec::new());
-        for result in join_all(asked).await {
+        for result in join_all(queries).await {
             match result {
                 Ok(response) => responses.push(response),
                 Err(partition) => unavailable.push(partition),

@@ -106,7 +106,7 @@ pub(crate) async fn heartbeat(
         return Err(RequestError::invalid("a member has no id: the client must choose one"));
     }
     match (Group { caller, name: &group }).send(Request::Heartbeat(heartbeat)).await? {
-        Response::Heartbeat(answer) => Ok(Some(answer)),
+        Response::Heartbeat(reply) => Ok(Some(reply)),
         Response::Left => Ok(None),
         _ => Err(unexpected()),
     }

@@ -84,10 +84,10 @@ async fn exchange(
     mut send: SendStream,
     mut recv: RecvStream,
 ) -> StreamEnd {
-    let asked = RequestedSlots::default();
+    let slots = RequestedSlots::default();
     let end = tokio::select! {
-        end = send_all(uplink, &asked, &mut send) => end,
-        end = receive_all(uplink, &asked, shard, router, &mut recv) => end,
+        end = send_all(uplink, &slots, &mut send) => end,
+        end = receive_all(uplink, &slots, shard, router, &mut recv) => end,
     };
     // Dropping the stream would look like an orderly end.
     let _ = send.reset(0u32.into());
@@ -100,13 +100,13 @@ struct RequestedSlots(Mutex<HashMap<u32, (TopicPartition, FrameSeed)>>);
 
 impl RequestedSlots {
     fn note(&self, message: &FollowerMessage) {
-        let mut asked = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match message {
             FollowerMessage::Follow(follow) => {
-                asked.insert(follow.slot, (follow.partition, FrameSeed::new(follow.partition)));
+                slots.insert(follow.slot, (follow.partition, FrameSeed::new(follow.partition)));
             }
             FollowerMessage::Unfollow { slot } => {
-                asked.remove(slot);
+                slots.remove(slot);
             }
             FollowerMessage::Progress(_) => {}
         }
@@ -122,7 +122,7 @@ impl RequestedSlots {
     }
 }
 
-async fn send_all(uplink: &Uplink, asked: &RequestedSlots, send: &mut SendStream) -> StreamEnd {
+async fn send_all(uplink: &Uplink, slots: &RequestedSlots, send: &mut SendStream) -> StreamEnd {
     let mut bytes = Vec::new();
     FollowerMessage::READS_TOMBSTONES.encode(&mut bytes);
     loop {
@@ -135,7 +135,7 @@ async fn send_all(uplink: &Uplink, asked: &RequestedSlots, send: &mut SendStream
             continue;
         }
         for message in &messages {
-            asked.note(message);
+            slots.note(message);
             message.encode(&mut bytes);
         }
         if let Err(error) = send.write_all(&bytes).await {
@@ -147,13 +147,13 @@ async fn send_all(uplink: &Uplink, asked: &RequestedSlots, send: &mut SendStream
 
 async fn receive_all(
     uplink: &Uplink,
-    asked: &RequestedSlots,
+    slots: &RequestedSlots,
     shard: usize,
     router: &Router,
     recv: &mut RecvStream,
 ) -> StreamEnd {
     loop {
-        let received = receive(asked, recv).await;
+        let received = receive(slots, recv).await;
         let (message, frames) = match received {
             Ok(received) => received,
             Err(end) => return end,
@@ -163,7 +163,7 @@ async fn receive_all(
 }
 
 async fn receive(
-    asked: &RequestedSlots,
+    slots: &RequestedSlots,
     recv: &mut RecvStream,
 ) -> Result<(LeaderMessage, FetchedFrames), StreamEnd> {
     let mut tag = [0; 1];
@@ -175,7 +175,7 @@ async fn receive(
     let frames = match message {
         LeaderMessage::Frames { slot, length, .. } => {
             let bytes = read_frames(recv, length as usize).await?;
-            match asked.find(slot) {
+            match slots.find(slot) {
                 Some((partition, seed)) => {
                     split(seed, bytes).map_err(|error| StreamEnd::Damaged { partition, error })?
                 }
@@ -183,7 +183,7 @@ async fn receive(
             }
         }
         LeaderMessage::Refused { slot, .. } | LeaderMessage::Diverging { slot, .. } => {
-            asked.forget(slot);
+            slots.forget(slot);
             FetchedFrames::default()
         }
         LeaderMessage::Accepted { .. }

@@ -190,44 +190,44 @@ impl Leading {
         core: &mut Core,
         now: Now,
         link: &Arc<Downlink>,
-        asked: &replicate::Follow,
+        wanted: &replicate::Follow,
     ) {
-        let known = asked.last_epoch.and_then(|last| {
+        let known = wanted.last_epoch.and_then(|last| {
             let (epoch, end) = core.log.epochs().end_offset_for(last, core.log.end_offset())?;
             Some(EpochEnd { epoch, end })
         });
         let follow = Follow {
             follower: link.follower(),
-            broker_epoch: asked.broker_epoch,
-            leader_epoch: asked.leader_epoch,
-            last_epoch: asked.last_epoch,
-            end: asked.end,
+            broker_epoch: wanted.broker_epoch,
+            leader_epoch: wanted.leader_epoch,
+            last_epoch: wanted.last_epoch,
+            end: wanted.end,
             known,
         };
         let mut actions = std::mem::take(&mut self.actions);
         self.leader.handle(now.time, LeaderInput::Follow(follow), &mut actions);
         for action in actions {
             match action {
-                LeaderAction::Respond(answer) => self.answer_follow(core, link, asked, answer),
+                LeaderAction::Respond(response) => self.respond_to_follow(core, link, wanted, response),
                 other => self.carry_out(core, other),
             }
         }
     }
 
-    fn answer_follow(
+    fn respond_to_follow(
         &mut self,
         core: &Core,
         link: &Arc<Downlink>,
-        asked: &replicate::Follow,
-        answer: FollowResponse,
+        wanted: &replicate::Follow,
+        response: FollowResponse,
     ) {
-        let slot = asked.slot;
-        let message = match answer {
+        let slot = wanted.slot;
+        let message = match response {
             FollowResponse::Accepted { from } => {
                 let sent = FollowerStream {
                     link: Arc::clone(link),
                     slot,
-                    broker_epoch: asked.broker_epoch,
+                    broker_epoch: wanted.broker_epoch,
                     tombstones_to: Offset::ZERO,
                 };
                 self.followers.insert(link.follower(), sent);
@@ -244,7 +244,7 @@ impl Leading {
             FollowResponse::Refused(why) => LeaderMessage::Refused { slot, code: FollowRejection::code(why) },
         };
         let leader_epoch = self.leader.leader_epoch();
-        link.send(SlotMessage { partition: asked.partition, leader_epoch, message });
+        link.send(SlotMessage { partition: wanted.partition, leader_epoch, message });
     }
 
     pub(super) fn unfollow(&mut self, link: &Arc<Downlink>, slot: u32) {
@@ -422,10 +422,10 @@ impl Leading {
     fn append_group(&mut self, core: &mut Core, now: Now) {
         let count = match self.check_queued(core) {
             Ok(count) => count,
-            Err(first) => return self.answer_first(core, first),
+            Err(first) => return self.reply_to_first(core, first),
         };
         let group = self.queued.drain(..count).map(|queued| (queued.batch, queued.answer));
-        let (batches, answers): (Vec<_>, Vec<_>) = group.unzip();
+        let (batches, replies): (Vec<_>, Vec<_>) = group.unzip();
         let numberings: Vec<_> = batches.iter().map(|batch| numbering(&batch.header)).collect();
         let at = AppendContext {
             leader_epoch: self.leader.leader_epoch(),
@@ -444,9 +444,9 @@ impl Leading {
                         core.producers.appended(&numbering, frame);
                     }
                 }
-                self.appended(core, now, &frames, answers);
+                self.appended(core, now, &frames, replies);
             }
-            Err(AppendError { kind, batches }) => self.on_append_error(core, now, kind, batches, answers),
+            Err(AppendError { kind, batches }) => self.on_append_error(core, now, kind, batches, replies),
         }
         core.producers.settle();
     }
@@ -477,7 +477,7 @@ impl Leading {
     }
 
     /// Replies to the first queued batch without appending it.
-    fn answer_first(&mut self, core: &mut Core, what: NotAppended) {
+    fn reply_to_first(&mut self, core: &mut Core, what: NotAppended) {
         let Some(Queued { answer, .. }) = self.queued.pop_front() else { return };
         match what {
             NotAppended::Dropped => {}
@@ -497,8 +497,8 @@ impl Leading {
         }
     }
 
-    fn appended(&mut self, core: &mut Core, now: Now, frames: &[FrameHeader], answers: Vec<PendingReply>) {
-        for (frame, answer) in frames.iter().zip(answers) {
+    fn appended(&mut self, core: &mut Core, now: Now, frames: &[FrameHeader], replies: Vec<PendingReply>) {
+        for (frame, answer) in frames.iter().zip(replies) {
             let ack = Ack {
                 base_offset: frame.base_offset,
                 append_time: frame.append_time,
@@ -521,9 +521,9 @@ impl Leading {
         now: Now,
         kind: AppendErrorKind,
         batches: Vec<NewBatch>,
-        answers: Vec<PendingReply>,
+        replies: Vec<PendingReply>,
     ) {
-        for (batch, answer) in batches.into_iter().zip(answers).rev() {
+        for (batch, answer) in batches.into_iter().zip(replies).rev() {
             self.queued.push_front(Queued { batch, answer });
         }
         match &kind {

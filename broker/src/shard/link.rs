@@ -86,8 +86,8 @@ impl Downlink {
     }
 
     /// Rejects a follow request.
-    pub(super) fn refuse(&self, asked: &Follow, code: ErrorCode) {
-        let Follow { slot, partition, leader_epoch, .. } = *asked;
+    pub(super) fn refuse(&self, follow: &Follow, code: ErrorCode) {
+        let Follow { slot, partition, leader_epoch, .. } = *follow;
         let message = LeaderMessage::Refused { slot, code };
         self.send(SlotMessage { partition, leader_epoch, message });
     }

@@ -128,13 +128,13 @@ impl Shards {
         self.assigner.abort();
         self.partitions.end_assignment();
         let mut total = Closed::default();
-        let mut answers = Vec::new();
+        let mut receivers = Vec::new();
         for shard in &self.shards {
             let (done, answer) = oneshot::channel();
             shard.sender.direct.send(Event::Close { done });
-            answers.push(answer);
+            receivers.push(answer);
         }
-        for answer in answers {
+        for answer in receivers {
             let closed = answer.await.expect("a shard replies before it stops");
             total.partitions += closed.partitions;
             total.clean += closed.clean;

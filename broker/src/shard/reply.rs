@@ -43,7 +43,7 @@ impl Reply {
     pub(super) fn refuse(self, error: RequestError) {
         match self {
             Reply::Stream(stream) => drop(stream.try_send(Err(error))),
-            Reply::Once(slot) => slot.answer(Err(error)),
+            Reply::Once(slot) => slot.fill(Err(error)),
         }
     }
 
@@ -57,7 +57,7 @@ impl Reply {
                     );
                 }
             }
-            Reply::Once(slot) => slot.answer(reply),
+            Reply::Once(slot) => slot.fill(reply),
         }
     }
 }
@@ -74,13 +74,13 @@ struct Replies {
 /// The slot for one batch's reply. It stays empty if dropped.
 #[derive(Debug)]
 pub struct OnceReply {
-    answers: Arc<Replies>,
+    replies: Arc<Replies>,
     index: usize,
 }
 
 impl OnceReply {
-    fn answer(self, reply: ProduceReply) {
-        let mut given = self.answers.given.lock().unwrap_or_else(PoisonError::into_inner);
+    fn fill(self, reply: ProduceReply) {
+        let mut given = self.replies.given.lock().unwrap_or_else(PoisonError::into_inner);
         // The vector is empty once the replies were taken.
         if let Some(place) = given.get_mut(self.index) {
             *place = Some(reply);
@@ -90,8 +90,8 @@ impl OnceReply {
 
 impl Drop for OnceReply {
     fn drop(&mut self) {
-        if self.answers.left.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.answers.complete.notify_one();
+        if self.replies.left.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.replies.complete.notify_one();
         }
     }
 }
@@ -103,13 +103,13 @@ pub struct ReplyCollector(Arc<Replies>);
 impl ReplyCollector {
     /// Creates a collector and its `count` slots.
     pub fn new(count: usize) -> (ReplyCollector, Vec<OnceReply>) {
-        let answers = Arc::new(Replies {
+        let replies = Arc::new(Replies {
             given: Mutex::new(vec![None; count]),
             left: AtomicUsize::new(count),
             complete: Notify::new(),
         });
-        let slot = |index| OnceReply { answers: Arc::clone(&answers), index };
-        (ReplyCollector(Arc::clone(&answers)), (0..count).map(slot).collect())
+        let slot = |index| OnceReply { replies: Arc::clone(&replies), index };
+        (ReplyCollector(Arc::clone(&replies)), (0..count).map(slot).collect())
     }
 
     /// Waits until every slot is filled or dropped. Cancel-safe.

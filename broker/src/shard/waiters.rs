@@ -31,7 +31,7 @@ impl PendingReply {
 
 #[derive(Debug)]
 struct Waiter {
-    answer: PendingReply,
+    pending: PendingReply,
     outcome: AppendResult,
 }
 
@@ -78,21 +78,21 @@ impl Waiters {
     }
 
     /// Queues the acknowledgement of a batch that ends at `end`. With `acks = none` there is none.
-    pub(super) fn appended(&mut self, answer: PendingReply, end: Offset, ack: Ack) {
-        if let Some(queue) = self.queue(answer.acks) {
-            queue.push_back(Waiter { answer, outcome: AppendResult::Appended { end, ack } });
+    pub(super) fn appended(&mut self, pending: PendingReply, end: Offset, ack: Ack) {
+        if let Some(queue) = self.queue(pending.acks) {
+            queue.push_back(Waiter { pending, outcome: AppendResult::Appended { end, ack } });
         }
     }
 
     /// Rejects a batch. The error is queued only if its own stream has pending replies, because those of
     /// other streams may never be due.
-    pub(super) fn refused(&mut self, answer: PendingReply, error: RequestError) {
-        match self.queue(answer.acks) {
-            Some(queue) if !queue.iter().any(|waiter| waiter.answer.reply.is_of_stream(&answer.reply)) => {
-                answer.send(Err(error));
+    pub(super) fn refused(&mut self, pending: PendingReply, error: RequestError) {
+        match self.queue(pending.acks) {
+            Some(queue) if !queue.iter().any(|waiter| waiter.pending.reply.is_of_stream(&pending.reply)) => {
+                pending.send(Err(error));
             }
-            Some(queue) => queue.push_back(Waiter { answer, outcome: AppendResult::Refused(error) }),
-            None => answer.send(Err(error)),
+            Some(queue) => queue.push_back(Waiter { pending, outcome: AppendResult::Refused(error) }),
+            None => pending.send(Err(error)),
         }
     }
 
@@ -111,7 +111,7 @@ impl Waiters {
         while self.released < limits::REPLICATING_BATCHES_MAX
             && let Some(waiter) = self.all.get_mut(self.released).filter(|waiter| waiter.is_due(safe_end))
         {
-            drop(std::mem::take(&mut waiter.answer.permit));
+            drop(std::mem::take(&mut waiter.pending.permit));
             self.released += 1;
         }
     }
@@ -119,8 +119,8 @@ impl Waiters {
     /// Fails all replies: appended batches get `error`, and rejected ones their own.
     pub(super) fn fail(&mut self, error: &RequestError) {
         self.released = 0;
-        for Waiter { answer, outcome } in self.all.drain(..).chain(self.leader.drain(..)) {
-            answer.send(Err(match outcome {
+        for Waiter { pending, outcome } in self.all.drain(..).chain(self.leader.drain(..)) {
+            pending.send(Err(match outcome {
                 AppendResult::Appended { .. } => error.clone(),
                 AppendResult::Refused(error) => error,
             }));
@@ -142,8 +142,8 @@ fn complete(
     log_start: Offset,
     replicas_on_disk: &impl Fn(Offset) -> u32,
 ) {
-    while let Some(Waiter { answer, outcome }) = queue.pop_front_if(|waiter| waiter.is_due(safe_end)) {
-        answer.send(match outcome {
+    while let Some(Waiter { pending, outcome }) = queue.pop_front_if(|waiter| waiter.is_due(safe_end)) {
+        pending.send(match outcome {
             AppendResult::Appended { end, ack } => {
                 Ok(Ack { log_start, replicas_on_disk: replicas_on_disk(end), ..ack })
             }

@@ -66,7 +66,7 @@ impl Node {
     /// Returns `Ok` once the broker neither leads nor votes.
     async fn step_down(&self, broker: BrokerId) -> Result<(), Attempt> {
         // A new leader has no responses from some live nodes yet.
-        let answered_by = Instant::now() + 2 * self.timing.election_max;
+        let reply_by = Instant::now() + 2 * self.timing.election_max;
         loop {
             let (metrics, image) = (self.metrics(), self.image.borrow().clone());
             let membership = metrics.membership_config.membership();
@@ -84,7 +84,7 @@ impl Node {
                 Some(voters) => {
                     return self.change_members(Change::Voters(voters)).await.map_err(Attempt::Retry);
                 }
-                None if Instant::now() < answered_by => sleep(RETRY_INTERVAL).await,
+                None if Instant::now() < reply_by => sleep(RETRY_INTERVAL).await,
                 None => return Err(Attempt::Failed(needed_for_quorum(broker))),
             }
         }

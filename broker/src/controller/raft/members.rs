@@ -92,10 +92,10 @@ impl Node {
     pub(super) fn nodes(&self, metrics: &RaftMetrics<Types>, image: &Image) -> Vec<voters::Node> {
         let membership = metrics.membership_config.membership();
         let is_alive = |id: &u64| {
-            let answered = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
+            let acked_at = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
             let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
             Some(
-                answered.elapsed() < self.timing.election_max
+                acked_at.elapsed() < self.timing.election_max
                     && matched.index + BEHIND_MAX >= metrics.last_log_index?,
             )
         };

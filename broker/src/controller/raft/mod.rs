@@ -527,10 +527,10 @@ impl Node {
         {
             return refused;
         }
-        let Some(answered) = self.driver().propose(request) else {
+        let Some(decided) = self.driver().propose(request) else {
             return Attempt::Retry("too many changes are waiting".to_owned());
         };
-        let reply = match tokio::time::timeout_at(deadline, answered).await {
+        let reply = match tokio::time::timeout_at(deadline, decided).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) => return Attempt::unknown("the broker is shutting down"),
             Err(_) => return Attempt::unknown("the quorum did not commit it in time"),

@@ -205,19 +205,19 @@ impl RaftMetadata {
 
 impl Node {
     async fn ask_to_join(&self, seed: &Member) -> Result<(), String> {
-        let (mut node, mut asked) = (0, seed.clone());
+        let (mut node, mut target) = (0, seed.clone());
         // Follow redirects to the leader.
         for _ in 0..3 {
             let member = Some(convert::from_member(&self.member));
             let body = form::request::Body::Join(form::JoinRequest { node: self.id, member });
             let time = limits::RAFT_JOIN_TIME_MAX;
-            match self.call(node, &asked, body, time).await.map_err(|error| error.to_string())? {
+            match self.call(node, &target, body, time).await.map_err(|error| error.to_string())? {
                 form::response::Body::Join(response) if response.is_member => return Ok(()),
                 form::response::Body::Join(form::JoinResponse {
                     leader: Some(leader), leader_node, ..
                 }) => {
                     node = leader_node;
-                    asked = convert::to_member(leader).map_err(|error| error.to_string())?;
+                    target = convert::to_member(leader).map_err(|error| error.to_string())?;
                 }
                 form::response::Body::Unserved(unserved) => return Err(unserved.why),
                 _ => return Err("an unexpected response".to_owned()),

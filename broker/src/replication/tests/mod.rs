@@ -91,8 +91,8 @@ impl SharedMetadata {
 impl Metadata for SharedMetadata {
     fn propose(&self, request: Request) -> BoxFuture<'static, Result<Response, ProposeError>> {
         self.proposed.lock().expect("not poisoned").push(request.clone());
-        let answer = self.ask(request);
-        Box::pin(async move { answer })
+        let result = self.ask(request);
+        Box::pin(async move { result })
     }
 
     fn image(&self) -> Arc<Image> {
@@ -400,10 +400,10 @@ async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mps
 
 async fn produce(handle: &PartitionHandle, text: &str) -> Result<(Offset, u32), ErrorCode> {
     let mut replies = send(handle, text, Acks::All).await;
-    let answer = timeout(TIMEOUT, replies.recv()).await;
-    let answer = answer.unwrap_or_else(|_| panic!("{text} is not answered in time: {:?}", handle.role()));
-    let answer = answer.expect("answered");
-    answer.map(|ack| (ack.base_offset, ack.replicas_on_disk)).map_err(|error| error.code)
+    let result = timeout(TIMEOUT, replies.recv()).await;
+    let result = result.unwrap_or_else(|_| panic!("{text} is not answered in time: {:?}", handle.role()));
+    let result = result.expect("answered");
+    result.map(|ack| (ack.base_offset, ack.replicas_on_disk)).map_err(|error| error.code)
 }
 
 fn partition(topic: TopicId, index: u32) -> TopicPartition {
@@ -473,8 +473,8 @@ async fn deposed_leader_truncates_its_uncommitted_records() {
     // Fence the leader. Its successor does not have the record.
     let epoch = cluster.metadata.image().broker(BrokerId(old)).expect("registered").epoch;
     cluster.metadata.ask(Request::FenceBroker { broker: BrokerId(old), epoch }).expect("fenced");
-    let answer = timeout(TIMEOUT, lost.recv()).await.expect("in time").expect("answered");
-    assert_eq!(answer.map(|ack| ack.base_offset).map_err(|error| error.code), Err(ErrorCode::LeadershipLost));
+    let result = timeout(TIMEOUT, lost.recv()).await.expect("in time").expect("answered");
+    assert_eq!(result.map(|ack| ack.base_offset).map_err(|error| error.code), Err(ErrorCode::LeadershipLost));
     let handle = cluster.leading(id).await;
     assert_ne!(cluster.leader(id), Some(old));
     let (offset, _) = produce(&handle, "instead").await.expect("acknowledged");
@@ -510,7 +510,7 @@ async fn lagging_follower_shrinks_the_isr_and_blocks_writes_until_it_returns() {
     assert_eq!(produce(&handle, "three").await, Err(ErrorCode::NotEnoughReplicas));
     cluster.crash(follower).await;
     cluster.start_broker(follower).await;
-    let answer = timeout(TIMEOUT, waiting.recv()).await.expect("in time").expect("answered");
-    assert_eq!(answer.expect("committed in the end").base_offset, Offset(1));
+    let result = timeout(TIMEOUT, waiting.recv()).await.expect("in time").expect("answered");
+    assert_eq!(result.expect("committed in the end").base_offset, Offset(1));
     cluster.until_same(id).await;
 }

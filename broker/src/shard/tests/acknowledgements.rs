@@ -192,15 +192,15 @@ fn whatever_the_schedule_an_acknowledged_record_survives() {
                 _ if rig.tasks.is_empty() => {}
                 _ => rig.run((choice >> 8) as usize % rig.tasks.len()),
             }
-            check_answers(&rig, &mut streams, &mut last);
+            check_replies(&rig, &mut streams, &mut last);
         }
         rig.run_all();
-        check_answers(&rig, &mut streams, &mut last);
+        check_replies(&rig, &mut streams, &mut last);
         assert_eq!(rig.memory_in_use(), 0, "seed {seed}: everything is answered");
     }
 }
 
-fn check_answers(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u64>; 3]) {
+fn check_replies(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u64>; 3]) {
     let survives = surviving_end_if_any(rig, streams, last);
     let acknowledged = last.iter().flatten().max().map_or(Offset::ZERO, |offset| Offset(offset + 1));
     assert!(survives.is_none_or(|end| end >= acknowledged), "{survives:?} survives of {acknowledged}");

@@ -49,9 +49,9 @@ impl Follower {
         });
         let uplink = uplink.expect("it follows");
         rig.apply(Event::LinkUp { leader: OTHER });
-        let asked = last_follow(&uplink).expect("it asks");
-        assert_eq!(asked.credit, 0, "the initial credit is rate limited too");
-        let slot = asked.slot;
+        let follow = last_follow(&uplink).expect("it asks");
+        assert_eq!(follow.credit, 0, "the initial credit is rate limited too");
+        let slot = follow.slot;
         let mut follower = Follower { rig, uplink, slot };
         let (from, high_watermark, log_start) = (Offset::ZERO, Offset::ZERO, Offset::ZERO);
         follower

@@ -14,7 +14,7 @@ struct Load {
     /// The idle producers, longest idle first.
     free: VecDeque<usize>,
     sent: usize,
-    answered: usize,
+    acked: usize,
 }
 
 impl Load {
@@ -24,7 +24,7 @@ impl Load {
             streams: (0..producers).map(|_| Stream::new(Acks::All)).collect(),
             free: (0..producers).collect(),
             sent: 0,
-            answered: 0,
+            acked: 0,
         }
     }
 
@@ -42,12 +42,12 @@ impl Load {
         }
     }
 
-    fn take_answers(&mut self) {
+    fn take_acks(&mut self) {
         for (producer, stream) in self.streams.iter_mut().enumerate() {
             for outcome in stream.outcomes() {
                 outcome.expect("a healthy disk");
                 self.free.push_back(producer);
-                self.answered += 1;
+                self.acked += 1;
             }
         }
     }
@@ -65,8 +65,8 @@ impl Load {
                 self.rig.run(sync);
                 sync_end = None;
             }
-            self.take_answers();
-            if self.answered == RECORDS {
+            self.take_acks();
+            if self.acked == RECORDS {
                 break;
             }
             self.send();

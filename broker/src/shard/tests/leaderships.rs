@@ -136,12 +136,12 @@ fn follower_without_credit_is_accepted_but_gets_no_frames() {
         feed.take(|_| Some(rig.handle()));
         std::iter::from_fn(|| feed.next()).collect::<Vec<_>>()
     };
-    let asked = Follow { credit: 0, last_epoch: None, ..follow(2, 1, Offset::ZERO) };
-    let sent = exchange(&mut rig, FollowerMessage::Follow(asked));
+    let wanted = Follow { credit: 0, last_epoch: None, ..follow(2, 1, Offset::ZERO) };
+    let sent = exchange(&mut rig, FollowerMessage::Follow(wanted));
     let accepted = |next: &Next| matches!(next, Next::Send { message: LeaderMessage::Accepted { .. }, .. });
     assert!(sent.len() == 1 && accepted(&sent[0]), "{sent:?}");
     let ends = (Offset::ZERO, Offset::ZERO);
-    let granted = Progress { slot: asked.slot, credit: 10_000, log_end: ends.0, durable_end: ends.1 };
+    let granted = Progress { slot: wanted.slot, credit: 10_000, log_end: ends.0, durable_end: ends.1 };
     let sent = exchange(&mut rig, FollowerMessage::Progress(vec![granted]));
     let frames = |next: &Next| matches!(next, Next::Send { message: LeaderMessage::Frames { .. }, .. });
     assert!(sent.iter().any(frames), "{sent:?}");

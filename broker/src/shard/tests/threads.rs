@@ -152,8 +152,8 @@ async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
             reply: reply.clone().into(),
         };
         handle.produce(request).await.expect("the shard runs");
-        let answer = replies.recv().await.expect("the sender is here");
-        offsets.push(answer.expect("nothing fails here").base_offset.0);
+        let result = replies.recv().await.expect("the sender is here");
+        offsets.push(result.expect("nothing fails here").base_offset.0);
     }
     offsets
 }

@@ -390,7 +390,7 @@ async fn a_broker_that_lost_its_disk_comes_back_as_another_node() {
         .await;
 }
 
-/// A broker that starts looks for the others where the log's nodes are said to be.
+/// A starting broker looks for the others at the node addresses in the metadata log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_have_the_address_that_their_broker_registered_with() {
     let (host, mesh) = (Host::new(1), Mesh::new(1));

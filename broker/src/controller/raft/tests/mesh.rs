@@ -84,12 +84,12 @@ impl Transport for Port {
     ) -> BoxFuture<'static, Result<Bytes, TransportError>> {
         let (mesh, from, to) = (self.mesh.clone(), self.broker, to.broker.0);
         Box::pin(async move {
-            let no_answer = async || {
+            let time_out = async || {
                 tokio::time::sleep(time).await;
                 Err(TransportError::Unanswered("time is up".to_owned()))
             };
             if mesh.is_lost(from, to) {
-                return no_answer().await;
+                return time_out().await;
             }
             let Some(node) = mesh.state().nodes.get(&to).cloned() else {
                 return Err(TransportError::Unreachable("the node is down".to_owned()));
@@ -99,7 +99,7 @@ impl Transport for Port {
             match tokio::time::timeout(time, served).await {
                 Ok(Ok(reply)) if !mesh.is_lost(to, from) => Ok(reply),
                 Ok(Err(_)) => Err(TransportError::Unanswered("the node is gone".to_owned())),
-                _ => no_answer().await,
+                _ => time_out().await,
             }
         })
     }

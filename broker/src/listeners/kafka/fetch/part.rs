@@ -142,8 +142,8 @@ impl<'a> PartitionRead<'a> {
     ) -> Result<(), RequestError> {
         while self.next < self.readable_end && !fetch.is_full {
             let (before, from) = (self.len, Offset(self.next as u64));
-            let room_in_answer = fetch.bytes_max.saturating_sub(fetch.bytes);
-            let room = self.bytes_max.saturating_sub(self.len).min(room_in_answer);
+            let response_room = fetch.bytes_max.saturating_sub(fetch.bytes);
+            let room = self.bytes_max.saturating_sub(self.len).min(response_room);
             // A read verifies at least one batch. Skip it if another batch as long as the last would not fit.
             if self.batches.last().is_some_and(|last| last.len() > room) {
                 break;
@@ -152,7 +152,7 @@ impl<'a> PartitionRead<'a> {
             // Only the response's first batch may exceed the requested limits.
             let least = read.slice.bytes.saturating_sub(frame::HEADER_LEN);
             if least > room && fetch.bytes > 0 {
-                fetch.is_full = least > room_in_answer;
+                fetch.is_full = least > response_room;
                 break;
             }
             self.next = read.slice.next_offset.0 as i64;

@@ -42,17 +42,17 @@ pub(super) async fn heartbeat(
 ) -> Result<control::GroupHeartbeatResponse, RequestError> {
     let member_epoch = request.member_epoch;
     let image = caller.image();
-    let Some(answer) = groups::heartbeat(caller, read_heartbeat(caller, request)?).await? else {
+    let Some(reply) = groups::heartbeat(caller, read_heartbeat(caller, request)?).await? else {
         return Ok(control::GroupHeartbeatResponse { member_epoch, ..Default::default() });
     };
     Ok(control::GroupHeartbeatResponse {
-        member_epoch: answer.epoch.0,
-        heartbeat_interval_ms: millis(answer.interval),
-        has_assignment: answer.assignment.is_some(),
-        assignment: answer.assignment.iter().flat_map(|assigned| write(&image, assigned)).collect(),
-        revision: answer.revision,
-        revoke_within_ms: answer.revoke_within.map(millis),
-        session_timeout_ms: millis(answer.session),
+        member_epoch: reply.epoch.0,
+        heartbeat_interval_ms: millis(reply.interval),
+        has_assignment: reply.assignment.is_some(),
+        assignment: reply.assignment.iter().flat_map(|assigned| write(&image, assigned)).collect(),
+        revision: reply.revision,
+        revoke_within_ms: reply.revoke_within.map(millis),
+        session_timeout_ms: millis(reply.session),
     })
 }
 
