@@ -10,10 +10,7 @@ use std::thread::{Builder, JoinHandle};
 
 use futures_util::FutureExt;
 
-/// Starts a thread whose panic aborts the process.
-///
-/// # Errors
-/// If the operating system cannot create the thread.
+/// Starts a thread whose panic aborts the process. Fails if the operating system cannot create the thread.
 pub(crate) fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     let guarded = {
         let name = name.clone();

@@ -35,10 +35,8 @@ impl StallDetector {
         }
     }
 
-    /// Runs one read or write of a client with these accounts. Cancel-safe if `io` is.
-    ///
-    /// # Errors
-    /// If the transfer [stalls](Pace::stalled) first.
+    /// Runs one read or write of a client with these accounts. Cancel-safe if `io` is. Fails if the transfer
+    /// [stalls](Pace::stalled) first.
     pub(crate) async fn watch<T>(
         &self,
         accounts: &[&Account],

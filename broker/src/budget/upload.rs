@@ -57,10 +57,8 @@ impl Upload {
         }
     }
 
-    /// Reads until the message is complete. Cancel-safe.
-    ///
-    /// # Errors
-    /// If the client disconnects or is too slow, or no memory became free.
+    /// Reads until the message is complete. Cancel-safe. Fails if the client disconnects or is too slow, or
+    /// no memory became free.
     pub(crate) async fn receive(&mut self, from: &mut (impl AsyncRead + Unpin)) -> Result<(), UploadError> {
         while self.bytes.len() < self.len {
             if self.bytes.len() == self.memory.amount {

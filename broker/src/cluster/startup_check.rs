@@ -1,9 +1,8 @@
 //! Checks at startup whether the data directory is a copy. The broker asks the controller whether another
 //! process is alive with its id, and whether its Raft node once had more entries than it has now.
 //!
-//! A duplicate process exits while the other one is alive. A directory restored from an older copy has lost
-//! Raft votes: the broker joins the metadata log as a new node, and none of its replicas leads before it has
-//! caught up.
+//! A duplicate process exits while the other is alive. A directory restored from an older copy has lost Raft
+//! votes: the broker joins the metadata log as a new node, and none of its replicas leads before catching up.
 
 use std::time::Duration;
 

@@ -101,10 +101,8 @@ impl Appender {
         (Appender { partition, leader_epoch, reply, memory }, replies)
     }
 
-    /// Appends the records atomically, in one batch.
-    ///
-    /// # Errors
-    /// If they do not fit into a batch, or the shard has stopped. Nothing was appended.
+    /// Appends the records atomically, in one batch. Fails if they do not fit into a batch, or the shard has
+    /// stopped; nothing is appended then.
     pub(super) async fn append(
         &self,
         subject: &str,

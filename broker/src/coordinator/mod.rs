@@ -62,19 +62,15 @@ impl Coordinators {
         Coordinators { groups, rewinds: Arc::default() }
     }
 
-    /// Returns the location of the group's coordinator according to this broker's metadata.
-    ///
-    /// # Errors
-    /// If the partition has no leader, or the metadata lacks the internal topic. The first lookup of a
-    /// coordinator creates the topic, so other brokers may have it already.
+    /// Returns the location of the group's coordinator according to this broker's metadata. Fails if the
+    /// partition has no leader, or the metadata lacks the internal topic. The first lookup of a coordinator
+    /// creates the topic, so other brokers may have it already.
     pub(crate) fn locate(&self, group: &str) -> Result<CoordinatorLocation, RequestError> {
         self.groups.locate(group)
     }
 
-    /// Sends a request to the group's coordinator on this broker.
-    ///
-    /// # Errors
-    /// If another broker coordinates the group, or the coordinator rejects the request.
+    /// Sends a request to the group's coordinator on this broker. Fails if another broker coordinates the
+    /// group, or the coordinator rejects the request.
     pub(crate) async fn send(
         &self,
         principal: &str,

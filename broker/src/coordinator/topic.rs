@@ -29,10 +29,7 @@ pub fn offsets_topic_config() -> BTreeMap<String, String> {
     config.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// Returns the topic, and creates it if it does not exist.
-///
-/// # Errors
-/// If it cannot be created at the moment.
+/// Returns the topic, and creates it if it does not exist. Fails if it cannot be created at the moment.
 pub(crate) async fn ensure(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>, RequestError> {
     if let Some(topic) = metadata.image().topic_named(OFFSETS_TOPIC) {
         return Ok(topic.clone());

@@ -271,8 +271,7 @@ impl Assigner {
     }
 
     /// Records in the metadata that the topic's logs are on disk. From then on a missing log counts as lost
-    /// and is not recreated. A log that cannot be opened does not delay the others, and is recorded once it
-    /// opens.
+    /// and is not recreated. A log that cannot be opened delays no other, and is recorded once it opens.
     async fn hold(self: Arc<Self>, topic: Arc<Topic>) -> Done {
         self.hold_all(&topic).await;
         Done::Other

@@ -358,9 +358,8 @@ impl Core {
         }
     }
 
-    /// Expires idle producers on a replica that does not lead. Their batches must also have been here for a
-    /// while: a leader with a wrong clock stamps new batches as old, and producers resend them to its
-    /// successor.
+    /// Expires idle producers on a non-leader. Their batches must also have been here for a while: a leader
+    /// with a wrong clock stamps new batches as old, and producers resend them to its successor.
     pub(super) fn expire_copied_producers(&mut self, now: Now) {
         let (then, end) = *self.earlier_end.get_or_insert((now.time, self.log.high_watermark()));
         if now.is_trusted && now.time.since(then) >= limits::PRODUCER_IDLE_TIME {

@@ -18,16 +18,20 @@ use super::task::{ScrubDone, TaskDone};
 /// An input to a shard.
 #[derive(Debug)]
 pub enum Event {
+    /// Append a batch.
     Produce(TopicPartition, ProduceRequest),
     /// Delete committed records before an offset, if this broker leads the partition.
     Trim {
+        /// The partition.
         partition: TopicPartition,
         /// The new log start.
         to: Offset,
     },
     /// A reader found damaged records.
     Damaged {
+        /// The partition.
         partition: TopicPartition,
+        /// A description of the damage.
         what: String,
     },
     /// A scrub step finished.
@@ -36,52 +40,71 @@ pub enum Event {
     Open(Arc<SharedPartition>),
     /// The partition's settings, leadership or replicas changed.
     Configure {
+        /// The partition.
         partition: TopicPartition,
+        /// The new assignment.
         assignment: Arc<Assignment>,
+        /// The topic's settings.
         config: Arc<TopicConfig>,
     },
     /// Another broker asks to follow a partition.
     Follow {
+        /// The stream.
         link: Arc<Downlink>,
+        /// The request.
         follow: Follow,
     },
     /// A follower cancels a follow request.
     Unfollow {
+        /// The stream.
         link: Arc<Downlink>,
+        /// The slot's partition.
         partition: TopicPartition,
+        /// The slot.
         slot: u32,
     },
     /// A follower reports its progress on partitions of this shard.
     Progress {
+        /// The stream.
         link: Arc<Downlink>,
         /// The progress of each slot.
         entries: Vec<SlotProgress>,
     },
     /// The stream to a leader is open.
     LinkUp {
+        /// The leader.
         leader: BrokerId,
     },
     /// The stream to a leader is closed.
     LinkDown {
+        /// The leader.
         leader: BrokerId,
     },
+    /// A broker was removed from the cluster.
     BrokerRemoved(BrokerId),
+    /// A message arrived from a leader.
     FromLeader {
+        /// The leader.
         leader: BrokerId,
+        /// The message.
         message: LeaderMessage,
         /// The frames that came with it.
         frames: FetchedFrames,
     },
     /// A request to change the ISR finished or timed out.
     ProposalAnswered {
+        /// The partition.
         partition: TopicPartition,
         /// The leader epoch of the proposal.
         leader_epoch: LeaderEpoch,
+        /// The proposal's number.
         number: u64,
+        /// Its outcome.
         outcome: Outcome,
     },
     /// Release a partition that was deleted or moved away.
     Remove {
+        /// The partition.
         partition: TopicPartition,
         /// Notified once none of its files is in use.
         done: oneshot::Sender<()>,
@@ -90,6 +113,7 @@ pub enum Event {
     Done(TopicPartition, TaskDone),
     /// Close every log and stop.
     Close {
+        /// Receives the result.
         done: oneshot::Sender<Closed>,
     },
 }
@@ -138,11 +162,26 @@ pub enum Outgoing {
     /// Close the stream to this leader permanently.
     Disconnect(BrokerId),
     /// Ask the controller to change the ISR. [`Event::ProposalAnswered`] delivers the outcome.
-    Propose { partition: TopicPartition, proposal: Proposal },
+    Propose {
+        /// The partition.
+        partition: TopicPartition,
+        /// The requested change.
+        proposal: Proposal,
+    },
     /// Report this broker's replica to the controller as suspect.
-    ReportSuspect { partition: TopicPartition },
+    ReportSuspect {
+        /// The partition.
+        partition: TopicPartition,
+    },
     /// Report to the controller that the leader lacks committed records. Repeated while that is so.
-    ReportSuspectLeader { partition: TopicPartition, leader: BrokerId, leader_epoch: LeaderEpoch },
+    ReportSuspectLeader {
+        /// The partition.
+        partition: TopicPartition,
+        /// Its leader.
+        leader: BrokerId,
+        /// The leader epoch.
+        leader_epoch: LeaderEpoch,
+    },
 }
 
 /// The result of closing a shard.

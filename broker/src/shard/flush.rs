@@ -1,8 +1,7 @@
 //! The thread pool for blocking disk work, so that shards do not block.
 //!
 //! All shards share it: the device combines the flushes of concurrent syncs. Logs are opened and closed on
-//! separate threads, so that no acknowledgement waits behind a recovery. Results return to the shard as
-//! events.
+//! other threads, so no acknowledgement waits behind a recovery. Results return as events.
 
 use std::io;
 use std::sync::Arc;

@@ -38,7 +38,10 @@ pub enum PartitionState {
         what: String,
     },
     /// Its log is damaged. Intact records can be read, and nothing can be written.
-    Corrupt { what: String },
+    Corrupt {
+        /// A description of the damage.
+        what: String,
+    },
     /// Its log is missing, belongs to another partition, or has no usable manifest. Nothing can be read or
     /// written until it is restored and the broker restarts.
     Lost {
@@ -46,7 +49,10 @@ pub enum PartitionState {
         what: String,
     },
     /// Its log failed to open, write or sync. Writes fail until it is refetched or the broker restarts.
-    Failed { what: String },
+    Failed {
+        /// A description of the failure.
+        what: String,
+    },
     /// Its log has a later leader epoch than the metadata, so writes wait. The replica is not suspect.
     Outdated {
         /// A description with both epochs.
@@ -192,7 +198,8 @@ impl PartitionHandle {
         self.0.changes()
     }
 
-    /// Sends a batch to the shard, once its queue has room. The result goes to [`ProduceRequest::reply`].
+    /// Sends a batch to the shard, waiting while its queue is full. The result arrives through
+    /// [`ProduceRequest::reply`].
     ///
     /// # Errors
     /// If the shard has stopped because the broker is shutting down.
@@ -201,7 +208,8 @@ impl PartitionHandle {
         self.0.queue.send(request).await.map_err(|_| ProduceRefused(RequestError::shutting_down()))
     }
 
-    /// Deletes committed records before `to`, which must be a batch boundary. Returns the new start offset.
+    /// Deletes committed records before `to`, which must be a batch boundary. Returns the new log start
+    /// offset.
     ///
     /// # Errors
     /// If this broker no longer leads the partition, or is shutting down.
@@ -439,7 +447,8 @@ pub(super) fn damaged_here() -> RequestError {
     RequestError::new(ErrorCode::NotLeader, "the replica here is damaged, and another takes its place")
 }
 
-/// Whether a read error means data loss. An I/O error may pass, so it never condemns the only replica.
+/// Returns whether a read error means that data is lost. An I/O error may be temporary, so it never condemns
+/// the only replica.
 pub(super) fn is_damage(error: &ReadError, is_replicated: bool) -> bool {
     match error {
         ReadError::Corrupt { .. } => true,

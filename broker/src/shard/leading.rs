@@ -63,7 +63,7 @@ pub(super) struct Leading {
 #[derive(Debug)]
 struct Queued {
     batch: NewBatch,
-    answer: PendingReply,
+    pending: PendingReply,
 }
 
 /// The state that passes to the next leader epoch if the same broker leads. Appended batches are acknowledged
@@ -159,13 +159,13 @@ impl Leading {
         if is_broken(&mut self.broken, &reply) {
             return;
         }
-        let answer = PendingReply { acks, unknown_producer, reply, permit };
+        let pending = PendingReply { acks, unknown_producer, reply, permit };
         match core.health.write_error().cloned().or_else(|| self.refusal(leader_epoch, acks)) {
             Some(refusal) => {
                 postpone(&mut core.producers, &header, &refusal);
-                self.refuse(answer, refusal);
+                self.refuse(pending, refusal);
             }
-            None => self.queued.push_back(Queued { batch: NewBatch { header, bytes: batch }, answer }),
+            None => self.queued.push_back(Queued { batch: NewBatch { header, bytes: batch }, pending }),
         }
     }
 
@@ -190,25 +190,25 @@ impl Leading {
         core: &mut Core,
         now: Now,
         link: &Arc<Downlink>,
-        wanted: &replicate::Follow,
+        request: &replicate::Follow,
     ) {
-        let known = wanted.last_epoch.and_then(|last| {
+        let known = request.last_epoch.and_then(|last| {
             let (epoch, end) = core.log.epochs().end_offset_for(last, core.log.end_offset())?;
             Some(EpochEnd { epoch, end })
         });
         let follow = Follow {
             follower: link.follower(),
-            broker_epoch: wanted.broker_epoch,
-            leader_epoch: wanted.leader_epoch,
-            last_epoch: wanted.last_epoch,
-            end: wanted.end,
+            broker_epoch: request.broker_epoch,
+            leader_epoch: request.leader_epoch,
+            last_epoch: request.last_epoch,
+            end: request.end,
             known,
         };
         let mut actions = std::mem::take(&mut self.actions);
         self.leader.handle(now.time, LeaderInput::Follow(follow), &mut actions);
         for action in actions {
             match action {
-                LeaderAction::Respond(response) => self.respond_to_follow(core, link, wanted, response),
+                LeaderAction::Respond(response) => self.respond_to_follow(core, link, request, response),
                 other => self.carry_out(core, other),
             }
         }
@@ -218,16 +218,16 @@ impl Leading {
         &mut self,
         core: &Core,
         link: &Arc<Downlink>,
-        wanted: &replicate::Follow,
+        request: &replicate::Follow,
         response: FollowResponse,
     ) {
-        let slot = wanted.slot;
+        let slot = request.slot;
         let message = match response {
             FollowResponse::Accepted { from } => {
                 let sent = FollowerStream {
                     link: Arc::clone(link),
                     slot,
-                    broker_epoch: wanted.broker_epoch,
+                    broker_epoch: request.broker_epoch,
                     tombstones_to: Offset::ZERO,
                 };
                 self.followers.insert(link.follower(), sent);
@@ -244,7 +244,7 @@ impl Leading {
             FollowResponse::Refused(why) => LeaderMessage::Refused { slot, code: FollowRejection::code(why) },
         };
         let leader_epoch = self.leader.leader_epoch();
-        link.send(SlotMessage { partition: wanted.partition, leader_epoch, message });
+        link.send(SlotMessage { partition: request.partition, leader_epoch, message });
     }
 
     pub(super) fn unfollow(&mut self, link: &Arc<Downlink>, slot: u32) {
@@ -424,7 +424,7 @@ impl Leading {
             Ok(count) => count,
             Err(first) => return self.reply_to_first(core, first),
         };
-        let group = self.queued.drain(..count).map(|queued| (queued.batch, queued.answer));
+        let group = self.queued.drain(..count).map(|queued| (queued.batch, queued.pending));
         let (batches, replies): (Vec<_>, Vec<_>) = group.unzip();
         let numberings: Vec<_> = batches.iter().map(|batch| numbering(&batch.header)).collect();
         let at = AppendContext {
@@ -456,15 +456,15 @@ impl Leading {
     fn check_queued(&mut self, core: &mut Core) -> Result<usize, NotAppended> {
         let bytes_max = core.append_bytes_max();
         let (mut bytes, mut count) = (0, 0);
-        while let Some(Queued { batch, answer }) = self.queued.get(count) {
+        while let Some(Queued { batch, pending }) = self.queued.get(count) {
             bytes += batch.bytes.len();
             if count > 0 && bytes > bytes_max {
                 break;
             }
-            let checked = match is_broken(&mut self.broken, &answer.reply) {
+            let checked = match is_broken(&mut self.broken, &pending.reply) {
                 true => Err(NotAppended::Dropped),
                 false => {
-                    check_sequence(&mut core.producers, numbering(&batch.header), answer.unknown_producer)
+                    check_sequence(&mut core.producers, numbering(&batch.header), pending.unknown_producer)
                 }
             };
             match checked {
@@ -478,10 +478,10 @@ impl Leading {
 
     /// Replies to the first queued batch without appending it.
     fn reply_to_first(&mut self, core: &mut Core, what: NotAppended) {
-        let Some(Queued { answer, .. }) = self.queued.pop_front() else { return };
+        let Some(Queued { pending, .. }) = self.queued.pop_front() else { return };
         match what {
             NotAppended::Dropped => {}
-            NotAppended::Refused(error) => self.refuse(answer, error),
+            NotAppended::Refused(error) => self.refuse(pending, error),
             NotAppended::Duplicate(original) => {
                 core.metrics.duplicate_batches.increment(1);
                 let ack = Ack {
@@ -492,13 +492,13 @@ impl Leading {
                     replicas_on_disk: 0,
                     chain: original.chain,
                 };
-                self.waiters.appended(answer, original.end(), ack);
+                self.waiters.appended(pending, original.end(), ack);
             }
         }
     }
 
     fn appended(&mut self, core: &mut Core, now: Now, frames: &[FrameHeader], replies: Vec<PendingReply>) {
-        for (frame, answer) in frames.iter().zip(replies) {
+        for (frame, pending) in frames.iter().zip(replies) {
             let ack = Ack {
                 base_offset: frame.base_offset,
                 append_time: frame.append_time,
@@ -507,7 +507,7 @@ impl Leading {
                 replicas_on_disk: 0,
                 chain: frame.chain,
             };
-            self.waiters.appended(answer, frame.next_offset(), ack);
+            self.waiters.appended(pending, frame.next_offset(), ack);
             core.metrics.appended_records.increment(frame.next_offset().0 - frame.base_offset.0);
             core.metrics.appended_bytes.increment(frame.frame_len() as u64);
         }
@@ -523,8 +523,8 @@ impl Leading {
         batches: Vec<NewBatch>,
         replies: Vec<PendingReply>,
     ) {
-        for (batch, answer) in batches.into_iter().zip(replies).rev() {
-            self.queued.push_front(Queued { batch, answer });
+        for (batch, pending) in batches.into_iter().zip(replies).rev() {
+            self.queued.push_front(Queued { batch, pending });
         }
         match &kind {
             AppendErrorKind::NoSpaceYet => self.awaits_space = true,
@@ -581,18 +581,18 @@ impl Leading {
 
     fn refuse_queued(&mut self, error: &RequestError) {
         for queued in std::mem::take(&mut self.queued) {
-            self.refuse(queued.answer, error.clone());
+            self.refuse(queued.pending, error.clone());
         }
     }
 
-    fn refuse(&mut self, answer: PendingReply, error: RequestError) {
-        let is_first = !is_broken(&mut self.broken, &answer.reply);
-        if let (true, Reply::Stream(stream)) = (is_first, &answer.reply) {
+    fn refuse(&mut self, pending: PendingReply, error: RequestError) {
+        let is_first = !is_broken(&mut self.broken, &pending.reply);
+        if let (true, Reply::Stream(stream)) = (is_first, &pending.reply) {
             self.broken.push(stream.downgrade());
         }
         // An `acks = none` stream has no window to bound its errors, so it gets only the first.
-        if is_first || answer.acks != Acks::None {
-            self.waiters.refused(answer, error);
+        if is_first || pending.acks != Acks::None {
+            self.waiters.refused(pending, error);
         }
     }
 }

@@ -23,22 +23,28 @@ pub(super) const SCRUB_STEP_BYTES: u64 = 1024 * 1024;
 pub enum Task {
     /// Open a log, and recover it if needed. Creates it unless it is known to exist.
     Open {
+        /// The file system.
         disk: Arc<dyn Disk>,
         /// The log's directory.
         dir: PathBuf,
+        /// The log's partition.
         partition: TopicPartition,
         /// Whether the log is known to exist.
         is_held: bool,
+        /// The log's options.
         options: LogOptions,
         /// The reader from before a failed write or sync, which is switched to the reopened log.
         readers: Option<LogReader>,
     },
     /// Set aside the segments of a log that cannot be opened, and create a new log.
     Replace {
+        /// The file system.
         disk: Arc<dyn Disk>,
         /// The log's directory.
         dir: PathBuf,
+        /// The log's partition.
         partition: TopicPartition,
+        /// The log's options.
         options: LogOptions,
         /// As in [`Task::Open`].
         readers: Option<LogReader>,

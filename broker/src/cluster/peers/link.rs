@@ -53,10 +53,8 @@ impl Link {
         }
     }
 
-    /// Returns the open connection, and connects first if there is none.
-    ///
-    /// # Errors
-    /// If connecting fails, or the link is backing off.
+    /// Returns the open connection, and connects first if there is none. Fails if connecting fails, or the
+    /// link is backing off.
     pub(super) async fn connection(
         self: &Arc<Link>,
         shared: &Arc<PeersInner>,

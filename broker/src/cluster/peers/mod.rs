@@ -166,10 +166,7 @@ struct Links {
 
 impl Peers {
     /// Binds the sockets. No connection is accepted before [`Peers::serve`]. Call it on the runtime that must
-    /// drive data connections.
-    ///
-    /// # Errors
-    /// If an address or the certificates cannot be used.
+    /// drive data connections. Fails if an address or the certificates cannot be used.
     pub(crate) fn open(options: PeersOptions) -> Result<Peers, PeersOpenError> {
         let tls = PeerTls::new(&options.trust, &options.certificate, &options.revoked)?;
         let listening = |source| PeersOpenError::Listen { address: options.listen, source };
@@ -283,9 +280,7 @@ impl Peers {
     }
 
     /// Sends a request to a broker, which may be this one, and waits for the response up to `time_limit`.
-    ///
-    /// # Errors
-    /// If the request fails; [`PeerError::is_outcome_unknown`] shows whether it may have been processed.
+    /// On failure, [`PeerError::is_outcome_unknown`] shows whether it may have been processed.
     pub(crate) async fn call(
         &self,
         to: BrokerId,
@@ -340,10 +335,7 @@ impl Peers {
     }
 
     /// Opens a data stream. `spread`, such as a shard index, selects the connection, so that streams can run
-    /// on different cores.
-    ///
-    /// # Errors
-    /// If there is no connection.
+    /// on different cores. Fails if there is no connection.
     pub(crate) async fn open_stream(
         &self,
         to: BrokerId,

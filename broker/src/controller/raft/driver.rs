@@ -148,10 +148,8 @@ impl Driver {
         self.replies.clear();
     }
 
-    /// Handles an input and publishes the result.
-    ///
-    /// # Errors
-    /// If a committed entry contradicts the image. The node must stop.
+    /// Handles an input and publishes the result. Fails if a committed entry contradicts the image. The node
+    /// must then stop.
     pub(super) fn handle_input(&mut self, input: Input) -> Result<(), Conflict> {
         self.take(input)?;
         self.publish();

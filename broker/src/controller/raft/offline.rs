@@ -52,10 +52,8 @@ pub(crate) fn is_node(disk: &dyn Disk, dir: &Path) -> bool {
     disk.list(dir).is_ok_and(|names| names.iter().any(|name| name == JOURNAL))
 }
 
-/// Reads the metadata directory `dir` of a cluster's node.
-///
-/// # Errors
-/// If a file cannot be read, or a small file is damaged.
+/// Reads the metadata directory `dir` of a cluster's node. Fails if a file cannot be read, or a small file is
+/// damaged.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<OfflineNode, OfflineError> {
     let stored = Stored { disk, dir };
     let snapshot = stored.snapshot()?;

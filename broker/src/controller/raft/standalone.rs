@@ -71,10 +71,8 @@ pub(crate) struct OldLog {
     pub(crate) changed_at: Option<Timestamp>,
 }
 
-/// Writes the files of the node `member` from the standalone broker's log in `dir`. Blocking.
-///
-/// # Errors
-/// If the log is damaged or missing, or a disk operation fails.
+/// Writes the files of the node `member` from the standalone broker's log in `dir`. Blocking. Fails if the
+/// log is damaged or missing, or a disk operation fails.
 pub(crate) fn convert(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -114,10 +112,7 @@ pub(crate) fn convert(
     Ok(old)
 }
 
-/// Deletes the old log, if its files still exist. Blocking.
-///
-/// # Errors
-/// If a disk operation fails.
+/// Deletes the old log, if its files still exist. Blocking. Fails if a disk operation fails.
 pub(crate) fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let names = disk.list(dir)?;
     let old: Vec<_> = names.iter().filter(|name| is_of_log(name)).collect();

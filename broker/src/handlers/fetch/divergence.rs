@@ -9,9 +9,8 @@ use crate::handlers::offsets;
 use crate::handlers::reading::readable_end;
 use crate::shard::{PartitionHandle, not_leader};
 
-/// Returns where the log diverges from the consumer's position, if it does. `last_epoch` is the leader epoch
-/// of the last record read. Fails if only the leader can tell, or if the leader's high watermark is not
-/// confirmed yet.
+/// Returns where the log diverges from the consumer's position. `last_epoch` is the last read record's leader
+/// epoch. Fails if only the leader can tell, or if the leader's high watermark is not confirmed yet.
 pub(super) fn find(
     partition: &PartitionHandle,
     offset: Offset,

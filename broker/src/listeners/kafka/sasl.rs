@@ -159,8 +159,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
     }
 
     /// Returns a user's stored password. A name without one gets a decoy that nothing matches, with a salt
-    /// that is the same each time and on each broker. So neither the responses nor their timing reveal which
-    /// users exist.
+    /// that is equal each time and on all brokers. So neither responses nor timing reveal which users exist.
     fn password_of(&mut self, name: &str) -> Arc<Password> {
         let image = self.context.image();
         let secret = blake3::derive_key(
