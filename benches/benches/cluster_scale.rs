@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail};
 use quire::bench::process::usage_of_process;
 use quire::drill::cluster::{Cluster, ClusterSetup, Node};
+use quire_benches::runner::block_on;
 use quire_client::{
     BrokerId, BrokerState, Client, ClientConfig, ClusterStatus, NewTopic, PartitionDescription,
     PartitionIndex, Record,
@@ -187,13 +188,6 @@ async fn client_of(node: &Node) -> Result<Client> {
 fn memory_mib(node: &Node) -> Result<f64> {
     let usage = node.process().and_then(usage_of_process).context("it has ended")?;
     Ok(usage.memory_bytes as f64 / 1024.0 / 1024.0)
-}
-
-/// Runs `work` on half of the cores, as the `quire` binary does.
-fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
-    let processors = std::thread::available_parallelism()?.get();
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    runtime.worker_threads(processors.div_ceil(2)).enable_all().build()?.block_on(work)
 }
 
 /// Returns the total length of the files under `dir`.

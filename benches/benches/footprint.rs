@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use quire_benches::runner::block_on;
 use quire_broker::Broker;
 use quire_client::{Client, NewTopic, Position, Profile, Record};
 use quire_protocol::PartitionIndex;
@@ -274,13 +275,6 @@ fn wait_for_end() -> Result<()> {
 
 fn profile_path(dir: &Path) -> String {
     dir.join("profile.toml").display().to_string()
-}
-
-/// Runs `work` on half of the cores, as the `quire` binary does.
-fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
-    let processors = std::thread::available_parallelism()?.get();
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    runtime.worker_threads(processors.div_ceil(2)).enable_all().build()?.block_on(work)
 }
 
 /// Returns the disk space allocated under `dir`, metadata and certificates included.

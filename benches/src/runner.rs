@@ -138,6 +138,16 @@ fn settings(options: &Options) -> Result<Settings> {
     })
 }
 
+/// Runs `work` on half of the cores, as the `quire` binary does.
+///
+/// # Errors
+/// If the runtime cannot start, or `work` fails.
+pub fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
+    let processors = std::thread::available_parallelism()?.get();
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    runtime.worker_threads(processors.div_ceil(2)).enable_all().build()?.block_on(work)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -38,7 +38,6 @@ impl Cause {
     }
 }
 
-/// The causes already reported to the user.
 #[derive(Debug, Default)]
 struct ReportedCauses {
     causes: Vec<Cause>,

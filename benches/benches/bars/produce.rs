@@ -15,7 +15,6 @@ use quire_benches::unit::{Unit, counted};
 use quire_benches::{child, page_cache};
 use quire_protocol::limits::BATCH_BYTES_TARGET;
 
-/// One produce benchmark.
 #[derive(Debug, Clone)]
 struct Produce {
     name: String,

@@ -37,7 +37,6 @@ async fn wait_for_sole_replica(trial: &Trial, broker: BrokerId) -> Result<()> {
     trial.wait_for("a stopped replica is still in sync", |found| found.iter().all(is_alone)).await
 }
 
-/// Repeatedly kills a random subset of the brokers, possibly all.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn kill_random_brokers() -> Result<()> {
@@ -437,7 +436,6 @@ async fn network_partitions() -> Result<()> {
     Ok(())
 }
 
-/// A broker with a full disk stays up and recovers automatically.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow; needs root and tmpfs mounts"]
 async fn disk_full_on_one_broker() -> Result<()> {

@@ -111,7 +111,6 @@ impl AsyncUdpSocket for Port {
     }
 }
 
-/// The ports of one host.
 #[derive(Default)]
 struct Ports {
     bound: Mutex<Vec<Weak<Port>>>,

@@ -92,7 +92,6 @@ pub struct Target {
     own: Option<OwnedBrokers>,
 }
 
-/// Brokers that the benchmark started.
 #[derive(Debug)]
 enum OwnedBrokers {
     Child(RunningChild),

@@ -44,7 +44,6 @@ impl SentRecords {
     }
 }
 
-/// Checks records one at a time.
 #[derive(Debug)]
 struct Checker<'a> {
     contents: &'a Contents,

@@ -134,7 +134,6 @@ impl ConsumeArgs {
     }
 }
 
-/// Why reading ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopReason {
     Count,

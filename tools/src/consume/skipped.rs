@@ -4,7 +4,6 @@ use quire_client::ConsumeError;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, thousands};
 
-/// The number of skipped batches.
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Skipped(u64);
 

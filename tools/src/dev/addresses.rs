@@ -25,7 +25,6 @@ const RESERVED_PORTS: &[u16] = &[9441, KAFKA.port()];
 const PORTS_TRIED: u16 = 100;
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
-/// The addresses of one broker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Addresses {
     listen: SocketAddr,

@@ -22,7 +22,6 @@ const TOPICS: &str = "topics";
 const LOCK: &str = "lock";
 const ID_SHOWN: usize = 4;
 
-/// The logs of a directory.
 #[derive(Debug)]
 pub(super) struct Logs {
     pub(super) found: Vec<FoundLog>,

@@ -155,7 +155,6 @@ fn speed(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Why a replay ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum StopReason {
     End,

@@ -1,14 +1,11 @@
 //! Creating a cluster from the example in `config/cluster`, and profiles for it.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{Home, Running, path, text};
+use crate::support::{Home, Running, path, text, wait_until};
 use crate::three::Three;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn data(home: &Home, broker: u32) -> PathBuf {
     home.path().join(format!("broker-{broker}"))
@@ -25,11 +22,7 @@ fn start(home: &Home, broker: u32, flags: &[&str]) -> Running {
 }
 
 fn wait_for(file: &Path) {
-    let began = Instant::now();
-    while !file.exists() {
-        assert!(began.elapsed() < TIMEOUT, "{} does not come", file.display());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until(&format!("{} exists", file.display()), || file.exists());
 }
 
 /// Waits until a broker serves, and returns its client address.
@@ -57,11 +50,7 @@ fn named(home: &Home, broker: u32) -> usize {
 fn profile_lists_all_brokers_for_failover() {
     let mut three = Three::start();
     // Each broker adds later brokers to the profile in its data directory.
-    let began = Instant::now();
-    while (1..=3).any(|broker| named(&three.home, broker) < 3) {
-        assert!(began.elapsed() < TIMEOUT, "the profiles in the data directories lack brokers");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("each profile has all brokers", || (1..=3).all(|broker| named(&three.home, broker) >= 3));
     // A profile from when the cluster had one broker is updated.
     let home = &three.home;
     let founder = address(home, 1);

@@ -1,11 +1,7 @@
 //! `quire cluster recover`: two of three machines are permanently lost.
 
-use std::time::{Duration, Instant};
-
-use crate::support::{Home, path, text};
+use crate::support::{Home, path, text, wait_until};
 use crate::three::Three;
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn lines(count: u32) -> String {
     (0..count).map(|number| format!("{number}\n")).collect()
@@ -24,7 +20,7 @@ fn cluster_recovers_from_one_surviving_broker() {
     assert_eq!(read.lines().count(), 500);
     home.stdout(&["acl", "add", "billing-service", "consume", "--prefix", "orders"]);
     let partitions_of_thin = home.stdout(&["consume", "thin", "--no-follow", "--format", "%p "]);
-    wait(home, "all of them vote", |home| home.status(&[])["voters"] == serde_json::json!([1, 2, 3]));
+    wait_until("all of them vote", || home.status(&[])["voters"] == serde_json::json!([1, 2, 3]));
     let cluster = home.status(&[])["cluster_id"].clone();
     let consumed = home.consume_each("orders", 4);
 
@@ -68,7 +64,7 @@ fn cluster_recovers_from_one_surviving_broker() {
     three.restart(3);
     let home = &three.home;
     home.stdout(&["cluster", "profile", "--data", path(&dir)]);
-    wait(home, "it leads everything", |home| {
+    wait_until("it leads everything", || {
         let status: Option<serde_json::Value> =
             serde_json::from_str(&home.stdout_unchecked(&["cluster", "status", "--json"])).ok();
         status.is_some_and(|status| {
@@ -94,7 +90,7 @@ fn cluster_recovers_from_one_surviving_broker() {
     let home = &three.home;
     let new = home.status(&[])["brokers"][1]["broker"].clone();
     home.stdout(&["topic", "reassign", "orders", "0", "--replicas", &format!("3,{new}")]);
-    wait(home, "the new broker has it too", |home| {
+    wait_until("the new broker has it too", || {
         home.json(&["topic", "describe", "orders", "--json"])[0]["partitions"][0]["in_sync_replicas"]
             .as_array()
             .is_some_and(|in_sync| in_sync.len() == 2)
@@ -102,14 +98,6 @@ fn cluster_recovers_from_one_surviving_broker() {
     home.stdout(&["topic", "alter", "orders", "--replicas", "2"]);
     home.stdout(&["topic", "alter", "orders", "--config", "min.insync.replicas=2"]);
     home.pipe(&["produce", "orders"], lines(100));
-}
-
-fn wait(home: &Home, what: &str, condition: impl Fn(&Home) -> bool) {
-    let began = Instant::now();
-    while !condition(home) {
-        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
 }
 
 #[test]

@@ -252,7 +252,6 @@ mod tests {
         assert!(!page.contains("<h2>Throughput</h2>"), "seven reports are not overlaid");
     }
 
-    /// Reports with missing or extreme values must still render.
     #[test]
     fn empty_and_extreme_reports_render() {
         let bare = Run {

@@ -157,7 +157,6 @@ trait Check {
     fn conclude(&mut self, _account: &HistoryState, _found: &mut Findings) {}
 }
 
-/// Violations of one property.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Findings {
     count: u64,

@@ -18,7 +18,6 @@ pub(super) struct HistoryState {
     lag_max: Duration,
 }
 
-/// A value that was sent.
 #[derive(Debug, Clone)]
 pub(super) struct Sent {
     pub process: Process,
@@ -33,7 +32,6 @@ pub(super) struct Sent {
     pub is_read_finally: bool,
 }
 
-/// How a send ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// Not completed yet, which counts as [`Outcome::Unknown`].
