@@ -4,14 +4,9 @@ use serde_json::json;
 
 use crate::support::{Dev, Home, path, text};
 
-fn with_topic(name: &str) -> Dev {
-    let dev = Dev::with_topic(name);
-    dev
-}
-
 #[test]
 fn utf16_and_xz_input_is_rejected_with_hint() {
-    let dev = with_topic("t");
+    let dev = Dev::with_topic("t");
     let utf16: Vec<u8> = "\u{feff}INFO start\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     let file = dev.home.file("app.log", &utf16);
     let stderr = dev.home.failure(&["produce", "t", "--file", path(&file)], 1);
@@ -28,7 +23,7 @@ fn utf16_and_xz_input_is_rejected_with_hint() {
 
 #[test]
 fn accepts_tab_separator_and_blank_last_line() {
-    let dev = with_topic("t");
+    let dev = Dev::with_topic("t");
     dev.home.pipe(&["produce", "t", "--key-separator", r"\t"], "1001\tAnna\n1002\tBen\n\n");
     let written = dev.home.stdout(&["consume", "t", "--format", "%k=%s\\n"]);
     assert_eq!(written, "1001=Anna\n1002=Ben\n");
@@ -36,7 +31,7 @@ fn accepts_tab_separator_and_blank_last_line() {
 
 #[test]
 fn seconds_in_place_of_milliseconds_are_noted_once() {
-    let dev = with_topic("t");
+    let dev = Dev::with_topic("t");
     let line = "{\"timestamp\":1357035420,\"value\":1}\n";
     let written = dev.home.quire(&["produce", "t", "-i", "ndjson"]).write_stdin(line.repeat(3)).assert();
     let stderr = text(&written.success().get_output().stderr);
@@ -46,7 +41,7 @@ fn seconds_in_place_of_milliseconds_are_noted_once() {
 
 #[test]
 fn offset_that_looks_like_a_date_is_rejected() {
-    let dev = with_topic("t");
+    let dev = Dev::with_topic("t");
     dev.home.pipe(&["produce", "t"], "a\nb\n");
     for command in [
         &["consume", "t", "--until", "1371081600000"][..],
@@ -76,7 +71,7 @@ fn format_without_placeholder_is_rejected() {
 
 #[test]
 fn text_null_round_trips_through_json() {
-    let dev = with_topic("t");
+    let dev = Dev::with_topic("t");
     dev.home.pipe(&["produce", "t"], "null\n\"quoted\"\n{\"a\": 1}\n");
     dev.home.stdout(&["topic", "create", "copy"]);
     let parsed = dev.home.stdout(&["consume", "t", "--json", "--parse-json"]);
@@ -86,7 +81,7 @@ fn text_null_round_trips_through_json() {
 
 #[test]
 fn topic_settings_accept_units_and_suggest_right_key() {
-    let dev = with_topic("t");
+    let dev = Dev::with_topic("t");
     dev.home.stdout(&["topic", "alter", "t", "-c", "retention.ms=7d", "-c", "retention.bytes=1GiB"]);
     let overrides = &dev.home.json(&["topic", "describe", "t", "--json"])[0]["overrides"];
     assert_eq!(*overrides, json!({"retention.bytes": "1073741824", "retention.ms": "604800000"}));
@@ -105,7 +100,7 @@ fn tilde_expands_to_home() {
 
 #[test]
 fn a_reversed_range_and_a_group_that_does_not_exist_are_named() {
-    let dev = with_topic("t");
+    let dev = Dev::with_topic("t");
     for command in [&["consume", "t"][..], &["replay", "t"], &["log", "export", path(dev.home.path()), "t"]] {
         for range in [["--from=5", "--until=2"], ["--from=end", "--until=beginning"]] {
             assert!(dev.home.failure(&[command, &range].concat(), 2).contains("ends before it begins"));
