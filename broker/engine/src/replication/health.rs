@@ -61,7 +61,7 @@ pub enum Writes<E> {
     Stopped(E),
 }
 
-/// What an election allows the new leader to do with its log.
+/// The changes to its log that an election allows the new leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mandate {
     /// Lead with the log as it is. Other replicas have the records too.
