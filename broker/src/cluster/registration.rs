@@ -198,10 +198,7 @@ mod tests {
         metadata.ask(Request::UnfenceBroker { broker: mine.broker, epoch: 1 }).expect("it is unfenced");
         metadata.register(broker(1, 1));
         let create = CreateTopic { name: "t".into(), partitions: 1, ..CreateTopic::default() };
-        let Ok(Response::Topic(topic)) = metadata.ask(Request::CreateTopic(create)) else {
-            panic!("it is created")
-        };
-        let id = TopicPartition { topic: topic.id, partition: PartitionIndex(0) };
+        let id = TopicPartition { topic: metadata.create_topic(create), partition: PartitionIndex(0) };
 
         let heartbeat = HeartbeatHandle::new();
         let suspects = move || async move { vec![id] }.boxed();
@@ -267,10 +264,7 @@ mod tests {
         metadata.register(broker(1, 1));
         let create =
             CreateTopic { name: "t".into(), partitions: 1, replicas: Some(2), ..CreateTopic::default() };
-        let Ok(Response::Topic(topic)) = metadata.ask(Request::CreateTopic(create)) else {
-            panic!("it is created")
-        };
-        let id = TopicPartition { topic: topic.id, partition: PartitionIndex(0) };
+        let id = TopicPartition { topic: metadata.create_topic(create), partition: PartitionIndex(0) };
         let suspects = || Metadata::image(&*metadata).partition(id).expect("it exists").suspects.clone();
         let copy = disk.fork(2);
         assert_eq!((serve(&disk, 2).await, suspects()), (2, vec![]));

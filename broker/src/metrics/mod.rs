@@ -22,213 +22,131 @@ struct Description {
     help: &'static str,
 }
 
-const CONNECTIONS: Description = Description {
-    name: "quire_connections",
-    unit: Unit::Count,
-    help: "Open connections of native and Kafka clients.",
-};
-const CONNECTIONS_REFUSED: Description = Description {
-    name: "quire_connections_refused_total",
-    unit: Unit::Count,
-    help: "Connections refused because of a limit or a shutdown.",
-};
-const HANDSHAKES_FAILED: Description = Description {
-    name: "quire_handshakes_failed_total",
-    unit: Unit::Count,
-    help: "Handshakes that failed, mostly because of a missing or invalid certificate.",
-};
-const STREAMS: Description = Description {
-    name: "quire_streams",
-    unit: Unit::Count,
-    help: "Open native streams. Each Kafka connection counts as one.",
-};
-const PRODUCE_BATCHES: Description =
-    Description { name: "quire_produce_batches_total", unit: Unit::Count, help: "Batches acknowledged." };
-const PRODUCE_RECORDS: Description = Description {
-    name: "quire_produce_records_total",
-    unit: Unit::Count,
-    help: "Records received in well-formed batches.",
-};
-const PRODUCE_BYTES: Description = Description {
-    name: "quire_produce_bytes_total",
-    unit: Unit::Bytes,
-    help: "Bytes of well-formed batches received.",
-};
-const PRODUCE_SECONDS: Description = Description {
-    name: "quire_produce_seconds",
-    unit: Unit::Seconds,
-    help: "Time from the arrival of a batch, or of a Kafka Produce request, to its answer.",
-};
-const PRODUCE_REFUSED: Description = Description {
-    name: "quire_produce_refused_total",
-    unit: Unit::Count,
-    help: "Native produce streams that were refused or ended with an error, and Kafka batches that were refused before their append.",
-};
-const PRODUCE_MEMORY_FREE: Description = Description {
-    name: "quire_produce_memory_free_bytes",
-    unit: Unit::Bytes,
-    help: "Memory for batches that is not in use.",
-};
-const REPLICA_FETCHED_BYTES: Description = Description {
-    name: "quire_replica_fetched_bytes_total",
-    unit: Unit::Bytes,
-    help: "Bytes of frames that this broker copied from leaders.",
-};
-const COMMITTED_TRUNCATED: Description = Description {
-    name: "quire_committed_truncated_total",
-    unit: Unit::Count,
-    help: "Committed offsets that a follower truncated because its leader lacks them, after an unclean election.",
-};
-const LACKING_LEADERS: Description = Description {
-    name: "quire_lacking_leaders_total",
-    unit: Unit::Count,
-    help: "Times that a follower refused a leader that lacks committed records.",
-};
-const CHAINS_COMPARED: Description = Description {
-    name: "quire_replica_chains_compared_total",
-    unit: Unit::Count,
-    help: "Times that a follower compared its history with its leader's.",
-};
-const CHAINS_DIFFERENT: Description = Description {
-    name: "quire_replica_chains_different_total",
-    unit: Unit::Count,
-    help: "Times that a follower's history differed from its leader's, so that the replica was fetched again.",
-};
-const CONSUME_BYTES: Description =
-    Description { name: "quire_consume_bytes_total", unit: Unit::Bytes, help: "Bytes sent to consumers." };
-const CONSUME_COLD_READS: Description = Description {
-    name: "quire_consume_cold_reads_total",
-    unit: Unit::Count,
-    help: "Reads for consumers that had to go to the disk.",
-};
-const REQUESTS: Description = Description {
-    name: "quire_requests_total",
-    unit: Unit::Count,
-    help: "Native control requests answered.",
-};
-const REQUESTS_FAILED: Description = Description {
-    name: "quire_requests_failed_total",
-    unit: Unit::Count,
-    help: "Native control requests answered with an error.",
-};
-const PARTITIONS: Description =
-    Description { name: "quire_partitions", unit: Unit::Count, help: "Replicas on this broker." };
-const PARTITIONS_IMPAIRED: Description = Description {
-    name: "quire_partitions_impaired",
-    unit: Unit::Count,
-    help: "Replicas on this broker that are damaged, failed, or out of disk space.",
-};
-const PARTITIONS_CORRUPT: Description = Description {
-    name: "quire_partitions_corrupt",
-    unit: Unit::Count,
-    help: "Replicas on this broker whose log is damaged or missing. They take no records until it is repaired.",
-};
-const LOG_BYTES: Description =
-    Description { name: "quire_log_bytes", unit: Unit::Bytes, help: "Size of all replicas on this broker." };
-const LOG_APPENDED_RECORDS: Description = Description {
-    name: "quire_log_appended_records_total",
-    unit: Unit::Count,
-    help: "Records appended to partitions.",
-};
-const LOG_APPENDED_BYTES: Description = Description {
-    name: "quire_log_appended_bytes_total",
-    unit: Unit::Bytes,
-    help: "Bytes of frames appended to partitions.",
-};
-const PRODUCE_DUPLICATES: Description = Description {
-    name: "quire_produce_duplicates_total",
-    unit: Unit::Count,
-    help: "Batches that a producer sent again, and that were acknowledged without a second append.",
-};
-const LOG_SYNCS: Description =
-    Description { name: "quire_log_syncs_total", unit: Unit::Count, help: "Syncs of partitions." };
-const LOG_SYNC_SECONDS: Description = Description {
-    name: "quire_log_sync_seconds",
-    unit: Unit::Seconds,
-    help: "How long the disk took to sync a partition.",
-};
-const SCRUBBED_BYTES: Description = Description {
-    name: "quire_scrubbed_bytes_total",
-    unit: Unit::Bytes,
-    help: "Bytes that the background check of logs has read and found intact.",
-};
-const SCRUB_DAMAGE: Description = Description {
-    name: "quire_scrub_damage_total",
-    unit: Unit::Count,
-    help: "Times that the background check of logs found damage.",
-};
-const SHARD_QUEUE_EVENTS: Description = Description {
-    name: "quire_shard_queue_events",
-    unit: Unit::Count,
-    help: "Requests that wait for a shard.",
-};
-const PROCESS_CPU_SECONDS: Description = Description {
-    name: "quire_process_cpu_seconds",
-    unit: Unit::Seconds,
-    help: "Processor time of the broker's process since its start, user and system.",
-};
-const PROCESS_MEMORY: Description = Description {
-    name: "quire_process_memory_bytes",
-    unit: Unit::Bytes,
-    help: "Resident memory of the broker's process, mapped files included.",
-};
-const PROCESS_ANONYMOUS_MEMORY: Description = Description {
-    name: "quire_process_anonymous_memory_bytes",
-    unit: Unit::Bytes,
-    help: "Resident memory of the broker's process without files.",
-};
-const CLOCK_WRONG_BY_SECONDS: Description = Description {
-    name: "quire_clock_wrong_by_seconds",
-    unit: Unit::Seconds,
-    help: "How far this broker's wall clock is ahead of the other brokers', or behind if below 0; 0 while they agree.",
-};
-const CANNOT_WRITE: Description = Description {
-    name: "quire_cannot_write",
-    unit: Unit::Count,
-    help: "1 while this broker cannot write records: its disk is full or does not answer, or the process has no file descriptors or memory left. Otherwise 0.",
-};
-const START_TIME: Description = Description {
-    name: "quire_start_time_seconds",
-    unit: Unit::Seconds,
-    help: "When the broker started, since 1970.",
-};
-const READY_SECONDS: Description = Description {
-    name: "quire_ready_seconds",
-    unit: Unit::Seconds,
-    help: "Time from the start of the broker until it served.",
-};
+const fn count(name: &'static str, help: &'static str) -> Description {
+    Description { name, unit: Unit::Count, help }
+}
 
-const SPANS_EXPORTED: Description = Description {
-    name: "quire_spans_exported_total",
-    unit: Unit::Count,
-    help: "Spans that the collector of traces accepted.",
-};
-const SPANS_DROPPED: Description = Description {
-    name: "quire_spans_dropped_total",
-    unit: Unit::Count,
-    help: "Spans that were lost: their queue was full, or the collector did not accept them.",
-};
-const TRACE_BATCHES_SKIPPED: Description = Description {
-    name: "quire_trace_batches_skipped_total",
-    unit: Unit::Count,
-    help: "Batches that were not searched for trace headers, because their queue was full.",
-};
+const fn bytes(name: &'static str, help: &'static str) -> Description {
+    Description { name, unit: Unit::Bytes, help }
+}
 
-const KAFKA_REQUEST_SECONDS: Description = Description {
-    name: "quire_kafka_request_seconds",
-    unit: Unit::Seconds,
-    help: "Time from the start of a Kafka request to its answer, waiting included.",
-};
-const KAFKA_RECEIVED_BYTES: Description = Description {
-    name: "quire_kafka_received_bytes_total",
-    unit: Unit::Bytes,
-    help: "Bytes of the requests of Kafka's clients.",
-};
-const KAFKA_SENT_BYTES: Description = Description {
-    name: "quire_kafka_sent_bytes_total",
-    unit: Unit::Bytes,
-    help: "Bytes of the answers to Kafka's clients.",
-};
+const fn seconds(name: &'static str, help: &'static str) -> Description {
+    Description { name, unit: Unit::Seconds, help }
+}
+
+const CONNECTIONS: Description = count("quire_connections", "Open connections of native and Kafka clients.");
+const CONNECTIONS_REFUSED: Description =
+    count("quire_connections_refused_total", "Connections refused because of a limit or a shutdown.");
+const HANDSHAKES_FAILED: Description = count(
+    "quire_handshakes_failed_total",
+    "Handshakes that failed, mostly because of a missing or invalid certificate.",
+);
+const STREAMS: Description =
+    count("quire_streams", "Open native streams. Each Kafka connection counts as one.");
+const PRODUCE_BATCHES: Description = count("quire_produce_batches_total", "Batches acknowledged.");
+const PRODUCE_RECORDS: Description =
+    count("quire_produce_records_total", "Records received in well-formed batches.");
+const PRODUCE_BYTES: Description =
+    bytes("quire_produce_bytes_total", "Bytes of well-formed batches received.");
+const PRODUCE_SECONDS: Description = seconds(
+    "quire_produce_seconds",
+    "Time from the arrival of a batch, or of a Kafka Produce request, to its answer.",
+);
+const PRODUCE_REFUSED: Description = count(
+    "quire_produce_refused_total",
+    "Native produce streams that were refused or ended with an error, and Kafka batches that were refused before their append.",
+);
+const PRODUCE_MEMORY_FREE: Description =
+    bytes("quire_produce_memory_free_bytes", "Memory for batches that is not in use.");
+const REPLICA_FETCHED_BYTES: Description =
+    bytes("quire_replica_fetched_bytes_total", "Bytes of frames that this broker copied from leaders.");
+const COMMITTED_TRUNCATED: Description = count(
+    "quire_committed_truncated_total",
+    "Committed offsets that a follower truncated because its leader lacks them, after an unclean election.",
+);
+const LACKING_LEADERS: Description = count(
+    "quire_lacking_leaders_total",
+    "Times that a follower refused a leader that lacks committed records.",
+);
+const CHAINS_COMPARED: Description = count(
+    "quire_replica_chains_compared_total",
+    "Times that a follower compared its history with its leader's.",
+);
+const CHAINS_DIFFERENT: Description = count(
+    "quire_replica_chains_different_total",
+    "Times that a follower's history differed from its leader's, so that the replica was fetched again.",
+);
+const CONSUME_BYTES: Description = bytes("quire_consume_bytes_total", "Bytes sent to consumers.");
+const CONSUME_COLD_READS: Description =
+    count("quire_consume_cold_reads_total", "Reads for consumers that had to go to the disk.");
+const REQUESTS: Description = count("quire_requests_total", "Native control requests answered.");
+const REQUESTS_FAILED: Description =
+    count("quire_requests_failed_total", "Native control requests answered with an error.");
+const PARTITIONS: Description = count("quire_partitions", "Replicas on this broker.");
+const PARTITIONS_IMPAIRED: Description = count(
+    "quire_partitions_impaired",
+    "Replicas on this broker that are damaged, failed, or out of disk space.",
+);
+const PARTITIONS_CORRUPT: Description = count(
+    "quire_partitions_corrupt",
+    "Replicas on this broker whose log is damaged or missing. They take no records until it is repaired.",
+);
+const LOG_BYTES: Description = bytes("quire_log_bytes", "Size of all replicas on this broker.");
+const LOG_APPENDED_RECORDS: Description =
+    count("quire_log_appended_records_total", "Records appended to partitions.");
+const LOG_APPENDED_BYTES: Description =
+    bytes("quire_log_appended_bytes_total", "Bytes of frames appended to partitions.");
+const PRODUCE_DUPLICATES: Description = count(
+    "quire_produce_duplicates_total",
+    "Batches that a producer sent again, and that were acknowledged without a second append.",
+);
+const LOG_SYNCS: Description = count("quire_log_syncs_total", "Syncs of partitions.");
+const LOG_SYNC_SECONDS: Description =
+    seconds("quire_log_sync_seconds", "How long the disk took to sync a partition.");
+const SCRUBBED_BYTES: Description =
+    bytes("quire_scrubbed_bytes_total", "Bytes that the background check of logs has read and found intact.");
+const SCRUB_DAMAGE: Description =
+    count("quire_scrub_damage_total", "Times that the background check of logs found damage.");
+const SHARD_QUEUE_EVENTS: Description = count("quire_shard_queue_events", "Requests that wait for a shard.");
+const PROCESS_CPU_SECONDS: Description = seconds(
+    "quire_process_cpu_seconds",
+    "Processor time of the broker's process since its start, user and system.",
+);
+const PROCESS_MEMORY: Description =
+    bytes("quire_process_memory_bytes", "Resident memory of the broker's process, mapped files included.");
+const PROCESS_ANONYMOUS_MEMORY: Description =
+    bytes("quire_process_anonymous_memory_bytes", "Resident memory of the broker's process without files.");
+const CLOCK_WRONG_BY_SECONDS: Description = seconds(
+    "quire_clock_wrong_by_seconds",
+    "How far this broker's wall clock is ahead of the other brokers', or behind if below 0; 0 while they agree.",
+);
+const CANNOT_WRITE: Description = count(
+    "quire_cannot_write",
+    "1 while this broker cannot write records: its disk is full or does not answer, or the process has no file descriptors or memory left. Otherwise 0.",
+);
+const START_TIME: Description = seconds("quire_start_time_seconds", "When the broker started, since 1970.");
+const READY_SECONDS: Description =
+    seconds("quire_ready_seconds", "Time from the start of the broker until it served.");
+
+const SPANS_EXPORTED: Description =
+    count("quire_spans_exported_total", "Spans that the collector of traces accepted.");
+const SPANS_DROPPED: Description = count(
+    "quire_spans_dropped_total",
+    "Spans that were lost: their queue was full, or the collector did not accept them.",
+);
+const TRACE_BATCHES_SKIPPED: Description = count(
+    "quire_trace_batches_skipped_total",
+    "Batches that were not searched for trace headers, because their queue was full.",
+);
+
+const KAFKA_REQUEST_SECONDS: Description = seconds(
+    "quire_kafka_request_seconds",
+    "Time from the start of a Kafka request to its answer, waiting included.",
+);
+const KAFKA_RECEIVED_BYTES: Description =
+    bytes("quire_kafka_received_bytes_total", "Bytes of the requests of Kafka's clients.");
+const KAFKA_SENT_BYTES: Description =
+    bytes("quire_kafka_sent_bytes_total", "Bytes of the answers to Kafka's clients.");
 
 /// Upper bounds of the buckets of produce and sync times (seconds): one sync takes a few tenths of a millisecond.
 const TIME_BUCKETS: &[f64] =

@@ -11,10 +11,10 @@ use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use quire_broker::config::{FirstStart, HostPort};
 use quire_broker::{Broker, JoinToken, Sockets, StartError};
 use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
-use quire_storage::disk::{Disk, DiskFile, OpenMode, OsDisk};
+use quire_storage::disk::{Disk, OsDisk};
 
 use crate::embedded::Embedded;
-use crate::support::{RawClient, until};
+use crate::support::{DiskHooks, HookedDisk, RawClient, until};
 
 const TOKEN_AGE: Duration = Duration::from_secs(3600);
 
@@ -127,39 +127,7 @@ impl Drop for WatchedLock {
     }
 }
 
-impl Disk for SocketWatcher {
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        OsDisk.create_dir_all(dir)
-    }
-
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        OsDisk.list(dir)
-    }
-
-    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        OsDisk.open(path, mode)
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        OsDisk.rename(from, to)
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        OsDisk.remove(path)
-    }
-
-    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        OsDisk.remove_dir(dir)
-    }
-
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        OsDisk.sync_dir(dir)
-    }
-
-    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-        OsDisk.free_bytes(dir)
-    }
-
+impl DiskHooks for SocketWatcher {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let lock = Some(OsDisk.lock(path)?);
         Ok(Box::new(WatchedLock { lock, watched: self.clone() }))
@@ -176,7 +144,7 @@ async fn stopping_broker_closes_sockets_before_unlocking_its_directory() -> Resu
         move |address| watched.bind(address)
     });
     let builder = Broker::builder().data_dir(dir.path()).shards(1).first_start(FirstStart::Found);
-    let broker = builder.sockets(sockets).disk(Arc::new(watched.clone())).start().await?;
+    let broker = builder.sockets(sockets).disk(Arc::new(HookedDisk(watched.clone()))).start().await?;
     wait_for_brokers(&broker, &[1]).await?;
     let addresses = [broker.address(), broker.peer_address().context("it is in a cluster")?];
     ensure!(addresses.iter().all(|address| locked(&watched.bound).iter().any(|(bound, _)| bound == address)));

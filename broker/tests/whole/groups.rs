@@ -10,7 +10,7 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, TopicId};
 
 use crate::access;
 use crate::embedded::Embedded;
-use crate::support::{RawClient, TestBroker, code, start, until};
+use crate::support::{RawClient, code, start_connected, until};
 
 const GROUP: &str = "billing";
 const TOPIC: &str = "flights";
@@ -41,8 +41,7 @@ impl Cluster {
 
     /// Returns the group's coordinator and partition, according to one broker.
     async fn coordinator(&self, at: usize) -> Result<Option<(u32, u32)>> {
-        let request = FindCoordinatorRequest { group: GROUP.into() };
-        Ok(match self.clients[at].rpc(request::Body::FindCoordinator(request)).await? {
+        Ok(match self.clients[at].rpc(find_request(GROUP)).await? {
             response::Body::FindCoordinator(found) => Some((found.broker_id, found.partition)),
             _ => None,
         })
@@ -86,15 +85,22 @@ async fn send_heartbeat(
     }
 }
 
+/// Repeats a heartbeat until it is accepted.
+async fn until_accepted(
+    what: &str,
+    client: &RawClient,
+    heartbeat: GroupHeartbeatRequest,
+) -> Result<GroupHeartbeatResponse> {
+    until(what, async || Ok(send_heartbeat(client, heartbeat.clone()).await?.ok())).await
+}
+
 /// Regression: a coordinator that lost its partition while all brokers were up reported loading forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     let cluster = Cluster::start().await?;
     let (first, partition) = until("there is a coordinator", async || cluster.coordinator(0).await).await?;
-    let joined = until("the member has joined", async || {
-        Ok(send_heartbeat(cluster.client_of(first)?, join("m1", &[TOPIC])).await?.ok())
-    })
-    .await?;
+    let joined =
+        until_accepted("the member has joined", cluster.client_of(first)?, join("m1", &[TOPIC])).await?;
 
     let mut replicas: Vec<u32> = cluster.brokers.iter().map(|broker| broker.id().0).collect();
     replicas.sort_by_key(|id| *id == first);
@@ -116,9 +122,11 @@ async fn member_continues_after_the_coordinator_moves() -> Result<()> {
         Ok(rejected.filter(|error| error.message.contains(&preferred.to_string())))
     })
     .await?;
-    let answer = until("the new coordinator responds", async || {
-        Ok(send_heartbeat(cluster.client_of(preferred)?, beat("m1", joined.member_epoch)).await?.ok())
-    })
+    let answer = until_accepted(
+        "the new coordinator responds",
+        cluster.client_of(preferred)?,
+        beat("m1", joined.member_epoch),
+    )
     .await?;
     ensure!(answer.member_epoch == joined.member_epoch, "the member epoch is unchanged: {answer:?}");
     ensure!(!answer.has_assignment, "the assignment is unchanged");
@@ -163,9 +171,7 @@ async fn only_the_joining_principal_acts_for_a_member() -> Result<()> {
     for (operation, prefix) in [(AclOperation::Join, GROUP), (AclOperation::Consume, TOPIC)] {
         change(&admin, operation, prefix, false).await?;
     }
-    let joined =
-        until("the member has joined", async || Ok(send_heartbeat(&admin, join("m1", &[TOPIC])).await?.ok()))
-            .await?;
+    let joined = until_accepted("the member has joined", &admin, join("m1", &[TOPIC])).await?;
 
     let rejected = async |heartbeat: GroupHeartbeatRequest| {
         let answer = send_heartbeat(&anonymous, heartbeat.clone()).await?;
@@ -232,20 +238,14 @@ async fn every_group_request_needs_join_permission() -> Result<()> {
     let topic = admin.create_topic(TOPIC, &[]).await?.topic;
     change(&admin, AclOperation::Consume, "", false).await?;
     change(&admin, AclOperation::Join, "bills", false).await?;
-    let joined =
-        until("the member has joined", async || Ok(send_heartbeat(&admin, join("m1", &[TOPIC])).await?.ok()))
-            .await?;
+    let joined = until_accepted("the member has joined", &admin, join("m1", &[TOPIC])).await?;
     ensure!(is_committed(&admin.rpc(commit_request(topic, "m1", joined.member_epoch)).await?));
 
     let simple = || commit_request(topic, "", 0);
-    let fetch = request::Body::FetchOffsets(control::FetchOffsetsRequest {
-        group: GROUP.into(),
-        ..Default::default()
-    });
-    let reset = request::Body::ResetOffsets(control::ResetOffsetsRequest {
-        group: GROUP.into(),
-        ..Default::default()
-    });
+    let fetch = control::FetchOffsetsRequest { group: GROUP.into(), ..Default::default() };
+    let fetch = request::Body::FetchOffsets(fetch);
+    let reset = control::ResetOffsetsRequest { group: GROUP.into(), ..Default::default() };
+    let reset = request::Body::ResetOffsets(reset);
     let delete = request::Body::DeleteGroup(control::DeleteGroupRequest { group: GROUP.into() });
     for (body, what) in [
         (find_request(GROUP), "join"),
@@ -312,10 +312,7 @@ async fn joining_needs_group_and_topic_permissions() -> Result<()> {
         "nor by itself"
     );
     change(&admin, AclOperation::Consume, TOPIC, false).await?;
-    let joined = until("the member has joined", async || {
-        Ok(send_heartbeat(&anonymous, join("m1", &[TOPIC])).await?.ok())
-    })
-    .await?;
+    let joined = until_accepted("the member has joined", &anonymous, join("m1", &[TOPIC])).await?;
     let committed = anonymous.rpc(commit_request(topic, "m1", joined.member_epoch)).await?;
     ensure!(is_committed(&committed), "{committed:?}");
     ensure!(matches!(anonymous.rpc(describe_request()).await?, response::Body::DescribeGroup(_)));
@@ -399,10 +396,8 @@ async fn names_with_control_characters_are_rejected() -> Result<()> {
 async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
     let mut cluster = Cluster::start().await?;
     let (leader, _) = until("there is a coordinator", async || cluster.coordinator(0).await).await?;
-    let joined = until("the member has joined", async || {
-        Ok(send_heartbeat(cluster.client_of(leader)?, join("m1", &[TOPIC])).await?.ok())
-    })
-    .await?;
+    let joined =
+        until_accepted("the member has joined", cluster.client_of(leader)?, join("m1", &[TOPIC])).await?;
     let needs = async |cluster: &Cluster, replicas: &str| {
         let alter = control::AlterTopicRequest {
             name: OFFSETS_TOPIC.into(),
@@ -428,21 +423,17 @@ async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
     let response::Body::ListGroups(listed) = listed else { bail!("unexpected response {listed:?}") };
     ensure!(!listed.loading.is_empty(), "the list reports loading partitions: {listed:?}");
     needs(&cluster, "2").await?;
-    let answer = until("it goes on", async || {
-        Ok(send_heartbeat(cluster.client_of(leader)?, beat("m1", joined.member_epoch)).await?.ok())
-    })
-    .await?;
+    let answer =
+        until_accepted("it goes on", cluster.client_of(leader)?, beat("m1", joined.member_epoch)).await?;
     ensure!(answer.member_epoch == joined.member_epoch && !answer.has_assignment, "as it was: {answer:?}");
     Ok(())
 }
 
 #[tokio::test]
 async fn unsafe_settings_of_the_offsets_topic_are_rejected() -> Result<()> {
-    let TestBroker { broker, dir: _dir } = start().await?;
-    let client = RawClient::connect(&broker).await?;
+    let (_started, client) = start_connected().await?;
     until("the topic is there", async || {
-        let request = FindCoordinatorRequest { group: GROUP.into() };
-        let found = client.rpc(request::Body::FindCoordinator(request)).await?;
+        let found = client.rpc(find_request(GROUP)).await?;
         Ok(matches!(found, response::Body::FindCoordinator(_)).then_some(()))
     })
     .await?;

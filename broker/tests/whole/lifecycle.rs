@@ -10,13 +10,11 @@ use quire_protocol::{ErrorCode, Offset, limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{RawClient, TIMEOUT, batch, failure, start};
+use crate::support::{RawClient, TIMEOUT, batch, failure, start, start_with_topic};
 
 #[tokio::test]
 async fn acknowledged_records_survive_a_restart() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["kept"])?).await?;
     producer.ack().await?;
@@ -37,9 +35,7 @@ async fn acknowledged_records_survive_a_restart() -> Result<()> {
 
 #[tokio::test]
 async fn shutdown_acknowledges_every_appended_batch() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["in flight"])?.repeat(limits::PRODUCE_WINDOW_BATCHES as usize)).await?;
     let first = producer.ack().await?;

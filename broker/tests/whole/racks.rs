@@ -16,7 +16,7 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition,
 use quire_storage::disk::{Disk, DiskFile, Mapping, OpenMode, OsDisk};
 
 use crate::embedded::Embedded;
-use crate::support::{RawClient, Stream, TIMEOUT, batch, failure, until};
+use crate::support::{DiskHooks, HookedDisk, RawClient, Stream, TIMEOUT, batch, failure, until};
 
 /// The real disk, with a gate that can block syncs of partition logs.
 #[derive(Debug, Clone, Default)]
@@ -44,45 +44,13 @@ impl Drop for GateGuard<'_> {
 /// Opens the gate on drop, so that a failing test leaves no broker waiting for its disk.
 struct GateGuard<'a>(&'a GatedDisk);
 
-impl Disk for GatedDisk {
-    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        OsDisk.create_dir_all(dir)
-    }
-
-    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        OsDisk.list(dir)
-    }
-
+impl DiskHooks for GatedDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let file = OsDisk.open(path, mode)?;
         // Only partition logs are gated, not the metadata's files.
         let is_log = path.components().any(|part| part.as_os_str() == "topics");
         let gate = is_log.then(|| Arc::clone(&self.0));
         Ok(Arc::new(GatedFile { file, gate }))
-    }
-
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        OsDisk.rename(from, to)
-    }
-
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        OsDisk.remove(path)
-    }
-
-    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        OsDisk.remove_dir(dir)
-    }
-
-    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        OsDisk.sync_dir(dir)
-    }
-
-    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
-        OsDisk.free_bytes(dir)
-    }
-
-    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        OsDisk.lock(path)
     }
 }
 
@@ -139,7 +107,7 @@ impl Racks {
     async fn start() -> Result<Racks> {
         let disks: Vec<_> = (0..3).map(|_| GatedDisk::default()).collect();
         let starting = Embedded::start(3, |at, builder| {
-            builder.rack(["a", "b", "c"][at]).disk(Arc::new(disks[at].clone()))
+            builder.rack(["a", "b", "c"][at]).disk(Arc::new(HookedDisk(disks[at].clone())))
         });
         let Embedded { dirs, brokers } = starting.await?;
         let (partition, leader) = create(&brokers[0]).await?;

@@ -11,13 +11,11 @@ use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
 
-use crate::support::{RawClient, TIMEOUT, batch, code, failure, start};
+use crate::support::{RawClient, TIMEOUT, batch, code, failure, start, start_connected, start_with_topic};
 
 #[tokio::test]
 async fn acknowledged_batches_are_consumed_with_their_offsets() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let (mut consumer, opened) = client.consume(partition, Start::Beginning, 1 << 20).await?;
     ensure!(matches!(opened, Answer::Opened(_)), "unexpected response {opened:?}");
 
@@ -46,9 +44,7 @@ async fn acknowledged_batches_are_consumed_with_their_offsets() -> Result<()> {
 
 #[tokio::test]
 async fn batches_beyond_the_window_are_acknowledged_in_order() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     let sent = batch(&["x"])?.repeat(4 * limits::PRODUCE_WINDOW_BATCHES as usize);
     producer.send.write_all(&sent).await?;
@@ -62,8 +58,7 @@ async fn batches_beyond_the_window_are_acknowledged_in_order() -> Result<()> {
 
 #[tokio::test]
 async fn oversized_batch_is_rejected_by_its_length_field() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
+    let (_started, client) = start_connected().await?;
     let partition = client.create_topic("small", &[("max.message.bytes", "1024")]).await?;
     let (mut producer, _) = client.produce(partition).await?;
     let good = batch(&["fits"])?;
@@ -82,8 +77,7 @@ async fn oversized_batch_is_rejected_by_its_length_field() -> Result<()> {
 /// The first batch is validated in two turns on other threads, the second inline. Neither has keys.
 #[tokio::test]
 async fn batches_keep_their_order_however_long_their_check_takes() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
+    let (_started, client) = start_connected().await?;
     let partition = client.create_topic("flights", &[("cleanup.policy", "compact")]).await?;
     let mut large = BatchBuilder::new(Compression::Lz4);
     let record =
@@ -97,9 +91,7 @@ async fn batches_keep_their_order_however_long_their_check_takes() -> Result<()>
 
 #[tokio::test]
 async fn damaged_and_impossible_batches_end_their_stream_with_their_code() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let good = batch(&["value"])?;
     let mut damaged = good.clone();
     *damaged.last_mut().expect("not empty") ^= 1;
@@ -130,9 +122,7 @@ async fn damaged_and_impossible_batches_end_their_stream_with_their_code() -> Re
 
 #[tokio::test]
 async fn garbage_ends_its_stream_and_never_the_connection() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     for (bytes, expected) in [
         (vec![99, 1], ErrorCode::InvalidRequest),
         (vec![StreamKind::Produce as u8, 77], ErrorCode::UnsupportedVersion),
@@ -171,9 +161,7 @@ async fn nothing_is_served_before_hello() -> Result<()> {
 
 #[tokio::test]
 async fn stream_limit_grows_as_streams_are_opened() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let mut open = Vec::new();
     while open.len() < 8 * limits::STREAMS_INITIAL as usize {
         let opening = client.consume(partition, Start::End, 0);
@@ -186,9 +174,7 @@ async fn stream_limit_grows_as_streams_are_opened() -> Result<()> {
 
 #[tokio::test]
 async fn unknown_topic_partition_and_leader_epoch_have_distinct_errors() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let elsewhere = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
     let beyond = TopicPartition { partition: PartitionIndex(1), ..partition };
     let (_, answer) = client.consume(elsewhere, Start::Beginning, 0).await?;
@@ -211,9 +197,7 @@ async fn unknown_topic_partition_and_leader_epoch_have_distinct_errors() -> Resu
 
 #[tokio::test]
 async fn an_offset_out_of_range_names_the_range() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["a", "b", "c"])?).await?;
     producer.ack().await?;
@@ -228,9 +212,7 @@ async fn an_offset_out_of_range_names_the_range() -> Result<()> {
 
 #[tokio::test]
 async fn frames_stop_where_credit_does() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     for _ in 0..3 {
         producer.send.write_all(&batch(&["a"])?).await?;
@@ -250,9 +232,7 @@ async fn frames_stop_where_credit_does() -> Result<()> {
 
 #[tokio::test]
 async fn too_much_credit_is_rejected() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let (_, answer) = client.consume(partition, Start::Beginning, u64::MAX).await?;
     assert_eq!(failure(answer)?.code, ErrorCode::InvalidRequest);
     let (mut consumer, _) = client.consume(partition, Start::End, limits::CONSUME_CREDIT_BYTES_MAX).await?;
@@ -263,9 +243,7 @@ async fn too_much_credit_is_rejected() -> Result<()> {
 
 #[tokio::test]
 async fn every_kind_of_position_is_found() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["a", "b", "c", "d"])?).await?;
     producer.ack().await?;
@@ -296,8 +274,7 @@ async fn every_kind_of_position_is_found() -> Result<()> {
 
 #[tokio::test]
 async fn unknown_topic_gets_a_suggestion_and_fails_no_other() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
+    let (_started, client) = start_connected().await?;
     client.create_topic("flights", &[]).await?;
     let names = vec!["flihgts".to_owned(), "flights".to_owned()];
     let describe = request::Body::DescribeTopics(DescribeTopicsRequest { names, with_log_state: true });
@@ -327,9 +304,7 @@ async fn unknown_topic_gets_a_suggestion_and_fails_no_other() -> Result<()> {
 
 #[tokio::test]
 async fn shutdown_ends_every_stream_with_shutting_down() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     let (mut consumer, _) = client.consume(partition, Start::End, 1 << 20).await?;
     producer.send.write_all(&batch(&["last"])?).await?;
@@ -403,9 +378,7 @@ async fn stalled_batches_do_not_block_other_producers() -> Result<()> {
 
 #[tokio::test]
 async fn lagging_consumer_of_a_deleted_topic_gets_unknown_topic() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
-    let partition = client.create_topic("flights", &[]).await?;
+    let (_started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     let large = batch(&[&"x".repeat(1_000_000)])?;
     for _ in 0..6 {

@@ -9,7 +9,7 @@ use quire_protocol::rpc::control::{
 };
 use quire_protocol::stream::StreamKind;
 
-use crate::support::{RawClient, read_response, start};
+use crate::support::{RawClient, read_response, start, start_connected};
 
 /// Returns the principal that these credentials get, if they are accepted. Under TLS 1.3 a client sees a
 /// rejection only at its first request.
@@ -55,8 +55,7 @@ async fn anonymous_clients_are_accepted_when_enabled() -> Result<()> {
 /// Regression: a request started before a revocation and completed after it got a valid certificate.
 #[tokio::test]
 async fn a_revoked_administrator_gets_no_certificate_on_a_stream_that_was_open() -> Result<()> {
-    let started = start().await?;
-    let client = RawClient::connect(&started.broker).await?;
+    let (_started, client) = start_connected().await?;
     let certify = CertifyUserRequest { name: "admin".into(), public_key: vec![4; 65], is_new: false };
     let certify = request::Body::CertifyUser(certify);
     let bytes = Request { body: Some(certify.clone()) }.encode_to_vec();

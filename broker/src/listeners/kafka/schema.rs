@@ -17,6 +17,7 @@
 use std::ops::Range;
 
 use bytes::{BufMut, BytesMut};
+use kafka_protocol::protocol::StrBytes;
 use quire_protocol::limits;
 
 /// Memory that a decoded request may use in addition to four times its length (bytes).
@@ -118,9 +119,17 @@ pub(super) const fn structure(name: &'static str, fields: &'static [Field]) -> F
     Field::new(name, Kind::Struct(fields))
 }
 
-/// `cost` is the memory that one decoded element takes (bytes).
-pub(super) const fn list(name: &'static str, of: &'static Kind, cost: usize) -> Field {
-    Field::new(name, Kind::List(of, cost))
+/// `T` is the type that the decoder allocates for each element.
+pub(super) const fn list<T>(name: &'static str, of: &'static Kind) -> Field {
+    Field::new(name, Kind::List(of, size_of::<T>()))
+}
+
+pub(super) const fn int32_list(name: &'static str) -> Field {
+    list::<i32>(name, &Kind::Fixed(4))
+}
+
+pub(super) const fn text_list(name: &'static str) -> Field {
+    list::<StrBytes>(name, &Kind::Text)
 }
 
 /// Why a request must not be decoded.

@@ -96,8 +96,7 @@ async fn a_log_found_damaged_at_the_start_is_fetched_again_and_trusted() {
     assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
     cluster.until_fetched_again(broker, id).await;
     // The suspicion does not return after a restart.
-    cluster.crash(broker).await;
-    cluster.start_broker(broker).await;
+    cluster.restart_broker(broker).await;
     assert_eq!(cluster.brokers[&broker].shards.partitions().suspects(), []);
 }
 
@@ -155,8 +154,7 @@ async fn an_unclean_stop_without_syncs_makes_a_replica_suspect_until_it_caught_u
     let id = cluster.filled(&[("sync", "interval")]).await;
     let broker = cluster.leader(id).expect("there is a leader");
     for _ in 0..2 {
-        cluster.crash(broker).await;
-        cluster.start_broker(broker).await;
+        cluster.restart_broker(broker).await;
         assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
         cluster.until_fetched_again(broker, id).await;
     }
@@ -178,8 +176,7 @@ async fn a_replica_whose_sync_failed_leads_no_more_and_is_fetched_again() {
         cluster.until("it is back with other files", is_elsewhere).await;
         assert_ne!(cluster.leader(id), Some(broker));
         cluster.until_fetched_again(broker, id).await;
-        cluster.crash(broker).await;
-        cluster.start_broker(broker).await;
+        cluster.restart_broker(broker).await;
         assert_eq!(cluster.brokers[&broker].shards.partitions().suspects(), []);
         cluster.until_fetched_again(broker, id).await;
     }
@@ -209,8 +206,7 @@ async fn a_disk_that_fails_again_is_left_alone_until_the_next_start() {
         is_over && matches!(*state, PartitionState::Failed { .. }) && !cluster.is_in_sync(broker, id)
     };
     cluster.until("it failed", has_failed_for_good).await;
-    cluster.crash(broker).await;
-    cluster.start_broker(broker).await;
+    cluster.restart_broker(broker).await;
     assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
     cluster.until_fetched_again(broker, id).await;
 }

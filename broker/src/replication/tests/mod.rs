@@ -21,7 +21,7 @@ use quire_protocol::{ErrorCode, Offset, PartitionIndex, Timestamp, TopicId, Topi
 use quire_storage::Residency;
 use quire_storage::disk::{CrashOptions, Disk, SimDisk};
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
@@ -67,13 +67,21 @@ impl SharedMetadata {
         self.proposed.lock().expect("not poisoned").clone()
     }
 
-    /// Registers and unfences a broker.
-    pub(crate) fn register(&self, broker: RegisterBroker) {
+    /// Registers and unfences a broker, and returns its epoch.
+    pub(crate) fn register(&self, broker: RegisterBroker) -> u64 {
         let id = broker.broker;
         let Ok(Response::BrokerRegistered { epoch }) = self.ask(Request::RegisterBroker(broker)) else {
             panic!("it is registered");
         };
         self.ask(Request::UnfenceBroker { broker: id, epoch }).expect("it is unfenced");
+        epoch
+    }
+
+    pub(crate) fn create_topic(&self, request: CreateTopic) -> TopicId {
+        match self.ask(Request::CreateTopic(request)) {
+            Ok(Response::Topic(topic)) => topic.id,
+            other => panic!("{other:?}"),
+        }
     }
 
     pub(crate) fn ask(&self, request: Request) -> Result<Response, ProposeError> {
@@ -251,20 +259,11 @@ impl Cluster {
         let suspects = partitions.suspects();
         let registration = RegisterBroker {
             suspects: suspects.clone(),
-            cluster_id: "c".to_owned(),
-            broker,
-            incarnation: [self.starts; 16],
-            directory: [id as u8 + 1; 16],
             host: "127.0.0.1".to_owned(),
             port: 1,
-            ..RegisterBroker::default()
+            ..self::broker(id, self.starts)
         };
-        let Ok(Response::BrokerRegistered { epoch }) = metadata.ask(Request::RegisterBroker(registration))
-        else {
-            panic!("it is registered");
-        };
-        metadata.ask(Request::UnfenceBroker { broker, epoch }).expect("it is unfenced");
-        registered.send_replace(Some(epoch));
+        registered.send_replace(Some(metadata.register(registration)));
         self.registered_suspects.insert(id, suspects);
         self.brokers.insert(id, Broker { peers, shards, replicas });
     }
@@ -291,17 +290,8 @@ impl Cluster {
 
     async fn create(&self, name: &str, partitions: u32, config: &[(&str, &str)]) -> TopicId {
         let config = config.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        let request = CreateTopic {
-            name: name.into(),
-            partitions,
-            replicas: Some(3),
-            config,
-            ..CreateTopic::default()
-        };
-        match self.metadata.ask(Request::CreateTopic(request)) {
-            Ok(Response::Topic(topic)) => topic.id,
-            other => panic!("{other:?}"),
-        }
+        let request = CreateTopic { name: name.into(), partitions, config, ..CreateTopic::default() };
+        self.metadata.create_topic(CreateTopic { replicas: Some(3), ..request })
     }
 
     fn leader(&self, id: TopicPartition) -> Option<u32> {
@@ -371,11 +361,29 @@ fn log_of(broker: &Broker, id: TopicPartition) -> Option<Vec<Chain>> {
     Some(chains)
 }
 
-fn batch(text: &str) -> Vec<u8> {
+pub(crate) fn batch(text: &str) -> Vec<u8> {
     let mut builder = BatchBuilder::new(Compression::None);
     let record = Record { value: Some(text.to_owned().into()), ..Record::default() };
     builder.push(&record, Timestamp(1)).expect("a small record fits");
     Vec::from(builder.finish().expect("nothing to compress"))
+}
+
+pub(crate) fn produce_request(
+    handle: &PartitionHandle,
+    batch: &[u8],
+    acks: Acks,
+    permit: OwnedSemaphorePermit,
+    reply: mpsc::Sender<ProduceReply>,
+) -> ProduceRequest {
+    ProduceRequest {
+        header: BatchHeader::check(batch).expect("just built"),
+        permit: permit.into(),
+        batch: batch.into(),
+        leader_epoch: handle.leader_epoch(),
+        acks,
+        unknown_producer: UnknownProducerPolicy::Reject,
+        reply: reply.into(),
+    }
 }
 
 async fn send(handle: &PartitionHandle, text: &str, acks: Acks) -> mpsc::Receiver<ProduceReply> {
@@ -385,15 +393,7 @@ async fn send(handle: &PartitionHandle, text: &str, acks: Acks) -> mpsc::Receive
 async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mpsc::Receiver<ProduceReply> {
     let (reply, replies) = mpsc::channel(2);
     let permit = Arc::new(Semaphore::new(1 << 20)).acquire_many_owned(batch.len() as u32).await;
-    let request = ProduceRequest {
-        header: BatchHeader::check(&batch).expect("just built"),
-        permit: permit.expect("never closed").into(),
-        batch: batch[..].into(),
-        leader_epoch: handle.leader_epoch(),
-        acks,
-        unknown_producer: UnknownProducerPolicy::Reject,
-        reply: reply.into(),
-    };
+    let request = produce_request(handle, &batch, acks, permit.expect("never closed"), reply);
     handle.produce(request).await.expect("the shard runs");
     replies
 }
@@ -508,8 +508,7 @@ async fn lagging_follower_shrinks_the_isr_and_blocks_writes_until_it_returns() {
     cluster.until("the laggard left", |cluster| cluster.in_sync(id) == 2).await;
     cluster.until("the leader publishes it", |_| !handle.role().has_enough_replicas).await;
     assert_eq!(produce(&handle, "three").await, Err(ErrorCode::NotEnoughReplicas));
-    cluster.crash(follower).await;
-    cluster.start_broker(follower).await;
+    cluster.restart_broker(follower).await;
     let result = timeout(TIMEOUT, waiting.recv()).await.expect("in time").expect("answered");
     assert_eq!(result.expect("committed in the end").base_offset, Offset(1));
     cluster.until_same(id).await;

@@ -10,27 +10,20 @@ use crate::shard::PartitionState;
 impl Cluster {
     /// Creates and fills a topic of which each broker holds some partitions but not all.
     async fn spread(&self) -> TopicId {
-        let request = CreateTopic {
-            name: "flights".into(),
-            partitions: 6,
-            replicas: Some(2),
-            ..CreateTopic::default()
-        };
-        let Ok(Response::Topic(topic)) = self.metadata.ask(Request::CreateTopic(request)) else {
-            panic!("it is created")
-        };
+        let request = CreateTopic { name: "flights".into(), partitions: 6, ..CreateTopic::default() };
+        let topic = self.metadata.create_topic(CreateTopic { replicas: Some(2), ..request });
         for index in 0..6 {
-            let handle = self.leading(partition(topic.id, index)).await;
+            let handle = self.leading(partition(topic, index)).await;
             for number in 0..20 {
                 produce(&handle, &format!("record {number}")).await.expect("acknowledged");
             }
         }
         let is_held = |cluster: &Cluster| {
             let image = cluster.metadata.image();
-            image.topic(topic.id).is_some_and(|topic| (0..3).all(|id| topic.is_all_held(BrokerId(id))))
+            image.topic(topic).is_some_and(|topic| (0..3).all(|id| topic.is_all_held(BrokerId(id))))
         };
         self.until("all logs are recorded as on disk", is_held).await;
-        topic.id
+        topic
     }
 
     fn replicas(&self, id: TopicPartition) -> Vec<u32> {
@@ -84,8 +77,7 @@ async fn a_replica_moves_to_a_broker_that_has_others_of_the_topic_and_back() {
     }
     // After a restart no log counts as missing.
     for id in 0..3 {
-        cluster.crash(id).await;
-        cluster.start_broker(id).await;
+        cluster.restart_broker(id).await;
         assert_eq!(cluster.brokers[&id].shards.partitions().suspects(), []);
     }
 }
@@ -118,8 +110,7 @@ async fn replica_reassigned_back_in_its_grace_period_keeps_its_log() {
     let mut cluster = Cluster::start().await;
     cluster.deletion_grace = Duration::from_secs(3600);
     for id in 0..3 {
-        cluster.crash(id).await;
-        cluster.start_broker(id).await;
+        cluster.restart_broker(id).await;
     }
     let topic = cluster.spread().await;
     let id = partition(topic, 0);

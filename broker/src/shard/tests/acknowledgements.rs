@@ -154,11 +154,6 @@ fn changing_the_sync_mode_applies_to_pending_batches() {
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
     assert_eq!(stream.outcomes(), []);
-    let configure = |config| Event::Configure {
-        partition: PARTITION,
-        assignment: alone(LeaderEpoch(1)),
-        config: Arc::new(config),
-    };
     rig.apply(configure(interval()));
     assert_eq!(stream.outcomes(), [Ok(1)], "the page cache is enough now");
     rig.run_all();

@@ -33,8 +33,7 @@ impl Rig {
     fn fill_partition(&mut self, id: TopicPartition) {
         let mut stream = Stream::new(Acks::All);
         for number in 0..100 {
-            self.apply(self.keyed_to(id, &stream, ["a", "b"][number % 2], 3_000));
-            self.run_all();
+            self.apply_and_run(self.keyed_to(id, &stream, ["a", "b"][number % 2], 3_000));
             assert!(matches!(stream.outcomes()[..], [Ok(_)]));
         }
     }
@@ -44,8 +43,7 @@ impl Rig {
         let (queue, _) = mpsc::channel(1);
         let shared =
             Arc::new(SharedPartition::new(OTHER, false, queue, alone(LeaderEpoch(1)), Arc::new(config)));
-        self.apply(Event::Open(shared.clone()));
-        self.run_all();
+        self.apply_and_run(Event::Open(shared.clone()));
         self.fill_partition(OTHER);
         shared
     }
@@ -124,11 +122,6 @@ fn without_the_policy_nothing_is_compacted_and_with_it_nothing_is_deleted() {
     assert_eq!(rig.job_kinds(), []);
     let config =
         TopicConfig { retention: Some(Duration::from_millis(1)), ..compacted(CleanupPolicy::Compact) };
-    let configure = |config| Event::Configure {
-        partition: PARTITION,
-        assignment: alone(LeaderEpoch(1)),
-        config: Arc::new(config),
-    };
     rig.apply(configure(config.clone()));
     rig.next_round();
     assert!(rig.job_kinds().iter().any(|kind| [JobKind::Compact, JobKind::Checkpoint].contains(kind)));

@@ -42,9 +42,7 @@ fn full_disk_rejects_writes_until_there_is_space() {
     let mut refused = Stream::new(Acks::All);
     rig.produce_and_run(&refused, "looks for space");
     assert_eq!(refused.answers().len(), 1);
-    let mut retry = Stream::new(Acks::All);
-    rig.produce_and_run(&retry, "finds it");
-    assert!(retry.outcomes()[0].is_ok());
+    assert!(rig.produce_once("finds it")[0].is_ok());
     assert_eq!(*rig.handle().state(), PartitionState::Online);
 }
 
@@ -83,9 +81,7 @@ fn stream_appends_nothing_after_an_error() {
     let mut other = Stream::new(Acks::All);
     rig.produce_and_run(&other, "looks for space");
     other.answers();
-    let mut fresh = Stream::new(Acks::All);
-    rig.produce_and_run(&fresh, "a new stream");
-    assert!(fresh.outcomes()[0].is_ok(), "a stream that was not refused goes on");
+    assert!(rig.produce_once("a new stream")[0].is_ok(), "a stream that was not refused goes on");
 }
 
 #[test]
@@ -160,8 +156,7 @@ fn damage_clears_the_write_blocker() {
     let mut rig = small_disk();
     fill(&mut rig, &mut Stream::new(Acks::All));
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
-    rig.apply(Event::Damaged { partition: PARTITION, what: "a test says so".to_owned() });
-    rig.run_all();
+    rig.apply_and_run(Event::Damaged { partition: PARTITION, what: "a test says so".to_owned() });
     assert_eq!(rig.shard.write_blocker(), None);
 }
 
@@ -169,9 +164,7 @@ fn damage_clears_the_write_blocker() {
 fn descriptor_shortage_is_named_and_recovers() {
     let mut rig = Rig::warm(TopicConfig::default());
     rig.disk.inject(Fault::FewDescriptors { count: 0 });
-    let mut stream = Stream::new(Acks::All);
-    rig.produce_and_run(&stream, &"x".repeat(400_000));
-    assert_eq!(stream.outcomes(), [Err(ErrorCode::Unavailable)]);
+    assert_eq!(rig.produce_once(&"x".repeat(400_000)), [Err(ErrorCode::Unavailable)]);
     let PartitionState::Exhausted { what } = (*rig.handle().state()).clone() else { panic!("it is known") };
     assert!(what.contains("open files"), "{what}");
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::Exhausted));
@@ -239,16 +232,12 @@ fn log_opened_on_a_full_disk_is_read_only_until_there_is_space() {
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     assert!(!rig.read().is_empty());
-    let mut refused = Stream::new(Acks::All);
-    rig.produce_and_run(&refused, "too early");
-    assert_eq!(refused.outcomes(), [Err(ErrorCode::StorageFailed)]);
+    assert_eq!(rig.produce_once("too early"), [Err(ErrorCode::StorageFailed)]);
 
     rig.disk.set_full_when_synced(false);
     rig.pass(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
-    let mut stream = Stream::new(Acks::All);
-    rig.produce_and_run(&stream, "taken");
-    assert!(stream.outcomes()[0].is_ok());
+    assert!(rig.produce_once("taken")[0].is_ok());
     assert!(rig.read().len() > 3);
 }
 
@@ -256,9 +245,7 @@ fn log_opened_on_a_full_disk_is_read_only_until_there_is_space() {
 fn a_failed_write_fails_its_batches() {
     let mut rig = Rig::warm(TopicConfig::default());
     rig.disk.inject(Fault::WriteFails { nth: 1 });
-    let mut stream = Stream::new(Acks::All);
-    rig.produce_and_run(&stream, "one");
-    assert_eq!(stream.outcomes(), [Err(ErrorCode::StorageFailed)]);
+    assert_eq!(rig.produce_once("one"), [Err(ErrorCode::StorageFailed)]);
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
 }
 
@@ -313,9 +300,7 @@ fn damage_found_by_a_reader_stops_produce_and_the_clean_close() {
     let what = "offset 2 cannot be read".to_owned();
     assert_eq!(*rig.handle().state(), PartitionState::Corrupt { what });
 
-    let mut refused = Stream::new(Acks::All);
-    rig.produce_and_run(&refused, "one more");
-    assert_eq!(refused.outcomes(), [Err(ErrorCode::CorruptLog)]);
+    assert_eq!(rig.produce_once("one more"), [Err(ErrorCode::CorruptLog)]);
     assert_eq!((rig.read().len(), rig.memory_in_use()), (6, 0));
 
     assert_eq!(rig.close(), Closed { partitions: 1, clean: 0 });
@@ -339,13 +324,7 @@ fn damage_removes_the_clean_marker() {
 #[tokio::test]
 async fn handle_reports_damage_to_the_shard_before_the_client() {
     let (queue, mut events) = mpsc::channel(1);
-    let shared = SharedPartition::new(
-        PARTITION,
-        false,
-        queue,
-        alone(LeaderEpoch(1)),
-        Arc::new(TopicConfig::default()),
-    );
+    let shared = SharedPartition::new(PARTITION, false, queue, alone(LeaderEpoch(1)), Arc::default());
     let handle = PartitionHandle::of(Arc::new(shared));
     let error = ReadError::Corrupt {
         offset: Offset(7),
@@ -374,17 +353,13 @@ fn failed_open_is_retried() {
     rig.disk.heal();
     rig.pass(RETENTION_INTERVAL);
     assert_eq!(*rig.shared.state(), PartitionState::Online);
-    let mut stream = Stream::new(Acks::All);
-    rig.produce_and_run(&stream, "one");
-    assert_eq!(stream.outcomes(), [Ok(0)]);
+    assert_eq!(rig.produce_once("one"), [Ok(0)]);
 }
 
 #[test]
 fn damaged_manifest_is_a_non_retriable_error() {
     let mut rig = Rig::warm(TopicConfig::default());
-    let (done, _closed) = oneshot::channel();
-    rig.apply(Event::Close { done });
-    rig.run_all();
+    rig.close();
     let manifest = store(&rig.disk).partition_dir(PARTITION).join("manifest");
     rig.disk.flip_bit(&manifest, 20, 3);
 
@@ -420,17 +395,10 @@ fn metadata_that_catches_up_with_the_log_ends_the_wait() {
     rig.disk.heal();
     let mut rig = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
     assert!(matches!(*rig.handle().state(), PartitionState::Outdated { .. }));
-    let caught_up = |epoch| Event::Configure {
-        partition: PARTITION,
-        assignment: alone(LeaderEpoch(epoch)),
-        config: Arc::default(),
-    };
-    rig.apply(caught_up(1));
+    rig.apply(configure(TopicConfig::default()));
     assert_eq!(*rig.handle().state(), PartitionState::Online);
     rig.run_all();
-    let mut stream = Stream::new(Acks::All);
-    rig.produce_and_run(&stream, "one more");
-    assert_eq!(stream.outcomes(), [Ok(1)]);
+    assert_eq!(rig.produce_once("one more"), [Ok(1)]);
 }
 
 #[test]
@@ -511,8 +479,7 @@ fn a_log_that_can_add_no_segment_names_that_limit() {
     const NEXT_SERIAL: std::ops::Range<usize> = 30..34;
     let config = TopicConfig { segment_bytes: limits::SEGMENT_BYTES_MIN, ..TopicConfig::default() };
     let mut rig = Rig::warm(config.clone());
-    rig.apply(Event::Close { done: oneshot::channel().0 });
-    rig.run_all();
+    rig.apply_and_run(Event::Close { done: oneshot::channel().0 });
     // A manifest that has run out of serial numbers is full too, and quicker to create.
     let dir = store(&rig.disk).partition_dir(PARTITION);
     let mut manifest = small_file::load(&rig.disk, &dir, "manifest", MANIFEST).expect("intact").to_vec();

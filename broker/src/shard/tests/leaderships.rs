@@ -207,8 +207,7 @@ fn removing_a_failed_partition_clears_the_write_blocker() {
         }
         assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
         let (done, mut removed) = oneshot::channel();
-        rig.apply(Event::Remove { partition: PARTITION, done });
-        rig.run_all();
+        rig.apply_and_run(Event::Remove { partition: PARTITION, done });
         assert_eq!((removed.try_recv(), rig.shard.write_blocker()), (Ok(()), None));
     }
 }

@@ -69,8 +69,7 @@ fn every_removal_request_is_confirmed() {
     rig.produce(&Stream::new(Acks::All), "one");
     let ((moved, mut is_moved), (deleted, mut is_deleted)) = (removal(), removal());
     rig.apply(moved);
-    rig.apply(deleted);
-    rig.run_all();
+    rig.apply_and_run(deleted);
     assert_eq!((is_moved.try_recv(), is_deleted.try_recv()), (Ok(()), Ok(())));
 }
 
@@ -98,8 +97,7 @@ fn partition_deleted_while_opening_is_released() {
 fn removing_an_unknown_partition_is_confirmed_at_once() {
     let mut rig = Rig::new(TopicConfig::default());
     let (event, mut removed) = removal();
-    rig.apply(event);
-    rig.run_all();
+    rig.apply_and_run(event);
     assert_eq!(removed.try_recv(), Ok(()));
     let (event, mut removed) = removal();
     rig.apply(event);

@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
 use quire_protocol::frame::FrameHeader;
 use quire_protocol::stream::{Ack, Acks};
@@ -35,6 +34,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::event::Closed;
 use super::handle::{PartitionHandle, SharedPartition};
 use super::*;
+use crate::replication::tests::{batch, produce_request};
 
 const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
 const CONTEXT: AppendContext = AppendContext {
@@ -92,11 +92,9 @@ fn new_shard(now: Now, store: Store) -> Shard {
     Shard::new(now, BrokerId(0), store, RETENTION_INTERVAL, Limits::default(), ShardMetrics::none())
 }
 
-fn batch(text: &str) -> Vec<u8> {
-    let mut builder = BatchBuilder::new(Compression::None);
-    let record = Record { value: Some(text.to_owned().into()), ..Record::default() };
-    builder.push(&record, Timestamp(1)).expect("a small record fits");
-    Vec::from(builder.finish().expect("nothing to compress"))
+/// Returns the event that changes the settings of a partition with one replica, in leader epoch 1.
+fn configure(config: TopicConfig) -> Event {
+    Event::Configure { partition: PARTITION, assignment: alone(LeaderEpoch(1)), config: Arc::new(config) }
 }
 
 impl Stream {
@@ -155,22 +153,24 @@ impl Rig {
     }
 
     fn open(&mut self) {
-        self.apply(Event::Open(self.shared.clone()));
-        self.run_all();
+        self.apply_and_run(Event::Open(self.shared.clone()));
     }
 
     /// Creates a rig with one record and allocated space, so that an append needs only a sync.
     fn warm(config: TopicConfig) -> Rig {
         let mut rig = Rig::new(config);
-        let mut stream = Stream::new(Acks::All);
-        rig.produce_and_run(&stream, "first");
-        assert_eq!(stream.outcomes(), [Ok(0)]);
+        assert_eq!(rig.produce_once("first"), [Ok(0)]);
         rig
     }
 
     /// Runs one round with one event.
     fn apply(&mut self, event: Event) {
         self.round([event]);
+    }
+
+    fn apply_and_run(&mut self, event: Event) {
+        self.apply(event);
+        self.run_all();
     }
 
     /// Runs one round with these events.
@@ -186,20 +186,8 @@ impl Rig {
 
     fn request(&self, stream: &Stream, text: &str) -> Event {
         let batch = batch(text);
-        let request = ProduceRequest {
-            header: BatchHeader::check(&batch).expect("just built"),
-            permit: self
-                .budget
-                .clone()
-                .try_acquire_many_owned(batch.len() as u32)
-                .expect("a large budget")
-                .into(),
-            batch: batch[..].into(),
-            leader_epoch: self.handle().leader_epoch(),
-            acks: stream.acks,
-            unknown_producer: UnknownProducerPolicy::Reject,
-            reply: stream.reply.clone().into(),
-        };
+        let permit = self.budget.clone().try_acquire_many_owned(batch.len() as u32).expect("a large budget");
+        let request = produce_request(&self.handle(), &batch, stream.acks, permit, stream.reply.clone());
         Event::Produce(PARTITION, request)
     }
 
@@ -212,10 +200,16 @@ impl Rig {
         self.run_all();
     }
 
+    /// Produces one batch on a new stream and runs all tasks. Returns the stream's outcomes.
+    fn produce_once(&mut self, text: &str) -> Vec<Result<u64, ErrorCode>> {
+        let mut stream = Stream::new(Acks::All);
+        self.produce_and_run(&stream, text);
+        stream.outcomes()
+    }
+
     fn close(&mut self) -> Closed {
         let (done, mut closed) = oneshot::channel();
-        self.apply(Event::Close { done });
-        self.run_all();
+        self.apply_and_run(Event::Close { done });
         closed.try_recv().expect("the shard has closed")
     }
 

@@ -16,13 +16,18 @@ impl Rig {
     /// Assigns a new leader.
     fn lead(&mut self, leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) {
         let assignment = Arc::new(replicated(leader, leader_epoch, is_counted));
-        self.apply(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
-        self.run_all();
+        self.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
     }
 
     /// Returns a produce event with one record and this sequence number.
     fn numbered(&self, stream: &Stream, epoch: u16, sequence: u32) -> Event {
         self.numbered_text(stream, epoch, sequence, "v")
+    }
+
+    /// Produces these sequence numbers in one round, and runs all tasks.
+    fn produce_numbered(&mut self, stream: &Stream, sequences: std::ops::Range<u32>) {
+        self.round(sequences.map(|sequence| self.numbered(stream, 0, sequence)).collect::<Vec<_>>());
+        self.run_all();
     }
 
     fn numbered_text(&self, stream: &Stream, epoch: u16, sequence: u32, text: &str) -> Event {
@@ -37,8 +42,7 @@ impl Rig {
 fn duplicate_gets_the_original_ack() {
     let mut rig = Rig::warm(TopicConfig::default());
     let (mut first, mut again) = (Stream::new(Acks::All), Stream::new(Acks::All));
-    rig.apply(rig.numbered(&first, 0, 0));
-    rig.run_all();
+    rig.apply_and_run(rig.numbered(&first, 0, 0));
     let original = first.answers();
     rig.advance(Duration::from_secs(1));
     rig.apply(rig.numbered(&again, 0, 0));
@@ -87,8 +91,7 @@ fn sequence_gap_ends_the_stream() {
     assert_eq!(stream.outcomes(), [Ok(1), Err(ErrorCode::OutOfOrderSequence)], "the third comes too late");
     assert_eq!(other.outcomes(), [Ok(2)], "others are not concerned");
     let mut again = Stream::new(Acks::All);
-    rig.round([1, 2].map(|sequence| rig.numbered(&again, 0, sequence)));
-    rig.run_all();
+    rig.produce_numbered(&again, 1..3);
     assert_eq!(again.outcomes(), [Ok(3), Ok(4)]);
     assert_eq!(rig.memory_in_use(), 0);
 }
@@ -100,8 +103,7 @@ fn fenced_and_unknown_producers_are_rejected() {
     rig.apply(rig.numbered(&stream, 0, 5));
     assert_eq!(stream.outcomes(), [Err(ErrorCode::UnknownProducerId)]);
     let mut stream = Stream::new(Acks::All);
-    rig.apply(rig.numbered(&stream, 3, 0));
-    rig.run_all();
+    rig.apply_and_run(rig.numbered(&stream, 3, 0));
     let mut zombie = Stream::new(Acks::All);
     rig.apply(rig.numbered(&zombie, 2, 0));
     assert_eq!(
@@ -115,13 +117,11 @@ fn fenced_and_unknown_producers_are_rejected() {
 fn restart_rebuilds_producer_state_from_the_log() {
     let mut rig = Rig::warm(TopicConfig::default());
     let stream = Stream::new(Acks::All);
-    rig.round((0..10).map(|sequence| rig.numbered(&stream, 0, sequence)).collect::<Vec<_>>());
-    rig.run_all();
+    rig.produce_numbered(&stream, 0..10);
     let disk = rig.disk.fork(3);
     let mut rig = Rig::on(disk, TopicConfig::default());
     let mut again = Stream::new(Acks::All);
-    rig.round((5..12).map(|sequence| rig.numbered(&again, 0, sequence)).collect::<Vec<_>>());
-    rig.run_all();
+    rig.produce_numbered(&again, 5..12);
     assert_eq!(again.outcomes(), (6..=12).map(Ok).collect::<Vec<_>>());
     assert_eq!(rig.read(), (0..=12).collect::<Vec<_>>());
 }
@@ -138,8 +138,7 @@ fn duplicate_of_a_deleted_batch_gets_the_original_ack() {
     let mut lost = Stream::new(Acks::All);
     let text = "x".repeat(20_000);
     for sequence in 0..9 {
-        rig.apply(rig.numbered_text(&lost, 0, sequence, &text));
-        rig.run_all();
+        rig.apply_and_run(rig.numbered_text(&lost, 0, sequence, &text));
     }
     let originals = places(&mut lost);
     for _ in 0..6 {
@@ -157,8 +156,7 @@ fn duplicate_of_a_deleted_batch_gets_the_original_ack() {
     let mut rig = Rig::on(rig.disk.fork(3), config);
     assert_eq!(sent_again(&mut rig), originals);
     let mut next = Stream::new(Acks::All);
-    rig.apply(rig.numbered(&next, 0, 9));
-    rig.run_all();
+    rig.apply_and_run(rig.numbered(&next, 0, 9));
     assert_eq!((next.outcomes(), rig.read()), (vec![Ok(9)], vec![9]));
 }
 
@@ -189,8 +187,7 @@ fn batch_rejected_by_a_full_disk_can_be_retried() {
         let built = builder.finish_numbered(Some((producer(0), Sequence(sequence)))).expect("no compression");
         request.header = BatchHeader::check(&built).expect("just built");
         request.batch = built[..].into();
-        rig.apply(Event::Produce(id, request));
-        rig.run_all();
+        rig.apply_and_run(Event::Produce(id, request));
         match refused.outcomes()[..] {
             [Ok(_)] => sequence += 1,
             ref other => break other.to_vec(),
@@ -199,10 +196,8 @@ fn batch_rejected_by_a_full_disk_can_be_retried() {
     assert_eq!(outcome, [Err(ErrorCode::DiskFull)]);
     free.set_capacity(None);
     let mut again = Stream::new(Acks::All);
-    rig.apply(rig.numbered(&again, 0, sequence));
-    rig.run_all();
-    rig.apply(rig.numbered(&again, 0, sequence));
-    rig.run_all();
+    rig.apply_and_run(rig.numbered(&again, 0, sequence));
+    rig.apply_and_run(rig.numbered(&again, 0, sequence));
     let end = u64::from(sequence) + 1;
     assert_eq!(again.outcomes(), [Ok(end), Ok(end)]);
 }
@@ -212,8 +207,7 @@ fn batch_rejected_by_a_full_disk_can_be_retried() {
 fn clean_stop_stores_a_producer_snapshot() {
     let mut rig = Rig::warm(TopicConfig::default());
     let stream = Stream::new(Acks::All);
-    rig.round((0..10).map(|sequence| rig.numbered(&stream, 0, sequence)).collect::<Vec<_>>());
-    rig.run_all();
+    rig.produce_numbered(&stream, 0..10);
     assert_eq!(rig.close().clean, 1);
     let dir = store(&rig.disk).partition_dir(PARTITION);
     let (log, _) =
@@ -224,8 +218,7 @@ fn clean_stop_stores_a_producer_snapshot() {
     drop(log);
     let mut rig = Rig::on(rig.disk.fork(3), TopicConfig::default());
     let mut again = Stream::new(Acks::All);
-    rig.round((5..12).map(|sequence| rig.numbered(&again, 0, sequence)).collect::<Vec<_>>());
-    rig.run_all();
+    rig.produce_numbered(&again, 5..12);
     assert_eq!(again.outcomes(), (6..=12).map(Ok).collect::<Vec<_>>());
 }
 
@@ -238,8 +231,7 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
         let mut rig = Rig::warm(TopicConfig::default());
         rig.lead(Some(BrokerId(0)), 2, true);
         let mut pending = Stream::new(Acks::All);
-        rig.round((0..3).map(|sequence| rig.numbered(&pending, 0, sequence)).collect::<Vec<_>>());
-        rig.run_all();
+        rig.produce_numbered(&pending, 0..3);
         assert_eq!((pending.outcomes(), rig.read()), (vec![], vec![0]), "the other does not follow");
         rig.shard.take_outgoing();
         rig.lead(Some(OTHER), 3, !is_dropped);
@@ -268,8 +260,7 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
             // As the only replica, it recovers the records and producer state that the reset set aside.
             let mut alone = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(4));
             let mut again = Stream::new(Acks::All);
-            alone.round((0..3).map(|sequence| alone.numbered(&again, 0, sequence)).collect::<Vec<_>>());
-            alone.run_all();
+            alone.produce_numbered(&again, 0..3);
             assert_eq!((again.outcomes(), alone.read()), (vec![Ok(1), Ok(2), Ok(3)], vec![0, 1, 2, 3]));
 
             let dir = rig.shard.store.partition_dir(PARTITION);
@@ -281,8 +272,7 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
         let end = rig.handle().reader().end_offset().0;
         assert_eq!(end, if is_dropped { 0 } else { 1 });
         let mut again = Stream::new(Acks::All);
-        rig.round((0..3).map(|sequence| rig.numbered(&again, 0, sequence)).collect::<Vec<_>>());
-        rig.run_all();
+        rig.produce_numbered(&again, 0..3);
         assert_eq!(again.outcomes(), (end..end + 3).map(Ok).collect::<Vec<_>>());
         assert_eq!(rig.read(), (0..end + 3).collect::<Vec<_>>(), "what was acknowledged is there");
     }

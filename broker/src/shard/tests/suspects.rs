@@ -121,8 +121,7 @@ fn suspect_catches_up_to_the_leaders_high_watermark() {
     rig.apply(Event::LinkUp { leader: OTHER });
     let slot = last_follow(&uplink).expect("it asks with what it has").slot;
     let message = LeaderMessage::Diverging { slot, epoch: LeaderEpoch(1), end: Offset(1) };
-    rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() });
-    rig.run_all();
+    rig.apply_and_run(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() });
     assert_eq!(rig.handle().reader().end_offset(), Offset(1));
     assert_eq!(rig.follow_to_the_end(&uplink), 1);
     rig.configure(replicated(Some(BrokerId(0)), 3, true));

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
-use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::limits;
 use quire_storage::disk::{Disk, OpenMode, Operation};
 use quire_storage::{NewBatch, Want, remove_log};
@@ -142,15 +141,8 @@ async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
     let mut offsets = Vec::new();
     for _ in 0..count {
         let batch = batch("one");
-        let request = ProduceRequest {
-            header: BatchHeader::check(&batch).expect("just built"),
-            permit: budget.clone().acquire_many_owned(batch.len() as u32).await.expect("never closed").into(),
-            batch: batch[..].into(),
-            leader_epoch: handle.leader_epoch(),
-            acks: Acks::All,
-            unknown_producer: UnknownProducerPolicy::Reject,
-            reply: reply.clone().into(),
-        };
+        let permit = budget.clone().acquire_many_owned(batch.len() as u32).await.expect("never closed");
+        let request = produce_request(handle, &batch, Acks::All, permit, reply.clone());
         handle.produce(request).await.expect("the shard runs");
         let result = replies.recv().await.expect("the sender is here");
         offsets.push(result.expect("nothing fails here").base_offset.0);
@@ -293,17 +285,8 @@ async fn produce_after_close_gets_shutting_down() {
     let mut changes = handle.changes();
     broker.stop().await;
     assert!(changes.borrow_and_update().is_closed);
-    let budget = Arc::new(Semaphore::new(1 << 20));
-    let batch = batch("late");
-    let request = ProduceRequest {
-        header: BatchHeader::check(&batch).expect("just built"),
-        permit: budget.try_acquire_many_owned(1).expect("free").into(),
-        batch: batch[..].into(),
-        leader_epoch: handle.leader_epoch(),
-        acks: Acks::All,
-        unknown_producer: UnknownProducerPolicy::Reject,
-        reply: mpsc::channel(1).0.into(),
-    };
+    let permit = Arc::new(Semaphore::new(1 << 20)).try_acquire_many_owned(1).expect("free");
+    let request = produce_request(&handle, &batch("late"), Acks::All, permit, mpsc::channel(1).0);
     let refused = handle.produce(request).await.expect_err("the shard has ended");
     assert_eq!(refused.0.code, ErrorCode::ShuttingDown);
 }

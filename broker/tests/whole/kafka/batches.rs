@@ -6,8 +6,8 @@ use quire_protocol::Timestamp;
 use quire_protocol::batch::{BatchBuilder, Compression, Record, seal};
 use uuid::Uuid;
 
-use super::records::{TOPIC, batch, numbered, produce, values};
-use super::{Client, start};
+use super::records::{batch, numbered, produce, values};
+use super::start_with_topic;
 
 fn changed(mut batch: Vec<u8>, at: usize, bytes: &[u8]) -> Vec<u8> {
     batch[at..at + bytes.len()].copy_from_slice(bytes);
@@ -28,9 +28,7 @@ pub(super) fn keyed() -> Result<Vec<u8>> {
 
 #[tokio::test]
 async fn each_batch_of_a_request_is_validated_separately() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     let counts_two = changed(changed(batch(1, &["x"]), 26, &[1]), 60, &[2]);
     let cases = [
         (of_records(Compression::Gzip, &[Record::new("k", "a")])?, (0, 0)),
@@ -54,9 +52,7 @@ async fn each_batch_of_a_request_is_validated_separately() -> Result<()> {
 /// sarama before 1.45.1 leaves it at -1, and its records were invisible to lookups by time.
 #[tokio::test]
 async fn the_max_timestamp_is_computed_from_the_records() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     for (time, claimed) in [(100, -1), (200, 0), (300, i64::MAX)] {
         client.produce(changed(batch(time, &["a", "b"]), 35, &claimed.to_be_bytes())).await?;
     }
@@ -73,9 +69,7 @@ async fn the_max_timestamp_is_computed_from_the_records() -> Result<()> {
 
 #[tokio::test]
 async fn compacted_topic_rejects_and_lists_keyless_records() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[("cleanup.policy", "compact,delete")]).await?;
+    let (_broker, mut client) = start_with_topic(&[("cleanup.policy", "compact,delete")]).await?;
     let records = [Record::new("", "a"), Record::default()];
     for compression in [Compression::None, Compression::Lz4] {
         let response = client.produce(of_records(compression, &records)?).await?;

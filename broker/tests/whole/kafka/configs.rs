@@ -12,7 +12,7 @@ use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
 
 use super::batches::keyed;
 use super::records::{TOPIC, batch};
-use super::{Client, metadata_of, name, start, text};
+use super::{Client, metadata_of, name, start_connected, start_with_topic, text};
 use crate::support::RawClient;
 
 pub(super) const OF_TOPIC: (i8, &str) = (2, TOPIC);
@@ -75,9 +75,8 @@ impl Client {
 /// Terraform's provider creates, reads, replaces and reads again, and compares the topic's own settings with its plan.
 #[tokio::test]
 async fn topic_overrides_are_exactly_the_settings_that_were_set() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[("flush.ms", "1000"), ("retention.ms", "604800000")]).await?;
+    let (_broker, mut client) =
+        start_with_topic(&[("flush.ms", "1000"), ("retention.ms", "604800000")]).await?;
     assert_eq!(
         client.settings(OF_TOPIC, 1).await?,
         ["flush.ms=1000", "retention.ms=604800000"],
@@ -107,8 +106,7 @@ async fn topic_overrides_are_exactly_the_settings_that_were_set() -> Result<()> 
 /// expired after a week.
 #[tokio::test]
 async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     let settings = [
         ("cleanup.policy", " delete , compact", "delete,compact"),
         ("max.message.bytes", "2147483647", "2147483647"),
@@ -131,8 +129,7 @@ async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
 /// MirrorMaker 2 copies every setting that is not read-only, and Kafka rejects a topic with an unknown one.
 #[tokio::test]
 async fn settings_that_kafka_4_rejects_are_described_as_read_only() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     let settings = [
         ("sync", "interval"),
         ("segment.bytes", "65536"),
@@ -149,9 +146,7 @@ async fn settings_that_kafka_4_rejects_are_described_as_read_only() -> Result<()
 
 #[tokio::test]
 async fn incremental_alter_configs_changes_or_only_validates() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     let mut before = String::new();
     for (operation, key, value, error, after) in [
         (2, "cleanup.policy", "compact", 0, "cleanup.policy=delete,compact"),
@@ -178,8 +173,7 @@ async fn incremental_alter_configs_changes_or_only_validates() -> Result<()> {
 
 #[tokio::test]
 async fn broker_settings_are_readable_but_not_alterable() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (broker, mut client) = start_connected().await?;
     let set = [("partitions", "3"), ("retention.ms", "1h")]
         .map(|(key, value)| (key.to_owned(), value.to_owned()))
         .into();
@@ -203,8 +197,7 @@ async fn broker_settings_are_readable_but_not_alterable() -> Result<()> {
 
 #[tokio::test]
 async fn partitions_are_added_and_shown_with_their_sizes() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     assert_eq!(client.call(3, &grow(2)).await?.results[0].error_code, 3);
     client.create_topic(TOPIC, &[]).await?;
     for (request, error) in

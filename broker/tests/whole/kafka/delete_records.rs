@@ -7,7 +7,7 @@ use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 
 use super::records::{TOPIC, batch, values};
-use super::{Client, name, start, until};
+use super::{Client, name, start, start_with_topic, until};
 
 impl Client {
     /// Takes partitions and offsets. Returns each partition's error code and low watermark in the response.
@@ -29,9 +29,7 @@ impl Client {
 
 #[tokio::test]
 async fn the_log_starts_at_the_batch_of_the_offset() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     for values in [&["a"][..], &["b"], &["c", "d"], &["e"]] {
         client.produce(batch(1, values)).await?;
     }
@@ -69,9 +67,8 @@ async fn compacted_and_internal_topics_keep_their_records() -> Result<()> {
 /// Kafka Streams gives its repartition topics no retention, so nothing else deletes their files.
 #[tokio::test]
 async fn deleted_records_leave_the_disk() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[("retention.ms", "-1"), ("segment.bytes", "1048576")]).await?;
+    let (broker, mut client) =
+        start_with_topic(&[("retention.ms", "-1"), ("segment.bytes", "1048576")]).await?;
     let value = "purged ".repeat(50_000);
     for _ in 0..8 {
         client.produce(batch(1, &[&value])).await?;

@@ -12,9 +12,9 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::Decodable;
 use quire_protocol::rpc::control::{GroupHeartbeatRequest, request, response};
 
-use super::groups::{GROUP, commit, committed, coordinator, group, join};
+use super::groups::{GROUP, commit, committed, group, join, start_with_coordinator};
 use super::records::TOPIC;
-use super::{Client, name, start, text, until};
+use super::{Client, name, text, until};
 use crate::support::RawClient;
 
 fn describe() -> DescribeGroupsRequest {
@@ -36,9 +36,7 @@ async fn delete_offsets(client: &mut Client) -> Result<(i16, Vec<i16>)> {
 
 #[tokio::test]
 async fn a_classic_group_is_described_listed_and_deleted() -> Result<()> {
-    let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_coordinator().await?;
     client.call(5, &commit(3)).await?;
     let joined = client.call(0, &join("").with_protocol_type(text("connect"))).await?;
     assert_eq!(&*client.call(5, &describe()).await?.groups[0].group_state, "CompletingRebalance");
@@ -89,9 +87,7 @@ async fn a_classic_group_is_described_listed_and_deleted() -> Result<()> {
 
 #[tokio::test]
 async fn a_native_group_looks_like_one_of_kafkas_consumers() -> Result<()> {
-    let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (broker, mut client) = start_with_coordinator().await?;
     let beat = GroupHeartbeatRequest {
         group: GROUP.into(),
         member: "native".into(),

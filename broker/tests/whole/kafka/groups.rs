@@ -13,15 +13,13 @@ use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{
     DeleteTopicsRequest, FindCoordinatorRequest, GroupId, HeartbeatRequest, JoinGroupRequest,
     JoinGroupResponse, LeaveGroupRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
-    TopicName,
 };
 
-use super::records::{fetch, one};
+use super::records::{TOPIC, fetch, one};
 use super::{Client, name, start, text, until};
 use crate::support::TestBroker;
 
 pub(super) const GROUP: &str = "billing";
-const TOPIC: &str = "flights";
 
 pub(super) fn group() -> GroupId {
     GroupId(text(GROUP))
@@ -38,6 +36,14 @@ pub(super) async fn coordinator(broker: &TestBroker) -> Result<Client> {
         }
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
+}
+
+/// Starts a broker, waits for the group's coordinator, and creates the topic.
+pub(super) async fn start_with_coordinator() -> Result<(TestBroker, Client)> {
+    let broker = start().await?;
+    let mut client = coordinator(&broker).await?;
+    client.create_topic(TOPIC, &[]).await?;
+    Ok((broker, client))
 }
 
 pub(super) fn join(member: &str) -> JoinGroupRequest {
@@ -69,9 +75,7 @@ impl Client {
 
 #[tokio::test]
 async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
-    let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_coordinator().await?;
     for version in 0..=9 {
         let joined = client.join(version).await?;
         assert_eq!((joined.error_code, &joined.leader), (0, &joined.member_id), "version {version}");
@@ -114,9 +118,7 @@ pub(super) fn commit(offset: i64) -> OffsetCommitRequest {
     let partition = OffsetCommitRequestPartition::default()
         .with_committed_offset(offset)
         .with_committed_metadata(Some(text("by a test")));
-    let topic = OffsetCommitRequestTopic::default()
-        .with_name(TopicName(text(TOPIC)))
-        .with_partitions(vec![partition]);
+    let topic = OffsetCommitRequestTopic::default().with_name(name(TOPIC)).with_partitions(vec![partition]);
     OffsetCommitRequest::default()
         .with_group_id(group())
         .with_generation_id_or_member_epoch(-1)
@@ -127,17 +129,14 @@ pub(super) fn commit(offset: i64) -> OffsetCommitRequest {
 pub(super) async fn committed(client: &mut Client, version: i16, topic: &str) -> Result<(i16, i64, String)> {
     let request = OffsetFetchRequest::default();
     if version < 8 {
-        let topic = OffsetFetchRequestTopic::default()
-            .with_name(TopicName(text(topic)))
-            .with_partition_indexes(vec![0]);
+        let topic = OffsetFetchRequestTopic::default().with_name(name(topic)).with_partition_indexes(vec![0]);
         let request = request.with_group_id(group()).with_topics(Some(vec![topic]));
         let response = client.call(version, &request).await?;
         let found = &response.topics[0].partitions[0];
         let metadata = found.metadata.as_ref().context("it is text, not null")?;
         return Ok((found.error_code, found.committed_offset, metadata.to_string()));
     }
-    let wanted =
-        OffsetFetchRequestTopics::default().with_name(TopicName(text(topic))).with_partition_indexes(vec![0]);
+    let wanted = OffsetFetchRequestTopics::default().with_name(name(topic)).with_partition_indexes(vec![0]);
     let of_group = OffsetFetchRequestGroup::default().with_group_id(group()).with_topics(Some(vec![wanted]));
     let response = client.call(version, &request.with_groups(vec![of_group])).await?;
     let found = &response.groups[0].topics[0].partitions[0];
@@ -147,9 +146,7 @@ pub(super) async fn committed(client: &mut Client, version: i16, topic: &str) ->
 
 #[tokio::test]
 async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
-    let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_coordinator().await?;
     for version in 1..=9 {
         assert_eq!(
             committed(&mut client, version, TOPIC).await?,
@@ -180,9 +177,7 @@ async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
 #[tokio::test]
 async fn offset_commit_v1_is_served() -> Result<()> {
     use bytes::BufMut;
-    let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_coordinator().await?;
     let mut body = Vec::new();
     let text = |body: &mut Vec<u8>, text: &str| {
         body.put_i16(text.len() as i16);
@@ -243,9 +238,7 @@ async fn commits_are_accepted_while_members_rejoin_but_not_while_the_leader_assi
 /// KafkaJS commits −1 or −2 when its position is out of range, and crashed at every start.
 #[tokio::test]
 async fn a_negative_offset_is_accepted_and_leaves_the_group_without_one() -> Result<()> {
-    let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_coordinator().await?;
     for negative in [-1, -2, -1001] {
         for offset in [negative, 2, negative] {
             assert_eq!(client.call(7, &commit(offset)).await?.topics[0].partitions[0].error_code, 0);
@@ -257,9 +250,7 @@ async fn a_negative_offset_is_accepted_and_leaves_the_group_without_one() -> Res
 
 #[tokio::test]
 async fn a_leader_epoch_of_another_cluster_is_not_stored() -> Result<()> {
-    let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_coordinator().await?;
     let mut request = commit(5);
     request.topics[0].partitions[0].committed_leader_epoch = 40;
     client.call(6, &request).await?;

@@ -14,9 +14,9 @@ use kafka_protocol::protocol::{Encodable, Request};
 use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
-use super::groups::{coordinator, group, join};
+use super::groups::{coordinator, group, join, start_with_coordinator};
 use super::records::{TOPIC, batch, fetch, one, values};
-use super::{Client, metadata_of, name, start, text, until};
+use super::{Client, metadata_of, name, start, start_connected, start_with_topic, text, until};
 
 impl Client {
     /// Commits offset 5 without a generation, and returns the error code.
@@ -33,9 +33,7 @@ impl Client {
 /// librdkafka writes the null list of topics as four bytes, where the version has one.
 #[tokio::test]
 async fn librdkafka_lists_all_topics() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     client.send_bytes(MetadataRequest::KEY, 12, true, &[0, 0, 0, 0, 1, 0, 0]).await?;
     assert_eq!(client.read::<MetadataRequest>(12).await?.topics[0].name, Some(name(TOPIC)));
     Ok(())
@@ -43,9 +41,7 @@ async fn librdkafka_lists_all_topics() -> Result<()> {
 
 #[tokio::test]
 async fn a_replica_id_and_a_leader_epoch_may_be_left_at_zero() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     client.produce(batch(1, &["a"])).await?;
     let latest = ListOffsetsPartition::default().with_timestamp(-1).with_current_leader_epoch(0);
     let topic = ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![latest]);
@@ -60,8 +56,7 @@ async fn a_replica_id_and_a_leader_epoch_may_be_left_at_zero() -> Result<()> {
 /// Clients wait for an unknown topic to appear.
 #[tokio::test]
 async fn a_name_that_no_topic_can_have_is_invalid_and_not_unknown() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     for (topic, error) in [("no spaces", 17), ("unknown", 3)] {
         assert_eq!(client.call(12, &metadata_of(topic, false)).await?.topics[0].error_code, error);
     }
@@ -71,9 +66,7 @@ async fn a_name_that_no_topic_can_have_is_invalid_and_not_unknown() -> Result<()
 /// Java's consumer had the empty id by default, and an id that was read from a file may end with a line break.
 #[tokio::test]
 async fn a_group_id_may_be_empty_or_have_control_characters() -> Result<()> {
-    let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_coordinator().await?;
     for (id, join_error) in [("", 24), ("billing\n", 79)] {
         let group = GroupId(text(id));
         assert_eq!(
@@ -94,9 +87,7 @@ async fn a_group_id_may_be_empty_or_have_control_characters() -> Result<()> {
 
 #[tokio::test]
 async fn a_commit_without_a_generation_may_name_any_member_while_the_group_has_none() -> Result<()> {
-    let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_coordinator().await?;
     for _ in ["unknown group", "empty group"] {
         assert_eq!(client.commit_as(&group(), "former").await?, 0);
     }

@@ -4,13 +4,12 @@ use anyhow::{Result, ensure};
 use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest};
 use tokio::io::AsyncWriteExt;
 
-use super::{Client, start};
+use super::{Client, start, start_connected};
 
 /// A client on the wrong port, or with a malformed request, affects no other client.
 #[tokio::test]
 async fn malformed_request_closes_only_its_connection() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (broker, mut client) = start_connected().await?;
     let hostile: &[(&str, &[u8])] = &[
         ("HTTP", b"GET / HTTP/1.1\r\n\r\n"),
         ("TLS", &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3]),

@@ -36,6 +36,20 @@ async fn start() -> Result<TestBroker> {
     Ok(TestBroker { broker: broker.start().await?, dir })
 }
 
+/// Starts a broker and connects a client.
+async fn start_connected() -> Result<(TestBroker, Client)> {
+    let broker = start().await?;
+    let client = Client::connect(&broker).await?;
+    Ok((broker, client))
+}
+
+/// Like [`start_connected`], but also creates [`records::TOPIC`] with these settings.
+async fn start_with_topic(settings: &[(&str, &str)]) -> Result<(TestBroker, Client)> {
+    let (broker, mut client) = start_connected().await?;
+    client.create_topic(records::TOPIC, settings).await?;
+    Ok((broker, client))
+}
+
 struct Client {
     stream: TcpStream,
     correlation: i32,

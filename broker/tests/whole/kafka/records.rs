@@ -10,7 +10,7 @@ use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListO
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::messages::{
-    ApiVersionsRequest, FetchRequest, InitProducerIdRequest, ListOffsetsRequest, ProduceRequest, TopicName,
+    ApiVersionsRequest, FetchRequest, InitProducerIdRequest, ListOffsetsRequest, ProduceRequest,
 };
 use quire_protocol::batch::{
     BatchBuilder, BatchHeader, Compression, ProducerIdentity, Record, Records, number,
@@ -19,7 +19,7 @@ use quire_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{Client, PROMPT_TIMEOUT, name, start, text, until};
+use super::{Client, PROMPT_TIMEOUT, name, start, start_connected, start_with_topic, until};
 
 pub(super) const TOPIC: &str = "flights";
 
@@ -49,7 +49,7 @@ pub(super) fn produce(version: i16, id: Uuid, acks: i16, batch: Vec<u8>) -> Prod
     let topic = TopicProduceData::default().with_partition_data(vec![data]);
     let topic = match version >= 13 {
         true => topic.with_topic_id(id),
-        false => topic.with_name(TopicName(text(TOPIC))),
+        false => topic.with_name(name(TOPIC)),
     };
     ProduceRequest::default().with_acks(acks).with_timeout_ms(10_000).with_topic_data(vec![topic])
 }
@@ -59,7 +59,7 @@ pub(super) fn fetch(version: i16, id: Uuid, offset: i64) -> FetchRequest {
     let topic = FetchTopic::default().with_partitions(vec![partition]);
     let topic = match version >= 13 {
         true => topic.with_topic_id(id),
-        false => topic.with_topic(TopicName(text(TOPIC))),
+        false => topic.with_topic(name(TOPIC)),
     };
     FetchRequest::default().with_max_wait_ms(0).with_min_bytes(1).with_topics(vec![topic])
 }
@@ -77,8 +77,7 @@ impl Client {
 
     pub(super) async fn offset_of(&mut self, version: i16, time: i64) -> Result<(i16, i64, i64, i32)> {
         let partition = ListOffsetsPartition::default().with_timestamp(time);
-        let topic =
-            ListOffsetsTopic::default().with_name(TopicName(text(TOPIC))).with_partitions(vec![partition]);
+        let topic = ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![partition]);
         let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
         let response = self.call(version, &request).await?;
         let found = &response.topics[0].partitions[0];
@@ -108,8 +107,7 @@ pub(super) fn values(data: &PartitionData) -> Result<Vec<String>> {
 
 #[tokio::test]
 async fn produce_and_fetch_work_in_every_version() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     let id = client.create_topic(TOPIC, &[]).await?.topic_id;
     let mut sent = Vec::new();
     for version in 3..=13 {
@@ -139,9 +137,7 @@ async fn produce_and_fetch_work_in_every_version() -> Result<()> {
 /// A client would mistake a response to `acks=0` for the response to its next request.
 #[tokio::test]
 async fn produce_with_acks_0_gets_no_response() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     client.send(9, &produce(9, Uuid::nil(), 0, batch(1, &["a"]))).await?;
     client.call(0, &ApiVersionsRequest::default()).await?;
     assert_eq!(client.produce(batch(1, &["b"])).await?.base_offset, 1);
@@ -154,9 +150,7 @@ async fn produce_with_acks_0_gets_no_response() -> Result<()> {
 
 #[tokio::test]
 async fn invalid_batches_are_rejected_with_their_error_codes() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[("max.message.bytes", "2000")]).await?;
+    let (_broker, mut client) = start_with_topic(&[("max.message.bytes", "2000")]).await?;
     let mut damaged = batch(1, &["a"]);
     *damaged.last_mut().context("it has bytes")? ^= 1;
     assert_eq!(client.produce(damaged).await?.error_code, 2);
@@ -177,9 +171,7 @@ async fn invalid_batches_are_rejected_with_their_error_codes() -> Result<()> {
 /// If a resent batch were rejected, its producer would write it twice.
 #[tokio::test]
 async fn duplicate_batch_is_written_once_and_gets_the_same_offset() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     let id = client.call(4, &InitProducerIdRequest::default()).await?;
     assert_eq!((id.error_code, id.producer_epoch), (0, 0));
 
@@ -210,9 +202,7 @@ async fn duplicate_batch_is_written_once_and_gets_the_same_offset() -> Result<()
 
 #[tokio::test]
 async fn list_offsets_finds_timestamps() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     for version in 1..=10 {
         assert_eq!(client.offset_of(version, -1).await?.1, 0, "version {version}: the end of an empty topic");
     }
@@ -269,9 +259,7 @@ async fn a_fetch_waits_for_records_and_no_longer() -> Result<()> {
 
 #[tokio::test]
 async fn only_the_first_batch_may_exceed_fetch_limits() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[]).await?;
+    let (_broker, mut client) = start_with_topic(&[]).await?;
     let long = "long".repeat(1000);
     for _ in 0..3 {
         client.produce(batch(1, &[&long])).await?;
@@ -295,8 +283,7 @@ async fn only_the_first_batch_may_exceed_fetch_limits() -> Result<()> {
 /// rejected permanently.
 #[tokio::test]
 async fn no_batch_overtakes_a_rejected_first_batch() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     assert_eq!(client.produce(numbered(7, 0, 0)).await?.error_code, 3);
     client.create_topic(TOPIC, &[]).await?;
     for (producer, sequence, expected) in [(7, 1, (6, -1)), (8, 1, (0, 0)), (7, 0, (0, 1)), (7, 1, (0, 2))] {
@@ -308,9 +295,7 @@ async fn no_batch_overtakes_a_rejected_first_batch() -> Result<()> {
 
 #[tokio::test]
 async fn pipelined_produce_responses_keep_order_and_per_partition_results() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
-    client.create_topic(TOPIC, &[("max.message.bytes", "4000000")]).await?;
+    let (_broker, mut client) = start_with_topic(&[("max.message.bytes", "4000000")]).await?;
     let first = client.correlation + 1;
     for round in 0..100 {
         // One request is longer than the buffer that is allocated before its bytes arrive.
@@ -358,8 +343,7 @@ async fn each_poll_of_a_connection_ends_within_five_milliseconds_of_its_records(
 /// Older sarama and kafkajs get stuck on an empty batch.
 #[tokio::test]
 async fn a_batch_that_compaction_emptied_is_left_out_while_records_follow() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     let settings =
         [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("min.cleanable.dirty.ratio", "0")];
     client.create_topic(TOPIC, &settings).await?;

@@ -10,12 +10,11 @@ use kafka_protocol::messages::{
     FindCoordinatorRequest, InitProducerIdRequest, MetadataRequest, TopicName, TransactionalId,
 };
 
-use super::{Client, metadata_of, start, text};
+use super::{metadata_of, start_connected, text};
 
 #[tokio::test]
 async fn api_versions_advertises_produce_v0_and_no_telemetry() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     for version in 0..=4 {
         let request = match version {
             3.. => ApiVersionsRequest::default()
@@ -38,8 +37,7 @@ async fn api_versions_advertises_produce_v0_and_no_telemetry() -> Result<()> {
 /// Clients that are newer than the broker try their own version first.
 #[tokio::test]
 async fn unknown_api_versions_version_gets_a_v0_response() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     client.send_bytes(18, 99, true, b"whatever it has by then").await?;
     let mut bytes = client.read_bytes().await?;
     assert_eq!((bytes.get_i32(), bytes.get_i16()), (1, 35));
@@ -51,8 +49,7 @@ async fn unknown_api_versions_version_gets_a_v0_response() -> Result<()> {
 
 #[tokio::test]
 async fn topics_are_described_in_every_version() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (broker, mut client) = start_connected().await?;
     let created = client.create_topic("flights", &[]).await?;
     let port = broker.broker.kafka_address().map(|address| i32::from(address.port()));
     for version in 0..=13 {
@@ -85,8 +82,7 @@ async fn topics_are_described_in_every_version() -> Result<()> {
 
 #[tokio::test]
 async fn metadata_auto_creates_topics_when_the_client_allows_it() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     let request = client.call(9, &metadata_of("seen", false)).await?;
     assert_eq!(request.topics[0].error_code, 3, "describing a topic does not create it");
     let request = client.call(9, &metadata_of("seen", true)).await?;
@@ -108,8 +104,7 @@ async fn metadata_auto_creates_topics_when_the_client_allows_it() -> Result<()> 
 
 #[tokio::test]
 async fn topics_are_created_with_kafkas_settings_and_deleted_by_name_or_id() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     let settings = [("min.insync.replicas", "1"), ("flush.ms", "1000"), ("retention.ms", "60000")];
     let first = client.create_topic("flights", &settings).await?;
     let rejected =
@@ -134,8 +129,7 @@ async fn topics_are_created_with_kafkas_settings_and_deleted_by_name_or_id() -> 
 /// More topics than a broker processes at once, and than the controller's queue holds.
 #[tokio::test]
 async fn many_topics_in_one_request_get_separate_results_in_order() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     let name = |number: usize| if number == 7 { "no spaces".to_owned() } else { format!("t{number}") };
     let names: Vec<_> = (0..300).map(|number| TopicName(text(&name(number)))).collect();
     let expected =
@@ -155,8 +149,7 @@ async fn many_topics_in_one_request_get_separate_results_in_order() -> Result<()
 /// A producer that gets a retriable error would retry forever.
 #[tokio::test]
 async fn transactions_are_rejected_with_a_fatal_error() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (_broker, mut client) = start_connected().await?;
     let request = FindCoordinatorRequest::default().with_key(text("billing")).with_key_type(1);
     let response = client.call(3, &request).await?;
     assert_eq!(response.error_code, 31, "librdkafka retries after 42");
@@ -170,8 +163,7 @@ async fn transactions_are_rejected_with_a_fatal_error() -> Result<()> {
 /// One group in each request up to version 3, several from 4 on.
 #[tokio::test]
 async fn coordinators_are_found_in_every_version() -> Result<()> {
-    let broker = start().await?;
-    let mut client = Client::connect(&broker).await?;
+    let (broker, mut client) = start_connected().await?;
     let port = broker.broker.kafka_address().map(|address| i32::from(address.port()));
     for version in 0..=6 {
         let reported = match version {

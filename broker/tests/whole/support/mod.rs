@@ -1,6 +1,9 @@
 //! A raw client of the native protocol, which can also send invalid messages.
 
+use std::fmt::Debug;
+use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +19,7 @@ use quire_protocol::stream::{
     ALPN_CLIENT, Acks, Answer, ConsumeHeader, Failure, Frames, Opened, ProduceHeader, Start, StreamKind,
 };
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_storage::disk::{Disk, DiskFile, OpenMode, OsDisk};
 use rustls::RootCertStore;
 use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::pem::PemObject;
@@ -34,6 +38,20 @@ pub async fn start() -> Result<TestBroker> {
     let dir = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(dir.path()).shards(1).start().await?;
     Ok(TestBroker { broker, dir })
+}
+
+/// Starts a broker and connects an administrator.
+pub async fn start_connected() -> Result<(TestBroker, RawClient)> {
+    let started = start().await?;
+    let client = RawClient::connect(&started.broker).await?;
+    Ok((started, client))
+}
+
+/// Like [`start_connected`], but also creates the topic `flights` with one partition.
+pub async fn start_with_topic() -> Result<(TestBroker, RawClient, TopicPartition)> {
+    let (started, client) = start_connected().await?;
+    let partition = client.create_topic("flights", &[]).await?;
+    Ok((started, client, partition))
 }
 
 /// Polls until `poll` returns a value.
@@ -255,4 +273,57 @@ fn client_config(authority_pem: &str, identity: Option<(&str, &str)>) -> Result<
     };
     tls.alpn_protocols = vec![ALPN_CLIENT.to_vec()];
     Ok(quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?)))
+}
+
+/// The operations of [`HookedDisk`] that a test can replace.
+pub trait DiskHooks: Debug + Send + Sync + 'static {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        OsDisk.open(path, mode)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        OsDisk.lock(path)
+    }
+}
+
+/// The real disk, with hooks.
+#[derive(Debug)]
+pub struct HookedDisk<H>(pub H);
+
+impl<H: DiskHooks> Disk for HookedDisk<H> {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        OsDisk.create_dir_all(dir)
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        OsDisk.list(dir)
+    }
+
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        self.0.open(path, mode)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        OsDisk.rename(from, to)
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        OsDisk.remove(path)
+    }
+
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        OsDisk.remove_dir(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        OsDisk.sync_dir(dir)
+    }
+
+    fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
+        OsDisk.free_bytes(dir)
+    }
+
+    fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
+        self.0.lock(path)
+    }
 }

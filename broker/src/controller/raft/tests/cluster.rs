@@ -248,16 +248,9 @@ async fn beat(
     let image = of.image();
     let epoch = image.broker(BrokerId(broker)).map_or(0, |broker| broker.epoch);
     let applied = *of.applied().borrow();
-    controller
-        .heartbeat(Heartbeat {
-            broker: BrokerId(broker),
-            epoch,
-            applied,
-            wants_drain,
-            cannot_write: false,
-            wall: None,
-        })
-        .await
+    let broker = BrokerId(broker);
+    let heartbeat = Heartbeat { broker, epoch, applied, wants_drain, cannot_write: false, wall: None };
+    controller.heartbeat(heartbeat).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

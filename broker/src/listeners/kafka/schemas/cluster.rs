@@ -5,31 +5,29 @@ use kafka_protocol::messages::{
     delete_topics_request::DeleteTopicState,
     metadata_request::MetadataRequestTopic,
 };
-use kafka_protocol::protocol::StrBytes;
 
-use super::super::schema::{Field, Kind, Schema, bytes, int8, int16, int32, list, text, uuid};
+use super::super::schema::{
+    Field, Kind, Schema, bytes, int8, int16, int32, int32_list, list, text, text_list, uuid,
+};
 
 /// Versions 0-4.
-pub(in crate::listeners::kafka) static API_VERSIONS: Schema = Schema {
+pub(crate) static API_VERSIONS: Schema = Schema {
     flexible_from: 3,
     fields: &[text("client_software_name").since(3), text("client_software_version").since(3)],
 };
 
 /// Versions 0-1.
-pub(in crate::listeners::kafka) static SASL_HANDSHAKE: Schema =
-    Schema { flexible_from: i16::MAX, fields: &[text("mechanism")] };
+pub(crate) static SASL_HANDSHAKE: Schema = Schema { flexible_from: i16::MAX, fields: &[text("mechanism")] };
 
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static SASL_AUTHENTICATE: Schema =
-    Schema { flexible_from: 2, fields: &[bytes("auth_bytes")] };
+pub(crate) static SASL_AUTHENTICATE: Schema = Schema { flexible_from: 2, fields: &[bytes("auth_bytes")] };
 
 static METADATA_REQUEST_TOPIC: &[Field] = &[uuid("topic_id").since(10), text("name").nullable_from(10)];
 /// Versions 0-13.
-pub(in crate::listeners::kafka) static METADATA: Schema = Schema {
+pub(crate) static METADATA: Schema = Schema {
     flexible_from: 9,
     fields: &[
-        list("topics", &Kind::Struct(METADATA_REQUEST_TOPIC), size_of::<MetadataRequestTopic>())
-            .nullable_from(1),
+        list::<MetadataRequestTopic>("topics", &Kind::Struct(METADATA_REQUEST_TOPIC)).nullable_from(1),
         int8("allow_auto_topic_creation").since(4),
         int8("include_cluster_authorized_operations").since(8).until(10),
         int8("include_topic_authorized_operations").since(8),
@@ -37,7 +35,7 @@ pub(in crate::listeners::kafka) static METADATA: Schema = Schema {
 };
 
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static DESCRIBE_CLUSTER: Schema = Schema {
+pub(crate) static DESCRIBE_CLUSTER: Schema = Schema {
     flexible_from: 0,
     fields: &[
         int8("include_cluster_authorized_operations"),
@@ -46,21 +44,20 @@ pub(in crate::listeners::kafka) static DESCRIBE_CLUSTER: Schema = Schema {
     ],
 };
 
-static CREATABLE_REPLICA_ASSIGNMENT: &[Field] =
-    &[int32("partition_index"), list("broker_ids", &Kind::Fixed(4), size_of::<i32>())];
+static CREATABLE_REPLICA_ASSIGNMENT: &[Field] = &[int32("partition_index"), int32_list("broker_ids")];
 static CREATABLE_TOPIC_CONFIG: &[Field] = &[text("name"), text("value").nullable_from(0)];
 static CREATABLE_TOPIC: &[Field] = &[
     text("name"),
     int32("num_partitions"),
     int16("replication_factor"),
-    list("assignments", &Kind::Struct(CREATABLE_REPLICA_ASSIGNMENT), size_of::<CreatableReplicaAssignment>()),
-    list("configs", &Kind::Struct(CREATABLE_TOPIC_CONFIG), size_of::<CreatableTopicConfig>()),
+    list::<CreatableReplicaAssignment>("assignments", &Kind::Struct(CREATABLE_REPLICA_ASSIGNMENT)),
+    list::<CreatableTopicConfig>("configs", &Kind::Struct(CREATABLE_TOPIC_CONFIG)),
 ];
 /// Versions 2-7.
-pub(in crate::listeners::kafka) static CREATE_TOPICS: Schema = Schema {
+pub(crate) static CREATE_TOPICS: Schema = Schema {
     flexible_from: 5,
     fields: &[
-        list("topics", &Kind::Struct(CREATABLE_TOPIC), size_of::<CreatableTopic>()),
+        list::<CreatableTopic>("topics", &Kind::Struct(CREATABLE_TOPIC)),
         int32("timeout_ms"),
         int8("validate_only"),
     ],
@@ -68,11 +65,11 @@ pub(in crate::listeners::kafka) static CREATE_TOPICS: Schema = Schema {
 
 static DELETE_TOPIC_STATE: &[Field] = &[text("name").since(6).nullable_from(6), uuid("topic_id").since(6)];
 /// Versions 1-6.
-pub(in crate::listeners::kafka) static DELETE_TOPICS: Schema = Schema {
+pub(crate) static DELETE_TOPICS: Schema = Schema {
     flexible_from: 4,
     fields: &[
-        list("topics", &Kind::Struct(DELETE_TOPIC_STATE), size_of::<DeleteTopicState>()).since(6),
-        list("topic_names", &Kind::Text, size_of::<StrBytes>()).until(5),
+        list::<DeleteTopicState>("topics", &Kind::Struct(DELETE_TOPIC_STATE)).since(6),
+        text_list("topic_names").until(5),
         int32("timeout_ms"),
     ],
 };

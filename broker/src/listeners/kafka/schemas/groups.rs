@@ -7,23 +7,20 @@ use kafka_protocol::messages::{
     offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics},
     sync_group_request::SyncGroupRequestAssignment,
 };
-use kafka_protocol::protocol::StrBytes;
 
-use super::super::schema::{Field, Kind, Schema, bytes, int8, int32, int64, list, text, uuid};
+use super::super::schema::{
+    Field, Kind, Schema, bytes, int8, int32, int32_list, int64, list, text, text_list, uuid,
+};
 
 /// Versions 0-6.
-pub(in crate::listeners::kafka) static FIND_COORDINATOR: Schema = Schema {
+pub(crate) static FIND_COORDINATOR: Schema = Schema {
     flexible_from: 3,
-    fields: &[
-        text("key").until(3),
-        int8("key_type").since(1),
-        list("coordinator_keys", &Kind::Text, size_of::<StrBytes>()).since(4),
-    ],
+    fields: &[text("key").until(3), int8("key_type").since(1), text_list("coordinator_keys").since(4)],
 };
 
 static JOIN_GROUP_REQUEST_PROTOCOL: &[Field] = &[text("name"), bytes("metadata")];
 /// Versions 0-9.
-pub(in crate::listeners::kafka) static JOIN_GROUP: Schema = Schema {
+pub(crate) static JOIN_GROUP: Schema = Schema {
     flexible_from: 6,
     fields: &[
         text("group_id"),
@@ -32,14 +29,14 @@ pub(in crate::listeners::kafka) static JOIN_GROUP: Schema = Schema {
         text("member_id"),
         text("group_instance_id").since(5).nullable_from(5),
         text("protocol_type"),
-        list("protocols", &Kind::Struct(JOIN_GROUP_REQUEST_PROTOCOL), size_of::<JoinGroupRequestProtocol>()),
+        list::<JoinGroupRequestProtocol>("protocols", &Kind::Struct(JOIN_GROUP_REQUEST_PROTOCOL)),
         text("reason").since(8).nullable_from(8),
     ],
 };
 
 static SYNC_GROUP_REQUEST_ASSIGNMENT: &[Field] = &[text("member_id"), bytes("assignment")];
 /// Versions 0-5.
-pub(in crate::listeners::kafka) static SYNC_GROUP: Schema = Schema {
+pub(crate) static SYNC_GROUP: Schema = Schema {
     flexible_from: 4,
     fields: &[
         text("group_id"),
@@ -48,16 +45,12 @@ pub(in crate::listeners::kafka) static SYNC_GROUP: Schema = Schema {
         text("group_instance_id").since(3).nullable_from(3),
         text("protocol_type").since(5).nullable_from(5),
         text("protocol_name").since(5).nullable_from(5),
-        list(
-            "assignments",
-            &Kind::Struct(SYNC_GROUP_REQUEST_ASSIGNMENT),
-            size_of::<SyncGroupRequestAssignment>(),
-        ),
+        list::<SyncGroupRequestAssignment>("assignments", &Kind::Struct(SYNC_GROUP_REQUEST_ASSIGNMENT)),
     ],
 };
 
 /// Versions 0-4.
-pub(in crate::listeners::kafka) static HEARTBEAT: Schema = Schema {
+pub(crate) static HEARTBEAT: Schema = Schema {
     flexible_from: 4,
     fields: &[
         text("group_id"),
@@ -73,12 +66,12 @@ static MEMBER_IDENTITY: &[Field] = &[
     text("reason").since(5).nullable_from(5),
 ];
 /// Versions 0-5.
-pub(in crate::listeners::kafka) static LEAVE_GROUP: Schema = Schema {
+pub(crate) static LEAVE_GROUP: Schema = Schema {
     flexible_from: 4,
     fields: &[
         text("group_id"),
         text("member_id").until(2),
-        list("members", &Kind::Struct(MEMBER_IDENTITY), size_of::<MemberIdentity>()).since(3),
+        list::<MemberIdentity>("members", &Kind::Struct(MEMBER_IDENTITY)).since(3),
     ],
 };
 
@@ -92,14 +85,10 @@ static OFFSET_COMMIT_REQUEST_PARTITION: &[Field] = &[
 static OFFSET_COMMIT_REQUEST_TOPIC: &[Field] = &[
     text("name").until(9),
     uuid("topic_id").since(10),
-    list(
-        "partitions",
-        &Kind::Struct(OFFSET_COMMIT_REQUEST_PARTITION),
-        size_of::<OffsetCommitRequestPartition>(),
-    ),
+    list::<OffsetCommitRequestPartition>("partitions", &Kind::Struct(OFFSET_COMMIT_REQUEST_PARTITION)),
 ];
 /// Versions 1-10.
-pub(in crate::listeners::kafka) static OFFSET_COMMIT: Schema = Schema {
+pub(crate) static OFFSET_COMMIT: Schema = Schema {
     flexible_from: 8,
     fields: &[
         text("group_id"),
@@ -107,35 +96,31 @@ pub(in crate::listeners::kafka) static OFFSET_COMMIT: Schema = Schema {
         text("member_id"),
         text("group_instance_id").since(7).nullable_from(7),
         int64("retention_time_ms").since(2).until(4),
-        list("topics", &Kind::Struct(OFFSET_COMMIT_REQUEST_TOPIC), size_of::<OffsetCommitRequestTopic>()),
+        list::<OffsetCommitRequestTopic>("topics", &Kind::Struct(OFFSET_COMMIT_REQUEST_TOPIC)),
     ],
 };
 
 static OFFSET_FETCH_REQUEST_TOPIC: &[Field] =
-    &[text("name").until(7), list("partition_indexes", &Kind::Fixed(4), size_of::<i32>()).until(7)];
-static OFFSET_FETCH_REQUEST_TOPICS: &[Field] = &[
-    text("name").since(8).until(9),
-    uuid("topic_id").since(10),
-    list("partition_indexes", &Kind::Fixed(4), size_of::<i32>()).since(8),
-];
+    &[text("name").until(7), int32_list("partition_indexes").until(7)];
+static OFFSET_FETCH_REQUEST_TOPICS: &[Field] =
+    &[text("name").since(8).until(9), uuid("topic_id").since(10), int32_list("partition_indexes").since(8)];
 static OFFSET_FETCH_REQUEST_GROUP: &[Field] = &[
     text("group_id").since(8),
     text("member_id").since(9).nullable_from(9),
     int32("member_epoch").since(9),
-    list("topics", &Kind::Struct(OFFSET_FETCH_REQUEST_TOPICS), size_of::<OffsetFetchRequestTopics>())
+    list::<OffsetFetchRequestTopics>("topics", &Kind::Struct(OFFSET_FETCH_REQUEST_TOPICS))
         .since(8)
         .nullable_from(8),
 ];
 /// Versions 1-10.
-pub(in crate::listeners::kafka) static OFFSET_FETCH: Schema = Schema {
+pub(crate) static OFFSET_FETCH: Schema = Schema {
     flexible_from: 6,
     fields: &[
         text("group_id").until(7),
-        list("topics", &Kind::Struct(OFFSET_FETCH_REQUEST_TOPIC), size_of::<OffsetFetchRequestTopic>())
+        list::<OffsetFetchRequestTopic>("topics", &Kind::Struct(OFFSET_FETCH_REQUEST_TOPIC))
             .until(7)
             .nullable_from(2),
-        list("groups", &Kind::Struct(OFFSET_FETCH_REQUEST_GROUP), size_of::<OffsetFetchRequestGroup>())
-            .since(8),
+        list::<OffsetFetchRequestGroup>("groups", &Kind::Struct(OFFSET_FETCH_REQUEST_GROUP)).since(8),
         int8("require_stable").since(7),
     ],
 };

@@ -9,23 +9,23 @@ use kafka_protocol::messages::{
 };
 
 use super::super::schema::{
-    Field, Kind, Schema, bytes, int8, int16, int32, int64, list, structure, text, uuid,
+    Field, Kind, Schema, bytes, int8, int16, int32, int32_list, int64, list, structure, text, uuid,
 };
 
 static PARTITION_PRODUCE_DATA: &[Field] = &[int32("index"), bytes("records").nullable_from(0)];
 static TOPIC_PRODUCE_DATA: &[Field] = &[
     text("name").until(12),
     uuid("topic_id").since(13),
-    list("partition_data", &Kind::Struct(PARTITION_PRODUCE_DATA), size_of::<PartitionProduceData>()),
+    list::<PartitionProduceData>("partition_data", &Kind::Struct(PARTITION_PRODUCE_DATA)),
 ];
 /// Versions 3-13.
-pub(in crate::listeners::kafka) static PRODUCE: Schema = Schema {
+pub(crate) static PRODUCE: Schema = Schema {
     flexible_from: 9,
     fields: &[
         text("transactional_id").nullable_from(3),
         int16("acks"),
         int32("timeout_ms"),
-        list("topic_data", &Kind::Struct(TOPIC_PRODUCE_DATA), size_of::<TopicProduceData>()),
+        list::<TopicProduceData>("topic_data", &Kind::Struct(TOPIC_PRODUCE_DATA)),
     ],
 };
 
@@ -43,15 +43,12 @@ static FETCH_PARTITION: &[Field] = &[
 static FETCH_TOPIC: &[Field] = &[
     text("topic").until(12),
     uuid("topic_id").since(13),
-    list("partitions", &Kind::Struct(FETCH_PARTITION), size_of::<FetchPartition>()),
+    list::<FetchPartition>("partitions", &Kind::Struct(FETCH_PARTITION)),
 ];
-static FORGOTTEN_TOPIC: &[Field] = &[
-    text("topic").since(7).until(12),
-    uuid("topic_id").since(13),
-    list("partitions", &Kind::Fixed(4), size_of::<i32>()).since(7),
-];
+static FORGOTTEN_TOPIC: &[Field] =
+    &[text("topic").since(7).until(12), uuid("topic_id").since(13), int32_list("partitions").since(7)];
 /// Versions 4-18.
-pub(in crate::listeners::kafka) static FETCH: Schema = Schema {
+pub(crate) static FETCH: Schema = Schema {
     flexible_from: 12,
     fields: &[
         text("cluster_id").since(12).nullable_from(12).tagged(0),
@@ -63,45 +60,38 @@ pub(in crate::listeners::kafka) static FETCH: Schema = Schema {
         int8("isolation_level"),
         int32("session_id").since(7),
         int32("session_epoch").since(7),
-        list("topics", &Kind::Struct(FETCH_TOPIC), size_of::<FetchTopic>()),
-        list("forgotten_topics_data", &Kind::Struct(FORGOTTEN_TOPIC), size_of::<ForgottenTopic>()).since(7),
+        list::<FetchTopic>("topics", &Kind::Struct(FETCH_TOPIC)),
+        list::<ForgottenTopic>("forgotten_topics_data", &Kind::Struct(FORGOTTEN_TOPIC)).since(7),
         text("rack_id").since(11),
     ],
 };
 
 static LIST_OFFSETS_PARTITION: &[Field] =
     &[int32("partition_index"), int32("current_leader_epoch").since(4), int64("timestamp")];
-static LIST_OFFSETS_TOPIC: &[Field] = &[
-    text("name"),
-    list("partitions", &Kind::Struct(LIST_OFFSETS_PARTITION), size_of::<ListOffsetsPartition>()),
-];
+static LIST_OFFSETS_TOPIC: &[Field] =
+    &[text("name"), list::<ListOffsetsPartition>("partitions", &Kind::Struct(LIST_OFFSETS_PARTITION))];
 /// Versions 1-10.
-pub(in crate::listeners::kafka) static LIST_OFFSETS: Schema = Schema {
+pub(crate) static LIST_OFFSETS: Schema = Schema {
     flexible_from: 6,
     fields: &[
         int32("replica_id"),
         int8("isolation_level").since(2),
-        list("topics", &Kind::Struct(LIST_OFFSETS_TOPIC), size_of::<ListOffsetsTopic>()),
+        list::<ListOffsetsTopic>("topics", &Kind::Struct(LIST_OFFSETS_TOPIC)),
         int32("timeout_ms").since(10),
     ],
 };
 
 static DELETE_RECORDS_PARTITION: &[Field] = &[int32("partition_index"), int64("offset")];
-static DELETE_RECORDS_TOPIC: &[Field] = &[
-    text("name"),
-    list("partitions", &Kind::Struct(DELETE_RECORDS_PARTITION), size_of::<DeleteRecordsPartition>()),
-];
+static DELETE_RECORDS_TOPIC: &[Field] =
+    &[text("name"), list::<DeleteRecordsPartition>("partitions", &Kind::Struct(DELETE_RECORDS_PARTITION))];
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static DELETE_RECORDS: Schema = Schema {
+pub(crate) static DELETE_RECORDS: Schema = Schema {
     flexible_from: 2,
-    fields: &[
-        list("topics", &Kind::Struct(DELETE_RECORDS_TOPIC), size_of::<DeleteRecordsTopic>()),
-        int32("timeout_ms"),
-    ],
+    fields: &[list::<DeleteRecordsTopic>("topics", &Kind::Struct(DELETE_RECORDS_TOPIC)), int32("timeout_ms")],
 };
 
 /// Versions 0-6.
-pub(in crate::listeners::kafka) static INIT_PRODUCER_ID: Schema = Schema {
+pub(crate) static INIT_PRODUCER_ID: Schema = Schema {
     flexible_from: 2,
     fields: &[
         text("transactional_id").nullable_from(0),
@@ -115,15 +105,13 @@ pub(in crate::listeners::kafka) static INIT_PRODUCER_ID: Schema = Schema {
 
 static EPOCH_PARTITION: &[Field] =
     &[int32("partition"), int32("current_leader_epoch"), int32("leader_epoch")];
-static EPOCH_TOPIC: &[Field] = &[
-    text("topic"),
-    list("partitions", &Kind::Struct(EPOCH_PARTITION), size_of::<OffsetForLeaderPartition>()),
-];
+static EPOCH_TOPIC: &[Field] =
+    &[text("topic"), list::<OffsetForLeaderPartition>("partitions", &Kind::Struct(EPOCH_PARTITION))];
 /// Versions 2-4.
-pub(in crate::listeners::kafka) static OFFSET_FOR_LEADER_EPOCH: Schema = Schema {
+pub(crate) static OFFSET_FOR_LEADER_EPOCH: Schema = Schema {
     flexible_from: 4,
     fields: &[
         int32("replica_id").since(3),
-        list("topics", &Kind::Struct(EPOCH_TOPIC), size_of::<OffsetForLeaderTopic>()),
+        list::<OffsetForLeaderTopic>("topics", &Kind::Struct(EPOCH_TOPIC)),
     ],
 };

@@ -9,73 +9,61 @@ use kafka_protocol::messages::{
     list_partition_reassignments_request::ListPartitionReassignmentsTopics,
     offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic},
 };
-use kafka_protocol::protocol::StrBytes;
 
-use super::super::schema::{Field, Kind, Schema, int8, int32, list, text};
+use super::super::schema::{Field, Kind, Schema, int8, int32, int32_list, list, text, text_list};
 
 /// Versions 0-6.
-pub(in crate::listeners::kafka) static DESCRIBE_GROUPS: Schema = Schema {
+pub(crate) static DESCRIBE_GROUPS: Schema = Schema {
     flexible_from: 5,
-    fields: &[
-        list("groups", &Kind::Text, size_of::<StrBytes>()),
-        int8("include_authorized_operations").since(3),
-    ],
+    fields: &[text_list("groups"), int8("include_authorized_operations").since(3)],
 };
 
 /// Versions 0-5.
-pub(in crate::listeners::kafka) static LIST_GROUPS: Schema = Schema {
+pub(crate) static LIST_GROUPS: Schema = Schema {
     flexible_from: 3,
-    fields: &[
-        list("states_filter", &Kind::Text, size_of::<StrBytes>()).since(4),
-        list("types_filter", &Kind::Text, size_of::<StrBytes>()).since(5),
-    ],
+    fields: &[text_list("states_filter").since(4), text_list("types_filter").since(5)],
 };
 
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static DELETE_GROUPS: Schema =
-    Schema { flexible_from: 2, fields: &[list("groups_names", &Kind::Text, size_of::<StrBytes>())] };
+pub(crate) static DELETE_GROUPS: Schema = Schema { flexible_from: 2, fields: &[text_list("groups_names")] };
 
 static OFFSET_DELETE_PARTITION: &[Field] = &[int32("partition_index")];
 static OFFSET_DELETE_TOPIC: &[Field] = &[
     text("name"),
-    list("partitions", &Kind::Struct(OFFSET_DELETE_PARTITION), size_of::<OffsetDeleteRequestPartition>()),
+    list::<OffsetDeleteRequestPartition>("partitions", &Kind::Struct(OFFSET_DELETE_PARTITION)),
 ];
 /// Version 0.
-pub(in crate::listeners::kafka) static OFFSET_DELETE: Schema = Schema {
+pub(crate) static OFFSET_DELETE: Schema = Schema {
     flexible_from: i16::MAX,
     fields: &[
         text("group_id"),
-        list("topics", &Kind::Struct(OFFSET_DELETE_TOPIC), size_of::<OffsetDeleteRequestTopic>()),
+        list::<OffsetDeleteRequestTopic>("topics", &Kind::Struct(OFFSET_DELETE_TOPIC)),
     ],
 };
 
-static NEW_ASSIGNMENT: &[Field] = &[list("broker_ids", &Kind::Fixed(4), size_of::<i32>())];
+static NEW_ASSIGNMENT: &[Field] = &[int32_list("broker_ids")];
 static GROWING_TOPIC: &[Field] = &[
     text("name"),
     int32("count"),
-    list("assignments", &Kind::Struct(NEW_ASSIGNMENT), size_of::<CreatePartitionsAssignment>())
-        .nullable_from(0),
+    list::<CreatePartitionsAssignment>("assignments", &Kind::Struct(NEW_ASSIGNMENT)).nullable_from(0),
 ];
 /// Versions 0-3.
-pub(in crate::listeners::kafka) static CREATE_PARTITIONS: Schema = Schema {
+pub(crate) static CREATE_PARTITIONS: Schema = Schema {
     flexible_from: 2,
     fields: &[
-        list("topics", &Kind::Struct(GROWING_TOPIC), size_of::<CreatePartitionsTopic>()),
+        list::<CreatePartitionsTopic>("topics", &Kind::Struct(GROWING_TOPIC)),
         int32("timeout_ms"),
         int8("validate_only"),
     ],
 };
 
-static DESCRIBED_RESOURCE: &[Field] = &[
-    int8("resource_type"),
-    text("resource_name"),
-    list("configuration_keys", &Kind::Text, size_of::<StrBytes>()).nullable_from(0),
-];
+static DESCRIBED_RESOURCE: &[Field] =
+    &[int8("resource_type"), text("resource_name"), text_list("configuration_keys").nullable_from(0)];
 /// Versions 1-4.
-pub(in crate::listeners::kafka) static DESCRIBE_CONFIGS: Schema = Schema {
+pub(crate) static DESCRIBE_CONFIGS: Schema = Schema {
     flexible_from: 4,
     fields: &[
-        list("resources", &Kind::Struct(DESCRIBED_RESOURCE), size_of::<DescribeConfigsResource>()),
+        list::<DescribeConfigsResource>("resources", &Kind::Struct(DESCRIBED_RESOURCE)),
         int8("include_synonyms"),
         int8("include_documentation").since(3),
     ],
@@ -85,13 +73,13 @@ static WHOLE_CONFIG: &[Field] = &[text("name"), text("value").nullable_from(0)];
 static WHOLE_RESOURCE: &[Field] = &[
     int8("resource_type"),
     text("resource_name"),
-    list("configs", &Kind::Struct(WHOLE_CONFIG), size_of::<whole::AlterableConfig>()),
+    list::<whole::AlterableConfig>("configs", &Kind::Struct(WHOLE_CONFIG)),
 ];
 /// Versions 0-2.
-pub(in crate::listeners::kafka) static ALTER_CONFIGS: Schema = Schema {
+pub(crate) static ALTER_CONFIGS: Schema = Schema {
     flexible_from: 2,
     fields: &[
-        list("resources", &Kind::Struct(WHOLE_RESOURCE), size_of::<whole::AlterConfigsResource>()),
+        list::<whole::AlterConfigsResource>("resources", &Kind::Struct(WHOLE_RESOURCE)),
         int8("validate_only"),
     ],
 };
@@ -101,38 +89,30 @@ static INCREMENTAL_CONFIG: &[Field] =
 static INCREMENTAL_RESOURCE: &[Field] = &[
     int8("resource_type"),
     text("resource_name"),
-    list("configs", &Kind::Struct(INCREMENTAL_CONFIG), size_of::<incremental::AlterableConfig>()),
+    list::<incremental::AlterableConfig>("configs", &Kind::Struct(INCREMENTAL_CONFIG)),
 ];
 /// Versions 0-1.
-pub(in crate::listeners::kafka) static INCREMENTAL_ALTER_CONFIGS: Schema = Schema {
+pub(crate) static INCREMENTAL_ALTER_CONFIGS: Schema = Schema {
     flexible_from: 1,
     fields: &[
-        list(
-            "resources",
-            &Kind::Struct(INCREMENTAL_RESOURCE),
-            size_of::<incremental::AlterConfigsResource>(),
-        ),
+        list::<incremental::AlterConfigsResource>("resources", &Kind::Struct(INCREMENTAL_RESOURCE)),
         int8("validate_only"),
     ],
 };
 
-static LOG_DIR_TOPIC: &[Field] = &[text("topic"), list("partitions", &Kind::Fixed(4), size_of::<i32>())];
+static LOG_DIR_TOPIC: &[Field] = &[text("topic"), int32_list("partitions")];
 /// Versions 1-4.
-pub(in crate::listeners::kafka) static DESCRIBE_LOG_DIRS: Schema = Schema {
+pub(crate) static DESCRIBE_LOG_DIRS: Schema = Schema {
     flexible_from: 2,
-    fields: &[
-        list("topics", &Kind::Struct(LOG_DIR_TOPIC), size_of::<DescribableLogDirTopic>()).nullable_from(0)
-    ],
+    fields: &[list::<DescribableLogDirTopic>("topics", &Kind::Struct(LOG_DIR_TOPIC)).nullable_from(0)],
 };
 
-static REASSIGNED_TOPIC: &[Field] =
-    &[text("name"), list("partition_indexes", &Kind::Fixed(4), size_of::<i32>())];
+static REASSIGNED_TOPIC: &[Field] = &[text("name"), int32_list("partition_indexes")];
 /// Version 0.
-pub(in crate::listeners::kafka) static LIST_PARTITION_REASSIGNMENTS: Schema = Schema {
+pub(crate) static LIST_PARTITION_REASSIGNMENTS: Schema = Schema {
     flexible_from: 0,
     fields: &[
         int32("timeout_ms"),
-        list("topics", &Kind::Struct(REASSIGNED_TOPIC), size_of::<ListPartitionReassignmentsTopics>())
-            .nullable_from(0),
+        list::<ListPartitionReassignmentsTopics>("topics", &Kind::Struct(REASSIGNED_TOPIC)).nullable_from(0),
     ],
 };
