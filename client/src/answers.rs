@@ -87,7 +87,7 @@ pub(crate) async fn open(
 }
 
 pub(crate) fn failure_error(failure: Failure) -> Error {
-    Error::Broker { code: failure.code, message: failure.message, suggestion: None }
+    Error::broker(failure.code, failure.message)
 }
 
 /// Received bytes that were not read yet.

@@ -116,6 +116,8 @@ mod config;
 mod connection;
 mod consumer;
 mod error;
+#[cfg(test)]
+mod fixtures;
 mod group;
 mod leadership;
 mod metadata;

@@ -80,7 +80,7 @@ impl OffsetError {
             ),
             OffsetError::Other(error) => return error,
         };
-        Error::Broker { code, message, suggestion: None }
+        Error::broker(code, message)
     }
 }
 
@@ -213,7 +213,7 @@ fn obstacle(answers: &[Answer]) -> Option<&Error> {
 
 fn changed(topic: &TopicMetadata) -> Error {
     let message = format!("\"{}\" was created again meanwhile", topic.name);
-    Error::Broker { code: ErrorCode::Unavailable, message, suggestion: None }
+    Error::broker(ErrorCode::Unavailable, message)
 }
 
 /// Queries the leaders concurrently. Returns one result for each position, in the order given.
@@ -341,8 +341,7 @@ mod tests {
         assert!(obstacle(&[answer(0), waits(1)]).is_some());
         assert!(obstacle(&[answer(0)]).is_none());
         assert!(obstacle(&[waits(1), unknown()]).is_none());
-        let refused =
-            Error::Broker { code: ErrorCode::NotAuthorized, message: "no".into(), suggestion: None };
+        let refused = Error::broker(ErrorCode::NotAuthorized, "no");
         assert!(obstacle(&[waits(1), Err(OffsetError::Other(refused))]).is_none());
     }
 
@@ -351,7 +350,7 @@ mod tests {
     fn unreachable_leader_triggers_a_refresh() {
         let (address, why) = ("a:1".to_owned(), "nothing listens there".to_owned());
         assert!(OffsetError::Other(Error::Unreachable { address, why }).is_outdated());
-        let full = Error::Broker { code: ErrorCode::MemoryFull, message: "no".into(), suggestion: None };
+        let full = Error::broker(ErrorCode::MemoryFull, "no");
         assert!(!OffsetError::Other(full).is_outdated(), "it leads, and says so");
     }
 

@@ -287,7 +287,7 @@ impl Admin {
         if is_complete {
             let message =
                 "every broker runs an older version without this check: use the cluster's status".to_owned();
-            return Err(Error::Broker { code: ErrorCode::NotPossible, message, suggestion: None });
+            return Err(Error::broker(ErrorCode::NotPossible, message));
         }
         Ok(InSyncCheck { waiting_for: Some("a broker does not answer".to_owned()), warnings: Vec::new() })
     }

@@ -39,12 +39,7 @@ impl Admin {
     ) -> Result<TopicDefaults, Error> {
         let asked =
             TopicDefaultsRequest { set: set.into_iter().collect(), unset: unset.into_iter().collect() };
-        let connection = self.client.brokers().any().await?;
-        match connection.rpc("topic defaults", request::Body::TopicDefaults(asked)).await? {
-            response::Body::TopicDefaults(answer) => {
-                Ok(TopicDefaults { overrides: answer.overrides, values: answer.values })
-            }
-            _ => Err(unexpected_response(&connection, "topic defaults")),
-        }
+        let (answer, _) = ask!(self, "topic defaults", TopicDefaults, asked);
+        Ok(TopicDefaults { overrides: answer.overrides, values: answer.values })
     }
 }

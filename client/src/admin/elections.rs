@@ -101,7 +101,7 @@ impl Admin {
                 "the logs of {}-{} have changed since the election was planned: plan it again",
                 plan.topic, plan.partition
             );
-            return Err(Error::Broker { code: ErrorCode::PartitionChanged, message, suggestion: None });
+            return Err(Error::broker(ErrorCode::PartitionChanged, message));
         }
         self.elect_unclean(&plan.topic, plan.partition, Some(plan.leader)).await
     }

@@ -529,11 +529,8 @@ fn no_answer(broker: BrokerId, after: Duration) -> Error {
 }
 
 fn deleted(name: &str) -> Error {
-    Error::Broker {
-        code: quire_protocol::ErrorCode::UnknownTopic,
-        message: format!("topic \"{name}\" was deleted, and another one has its name"),
-        suggestion: None,
-    }
+    let message = format!("topic \"{name}\" was deleted, and another one has its name");
+    Error::broker(quire_protocol::ErrorCode::UnknownTopic, message)
 }
 
 fn summary(group: control::GroupSummary) -> GroupSummary {

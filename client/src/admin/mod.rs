@@ -277,21 +277,16 @@ impl Admin {
     /// If the name is taken or not allowed, a number or a configuration key is out of range, or the request fails.
     pub async fn create_topic(&self, topic: NewTopic) -> Result<TopicDescription, Error> {
         let name = topic.name.clone();
-        let body = request::Body::CreateTopic(control::CreateTopicRequest {
+        let request = control::CreateTopicRequest {
             name: topic.name,
             partitions: topic.partitions,
             replicas: topic.replicas.unwrap_or(0),
             config: topic.config.into_iter().collect(),
             validate_only: topic.validate_only,
-        });
-        let connection = self.client.brokers().any().await?;
-        match connection.rpc("create topic", body).await? {
-            response::Body::CreateTopic(answer) => {
-                self.client.metadata().forget(&name);
-                describe(&connection, answer.topic)
-            }
-            _ => Err(unexpected_response(&connection, "create topic")),
-        }
+        };
+        let (answer, connection) = ask!(self, "create topic", CreateTopic, request);
+        self.client.metadata().forget(&name);
+        describe(&connection, answer.topic)
     }
 
     /// Lists all topics, ordered by name.
@@ -299,11 +294,7 @@ impl Admin {
     /// # Errors
     /// If no broker is reachable, or the broker rejects the request.
     pub async fn list_topics(&self) -> Result<Vec<TopicSummary>, Error> {
-        let connection = self.client.brokers().any().await?;
-        let body = request::Body::ListTopics(control::ListTopicsRequest {});
-        let response::Body::ListTopics(answer) = connection.rpc("list topics", body).await? else {
-            return Err(unexpected_response(&connection, "list topics"));
-        };
+        let (answer, connection) = ask!(self, "list topics", ListTopics, control::ListTopicsRequest {});
         let mut topics = answer
             .topics
             .into_iter()
@@ -358,12 +349,8 @@ impl Admin {
     /// If the broker is in no cluster, the client is not an administrator, or the request fails.
     pub async fn create_join_token(&self, age: Duration) -> Result<String, Error> {
         let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let body = request::Body::CreateJoinToken(control::CreateJoinTokenRequest { age_ms });
-        let connection = self.client.brokers().any().await?;
-        match connection.rpc("create join token", body).await? {
-            response::Body::CreateJoinToken(answer) => Ok(answer.token),
-            _ => Err(unexpected_response(&connection, "create join token")),
-        }
+        let request = control::CreateJoinTokenRequest { age_ms };
+        Ok(ask!(self, "create join token", CreateJoinToken, request).0.token)
     }
 
     /// Changes a topic, and returns it as it is then.
@@ -372,20 +359,15 @@ impl Admin {
     /// If there is no such topic, a number or a configuration key is out of range, or the request fails.
     pub async fn alter_topic(&self, alteration: TopicAlteration) -> Result<TopicDescription, Error> {
         let name = alteration.name.clone();
-        let body = request::Body::AlterTopic(control::AlterTopicRequest {
+        let request = control::AlterTopicRequest {
             name: alteration.name,
             partitions: alteration.partitions.unwrap_or(0),
             set_config: alteration.set.into_iter().collect(),
             unset_config: alteration.unset,
-        });
-        let connection = self.client.brokers().any().await?;
-        match connection.rpc("alter topic", body).await? {
-            response::Body::AlterTopic(answer) => {
-                self.client.metadata().forget(&name);
-                describe(&connection, answer.topic)
-            }
-            _ => Err(unexpected_response(&connection, "alter topic")),
-        }
+        };
+        let (answer, connection) = ask!(self, "alter topic", AlterTopic, request);
+        self.client.metadata().forget(&name);
+        describe(&connection, answer.topic)
     }
 
     /// Deletes a topic with all its records.
@@ -393,15 +375,9 @@ impl Admin {
     /// # Errors
     /// If there is no such topic, or the request fails.
     pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
-        let connection = self.client.brokers().any().await?;
-        let body = request::Body::DeleteTopic(control::DeleteTopicRequest { name: name.to_owned() });
-        match connection.rpc("delete topic", body).await? {
-            response::Body::DeleteTopic(_) => {
-                self.client.metadata().forget(name);
-                Ok(())
-            }
-            _ => Err(unexpected_response(&connection, "delete topic")),
-        }
+        ask!(self, "delete topic", DeleteTopic, control::DeleteTopicRequest { name: name.to_owned() });
+        self.client.metadata().forget(name);
+        Ok(())
     }
 
     /// Resolves positions to offsets, in the order given.

@@ -166,13 +166,10 @@ fn explain_unsupported(error: Error) -> Error {
         Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
             if message.contains(UNKNOWN_REQUEST) =>
         {
-            Error::Broker {
-                code: ErrorCode::UnsupportedVersion,
-                message:
-                    "the partition's leader is an older broker, which deletes records by retention alone"
-                        .to_owned(),
-                suggestion: None,
-            }
+            Error::broker(
+                ErrorCode::UnsupportedVersion,
+                "the partition's leader is an older broker, which deletes records by retention alone",
+            )
         }
         other => other,
     }
@@ -186,7 +183,7 @@ mod tests {
     fn older_broker_gives_unsupported_version() {
         let refused = |message: &str| {
             let code = ErrorCode::InvalidRequest;
-            explain_unsupported(Error::Broker { code, message: message.to_owned(), suggestion: None }).code()
+            explain_unsupported(Error::broker(code, message)).code()
         };
         assert_eq!(
             refused("the request asks for nothing this broker knows"),

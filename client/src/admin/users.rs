@@ -130,44 +130,25 @@ impl Admin {
         };
         let pair = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING).map_err(failed)?;
         let (key, public_key) = (pair.to_pkcs8v1().map_err(failed)?, pair.public_key().as_ref().to_vec());
-        let body = request::Body::CertifyUser(control::CertifyUserRequest {
-            name: name.to_owned(),
-            public_key,
-            is_new,
-        });
-        let connection = self.client.brokers().any().await?;
-        match connection.rpc("certify user", body).await? {
-            response::Body::CertifyUser(signed) => {
-                Ok(self.client.brokers().profile().of_user(&signed, key.as_ref()))
-            }
-            _ => Err(unexpected_response(&connection, "certify user")),
-        }
+        let request = control::CertifyUserRequest { name: name.to_owned(), public_key, is_new };
+        let (signed, _) = ask!(self, "certify user", CertifyUser, request);
+        Ok(self.client.brokers().profile().of_user(&signed, key.as_ref()))
     }
 
     async fn change_user(&self, name: &str, change: Change) -> Result<(), Error> {
-        let body = request::Body::ChangeUser(control::ChangeUserRequest {
-            name: name.to_owned(),
-            change: Some(change),
-        });
-        let connection = self.client.brokers().any().await?;
-        match connection.rpc("change user", body).await? {
-            response::Body::ChangeUser(_) => Ok(()),
-            _ => Err(unexpected_response(&connection, "change user")),
-        }
+        let request = control::ChangeUserRequest { name: name.to_owned(), change: Some(change) };
+        ask!(self, "change user", ChangeUser, request);
+        Ok(())
     }
 
     async fn authority(&self, step: RotationStep) -> Result<Authority, Error> {
-        let body = request::Body::Authority(control::AuthorityRequest { step: step.into() });
-        let connection = self.client.brokers().any().await?;
-        match connection.rpc("authority", body).await? {
-            response::Body::Authority(answer) => Ok(Authority {
-                name: answer.name,
-                expires_at: Timestamp(answer.expires_at),
-                next_name: Some(answer.next_name).filter(|name| !name.is_empty()),
-                users_behind: answer.users_behind,
-                pem: answer.authority_pem,
-            }),
-            _ => Err(unexpected_response(&connection, "authority")),
-        }
+        let (answer, _) = ask!(self, "authority", Authority, control::AuthorityRequest { step: step.into() });
+        Ok(Authority {
+            name: answer.name,
+            expires_at: Timestamp(answer.expires_at),
+            next_name: Some(answer.next_name).filter(|name| !name.is_empty()),
+            users_behind: answer.users_behind,
+            pem: answer.authority_pem,
+        })
     }
 }

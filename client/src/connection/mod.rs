@@ -519,7 +519,7 @@ fn closed_by_broker(address: String, close: &quinn::ApplicationClose) -> Error {
             let why = format!("the broker refused this client's certificate: {reason}");
             Error::CertificateRefused { address, why }
         }
-        Some(code) => Error::Broker { code, message: reason, suggestion: None },
+        Some(code) => Error::broker(code, reason),
         None => Error::ConnectionLost { address, why: format!("closed by the broker: {reason}") },
     }
 }

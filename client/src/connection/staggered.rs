@@ -86,7 +86,7 @@ mod tests {
     /// A producer waited five seconds for its id, because the brokers that responded had just lost the controller.
     #[tokio::test(start_paused = true)]
     async fn unresponsive_broker_does_not_delay_a_retry() {
-        let busy = Error::Broker { code: ErrorCode::Unavailable, message: "later".into(), suggestion: None };
+        let busy = Error::broker(ErrorCode::Unavailable, "later");
         for (second_ms, expected) in [(5000, (1010, Err(busy.clone()))), (900, (910, Ok(2)))] {
             let attempts = [(10, Err(busy.clone())), (second_ms, Ok(2))].map(|(ms, outcome)| async move {
                 sleep(Duration::from_millis(ms)).await;

@@ -356,13 +356,10 @@ mod tests {
     use crate::consumer::buffer::Status;
     use crate::consumer::cursor::tests::{compacted, slice};
     use crate::error::Error;
+    use crate::fixtures::{addition, id};
     use crate::metadata::tests::led_by;
 
     const MEMORY_BYTES: usize = 4 << 20;
-
-    fn id(partition: u32) -> TopicPartition {
-        TopicPartition { topic: quire_protocol::TopicId([7; 16]), partition: PartitionIndex(partition) }
-    }
 
     /// Reads this many partitions; their fetchers are never polled.
     fn reading(partitions: u32) -> Assigned {
@@ -375,14 +372,7 @@ mod tests {
 
     fn add(assigned: &mut Assigned, partitions: std::ops::Range<u32>) {
         let topic = Arc::new(led_by(7, &[None; 8]));
-        let addition = |partition| Addition {
-            topic: Arc::clone(&topic),
-            partition: PartitionIndex(partition),
-            reached: Offset(3).into(),
-            high_watermark: Offset(9),
-            is_new: false,
-        };
-        assigned.add(&partitions.map(addition).collect::<Vec<_>>());
+        assigned.add(&partitions.map(|partition| addition(&topic, partition, 3)).collect::<Vec<_>>());
     }
 
     impl Assigned {

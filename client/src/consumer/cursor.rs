@@ -282,13 +282,12 @@ impl Cursor {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::fixtures::{id, sealed};
     use quire_protocol::batch::{BatchBuilder, Compactable, Compression, Record};
-    use quire_protocol::frame::{Chain, Digest, FrameSeed, Placement};
-    use quire_protocol::{LeaderEpoch, TopicId, TopicPartition};
+    use quire_protocol::frame::{Chain, FrameSeed};
 
     /// One slice of frames of three records each, from `base` on, whose timestamps are their offsets.
     pub(in crate::consumer) fn slice(base: u64, frames: u64, compression: Compression) -> Slice {
-        let seed = FrameSeed::new(TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) });
         let mut bytes = Vec::new();
         for number in 0..frames {
             let mut builder = BatchBuilder::new(compression);
@@ -301,18 +300,7 @@ pub(super) mod tests {
                 };
                 builder.push(&record, Timestamp(0)).expect("it fits");
             }
-            let mut batch = builder.finish().expect("it compresses").to_vec();
-            let header = BatchHeader::check(&batch).expect("just built");
-            let placement = Placement {
-                base_offset: Offset(first),
-                leader_epoch: LeaderEpoch(0),
-                append_time: Timestamp(1),
-                durable_floor: Offset(0),
-                digest: Digest::Crc32c,
-            };
-            let frame = FrameHeader::seal(seed, &Chain::START, placement, &header, &mut batch);
-            bytes.extend_from_slice(&frame.encode());
-            bytes.extend_from_slice(&batch);
+            bytes.extend(sealed(0, first, &Chain::START, builder).0);
         }
         Slice {
             frames: bytes.into(),
@@ -358,7 +346,7 @@ pub(super) mod tests {
 
     /// Compacts each frame of the slice to the records that `is_kept` selects.
     pub(in crate::consumer) fn compacted(slice: Slice, is_kept: impl Fn(u32) -> bool) -> Slice {
-        let seed = FrameSeed::new(TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) });
+        let seed = FrameSeed::new(id(0));
         let (mut rest, mut frames) = (slice.frames.clone(), Vec::new());
         while !rest.is_empty() {
             let frame = FrameHeader::parse(&rest).expect("whole frames");

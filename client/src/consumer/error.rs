@@ -174,7 +174,7 @@ impl From<ConsumeError> for Error {
         match error {
             ConsumeError::Broker(error) => error,
             other => match other.code() {
-                Some(code) => Error::Broker { code, message: other.to_string(), suggestion: None },
+                Some(code) => Error::broker(code, other.to_string()),
                 None => Error::InvalidRequest(other.to_string()),
             },
         }

@@ -628,11 +628,8 @@ async fn refreshed(
 ) -> Result<Arc<TopicMetadata>, Error> {
     let topic = client.metadata().refresh_from_others(known, known.leadership(partition)).await?;
     if topic.id != known.id {
-        return Err(Error::Broker {
-            code: ErrorCode::UnknownTopic,
-            message: format!("\"{}\" was deleted while it was read, and created again", known.name),
-            suggestion: None,
-        });
+        let message = format!("\"{}\" was deleted while it was read, and created again", known.name);
+        return Err(Error::broker(ErrorCode::UnknownTopic, message));
     }
     Ok(topic)
 }

@@ -232,13 +232,13 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{id, sealed};
     use proptest::prelude::*;
+    use quire_protocol::Timestamp;
     use quire_protocol::batch::{BatchBuilder, BatchHeader, Compactable, Compression, Record};
-    use quire_protocol::frame::{Digest, Placement};
-    use quire_protocol::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
     fn seed(partition: u32) -> FrameSeed {
-        FrameSeed::new(TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) })
+        FrameSeed::new(id(partition))
     }
 
     /// Frames of `records` records each, from offset 0 on.
@@ -250,18 +250,9 @@ mod tests {
                 let record = Record { value: Some(vec![1; value_len].into()), ..Record::default() };
                 builder.push(&record, Timestamp(5)).expect("it fits");
             }
-            let mut batch = builder.finish().expect("nothing to compress").to_vec();
-            let header = BatchHeader::check(&batch).expect("just built");
-            let placement = Placement {
-                base_offset: Offset(offset),
-                leader_epoch: LeaderEpoch(0),
-                append_time: Timestamp(1),
-                durable_floor: Offset(0),
-                digest: Digest::Crc32c,
-            };
-            let frame = FrameHeader::seal(seed(0), &chain, placement, &header, &mut batch);
-            (chain, offset) = (frame.chain, offset + records as u64);
-            frames.push([frame.encode().as_slice(), &batch].concat());
+            let (frame, next) = sealed(0, offset, &chain, builder);
+            (chain, offset) = (next, offset + records as u64);
+            frames.push(frame);
         }
         frames
     }

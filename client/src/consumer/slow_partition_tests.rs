@@ -3,14 +3,13 @@
 use std::collections::VecDeque;
 
 use futures_util::FutureExt;
-use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
-use quire_protocol::frame::{Digest, FrameHeader, FrameSeed, Placement};
-use quire_protocol::{LeaderEpoch, TopicId, TopicPartition};
+use quire_protocol::batch::{BatchBuilder, Compression, Record};
 
 use super::credit::Credit;
 use super::cursor::Bound;
 use super::frames::Slice;
 use super::*;
+use crate::fixtures::sealed;
 
 const PARTITIONS: u32 = 100;
 const VALUE_BYTES: usize = 700;
@@ -23,18 +22,7 @@ fn frame(partition: PartitionIndex, offset: u64, timestamp: i64) -> Slice {
     let value = Some(vec![7; VALUE_BYTES].into());
     let record = Record { value, timestamp: Some(Timestamp(timestamp)), ..Record::default() };
     builder.push(&record, Timestamp(0)).expect("it fits");
-    let mut batch = builder.finish().expect("nothing to compress").to_vec();
-    let header = BatchHeader::check(&batch).expect("just built");
-    let placement = Placement {
-        base_offset: Offset(offset),
-        leader_epoch: LeaderEpoch(0),
-        append_time: Timestamp(1),
-        durable_floor: Offset(0),
-        digest: Digest::Crc32c,
-    };
-    let seed = FrameSeed::new(TopicPartition { topic: TopicId([7; 16]), partition });
-    let sealed = FrameHeader::seal(seed, &Chain::START, placement, &header, &mut batch);
-    let frames = [&sealed.encode()[..], &batch].concat().into();
+    let frames = sealed(partition.0, offset, &Chain::START, builder).0.into();
     Slice { frames, next_offset: Offset(offset + 1), chain: Chain::START, links: 0 }
 }
 

@@ -119,6 +119,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// Creates an [`Error::Broker`] without a suggestion.
+    pub(crate) fn broker(code: ErrorCode, message: impl Into<String>) -> Error {
+        Error::Broker { code, message: message.into(), suggestion: None }
+    }
+
     /// Returns the broker's error code, where a broker responded with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {

@@ -145,25 +145,8 @@ impl Window {
 
 #[cfg(test)]
 mod tests {
-    use quire_protocol::{Timestamp, TopicId};
-
     use super::*;
-
-    fn id(partition: u32) -> TopicPartition {
-        TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) }
-    }
-
-    fn record(partition: u32, offset: u64) -> ConsumedRecord {
-        ConsumedRecord {
-            topic: "t".into(),
-            partition: PartitionIndex(partition),
-            offset: Offset(offset),
-            timestamp: Timestamp(0),
-            key: None,
-            value: None,
-            headers: Vec::new(),
-        }
-    }
+    use crate::fixtures::{id, record};
 
     fn delivered(acks: &RecordAcks, partition: u32, offsets: &[u64]) {
         for offset in offsets {

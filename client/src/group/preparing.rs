@@ -126,11 +126,8 @@ impl Preparation {
         let waiting = RetryLimits { time_max: self.time_max, partial_after: Some(UNAVAILABLE_WAIT_MAX) };
         let (known, answers) = offsets::list_within(waiting, &self.client, name, &asked).await?;
         if known.id != topic {
-            return Err(LookupError::Retriable(Error::Broker {
-                code: ErrorCode::UnknownTopic,
-                message: format!("\"{name}\" was deleted and created again; a new assignment follows"),
-                suggestion: None,
-            }));
+            let message = format!("\"{name}\" was deleted and created again; a new assignment follows");
+            return Err(LookupError::Retriable(Error::broker(ErrorCode::UnknownTopic, message)));
         }
         let is_beyond = |response: &Result<_, OffsetError>| matches!(response, Err(OffsetError::OutOfRange { offset, high_watermark, .. }) if offset > high_watermark);
         if let Position::Offset(from) = self.from
@@ -170,14 +167,11 @@ fn may_have(offset: Offset, ends: &[Result<PartitionOffset, OffsetError>]) -> bo
 }
 
 fn time_as_offset(topic: &str, offset: Offset, time: Timestamp) -> Error {
-    Error::Broker {
-        code: ErrorCode::OffsetOutOfRange,
-        message: format!(
-            "no partition of \"{topic}\" has an offset {offset}; if it is a time, write it as one: {}",
-            moment::show(time)
-        ),
-        suggestion: None,
-    }
+    let message = format!(
+        "no partition of \"{topic}\" has an offset {offset}; if it is a time, write it as one: {}",
+        moment::show(time)
+    );
+    Error::broker(ErrorCode::OffsetOutOfRange, message)
 }
 
 /// Runs `find` concurrently for the partitions of each topic.
@@ -261,6 +255,11 @@ mod tests {
     use super::*;
     use crate::metadata::tests::led_by;
 
+    fn by_kafka_client(offset: u64) -> CommittedOffset {
+        let reached = Offset(offset).into();
+        CommittedOffset { reached, committed_at: Timestamp(0), is_by_kafka_client: true }
+    }
+
     fn id(topic: u8) -> TopicPartition {
         TopicPartition { topic: TopicId([topic; 16]), partition: PartitionIndex(0) }
     }
@@ -308,11 +307,7 @@ mod tests {
         let topic = Arc::new(led_by(7, &[None]));
         let (partition, log_start, end) = (PartitionIndex(0), Offset(10), Offset(20));
         let start = |offset| {
-            let stored = CommittedOffset {
-                reached: Offset(offset).into(),
-                committed_at: Timestamp(0),
-                is_by_kafka_client: true,
-            };
+            let stored = by_kafka_client(offset);
             // A new leader responds at once for the log start, but only after confirming its high watermark
             // for the end.
             let (offset, high_watermark) = match stored.position_to_list() {
@@ -344,11 +339,7 @@ mod tests {
         // A committed offset takes precedence.
         let response =
             PartitionOffset { partition, offset: log_start, timestamp: None, log_start, high_watermark };
-        let stored = CommittedOffset {
-            reached: Offset(15).into(),
-            committed_at: Timestamp(0),
-            is_by_kafka_client: true,
-        };
+        let stored = by_kafka_client(15);
         let committed = BTreeMap::from([(id(7), stored)]);
         let started = addition("g", &topic, Ok(response), &committed).expect("it can be read");
         assert_eq!((started.reached, started.is_new), (Offset(15).into(), false));

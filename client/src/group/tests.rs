@@ -1,17 +1,14 @@
 use std::task::Waker;
 
-use quire_protocol::{LeaderEpoch, TopicId};
+use quire_protocol::LeaderEpoch;
 
 use super::*;
 use crate::client::Client;
-use crate::consumer::{Addition, ReadOptions};
+use crate::consumer::ReadOptions;
+use crate::fixtures::{addition, id};
 use crate::metadata::tests::led_by;
 
 const HOUR: Duration = Duration::from_secs(3600);
-
-fn id(partition: u32) -> TopicPartition {
-    TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) }
-}
 
 /// Returns positions in leader epoch 0, which all records here have.
 fn offsets(of: &[(u32, u64)]) -> Offsets {
@@ -25,14 +22,7 @@ fn reading(is_manual: bool) -> GroupConsumer {
     let reading = ReadOptions { memory_bytes: 4 << 20, retry_timeout: HOUR, rack: None };
     let mut assigned = Assigned::new(client.clone(), reading);
     let topic = Arc::new(led_by(7, &[None, None]));
-    let addition = |partition| Addition {
-        topic: Arc::clone(&topic),
-        partition: PartitionIndex(partition),
-        reached: Offset(0).into(),
-        high_watermark: Offset(9),
-        is_new: false,
-    };
-    assigned.add(&[0, 1].map(addition));
+    assigned.add(&[0, 1].map(|partition| addition(&topic, partition, 0)));
     GroupConsumer {
         member: "m".into(),
         coordinator: Arc::new(Coordinator::new(client, "g".into())),

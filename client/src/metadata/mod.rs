@@ -229,11 +229,7 @@ impl Metadata {
     /// # Errors
     /// If the cluster has no such broker, or it cannot be reached.
     pub(crate) async fn broker(&self, id: BrokerId) -> Result<Arc<Connection>, Error> {
-        let unknown = || Error::Broker {
-            code: ErrorCode::UnknownBroker,
-            message: format!("no broker {id} in this cluster"),
-            suggestion: None,
-        };
+        let unknown = || Error::broker(ErrorCode::UnknownBroker, format!("no broker {id} in this cluster"));
         self.try_broker(id).await?.ok_or_else(unknown)
     }
 
@@ -439,7 +435,7 @@ impl TopicReply {
         };
         let message =
             format!("broker {} reports that \"{name}\" {reply}, which no other broker confirms", self.by);
-        Error::Broker { code: ErrorCode::Unavailable, message, suggestion: None }
+        Error::broker(ErrorCode::Unavailable, message)
     }
 }
 
@@ -542,11 +538,7 @@ pub(crate) mod tests {
     #[test]
     fn only_another_broker_confirms_a_contradiction() {
         let reply = |by, id: Option<u8>| {
-            let gone = || Error::Broker {
-                code: ErrorCode::UnknownTopic,
-                message: "no topic".into(),
-                suggestion: None,
-            };
+            let gone = || Error::broker(ErrorCode::UnknownTopic, "no topic");
             let known = |id| control::Topic { id: vec![id; 16], ..described(&[0]) };
             let parse = |id| TopicMetadata::parse(known(id), BrokerId(by)).expect("complete");
             TopicReply { by: BrokerId(by), topic: id.map(parse).ok_or_else(gone) }

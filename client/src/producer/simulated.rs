@@ -189,7 +189,7 @@ impl SimulatedPipeline {
 
 fn error(code: Option<ErrorCode>) -> Error {
     match code {
-        Some(code) => Error::Broker { code, message: "refused".to_owned(), suggestion: None },
+        Some(code) => Error::broker(code, "refused"),
         None => Error::ConnectionLost { address: "the leader".to_owned(), why: "lost".to_owned() },
     }
 }

@@ -231,8 +231,8 @@ impl Worker {
             Event::Lost(error) => self.fail(error, io),
             Event::Watched(false) => {}
             Event::Watched(true) => {
-                let message = "the partition has another leader now".into();
-                self.fail(Error::Broker { code: ErrorCode::NotLeader, message, suggestion: None }, io);
+                let message = "the partition has another leader now";
+                self.fail(Error::broker(ErrorCode::NotLeader, message), io);
             }
         }
     }

@@ -31,23 +31,16 @@ fn has_header(record: &ConsumedRecord, name: &str, value: &Bytes) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures;
     use quire_protocol::batch::Header;
-    use quire_protocol::{Offset, PartitionIndex, Timestamp};
 
     fn record(key: Option<&'static str>, headers: &[(&str, Option<&'static str>)]) -> ConsumedRecord {
         let header = |(name, value): &(&str, Option<&'static str>)| Header {
             key: (*name).into(),
             value: value.map(Bytes::from),
         };
-        ConsumedRecord {
-            topic: "t".into(),
-            partition: PartitionIndex(0),
-            offset: Offset(0),
-            timestamp: Timestamp(0),
-            key: key.map(Bytes::from),
-            value: None,
-            headers: headers.iter().map(header).collect(),
-        }
+        let headers = headers.iter().map(header).collect();
+        ConsumedRecord { key: key.map(Bytes::from), headers, ..fixtures::record(0, 0) }
     }
 
     #[test]

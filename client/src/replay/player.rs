@@ -229,18 +229,12 @@ mod tests {
     use std::time::Duration;
 
     use futures_util::{StreamExt, stream};
-    use quire_protocol::{Offset, PartitionIndex};
+
+    use crate::fixtures;
 
     fn record(offset: u64, timestamp: i64) -> ConsumedRecord {
-        ConsumedRecord {
-            topic: "t".into(),
-            partition: PartitionIndex(0),
-            offset: Offset(offset),
-            timestamp: Timestamp(timestamp),
-            key: Some(if offset.is_multiple_of(1000) { "rare".into() } else { "common".into() }),
-            value: None,
-            headers: Vec::new(),
-        }
+        let key = Some(if offset.is_multiple_of(1000) { "rare".into() } else { "common".into() });
+        ConsumedRecord { timestamp: Timestamp(timestamp), key, ..fixtures::record(0, offset) }
     }
 
     /// Records at these times, all of them there at once.

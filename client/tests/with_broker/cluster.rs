@@ -9,7 +9,7 @@ use quire_client::{
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use crate::support::{ThreeBrokers, partition, quick, record};
+use crate::support::{ThreeBrokers, create_when_ready, partition, quick, record, until};
 
 /// The timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -43,16 +43,11 @@ async fn spread(client: &Client) -> (PartitionIndex, PartitionIndex) {
 }
 
 async fn has_no_leader(client: &Client, topic: &str, partition: PartitionIndex) {
-    let lost = async {
-        loop {
-            let described = client.admin().describe_topic(topic).await;
-            if described.is_ok_and(|topic| topic.partitions[partition.0 as usize].leader.is_none()) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, lost).await.expect("its broker is missed");
+    until("its broker is missed", async || {
+        let described = client.admin().describe_topic(topic).await.ok()?;
+        described.partitions[partition.0 as usize].leader.is_none().then_some(())
+    })
+    .await;
 }
 
 /// A leaderless partition must delay neither the other partitions nor a final error.
@@ -158,19 +153,9 @@ async fn groups_get_every_record_after_an_unclean_election() {
     let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1, 2]).await;
     let settings = [("unclean.leader.election.enable", "true"), ("min.insync.replicas", "1")];
-    let topic = || {
-        let topic = NewTopic::new("torn").partitions(1).replicas(2);
-        settings.iter().fold(topic, |topic, (key, value)| topic.config(*key, *value))
-    };
-    let created = async {
-        loop {
-            match client.admin().create_topic(topic()).await {
-                Ok(topic) => return topic.partitions[0].clone(),
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    let placed = timeout(TIMEOUT, created).await.expect("it is created");
+    let topic = NewTopic::new("torn").partitions(1).replicas(2);
+    let topic = settings.iter().fold(topic, |topic, (key, value)| topic.config(*key, *value));
+    let placed = create_when_ready(&client, topic).await.partitions[0].clone();
     let leader = placed.leader.expect("it has one");
     let follower = *placed.replicas.iter().find(|replica| **replica != leader).expect("there are two");
     let place = |broker: BrokerId| broker.0 as usize - 1;
@@ -213,16 +198,8 @@ async fn groups_get_every_record_after_an_unclean_election() {
 async fn leader_check_does_not_delay_records() {
     let trio = ThreeBrokers::start().await;
     let client = trio.client(&[0]).await;
-    let created = async {
-        loop {
-            let topic = NewTopic::new("quiet").partitions(1).replicas(2);
-            match client.admin().create_topic(topic).await {
-                Ok(topic) => return topic.partitions[0].leader.expect("it has one"),
-                Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    let leader = timeout(TIMEOUT, created).await.expect("it is created").0 as usize - 1;
+    let topic = create_when_ready(&client, NewTopic::new("quiet").partitions(1).replicas(2)).await;
+    let leader = topic.partitions[0].leader.expect("it has one").0 as usize - 1;
     let mut silent = Vec::new();
     for _ in 0..8 {
         silent.push(UdpSocket::bind("127.0.0.1:0").await.expect("a free port"));
@@ -255,15 +232,7 @@ async fn obstacles_are_reported_and_cleared() {
     assert_eq!(producer.obstacles(), []);
     trio.kill(&[LAST]);
     let delivery = producer.enqueue_to("spread", lost, record("after")).await.expect("room");
-    let seen = async {
-        loop {
-            if let Some(obstacle) = producer.obstacles().pop() {
-                return obstacle;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    let obstacle = timeout(TIMEOUT, seen).await.expect("something stands in the way");
+    let obstacle = until("something stands in the way", async || producer.obstacles().pop()).await;
     assert_eq!((&*obstacle.topic, obstacle.partition), ("spread", lost));
     assert!(obstacle.error.is_retriable(), "{}", obstacle.error);
     producer
@@ -274,12 +243,7 @@ async fn obstacles_are_reported_and_cleared() {
     assert_eq!(now.iter().map(|other| other.since).collect::<Vec<_>>(), [obstacle.since], "it lasts");
     trio.restart(LAST);
     timeout(TIMEOUT, delivery).await.expect("in time").expect("acknowledged");
-    let gone = async {
-        while !producer.obstacles().is_empty() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, gone).await.expect("nothing stands in the way any more");
+    until("nothing stands in the way any more", async || producer.obstacles().is_empty().then_some(())).await;
 }
 
 /// As with retention, followers delete what their leader has deleted.
@@ -288,28 +252,18 @@ async fn records_deleted_on_request_are_gone_from_every_replica() {
     let trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1, 2]).await;
     let topic = NewTopic::new("t").partitions(1).replicas(3).config("min.insync.replicas", "3");
-    let created = async {
-        while client.admin().create_topic(topic.clone()).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, created).await.expect("every broker is there");
+    create_when_ready(&client, topic).await;
     let producer = client.producer().build();
     for number in 0..5 {
         producer.send("t", record(number.to_string())).await.expect("acknowledged");
     }
     client.admin().trim_topic("t", [(partition(0), Offset(3))]).await.expect("deleted");
-    let everywhere = async {
-        loop {
-            let described = client.admin().describe_topic("t").await.expect("it is there");
-            let logs = &described.partitions[0].logs;
-            if logs.len() == 3 && logs.iter().all(|log| log.log_start == Offset(3)) {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    timeout(TIMEOUT, everywhere).await.expect("followers hear of it");
+    until("followers hear of it", async || {
+        let described = client.admin().describe_topic("t").await.expect("it is there");
+        let logs = &described.partitions[0].logs;
+        (logs.len() == 3 && logs.iter().all(|log| log.log_start == Offset(3))).then_some(())
+    })
+    .await;
 }
 
 /// An open connection to an unresponsive broker must not be used for admin requests.

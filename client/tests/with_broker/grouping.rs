@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_client::{
     Client, ClientConfig, ConsumeError, ConsumedRecord, ErrorCode, GroupConsumer, GroupConsumerBuilder,
-    GroupState, NewTopic, Offset, Position, RecordAcks, TopicPartition,
+    GroupState, NewTopic, Offset, Position, RecordAcks, TopicAlteration, TopicPartition,
 };
 use tokio::time::timeout;
 
@@ -31,6 +31,13 @@ async fn fill(client: &Client, count: u32) {
         drop(producer.enqueue("t", numbered).await.expect("room"));
     }
     producer.close().await.expect("acknowledged");
+}
+
+/// Starts a broker whose topic has this many partitions and records.
+async fn filled(partitions: u32, records: u32) -> TestBroker {
+    let rig = TestBroker::with_topic(partitions).await;
+    fill(&rig.client, records).await;
+    rig
 }
 
 async fn next(consumer: &mut GroupConsumer) -> ConsumedRecord {
@@ -71,8 +78,7 @@ async fn committed_records(client: &Client, group: &str) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_resumes_at_the_committed_offset() {
-    let rig = TestBroker::with_topic(3).await;
-    fill(&rig.client, 100).await;
+    let rig = filled(3, 100).await;
     let mut first = member(&rig.client, "g");
     let mut seen = take(&mut first, 40).await;
     first.commit_sync().await.expect("committed");
@@ -96,8 +102,7 @@ async fn member_resumes_at_the_committed_offset() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_counts_as_processed_when_the_next_one_is_asked_for() {
-    let rig = TestBroker::with_topic(1).await;
-    fill(&rig.client, 3).await;
+    let rig = filled(1, 3).await;
     let mut consumer = member(&rig.client, "g");
     take(&mut consumer, 2).await;
     consumer.leave().await.expect("it leaves");
@@ -125,10 +130,7 @@ async fn members_share_partitions_and_rebalance_incrementally() {
     until_assigned(&mut first, 4).await;
     let mut second = member(&rig.client, "g");
     let (mut kept, mut taken) = (BTreeSet::new(), BTreeSet::new());
-    let shared = async {
-        tokio::join!(until_assigned(&mut first, 2), until_assigned(&mut second, 2));
-    };
-    timeout(TIMEOUT, shared).await.expect("in time");
+    tokio::join!(until_assigned(&mut first, 2), until_assigned(&mut second, 2));
     kept.extend(first.assignment().iter().map(|partition| partition.id.partition.0));
     taken.extend(second.assignment().iter().map(|partition| partition.id.partition.0));
     assert!(kept.is_disjoint(&taken) && kept.len() + taken.len() == 4, "{kept:?} {taken:?}");
@@ -165,8 +167,7 @@ async fn members_share_partitions_and_rebalance_incrementally() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_and_members_outlive_a_restart_of_the_broker() {
-    let rig = TestBroker::with_topic(2).await;
-    fill(&rig.client, 50).await;
+    let rig = filled(2, 50).await;
     let mut consumer = member(&rig.client, "g");
     let mut seen = take(&mut consumer, 30).await;
     consumer.commit_sync().await.expect("committed");
@@ -191,10 +192,7 @@ async fn static_member_rejoins_without_a_rebalance() {
     let instance =
         |name: &str| builder(&rig.client, "g").instance_id(name).build().expect("settings that hold");
     let (mut a, mut b) = (instance("a"), instance("b"));
-    let shared = async {
-        tokio::join!(until_assigned(&mut a, 1), until_assigned(&mut b, 1));
-    };
-    timeout(TIMEOUT, shared).await.expect("in time");
+    tokio::join!(until_assigned(&mut a, 1), until_assigned(&mut b, 1));
     let had = a.assignment();
     a.leave().await.expect("it leaves");
     let described = rig.client.admin().describe_group("g").await.expect("it is there");
@@ -215,8 +213,7 @@ async fn static_member_rejoins_without_a_rebalance() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_stops_polling_leaves_and_rejoins() {
-    let rig = TestBroker::with_topic(2).await;
-    fill(&rig.client, 40).await;
+    let rig = filled(2, 40).await;
     let lost = Arc::new(Mutex::new(0));
     let counted = Arc::clone(&lost);
     let mut slow = builder(&rig.client, "g")
@@ -233,17 +230,13 @@ async fn member_that_stops_polling_leaves_and_rejoins() {
     // The member lost its partitions: it gets an error, and then reads only its new assignment.
     let error = slow.commit_sync().await.expect_err("it is no member");
     assert_eq!(error.code(), Some(ErrorCode::UnknownMember), "{error}");
-    let shared = async {
-        tokio::join!(until_assigned(&mut slow, 1), until_assigned(&mut other, 1));
-    };
-    timeout(TIMEOUT, shared).await.expect("in time");
+    tokio::join!(until_assigned(&mut slow, 1), until_assigned(&mut other, 1));
     assert_eq!(*lost.lock().expect("no panics"), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_is_paused_and_resumed_and_read_again_from_where_one_seeks() {
-    let rig = TestBroker::with_topic(2).await;
-    fill(&rig.client, 60).await;
+    let rig = filled(2, 60).await;
     let mut consumer = builder(&rig.client, "g").commit_manually().build().expect("settings that hold");
     until_assigned(&mut consumer, 2).await;
     let first = next(&mut consumer).await.partition;
@@ -308,8 +301,7 @@ async fn leaving_during_a_join_removes_the_member() {
 /// A seek is not a poll, so it must not mark the current record as processed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_one_seeks_away_from_is_not_processed() {
-    let rig = TestBroker::with_topic(1).await;
-    fill(&rig.client, 10).await;
+    let rig = filled(1, 10).await;
     let mut consumer = member(&rig.client, "g");
     assert_eq!(take(&mut consumer, 3).await, [(0, 0), (0, 1), (0, 2)]);
     assert!(consumer.seek("t", quire_client::PartitionIndex(0), Offset(2)));
@@ -320,8 +312,7 @@ async fn a_record_that_one_seeks_away_from_is_not_processed() {
 /// The offset must not be treated as a log truncation, which would redeliver everything.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seek_beyond_the_end_is_an_error_and_reading_continues_at_the_end() {
-    let rig = TestBroker::with_topic(1).await;
-    fill(&rig.client, 10).await;
+    let rig = filled(1, 10).await;
     let mut consumer = member(&rig.client, "g");
     take(&mut consumer, 10).await;
     let partition = quire_client::PartitionIndex(0);
@@ -341,8 +332,7 @@ async fn a_seek_beyond_the_end_is_an_error_and_reading_continues_at_the_end() {
 /// The longest timeout must not overflow the clock.
 #[tokio::test(flavor = "multi_thread")]
 async fn maximum_timeouts_do_not_overflow() {
-    let rig = TestBroker::with_topic(1).await;
-    fill(&rig.client, 3).await;
+    let rig = filled(1, 3).await;
     let patient = builder(&rig.client, "g")
         .session_timeout(Duration::MAX)
         .rebalance_timeout(Duration::MAX)
@@ -356,8 +346,7 @@ async fn maximum_timeouts_do_not_overflow() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manual_commits_are_all_that_is_committed() {
-    let rig = TestBroker::with_topic(1).await;
-    fill(&rig.client, 10).await;
+    let rig = filled(1, 10).await;
     let mut consumer = builder(&rig.client, "g").commit_manually().build().expect("settings that hold");
     take(&mut consumer, 4).await;
     consumer.commit();
@@ -370,8 +359,7 @@ async fn manual_commits_are_all_that_is_committed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_is_listed_described_moved_and_deleted() {
-    let rig = TestBroker::with_topic(2).await;
-    fill(&rig.client, 20).await;
+    let rig = filled(2, 20).await;
     let admin = rig.client.admin();
     assert_eq!(admin.list_groups().await.expect("asked").groups, []);
     let refused = admin.describe_group("g").await.expect_err("there is none");
@@ -433,15 +421,10 @@ async fn a_group_follows_its_topics() {
     until_assigned(&mut consumer, 1).await;
     fill(&rig.client, 5).await;
     assert_eq!(take(&mut consumer, 5).await.len(), 5);
-    admin.alter_topic(quire_client::TopicAlteration::new("t").partitions(3)).await.expect("altered");
+    admin.alter_topic(TopicAlteration::new("t").partitions(3)).await.expect("altered");
     until_assigned(&mut consumer, 3).await;
     admin.delete_topic("t").await.expect("deleted");
-    let gone = async {
-        while !consumer.assignment().is_empty() {
-            let _ = timeout(Duration::from_millis(5), consumer.next()).await;
-        }
-    };
-    timeout(TIMEOUT, gone).await.expect("in time");
+    until_assigned(&mut consumer, 0).await;
     assert_eq!(committed(&rig.client, "g").await, BTreeMap::new());
 }
 
@@ -464,18 +447,13 @@ async fn offsets_topic_is_internal() {
 /// Records produced between two members must be read even if the first one committed no record.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_that_began_at_the_end_skips_nothing_after_that() {
-    let rig = TestBroker::with_topic(2).await;
-    fill(&rig.client, 10).await;
+    let rig = filled(2, 10).await;
     let late = || builder(&rig.client, "late").from(Position::End).commit_manually();
     let mut first = late().build().expect("settings that hold");
     until_assigned(&mut first, 2).await;
     first.leave().await.expect("it leaves");
     fill(&rig.client, 7).await;
-    rig.client
-        .admin()
-        .alter_topic(quire_client::TopicAlteration::new("t").partitions(4))
-        .await
-        .expect("altered");
+    rig.client.admin().alter_topic(TopicAlteration::new("t").partitions(4)).await.expect("altered");
     fill(&rig.client, 20).await;
     let mut second = late().build().expect("settings that hold");
     let places = take(&mut second, 27).await;
@@ -518,8 +496,7 @@ async fn members_are_given_no_more_than_they_can_read() {
 /// Workers finish records in any order.
 #[tokio::test(flavor = "multi_thread")]
 async fn acks_are_committed_up_to_the_first_gap() {
-    let rig = TestBroker::with_topic(1).await;
-    fill(&rig.client, 6).await;
+    let rig = filled(1, 6).await;
     let acks = RecordAcks::new();
     let mut consumer =
         builder(&rig.client, "g").commit_acknowledged(&acks).build().expect("settings that hold");
@@ -542,8 +519,7 @@ async fn acks_are_committed_up_to_the_first_gap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn finished_records_are_committed_on_revocation() {
-    let rig = TestBroker::with_topic(2).await;
-    fill(&rig.client, 20).await;
+    let rig = filled(2, 20).await;
     let (acks, in_hand) = (RecordAcks::new(), Arc::new(Mutex::new(Vec::<ConsumedRecord>::new())));
     let (finishing, unfinished) = (acks.clone(), Arc::clone(&in_hand));
     let mut first = builder(&rig.client, "g")
@@ -576,8 +552,7 @@ async fn finished_records_are_committed_on_revocation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn start_position_may_be_set_before_the_group() {
-    let rig = TestBroker::with_topic(1).await;
-    fill(&rig.client, 3).await;
+    let rig = filled(1, 3).await;
     let consumer = rig.client.consumer().topic("t").from(Position::Offset(Offset(2))).group("g");
     let mut consumer = consumer.start().await.expect("settings that hold");
     let record = timeout(TIMEOUT, consumer.try_next()).await.expect("in time").expect("no error");

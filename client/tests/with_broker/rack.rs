@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::embedded::Embedded;
-use crate::support::{connect, partition, record, values};
+use crate::support::{connect, create_when_ready, partition, record, values};
 
 /// The timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,17 +31,7 @@ impl Racks {
 
     /// Creates `t` on all three brokers. Returns its leader, another broker, and that broker's rack.
     async fn topic(&self) -> (BrokerId, BrokerId, &'static str) {
-        let created = async {
-            loop {
-                let topic = NewTopic::new("t").partitions(1).replicas(3);
-                match self.client.admin().create_topic(topic).await {
-                    Ok(topic) => return topic,
-                    // Not all of them are unfenced yet.
-                    Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
-                }
-            }
-        };
-        let topic = timeout(TIMEOUT, created).await.expect("it is created");
+        let topic = create_when_ready(&self.client, NewTopic::new("t").partitions(1).replicas(3)).await;
         let leader = topic.partitions[0].leader.expect("it has one");
         // Not the one that the client's profile names, so that it can go away.
         let near = [BrokerId(2), BrokerId(3)].into_iter().find(|id| *id != leader).expect("there are two");

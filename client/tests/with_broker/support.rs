@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use quire_broker::{Broker, Builder, StartError};
 use quire_client::{
     Backoff, Client, ClientConfig, ConsumedRecord, Consumer, NewTopic, PartitionIndex, Profile, Record,
-    Timestamp,
+    Timestamp, TopicDescription,
 };
 use tempfile::TempDir;
 use tokio::net::UdpSocket;
@@ -142,6 +142,24 @@ pub fn timed(value: impl Into<bytes::Bytes>, timestamp: i64) -> Record {
 
 pub fn partition(number: u32) -> PartitionIndex {
     PartitionIndex(number)
+}
+
+/// Polls until `poll` returns a value. Panics with `what` after 30 seconds.
+pub async fn until<T>(what: &str, poll: impl AsyncFn() -> Option<T>) -> T {
+    let polling = async {
+        loop {
+            match poll().await {
+                Some(value) => return value,
+                None => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), polling).await.expect(what)
+}
+
+/// Creates a topic as soon as enough brokers are unfenced.
+pub async fn create_when_ready(client: &Client, topic: NewTopic) -> TopicDescription {
+    until("it is created", async || client.admin().create_topic(topic.clone()).await.ok()).await
 }
 
 /// Reads all records up to the consumer's end.

@@ -263,11 +263,8 @@ impl Commits {
 }
 
 fn not_a_member(group: &str) -> Error {
-    Error::Broker {
-        code: ErrorCode::UnknownMember,
-        message: format!("this consumer is not a member of group \"{group}\" at the moment"),
-        suggestion: None,
-    }
+    let message = format!("this consumer is not a member of group \"{group}\" at the moment");
+    Error::broker(ErrorCode::UnknownMember, message)
 }
 
 #[cfg(test)]

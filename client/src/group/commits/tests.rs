@@ -1,8 +1,9 @@
 use quire_protocol::Offset;
 
 use super::*;
+use crate::fixtures::id;
 use crate::group::membership::Input;
-use crate::group::membership::tests::{Member, answer, id, ids, refused as refused_heartbeat};
+use crate::group::membership::tests::{Member, answer, ids, refused as refused_heartbeat};
 
 type Reply = oneshot::Receiver<Result<(), Error>>;
 
@@ -11,7 +12,7 @@ fn offsets(of: &[(u32, u64)]) -> Offsets {
 }
 
 fn error(code: ErrorCode) -> Error {
-    Error::Broker { code, message: "no".into(), suggestion: None }
+    Error::broker(code, "no")
 }
 
 fn refused(of: &[(u32, ErrorCode)]) -> Result<Refused, Error> {

@@ -1,16 +1,13 @@
 //! Tests of the membership state machine, driven by responses and time.
 
 use super::*;
+use crate::fixtures::id;
 
 const SESSION: Duration = Duration::from_secs(10);
 
 pub(in crate::group) struct Member {
     pub membership: Membership,
     pub now: Instant,
-}
-
-pub(in crate::group) fn id(partition: u32) -> TopicPartition {
-    TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) }
 }
 
 pub(in crate::group) fn ids(partitions: &[u32]) -> BTreeSet<TopicPartition> {
@@ -22,7 +19,7 @@ pub(in crate::group) fn named(partitions: &[u32]) -> Partitions {
 }
 
 pub(in crate::group) fn refused(code: ErrorCode) -> Input {
-    Input::Response(Err(Error::Broker { code, message: "no".into(), suggestion: None }))
+    Input::Response(Err(Error::broker(code, "no")))
 }
 
 pub(in crate::group) fn answer(member_epoch: i32, assignment: Option<&[u32]>) -> Input {

@@ -1,13 +1,8 @@
-use quire_protocol::{Offset, PartitionIndex, TopicId};
-
 use super::*;
+use crate::fixtures::{addition, id};
 use crate::group::membership;
 use crate::group::membership::Settings;
 use crate::metadata::tests::led_by;
-
-fn id(partition: u32) -> TopicPartition {
-    TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) }
-}
 
 fn named(partitions: &[u32]) -> Partitions {
     partitions.iter().map(|partition| (id(*partition), "t".into())).collect()
@@ -15,14 +10,7 @@ fn named(partitions: &[u32]) -> Partitions {
 
 fn additions(partitions: &[u32]) -> Vec<Addition> {
     let topic = Arc::new(led_by(7, &[None, None]));
-    let addition = |partition: &u32| Addition {
-        topic: Arc::clone(&topic),
-        partition: PartitionIndex(*partition),
-        reached: Offset(3).into(),
-        high_watermark: Offset(9),
-        is_new: false,
-    };
-    partitions.iter().map(addition).collect()
+    partitions.iter().map(|partition| addition(&topic, *partition, 3)).collect()
 }
 
 fn assigned(partitions: &[u32]) -> Input {

@@ -241,11 +241,8 @@ impl Pipeline {
             }
             Input::Opened(Established { topic, .. }) if self.is_deleted(topic) => {
                 actions.push(Action::Abandon);
-                self.last_failure = Some(Error::Broker {
-                    code: ErrorCode::UnknownTopic,
-                    message: format!("the broker leads a topic that was deleted, {topic}"),
-                    suggestion: None,
-                });
+                let message = format!("the broker leads a topic that was deleted, {topic}");
+                self.last_failure = Some(Error::broker(ErrorCode::UnknownTopic, message));
                 self.pause(now);
             }
             Input::Opened(Established { opened, topic, producer }) => {
@@ -489,7 +486,7 @@ fn may_be_appended(code: ErrorCode, refusal: &Error) -> Error {
         "it had been sent before on a stream that was lost, and whether it was appended then is unknown: the leader now \
          answers {code}: {said}"
     );
-    Error::Broker { code: ErrorCode::LeadershipLost, message, suggestion: None }
+    Error::broker(ErrorCode::LeadershipLost, message)
 }
 
 /// Whether the topic may have been deleted or re-created; a metadata refresh decides.

@@ -27,6 +27,14 @@ impl Script {
         Script { pipeline: Pipeline::new(policy, retry), now: Instant::now() }
     }
 
+    /// Returns a pipeline whose stream is open with this window.
+    fn opened(acks: Acks, window: u32) -> Script {
+        let mut script = Script::new(acks);
+        script.step(Input::Records);
+        script.step(opened(window));
+        script
+    }
+
     fn step(&mut self, input: Input) -> Vec<String> {
         let mut actions = Vec::new();
         self.pipeline.handle(self.now, input, &mut actions);
@@ -44,6 +52,16 @@ impl Script {
             numbered: None,
             times_sent: 0,
         })
+    }
+
+    fn send(&mut self, name: &'static str) -> Vec<String> {
+        self.step(self.batch(name))
+    }
+
+    /// Fails the stream, and waits until the pipeline opens the next.
+    fn lose_stream(&mut self) {
+        self.step(Input::Failed(lost()));
+        self.wait_for_deadline();
     }
 
     fn wait_for_deadline(&mut self) -> Vec<String> {
@@ -85,7 +103,7 @@ fn acked(offset: u64) -> Input {
 }
 
 fn broker_error(code: ErrorCode) -> Error {
-    Error::Broker { code, message: "no".into(), suggestion: None }
+    Error::broker(code, "no")
 }
 
 fn lost() -> Error {
@@ -117,9 +135,7 @@ fn sequences(script: &mut Script, input: Input) -> Vec<String> {
 
 /// Returns a stream with batches of 2, 3 and 1 records on it.
 fn three_sent() -> Script {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(8));
+    let mut script = Script::opened(Acks::All, 8);
     for (records, expected) in [(2, "7.0:0"), (3, "7.0:2"), (1, "7.0:5")] {
         let batch = real_batch(&script, records);
         assert_eq!(sequences(&mut script, batch), [expected]);
@@ -136,8 +152,7 @@ fn a_batch_keeps_its_number_over_every_retry() {
     let mut script = three_sent();
     script.step(acked(0));
     for _ in 0..3 {
-        script.step(Input::Failed(lost()));
-        script.wait_for_deadline();
+        script.lose_stream();
         assert_eq!(sequences(&mut script, opened(8)), ["7.0:2", "7.0:5"]);
     }
     assert_eq!(claimed_epoch(&script), 0);
@@ -145,9 +160,7 @@ fn a_batch_keeps_its_number_over_every_retry() {
 
 /// Three batches, of which the third waits for the window. The first expires and resets the stream.
 fn first_batch_abandoned() -> Script {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(2));
+    let mut script = Script::opened(Acks::All, 2);
     for (records, expected) in [(2, Some("7.0:0")), (3, Some("7.0:2")), (1, None)] {
         let batch = real_batch(&script, records);
         assert_eq!(sequences(&mut script, batch), expected.into_iter().collect::<Vec<_>>());
@@ -184,12 +197,10 @@ fn epoch_stays_if_abandoned_batch_was_appended() {
 #[test]
 fn stream_to_a_deleted_topic_is_abandoned() {
     let mut script = three_sent();
-    script.step(Input::Failed(lost()));
-    script.wait_for_deadline();
+    script.lose_stream();
     let again = opened_of(8, TopicId([2; 16]));
     assert_eq!(sequences(&mut script, again), ["7.0:0", "7.0:2", "7.0:5"], "the new one knows no numbers");
-    script.step(Input::Failed(lost()));
-    script.wait_for_deadline();
+    script.lose_stream();
     assert_eq!(script.step(opened(8)), ["abandon"], "it was left");
     script.wait_for_deadline();
     let again = opened_of(8, TopicId([2; 16]));
@@ -219,8 +230,7 @@ fn may_be_there(answer: &str) -> String {
 #[test]
 fn resent_batches_fail_with_unknown_outcome() {
     let mut script = three_sent();
-    script.step(Input::Failed(lost()));
-    script.wait_for_deadline();
+    script.lose_stream();
     script.step(opened(8));
     let mut actions = Vec::new();
     let refused = Input::Failed(broker_error(ErrorCode::OutOfOrderSequence));
@@ -240,8 +250,7 @@ fn resent_batches_fail_with_unknown_outcome() {
 #[test]
 fn batches_of_an_earlier_stream_are_not_renumbered() {
     let mut script = three_sent();
-    script.step(Input::Failed(lost()));
-    script.wait_for_deadline();
+    script.lose_stream();
     assert_eq!(sequences(&mut script, opened(1)), ["7.0:0"]);
     let failure = &may_be_there("OUT_OF_ORDER_SEQUENCE");
     let refused = script.step(Input::Failed(broker_error(ErrorCode::OutOfOrderSequence)));
@@ -259,9 +268,7 @@ fn loss_of_acknowledged_records_is_reported_once() {
 
 #[test]
 fn abandoning_the_last_batch_bumps_the_epoch() {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(8));
+    let mut script = Script::opened(Acks::All, 8);
     let batch = real_batch(&script, 2);
     script.step(batch);
     script.wait_for_deadline();
@@ -276,8 +283,7 @@ fn abandoning_the_last_batch_bumps_the_epoch() {
 #[test]
 fn unknown_producer_id_fails_resent_batches() {
     let mut script = three_sent();
-    script.step(Input::Failed(lost()));
-    script.wait_for_deadline();
+    script.lose_stream();
     script.step(opened(8));
     let batch = real_batch(&script, 4);
     script.step(batch);
@@ -311,8 +317,7 @@ fn leaderless_backoff_is_capped() {
     for _ in 0..20 {
         let error = Error::NoLeader { topic: "t".into(), partition: PartitionIndex(0), leader: None };
         script.step(Input::Refused(error));
-        let batch = script.batch("a");
-        script.step(batch);
+        script.send("a");
         let due = script.pipeline.deadline().expect("a pause");
         assert!(due <= script.now + LEADERLESS_PAUSE_MAX);
         script.wait_for_deadline();
@@ -327,8 +332,7 @@ fn batches_are_written_up_to_the_window_and_acknowledged_in_order() {
     assert!(!script.pipeline.wants_batch());
     assert_eq!(script.step(opened(2)), [""; 0]);
     for name in ["a", "b", "c"] {
-        let batch = script.batch(name);
-        script.step(batch);
+        script.send(name);
     }
     assert!(!script.pipeline.wants_batch() && !script.pipeline.is_idle());
     assert_eq!(script.step(acked(10)), ["acked at 10", "write c"]);
@@ -340,12 +344,9 @@ fn batches_are_written_up_to_the_window_and_acknowledged_in_order() {
 
 #[test]
 fn a_lost_stream_is_opened_again_after_a_pause_and_resends_in_order() {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(8));
+    let mut script = Script::opened(Acks::All, 8);
     for name in ["a", "b", "c"] {
-        let batch = script.batch(name);
-        script.step(batch);
+        script.send(name);
     }
     script.step(acked(0));
     assert_eq!(script.step(Input::Failed(lost())), ["abandon"]);
@@ -358,12 +359,9 @@ fn a_lost_stream_is_opened_again_after_a_pause_and_resends_in_order() {
 
 #[test]
 fn non_retriable_error_fails_only_its_batch() {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(8));
+    let mut script = Script::opened(Acks::All, 8);
     for name in ["a", "b"] {
-        let batch = script.batch(name);
-        script.step(batch);
+        script.send(name);
     }
     let refused = script.step(Input::Failed(broker_error(ErrorCode::RecordTooLarge)));
     assert_eq!(refused, ["abandon", "failed: no (RECORD_TOO_LARGE, not retriable)", "open"]);
@@ -372,11 +370,8 @@ fn non_retriable_error_fails_only_its_batch() {
 
 #[test]
 fn a_topic_that_is_gone_fails_everything_once_the_metadata_says_so() {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(8));
-    let batch = script.batch("a");
-    script.step(batch);
+    let mut script = Script::opened(Acks::All, 8);
+    script.send("a");
     let gone = || broker_error(ErrorCode::UnknownTopic);
     assert_eq!(script.step(Input::Failed(gone())), ["abandon"], "it may have been created again");
     assert_eq!(script.wait_for_deadline(), ["open"]);
@@ -388,14 +383,10 @@ fn a_topic_that_is_gone_fails_everything_once_the_metadata_says_so() {
 
 #[test]
 fn expired_batch_resets_the_stream_and_others_are_resent() {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(8));
-    let batch = script.batch("a");
-    script.step(batch);
+    let mut script = Script::opened(Acks::All, 8);
+    script.send("a");
     script.now += Duration::from_secs(10);
-    let batch = script.batch("b");
-    script.step(batch);
+    script.send("b");
     let failed = script.wait_for_deadline();
     assert_eq!(failed, ["abandon", "failed: not acknowledged within 30s"], "nothing of it leaves any more");
     assert_eq!(script.wait_for_deadline(), ["open"]);
@@ -406,8 +397,7 @@ fn expired_batch_resets_the_stream_and_others_are_resent() {
 #[test]
 fn timeout_reports_the_last_error() {
     let mut script = Script::new(Acks::All);
-    let batch = script.batch("a");
-    assert_eq!(script.step(batch), ["open"]);
+    assert_eq!(script.send("a"), ["open"]);
     script.step(Input::Refused(lost()));
     script.now += TIMEOUT;
     let failed = script.step(Input::Tick);
@@ -416,30 +406,22 @@ fn timeout_reports_the_last_error() {
 
 #[test]
 fn without_acks_a_batch_is_done_when_it_is_written() {
-    let mut script = Script::new(Acks::None);
-    script.step(Input::Records);
-    script.step(opened(8));
-    let batch = script.batch("a");
-    assert_eq!(script.step(batch), ["write a"]);
+    let mut script = Script::opened(Acks::None, 8);
+    assert_eq!(script.send("a"), ["write a"]);
     assert_eq!(script.step(Input::Written), [format!("acked at {}", Offset::MAX)]);
 }
 
 #[test]
 fn an_idle_stream_is_finished_and_the_next_batch_opens_another() {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(8));
+    let mut script = Script::opened(Acks::All, 8);
     assert_eq!(script.wait_for_deadline(), ["finish"]);
     assert_eq!(script.step(Input::Records), ["open"]);
 }
 
 #[test]
 fn stream_is_released_after_its_last_ack() {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(8));
-    let batch = script.batch("a");
-    script.step(batch);
+    let mut script = Script::opened(Acks::All, 8);
+    script.send("a");
     assert!(script.pipeline.wants_batch() && script.pipeline.has_carried());
     assert_eq!(script.step(Input::ReleaseRequested), [""; 0], "not before its answer");
     assert!(!script.pipeline.wants_batch(), "and nothing more is sent on it");
@@ -451,9 +433,7 @@ fn stream_is_released_after_its_last_ack() {
 
 #[test]
 fn unexpected_ack_is_a_protocol_error() {
-    let mut script = Script::new(Acks::All);
-    script.step(Input::Records);
-    script.step(opened(8));
+    let mut script = Script::opened(Acks::All, 8);
     assert_eq!(script.step(acked(0)), ["abandon"]);
 }
 

@@ -1,0 +1,53 @@
+//! Values that the unit tests of several modules share.
+
+use std::sync::Arc;
+
+use quire_protocol::batch::{BatchBuilder, BatchHeader};
+use quire_protocol::frame::{Chain, Digest, FrameHeader, FrameSeed, Placement};
+use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+
+use crate::consumer::{Addition, ConsumedRecord};
+use crate::metadata::TopicMetadata;
+
+pub(crate) fn id(partition: u32) -> TopicPartition {
+    TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) }
+}
+
+/// Returns a record of topic `t` without key, value or headers.
+pub(crate) fn record(partition: u32, offset: u64) -> ConsumedRecord {
+    ConsumedRecord {
+        topic: "t".into(),
+        partition: PartitionIndex(partition),
+        offset: Offset(offset),
+        timestamp: Timestamp(0),
+        key: None,
+        value: None,
+        headers: Vec::new(),
+    }
+}
+
+/// Returns a partition that is resumed at `offset`, with high watermark 9.
+pub(crate) fn addition(topic: &Arc<TopicMetadata>, partition: u32, offset: u64) -> Addition {
+    Addition {
+        topic: Arc::clone(topic),
+        partition: PartitionIndex(partition),
+        reached: Offset(offset).into(),
+        high_watermark: Offset(9),
+        is_new: false,
+    }
+}
+
+/// Seals a batch as a leader in epoch 0 does. Returns the frame and its chain hash.
+pub(crate) fn sealed(partition: u32, offset: u64, chain: &Chain, builder: BatchBuilder) -> (Vec<u8>, Chain) {
+    let mut batch = builder.finish().expect("it compresses").to_vec();
+    let header = BatchHeader::check(&batch).expect("just built");
+    let placement = Placement {
+        base_offset: Offset(offset),
+        leader_epoch: LeaderEpoch(0),
+        append_time: Timestamp(1),
+        durable_floor: Offset(0),
+        digest: Digest::Crc32c,
+    };
+    let frame = FrameHeader::seal(FrameSeed::new(id(partition)), chain, placement, &header, &mut batch);
+    ([frame.encode().as_slice(), &batch].concat(), frame.chain)
+}
