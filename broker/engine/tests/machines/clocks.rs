@@ -2,21 +2,17 @@
 
 use std::time::Duration;
 
-use quire_engine::Time;
 use quire_engine::controller::clocks::{ClockVerdict, Clocks};
-use quire_engine::controller::{Controller, Image, RegisterBroker, Request};
-use quire_engine::machine::Replicated;
+use quire_engine::controller::{Image, Request};
 use quire_engine::wall_clock::WallClock;
 use quire_protocol::{BrokerId, Timestamp, limits};
+
+use crate::fixtures::{TestController, at, registration};
 
 const SESSION: Duration = Duration::from_secs(1);
 const OFFSET_MAX: Duration = Duration::from_secs(30);
 const DAY_MS: i64 = 24 * 3600 * 1000;
 const NOON: i64 = 1_700_000_000_000;
-
-fn at(ms: u64) -> Time {
-    Time::after_origin(Duration::from_millis(ms))
-}
 
 /// Brokers 1 to `count`, all of them unfenced.
 fn image(count: u32) -> Image {
@@ -25,21 +21,12 @@ fn image(count: u32) -> Image {
 
 /// Brokers 1 to `unfenced`, and `fenced` more that are fenced.
 fn image_with_fenced(unfenced: u32, fenced: u32) -> Image {
-    let (mut controller, mut random) = (Controller::new(), quire_engine::SplitMix64::new(7));
-    for id in 1..=unfenced + fenced {
-        let broker = BrokerId(id);
-        let registration = RegisterBroker {
-            cluster_id: "c-1".into(),
-            broker,
-            incarnation: [1; 16],
-            ..RegisterBroker::default()
-        };
-        let unfence = (id <= unfenced).then_some(Request::UnfenceBroker { broker, epoch: 1 });
-        for request in [Some(Request::RegisterBroker(registration)), unfence].into_iter().flatten() {
-            let decision =
-                controller.decide(Timestamp(0), &mut random, request).expect("the request is valid");
-            decision.records.iter().for_each(|record| controller.apply(record).expect("it fits"));
-        }
+    let mut controller = TestController::new(7);
+    for broker in (1..=unfenced).map(BrokerId) {
+        controller.join(broker, "");
+    }
+    for broker in (unfenced + 1..=unfenced + fenced).map(BrokerId) {
+        controller.commit(Request::RegisterBroker(registration(broker)));
     }
     Image::clone(controller.image())
 }

@@ -3,18 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::Time;
 use quire_engine::controller::internal_topics::{Action, Input, InternalTopics};
-use quire_engine::controller::{ChangeInSync, Controller, CreateTopic, Reassign, RegisterBroker, Request};
-use quire_engine::machine::{Reactive, Replicated};
-use quire_engine::{SplitMix64, Time};
-use quire_protocol::{BrokerId, OFFSETS_TOPIC, PartitionIndex, Timestamp, TopicPartition};
+use quire_engine::controller::{CreateTopic, Reassign, Request};
+use quire_engine::machine::Reactive;
+use quire_protocol::{BrokerId, OFFSETS_TOPIC, PartitionIndex, TopicPartition};
+
+use crate::fixtures::{TestController, create, settings};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const PARTITIONS: u32 = 4;
 
 struct Cluster {
-    controller: Controller,
-    random: SplitMix64,
+    controller: TestController,
     internal: InternalTopics,
     now: Duration,
 }
@@ -23,34 +24,12 @@ impl Cluster {
     /// Returns one broker with the offsets topic and a user topic.
     fn of_one() -> Cluster {
         let internal = InternalTopics::new(Time::ZERO, INTERVAL, Arc::default());
-        let (controller, random) = (Controller::new(), SplitMix64::new(7));
-        let mut cluster = Cluster { controller, random, internal, now: Duration::ZERO };
-        cluster.join(1, "");
+        let mut controller = TestController::new(7);
+        controller.join(BrokerId(1), "");
         for name in [OFFSETS_TOPIC, "orders"] {
-            let topic = CreateTopic { name: name.into(), partitions: PARTITIONS, ..CreateTopic::default() };
-            cluster.commit(Request::CreateTopic(topic));
+            controller.commit(create(name, PARTITIONS, None));
         }
-        cluster
-    }
-
-    fn join(&mut self, id: u32, rack: &str) {
-        let broker = BrokerId(id);
-        let registration = RegisterBroker {
-            cluster_id: "c".to_owned(),
-            broker,
-            incarnation: [id as u8; 16],
-            rack: rack.to_owned(),
-            ..RegisterBroker::default()
-        };
-        self.commit(Request::RegisterBroker(registration));
-        self.commit(Request::UnfenceBroker { broker, epoch: 1 });
-    }
-
-    fn commit(&mut self, request: Request) {
-        let decision = self.controller.decide(Timestamp(1_000), &mut self.random, request);
-        for record in decision.expect("the request is valid").records {
-            self.controller.apply(&record).expect("decided records apply");
-        }
+        Cluster { controller, internal, now: Duration::ZERO }
     }
 
     /// Commits proposals until there are no more, and returns their number.
@@ -65,7 +44,7 @@ impl Cluster {
             assert!(actions.len() < 2, "one at a time: {actions:?}");
             for Action::Propose(request) in actions {
                 proposed += 1;
-                self.commit(request);
+                self.controller.commit(request);
                 let image = Arc::clone(self.controller.image());
                 inputs = vec![Input::Image(image), Input::Completed];
             }
@@ -74,24 +53,6 @@ impl Cluster {
                 self.now = deadline.since(Time::ZERO);
                 inputs.push(Input::TimePassed);
             }
-        }
-    }
-
-    /// Puts every replica of the offsets topic into the ISR.
-    fn catch_up(&mut self) {
-        self.catch_up_with(OFFSETS_TOPIC);
-    }
-
-    fn catch_up_with(&mut self, name: &str) {
-        let topic = Arc::clone(self.controller.image().topic_named(name).expect("it exists"));
-        for state in &topic.partitions {
-            self.commit(Request::ChangeInSync(ChangeInSync {
-                partition: TopicPartition { topic: topic.id, partition: state.index },
-                leader: state.leader.expect("it has one"),
-                leader_epoch: state.leader_epoch,
-                partition_epoch: state.partition_epoch,
-                in_sync: state.replicas.iter().map(|id| (*id, 1)).collect(),
-            }));
         }
     }
 
@@ -105,16 +66,16 @@ impl Cluster {
 fn offsets_have_three_replicas_once_there_are_three_brokers() {
     let mut cluster = Cluster::of_one();
     assert_eq!(cluster.settle(), 0, "one broker is all there is");
-    cluster.join(2, "");
+    cluster.controller.join(BrokerId(2), "");
     assert_eq!(cluster.settle(), PARTITIONS as usize);
     assert_eq!(cluster.replicas(OFFSETS_TOPIC), vec![vec![1, 2]; PARTITIONS as usize]);
     assert_eq!(cluster.settle(), 0);
-    cluster.join(3, "");
+    cluster.controller.join(BrokerId(3), "");
     assert_eq!(cluster.settle(), 0, "one change of a partition follows the other");
-    cluster.catch_up();
+    cluster.controller.catch_up(OFFSETS_TOPIC);
     assert_eq!(cluster.settle(), PARTITIONS as usize);
     assert_eq!(cluster.replicas(OFFSETS_TOPIC), vec![vec![1, 2, 3]; PARTITIONS as usize]);
-    cluster.catch_up();
+    cluster.controller.catch_up(OFFSETS_TOPIC);
     assert_eq!(cluster.settle(), 1, "commits wait for a second replica from now on");
     let topic = cluster.controller.image().topic_named(OFFSETS_TOPIC).expect("it exists");
     assert_eq!((topic.replicas, topic.config.min_insync_replicas), (3, 2));
@@ -125,17 +86,18 @@ fn offsets_have_three_replicas_once_there_are_three_brokers() {
 #[test]
 fn a_capped_minimum_of_in_sync_replicas_rises_with_the_replicas() {
     let mut cluster = Cluster::of_one();
-    let config = [("min.insync.replicas.requested".to_owned(), "2".to_owned())].into();
+    let config = settings(&[("min.insync.replicas.requested", "2")]);
     let topic = CreateTopic { name: "capped".into(), partitions: 1, config, ..CreateTopic::default() };
-    cluster.commit(Request::CreateTopic(topic));
-    cluster.join(2, "");
+    cluster.controller.commit(Request::CreateTopic(topic));
+    cluster.controller.join(BrokerId(2), "");
     let topic =
         |cluster: &Cluster| Arc::clone(cluster.controller.image().topic_named("capped").expect("it exists"));
     let partition = TopicPartition { topic: topic(&cluster).id, partition: PartitionIndex(0) };
-    cluster.commit(Request::Reassign(Reassign { partition, replicas: Some(vec![BrokerId(1), BrokerId(2)]) }));
+    let replicas = Some(vec![BrokerId(1), BrokerId(2)]);
+    cluster.controller.commit(Request::Reassign(Reassign { partition, replicas }));
     cluster.settle();
     assert_eq!(topic(&cluster).config.min_insync_replicas, 1, "the second replica is still copied");
-    cluster.catch_up_with("capped");
+    cluster.controller.catch_up("capped");
     cluster.settle();
     assert_eq!((topic(&cluster).config.min_insync_replicas, topic(&cluster).noted().count()), (2, 0));
 }
@@ -144,7 +106,7 @@ fn a_capped_minimum_of_in_sync_replicas_rises_with_the_replicas() {
 fn new_replicas_are_on_other_racks_and_spread() {
     let mut cluster = Cluster::of_one();
     for (id, rack) in [(2, ""), (3, "b"), (4, "c"), (5, "c")] {
-        cluster.join(id, rack);
+        cluster.controller.join(BrokerId(id), rack);
     }
     cluster.settle();
     let replicas = cluster.replicas(OFFSETS_TOPIC);

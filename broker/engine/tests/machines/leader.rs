@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use quire_engine::Time;
-use quire_engine::machine::Reactive;
 use quire_engine::replication::{
     Leader, LeaderAction as Action, LeaderInput as Input, LeaderStart, Membership, Progress, Replica,
     ResignReason,
 };
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
+
+use crate::fixtures::Drive;
 
 const BROKER: BrokerId = BrokerId(0);
 
@@ -45,11 +46,7 @@ fn start(sync: Sync, min_insync_replicas: u32, log_end: u64, high_watermark: u64
 }
 
 fn handle(leader: &mut Leader, inputs: &[Input]) -> Vec<Action> {
-    let mut actions = Vec::new();
-    for input in inputs {
-        leader.handle(Time::ZERO, input.clone(), &mut actions);
-    }
-    actions
+    inputs.iter().flat_map(|input| leader.on(Time::ZERO, input.clone())).collect()
 }
 
 fn appended(end: u64) -> Input {

@@ -4,13 +4,15 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::Time;
 use quire_engine::controller::clocks::ClockVerdict;
 use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::liveness::{Action, Heartbeat, Input, Liveness};
-use quire_engine::controller::{Controller, Image, Level, RegisterBroker, Request};
-use quire_engine::machine::{Reactive, Replicated};
-use quire_engine::{SplitMix64, Time};
+use quire_engine::controller::{Image, Level, RegisterBroker, Request};
+use quire_engine::machine::Reactive;
 use quire_protocol::{BrokerId, Timestamp};
+
+use crate::fixtures::{self, Drive, TestController, seconds};
 
 const SESSION: Duration = Duration::from_secs(8);
 const ONE: BrokerId = BrokerId(1);
@@ -18,25 +20,23 @@ const TWO: BrokerId = BrokerId(2);
 
 /// A controller with two brokers, and their sessions.
 struct Harness {
-    controller: Controller,
-    random: SplitMix64,
+    controller: TestController,
     liveness: Liveness,
 }
 
 impl Harness {
     /// Starts the sessions at time zero.
     fn new() -> Harness {
-        let (mut controller, mut random) = (Controller::new(), SplitMix64::new(7));
+        let mut controller = TestController::new(7);
         for broker in [ONE, TWO] {
-            commit(&mut controller, &mut random, registration(broker, 1));
+            controller.commit(registration(broker, 1));
         }
         let image = Arc::clone(controller.image());
-        Harness { controller, random, liveness: Liveness::new(Time::ZERO, SESSION, image, None) }
+        Harness { controller, liveness: Liveness::new(Time::ZERO, SESSION, image, None) }
     }
 
     fn handle(&mut self, at: Duration, input: Input) -> Vec<Request> {
-        let mut actions = Vec::new();
-        self.liveness.handle(Time::after_origin(at), input, &mut actions);
+        let actions = self.liveness.on(Time::after_origin(at), input);
         actions.into_iter().map(|Action::Propose { request, .. }| request).collect()
     }
 
@@ -60,7 +60,7 @@ impl Harness {
 
     /// Commits a request, and passes the new image to the sessions.
     fn commit(&mut self, at: Duration, request: Request) -> Vec<Request> {
-        commit(&mut self.controller, &mut self.random, request);
+        self.controller.commit(request);
         let image = Arc::clone(self.controller.image());
         self.handle(at, Input::Image(image))
     }
@@ -95,26 +95,8 @@ impl Harness {
 }
 
 fn registration(broker: BrokerId, incarnation: u8) -> Request {
-    Request::RegisterBroker(RegisterBroker {
-        cluster_id: "c-1".into(),
-        broker,
-        host: "127.0.0.1".into(),
-        port: 9440,
-        incarnation: [incarnation; 16],
-        level: Level::CURRENT,
-        ..RegisterBroker::default()
-    })
-}
-
-fn commit(controller: &mut Controller, random: &mut SplitMix64, request: Request) {
-    let decision = controller.decide(Timestamp(1_000), random, request).expect("the request is valid");
-    for record in &decision.records {
-        controller.apply(record).expect("decided records apply");
-    }
-}
-
-fn seconds(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
+    let first = fixtures::registration(broker);
+    Request::RegisterBroker(RegisterBroker { incarnation: [incarnation; 16], level: Level::CURRENT, ..first })
 }
 
 #[test]
@@ -269,11 +251,8 @@ fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {
     harness.commit(seconds(1), relieve);
     roll_back(&mut harness, seconds(2), 3);
     let unfence = harness.unfence(ONE);
-    assert_eq!(
-        harness.handle(seconds(2), Input::Heartbeat(full)),
-        [unfence],
-        "another broker was rolled back"
-    );
+    let proposed = harness.handle(seconds(2), Input::Heartbeat(full));
+    assert_eq!(proposed, [unfence], "another broker was rolled back");
 }
 
 /// Regression: a broker whose clock was ten days ahead stayed leader, and gave records that time.
@@ -300,14 +279,14 @@ fn a_broker_with_a_wrong_clock_is_relieved_until_the_clock_is_right() {
 /// Its machine may be suspended, and no other broker could lead.
 #[test]
 fn sole_broker_is_never_fenced() {
-    let (mut controller, mut random) = (Controller::new(), SplitMix64::new(7));
-    commit(&mut controller, &mut random, registration(ONE, 1));
-    commit(&mut controller, &mut random, Request::UnfenceBroker { broker: ONE, epoch: 1 });
+    let mut controller = TestController::new(7);
+    controller.commit(registration(ONE, 1));
+    controller.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
     let mut liveness = Liveness::new(Time::ZERO, SESSION, Arc::clone(controller.image()), None);
     let (late, mut actions) = (Time::after_origin(10 * SESSION), Vec::new());
     liveness.handle(late, Input::TimePassed, &mut actions);
     assert!(actions.is_empty() && liveness.deadline().is_none(), "{actions:?}");
-    commit(&mut controller, &mut random, registration(TWO, 1));
+    controller.commit(registration(TWO, 1));
     liveness.handle(late, Input::Image(Arc::clone(controller.image())), &mut actions);
     let fence = |broker| Request::FenceBroker { broker, epoch: 1 };
     assert_eq!(actions, [Action::Propose { broker: ONE, request: fence(ONE) }], "another one could lead now");

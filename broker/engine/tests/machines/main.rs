@@ -4,6 +4,7 @@ mod clocks;
 mod cluster;
 mod controller;
 mod coordination;
+mod fixtures;
 mod groups;
 mod internal_topics;
 mod leader;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quire_engine::Time;
 use quire_engine::controller::preferred::{Action, Input, Pace, PreferredLeaders};
-use quire_engine::controller::{
-    ChangeInSync, Controller, CreateTopic, Image, Reassign, RegisterBroker, Request,
-};
-use quire_engine::machine::{Reactive, Replicated};
-use quire_engine::{SplitMix64, Time};
-use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicPartition};
+use quire_engine::controller::{Image, Reassign, Request};
+use quire_engine::machine::Reactive;
+use quire_protocol::{BrokerId, PartitionIndex, TopicPartition};
+
+use crate::fixtures::{Drive, TestController, create, seconds};
 
 const PACE: Pace =
     Pace { delay: Duration::from_secs(60), interval: Duration::from_secs(1), partitions_max: 2 };
@@ -18,36 +18,25 @@ const TWO: BrokerId = BrokerId(2);
 
 /// Two brokers that both hold six partitions; broker 1 is the preferred leader of three.
 struct Cluster {
-    controller: Controller,
-    random: SplitMix64,
+    controller: TestController,
     preferred: PreferredLeaders,
 }
 
 impl Cluster {
     fn new() -> Cluster {
-        let (controller, random) = (Controller::new(), SplitMix64::new(7));
-        let preferred = PreferredLeaders::new(Time::ZERO, PACE, Arc::default());
-        let mut cluster = Cluster { controller, random, preferred };
-        for broker in [ONE, TWO] {
-            cluster.commit(registration(broker, 1));
-            cluster.commit(Request::UnfenceBroker { broker, epoch: 1 });
-        }
-        let topic =
-            CreateTopic { name: "t".into(), partitions: 6, replicas: Some(2), ..CreateTopic::default() };
-        cluster.commit(Request::CreateTopic(topic));
-        cluster
+        let mut controller = TestController::new(7);
+        controller.join(ONE, "");
+        controller.join(TWO, "");
+        controller.commit(create("t", 6, Some(2)));
+        Cluster { controller, preferred: PreferredLeaders::new(Time::ZERO, PACE, Arc::default()) }
     }
 
     fn commit(&mut self, request: Request) {
-        let decision = self.controller.decide(Timestamp(1_000), &mut self.random, request);
-        for record in decision.expect("the request is valid").records {
-            self.controller.apply(&record).expect("decided records apply");
-        }
+        self.controller.commit(request);
     }
 
     fn handle(&mut self, at: Duration, input: Input) -> Vec<Request> {
-        let mut actions = Vec::new();
-        self.preferred.handle(Time::after_origin(at), input, &mut actions);
+        let actions = self.preferred.on(Time::after_origin(at), input);
         actions.into_iter().map(|Action::Propose(request)| request).collect()
     }
 
@@ -61,20 +50,7 @@ impl Cluster {
         self.commit(Request::FenceBroker { broker: ONE, epoch: 1 });
         assert_eq!(self.led_by(ONE), 0);
         self.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
-        for id in self.partitions() {
-            self.catch_up(id);
-        }
-    }
-
-    fn catch_up(&mut self, id: TopicPartition) {
-        let partition = self.image().partition(id).expect("it exists").clone();
-        self.commit(Request::ChangeInSync(ChangeInSync {
-            partition: id,
-            leader: partition.leader.expect("it has one"),
-            leader_epoch: partition.leader_epoch,
-            partition_epoch: partition.partition_epoch,
-            in_sync: vec![(ONE, 1), (TWO, 1)],
-        }));
+        self.controller.catch_up("t");
     }
 
     fn image(&self) -> &Image {
@@ -104,21 +80,6 @@ impl Cluster {
     }
 }
 
-fn registration(broker: BrokerId, incarnation: u8) -> Request {
-    Request::RegisterBroker(RegisterBroker {
-        cluster_id: "c".into(),
-        broker,
-        incarnation: [incarnation; 16],
-        host: "localhost".into(),
-        port: 1,
-        ..RegisterBroker::default()
-    })
-}
-
-fn seconds(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
-
 fn elect(partitions: &[TopicPartition]) -> Vec<Request> {
     vec![Request::ElectPreferred { partitions: partitions.to_vec() }]
 }
@@ -137,9 +98,7 @@ fn preferred_leader_returns_after_its_delay_in_small_batches() {
     cluster.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
     cluster.show(seconds(200));
     assert_eq!(cluster.handle(seconds(201), Input::TimePassed), [], "it is not in sync yet");
-    for id in cluster.partitions() {
-        cluster.catch_up(id);
-    }
+    cluster.controller.catch_up("t");
     assert_eq!(cluster.led_by(ONE), 0);
     assert_eq!(cluster.show(seconds(210)), []);
     assert_eq!(cluster.handle(seconds(211), Input::TimePassed), []);
@@ -177,8 +136,7 @@ fn preferred_election_skips_draining_and_fenced_brokers_and_reassignments() {
     let mut cluster = Cluster::new();
     cluster.come_back();
     let moved = cluster.of_one()[0];
-    cluster.commit(registration(BrokerId(3), 1));
-    cluster.commit(Request::UnfenceBroker { broker: BrokerId(3), epoch: 1 });
+    cluster.controller.join(BrokerId(3), "");
     let replicas = Some(vec![ONE, BrokerId(3)]);
     cluster.commit(Request::Reassign(Reassign { partition: moved, replicas }));
     cluster.show(seconds(0));

@@ -15,6 +15,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, 
 const WINDOW: usize = 3;
 const LIMITS: ProducerLimits =
     ProducerLimits { window: WINDOW, producers: 4, batches: 100, idle_ms: 100, expiry_ms: 1000 };
+const APPENDED: Result<SequenceCheck, Refusal> = Ok(SequenceCheck::Append);
 
 fn batch(id: u64, epoch: u16, base_sequence: u32, count: u32) -> Numbering {
     let producer = ProducerIdentity { id: ProducerId(id), epoch: ProducerEpoch(epoch) };
@@ -43,11 +44,20 @@ struct Partition {
     states: ProducerStates,
     log: Vec<(Numbering, FrameHeader)>,
     now: i64,
+    unknown: UnknownProducerPolicy,
 }
 
 impl Partition {
     fn new() -> Partition {
-        Partition { states: ProducerStates::new(LIMITS), log: Vec::new(), now: 0 }
+        let unknown = UnknownProducerPolicy::Reject;
+        Partition { states: ProducerStates::new(LIMITS), log: Vec::new(), now: 0, unknown }
+    }
+
+    /// A partition with `count` batches of producer 1, of one record each.
+    fn with_batches(count: u32) -> Partition {
+        let mut partition = Partition::new();
+        (0..count).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
+        partition
     }
 
     fn end(&self) -> u64 {
@@ -61,16 +71,8 @@ impl Partition {
     }
 
     fn produce(&mut self, batch: Numbering) -> Result<SequenceCheck, Refusal> {
-        self.produce_as(batch, UnknownProducerPolicy::Reject)
-    }
-
-    fn produce_as(
-        &mut self,
-        batch: Numbering,
-        unknown: UnknownProducerPolicy,
-    ) -> Result<SequenceCheck, Refusal> {
-        let verdict = self.states.admit(&batch, unknown);
-        if verdict == Ok(SequenceCheck::Append) {
+        let verdict = self.states.admit(&batch, self.unknown);
+        if verdict == APPENDED {
             self.append(batch);
         }
         self.states.settle();
@@ -104,7 +106,7 @@ fn forgotten(id: u64, expected: u32, found: u32) -> Result<SequenceCheck, Refusa
 fn duplicate_batch_gets_its_original_offset() {
     let mut partition = Partition::new();
     for (base, count) in [(0, 5), (5, 1), (6, 10)] {
-        assert_eq!(partition.produce(batch(1, 0, base, count)), Ok(SequenceCheck::Append));
+        assert_eq!(partition.produce(batch(1, 0, base, count)), APPENDED);
     }
     for (index, (base, count)) in [(0, 5), (5, 1), (6, 10)].into_iter().enumerate() {
         assert_eq!(partition.produce(batch(1, 0, base, count)), partition.duplicate_of(index));
@@ -120,16 +122,15 @@ fn duplicate_batch_gets_its_original_offset() {
 #[test]
 fn sequence_gap_is_rejected_and_the_missing_batch_is_still_accepted() {
     let mut partition = Partition::new();
-    assert_eq!(partition.produce(batch(1, 0, 0, 5)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(1, 0, 0, 5)), APPENDED);
     assert_eq!(partition.produce(batch(1, 0, 6, 1)), out_of_order(1, 5, 6));
-    assert_eq!(partition.produce(batch(1, 0, 5, 1)), Ok(SequenceCheck::Append));
-    assert_eq!(partition.produce(batch(1, 0, 6, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(1, 0, 5, 1)), APPENDED);
+    assert_eq!(partition.produce(batch(1, 0, 6, 1)), APPENDED);
 }
 
 #[test]
 fn batch_older_than_the_window_is_an_error_not_a_duplicate() {
-    let mut partition = Partition::new();
-    (0..5).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
+    let mut partition = Partition::with_batches(5);
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 5, 1));
     assert_eq!(partition.produce(batch(1, 0, 2, 1)), partition.duplicate_of(2));
     assert_eq!(partition.log.len(), 5);
@@ -140,7 +141,7 @@ fn new_producer_epoch_restarts_at_zero_and_fences_the_old_one() {
     let mut partition = Partition::new();
     let _ = partition.produce(batch(1, 0, 0, 5));
     assert_eq!(partition.produce(batch(1, 1, 5, 1)), out_of_order(1, 0, 5), "not in the middle");
-    assert_eq!(partition.produce(batch(1, 1, 0, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(1, 1, 0, 1)), APPENDED);
     let fenced =
         Err(Refusal::Fenced { producer: ProducerId(1), current: ProducerEpoch(1), found: ProducerEpoch(0) });
     assert_eq!(partition.produce(batch(1, 0, 5, 1)), fenced);
@@ -152,7 +153,7 @@ fn unknown_producer_must_start_at_sequence_zero() {
     let mut partition = Partition::new();
     let unknown = Err(Refusal::UnknownProducer { producer: ProducerId(1), found: Sequence(9) });
     assert_eq!(partition.produce(batch(1, 0, 9, 1)), unknown);
-    assert_eq!(partition.produce(batch(1, 4, 0, 1)), Ok(SequenceCheck::Append), "in whatever epoch");
+    assert_eq!(partition.produce(batch(1, 4, 0, 1)), APPENDED, "in whatever epoch");
 }
 
 #[test]
@@ -160,8 +161,8 @@ fn sequences_wrap_around() {
     let mut partition = Partition::new();
     let last = i32::MAX as u32 - 2;
     partition.append(batch(1, 0, last - 10, 10));
-    assert_eq!(partition.produce(batch(1, 0, last, 5)), Ok(SequenceCheck::Append), "over the end");
-    assert_eq!(partition.produce(batch(1, 0, 2, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(1, 0, last, 5)), APPENDED, "over the end");
+    assert_eq!(partition.produce(batch(1, 0, 2, 1)), APPENDED);
     assert_eq!(partition.produce(batch(1, 0, last, 5)), partition.duplicate_of(1));
     assert_eq!(partition.produce(batch(1, 0, 4, 1)), out_of_order(1, 3, 4));
     assert_eq!(partition.produce(batch(1, 0, last - 20, 10)), forgotten(1, 3, last - 20));
@@ -172,53 +173,46 @@ fn sequences_wrap_around() {
 fn pending_batches_count_and_roll_back_together() {
     let mut states = ProducerStates::new(LIMITS);
     let admit = |states: &mut ProducerStates, batch| states.admit(&batch, UnknownProducerPolicy::Reject);
-    assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), Ok(SequenceCheck::Append));
-    assert_eq!(admit(&mut states, batch(1, 0, 5, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), APPENDED);
+    assert_eq!(admit(&mut states, batch(1, 0, 5, 1)), APPENDED);
     assert_eq!(
         admit(&mut states, batch(1, 0, 0, 5)),
         Ok(SequenceCheck::Undecided),
         "where it will be is not known"
     );
     assert_eq!(admit(&mut states, batch(1, 0, 9, 1)), Ok(SequenceCheck::Undecided));
-    assert_eq!(
-        admit(&mut states, batch(2, 0, 0, 1)),
-        Ok(SequenceCheck::Append),
-        "others do not depend on it"
-    );
+    assert_eq!(admit(&mut states, batch(2, 0, 0, 1)), APPENDED, "others do not depend on it");
     states.settle();
     assert!(states.is_empty());
-    assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), Ok(SequenceCheck::Append));
+    assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), APPENDED);
 }
 
 #[test]
 fn truncated_batches_can_be_appended_again() {
-    let mut partition = Partition::new();
-    (0..3).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
+    let mut partition = Partition::with_batches(3);
     let _ = partition.produce(batch(2, 0, 0, 1));
     assert_eq!(partition.states.truncate(Offset(1)), Truncated::Exact);
     partition.log.truncate(1);
     assert_eq!(partition.states.len(), 1, "the second producer was never here");
     assert_eq!(partition.produce(batch(1, 0, 2, 1)), out_of_order(1, 1, 2));
-    assert_eq!(partition.produce(batch(1, 0, 1, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(1, 0, 1, 1)), APPENDED);
     assert_eq!(partition.produce(batch(1, 0, 0, 1)), partition.duplicate_of(0));
 }
 
 /// A deposed leader may truncate a producer's whole window. The next expected sequence is still known.
 #[test]
 fn truncating_a_whole_window_keeps_the_next_sequence() {
-    let mut partition = Partition::new();
-    (0..5).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
+    let mut partition = Partition::with_batches(5);
     assert_eq!(partition.states.truncate(Offset(2)), Truncated::Exact);
     assert_eq!(partition.produce(batch(1, 0, 3, 1)), out_of_order(1, 2, 3));
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 2, 1));
     partition.log.truncate(2);
-    assert_eq!(partition.produce(batch(1, 0, 2, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(1, 0, 2, 1)), APPENDED);
 }
 
 #[test]
 fn truncation_beyond_the_window_needs_a_rebuild() {
-    let mut partition = Partition::new();
-    (0..5).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
+    let mut partition = Partition::with_batches(5);
     assert_eq!(partition.states.truncate(Offset(1)), Truncated::Rebuild);
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 2, 1), "refused rather than guessed");
 }
@@ -227,8 +221,7 @@ fn truncation_beyond_the_window_needs_a_rebuild() {
 /// expected sequence stayed too high, and a batch was appended after a gap.
 #[test]
 fn second_truncation_below_the_window_needs_a_rebuild() {
-    let mut partition = Partition::new();
-    (0..4).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
+    let mut partition = Partition::with_batches(4);
     assert_eq!(partition.states.truncate(Offset(1)), Truncated::Exact);
     assert_eq!(partition.states.truncate(Offset(0)), Truncated::Rebuild);
 }
@@ -242,15 +235,14 @@ fn producer_epoch_survives_truncation_of_its_first_batch() {
     assert_eq!(partition.states.truncate(Offset(1)), Truncated::Exact);
     partition.log.truncate(1);
     assert!(matches!(partition.produce(batch(1, 0, 1, 1)), Err(Refusal::Fenced { .. })));
-    assert_eq!(partition.produce(batch(1, 1, 0, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(1, 1, 0, 1)), APPENDED);
 }
 
 /// KAFKA-5793: retention deleted the records and with them the producer's state, and its next batch was
 /// rejected. Here state expires by time, regardless of the log start.
 #[test]
 fn producers_age_by_time_and_not_by_retention() {
-    let mut partition = Partition::new();
-    (0..3).for_each(|base| drop(partition.produce(batch(1, 0, base, 1))));
+    let mut partition = Partition::with_batches(3);
     partition.states.expire(Timestamp(99));
     assert_eq!(partition.produce(batch(1, 0, 0, 1)), partition.duplicate_of(0));
     partition.states.expire(Timestamp(100));
@@ -275,20 +267,14 @@ fn a_follower_keeps_producers_whose_batches_have_just_arrived_however_old_they_s
 /// Regression: an idle Kafka producer was rejected after ten minutes, which is fatal for most Kafka clients.
 #[test]
 fn unknown_kafka_producer_may_start_at_any_sequence() {
-    let mut partition = Partition::new();
-    let produce =
-        |partition: &mut Partition, batch| partition.produce_as(batch, UnknownProducerPolicy::Append);
-    assert_eq!(produce(&mut partition, batch(1, 3, 700, 5)), Ok(SequenceCheck::Append));
-    assert_eq!(produce(&mut partition, batch(1, 3, 705, 5)), Ok(SequenceCheck::Append));
-    assert_eq!(
-        produce(&mut partition, batch(1, 3, 700, 5)),
-        partition.duplicate_of(0),
-        "it is known from then on"
-    );
-    assert_eq!(produce(&mut partition, batch(1, 3, 711, 1)), out_of_order(1, 710, 711));
+    let mut partition = Partition { unknown: UnknownProducerPolicy::Append, ..Partition::new() };
+    assert_eq!(partition.produce(batch(1, 3, 700, 5)), APPENDED);
+    assert_eq!(partition.produce(batch(1, 3, 705, 5)), APPENDED);
+    assert_eq!(partition.produce(batch(1, 3, 700, 5)), partition.duplicate_of(0), "it is known from then on");
+    assert_eq!(partition.produce(batch(1, 3, 711, 1)), out_of_order(1, 710, 711));
     // After an error a client bumps its own epoch.
-    assert_eq!(produce(&mut partition, batch(1, 4, 0, 1)), Ok(SequenceCheck::Append));
-    assert!(matches!(produce(&mut partition, batch(1, 3, 710, 1)), Err(Refusal::Fenced { .. })));
+    assert_eq!(partition.produce(batch(1, 4, 0, 1)), APPENDED);
+    assert!(matches!(partition.produce(batch(1, 3, 710, 1)), Err(Refusal::Fenced { .. })));
 }
 
 /// A client that gets a sequence error bumps its epoch, and resends every unacknowledged batch.
@@ -299,37 +285,24 @@ fn batches_after_a_rejected_one_are_postponed() {
         let (expected, found) = (Sequence(expected), Sequence(found));
         Err(Refusal::Postponed { producer: ProducerId(1), expected, found, why })
     };
-    let produce =
-        |partition: &mut Partition, batch| partition.produce_as(batch, UnknownProducerPolicy::Append);
     for begins in [0, 5] {
-        let mut partition = Partition::new();
+        let mut partition = Partition { unknown: UnknownProducerPolicy::Append, ..Partition::new() };
         if begins > 0 {
-            assert_eq!(produce(&mut partition, batch(1, 0, 0, begins)), Ok(SequenceCheck::Append));
+            assert_eq!(partition.produce(batch(1, 0, 0, begins)), APPENDED);
         }
         partition.states.postpone(&batch(1, 0, begins, 5), why);
         partition.states.postpone(&batch(1, 0, begins + 5, 5), why);
-        assert_eq!(produce(&mut partition, batch(1, 0, begins + 5, 5)), postponed(begins, begins + 5));
-        assert_eq!(produce(&mut partition, batch(1, 0, begins + 10, 5)), postponed(begins, begins + 10));
-        assert_eq!(
-            produce(&mut partition, batch(2, 0, 7, 1)),
-            Ok(SequenceCheck::Append),
-            "others do not wait"
-        );
+        assert_eq!(partition.produce(batch(1, 0, begins + 5, 5)), postponed(begins, begins + 5));
+        assert_eq!(partition.produce(batch(1, 0, begins + 10, 5)), postponed(begins, begins + 10));
+        assert_eq!(partition.produce(batch(2, 0, 7, 1)), APPENDED, "others do not wait");
         for base in [begins, begins + 5, begins + 10] {
-            assert_eq!(produce(&mut partition, batch(1, 0, base, 5)), Ok(SequenceCheck::Append));
+            assert_eq!(partition.produce(batch(1, 0, base, 5)), APPENDED);
         }
-        assert_eq!(
-            produce(&mut partition, batch(1, 0, begins + 16, 1)),
-            out_of_order(1, begins + 15, begins + 16)
-        );
+        assert_eq!(partition.produce(batch(1, 0, begins + 16, 1)), out_of_order(1, begins + 15, begins + 16));
     }
-    let mut partition = Partition::new();
+    let mut partition = Partition { unknown: UnknownProducerPolicy::Append, ..Partition::new() };
     partition.states.postpone(&batch(1, 0, 0, 5), why);
-    assert_eq!(
-        produce(&mut partition, batch(1, 1, 0, 5)),
-        Ok(SequenceCheck::Append),
-        "a later epoch restarts at zero"
-    );
+    assert_eq!(partition.produce(batch(1, 1, 0, 5)), APPENDED, "a later epoch restarts at zero");
 }
 
 /// Regression: the 1,025th short-lived client blocked a partition for ten minutes.
@@ -339,10 +312,10 @@ fn new_producer_evicts_the_least_recently_active_one() {
     // Clocks may be wrong, so eviction goes by log order.
     for (id, now) in [(3, 900), (1, 0), (0, 10), (2, 5)] {
         partition.now = now;
-        assert_eq!(partition.produce(batch(id, 0, 0, 1)), Ok(SequenceCheck::Append));
+        assert_eq!(partition.produce(batch(id, 0, 0, 1)), APPENDED);
     }
-    assert_eq!(partition.produce(batch(3, 0, 1, 1)), Ok(SequenceCheck::Append));
-    assert_eq!(partition.produce(batch(9, 0, 0, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(3, 0, 1, 1)), APPENDED);
+    assert_eq!(partition.produce(batch(9, 0, 0, 1)), APPENDED);
     assert_eq!(partition.states.len(), 4);
     assert!(matches!(partition.produce(batch(1, 0, 1, 1)), Err(Refusal::UnknownProducer { .. })));
     for id in [3, 0, 2, 9] {
@@ -389,7 +362,7 @@ fn future_timestamps_expire_from_when_the_clock_is_corrected() {
     let mut partition = Partition::new();
     partition.now = 10 * DAY_MS;
     for id in 0..4 {
-        assert_eq!(partition.produce(batch(id, 0, 0, 1)), Ok(SequenceCheck::Append));
+        assert_eq!(partition.produce(batch(id, 0, 0, 1)), APPENDED);
     }
     partition.states.expire(Timestamp(0));
     assert_eq!(partition.states.len(), 4);
@@ -422,7 +395,7 @@ fn dedupe_mutant_appends_a_duplicate() {
     let mut partition = Partition::new();
     let _ = partition.produce(batch(1, 0, 0, 1));
     mutant::set(Some(Mutant::DedupeWindow));
-    assert_eq!(partition.produce(batch(1, 0, 0, 1)), Ok(SequenceCheck::Append));
+    assert_eq!(partition.produce(batch(1, 0, 0, 1)), APPENDED);
     mutant::set(None);
     assert_eq!(partition.log.len(), 2);
 }
@@ -553,7 +526,7 @@ proptest! {
                 Err(Refusal::Forgotten { .. }) => prop_assert!(there.is_some(), "{sent:?}"),
                 Err(Refusal::Postponed { .. }) => prop_assert!(false, "native producers do not wait"),
             }
-            prop_assert!(!(follows && there.is_none()) || verdict == Ok(SequenceCheck::Append), "{sent:?}: {verdict:?}");
+            prop_assert!(!(follows && there.is_none()) || verdict == APPENDED, "{sent:?}: {verdict:?}");
             // The state survives a snapshot.
             let round = ProducerStates::decode(&partition.states.encode(), LIMITS);
             prop_assert_eq!(round.as_ref(), Ok(&partition.states));
@@ -567,7 +540,7 @@ proptest! {
         let mut client = Client::default();
         for count in counts {
             let next = client.next(1, count);
-            prop_assert_eq!(partition.produce(next), Ok(SequenceCheck::Append));
+            prop_assert_eq!(partition.produce(next), APPENDED);
         }
         partition.states = restarted(&partition.log, behind);
         for index in partition.log.len().saturating_sub(WINDOW)..partition.log.len() {

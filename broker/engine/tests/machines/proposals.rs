@@ -3,32 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use quire_engine::SplitMix64;
 use quire_engine::controller::proposals::{
     Action, Entry, Input, Position, ProposalError, ProposalId, Proposals, RaftTerm,
 };
-use quire_engine::controller::{CreateTopic, Image, Refusal, RegisterBroker, Request, Response};
-use quire_engine::{Random, SplitMix64};
-use quire_protocol::{BrokerId, Timestamp};
+use quire_engine::controller::{Image, Refusal, Request, Response};
+use quire_protocol::Timestamp;
 
-fn register(broker: u32, start: u64) -> Request {
-    Request::RegisterBroker(RegisterBroker {
-        cluster_id: "c-1".into(),
-        broker: BrokerId(broker),
-        host: "h".into(),
-        port: 9440,
-        incarnation: [start as u8; 16],
-        is_alone: true,
-        ..RegisterBroker::default()
-    })
-}
+use crate::fixtures::{self, register};
 
 fn create(name: &str) -> Request {
-    Request::CreateTopic(CreateTopic {
-        name: name.into(),
-        partitions: 1,
-        replicas: Some(1),
-        ..Default::default()
-    })
+    fixtures::create(name, 1, Some(1))
 }
 
 struct Single {
@@ -47,7 +32,7 @@ impl Single {
         let mut single = Single::new();
         single.give(Input::Leads(RaftTerm(1)));
         single.commit(1, None);
-        let entry = single.append(register(1, 1));
+        let entry = single.append(register(1, "", 1));
         single.commit(1, Some(entry));
         single
     }
@@ -94,14 +79,14 @@ fn fails(proposal: u64, why: ProposalError) -> Action {
 #[test]
 fn leader_decides_only_after_applying_an_entry_of_its_own_term() {
     let mut single = Single::new();
-    assert_eq!(single.propose(register(1, 1)), [fails(1, ProposalError::NotActive)]);
+    assert_eq!(single.propose(register(1, "", 1)), [fails(1, ProposalError::NotActive)]);
     assert_eq!(single.give(Input::Leads(RaftTerm(3))), []);
-    assert_eq!(single.propose(register(1, 1)), [fails(2, ProposalError::NotActive)]);
+    assert_eq!(single.propose(register(1, "", 1)), [fails(2, ProposalError::NotActive)]);
     single.commit(2, None);
-    assert_eq!(single.propose(register(1, 1)), [fails(3, ProposalError::NotActive)]);
+    assert_eq!(single.propose(register(1, "", 1)), [fails(3, ProposalError::NotActive)]);
     single.commit(3, None);
     assert_eq!(single.machine.deciding(), Some(RaftTerm(3)));
-    let entry = single.append(register(1, 1));
+    let entry = single.append(register(1, "", 1));
     assert_eq!((entry.leadership, entry.serial, entry.after), (RaftTerm(3), 1, 0));
     assert_eq!(single.machine.image().brokers().len(), 0, "nothing is applied before it is committed");
     let done =
@@ -264,25 +249,21 @@ impl World {
         world
     }
 
-    fn below(&mut self, limit: u64) -> u64 {
-        self.random.next_u64() % limit
-    }
-
     fn chance(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
+        self.random.below(100) < percent
     }
 
     fn any_node(&mut self) -> usize {
-        self.below(NODES) as usize
+        self.random.below(NODES) as usize
     }
 
     /// Elects a leader, which keeps a random prefix of the uncommitted entries.
     fn elect(&mut self, node: usize) {
-        let kept = self.below(self.uncommitted.len() as u64 + 1) as usize;
+        let kept = self.random.below(self.uncommitted.len() as u64 + 1) as usize;
         let kept: Vec<_> = self.uncommitted.drain(..).take(kept).collect();
         self.committed.extend(kept.into_iter().map(|entry| (self.leadership, entry)));
         self.nodes[self.leader].news.push_back(Input::Follows);
-        self.leadership.0 += 1 + self.below(2);
+        self.leadership.0 += 1 + self.random.below(2);
         self.leader = node;
         self.uncommitted.push_back(None);
         self.nodes[node].news.push_back(Input::Leads(self.leadership));
@@ -291,7 +272,7 @@ impl World {
     /// Submits an entry, which the log appends, rejects, repeats or loses.
     fn append(&mut self, node: usize, entry: Entry) {
         let is_leader = self.leader == node;
-        let (fate, leadership) = (self.below(20), entry.leadership);
+        let (fate, leadership) = (self.random.below(20), entry.leadership);
         match fate {
             0 => self.nodes[node].answers.push(AppendFailure::AppendRejected(entry)),
             1 => self.nodes[node].answers.push(AppendFailure::Lost(leadership)),
@@ -355,7 +336,7 @@ impl World {
             let Some(news) = self.nodes[node].news.pop_front() else { return Ok(false) };
             return self.give(node, news).map(|()| true);
         }
-        let which = self.below(self.nodes[node].answers.len() as u64) as usize;
+        let which = self.random.below(self.nodes[node].answers.len() as u64) as usize;
         let input = match self.nodes[node].answers.swap_remove(which) {
             AppendFailure::AppendRejected(entry) => {
                 Input::AppendRejected { leadership: entry.leadership, serial: entry.serial }
@@ -367,9 +348,9 @@ impl World {
 
     fn propose(&mut self, node: usize) -> Result<(), String> {
         self.asked += 1;
-        let request = match self.below(3) {
-            0 => register(self.below(3) as u32 + 1, self.asked),
-            _ => create(&format!("t-{}", self.below(12))),
+        let request = match self.random.below(3) {
+            0 => register(self.random.below(3) as u32 + 1, "", self.asked as u8),
+            _ => create(&format!("t-{}", self.random.below(12))),
         };
         self.give(node, Input::Propose { proposal: ProposalId(self.asked), now: Timestamp(0), request })
     }
@@ -402,7 +383,7 @@ impl World {
 
     fn step(&mut self) -> Result<(), String> {
         let node = self.any_node();
-        match self.below(100) {
+        match self.random.below(100) {
             0..30 => self.propose(self.leader),
             30..40 => self.propose(node),
             40..60 => {

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proptest::prelude::*;
-use quire_engine::Time;
 use quire_engine::machine::Reactive;
+use quire_engine::replication::FollowerAction::{Report, ReportSuspect, Unfollow};
+use quire_engine::replication::FollowerInput::{FramesMismatch, LinkUp, ResetDone};
 use quire_engine::replication::{
     EpochEnd, Follow, FollowRejection, FollowResponse, Follower, FollowerAction, FollowerInput,
     FollowerStart, Leader, LeaderAction, LeaderInput, LeaderStart, Membership, Progress, Proposal,
@@ -14,15 +15,17 @@ use quire_engine::replication::{
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 
+use crate::fixtures::{Drive, at};
+
 const LAG: Duration = Duration::from_secs(1);
 const EPOCH: LeaderEpoch = LeaderEpoch(5);
 
-fn at(ms: u64) -> Time {
-    Time::after_origin(Duration::from_millis(ms))
-}
-
 fn ends(log_end: u64, durable_end: u64) -> Progress {
     Progress { log_end: Offset(log_end), durable_end: Offset(durable_end) }
+}
+
+fn epoch_end(epoch: u32, end: u64) -> EpochEnd {
+    EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) }
 }
 
 /// Returns replicas 0 to 2 with broker epochs 10 to 12, and this ISR.
@@ -51,12 +54,6 @@ fn leader(in_sync: &[u32], min: u32, end: u64, high_watermark: u64) -> Leader {
     Leader::start(at(0), start, &mut Vec::new())
 }
 
-fn leader_input(leader: &mut Leader, ms: u64, input: LeaderInput) -> Vec<LeaderAction> {
-    let mut actions = Vec::new();
-    leader.handle(at(ms), input, &mut actions);
-    actions
-}
-
 fn follow(follower: u32, last_epoch: Option<u32>, end: u64, known: Option<(u32, u64)>) -> LeaderInput {
     LeaderInput::Follow(Follow {
         follower: BrokerId(follower),
@@ -64,13 +61,13 @@ fn follow(follower: u32, last_epoch: Option<u32>, end: u64, known: Option<(u32, 
         leader_epoch: EPOCH,
         last_epoch: last_epoch.map(LeaderEpoch),
         end: Offset(end),
-        known: known.map(|(epoch, end)| EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) }),
+        known: known.map(|(epoch, end)| epoch_end(epoch, end)),
     })
 }
 
 /// Connects a follower whose log is a prefix of the leader's, up to `end`.
 fn joins(leader: &mut Leader, ms: u64, follower: u32, end: u64) {
-    let actions = leader_input(leader, ms, follow(follower, Some(4), end, Some((4, end))));
+    let actions = leader.on(at(ms), follow(follower, Some(4), end, Some((4, end))));
     assert_eq!(actions, [accepted(end)]);
 }
 
@@ -110,11 +107,11 @@ fn high_watermark_is_the_durable_end_that_the_whole_isr_reported_in_this_epoch()
     assert!(!leader.is_settled(), "the last leader may have shown more");
     joins(&mut leader, 1, 1, 8);
     joins(&mut leader, 1, 2, 8);
-    assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [], "one clock is still missing");
+    assert_eq!(leader.on(at(2), progress(1, 8)), [], "one clock is still missing");
     let behind = LeaderInput::Progress { follower: BrokerId(2), broker_epoch: 12, ends: ends(8, 6) };
-    assert_eq!(leader_input(&mut leader, 3, behind), [advance(6)]);
+    assert_eq!(leader.on(at(3), behind), [advance(6)]);
     assert!(!leader.is_settled());
-    assert_eq!(leader_input(&mut leader, 4, progress(2, 8)), [advance(8)]);
+    assert_eq!(leader.on(at(4), progress(2, 8)), [advance(8)]);
     assert!(leader.is_settled());
     assert_eq!(leader.replicas_on_disk(Offset(8)), 3);
 }
@@ -125,7 +122,7 @@ fn follower_needs_the_current_leader_epoch_and_broker_epoch() {
     let refusal = |leader: &mut Leader, change: &dyn Fn(&mut Follow)| {
         let LeaderInput::Follow(mut request) = follow(1, Some(4), 8, Some((4, 8))) else { unreachable!() };
         change(&mut request);
-        match leader_input(leader, 1, LeaderInput::Follow(request)).as_slice() {
+        match leader.on(at(1), LeaderInput::Follow(request)).as_slice() {
             [LeaderAction::Respond(FollowResponse::Refused(why))] => *why,
             other => panic!("{other:?}"),
         }
@@ -140,18 +137,17 @@ fn follower_needs_the_current_leader_epoch_and_broker_epoch() {
 #[test]
 fn leader_responds_with_the_diverging_epoch_and_offset() {
     let mut leader = leader(&[0, 1, 2], 2, 20, 3);
-    let answer = |leader: &mut Leader, input| match leader_input(leader, 1, input).as_slice() {
+    let answer = |leader: &mut Leader, input| match leader.on(at(1), input).as_slice() {
         [LeaderAction::Respond(answer)] => *answer,
         other => panic!("{other:?}"),
     };
-    let diverging =
-        |epoch, end| FollowResponse::Diverging(EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) });
+    let diverging = |epoch, end| FollowResponse::Diverging(epoch_end(epoch, end));
     let accepted = |from| FollowResponse::Accepted { from: Offset(from) };
     assert_eq!(answer(&mut leader, follow(1, Some(3), 15, Some((3, 12)))), diverging(3, 12), "too long");
     assert_eq!(answer(&mut leader, follow(1, Some(4), 15, Some((2, 9)))), diverging(2, 9), "unknown epoch");
     assert_eq!(answer(&mut leader, follow(1, Some(3), 12, Some((3, 12)))), accepted(12));
     assert_eq!(answer(&mut leader, follow(1, None, 0, None)), accepted(0), "it has nothing");
-    leader_input(&mut leader, 2, LeaderInput::Trimmed { start: Offset(3) });
+    leader.on(at(2), LeaderInput::Trimmed { start: Offset(3) });
     assert_eq!(
         answer(&mut leader, follow(1, Some(1), 2, None)),
         accepted(3),
@@ -165,8 +161,8 @@ fn leader_responds_with_the_diverging_epoch_and_offset() {
 fn follower_joins_the_isr_only_after_reaching_the_epoch_start() {
     let mut leader = leader(&[0, 1], 2, 8, 3);
     joins(&mut leader, 1, 2, 3);
-    assert_eq!(leader_input(&mut leader, 2, progress(2, 5)), [], "beyond the high watermark, and not enough");
-    assert_eq!(leader_input(&mut leader, 3, progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
+    assert_eq!(leader.on(at(2), progress(2, 5)), [], "beyond the high watermark, and not enough");
+    assert_eq!(leader.on(at(3), progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
 }
 
 /// Regression: a broker led with an empty log from an older copy of its data directory. A lagging follower
@@ -175,10 +171,10 @@ fn follower_joins_the_isr_only_after_reaching_the_epoch_start() {
 #[test]
 fn follower_joins_the_isr_only_after_reporting_progress() {
     let mut leader = leader(&[0], 2, 0, 0);
-    let actions = leader_input(&mut leader, 1, follow(1, Some(3), 7, None));
+    let actions = leader.on(at(1), follow(1, Some(3), 7, None));
     assert_eq!(actions, [accepted(0)], "it has everything that the leader knows of, and may know better");
-    assert_eq!(leader_input(&mut leader, 2, LeaderInput::TimePassed), []);
-    assert_eq!(leader_input(&mut leader, 3, progress(1, 0)), [propose(1, 1, &[0, 1])]);
+    assert_eq!(leader.on(at(2), LeaderInput::TimePassed), []);
+    assert_eq!(leader.on(at(3), progress(1, 0)), [propose(1, 1, &[0, 1])]);
 }
 
 /// Regression: retention had emptied a log under `sync = interval`, and a follower that had to reset to its
@@ -191,17 +187,13 @@ fn follower_that_must_reset_has_no_progress_until_it_does() {
         sync: Sync::Interval,
         min_insync_replicas: 2,
     };
-    leader_input(&mut leader, 1, interval);
-    leader_input(&mut leader, 1, LeaderInput::Trimmed { start: Offset(8) });
-    assert_eq!(
-        leader_input(&mut leader, 2, follow(2, Some(1), 3, None)),
-        [accepted(8)],
-        "nothing is proposed"
-    );
+    leader.on(at(1), interval);
+    leader.on(at(1), LeaderInput::Trimmed { start: Offset(8) });
+    assert_eq!(leader.on(at(2), follow(2, Some(1), 3, None)), [accepted(8)], "nothing is proposed");
     assert_eq!(leader.progress_of(BrokerId(2)), Some(Progress::default()));
-    assert_eq!(leader_input(&mut leader, 3, follow(2, Some(1), 8, None)), [accepted(8)], "it needs no reset");
-    assert_eq!(leader_input(&mut leader, 4, follow(2, None, 8, None)), [accepted(8)]);
-    assert_eq!(leader_input(&mut leader, 5, progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
+    assert_eq!(leader.on(at(3), follow(2, Some(1), 8, None)), [accepted(8)], "it needs no reset");
+    assert_eq!(leader.on(at(4), follow(2, None, 8, None)), [accepted(8)]);
+    assert_eq!(leader.on(at(5), progress(2, 8)), [propose(1, 1, &[0, 1, 2])]);
 }
 
 /// Regression: a follower's uncommitted records happened to end at the leader's log start. It applied the
@@ -213,20 +205,15 @@ fn follower_ending_at_the_leaders_log_start_resets_unless_its_records_are_commit
         high_watermark: Offset(9),
         log_start: Offset(log_start),
     };
-    let mut dubious = follower(7, 5, false);
-    follower_input(&mut dubious, FollowerInput::LinkUp);
+    let mut dubious = linked(7, 5, false);
     let restart = FollowerAction::Reset { at: Offset(7), is_committed: false };
-    assert_eq!(follower_input(&mut dubious, begins_there(7)), [restart]);
-    assert_eq!(
-        follower_input(&mut dubious, FollowerInput::ResetDone { at: Offset(7) }),
-        [follow_request(None, 7)]
-    );
-    assert_eq!(follower_input(&mut dubious, begins_there(7)), [FollowerAction::Report(ends(7, 7))]);
+    assert_eq!(dubious.on(at(0), begins_there(7)), [restart]);
+    assert_eq!(dubious.on(at(0), ResetDone { at: Offset(7) }), [follow_request(None, 7)]);
+    assert_eq!(dubious.on(at(0), begins_there(7)), [Report(ends(7, 7))]);
     for (high_watermark, log_start) in [(7, 7), (5, 6)] {
-        let mut certain = follower(7, high_watermark, false);
-        follower_input(&mut certain, FollowerInput::LinkUp);
-        let actions = follower_input(&mut certain, begins_there(log_start));
-        assert_eq!(actions.first(), Some(&FollowerAction::Report(ends(7, 7))), "{actions:?}");
+        let mut certain = linked(7, high_watermark, false);
+        let actions = certain.on(at(0), begins_there(log_start));
+        assert_eq!(actions.first(), Some(&Report(ends(7, 7))), "{actions:?}");
     }
 }
 
@@ -234,24 +221,20 @@ fn follower_ending_at_the_leaders_log_start_resets_unless_its_records_are_commit
 fn proposed_replica_holds_back_commits_until_the_isr_change_is_settled() {
     let mut leader = leader(&[0], 1, 8, 8);
     joins(&mut leader, 1, 1, 8);
-    assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [propose(1, 1, &[0, 1])]);
-    assert_eq!(leader_input(&mut leader, 3, LeaderInput::Appended { end: Offset(10) }), []);
-    assert_eq!(
-        leader_input(&mut leader, 3, LeaderInput::LocalDurable { end: Offset(10) }),
-        [],
-        "maybe it is in sync"
-    );
+    assert_eq!(leader.on(at(2), progress(1, 8)), [propose(1, 1, &[0, 1])]);
+    assert_eq!(leader.on(at(3), LeaderInput::Appended { end: Offset(10) }), []);
+    assert_eq!(leader.on(at(3), LeaderInput::LocalDurable { end: Offset(10) }), [], "maybe it is in sync");
     // The outcome is unknown, so the replica still counts and is proposed again.
-    assert_eq!(leader_input(&mut leader, 4, outcome_of(1, ProposalOutcome::Unknown)), []);
+    assert_eq!(leader.on(at(4), outcome_of(1, ProposalOutcome::Unknown)), []);
     let retry = 4 + limits::IN_SYNC_RETRY_INTERVAL.as_millis() as u64;
     assert_eq!(leader.deadline(), Some(at(retry)));
-    assert_eq!(leader_input(&mut leader, retry, LeaderInput::TimePassed), [propose(2, 1, &[0, 1])]);
-    assert_eq!(leader_input(&mut leader, retry + 1, outcome_of(2, ProposalOutcome::Refused)), []);
+    assert_eq!(leader.on(at(retry), LeaderInput::TimePassed), [propose(2, 1, &[0, 1])]);
+    assert_eq!(leader.on(at(retry + 1), outcome_of(2, ProposalOutcome::Refused)), []);
     assert_eq!(leader.high_watermark(), Offset(8), "the first may be taken yet");
     // The partition epoch advanced without the change, so it can no longer be applied.
     let settled = reconfigured(membership(2, &[0]), 1);
-    assert_eq!(leader_input(&mut leader, retry + 2, settled), [advance(10)]);
-    assert_eq!(leader_input(&mut leader, retry + 3, outcome_of(1, ProposalOutcome::Refused)), [], "late");
+    assert_eq!(leader.on(at(retry + 2), settled), [advance(10)]);
+    assert_eq!(leader.on(at(retry + 3), outcome_of(1, ProposalOutcome::Refused)), [], "late");
 }
 
 #[test]
@@ -259,18 +242,18 @@ fn lagging_follower_leaves_the_isr_exactly_after_the_lag_time() {
     let mut leader = leader(&[0, 1, 2], 2, 8, 8);
     for follower in [1, 2] {
         joins(&mut leader, 1, follower, 8);
-        leader_input(&mut leader, 2, progress(follower, 8));
+        leader.on(at(2), progress(follower, 8));
     }
     assert_eq!(leader.deadline(), None, "a caught-up follower does not lag");
-    leader_input(&mut leader, 100, LeaderInput::Appended { end: Offset(9) });
-    leader_input(&mut leader, 100, LeaderInput::LocalDurable { end: Offset(9) });
-    leader_input(&mut leader, 101, progress(1, 9));
+    leader.on(at(100), LeaderInput::Appended { end: Offset(9) });
+    leader.on(at(100), LeaderInput::LocalDurable { end: Offset(9) });
+    leader.on(at(101), progress(1, 9));
     assert_eq!(leader.deadline(), Some(at(1100)));
-    assert_eq!(leader_input(&mut leader, 1099, LeaderInput::TimePassed), []);
-    assert_eq!(leader_input(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
+    assert_eq!(leader.on(at(1099), LeaderInput::TimePassed), []);
+    assert_eq!(leader.on(at(1100), LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
-    assert_eq!(leader_input(&mut leader, 1101, outcome_of(1, taken)), [advance(9)]);
-    assert_eq!(leader_input(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
+    assert_eq!(leader.on(at(1101), outcome_of(1, taken)), [advance(9)]);
+    assert_eq!(leader.on(at(1200), progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
 }
 
 /// Regression: below min ISR the high watermark stands still, so a dead follower had every committed record.
@@ -280,19 +263,19 @@ fn lagging_follower_at_the_high_watermark_does_not_rejoin_until_it_keeps_up() {
     let mut leader = leader(&[0, 1, 2], 3, 8, 8);
     for follower in [1, 2] {
         joins(&mut leader, 1, follower, 8);
-        leader_input(&mut leader, 2, progress(follower, 8));
+        leader.on(at(2), progress(follower, 8));
     }
-    leader_input(&mut leader, 100, LeaderInput::Appended { end: Offset(9) });
-    leader_input(&mut leader, 100, LeaderInput::LocalDurable { end: Offset(9) });
-    leader_input(&mut leader, 101, progress(1, 9));
-    assert_eq!(leader_input(&mut leader, 1100, LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
+    leader.on(at(100), LeaderInput::Appended { end: Offset(9) });
+    leader.on(at(100), LeaderInput::LocalDurable { end: Offset(9) });
+    leader.on(at(101), progress(1, 9));
+    assert_eq!(leader.on(at(1100), LeaderInput::TimePassed), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
-    assert_eq!(leader_input(&mut leader, 1101, outcome_of(1, taken)), [], "it is gone, whatever it had");
-    assert_eq!(leader_input(&mut leader, 1102, progress(1, 9)), []);
+    assert_eq!(leader.on(at(1101), outcome_of(1, taken)), [], "it is gone, whatever it had");
+    assert_eq!(leader.on(at(1102), progress(1, 9)), []);
     assert_eq!(leader.deadline(), None);
-    assert_eq!(leader_input(&mut leader, 1200, progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
+    assert_eq!(leader.on(at(1200), progress(2, 9)), [propose(2, 2, &[0, 1, 2])], "it came back");
     let taken = ProposalOutcome::Accepted(membership(3, &[0, 1, 2]));
-    assert_eq!(leader_input(&mut leader, 1201, outcome_of(2, taken)), [advance(9)]);
+    assert_eq!(leader.on(at(1201), outcome_of(2, taken)), [advance(9)]);
 }
 
 #[test]
@@ -300,21 +283,21 @@ fn nothing_commits_below_min_isr_and_a_stale_broker_epoch_does_not_count() {
     let mut leader = leader(&[0], 2, 8, 3);
     assert!(!leader.has_enough_replicas());
     joins(&mut leader, 1, 1, 8);
-    assert_eq!(leader_input(&mut leader, 2, progress(1, 8)), [propose(1, 1, &[0, 1])]);
+    assert_eq!(leader.on(at(2), progress(1, 8)), [propose(1, 1, &[0, 1])]);
     let taken = ProposalOutcome::Accepted(membership(2, &[0, 1]));
-    assert_eq!(leader_input(&mut leader, 3, outcome_of(1, taken)), [advance(8)]);
+    assert_eq!(leader.on(at(3), outcome_of(1, taken)), [advance(8)]);
     // The broker has registered again, and has not fetched since.
     let mut restarted = membership(3, &[0, 1]);
     restarted.replicas.insert(BrokerId(1), Replica { broker_epoch: 20, is_eligible: true });
-    leader_input(&mut leader, 4, reconfigured(restarted, 2));
-    leader_input(&mut leader, 5, LeaderInput::Appended { end: Offset(9) });
-    leader_input(&mut leader, 5, LeaderInput::LocalDurable { end: Offset(9) });
-    assert_eq!(leader_input(&mut leader, 6, progress(1, 9)), [], "it says so in an earlier life");
+    leader.on(at(4), reconfigured(restarted, 2));
+    leader.on(at(5), LeaderInput::Appended { end: Offset(9) });
+    leader.on(at(5), LeaderInput::LocalDurable { end: Offset(9) });
+    assert_eq!(leader.on(at(6), progress(1, 9)), [], "it says so in an earlier life");
 }
 
-/// Returns a follower in epoch 5 with `end` records.
-fn follower(end: u64, high_watermark: u64, is_counted: bool) -> Follower {
-    let start = FollowerStart {
+/// The state of a follower in epoch 5 with `end` records.
+fn follower_start(end: u64, high_watermark: u64, is_counted: bool) -> FollowerStart {
+    FollowerStart {
         leader_epoch: EPOCH,
         last_epoch: Some(LeaderEpoch(4)),
         sync: Sync::Always,
@@ -324,14 +307,23 @@ fn follower(end: u64, high_watermark: u64, is_counted: bool) -> Follower {
         is_counted,
         is_damaged: false,
         discardable_before: LeaderEpoch(0),
-    };
-    Follower::start(start, &mut Vec::new())
+    }
 }
 
-fn follower_input(follower: &mut Follower, input: FollowerInput) -> Vec<FollowerAction> {
-    let mut actions = Vec::new();
-    follower.handle(at(0), input, &mut actions);
-    actions
+fn follower(end: u64, high_watermark: u64, is_counted: bool) -> Follower {
+    Follower::start(follower_start(end, high_watermark, is_counted), &mut Vec::new())
+}
+
+/// Returns a follower whose link to the leader is up.
+fn linked(end: u64, high_watermark: u64, is_counted: bool) -> Follower {
+    let mut follower = follower(end, high_watermark, is_counted);
+    follower.on(at(0), LinkUp);
+    follower
+}
+
+fn follower_reconfigured(is_counted: bool, discardable_before: u32) -> FollowerInput {
+    let discardable_before = LeaderEpoch(discardable_before);
+    FollowerInput::Reconfigured { sync: Sync::Always, is_counted, discardable_before }
 }
 
 fn follow_request(last_epoch: Option<u32>, end: u64) -> FollowerAction {
@@ -348,26 +340,22 @@ fn is_accepted(from: u64, high_watermark: u64) -> FollowerInput {
 fn follower_truncates_before_it_advances_its_high_watermark() {
     let mut follower = follower(10, 4, true);
     let watermarks = FollowerInput::Watermarks { high_watermark: Offset(9), log_start: Offset::ZERO };
-    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(Some(4), 10)]);
-    assert_eq!(follower_input(&mut follower, watermarks), [], "the divergence point is not known yet");
-    let end = |epoch, end| EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) };
-    let diverging = FollowerInput::Diverging { leader: end(3, 7), own: Some(end(3, 6)) };
+    assert_eq!(follower.on(at(0), LinkUp), [follow_request(Some(4), 10)]);
+    assert_eq!(follower.on(at(0), watermarks), [], "the divergence point is not known yet");
+    let diverging = FollowerInput::Diverging { leader: epoch_end(3, 7), own: Some(epoch_end(3, 6)) };
     let cut = FollowerAction::Truncate { to: Offset(6), is_committed: false };
-    assert_eq!(follower_input(&mut follower, diverging), [cut]);
+    assert_eq!(follower.on(at(0), diverging), [cut]);
     assert!(follower.is_truncating());
-    assert_eq!(follower_input(&mut follower, watermarks), []);
+    assert_eq!(follower.on(at(0), watermarks), []);
     let truncated = FollowerInput::Truncated { ends: ends(6, 6), last_epoch: Some(LeaderEpoch(3)) };
-    assert_eq!(follower_input(&mut follower, truncated), [follow_request(Some(3), 6)]);
+    assert_eq!(follower.on(at(0), truncated), [follow_request(Some(3), 6)]);
     assert_eq!(
-        follower_input(&mut follower, is_accepted(6, 9)),
-        [FollowerAction::Report(ends(6, 6)), FollowerAction::AdvanceHighWatermark { to: Offset(6) }]
+        follower.on(at(0), is_accepted(6, 9)),
+        [Report(ends(6, 6)), FollowerAction::AdvanceHighWatermark { to: Offset(6) }]
     );
     let appended = FollowerInput::Appended { end: Offset(8), last_epoch: LeaderEpoch(5) };
-    assert_eq!(follower_input(&mut follower, appended), [], "nothing is on disk yet");
-    assert_eq!(
-        follower_input(&mut follower, FollowerInput::LocalDurable { end: Offset(8) }),
-        [FollowerAction::Report(ends(8, 8))]
-    );
+    assert_eq!(follower.on(at(0), appended), [], "nothing is on disk yet");
+    assert_eq!(follower.on(at(0), FollowerInput::LocalDurable { end: Offset(8) }), [Report(ends(8, 8))]);
 }
 
 /// Regression: a follower that reconnected within a leader epoch sent the epoch that its log had ended in
@@ -375,12 +363,11 @@ fn follower_truncates_before_it_advances_its_high_watermark() {
 /// records (simulator seed 0x12).
 #[test]
 fn reconnecting_follower_sends_the_epoch_of_its_last_record() {
-    let mut follower = follower(10, 10, true);
-    follower_input(&mut follower, FollowerInput::LinkUp);
-    follower_input(&mut follower, is_accepted(10, 10));
-    follower_input(&mut follower, FollowerInput::Appended { end: Offset(12), last_epoch: LeaderEpoch(5) });
-    assert_eq!(follower_input(&mut follower, FollowerInput::LinkDown), []);
-    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(Some(5), 12)]);
+    let mut follower = linked(10, 10, true);
+    follower.on(at(0), is_accepted(10, 10));
+    follower.on(at(0), FollowerInput::Appended { end: Offset(12), last_epoch: LeaderEpoch(5) });
+    assert_eq!(follower.on(at(0), FollowerInput::LinkDown), []);
+    assert_eq!(follower.on(at(0), LinkUp), [follow_request(Some(5), 12)]);
 }
 
 /// Regression: retention had emptied a partition. A new replica copied nothing, was elected, and started a
@@ -389,187 +376,129 @@ fn reconnecting_follower_sends_the_epoch_of_its_last_record() {
 fn a_log_that_ends_where_the_leaders_starts_is_reset_without_becoming_suspect() {
     let accepted =
         || FollowerInput::Accepted { from: Offset(10), high_watermark: Offset(10), log_start: Offset(10) };
-    let mut follower = follower(10, 10, true);
-    follower_input(&mut follower, FollowerInput::LinkUp);
-    follower_input(&mut follower, accepted());
+    let mut follower = linked(10, 10, true);
+    follower.on(at(0), accepted());
     let reset = FollowerAction::Reset { at: Offset(10), is_committed: false };
-    assert_eq!(follower_input(&mut follower, FollowerInput::FramesMismatch), [reset]);
-    assert_eq!(
-        follower_input(&mut follower, FollowerInput::ResetDone { at: Offset(10) }),
-        [follow_request(None, 10)]
-    );
-    follower_input(&mut follower, accepted());
-    let again = follower_input(&mut follower, FollowerInput::FramesMismatch);
-    assert_eq!(
-        again,
-        [FollowerAction::ReportSuspect, follow_request(None, 0)],
-        "a log that was reset takes any chain"
-    );
+    assert_eq!(follower.on(at(0), FramesMismatch), [reset]);
+    assert_eq!(follower.on(at(0), ResetDone { at: Offset(10) }), [follow_request(None, 10)]);
+    follower.on(at(0), accepted());
+    let again = follower.on(at(0), FramesMismatch);
+    assert_eq!(again, [ReportSuspect, follow_request(None, 0)], "a log that was reset takes any chain");
 }
 
 #[test]
 fn follower_does_not_reset_while_the_metadata_relies_on_it() {
-    let mut follower = follower(10, 10, true);
-    follower_input(&mut follower, FollowerInput::LinkUp);
-    follower_input(&mut follower, is_accepted(10, 10));
+    let mut follower = linked(10, 10, true);
+    follower.on(at(0), is_accepted(10, 10));
     // It must report an empty log, or the leader would add it to the ISR again at once.
-    assert_eq!(
-        follower_input(&mut follower, FollowerInput::FramesMismatch),
-        [FollowerAction::ReportSuspect, follow_request(None, 0)]
-    );
-    assert_eq!(
-        follower_input(&mut follower, is_accepted(2, 10)),
-        [FollowerAction::Unfollow],
-        "it is counted on still"
-    );
-    let counted = |is_counted| FollowerInput::Reconfigured {
-        sync: Sync::Always,
-        is_counted,
-        discardable_before: LeaderEpoch(0),
-    };
+    assert_eq!(follower.on(at(0), FramesMismatch), [ReportSuspect, follow_request(None, 0)]);
+    assert_eq!(follower.on(at(0), is_accepted(2, 10)), [Unfollow], "it is counted on still");
+    let counted = |is_counted| follower_reconfigured(is_counted, 0);
     // It may have left and rejoined the ISR since, without seeing it.
-    assert_eq!(
-        follower_input(&mut follower, counted(true)),
-        [FollowerAction::ReportSuspect, follow_request(None, 0)]
-    );
-    assert_eq!(follower_input(&mut follower, counted(true)), [], "it has asked already");
-    assert_eq!(
-        follower_input(&mut follower, is_accepted(2, 10)),
-        [FollowerAction::Unfollow, FollowerAction::ReportSuspect]
-    );
-    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(None, 0)]);
-    assert_eq!(follower_input(&mut follower, is_accepted(2, 10)), [FollowerAction::Unfollow]);
-    assert_eq!(follower_input(&mut follower, counted(false)), [follow_request(None, 0)]);
+    assert_eq!(follower.on(at(0), counted(true)), [ReportSuspect, follow_request(None, 0)]);
+    assert_eq!(follower.on(at(0), counted(true)), [], "it has asked already");
+    assert_eq!(follower.on(at(0), is_accepted(2, 10)), [Unfollow, ReportSuspect]);
+    assert_eq!(follower.on(at(0), LinkUp), [follow_request(None, 0)]);
+    assert_eq!(follower.on(at(0), is_accepted(2, 10)), [Unfollow]);
+    assert_eq!(follower.on(at(0), counted(false)), [follow_request(None, 0)]);
     let restart = FollowerAction::Reset { at: Offset(2), is_committed: true };
-    assert_eq!(follower_input(&mut follower, is_accepted(2, 10)), [restart]);
-    assert_eq!(
-        follower_input(&mut follower, FollowerInput::ResetDone { at: Offset(2) }),
-        [follow_request(None, 2)]
-    );
-    assert_eq!(follower_input(&mut follower, is_accepted(2, 10)), [FollowerAction::Report(ends(2, 2))]);
+    assert_eq!(follower.on(at(0), is_accepted(2, 10)), [restart]);
+    assert_eq!(follower.on(at(0), ResetDone { at: Offset(2) }), [follow_request(None, 2)]);
+    assert_eq!(follower.on(at(0), is_accepted(2, 10)), [Report(ends(2, 2))]);
 }
 
 #[test]
 fn follower_behind_the_leaders_log_start_resets_to_it() {
-    let mut follower = follower(3, 3, false);
-    follower_input(&mut follower, FollowerInput::LinkUp);
+    let mut follower = linked(3, 3, false);
     let restart = FollowerAction::Reset { at: Offset(7), is_committed: false };
-    assert_eq!(follower_input(&mut follower, is_accepted(7, 9)), [restart]);
-    assert_eq!(follower_input(&mut follower, FollowerInput::LinkDown), [], "that goes on");
-    assert_eq!(follower_input(&mut follower, FollowerInput::ResetDone { at: Offset(7) }), []);
-    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(None, 7)]);
+    assert_eq!(follower.on(at(0), is_accepted(7, 9)), [restart]);
+    assert_eq!(follower.on(at(0), FollowerInput::LinkDown), [], "that goes on");
+    assert_eq!(follower.on(at(0), ResetDone { at: Offset(7) }), []);
+    assert_eq!(follower.on(at(0), LinkUp), [follow_request(None, 7)]);
 }
 
 /// Regression: a leader was restored from an older copy, and its followers truncated acknowledged records.
 #[test]
 fn leader_that_lacks_committed_records_is_reported_and_not_followed() {
-    let lacks = |from| [FollowerAction::Unfollow, FollowerAction::LeaderLacks { from: Offset(from) }];
-    let end = |epoch, end| EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) };
-    let diverging = |shared| FollowerInput::Diverging { leader: end(4, shared), own: Some(end(4, 10)) };
-    let reconfigured = |discardable_before| FollowerInput::Reconfigured {
-        sync: Sync::Always,
-        is_counted: true,
-        discardable_before: LeaderEpoch(discardable_before),
-    };
-    let mut follower = follower(10, 8, true);
-    follower_input(&mut follower, FollowerInput::LinkUp);
-    assert_eq!(follower_input(&mut follower, diverging(7)), lacks(7));
+    let lacks = |from| [Unfollow, FollowerAction::LeaderLacks { from: Offset(from) }];
+    let diverging =
+        |shared| FollowerInput::Diverging { leader: epoch_end(4, shared), own: Some(epoch_end(4, 10)) };
+    let reconfigured = |discardable_before| follower_reconfigured(true, discardable_before);
+    let mut follower = linked(10, 8, true);
+    assert_eq!(follower.on(at(0), diverging(7)), lacks(7));
     assert!(!follower.is_truncating());
     // It retries: the leader may have the records by now, or an unclean election may have given them up.
-    let again = |follower: &mut Follower, ms| {
-        let mut actions = Vec::new();
-        follower.handle(at(ms), FollowerInput::TimePassed, &mut actions);
-        actions
-    };
-    assert_eq!(again(&mut follower, 499), []);
-    assert_eq!(again(&mut follower, 500), [follow_request(Some(4), 10)]);
+    assert_eq!(follower.on(at(499), FollowerInput::TimePassed), []);
+    assert_eq!(follower.on(at(500), FollowerInput::TimePassed), [follow_request(Some(4), 10)]);
     // Accepting this would reset the log and discard all its records.
-    assert_eq!(follower_input(&mut follower, is_accepted(2, 2)), lacks(2));
-    follower_input(&mut follower, reconfigured(4));
-    assert_eq!(again(&mut follower, 2000), [follow_request(Some(4), 10)]);
-    assert_eq!(
-        follower_input(&mut follower, diverging(7)),
-        lacks(7),
-        "its commits are from that epoch or a later one"
-    );
-    follower_input(&mut follower, reconfigured(5));
-    assert_eq!(again(&mut follower, 4000), [follow_request(Some(4), 10)]);
+    assert_eq!(follower.on(at(0), is_accepted(2, 2)), lacks(2));
+    follower.on(at(0), reconfigured(4));
+    assert_eq!(follower.on(at(2000), FollowerInput::TimePassed), [follow_request(Some(4), 10)]);
+    assert_eq!(follower.on(at(0), diverging(7)), lacks(7), "its commits are from that epoch or a later one");
+    follower.on(at(0), reconfigured(5));
+    assert_eq!(follower.on(at(4000), FollowerInput::TimePassed), [follow_request(Some(4), 10)]);
     let cut = FollowerAction::Truncate { to: Offset(7), is_committed: true };
-    assert_eq!(follower_input(&mut follower, diverging(7)), [cut], "an unclean election came after it");
+    assert_eq!(follower.on(at(0), diverging(7)), [cut], "an unclean election came after it");
 }
 
 #[test]
 fn leader_without_any_of_the_followers_epochs_lacks_all_its_records() {
-    let mut follower = follower(10, 8, true);
-    follower_input(&mut follower, FollowerInput::LinkUp);
-    let leader = EpochEnd { epoch: LeaderEpoch(2), end: Offset(20) };
+    let mut follower = linked(10, 8, true);
+    let leader = epoch_end(2, 20);
     let lacks = FollowerAction::LeaderLacks { from: Offset::ZERO };
     let diverging = FollowerInput::Diverging { leader, own: None };
-    assert_eq!(follower_input(&mut follower, diverging), [FollowerAction::Unfollow, lacks]);
+    assert_eq!(follower.on(at(0), diverging), [Unfollow, lacks]);
 }
 
 #[test]
 fn follower_stops_after_a_disk_failure() {
-    let mut follower = follower(3, 3, true);
-    follower_input(&mut follower, FollowerInput::LinkUp);
-    assert_eq!(
-        follower_input(&mut follower, FollowerInput::Failed),
-        [FollowerAction::ReportSuspect, FollowerAction::Unfollow]
-    );
-    assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), []);
+    let mut follower = linked(3, 3, true);
+    assert_eq!(follower.on(at(0), FollowerInput::Failed), [ReportSuspect, Unfollow]);
+    assert_eq!(follower.on(at(0), LinkUp), []);
 }
 
 /// Regression: a damaged frame at the truncation point kept the replica out of the ISR until a restart.
 #[test]
 fn failed_truncation_resets_the_log() {
-    let mut follower = follower(9, 3, true);
-    follower_input(&mut follower, FollowerInput::LinkUp);
-    let parts = FollowerInput::Diverging {
-        leader: EpochEnd { epoch: LeaderEpoch(4), end: Offset(5) },
-        own: Some(EpochEnd { epoch: LeaderEpoch(4), end: Offset(9) }),
-    };
+    let mut follower = linked(9, 3, true);
+    let parts = FollowerInput::Diverging { leader: epoch_end(4, 5), own: Some(epoch_end(4, 9)) };
     let truncate = FollowerAction::Truncate { to: Offset(5), is_committed: false };
-    assert_eq!(follower_input(&mut follower, parts), [truncate]);
-    assert_eq!(follower_input(&mut follower, FollowerInput::Damaged), [], "the cut is under way");
+    assert_eq!(follower.on(at(0), parts), [truncate]);
+    assert_eq!(follower.on(at(0), FollowerInput::Damaged), [], "the cut is under way");
     assert_eq!(
-        follower_input(&mut follower, FollowerInput::TruncationFailed),
-        [FollowerAction::Unfollow, FollowerAction::ReportSuspect, follow_request(None, 0)]
+        follower.on(at(0), FollowerInput::TruncationFailed),
+        [Unfollow, ReportSuspect, follow_request(None, 0)]
     );
-    let counted = FollowerInput::Reconfigured {
-        sync: Sync::Always,
-        is_counted: false,
-        discardable_before: LeaderEpoch(0),
-    };
-    follower_input(&mut follower, counted);
+    follower.on(at(0), follower_reconfigured(false, 0));
     let restart = FollowerAction::Reset { at: Offset(2), is_committed: true };
-    assert_eq!(follower_input(&mut follower, is_accepted(2, 5)), [restart]);
+    assert_eq!(follower.on(at(0), is_accepted(2, 5)), [restart]);
 }
 
 /// Regression: a damaged replica reported an empty log, so a leader restored from an older copy reset it.
 #[test]
 fn damaged_follower_resets_only_if_the_leader_has_its_committed_records() {
     let diverging = |epoch, end| FollowerInput::Diverging {
-        leader: EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) },
-        own: Some(EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(10) }),
+        leader: epoch_end(epoch, end),
+        own: Some(epoch_end(epoch, 10)),
     };
     let damaged = || {
         let mut follower = follower(10, 8, false);
-        follower_input(&mut follower, FollowerInput::Damaged);
-        assert_eq!(follower_input(&mut follower, FollowerInput::LinkUp), [follow_request(Some(4), 10)]);
+        follower.on(at(0), FollowerInput::Damaged);
+        assert_eq!(follower.on(at(0), LinkUp), [follow_request(Some(4), 10)]);
         follower
     };
     let lacks = FollowerAction::LeaderLacks { from: Offset(7) };
-    assert_eq!(follower_input(&mut damaged(), diverging(4, 7)), [FollowerAction::Unfollow, lacks]);
+    assert_eq!(damaged().on(at(0), diverging(4, 7)), [Unfollow, lacks]);
 
     let mut follower = damaged();
     assert_eq!(
-        follower_input(&mut follower, diverging(3, 9)),
+        follower.on(at(0), diverging(3, 9)),
         [follow_request(Some(3), 9)],
         "it compares, and truncates nothing"
     );
-    assert_eq!(follower_input(&mut follower, is_accepted(9, 8)), [follow_request(None, 0)]);
+    assert_eq!(follower.on(at(0), is_accepted(9, 8)), [follow_request(None, 0)]);
     let restart = FollowerAction::Reset { at: Offset::ZERO, is_committed: true };
-    assert_eq!(follower_input(&mut follower, is_accepted(0, 8)), [restart]);
+    assert_eq!(follower.on(at(0), is_accepted(0, 8)), [restart]);
 }
 
 /// A log, reduced to the leader epoch of each record.
@@ -588,7 +517,7 @@ fn end_of(history: &[u32], epoch: u32) -> Option<EpochEnd> {
     let starts = epoch_starts(history);
     let (found, _) = starts.range(..=epoch).next_back()?;
     let end = starts.range(epoch + 1..).next().map_or(history.len(), |(_, start)| *start);
-    Some(EpochEnd { epoch: LeaderEpoch(*found), end: Offset(end as u64) })
+    Some(epoch_end(*found, end as u64))
 }
 
 /// Generates two logs that diverge after a common prefix.
@@ -622,32 +551,22 @@ proptest! {
         let mut leader = leader(&[0, 1, 2], 2, ours.len() as u64, 0);
         let mut log = theirs.clone();
         let last = |log: &History| log.last().copied().map(LeaderEpoch);
-        let start = FollowerStart {
-            leader_epoch: EPOCH,
-            last_epoch: last(&log),
-            sync: Sync::Always,
-            log_start: Offset::ZERO,
-            high_watermark: Offset::ZERO,
-            ends: ends(log.len() as u64, log.len() as u64),
-            is_counted: false,
-            is_damaged: false,
-            discardable_before: LeaderEpoch(0),
-        };
+        let start = FollowerStart { last_epoch: last(&log), ..follower_start(log.len() as u64, 0, false) };
         let mut follower = Follower::start(start, &mut Vec::new());
-        let mut actions = follower_input(&mut follower, FollowerInput::LinkUp);
+        let mut actions = follower.on(at(0), LinkUp);
         for _ in 0..20 {
             let Some(action) = actions.first().copied() else { break };
             actions = match action {
                 FollowerAction::Follow { last_epoch, end, .. } => {
                     let known = last_epoch.and_then(|epoch| end_of(&ours, epoch.0)).map(|k| (k.epoch.0, k.end.0));
                     let request = follow(1, last_epoch.map(|epoch| epoch.0), end.0, known);
-                    match leader_input(&mut leader, 1, request).first() {
+                    match leader.on(at(1), request).first() {
                         Some(LeaderAction::Respond(FollowResponse::Accepted { from })) => {
-                            follower_input(&mut follower, is_accepted(from.0, 0))
+                            follower.on(at(0), is_accepted(from.0, 0))
                         }
-                        Some(LeaderAction::Respond(FollowResponse::Diverging(at))) => {
-                            let own = end_of(&log, at.epoch.0);
-                            follower_input(&mut follower, FollowerInput::Diverging { leader: *at, own })
+                        Some(LeaderAction::Respond(FollowResponse::Diverging(point))) => {
+                            let own = end_of(&log, point.epoch.0);
+                            follower.on(at(0), FollowerInput::Diverging { leader: *point, own })
                         }
                         other => panic!("{other:?}"),
                     }
@@ -655,14 +574,14 @@ proptest! {
                 FollowerAction::Truncate { to, .. } => {
                     log.truncate(to.0 as usize);
                     let end = log.len() as u64;
-                    follower_input(&mut follower, FollowerInput::Truncated { ends: ends(end, end), last_epoch: last(&log) })
+                    follower.on(at(0), FollowerInput::Truncated { ends: ends(end, end), last_epoch: last(&log) })
                 }
-                FollowerAction::Reset { at, .. } => {
-                    prop_assert_eq!(at, Offset::ZERO);
+                FollowerAction::Reset { at: start, .. } => {
+                    prop_assert_eq!(start, Offset::ZERO);
                     log.clear();
-                    follower_input(&mut follower, FollowerInput::ResetDone { at })
+                    follower.on(at(0), ResetDone { at: start })
                 }
-                FollowerAction::Report(_) => break,
+                Report(_) => break,
                 other => panic!("{other:?}"),
             };
         }
@@ -724,7 +643,7 @@ proptest! {
                 _ => LeaderInput::TimePassed,
             };
             // Track every proposal, because each may still be applied.
-            let actions = leader_input(&mut leader, now, input);
+            let actions = leader.on(at(now), input);
             for action in &actions {
                 if let LeaderAction::Propose(proposal) = action {
                     sent.push(proposal.clone());

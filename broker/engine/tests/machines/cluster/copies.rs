@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quire_engine::Time;
 use quire_engine::controller::presence::Presence;
 
 use super::*;
+use crate::fixtures::at;
 
 impl Cluster {
     /// Registers a broker with this stored epoch, and returns its new epoch.
@@ -73,13 +73,8 @@ fn follower_report_replaces_the_leader_only_in_the_same_leader_epoch() {
     cluster.unfence(2);
     assert!(cluster.show(id).ends_with(" 0 (2)"), "{}", cluster.show(id));
     let report = |cluster: &mut Cluster, leader_epoch: u32| {
-        let (epoch, leader_epoch) = (cluster.epoch(0), Some(LeaderEpoch(leader_epoch)));
-        cluster.try_request(Request::ReportSuspect {
-            broker: BrokerId(0),
-            epoch,
-            partition: id,
-            leader_epoch,
-        })
+        let (broker, epoch, leader_epoch) = (BrokerId(0), cluster.epoch(0), Some(LeaderEpoch(leader_epoch)));
+        cluster.try_request(Request::ReportSuspect { broker, epoch, partition: id, leader_epoch })
     };
     let led = cluster.partition(id).leader_epoch.0;
     let late = report(&mut cluster, led - 1);
@@ -122,7 +117,6 @@ fn partition_records_the_epoch_of_an_unclean_election() {
 #[test]
 fn second_process_is_rejected_while_the_first_is_alive() {
     let (mut cluster, _) = Cluster::of_three("1");
-    let at = |ms| Time::after_origin(Duration::from_millis(ms));
     let mut presence = Presence::new(Duration::from_millis(900));
     let second = RegisterBroker { peer_host: "elsewhere".into(), ..cluster.registration(0) };
     let successor = cluster.registration(0);
@@ -152,7 +146,6 @@ fn second_process_is_rejected_while_the_first_is_alive() {
 #[test]
 fn late_heartbeat_does_not_let_a_copy_with_the_same_address_register() {
     let (mut cluster, _) = Cluster::of_three("1");
-    let at = |ms| Time::after_origin(Duration::from_millis(ms));
     let mut presence = Presence::new(Duration::from_millis(900));
     let copy = cluster.registration(0);
     let heartbeat = |presence: &mut Presence, ms| presence.note(at(ms), BrokerId(0), cluster.epoch(0), false);

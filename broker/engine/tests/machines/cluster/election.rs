@@ -79,13 +79,7 @@ fn all_suspect(allows_unclean: bool) -> (Cluster, TopicPartition) {
             RegisterBroker { suspects: vec![id], level: Level::CURRENT, ..cluster.registration(broker) };
         cluster.request(Request::RegisterBroker(registration));
     }
-    let set_config =
-        BTreeMap::from([("unclean.leader.election.enable".to_owned(), allows_unclean.to_string())]);
-    cluster.request(Request::AlterTopic(AlterTopic {
-        name: "flights".into(),
-        set_config,
-        ..AlterTopic::default()
-    }));
+    cluster.set("unclean.leader.election.enable", &allows_unclean.to_string());
     (0..3).for_each(|broker| cluster.unfence(broker));
     (cluster, id)
 }

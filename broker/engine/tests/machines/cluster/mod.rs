@@ -16,6 +16,7 @@ mod users;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quire_engine::SplitMix64;
 use quire_engine::controller::image::{Acl, BrokerState, Operation, Partition};
 use quire_engine::controller::rebalance;
 use quire_engine::controller::usage::Usage;
@@ -24,7 +25,6 @@ use quire_engine::controller::{
     Request, Response,
 };
 use quire_engine::machine::Replicated;
-use quire_engine::{Random, SplitMix64};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 const NOW: Timestamp = Timestamp(1_000_000);
@@ -49,15 +49,19 @@ impl Cluster {
 
     /// Brokers 0 to 2, unfenced, each on a rack of its own, and one partition of three replicas led by broker 0.
     fn of_three(min_in_sync: &str) -> (Cluster, TopicPartition) {
-        let mut cluster = Cluster::empty(1);
-        for broker in 0..3 {
-            cluster.start(broker);
-        }
+        let mut cluster = Cluster::of(3, 1);
         let config = BTreeMap::from([("min.insync.replicas".to_owned(), min_in_sync.to_owned())]);
         let id = cluster.create(CreateTopic { replicas: Some(3), config, ..one_partition("flights") });
         cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&[0, 1, 2])) }));
         cluster.request(Request::ElectPreferred { partitions: vec![id] });
         (cluster, id)
+    }
+
+    /// This many unfenced brokers, each on a rack of its own.
+    fn of(brokers: u32, seed: u64) -> Cluster {
+        let mut cluster = Cluster::empty(seed);
+        (0..brokers).for_each(|broker| cluster.start(broker));
+        cluster
     }
 
     fn try_request(&mut self, request: Request) -> Result<Response, Refusal> {
@@ -119,6 +123,17 @@ impl Cluster {
     fn drain(&mut self, broker: u32) -> Response {
         let epoch = self.epoch(broker);
         self.request(Request::DrainBroker { broker: BrokerId(broker), epoch })
+    }
+
+    fn relieve(&mut self, broker: u32) {
+        let epoch = self.epoch(broker);
+        self.request(Request::RelieveBroker { broker: BrokerId(broker), epoch });
+    }
+
+    /// Changes one setting of the topic "flights".
+    fn set(&mut self, key: &str, value: &str) {
+        let (name, set_config) = ("flights".into(), BTreeMap::from([(key.into(), value.into())]));
+        self.request(Request::AlterTopic(AlterTopic { name, set_config, ..AlterTopic::default() }));
     }
 
     fn partition(&self, id: TopicPartition) -> Partition {
@@ -254,8 +269,7 @@ fn suspect_replica_is_neither_in_sync_nor_eligible_until_it_catches_up() {
 
 #[test]
 fn sole_replica_leads_again_even_if_suspect() {
-    let mut cluster = Cluster::empty(2);
-    cluster.start(0);
+    let mut cluster = Cluster::of(1, 2);
     let id = cluster.create(one_partition("flights"));
     let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(0) };
     cluster.request(Request::RegisterBroker(registration));
@@ -387,9 +401,7 @@ fn lowering_min_isr_clears_the_eligible_replicas() {
     cluster.fence(2);
     cluster.fence(1);
     assert!(cluster.show(id).ends_with(" 0 (1)"), "{}", cluster.show(id));
-    let set_config = BTreeMap::from([("min.insync.replicas".to_owned(), "1".to_owned())]);
-    let alter = AlterTopic { name: "flights".into(), set_config, ..AlterTopic::default() };
-    cluster.request(Request::AlterTopic(alter));
+    cluster.set("min.insync.replicas", "1");
     assert!(cluster.show(id).ends_with(" 0 ()"), "broker 0 commits alone from here on: {}", cluster.show(id));
 }
 
@@ -434,8 +446,7 @@ fn only_an_empty_broker_is_removed_and_it_cannot_register_again() {
 
 #[test]
 fn join_token_is_single_use_and_expires() {
-    let mut cluster = Cluster::empty(4);
-    cluster.start(0);
+    let mut cluster = Cluster::of(1, 4);
     let issue = |hash, expires_at| Request::IssueToken { hash, expires_at: Timestamp(expires_at) };
     let redeem = |hash, redeemer| Request::RedeemToken { hash, redeemer };
     cluster.request(issue([1; 32], NOW.0 + 1));
@@ -451,10 +462,7 @@ fn join_token_is_single_use_and_expires() {
 
 #[test]
 fn rebalance_evens_out_replicas_and_leaders_and_converges() {
-    let mut cluster = Cluster::empty(6);
-    for broker in 0..3 {
-        cluster.start(broker);
-    }
+    let mut cluster = Cluster::of(3, 6);
     for name in ["a", "b"] {
         cluster.create(CreateTopic { partitions: 9, replicas: Some(2), ..one_partition(name) });
     }
@@ -534,20 +542,16 @@ impl Run {
         Run { cluster, logs, before, random, elections: 0, eligible_seen: 0, refusals: 0 }
     }
 
-    fn below(&mut self, end: u64) -> u64 {
-        self.random.next_u64() % end
-    }
-
     fn any_partition(&mut self) -> Option<TopicPartition> {
         let ids: Vec<_> = partitions(self.cluster.image()).map(|(id, _, _)| id).collect();
-        (!ids.is_empty()).then(|| ids[self.below(ids.len() as u64) as usize])
+        (!ids.is_empty()).then(|| ids[self.random.below(ids.len() as u64) as usize])
     }
 
     fn some_brokers(&mut self, of: u64) -> Vec<BrokerId> {
-        let count = 1 + self.below(3);
+        let count = 1 + self.random.below(3);
         let mut chosen: Vec<BrokerId> = Vec::new();
         for _ in 0..count {
-            let broker = BrokerId(self.below(of) as u32);
+            let broker = BrokerId(self.random.below(of) as u32);
             if !chosen.contains(&broker) {
                 chosen.push(broker);
             }
@@ -556,20 +560,20 @@ impl Run {
     }
 
     fn step(&mut self) {
-        let broker = self.below(5) as u32;
+        let broker = self.random.below(5) as u32;
         // Occasionally use a stale broker epoch.
-        let epoch = self.cluster.epoch(broker).saturating_sub(u64::from(self.below(12) == 0));
+        let epoch = self.cluster.epoch(broker).saturating_sub(u64::from(self.random.below(12) == 0));
         let id = BrokerId(broker);
-        let request = match self.below(20) {
+        let request = match self.random.below(20) {
             0..=1 => self.registration(broker),
             2..=3 => Request::FenceBroker { broker: id, epoch },
             4..=7 => Request::UnfenceBroker { broker: id, epoch },
-            8 if self.below(2) == 0 => Request::RelieveBroker { broker: id, epoch },
+            8 if self.random.below(2) == 0 => Request::RelieveBroker { broker: id, epoch },
             8 => Request::DrainBroker { broker: id, epoch },
             9 => self.create(),
             10 => {
-                let name = ["a", "b"][self.below(2) as usize].to_owned();
-                if self.below(4) == 0 { Request::DeleteTopic { name } } else { self.alter(name) }
+                let name = ["a", "b"][self.random.below(2) as usize].to_owned();
+                if self.random.below(4) == 0 { Request::DeleteTopic { name } } else { self.alter(name) }
             }
             11 => Request::ElectPreferred { partitions: Vec::new() },
             other => {
@@ -577,11 +581,11 @@ impl Run {
                 match other {
                     12..=13 => {
                         let replicas = self.some_brokers(5);
-                        let replicas = (self.below(3) > 0).then_some(replicas);
+                        let replicas = (self.random.below(3) > 0).then_some(replicas);
                         Request::Reassign(Reassign { partition, replicas })
                     }
                     14 => {
-                        if self.below(3) == 0 {
+                        if self.random.below(3) == 0 {
                             self.fail(partition, id, epoch);
                         }
                         Request::ReportSuspect { broker: id, epoch, partition, leader_epoch: None }
@@ -606,29 +610,29 @@ impl Run {
     fn registration(&mut self, broker: u32) -> Request {
         let mut registration = self.cluster.registration(broker);
         // Occasionally reuse an incarnation id, change the directory id, or report suspect replicas.
-        if self.below(8) == 0 {
-            registration.incarnation = [self.below(4) as u8 + 1; 16];
+        if self.random.below(8) == 0 {
+            registration.incarnation = [self.random.below(4) as u8 + 1; 16];
         }
-        if self.below(10) == 0 {
-            registration.directory = [100 + self.below(100) as u8; 16];
+        if self.random.below(10) == 0 {
+            registration.directory = [100 + self.random.below(100) as u8; 16];
         }
         let held: Vec<_> = partitions(self.cluster.image())
             .filter(|(_, _, partition)| partition.replicas.contains(&BrokerId(broker)))
             .map(|(id, _, _)| id)
             .collect();
-        registration.suspects = held.into_iter().filter(|_| self.below(5) == 0).collect();
+        registration.suspects = held.into_iter().filter(|_| self.random.below(5) == 0).collect();
         Request::RegisterBroker(registration)
     }
 
     fn create(&mut self) -> Request {
-        let name = ["a", "b"][self.below(2) as usize];
-        let replicas = Some(1 + self.below(4) as u32);
-        let partitions = 1 + self.below(3) as u32;
+        let name = ["a", "b"][self.random.below(2) as usize];
+        let replicas = Some(1 + self.random.below(4) as u32);
+        let partitions = 1 + self.random.below(3) as u32;
         Request::CreateTopic(CreateTopic { replicas, partitions, ..one_partition(name) })
     }
 
     fn alter(&mut self, name: String) -> Request {
-        let min = (1 + self.below(3)).to_string();
+        let min = (1 + self.random.below(3)).to_string();
         let set_config = BTreeMap::from([("min.insync.replicas".to_owned(), min)]);
         Request::AlterTopic(AlterTopic { name, set_config, ..AlterTopic::default() })
     }
@@ -638,13 +642,13 @@ impl Run {
         let partition = self.cluster.partition(id);
         let mut in_sync = Vec::new();
         for replica in &partition.replicas {
-            if Some(*replica) == partition.leader || self.below(3) > 0 {
+            if Some(*replica) == partition.leader || self.random.below(3) > 0 {
                 in_sync.push(replica.0);
             }
         }
         let mut proposal = self.cluster.proposal(id, &in_sync);
-        proposal.partition_epoch -= u32::from(self.below(10) == 0);
-        proposal.leader_epoch.0 -= u32::from(self.below(10) == 0);
+        proposal.partition_epoch -= u32::from(self.random.below(10) == 0);
+        proposal.leader_epoch.0 -= u32::from(self.random.below(10) == 0);
         Request::ChangeInSync(proposal)
     }
 
@@ -822,12 +826,8 @@ fn frozen_image() -> Image {
     cluster.start(3);
     cluster.drain(3);
     cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&[3, 2])) }));
-    cluster.request(Request::HoldTopic {
-        id: id.topic,
-        broker: BrokerId(2),
-        partitions: 1,
-        missing: Default::default(),
-    });
+    let missing = BTreeSet::new();
+    cluster.request(Request::HoldTopic { id: id.topic, broker: BrokerId(2), partitions: 1, missing });
     cluster.create(one_partition("gone"));
     cluster.request(Request::DeleteTopic { name: "gone".into() });
     cluster.start(9);

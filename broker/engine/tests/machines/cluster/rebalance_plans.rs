@@ -38,11 +38,9 @@ impl Cluster {
     fn rebalance(&mut self, usage: &Usage) -> rebalance::Plan {
         let plan = rebalance::plan(self.image(), &BTreeSet::new(), usage);
         for planned in &plan.moves {
-            self.request(Request::Reassign(Reassign {
-                partition: planned.partition,
-                replicas: Some(planned.to.clone()),
-            }));
-            self.catch_up(planned.partition);
+            let (partition, replicas) = (planned.partition, Some(planned.to.clone()));
+            self.request(Request::Reassign(Reassign { partition, replicas }));
+            self.catch_up(partition);
         }
         plan
     }
@@ -85,7 +83,7 @@ fn large_replicas_are_exchanged_for_small_ones() {
 fn rebalance_uses_all_racks_and_converges_in_one_plan() {
     for seed in 0..100 {
         let mut random = SplitMix64::new(seed);
-        let mut below = |end: u32| (random.next_u64() % u64::from(end)) as u32;
+        let mut below = |end: u32| random.below(end.into()) as u32;
         let (mut cluster, mut usage) = (Cluster::on_racks("aaa"), Usage::default());
         for number in 0..5 {
             let created = cluster.topic(&format!("t{number}"), 1 + below(9), 1 + below(3));
@@ -95,13 +93,8 @@ fn rebalance_uses_all_racks_and_converges_in_one_plan() {
         let (first, second) = (cluster.rebalance(&usage), cluster.rebalance(&usage));
         assert_eq!((second.moves, second.before), (vec![], first.after), "seed {seed}");
         let racks = |is_meant: &dyn Fn(BrokerId) -> bool| {
-            cluster
-                .image()
-                .brokers()
-                .filter(|it| is_meant(it.id))
-                .map(|it| &it.rack)
-                .collect::<BTreeSet<_>>()
-                .len()
+            let brokers = cluster.image().brokers().filter(|it| is_meant(it.id));
+            brokers.map(|it| &it.rack).collect::<BTreeSet<_>>().len()
         };
         for replicas in usage.partitions.keys().map(|id| cluster.partition(*id).replicas) {
             assert_eq!(

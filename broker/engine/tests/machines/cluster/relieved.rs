@@ -3,11 +3,6 @@
 use super::*;
 
 impl Cluster {
-    fn relieve(&mut self, broker: u32) {
-        let epoch = self.epoch(broker);
-        self.request(Request::RelieveBroker { broker: BrokerId(broker), epoch });
-    }
-
     fn leader(&self, id: TopicPartition) -> Option<u32> {
         self.partition(id).leader.map(|leader| leader.0)
     }
@@ -19,16 +14,11 @@ fn relieved_broker_gives_up_leadership_and_leaves_the_isr() {
     cluster.relieve(0);
     assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
     assert!(cluster.show(id).ends_with(" 1,2 ()"), "{}", cluster.show(id));
-    assert_eq!(
-        cluster.request(Request::ElectPreferred { partitions: vec![id] }),
-        Response::Elected { partitions: 0 }
-    );
+    let elect = || Request::ElectPreferred { partitions: vec![id] };
+    assert_eq!(cluster.request(elect()), Response::Elected { partitions: 0 });
     cluster.change_in_sync(id, &[0, 1, 2]);
     cluster.unfence(0);
-    assert_eq!(
-        cluster.request(Request::ElectPreferred { partitions: vec![id] }),
-        Response::Elected { partitions: 1 }
-    );
+    assert_eq!(cluster.request(elect()), Response::Elected { partitions: 1 });
 }
 
 #[test]

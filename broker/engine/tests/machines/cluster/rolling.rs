@@ -17,8 +17,7 @@ impl Cluster {
         let partition =
             self.create(CreateTopic { replicas: Some(replicas.len() as u32), ..one_partition(name) });
         self.request(Request::Reassign(Reassign { partition, replicas: Some(ids(replicas)) }));
-        let held: Vec<_> = self.partition(partition).replicas.iter().map(|id| id.0).collect();
-        self.change_in_sync(partition, &held);
+        self.change_in_sync_all(partition);
         partition
     }
 

@@ -6,13 +6,10 @@ use quire_protocol::OFFSETS_TOPIC;
 use quire_protocol::rpc::metadata::MetadataRecord;
 
 use super::*;
-
-fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
-    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
-}
+use crate::fixtures::settings;
 
 fn defaults(pairs: &[(&str, &str)]) -> Request {
-    Request::ChangeTopicDefaults { set: map(pairs), unset: Vec::new() }
+    Request::ChangeTopicDefaults { set: settings(pairs), unset: Vec::new() }
 }
 
 impl Cluster {
@@ -35,24 +32,17 @@ fn defaults_apply_only_to_new_topics() {
         .expect("valid");
     cluster.create(one_partition("plain"));
     cluster.create(one_partition(OFFSETS_TOPIC));
-    cluster.create(CreateTopic {
-        replicas: Some(1),
-        config: map(&[("retention.ms", "5")]),
-        ..one_partition("own")
-    });
+    let config = settings(&[("retention.ms", "5")]);
+    cluster.create(CreateTopic { replicas: Some(1), config, ..one_partition("own") });
     let shown = |name| (cluster.named(name).replicas, cluster.named(name).overrides.clone());
-    assert_eq!(shown("plain"), (2, map(&[("retention.ms", "3600000"), ("min.insync.replicas", "2")])));
-    assert_eq!(shown("own"), (1, map(&[("retention.ms", "5"), ("min.insync.replicas", "1")])));
+    assert_eq!(shown("plain"), (2, settings(&[("retention.ms", "3600000"), ("min.insync.replicas", "2")])));
+    assert_eq!(shown("own"), (1, settings(&[("retention.ms", "5"), ("min.insync.replicas", "1")])));
     for untouched in ["flights", OFFSETS_TOPIC] {
-        assert_eq!(shown(untouched), (3, map(&[("min.insync.replicas", "2")])));
+        assert_eq!(shown(untouched), (3, settings(&[("min.insync.replicas", "2")])));
     }
     assert!(!cluster.named("own").notes.inherited.contains("retention.ms"));
-    let unset_config = vec!["retention.ms".to_owned()];
-    cluster.request(Request::AlterTopic(AlterTopic {
-        name: "own".into(),
-        unset_config,
-        ..AlterTopic::default()
-    }));
+    let (name, unset_config) = ("own".into(), vec!["retention.ms".to_owned()]);
+    cluster.request(Request::AlterTopic(AlterTopic { name, unset_config, ..AlterTopic::default() }));
     assert_eq!(cluster.named("own").overrides["retention.ms"], "3600000");
     assert!(cluster.named("own").notes.inherited.contains("retention.ms"));
     for wrong in [("partitions", "0"), ("replicas", "many"), ("min.insync.replicas", "3"), ("colour", "red")]
@@ -66,7 +56,7 @@ impl Cluster {
     fn configure(&mut self, set: &[(&str, &str)], unset: &[&str]) -> String {
         let unset_config = unset.iter().map(|name| (*name).to_owned()).collect();
         let alter =
-            AlterTopic { name: "flights".into(), set_config: map(set), unset_config, partitions: None };
+            AlterTopic { name: "flights".into(), set_config: settings(set), unset_config, partitions: None };
         self.forward(Request::AlterTopic(alter)).expect("valid");
         let topic = self.named("flights");
         let all = topic.overrides.clone().into_iter().chain(topic.noted());
@@ -85,7 +75,7 @@ fn a_requested_value_has_the_nearest_effect_until_the_setting_changes() {
 
     // A released controller changes the override alone.
     let (mut image, topic) = (cluster.image().clone(), cluster.named("flights"));
-    let config = map(&[("segment.ms", "5000")]);
+    let config = settings(&[("segment.ms", "5000")]);
     image
         .apply(&Record::TopicConfigChanged { id: topic.id, config, notes: topic.notes.clone() })
         .expect("it fits");
@@ -142,11 +132,12 @@ fn additions_are_stored_so_that_the_first_release_can_skip_them() {
     cluster.forward(advertise(1)).expect("its epoch");
     cluster.request(defaults(&[("partitions", "6")]));
     let create = |value| {
-        Request::CreateTopic(CreateTopic { config: map(&[("flush.ms", value)]), ..one_partition("inert") })
+        let config = settings(&[("flush.ms", value)]);
+        Request::CreateTopic(CreateTopic { config, ..one_partition("inert") })
     };
     assert_eq!(cluster.forward(create("soon")), Err(ErrorCode::InvalidConfig));
     cluster.forward(create("5")).expect("valid");
-    assert_eq!(cluster.named("inert").notes.inert, map(&[("flush.ms", "5")]));
+    assert_eq!(cluster.named("inert").notes.inert, settings(&[("flush.ms", "5")]));
     assert!(!cluster.named("inert").overrides.contains_key("flush.ms"));
 
     let mut skipping = Image::default();

@@ -6,19 +6,10 @@ use super::*;
 const STOPS: [fn(&mut Cluster, u32); 4] = [
     Cluster::fence,
     |cluster, broker| _ = cluster.drain(broker),
-    |cluster, broker| {
-        let epoch = cluster.epoch(broker);
-        cluster.request(Request::RelieveBroker { broker: BrokerId(broker), epoch });
-    },
+    Cluster::relieve,
     // It is killed, and registers again before it is fenced.
     Cluster::start,
 ];
-
-fn of(brokers: u32, seed: u64) -> Cluster {
-    let mut cluster = Cluster::empty(seed);
-    (0..brokers).for_each(|broker| cluster.start(broker));
-    cluster
-}
 
 fn topic(name: &str, partitions: u32, replicas: u32) -> CreateTopic {
     CreateTopic { partitions, replicas: Some(replicas), ..one_partition(name) }
@@ -34,7 +25,7 @@ fn leads(cluster: &Cluster, prefix: &str) -> Vec<usize> {
 #[test]
 fn leaderships_of_a_stopped_broker_spread_evenly() {
     for stop in STOPS {
-        let mut cluster = of(3, 1);
+        let mut cluster = Cluster::of(3, 1);
         cluster.create(topic("busy", 48, 3));
         cluster.create(topic("idle", 12, 3));
         for number in 0..30 {
@@ -61,7 +52,7 @@ fn lagging_or_draining_replica_is_not_elected_for_balance() {
         stop(&mut cluster, 0);
         assert_eq!(cluster.partition(id).leader, Some(BrokerId(1)));
 
-        let mut cluster = of(3, 1);
+        let mut cluster = Cluster::of(3, 1);
         cluster.create(topic("t", 12, 3));
         cluster.drain(1);
         stop(&mut cluster, 2);
@@ -74,7 +65,7 @@ fn lagging_or_draining_replica_is_not_elected_for_balance() {
 fn a_broker_shares_its_partitions_with_all_others() {
     for (brokers, replicas) in [(4, 2), (5, 2), (6, 2), (6, 3)] {
         for stopped in 0..brokers {
-            let mut cluster = of(brokers, stopped.into());
+            let mut cluster = Cluster::of(brokers, stopped.into());
             cluster.create(topic("t", 60 * brokers, replicas));
             assert_eq!(leads(&cluster, "t"), vec![60; brokers as usize]);
             cluster.fence(stopped);

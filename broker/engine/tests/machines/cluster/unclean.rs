@@ -21,9 +21,7 @@ fn unclean_election_needs_a_request_or_the_topic_setting() {
     cluster.fence(0);
     cluster.fence(1);
     cluster.unfence(2);
-    let set_config = BTreeMap::from([("unclean.leader.election.enable".to_owned(), "true".to_owned())]);
-    let alter = AlterTopic { name: "flights".into(), set_config, ..AlterTopic::default() };
-    cluster.request(Request::AlterTopic(alter));
+    cluster.set("unclean.leader.election.enable", "true");
     assert!(cluster.show(id).ends_with(" 2 () recovering"), "{}", cluster.show(id));
 }
 
@@ -43,13 +41,8 @@ fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
     assert_eq!(cluster.partition(id).suspects, ids(&[0, 1]));
     let elect = |cluster: &mut Cluster| cluster.request(Request::ElectUnclean { partition: id });
     let report = |cluster: &mut Cluster, broker| {
-        let epoch = cluster.epoch(broker);
-        cluster.request(Request::ReportSuspect {
-            broker: BrokerId(broker),
-            epoch,
-            partition: id,
-            leader_epoch: None,
-        });
+        let (broker, epoch) = (BrokerId(broker), cluster.epoch(broker));
+        cluster.request(Request::ReportSuspect { broker, epoch, partition: id, leader_epoch: None });
     };
     for broker in [0, 1, 2] {
         cluster.unfence(broker);

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use proptest::prelude::*;
-use quire_engine::SplitMix64;
-use quire_engine::controller::{self, Controller, CreateTopic, RegisterBroker};
+use quire_engine::controller::Request;
 use quire_engine::group::assignment::{Subscriber, assign};
 use quire_engine::group::topics::Topic;
 use quire_engine::group::{Assignor, Partitions, Topics};
-use quire_engine::machine::Replicated;
-use quire_protocol::{BrokerId, Timestamp, TopicPartition, limits};
+use quire_protocol::{BrokerId, TopicPartition, limits};
 
-use crate::groups::rig::{partitions, topic_id, topics};
+use crate::fixtures::{TestController, create, register};
+use crate::groups::rig::{partitions, topic, topic_id, topics};
 
 type Members = BTreeMap<Arc<str>, Subscriber>;
 type Assignment = BTreeMap<Arc<str>, Partitions>;
@@ -115,14 +114,7 @@ fn static_member_keeps_its_range_under_a_new_member_id() {
 #[test]
 fn racks_are_preferred_and_never_break_balance() {
     let racks = |index: u32| [Arc::from(if index.is_multiple_of(2) { "east" } else { "west" })].into();
-    let topic = |name: &str, count: u32| Topic {
-        id: topic_id(name),
-        name: name.into(),
-        partitions: count,
-        racks: (0..count).map(racks).collect(),
-        leaders: Vec::new(),
-    };
-    let known = Topics::new([topic("a", 8)], []);
+    let known = Topics::new([Topic { racks: (0..8).map(racks).collect(), ..topic("a", 8) }], []);
     let near = |members: &Members, assignment: &Assignment| -> usize {
         let is_near = |id: &Arc<str>, partition: &TopicPartition| {
             let racks = known.racks(*partition).expect("it has racks");
@@ -147,38 +139,19 @@ fn racks_are_preferred_and_never_break_balance() {
 
 #[test]
 fn topics_are_those_of_the_metadata_image() {
-    let (mut controller, mut random) = (Controller::new(), SplitMix64::new(1));
+    let mut controller = TestController::new(1);
     let mut decide = |request| {
-        let decision = controller.decide(Timestamp(0), &mut random, request).expect("it is decided");
-        for record in &decision.records {
-            controller.apply(record).expect("it fits");
-        }
+        controller.commit(request);
         Topics::from_image(controller.image())
     };
-    let register = |broker: u32, rack: &str| {
-        controller::Request::RegisterBroker(RegisterBroker {
-            cluster_id: "c-1".into(),
-            broker: BrokerId(broker),
-            host: "h".into(),
-            port: 9440,
-            rack: rack.into(),
-            incarnation: [broker as u8 + 1; 16],
-            is_alone: true,
-            ..RegisterBroker::default()
-        })
-    };
-    let create = |name: &str| {
-        let (name, replicas) = (name.into(), Some(1));
-        controller::Request::CreateTopic(CreateTopic { name, partitions: 2, replicas, ..Default::default() })
-    };
-    decide(register(0, ""));
-    let known = decide(create("flights"));
+    decide(register(0, "", 1));
+    let known = decide(create("flights", 2, Some(1)));
     let flights = known.named("flights").expect("it exists").clone();
     assert_eq!((flights.partitions, flights.racks.len()), (2, 0), "no broker has a rack");
-    decide(register(1, "east"));
-    let known = decide(controller::Request::DeleteTopic { name: "flights".into() });
+    decide(register(1, "east", 2));
+    let known = decide(Request::DeleteTopic { name: "flights".into() });
     assert_eq!((known.named("flights"), known.is_deleted(flights.id)), (None, true));
-    let known = decide(create("orders"));
+    let known = decide(create("orders", 2, Some(1)));
     let racks = &known.named("orders").expect("it exists").racks;
     assert_eq!(racks.len(), 2, "{racks:?}");
     assert!(racks.iter().flatten().all(|rack| &**rack == "east"));
@@ -228,8 +201,7 @@ fn assignment_respects_read_limit() {
 #[test]
 fn read_limit_applies_per_broker() {
     let leaders = (0..10).map(|index| BrokerId(index % 2)).collect();
-    let topic = Topic { id: topic_id("a"), name: "a".into(), partitions: 10, racks: Vec::new(), leaders };
-    let known = Topics::new([topic], []);
+    let known = Topics::new([Topic { leaders, ..topic("a", 10) }], []);
     let mut one = members(1, &["a"]);
     for (reads_max, load) in [(3, 6), (4, 8), (5, 10)] {
         one.values_mut().for_each(|member| member.reads_max = reads_max);

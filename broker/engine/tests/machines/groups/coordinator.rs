@@ -164,7 +164,7 @@ fn requests_are_rejected_while_isr_is_too_small() {
     assert_eq!(rig.handle(Input::Replicas { are_enough: true }), []);
     rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_millis(1));
     assert_eq!(rig.removed.len(), 0, "every member has a full session");
-    assert_eq!(rig.heartbeat(beat("m1", 1)).expect("the member exists").epoch, Generation(1));
+    assert_eq!(rig.beats(beat("m1", 1)).epoch, Generation(1));
     assert_eq!(rig.offsets(), [(partition("a", 0), 9)].into());
     assert_eq!(rig.epoch, 1, "and nothing was read again");
 }
@@ -210,7 +210,7 @@ fn new_coordinator_gives_every_member_a_full_session() {
     rig.lead();
     rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
     assert_eq!(rig.removed.len(), 0);
-    let response = rig.heartbeat(beat("m1", 1)).expect("the member exists");
+    let response = rig.beats(beat("m1", 1));
     let left = limits::GROUP_REBALANCE_DEFAULT + Duration::from_secs(1) - limits::GROUP_SESSION_DEFAULT;
     assert_eq!((response.epoch, response.revoke_within), (Generation(1), Some(left)));
     rig.wait(Duration::from_secs(1));
@@ -245,7 +245,7 @@ fn full_append_queue_rejects_requests_as_busy() {
     assert_eq!(outcomes, Ok(vec![CommitOutcome::Accepted]), "the limit is no longer reached");
     let described = rig.request(Request::Describe { group: GROUP.into() });
     assert!(matches!(described, Ok(Response::Description(_))), "{described:?}");
-    rig.heartbeat(Heartbeat { topics: Some(Vec::new()), ..beat("m1", 1) }).expect("the member exists");
+    rig.beats(Heartbeat { topics: Some(Vec::new()), ..beat("m1", 1) });
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn a_hundred_members_share_a_thousand_partitions() {
         rounds += 1;
         assert!(rounds < 10, "it settles");
         for (id, (epoch, owned)) in &mut has {
-            let response = rig.heartbeat(owns(id, epoch.0, owned.clone())).expect("the member exists");
+            let response = rig.beats(owns(id, epoch.0, owned.clone()));
             *epoch = response.epoch;
             *owned = response.assignment.unwrap_or(std::mem::take(owned));
         }

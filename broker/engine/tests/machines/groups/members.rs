@@ -12,7 +12,8 @@ use quire_engine::group::{
 use quire_protocol::{ErrorCode, limits};
 
 use crate::groups::rig::{
-    GROUP, Rig, beat, commit, commit_request, join, join_as, offset, owns, partition, partitions, topics,
+    GROUP, Rig, beat, code, commit, commit_request, join, join_as, offset, owns, partition, partitions,
+    topics,
 };
 
 #[test]
@@ -23,13 +24,13 @@ fn first_member_gets_all_partitions_at_once() {
     assert_eq!((response.epoch, response.assignment), (Generation(1), Some(everything.clone())));
     assert_eq!((response.session, response.revoke_within), (limits::GROUP_SESSION_DEFAULT, None));
     assert_eq!(response.interval, limits::GROUP_HEARTBEAT_INTERVAL);
-    let again = rig.heartbeat(beat("m1", 1)).expect("the member exists");
+    let again = rig.beats(beat("m1", 1));
     assert_eq!(
         (again.epoch, again.assignment),
         (Generation(1), None),
         "an unchanged assignment is not sent again"
     );
-    let reported = rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("the member exists");
+    let reported = rig.beats(owns("m1", 1, partitions("a", 0..1)));
     assert_eq!(reported.assignment, Some(everything), "unless it has something else");
 }
 
@@ -40,24 +41,20 @@ fn second_member_gets_partitions_after_the_first_revokes_them() {
     assert_eq!(rig.joins(join("m2", &["a"])), (2, partitions("a", [])), "it waits for the revocation");
     assert_eq!(rig.commits("m1", 1, vec![offset(partition("a", 3), 7)]), Ok(vec![CommitOutcome::Accepted]));
 
-    let revoking = rig.heartbeat(beat("m1", 1)).expect("the member exists");
+    let revoking = rig.beats(beat("m1", 1));
     assert_eq!((revoking.epoch, revoking.assignment), (Generation(1), Some(partitions("a", 0..2))));
     assert_eq!(revoking.revoke_within, Some(limits::GROUP_REBALANCE_DEFAULT));
     rig.wait(Duration::from_secs(1));
-    assert_eq!(
-        rig.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
-        None,
-        "still with the first"
-    );
-    let kept = rig.heartbeat(owns("m1", 1, partitions("a", 0..4))).expect("the member exists");
+    assert_eq!(rig.beats(beat("m2", 2)).assignment, None, "still with the first");
+    let kept = rig.beats(owns("m1", 1, partitions("a", 0..4)));
     assert_eq!(kept.assignment, Some(partitions("a", 0..2)), "it has not given them up");
     assert_eq!(kept.revoke_within, Some(limits::GROUP_REBALANCE_DEFAULT - Duration::from_secs(1)));
     let last = vec![offset(partition("a", 3), 8)];
     assert_eq!(rig.commits("m1", 1, last), Ok(vec![CommitOutcome::Accepted]), "it commits what it gives up");
 
-    let given_up = rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("the member exists");
+    let given_up = rig.beats(owns("m1", 1, partitions("a", 0..2)));
     assert_eq!((given_up.epoch, given_up.revoke_within), (Generation(2), None));
-    let taken = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    let taken = rig.beats(beat("m2", 2));
     assert_eq!((taken.epoch, taken.assignment), (Generation(2), Some(partitions("a", 2..4))));
     let late = vec![offset(partition("a", 3), 9), offset(partition("a", 1), 9)];
     let outcomes = rig.commits("m1", 2, late).expect("its epoch is current");
@@ -73,17 +70,16 @@ fn stale_heartbeat_does_not_acknowledge_a_revocation() {
     let late = Heartbeat { seen: Some(joined.revision), ..owns("m2", 2, partitions("a", [])) };
     rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it has given one up");
-    let taken = rig.heartbeat(late.clone()).expect("the member exists");
+    let taken = rig.beats(late.clone());
     assert_eq!(taken.assignment, Some(partitions("a", 1..2)));
     rig.leaves("m1", Generation::LEAVES).expect("it leaves");
     rig.joins(join("m0", &["a"]));
     rig.joins(join("m3", &["a"]));
     // Two of the three members get one partition each. Make m2 revoke its own.
-    let mut revoking = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    let mut revoking = rig.beats(beat("m2", 2));
     if revoking.revoke_within.is_none() {
-        rig.heartbeat(Heartbeat { topics: Some(Vec::new()), ..beat("m2", revoking.epoch.0) })
-            .expect("the member exists");
-        revoking = rig.heartbeat(beat("m2", revoking.epoch.0)).expect("the member exists");
+        rig.beats(Heartbeat { topics: Some(Vec::new()), ..beat("m2", revoking.epoch.0) });
+        revoking = rig.beats(beat("m2", revoking.epoch.0));
     }
     assert!(revoking.revoke_within.is_some(), "{revoking:?}");
     let late = Heartbeat { epoch: revoking.epoch, ..late };
@@ -91,7 +87,7 @@ fn stale_heartbeat_does_not_acknowledge_a_revocation() {
     assert!(response.revoke_within.is_some(), "the heartbeat predates the assignment");
     let current =
         Heartbeat { seen: Some(revoking.revision), ..owns("m2", revoking.epoch.0, partitions("a", [])) };
-    assert_eq!(rig.heartbeat(current).expect("the member exists").revoke_within, None);
+    assert_eq!(rig.beats(current).revoke_within, None);
 }
 
 #[test]
@@ -99,10 +95,9 @@ fn leaving_member_frees_its_partitions_at_once() {
     let mut rig = Rig::with_one_member();
     rig.joins(join("m2", &["a"]));
     assert_eq!(rig.leaves("m1", Generation::LEAVES), Ok(Response::Left));
-    let response = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    let response = rig.beats(beat("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..2))));
-    let gone = rig.heartbeat(beat("m1", 1)).expect_err("it left");
-    assert_eq!(gone.code(), ErrorCode::UnknownMember);
+    assert_eq!(code(rig.heartbeat(beat("m1", 1))), ErrorCode::UnknownMember, "it left");
     assert_eq!(rig.leaves("m2", Generation::LEAVES), Ok(Response::Left));
     let group = rig.describe();
     assert_eq!((group.summary.state, group.empty_since), (GroupState::Empty, Some(rig.now.wall)));
@@ -119,8 +114,7 @@ fn member_with_wrong_epoch_is_fenced_and_rejoins() {
     rig.joins(join("m2", &["a"]));
     rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it gives one up");
-    let fenced = rig.heartbeat(beat("m1", 1)).expect_err("that was its epoch");
-    assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
+    assert_eq!(code(rig.heartbeat(beat("m1", 1))), ErrorCode::FencedMemberEpoch, "that was its epoch");
     let unanswered = rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("its response was lost");
     assert_eq!((unanswered.epoch, unanswered.assignment), (Generation(2), Some(partitions("a", 0..1))));
     let fenced =
@@ -136,28 +130,24 @@ fn static_member_gets_its_partitions_back() {
     rig.joins(join_as("i2", "m2", &["a"]));
     rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("it gives two up");
-    assert_eq!(
-        rig.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
-        Some(partitions("a", 2..4))
-    );
+    assert_eq!(rig.beats(beat("m2", 2)).assignment, Some(partitions("a", 2..4)));
 
     let in_use = rig.heartbeat(join_as("i1", "m3", &["a"])).expect_err("the member exists");
     assert_eq!(in_use.code(), ErrorCode::InstanceInUse);
     assert_eq!(rig.leaves("m1", Generation::LEAVES_TEMPORARILY), Ok(Response::Left));
-    let response = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    let response = rig.beats(beat("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(2), None), "no rebalance starts");
     let stale = rig.commits("m1", 2, vec![offset(partition("a", 0), 1)]).expect_err("it is away");
     assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
     assert_eq!(rig.joins(join_as("i1", "m3", &["a"])), (2, partitions("a", 0..2)), "no new generation");
-    let replaced = rig.heartbeat(beat("m1", 2)).expect_err("it was replaced");
-    assert_eq!(replaced.code(), ErrorCode::UnknownMember);
+    assert_eq!(code(rig.heartbeat(beat("m1", 2))), ErrorCode::UnknownMember, "it was replaced");
 
     assert_eq!(rig.leaves("m3", Generation::LEAVES_TEMPORARILY), Ok(Response::Left));
     rig.wait(limits::GROUP_SESSION_DEFAULT / 2);
-    rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    rig.beats(beat("m2", 2));
     rig.wait(limits::GROUP_SESSION_DEFAULT / 2);
     assert_eq!(rig.removed, ["m3 Silent"], "its session still ends");
-    let response = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    let response = rig.beats(beat("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..4))));
     rig.joins(join("m4", &["a"]));
     let dynamic = rig.leaves("m4", Generation::LEAVES_TEMPORARILY).expect_err("it has no instance id");
@@ -174,7 +164,7 @@ fn a_silent_member_is_removed_after_its_session() {
     assert_eq!(rig.removed.len(), 0);
     rig.wait(Duration::from_millis(1));
     assert_eq!(rig.removed, ["m1 Silent"]);
-    let response = rig.heartbeat(beat("m2", 2)).expect("the member exists");
+    let response = rig.beats(beat("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..2))));
     let gone = rig.commits("m1", 1, vec![offset(partition("a", 0), 1)]).expect_err("it is removed");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
@@ -192,7 +182,7 @@ fn members_that_time_out_together_are_removed_in_one_generation() {
     rig.wait(limits::GROUP_SESSION_DEFAULT);
     assert_eq!(rig.removed, ["m2 Silent", "m3 Silent", "m4 Silent"]);
     assert_eq!(rig.log.len() - before, 3 * 3 + 2, "each goes, the group and one target change");
-    assert_eq!(rig.heartbeat(beat("m1", 1)).expect("the member exists").epoch, Generation(5));
+    assert_eq!(rig.beats(beat("m1", 1)).epoch, Generation(5));
 }
 
 #[test]
@@ -203,16 +193,13 @@ fn member_that_does_not_revoke_is_removed_after_rebalance_timeout() {
     rig.heartbeat(beat("m1", 1)).expect("it must revoke");
     for second in 1..15u64 {
         rig.wait(Duration::from_secs(1));
-        rig.heartbeat(beat("m2", 2)).expect("the member exists");
-        let response = rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("the member exists");
+        rig.beats(beat("m2", 2));
+        let response = rig.beats(owns("m1", 1, partitions("a", 0..2)));
         assert_eq!(response.revoke_within, Some(Duration::from_secs(15 - second)));
     }
     rig.wait(Duration::from_secs(1));
     assert_eq!(rig.removed, ["m1 Revoking"]);
-    assert_eq!(
-        rig.heartbeat(beat("m2", 2)).expect("the member exists").assignment,
-        Some(partitions("a", 0..2))
-    );
+    assert_eq!(rig.beats(beat("m2", 2)).assignment, Some(partitions("a", 0..2)));
 }
 
 #[test]
@@ -221,10 +208,10 @@ fn created_grown_and_deleted_topics_start_generations() {
     rig.joins(join("m1", &["a", "b"]));
     rig.commits("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
     rig.handle(Input::Topics(topics(&[("a", 2), ("c", 1)])));
-    let response = rig.heartbeat(beat("m1", 1)).expect("the member exists");
+    let response = rig.beats(beat("m1", 1));
     assert_eq!((response.epoch, response.assignment), (Generation(2), Some(partitions("a", 0..2))));
     rig.handle(Input::Topics(topics(&[("a", 2), ("b", 1), ("c", 7)])));
-    let response = rig.heartbeat(beat("m1", 2)).expect("the member exists");
+    let response = rig.beats(beat("m1", 2));
     let both = &partitions("a", 0..2) | &partitions("b", 0..1);
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(both)));
     // A topic that the metadata lacks may still exist.
@@ -235,9 +222,9 @@ fn created_grown_and_deleted_topics_start_generations() {
     );
     rig.handle(Input::Topics(topics(&[("a", 0), ("b", 1)])));
     assert_eq!(rig.offsets(), [(partition("b", 0), 0)].into(), "topic a is deleted");
-    let response = rig.heartbeat(beat("m1", 3)).expect("the member exists");
+    let response = rig.beats(beat("m1", 3));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("b", 0..1))));
-    let epoch = rig.heartbeat(owns("m1", 3, partitions("b", 0..1))).expect("the member exists").epoch;
+    let epoch = rig.beats(owns("m1", 3, partitions("b", 0..1))).epoch;
     assert_eq!(epoch, Generation(4), "one generation for the topic that went");
 }
 
@@ -246,10 +233,9 @@ fn subscription_change_triggers_reassignment() {
     let mut rig = Rig::with(topics(&[("a", 2), ("b", 2)]));
     rig.joins(join("m1", &["a"]));
     let other = Heartbeat { topics: Some(vec!["b".into()]), ..beat("m1", 1) };
-    let revoking = rig.heartbeat(other.clone()).expect("the member exists");
+    let revoking = rig.beats(other.clone());
     assert_eq!((revoking.epoch, revoking.assignment), (Generation(1), Some(partitions("a", []))));
-    let again =
-        rig.heartbeat(Heartbeat { owned: Some(partitions("a", [])), ..other }).expect("the member exists");
+    let again = rig.beats(Heartbeat { owned: Some(partitions("a", [])), ..other });
     assert_eq!((again.epoch, again.assignment), (Generation(2), Some(partitions("b", 0..2))));
     let ranged = Heartbeat { assignor: Some(Assignor::Range), ..join("m2", &["b"]) };
     rig.joins(ranged);
@@ -293,12 +279,8 @@ fn requests_from_another_principal_are_rejected() {
         assert_eq!(refused.code(), ErrorCode::NotAuthorized);
     }
     let commit = |principal: &str| {
-        let sender = MemberRef {
-            member: "m1".into(),
-            epoch: Generation(1),
-            principal: principal.into(),
-            ..MemberRef::default()
-        };
+        let (member, principal) = ("m1".into(), principal.into());
+        let sender = MemberRef { member, epoch: Generation(1), principal, instance: None };
         let offsets = vec![offset(partition("a", 0), 7)];
         Request::Commit(commit_request(GROUP, Some(sender), offsets))
     };
@@ -306,7 +288,7 @@ fn requests_from_another_principal_are_rejected() {
     assert_eq!(refused.code(), ErrorCode::NotAuthorized);
     let taken = Response::Commit(vec![(partition("a", 0), CommitOutcome::Accepted)]);
     assert_eq!(rig.request(commit("ann")), Ok(taken), "nothing was committed before");
-    assert_eq!(rig.heartbeat(by("ann", beat("m1", 1))).expect("the member exists").assignment, None);
+    assert_eq!(rig.beats(by("ann", beat("m1", 1))).assignment, None);
     let paused = rig.request(Request::Heartbeat(by("ann", beat("m1", Generation::LEAVES_TEMPORARILY.0))));
     assert_eq!(paused, Ok(Response::Left));
     let refused = rig.heartbeat(by("bob", join_as("i1", "m2", &["a"]))).expect_err("its place is kept");
@@ -331,7 +313,7 @@ fn member_without_stored_principal_adopts_the_next_one() {
         topics: Some(vec!["a".into()]),
         ..beat("m1", 1)
     };
-    rig.heartbeat(by("ann")).expect("the member exists");
+    rig.beats(by("ann"));
     assert_eq!(rig.heartbeat(by("bob")).expect_err("it is ann's").code(), ErrorCode::NotAuthorized);
 }
 
@@ -384,8 +366,7 @@ fn heartbeats_beyond_limits_are_rejected() {
     rig.joins(join("m2", &["a"]));
     let names: Vec<String> = (0..=limits::GROUP_TOPICS_MAX).map(|number| format!("t{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let many = rig.heartbeat(join("m1", &names)).expect_err("too many topics");
-    assert_eq!(many.code(), ErrorCode::LimitExceeded);
+    assert_eq!(code(rig.heartbeat(join("m1", &names))), ErrorCode::LimitExceeded, "too many topics");
     let long = Heartbeat { group: "g".repeat(limits::GROUP_ID_BYTES_MAX + 1).into(), ..join("m1", &["a"]) };
     assert_eq!(rig.heartbeat(long).expect_err("too long").code(), ErrorCode::InvalidRequest);
     let long = "m".repeat(limits::GROUP_MEMBER_ID_BYTES_MAX + 1);
@@ -393,8 +374,7 @@ fn heartbeats_beyond_limits_are_rejected() {
     assert_eq!(rig.heartbeat(beat("m1", -3)).expect_err("no epoch").code(), ErrorCode::InvalidRequest);
     let nothing = Heartbeat { topics: None, ..join("m1", &[]) };
     assert_eq!(rig.heartbeat(nothing).expect_err("no topics").code(), ErrorCode::InvalidRequest);
-    let nothing = rig.heartbeat(join("m1", &[])).expect_err("no topics");
-    assert_eq!(nothing.code(), ErrorCode::InvalidRequest);
+    assert_eq!(code(rig.heartbeat(join("m1", &[]))), ErrorCode::InvalidRequest, "no topics");
     let (_, responses) = rig.send(commit("m9", 1, Vec::new()));
     assert!(matches!(responses[..], [(_, Err(CoordinatorError::UnknownMember { .. }))]), "{responses:?}");
     let drawn = rig.heartbeat(Heartbeat { group: "other".into(), ..join("", &["a"]) }).expect("it joins");
@@ -428,8 +408,7 @@ fn control_characters_in_names_are_rejected() {
     let commit = commit_request(&group(), None, offsets.clone());
     let reset = ResetOffsets { group: group(), offsets, forget: Vec::new(), principal: "".into() };
     for request in [Request::Commit(commit), Request::ResetOffsets(reset)] {
-        let refused = rig.request(request).expect_err("no group has the name");
-        assert_eq!(refused.code(), ErrorCode::InvalidRequest);
+        assert_eq!(code(rig.request(request)), ErrorCode::InvalidRequest, "no group has the name");
     }
     assert_eq!(rig.coordinator().groups().ids().count(), 0, "no group was created");
     rig.joins(Heartbeat { group: "caf\u{e9}: it's".into(), ..join("m1", &["a"]) });
@@ -443,11 +422,11 @@ fn partitions_beyond_read_limits_stay_unassigned_until_a_member_joins() {
     assert_eq!((assigned.len(), &rig.unassigned[..]), (4, &[6][..]));
     // The next coordinator learns the limit from a heartbeat, and keeps the assignment meanwhile.
     rig.lead();
-    let response = rig.heartbeat(reads(beat("m1", epoch), 4)).expect("the member exists");
+    let response = rig.beats(reads(beat("m1", epoch), 4));
     assert!(response.assignment.is_none_or(|now| now == assigned));
     assert_eq!(rig.unassigned.last(), Some(&6));
     let reported = rig.unassigned.len();
-    rig.heartbeat(reads(beat("m1", response.epoch.0), 4)).expect("the member exists");
+    rig.beats(reads(beat("m1", response.epoch.0), 4));
     assert_eq!(rig.unassigned.len(), reported, "the notice is not repeated");
     let group = rig.describe();
     assert_eq!(group.unassigned.len(), 6);
@@ -467,7 +446,7 @@ fn members_with_high_read_limit_keep_partitions_after_failover() {
     rig.lead();
     rig.handle(Input::Topics(topics(&[("a", count as u32), ("b", 1)])));
     rig.wait(Duration::from_secs(1));
-    let response = rig.heartbeat(reads(beat("m1", epoch))).expect("the member exists");
+    let response = rig.beats(reads(beat("m1", epoch)));
     assert_eq!(response.epoch.0, epoch, "no reassignment");
     assert!(response.assignment.is_none_or(|now| now == assigned));
 }

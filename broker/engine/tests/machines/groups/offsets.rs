@@ -9,7 +9,10 @@ use quire_engine::group::request::{
 use quire_engine::group::{Generation, GroupSettings, Heartbeat, Request, Response};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
 
-use crate::groups::rig::{GROUP, Rig, beat, commit_request, join, offset, partition, reset_request, topics};
+use crate::groups::rig::{
+    GROUP, Rig, beat, code, commit_request, compacted, join, offset, partition, rebuild, reset_request,
+    topics,
+};
 
 fn non_member_commit(offsets: Vec<OffsetToCommit>) -> Request {
     Request::Commit(commit_request(GROUP, None, offsets))
@@ -33,8 +36,7 @@ fn offsets_go_forwards_only() {
     assert_eq!(back, Ok(vec![behind(10), taken, taken, behind(5)]));
     assert_eq!(behind(5).code(), Some(ErrorCode::OffsetGoesBack));
     assert_eq!(rig.offsets(), [(zero, 10), (one, 5)].into());
-    let refused = rig.request(reset(vec![offset(zero, 3)])).expect_err("it has a member");
-    assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
+    assert_eq!(code(rig.request(reset(vec![offset(zero, 3)]))), ErrorCode::GroupNotEmpty, "it has a member");
     rig.leaves("m1", Generation::LEAVES).expect("it leaves");
     assert_eq!(rig.request(reset(vec![offset(zero, 3)])), Ok(Response::Done));
     assert_eq!(rig.offsets(), [(zero, 3), (one, 5)].into());
@@ -170,8 +172,7 @@ fn only_empty_groups_and_their_offsets_can_be_deleted() {
     let [a, b] = [partition("a", 0), partition("b", 0)];
     rig.commits("m1", 1, vec![offset(a, 1), offset(b, 1)]).expect("they are its own");
     let forget = |forget| Request::ResetOffsets(ResetOffsets { forget, ..reset_request(GROUP, Vec::new()) });
-    let refused = rig.request(forget(vec![a])).expect_err("it has a member");
-    assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
+    assert_eq!(code(rig.request(forget(vec![a]))), ErrorCode::GroupNotEmpty, "it has a member");
     let refused = rig.request(Request::DeleteGroup { group: GROUP.into() }).expect_err("it has a member");
     assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
     rig.leaves("m1", Generation::LEAVES).expect("it leaves");
@@ -184,10 +185,7 @@ fn only_empty_groups_and_their_offsets_can_be_deleted() {
     assert_eq!(rig.request(reset(vec![offset(a, 3)])), Ok(Response::Done));
     assert_eq!(rig.offsets(), [(a, 3)].into());
     let all = topics(&[("a", 1), ("b", 1)]);
-    assert_eq!(
-        rig.rebuilt(all.clone()),
-        crate::groups::rig::rebuild(&crate::groups::rig::compacted(&rig.log), all)
-    );
+    assert_eq!(rig.rebuilt(all.clone()), rebuild(&compacted(&rig.log), all));
 }
 
 #[test]
@@ -199,7 +197,7 @@ fn offsets_expire_when_a_group_was_empty_for_long() {
     rig.commits("m1", 1, vec![offset(partition("a", 0), 1)]).expect("it owns the partition");
     for _ in 0..2000 {
         rig.wait(Duration::from_secs(4));
-        rig.heartbeat(beat("m1", 1)).expect("the member exists");
+        rig.beats(beat("m1", 1));
     }
     assert_eq!(rig.offsets().len(), 1, "not while it has members");
     rig.leaves("m1", Generation::LEAVES).expect("it leaves");
@@ -237,8 +235,7 @@ fn reset_checks_offset_limit_against_its_result() {
     assert_eq!(rig.request(reset(all())), Ok(Response::Done));
     assert_eq!(rig.request(reset(all())), Ok(Response::Done), "the same again is no more");
     let other = vec![offset(partition("b", 0), 1)];
-    let refused = rig.request(reset(other.clone())).expect_err("one more");
-    assert_eq!(refused.code(), ErrorCode::LimitExceeded);
+    assert_eq!(code(rig.request(reset(other.clone()))), ErrorCode::LimitExceeded, "one more");
     let forget = vec![partition("a", 7)];
     let swap = ResetOffsets { group: GROUP.into(), offsets: other, forget, principal: "".into() };
     assert_eq!(rig.request(Request::ResetOffsets(swap)), Ok(Response::Done), "one for another");
@@ -313,20 +310,14 @@ fn empty_groups_are_evicted_for_the_byte_quota() {
     };
     for number in 0..10 {
         rig.wait(Duration::from_secs(1));
-        let Ok(Response::Commit(outcomes)) =
-            rig.request(commit_in(&format!("job-{number}"), vec![with(0, 1000)]))
-        else {
-            panic!("each offset has an outcome")
-        };
-        assert_eq!(outcomes, [(partition("a", 0), CommitOutcome::Accepted)]);
+        let response = rig.request(commit_in(&format!("job-{number}"), vec![with(0, 1000)]));
+        assert_eq!(response, Ok(Response::Commit(vec![(partition("a", 0), CommitOutcome::Accepted)])));
     }
     let kept: Vec<_> = rig.coordinator().groups().ids().map(|id| id.to_string()).collect();
     assert_eq!(kept, ["job-7", "job-8", "job-9"]);
     // A commit that cannot fit at all evicts no group.
-    let Ok(Response::Commit(outcomes)) = rig.request(commit_in("large", vec![with(0, 4096)])) else {
-        panic!("each offset has an outcome")
-    };
-    assert_eq!(outcomes, [(partition("a", 0), CommitOutcome::TooMany)]);
+    let response = rig.request(commit_in("large", vec![with(0, 4096)]));
+    assert_eq!(response, Ok(Response::Commit(vec![(partition("a", 0), CommitOutcome::TooMany)])));
     assert_eq!(rig.coordinator().groups().ids().count(), 3);
 }
 
@@ -345,7 +336,7 @@ fn partitions_that_are_added_are_read_from_their_beginning() {
         [(a(2), 0), (late, 0)].into(),
         "it had asked for the topic before there was one"
     );
-    let epoch = rig.heartbeat(beat("m1", 1)).expect("the member exists").epoch.0;
+    let epoch = rig.beats(beat("m1", 1)).epoch.0;
     rig.commits("m1", epoch, vec![offset(a(2), 8)]).expect("it owns the partition");
     rig.leaves("m1", Generation::LEAVES).expect("it leaves");
     rig.wait(Duration::from_secs(60));

@@ -14,7 +14,7 @@ use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, R
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
 
 use crate::groups::rig::{
-    GROUP, Rig, apply, beat, compacted, join, offset, owns, partition, rebuild, topics,
+    GROUP, Rig, apply, beat, code, compacted, join, offset, owns, partition, rebuild, topics,
 };
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
@@ -378,8 +378,7 @@ fn member_of_a_deleted_group_with_same_id_is_dropped() {
     assert!(epoch > 1, "the member is ahead of the group that follows");
     rig.log = [old, rig.log[begins..].to_vec()].concat();
     rig.lead();
-    let gone = rig.heartbeat(beat("m1", epoch)).expect_err("it was removed");
-    assert_eq!(gone.code(), ErrorCode::UnknownMember);
+    assert_eq!(code(rig.heartbeat(beat("m1", epoch))), ErrorCode::UnknownMember, "it was removed");
     assert_eq!(rig.rebuilt(all), *rig.coordinator().groups());
 }
 

@@ -1,6 +1,7 @@
 //! A test harness: a coordinator on a log that commits every append, and helpers that send requests to it.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ use quire_engine::group::{
 };
 use quire_engine::machine::Replicated;
 use quire_engine::{SplitMix64, Time};
-use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 pub const GROUP: &str = "billing";
 
@@ -38,17 +39,27 @@ pub fn partitions(name: &str, indexes: impl IntoIterator<Item = u32>) -> Partiti
     indexes.into_iter().map(|index| partition(name, index)).collect()
 }
 
+pub fn topic(name: &str, partitions: u32) -> Topic {
+    Topic { id: topic_id(name), name: name.into(), partitions, racks: Vec::new(), leaders: Vec::new() }
+}
+
+/// Returns the code of a rejection.
+#[track_caller]
+pub fn code<T: Debug>(result: Result<T, CoordinatorError>) -> ErrorCode {
+    result.expect_err("it is rejected").code()
+}
+
+/// Returns the outcomes of a commit, in the order of its offsets.
+pub fn outcomes(response: Response) -> Vec<CommitOutcome> {
+    let Response::Commit(outcomes) = response else { panic!("{response:?}") };
+    outcomes.into_iter().map(|(_, outcome)| outcome).collect()
+}
+
 /// Builds topics from names and partition counts. A count of 0 marks a deleted topic.
 pub fn topics(counts: &[(&str, u32)]) -> Arc<Topics> {
-    let topic = |(name, partitions): &(&str, u32)| Topic {
-        id: topic_id(name),
-        name: (*name).into(),
-        partitions: *partitions,
-        racks: Vec::new(),
-        leaders: Vec::new(),
-    };
-    let (present, deleted): (Vec<_>, Vec<_>) = counts.iter().partition(|(_, partitions)| *partitions > 0);
-    Arc::new(Topics::new(present.iter().map(topic), deleted.iter().map(|(name, _)| topic_id(name))))
+    let (present, deleted): (Vec<(&str, u32)>, Vec<_>) = counts.iter().partition(|(_, count)| *count > 0);
+    let present = present.iter().map(|&(name, partitions)| topic(name, partitions));
+    Arc::new(Topics::new(present, deleted.iter().map(|(name, _)| topic_id(name))))
 }
 
 pub fn offset(partition: TopicPartition, offset: u64) -> OffsetToCommit {
@@ -236,6 +247,12 @@ impl Rig {
         }
     }
 
+    /// Sends a heartbeat of an existing member, which must be accepted.
+    #[track_caller]
+    pub fn beats(&mut self, heartbeat: Heartbeat) -> HeartbeatResponse {
+        self.heartbeat(heartbeat).expect("the member exists")
+    }
+
     /// Sends a heartbeat; `None` if the member left or was rejected.
     pub fn try_heartbeat(&mut self, heartbeat: Heartbeat) -> Option<HeartbeatResponse> {
         match self.request(Request::Heartbeat(heartbeat)) {
@@ -260,10 +277,7 @@ impl Rig {
         epoch: i32,
         offsets: Vec<OffsetToCommit>,
     ) -> Result<Vec<CommitOutcome>, CoordinatorError> {
-        match self.request(commit(member, epoch, offsets))? {
-            Response::Commit(outcomes) => Ok(outcomes.into_iter().map(|(_, outcome)| outcome).collect()),
-            other => panic!("{other:?}"),
-        }
+        self.request(commit(member, epoch, offsets)).map(outcomes)
     }
 
     pub fn describe(&mut self) -> GroupDescription {

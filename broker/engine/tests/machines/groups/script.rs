@@ -2,13 +2,12 @@
 //!
 //! Run this test with `RECORD=1` to rewrite `testdata/groups.txt`.
 
-use std::fmt::Write;
-use std::path::Path;
 use std::time::Duration;
 
 use quire_engine::group::coordinator::Input;
 use quire_engine::group::{Generation, Record, Request};
 
+use crate::fixtures::assert_recorded;
 use crate::groups::rig::{
     GROUP, Rig, beat, commit, join, join_as, offset, owns, partition, partitions, topics,
 };
@@ -50,7 +49,7 @@ fn the_script_gives_its_recorded_output() {
     let mut rig = Rig::with(topics(&[("a", 3)]));
     let mut script = String::new();
     for (what, step) in steps() {
-        writeln!(script, "# {what}").expect("writing to a string cannot fail");
+        script += &format!("# {what}\n");
         let before = rig.log.len();
         let result = match step {
             Step::Asks(request) => Some(rig.request(*request)),
@@ -69,30 +68,21 @@ fn the_script_gives_its_recorded_output() {
         };
         for (key, value) in &rig.log[before..] {
             let record = Record::decode(key, value.as_deref()).expect("written records decode");
-            writeln!(script, "record: {record:?}").expect("writing to a string cannot fail");
+            script += &format!("record: {record:?}\n");
         }
         for removed in rig.removed.drain(..) {
-            writeln!(script, "removed: {removed}").expect("writing to a string cannot fail");
+            script += &format!("removed: {removed}\n");
         }
         match result {
             None => {}
-            Some(Ok(response)) => {
-                writeln!(script, "answer: {response:?}").expect("writing to a string cannot fail")
-            }
-            Some(Err(refusal)) => {
-                writeln!(script, "refused: {refusal}").expect("writing to a string cannot fail")
-            }
+            Some(Ok(response)) => script += &format!("answer: {response:?}\n"),
+            Some(Err(refusal)) => script += &format!("refused: {refusal}\n"),
         }
-        writeln!(script).expect("writing to a string cannot fail");
+        script.push('\n');
     }
     for index in 0..4 {
         let each = partition("a", index);
         script = script.replace(&format!("{each:?}"), &format!("a-{index}"));
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata/groups.txt");
-    if std::env::var_os("RECORD").is_some() {
-        std::fs::write(&path, &script).expect("the recording can be written");
-    }
-    let recorded = std::fs::read_to_string(&path).expect("the recording is there");
-    assert_eq!(script, recorded);
+    assert_recorded("groups.txt", &script);
 }

@@ -9,51 +9,31 @@ fn rounds(all: u64) -> u64 {
     if std::env::var_os("QUIRE_CHAOS").is_some() { all } else { all.div_ceil(10) }
 }
 
+fn run_seeds(run: fn(u64) -> Result<Coverage, String>) -> Vec<Coverage> {
+    (0..rounds(SEEDS)).map(|seed| run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"))).collect()
+}
+
+/// Checks that each of these events occurs at least once per run, on average.
+#[track_caller]
+fn assert_frequent<const N: usize>(runs: &[Coverage], events: impl Fn(&Coverage) -> [u64; N]) {
+    let sums: [u64; N] = std::array::from_fn(|at| runs.iter().map(|run| events(run)[at]).sum());
+    println!("{} seeds: {sums:?}", runs.len());
+    assert!(sums.iter().all(|sum| *sum >= runs.len() as u64), "an event is too rare: {sums:?}");
+}
+
 #[test]
 fn native_members_survive_every_fault() {
-    let seeds = rounds(SEEDS);
-    let mut sum = Coverage::default();
-    for seed in 0..seeds {
-        let one = World::run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
-        sum.moves += one.moves;
-        sum.short += one.short;
-        sum.taken_late += one.taken_late;
-        sum.unknown += one.unknown;
-        sum.not_confirmed += one.not_confirmed;
-        sum.taken_over += one.taken_over;
-        sum.removed += one.removed;
-        sum.fenced += one.fenced;
-        sum.committed += one.committed;
-        sum.stale += one.stale;
-        sum.behind += one.behind;
-        sum.read += one.read;
-    }
-    println!("{seeds} seeds: {sum:?}");
-    let often =
-        [sum.moves, sum.short, sum.taken_late, sum.unknown, sum.not_confirmed, sum.taken_over, sum.removed];
-    assert!(often.iter().all(|count| *count >= seeds), "an event is too rare: {sum:?}");
-    let often = [sum.committed, sum.stale, sum.behind, sum.read, sum.fenced * 10];
-    assert!(often.iter().all(|count| *count >= seeds), "an event is too rare: {sum:?}");
+    let runs = run_seeds(World::run);
+    assert_frequent(&runs, |it| [it.moves, it.short, it.taken_late, it.unknown, it.not_confirmed]);
+    assert_frequent(&runs, |it| [it.taken_over, it.removed, it.fenced * 10]);
+    assert_frequent(&runs, |it| [it.committed, it.stale, it.behind, it.read]);
 }
 
 #[test]
 fn classic_members_survive_every_fault() {
-    let seeds = rounds(SEEDS);
-    let mut sum = Coverage::default();
-    for seed in 0..seeds {
-        let one = World::run_classic(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
-        sum.moves += one.moves;
-        sum.unknown += one.unknown;
-        sum.removed += one.removed;
-        sum.fenced += one.fenced;
-        sum.committed += one.committed;
-        sum.stale += one.stale;
-        sum.taken_over += one.taken_over;
-    }
-    println!("{seeds} seeds: {sum:?}");
-    let often =
-        [sum.moves, sum.unknown, sum.removed, sum.fenced, sum.committed, sum.stale * 10, sum.taken_over];
-    assert!(often.iter().all(|count| *count >= seeds), "an event is too rare: {sum:?}");
+    let runs = run_seeds(World::run_classic);
+    assert_frequent(&runs, |it| [it.moves, it.unknown, it.removed, it.fenced]);
+    assert_frequent(&runs, |it| [it.committed, it.stale * 10, it.taken_over]);
 }
 
 #[test]

@@ -10,13 +10,14 @@ use quire_engine::group::records::{Phase, Protocol};
 use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Request, Response};
 use quire_protocol::{ErrorCode, limits};
 
-use super::rig::{ClassicRig, again, assignment, consumer, leaver, protocols, sender, sync_group};
-use crate::groups::rig::{beat, join, offset, partition, partitions, topics};
+use super::rig::{
+    ClassicRig, again, assignment, consumer, leaver, protocols, sender, stable_group, sync_group,
+};
+use crate::groups::rig::{beat, code, join, offset, partition, partitions, topics};
 
 #[test]
 fn a_group_has_members_of_one_protocol_and_keeps_its_offsets() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
-    let (members, generation) = classic.stable(1);
+    let (mut classic, members, generation) = stable_group(1);
     let at = vec![offset(partition("a", 0), 5)];
     classic.commit(Some(sender(&members[0], generation)), at).expect("it is a member");
     let native = classic.rig.heartbeat(join("m1", &["a"])).expect_err("the group has a classic member");
@@ -29,8 +30,7 @@ fn a_group_has_members_of_one_protocol_and_keeps_its_offsets() {
     assert!(matches!(refused, CoordinatorError::OtherProtocol { .. }));
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 5)].into());
     classic.rig.try_heartbeat(beat("m1", -1));
-    let back = classic.join(consumer("c1"));
-    assert_eq!(classic.joined(back).generation.0, generation + 3);
+    assert_eq!(classic.join_now(consumer("c1")).generation.0, generation + 3);
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 5)].into());
 }
 
@@ -48,8 +48,7 @@ fn no_group_becomes_classic_while_an_older_broker_may_have_to_read_it() {
     classic.rig.now.has_older_brokers = true;
     assert!(classic.beat(&members[0], generation).is_ok());
     let second = classic.join(consumer("c1"));
-    let first = classic.join(again(&members[0]));
-    assert_eq!(classic.joined(first).generation, classic.joined(second).generation);
+    assert_eq!(classic.join_now(again(&members[0])).generation, classic.joined(second).generation);
     let records =
         classic.rig.log.iter().filter(|(_, value)| value.as_ref().is_some_and(|value| value[0] > 1));
     assert!(records.count() > 0, "older versions do not read these");
@@ -58,8 +57,7 @@ fn no_group_becomes_classic_while_an_older_broker_may_have_to_read_it() {
 #[test]
 fn description_shows_subscriptions_and_assignments() {
     let mut classic = ClassicRig::with(topics(&[("a", 2), ("b", 1)]));
-    let first = classic.join(consumer("c0"));
-    let member = classic.joined(first).member;
+    let member = classic.join_now(consumer("c0")).member;
     let group = classic.rig.describe();
     assert_eq!(group.summary.state, GroupState::Rebalancing);
     let own = assignment(&[("a", &[0, 1]), ("gone", &[0])]);
@@ -106,31 +104,20 @@ fn joins_beyond_limits_are_rejected() {
     assert_eq!(third.code(), ErrorCode::LimitExceeded);
     let mut refused = |request: JoinGroup| {
         let group = "other".into();
-        classic
-            .request(ClassicRequest::Join(JoinGroup { group, ..request }))
-            .expect_err("it is rejected")
-            .code()
+        code(classic.request(ClassicRequest::Join(JoinGroup { group, ..request })))
     };
     let large = Bytes::from(vec![0; limits::GROUP_METADATA_BYTES_MAX / 2 + 1]);
     let many: Vec<String> = (0..=limits::GROUP_PROTOCOLS_MAX).map(|number| number.to_string()).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
-    let codes = [
-        refused(JoinGroup { protocols: protocols(&["x", "y"], &large), ..consumer("c") }),
-        refused(JoinGroup { protocols: protocols(&many, &Bytes::new()), ..consumer("c") }),
-        refused(JoinGroup { protocols: Vec::new(), ..consumer("c") }),
-        refused(JoinGroup { client: "a\nb".into(), ..consumer("c") }),
-        refused(JoinGroup { host: "x".repeat(300).into(), ..consumer("c") }),
+    let invalid = [
+        JoinGroup { protocols: protocols(&["x", "y"], &large), ..consumer("c") },
+        JoinGroup { protocols: Vec::new(), ..consumer("c") },
+        JoinGroup { client: "a\nb".into(), ..consumer("c") },
+        JoinGroup { host: "x".repeat(300).into(), ..consumer("c") },
     ];
-    assert_eq!(
-        codes,
-        [
-            ErrorCode::InvalidRequest,
-            ErrorCode::LimitExceeded,
-            ErrorCode::InvalidRequest,
-            ErrorCode::InvalidRequest,
-            ErrorCode::InvalidRequest,
-        ]
-    );
+    assert_eq!(invalid.map(&mut refused), [ErrorCode::InvalidRequest; 4]);
+    let too_many = JoinGroup { protocols: protocols(&many, &Bytes::new()), ..consumer("c") };
+    assert_eq!(refused(too_many), ErrorCode::LimitExceeded);
 }
 
 /// A one-byte slice of a 64 MiB request would keep all of it in memory.
@@ -138,9 +125,8 @@ fn joins_beyond_limits_are_rejected() {
 fn group_does_not_retain_request_buffers() {
     let mut classic = ClassicRig::with(topics(&[("a", 2)]));
     let request = Bytes::from(vec![7; 1000]);
-    let joins = classic
-        .join(JoinGroup { protocols: protocols(&["range"], &request.slice(10..20)), ..consumer("c0") });
-    let member = classic.joined(joins).member;
+    let protocols = protocols(&["range"], &request.slice(10..20));
+    let member = classic.join_now(JoinGroup { protocols, ..consumer("c0") }).member;
     let sync = ClassicRequest::Sync(sync_group(&member, 1, vec![(member.clone(), request.slice(20..30))]));
     drop(classic.request(sync));
     assert!(request.is_unique(), "no slice of the request is retained");

@@ -7,25 +7,24 @@ use quire_engine::group::coordinator::Input;
 use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Groups};
 use quire_protocol::{ErrorCode, limits};
 
-use super::rig::{ClassicRig, REBALANCE, SESSION, again, consumer, leaver, rebalancing, static_consumer};
+use super::rig::{
+    ClassicRig, REBALANCE, SESSION, again, consumer, leaver, rebalancing, stable_group, static_consumer,
+};
 use crate::groups::rig::{apply, compacted, join, topics};
 
 #[test]
 fn stable_group_survives_failover() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     classic.wait(SESSION - Duration::from_secs(1));
     classic.rig.lead();
     classic.wait(SESSION - Duration::from_secs(1));
     assert!(classic.beat(&members[0], generation).is_ok(), "every member has a full session");
-    let own = classic.sync(&members[1], generation, &[]);
-    assert_eq!(classic.synced(own), *members[1], "and its assignment");
+    assert_eq!(classic.sync_now(&members[1], generation, &[]), *members[1], "and its assignment");
 }
 
 #[test]
 fn parked_requests_are_rejected_on_failover() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let joins = classic.join(again(&members[0]));
     classic.handle(Input::BecameFollower);
     assert_eq!(classic.take(joins), Some(Err(CoordinatorError::NotCoordinator)));
@@ -46,16 +45,14 @@ fn parked_requests_are_rejected_on_failover() {
 /// Otherwise two coordinators could each name another leader for the same generation.
 #[test]
 fn generation_and_leader_survive_failover() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
-    let (members, generation) = classic.stable(1);
+    let (mut classic, members, generation) = stable_group(1);
     let joins = classic.join(consumer("c1"));
     let rejoins = classic.join(again(&members[0]));
     let (new, leads) = (classic.joined(joins), classic.joined(rejoins));
     assert_eq!((new.generation.0, leads.generation.0), (generation + 1, generation + 1));
     classic.rig.lead();
     let waits = classic.sync(&new.member, generation + 1, &[]);
-    let lost = classic.join(again(&members[0]));
-    let lost = classic.joined(lost);
+    let lost = classic.join_now(again(&members[0]));
     assert_eq!(
         (lost.generation.0, lost.members.len()),
         (generation + 1, 2),
@@ -67,8 +64,7 @@ fn generation_and_leader_survive_failover() {
 
 #[test]
 fn leader_that_does_not_sync_after_failover_is_removed() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let joins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
     joins.into_iter().for_each(|id| drop(classic.joined(id)));
     classic.rig.lead();

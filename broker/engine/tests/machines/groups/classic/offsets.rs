@@ -8,32 +8,20 @@ use quire_engine::group::request::{
     CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, OffsetToCommit,
 };
 use quire_engine::group::topics::Topic;
-use quire_engine::group::{CoordinatorError, Request, Response, Topics};
+use quire_engine::group::{Request, Response, Topics};
 use quire_protocol::{ErrorCode, TopicId, TopicPartition, limits};
 
-use super::rig::{ClassicRig, SESSION, consumer, protocols, sender, subscription};
-use crate::groups::rig::{GROUP, offset, partition, topics};
-
-fn outcomes(response: Result<Response, CoordinatorError>) -> Vec<CommitOutcome> {
-    match response.expect("the member may commit") {
-        Response::Commit(outcomes) => outcomes.into_iter().map(|(_, outcome)| outcome).collect(),
-        other => panic!("{other:?}"),
-    }
-}
+use super::rig::{ClassicRig, SESSION, consumer, protocols, sender, stable_group, subscription};
+use crate::groups::rig::{GROUP, code, offset, outcomes, partition, topic, topics};
 
 #[test]
 fn classic_commit_may_lower_the_offset() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
-    let (members, generation) = classic.stable(1);
+    let (mut classic, members, generation) = stable_group(1);
     let sender = || Some(sender(&members[0], generation));
-    assert_eq!(
-        outcomes(classic.commit(sender(), vec![offset(partition("a", 0), 9)])),
-        [CommitOutcome::Accepted]
-    );
-    assert_eq!(
-        outcomes(classic.commit(sender(), vec![offset(partition("a", 0), 3)])),
-        [CommitOutcome::Accepted]
-    );
+    for at in [9, 3] {
+        let response = classic.commit(sender(), vec![offset(partition("a", 0), at)]);
+        assert_eq!(response.map(outcomes), Ok(vec![CommitOutcome::Accepted]));
+    }
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 3)].into());
 }
 
@@ -52,7 +40,7 @@ fn each_offset_is_accepted_or_rejected_separately() {
         CommitOutcome::UnknownPartition,
         CommitOutcome::UnknownPartition,
     ];
-    assert_eq!(outcomes(classic.commit(None, all)), expected);
+    assert_eq!(outcomes(classic.commit(None, all).expect("it may commit")), expected);
 }
 
 #[test]
@@ -62,8 +50,7 @@ fn non_member_commits_only_while_group_is_empty() {
     classic.commit(None, at(4)).expect("there is no group yet");
     let (members, generation) = classic.stable(1);
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 4)].into(), "the offsets stay");
-    let refused = classic.commit(None, at(5)).expect_err("the group has a member");
-    assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
+    assert_eq!(code(classic.commit(None, at(5))), ErrorCode::GroupNotEmpty, "the group has a member");
     let unknown = classic.commit(Some(sender("nobody", generation)), at(5)).expect_err("there is none");
     assert_eq!(unknown.code(), ErrorCode::UnknownMember);
     classic.leave(vec![super::rig::leaver(&members[0])]);
@@ -72,8 +59,7 @@ fn non_member_commits_only_while_group_is_empty() {
 
 #[test]
 fn a_commit_shows_that_the_member_is_alive() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
-    let (members, generation) = classic.stable(1);
+    let (mut classic, members, generation) = stable_group(1);
     for at in 0..5 {
         classic.wait(SESSION - Duration::from_millis(1));
         let committed =
@@ -104,13 +90,7 @@ fn fetching_missing_offsets_is_not_an_error() {
 /// The new topic must not be read from the offsets of the deleted one.
 #[test]
 fn a_topic_that_is_created_again_has_no_offsets() {
-    let named = |id: u8| Topic {
-        id: TopicId([id; 16]),
-        name: "a".into(),
-        partitions: 1,
-        racks: Vec::new(),
-        leaders: Vec::new(),
-    };
+    let named = |id: u8| Topic { id: TopicId([id; 16]), ..topic("a", 1) };
     let mut classic = ClassicRig::with(std::sync::Arc::new(Topics::new([named(1)], [])));
     let (members, generation) = classic.stable(1);
     let old = TopicPartition { topic: TopicId([1; 16]), ..partition("a", 0) };
@@ -121,10 +101,8 @@ fn a_topic_that_is_created_again_has_no_offsets() {
     let offsets = classic.rig.offsets();
     assert!(!offsets.contains_key(&old));
     assert!(offsets.get(&new).is_none_or(|at| *at == 0), "{offsets:?}");
-    assert_eq!(
-        outcomes(classic.commit(Some(sender(&members[0], generation)), vec![offset(old, 8)])),
-        [CommitOutcome::UnknownPartition]
-    );
+    let response = classic.commit(Some(sender(&members[0], generation)), vec![offset(old, 8)]);
+    assert_eq!(response.map(outcomes), Ok(vec![CommitOutcome::UnknownPartition]));
 }
 
 #[test]

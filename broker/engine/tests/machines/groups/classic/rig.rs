@@ -14,7 +14,7 @@ use quire_engine::group::records::MemberProtocol;
 use quire_engine::group::request::{Commit, MemberRef, OffsetToCommit};
 use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Request, Response, Topics};
 
-use crate::groups::rig::{GROUP, Responded, Rig, commit_request};
+use crate::groups::rig::{GROUP, Responded, Rig, commit_request, topics};
 
 pub type ClassicResult = Result<ClassicResponse, CoordinatorError>;
 
@@ -97,17 +97,15 @@ pub struct ClassicRig {
 impl ClassicRig {
     /// Without a delay for the first rebalance.
     pub fn with(topics: Arc<Topics>) -> ClassicRig {
-        ClassicRig::of(
-            GroupSettings { first_rebalance_delay: Duration::ZERO, ..GroupSettings::default() },
-            topics,
-        )
+        let settings = GroupSettings { first_rebalance_delay: Duration::ZERO, ..GroupSettings::default() };
+        ClassicRig::of(settings, topics)
     }
 
     pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> ClassicRig {
         ClassicRig { rig: Rig::of(settings, topics), responses: BTreeMap::new() }
     }
 
-    fn keep(&mut self, responses: Vec<Responded>) {
+    pub fn keep(&mut self, responses: Vec<Responded>) {
         for (id, result) in responses {
             let result = result.map(|response| match response {
                 Response::Classic(response) => response,
@@ -158,6 +156,12 @@ impl ClassicRig {
         }
     }
 
+    /// Sends a join that succeeds at once.
+    pub fn join_now(&mut self, request: JoinGroup) -> Joined {
+        let id = self.join(request);
+        self.joined(id)
+    }
+
     pub fn sync_request(member: &str, generation: i32, assignments: &[(&str, &str)]) -> ClassicRequest {
         let own =
             |(member, bytes): &(&str, &str)| ((*member).into(), Bytes::copy_from_slice(bytes.as_bytes()));
@@ -176,6 +180,12 @@ impl ClassicRig {
             }
             other => panic!("{other:?}"),
         }
+    }
+
+    /// Sends a sync that succeeds at once, and returns the assignment.
+    pub fn sync_now(&mut self, member: &str, generation: i32, assignments: &[(&str, &str)]) -> String {
+        let id = self.sync(member, generation, assignments);
+        self.synced(id)
     }
 
     pub fn beat(&mut self, member: &str, generation: i32) -> ClassicResult {
@@ -202,24 +212,27 @@ impl ClassicRig {
     /// Creates a stable group of `count` members. Returns their ids, the leader's first, and the generation.
     /// Each member's assignment is its own id.
     pub fn stable(&mut self, count: usize) -> (Vec<Arc<str>>, i32) {
-        let first = self.join(consumer("c0"));
-        let mut members = vec![self.joined(first).member];
+        let mut members = vec![self.join_now(consumer("c0")).member];
         for number in 1..count {
             let mut joins = vec![self.join(consumer(&format!("c{number}")))];
-            joins.extend(
-                members.iter().map(|member| again(member)).map(|join| self.join(join)).collect::<Vec<_>>(),
-            );
+            joins.extend(members.iter().map(|member| self.join(again(member))));
             let joined: Vec<Joined> = joins.into_iter().map(|id| self.joined(id)).collect();
             members.push(joined[0].member.clone());
         }
         let generation = self.rig.describe().summary.generation.0;
         let own: Vec<(&str, &str)> = members.iter().map(|member| (&**member, &**member)).collect();
         for member in &members {
-            let id = self.sync(member, generation, &own);
-            assert_eq!(self.synced(id), **member);
+            assert_eq!(self.sync_now(member, generation, &own), **member);
         }
         (members, generation)
     }
+}
+
+/// Returns a coordinator with topic `a` and a group as [`ClassicRig::stable`] creates it.
+pub fn stable_group(count: usize) -> (ClassicRig, Vec<Arc<str>>, i32) {
+    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
+    let (members, generation) = classic.stable(count);
+    (classic, members, generation)
 }
 
 pub fn rebalancing() -> ClassicResult {

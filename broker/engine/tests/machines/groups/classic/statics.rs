@@ -10,16 +10,14 @@ use quire_protocol::ErrorCode;
 use super::rig::{
     ClassicRig, REBALANCE, SESSION, protocols, rebalancing, sender, static_consumer, subscription,
 };
-use crate::groups::rig::{offset, partition, topics};
+use crate::groups::rig::{code, offset, partition, topics};
 
 /// A stable group of two static members: the leader, and the other one.
 fn pair() -> (ClassicRig, [Arc<str>; 2], i32) {
     let mut classic = ClassicRig::with(topics(&[("a", 4), ("b", 2)]));
-    let first = classic.join(static_consumer("i0"));
-    let leader = classic.joined(first).member;
+    let leader = classic.join_now(static_consumer("i0")).member;
     let second = classic.join(static_consumer("i1"));
-    let rejoins = classic.join(JoinGroup { member: leader.clone(), ..static_consumer("i0") });
-    classic.joined(rejoins);
+    classic.join_now(JoinGroup { member: leader.clone(), ..static_consumer("i0") });
     let joined = classic.joined(second);
     let generation = joined.generation.0;
     let own = [(&*leader, "a0"), (&*joined.member, "a1")];
@@ -33,15 +31,12 @@ fn pair() -> (ClassicRig, [Arc<str>; 2], i32) {
 fn static_member_returns_without_rebalance() {
     let (mut classic, [leader, member], generation) = pair();
     classic.wait(SESSION / 2);
-    let back = classic.join(static_consumer("i1"));
-    let back = classic.joined(back);
+    let back = classic.join_now(static_consumer("i1"));
     assert!(back.member.starts_with("i1-") && back.member != member);
     assert_eq!((back.generation.0, &back.leader, back.skip_assignment), (generation, &leader, false));
-    let own = classic.sync(&back.member, generation, &[]);
-    assert_eq!(classic.synced(own), "a1", "it goes on with what it had");
+    assert_eq!(classic.sync_now(&back.member, generation, &[]), "a1", "it goes on with what it had");
     assert!(classic.beat(&leader, generation).is_ok());
-    let old = classic.beat(&member, generation).expect_err("it was replaced");
-    assert_eq!(old.code(), ErrorCode::UnknownMember);
+    assert_eq!(code(classic.beat(&member, generation)), ErrorCode::UnknownMember, "it was replaced");
     let mut with_instance = sender(&member, generation);
     with_instance.instance = Some("i1".into());
     let fenced = classic.commit(Some(with_instance), vec![offset(partition("a", 0), 1)]);
@@ -53,14 +48,12 @@ fn static_member_returns_without_rebalance() {
 #[test]
 fn a_leader_that_comes_back_does_not_assign_again() {
     let (mut classic, [leader, _], generation) = pair();
-    let back = classic.join(static_consumer("i0"));
-    let back = classic.joined(back);
+    let back = classic.join_now(static_consumer("i0"));
     assert_eq!((back.generation.0, back.skip_assignment, back.members.len()), (generation, true, 2));
     assert_eq!(back.leader, back.member, "it watches the topics for the group");
-    let own = classic.sync(&back.member, generation, &[]);
-    assert_eq!(classic.synced(own), "a0", "an assignment without content changes nothing");
-    let older = classic.join(JoinGroup { can_skip_assignment: false, ..static_consumer("i0") });
-    let older = classic.joined(older);
+    let own = classic.sync_now(&back.member, generation, &[]);
+    assert_eq!(own, "a0", "an assignment without content changes nothing");
+    let older = classic.join_now(JoinGroup { can_skip_assignment: false, ..static_consumer("i0") });
     assert!(older.leader != older.member && older.members.is_empty(), "an older client would assign");
     assert!(older.leader != leader);
 }
@@ -70,8 +63,7 @@ fn a_leader_that_comes_back_does_not_assign_again() {
 fn a_static_member_that_comes_back_has_its_new_timeouts() {
     let (mut classic, [leader, _], generation) = pair();
     let longer = JoinGroup { session: 3 * SESSION, ..static_consumer("i1") };
-    let back = classic.join(longer);
-    let back = classic.joined(back).member;
+    let back = classic.join_now(longer).member;
     classic.sync(&back, generation, &[]);
     for _ in 0..5 {
         classic.wait(SESSION / 2);
@@ -136,10 +128,7 @@ fn a_static_member_is_removed_by_its_instance_id() {
     let codes: Vec<_> =
         outcomes.iter().map(|outcome| outcome.as_ref().err().map(CoordinatorError::code)).collect();
     assert_eq!(codes, [Some(ErrorCode::UnknownMember), Some(ErrorCode::InstanceInUse), None]);
-    assert_eq!(
-        classic.beat(&member, generation).expect_err("it was removed").code(),
-        ErrorCode::UnknownMember
-    );
+    assert_eq!(code(classic.beat(&member, generation)), ErrorCode::UnknownMember, "it was removed");
     assert_eq!(classic.beat(&leader, generation), rebalancing());
 }
 
@@ -169,8 +158,7 @@ fn patient(instance: &str) -> JoinGroup {
 /// has assigned in generation 2.
 fn with_absent_member() -> (ClassicRig, [Arc<str>; 2]) {
     let mut classic = ClassicRig::with(topics(&[("a", 4)]));
-    let first = classic.join(patient("i0"));
-    let absent = classic.joined(first).member;
+    let absent = classic.join_now(patient("i0")).member;
     classic.sync(&absent, 1, &[(&absent, "all")]);
     let second = classic.join(patient("i1"));
     classic.wait(REBALANCE - Duration::from_millis(1));
@@ -189,11 +177,9 @@ fn a_static_member_that_misses_a_rebalance_finds_its_assignment_when_it_returns(
         let (mut classic, [absent, leader]) = with_absent_member();
         classic.wait(2 * REBALANCE);
         let member = if has_restarted { Arc::default() } else { absent };
-        let back = classic.join(JoinGroup { member, ..patient("i0") });
-        let back = classic.joined(back);
+        let back = classic.join_now(JoinGroup { member, ..patient("i0") });
         assert_eq!((back.generation.0, &back.leader), (2, &leader));
-        let own = classic.sync(&back.member, 2, &[]);
-        assert_eq!(classic.synced(own), "a0");
+        assert_eq!(classic.sync_now(&back.member, 2, &[]), "a0");
         assert!(classic.rig.removed.is_empty());
     }
 }

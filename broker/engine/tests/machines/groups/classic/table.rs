@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use quire_engine::group::classic::request::{ClassicRequest, ClassicResponse, JoinGroup, SyncGroup};
-use quire_engine::group::{CoordinatorError, GroupSettings};
+use quire_engine::group::{CoordinatorError, Generation, GroupSettings};
 use quire_protocol::{ErrorCode, limits};
 
 use super::rig::{
-    ClassicRig, REBALANCE, SESSION, again, consumer, leaver, protocols, rebalancing, sender, subscription,
+    ClassicRig, REBALANCE, SESSION, again, consumer, leaver, protocols, rebalancing, sender, stable_group,
+    subscription, sync_group,
 };
 use crate::groups::rig::{GROUP, offset, partition, topics};
 
@@ -26,23 +27,18 @@ fn new_member_must_rejoin_with_issued_id() {
     let mut classic = classic();
     let long = "x".repeat(limits::GROUP_TEXT_BYTES_MAX);
     let first = JoinGroup { needs_id: true, ..consumer(&long) };
-    let Err(CoordinatorError::MemberIdRequired { member }) =
-        classic.request(ClassicRequest::Join(first.clone()))
-    else {
-        panic!("it gets an id first");
+    let issued_id = |classic: &mut ClassicRig| match classic.request(ClassicRequest::Join(first.clone())) {
+        Err(CoordinatorError::MemberIdRequired { member }) => member,
+        other => panic!("it gets an id first: {other:?}"),
     };
+    let member = issued_id(&mut classic);
     assert_eq!(member.len(), limits::GROUP_MEMBER_ID_BYTES_MAX, "{member}");
     let none = classic.rig.request(quire_engine::group::Request::Describe { group: GROUP.into() });
     assert!(none.is_err(), "the group does not exist yet");
-    let id = classic.join(JoinGroup { member: member.clone(), ..first.clone() });
-    assert_eq!(classic.joined(id).member, member);
+    assert_eq!(classic.join_now(JoinGroup { member: member.clone(), ..first.clone() }).member, member);
     let unknown = classic.join(JoinGroup { member: "x-1".into(), ..first.clone() });
     assert_eq!(code(classic.take(unknown)), ErrorCode::UnknownMember, "that id was never issued");
-    let Err(CoordinatorError::MemberIdRequired { member }) =
-        classic.request(ClassicRequest::Join(first.clone()))
-    else {
-        panic!("it gets an id first");
-    };
+    let member = issued_id(&mut classic);
     classic.rig.now.time = classic.rig.now.time + SESSION;
     let late = classic.join(JoinGroup { member, ..first });
     assert_eq!(code(classic.take(late)), ErrorCode::UnknownMember, "an id is valid for a session");
@@ -69,8 +65,7 @@ fn a_group_that_was_empty_waits_for_more_members() {
 
 #[test]
 fn members_join_a_generation_together_and_get_the_leaders_assignment() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(1);
+    let (mut classic, members, generation) = stable_group(1);
     let leader = &members[0];
     let joins = classic.join(consumer("c1"));
     assert!(classic.take(joins).is_none(), "it waits for the other member");
@@ -83,8 +78,8 @@ fn members_join_a_generation_together_and_get_the_leaders_assignment() {
     let own = classic.sync(leader, generation + 1, &[(leader, "a0"), (&second.member, "a1")]);
     assert_eq!((classic.synced(own), classic.synced(waits)), ("a0".into(), "a1".into()));
     assert_eq!(classic.beat(leader, generation + 1), Ok(ClassicResponse::Alive));
-    let again = classic.sync(&second.member, generation + 1, &[]);
-    assert_eq!(classic.synced(again), "a1", "a stable group returns the assignment at once");
+    let again = classic.sync_now(&second.member, generation + 1, &[]);
+    assert_eq!(again, "a1", "a stable group returns the assignment at once");
 }
 
 #[test]
@@ -95,10 +90,7 @@ fn join_and_sync_responses_wait_for_commit() {
     assert!(classic.responses.is_empty());
     while !classic.rig.held.is_empty() {
         let responses = classic.rig.commit_one();
-        classic.responses.extend(responses.into_iter().map(|(id, result)| match result {
-            Ok(quire_engine::group::Response::Classic(result)) => (id, Ok(result)),
-            other => panic!("{other:?}"),
-        }));
+        classic.keep(responses);
     }
     let member = classic.joined(joins).member;
     classic.sync(&member, 1, &[(&member, "a0")]);
@@ -107,10 +99,8 @@ fn join_and_sync_responses_wait_for_commit() {
 
 #[test]
 fn rejoin_with_same_protocols_causes_no_rebalance() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
-    let same = classic.join(again(&members[1]));
-    let same = classic.joined(same);
+    let (mut classic, members, generation) = stable_group(2);
+    let same = classic.join_now(again(&members[1]));
     assert_eq!((same.generation.0, same.members.len()), (generation, 0), "its response was lost");
     assert_eq!(classic.beat(&members[0], generation), Ok(ClassicResponse::Alive));
     let other = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..again(&members[1]) };
@@ -121,8 +111,7 @@ fn rejoin_with_same_protocols_causes_no_rebalance() {
 
 #[test]
 fn leader_rejoin_triggers_rebalance() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let rejoins = classic.join(again(&members[0]));
     assert!(classic.take(rejoins).is_none());
     assert_eq!(classic.beat(&members[1], generation), rebalancing());
@@ -133,8 +122,7 @@ fn leader_rejoin_triggers_rebalance() {
 
 #[test]
 fn a_member_that_does_not_rejoin_in_time_is_removed() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let joins = classic.join(again(&members[0]));
     for _ in 0..REBALANCE.as_secs() / 5 - 1 {
         classic.wait(Duration::from_secs(5));
@@ -171,8 +159,7 @@ fn selected_protocol_is_common_and_most_preferred() {
 
 #[test]
 fn repeated_join_while_syncing_gets_same_generation() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let joins = [&members[0], &members[1]].map(|member| {
         let changed = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..again(member) };
         classic.join(changed)
@@ -180,8 +167,7 @@ fn repeated_join_while_syncing_gets_same_generation() {
     joins.into_iter().for_each(|id| drop(classic.joined(id)));
     let waits = classic.sync(&members[1], generation + 1, &[]);
     let same = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..again(&members[0]) };
-    let same = classic.join(same);
-    assert_eq!(classic.joined(same).members.len(), 2, "the leader's response was lost");
+    assert_eq!(classic.join_now(same).members.len(), 2, "the leader's response was lost");
     assert!(classic.take(waits).is_none(), "no rebalance starts");
     let third = classic.join(consumer("c2"));
     assert_eq!(classic.take(waits), Some(rebalancing()), "but a new member starts a rebalance");
@@ -192,8 +178,7 @@ fn repeated_join_while_syncing_gets_same_generation() {
 
 #[test]
 fn a_leader_that_does_not_assign_in_time_is_removed() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let joins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
     joins.into_iter().for_each(|id| drop(classic.joined(id)));
     let waits = classic.sync(&members[1], generation + 1, &[]);
@@ -205,15 +190,13 @@ fn a_leader_that_does_not_assign_in_time_is_removed() {
     classic.wait(Duration::from_secs(5));
     assert_eq!(classic.take(waits), Some(rebalancing()));
     assert_eq!(classic.rig.removed, [format!("{} Late", members[0])]);
-    let next = classic.join(again(&members[1]));
-    assert_eq!(classic.joined(next).leader, members[1]);
+    assert_eq!(classic.join_now(again(&members[1])).leader, members[1]);
 }
 
 /// Otherwise its partitions would stay unread.
 #[test]
 fn a_member_that_never_fetches_its_assignment_is_removed() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let joins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
     joins.into_iter().for_each(|id| drop(classic.joined(id)));
     classic.sync(&members[0], generation + 1, &[(&members[0], "a0"), (&members[1], "a1")]);
@@ -230,15 +213,14 @@ fn a_member_that_never_fetches_its_assignment_is_removed() {
 /// Consumers commit before they revoke partitions, which they do when they learn of a rebalance.
 #[test]
 fn members_commit_while_others_rejoin_and_not_while_the_leader_assigns() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let at = |at| vec![offset(partition("a", 0), at)];
     let joins = classic.join(again(&members[0]));
     classic.commit(Some(sender(&members[1], generation)), at(5)).expect("it commits before it rejoins");
     let rejoins = classic.join(again(&members[1]));
     assert_eq!(
         (classic.joined(joins).generation, classic.joined(rejoins).generation.0),
-        (quire_engine::group::Generation(generation + 1), generation + 1)
+        (Generation(generation + 1), generation + 1)
     );
     let early = classic.commit(Some(sender(&members[1], generation + 1)), at(6));
     assert_eq!(early, Err(CoordinatorError::Rebalancing { group: GROUP.into() }));
@@ -252,8 +234,7 @@ fn members_commit_while_others_rejoin_and_not_while_the_leader_assigns() {
 
 #[test]
 fn a_silent_member_is_removed_and_the_others_rejoin() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(3);
+    let (mut classic, members, generation) = stable_group(3);
     classic.wait(SESSION - A_MOMENT);
     for member in &members[..2] {
         classic.beat(member, generation).expect("it is alive");
@@ -266,14 +247,12 @@ fn a_silent_member_is_removed_and_the_others_rejoin() {
     assert_eq!(classic.leave(vec![leaver(&members[1]), leaver("nobody"), leaver(&members[0])]).len(), 3);
     let group = classic.rig.describe();
     assert_eq!((group.members.len(), group.empty_since), (0, Some(classic.rig.now.wall)));
-    let first = classic.join(consumer("c9"));
-    assert_eq!(classic.joined(first).generation.0, generation + 2, "generations go on");
+    assert_eq!(classic.join_now(consumer("c9")).generation.0, generation + 2, "generations go on");
 }
 
 #[test]
 fn leave_reports_a_result_per_member() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let joins = classic.join(again(&members[0]));
     let outcomes = classic.leave(vec![leaver("nobody"), leaver(&members[1])]);
     assert_eq!(outcomes[0].as_ref().expect_err("there is none").code(), ErrorCode::UnknownMember);
@@ -288,8 +267,7 @@ fn leave_reports_a_result_per_member() {
 /// A member sends no heartbeats while its request is parked.
 #[test]
 fn members_that_wait_for_others_do_not_time_out() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let joins = classic.join(again(&members[0]));
     for _ in 0..5 {
         classic.wait(SESSION - A_MOMENT);
@@ -318,8 +296,7 @@ fn members_that_wait_for_others_do_not_time_out() {
 fn a_new_member_that_waits_for_too_long_is_removed() {
     let mut classic = classic();
     let patient = JoinGroup { rebalance: limits::GROUP_REBALANCE_MAX, ..consumer("c0") };
-    let first = classic.join(patient.clone());
-    let member = classic.joined(first).member;
+    let member = classic.join_now(patient.clone()).member;
     classic.sync(&member, 1, &[]);
     let new = classic.join(consumer("c1"));
     for _ in 0..limits::GROUP_NEW_MEMBER_TIME_MAX.as_secs() / 5 {
@@ -328,21 +305,19 @@ fn a_new_member_that_waits_for_too_long_is_removed() {
         let _ = classic.beat(&member, 1);
     }
     assert_eq!(code(classic.take(new)), ErrorCode::UnknownMember);
-    let rejoins = classic.join(JoinGroup { member, ..patient });
-    assert_eq!(classic.joined(rejoins).members.len(), 1);
+    assert_eq!(classic.join_now(JoinGroup { member, ..patient }).members.len(), 1);
 }
 
 #[test]
 fn repeated_request_fails_the_parked_one() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(2);
+    let (mut classic, members, generation) = stable_group(2);
     let lost = classic.join(again(&members[0]));
     let joins = classic.join(again(&members[0]));
     assert_eq!(classic.take(lost), Some(rebalancing()), "no request waits forever");
     let rejoins = classic.join(again(&members[1]));
     assert_eq!(
         (classic.joined(joins).generation, classic.joined(rejoins).members.len()),
-        (quire_engine::group::Generation(generation + 1), 0)
+        (Generation(generation + 1), 0)
     );
     let lost = classic.sync(&members[1], generation + 1, &[]);
     let waits = classic.sync(&members[1], generation + 1, &[]);
@@ -353,8 +328,7 @@ fn repeated_request_fails_the_parked_one() {
 
 #[test]
 fn wrong_generation_protocol_member_or_principal_is_rejected() {
-    let mut classic = classic();
-    let (members, generation) = classic.stable(1);
+    let (mut classic, members, generation) = stable_group(1);
     let member = &members[0];
     for other in [generation - 1, generation + 1] {
         assert_eq!(code(Some(classic.beat(member, other))), ErrorCode::StaleMemberEpoch);
@@ -365,13 +339,8 @@ fn wrong_generation_protocol_member_or_principal_is_rejected() {
     }
     assert_eq!(code(Some(classic.beat("nobody", generation))), ErrorCode::UnknownMember);
     let sync = |protocol_type: &str, protocol: &str| {
-        ClassicRequest::Sync(SyncGroup {
-            group: GROUP.into(),
-            sender: sender(member, generation),
-            protocol_type: Some(protocol_type.into()),
-            protocol: Some(protocol.into()),
-            assignments: Vec::new(),
-        })
+        let (protocol_type, protocol) = (Some(protocol_type.into()), Some(protocol.into()));
+        ClassicRequest::Sync(SyncGroup { protocol_type, protocol, ..sync_group(member, generation, vec![]) })
     };
     assert!(classic.request(sync("consumer", "range")).is_ok());
     for other in [sync("connect", "range"), sync("consumer", "sticky")] {

@@ -18,7 +18,7 @@ use quire_engine::group::request::{Commit, CommitOutcome, MemberRef};
 use quire_engine::group::{CoordinatorError, Generation, Partitions, Request, Response};
 use quire_protocol::{ErrorCode, TopicPartition};
 
-use super::{END, Event, NODES, World};
+use super::{END, Event, World};
 use crate::groups::rig::{GROUP, offset, partition, partitions};
 
 /// A running coordinator must respond within this time.
@@ -167,12 +167,8 @@ fn assign(joined: &Joined, known: &BTreeMap<&'static str, u32>) -> Vec<(Arc<str>
         let text = &mut texts[at % joined.members.len()];
         write!(text, " {name}/{index}").expect("writing to a string cannot fail");
     }
-    joined
-        .members
-        .iter()
-        .map(|member| member.member.clone())
-        .zip(texts.into_iter().map(Bytes::from))
-        .collect()
+    let members = joined.members.iter().map(|member| member.member.clone());
+    members.zip(texts.into_iter().map(Bytes::from)).collect()
 }
 
 fn read(assignment: &[u8]) -> Option<(i32, Partitions)> {
@@ -244,7 +240,7 @@ impl World {
         if consumer.owned.is_empty() || consumer.committing.is_some() || !self.chance(20) {
             return;
         }
-        let step = self.below(5);
+        let step = self.random.below(5);
         let consumer = &mut self.consumers.all[number];
         consumer.position += step;
         let offsets = consumer.owned.iter().map(|partition| offset(*partition, consumer.position)).collect();
@@ -389,7 +385,7 @@ impl World {
 
     fn take_refusal(&mut self, number: usize, refusal: CoordinatorError) -> Result<(), String> {
         let now = self.now;
-        let elsewhere = if self.chance(85) { self.log.leader } else { self.below(NODES as u64) as usize };
+        let elsewhere = self.guess_leader();
         let pause = self.millis(100, 3000);
         let consumer = &mut self.consumers.all[number];
         match refusal {
@@ -413,8 +409,8 @@ impl World {
     }
 
     pub(super) fn disturb_consumer(&mut self) {
-        let number = self.below(self.consumers.all.len() as u64) as usize;
-        let kind = self.below(5);
+        let number = self.random.below(self.consumers.all.len() as u64) as usize;
+        let kind = self.random.below(5);
         let (long, short) = (self.millis(500, 15_000), self.millis(100, 6000));
         let consumer = &mut self.consumers.all[number];
         match kind {

@@ -13,7 +13,7 @@ use quire_engine::group::request::{Commit, CommitOutcome, FetchOffsets, MemberRe
 use quire_engine::group::{
     CoordinatorError, Generation, GroupSettings, Heartbeat, Partitions, Request, Response,
 };
-use quire_engine::{Random, SplitMix64, Time};
+use quire_engine::{SplitMix64, Time};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition};
 
 use crate::groups::client::Client;
@@ -144,7 +144,7 @@ impl World {
 
     fn new(seed: u64, is_classic: bool) -> World {
         let mut random = SplitMix64::new(seed);
-        let count = 3 + (random.next_u64() % 4) as usize;
+        let count = 3 + random.below(4) as usize;
         let subscribes = |number: usize| match number % 4 {
             3 => vec!["a".into(), "late".into()],
             _ => vec!["a".into(), "b".into(), "late".into()],
@@ -176,16 +176,12 @@ impl World {
 
     // Randomness and time.
 
-    fn below(&mut self, end: u64) -> u64 {
-        self.random.next_u64() % end
-    }
-
     fn chance(&mut self, percent: u64) -> bool {
-        self.below(100) < percent
+        self.random.below(100) < percent
     }
 
     fn millis(&mut self, from: u64, to: u64) -> Duration {
-        Duration::from_millis(from + self.below(to - from))
+        Duration::from_millis(from + self.random.below(to - from))
     }
 
     fn is_calm(&self) -> bool {
@@ -307,12 +303,8 @@ impl World {
         let number = self.numbers;
         let at = self.nodes[node].log_at.max(self.now + delay);
         self.nodes[node].log_at = at;
-        self.nodes[node].pending.push_back(PendingAppend {
-            number,
-            leader_epoch: leader_epoch.0,
-            serial,
-            records,
-        });
+        let leader_epoch = leader_epoch.0;
+        self.nodes[node].pending.push_back(PendingAppend { number, leader_epoch, serial, records });
         self.at(at, Event::Enters { node, pending: number });
     }
 
@@ -359,7 +351,7 @@ impl World {
     /// Commits a random prefix of a node's appends in flight, and drops the rest.
     fn cut(&mut self, node: usize) -> Result<(), String> {
         let pending = std::mem::take(&mut self.nodes[node].pending);
-        let count = self.below(pending.len() as u64 + 1) as usize;
+        let count = self.random.below(pending.len() as u64 + 1) as usize;
         for late in pending.into_iter().take(count) {
             if self.nodes[node].is_cut || !self.log.is_led_by(node, late.leader_epoch) {
                 break;
@@ -384,7 +376,7 @@ impl World {
     fn read(&mut self, node: usize, load: Load) {
         let readable = self.log.readable(load.leader_epoch.0).to_vec();
         // Any prefix of the log may have been compacted.
-        let cut = self.below(readable.len() as u64 + 1) as usize;
+        let cut = self.random.below(readable.len() as u64 + 1) as usize;
         let records = [compacted(&readable[..cut]), readable[cut..].to_vec()].concat();
         let half = records.len() / 2;
         let delay = self.millis(5, 100);
@@ -422,7 +414,7 @@ impl World {
         if self.is_calm() {
             return self.stop_faults();
         }
-        match self.below(11) {
+        match self.random.below(11) {
             0..=3 => {
                 let before = self.log.leader;
                 self.depose(before)?;
@@ -431,7 +423,7 @@ impl World {
             }
             4 => self.crash_node()?,
             5 => {
-                let name = ["a", "b", "late"][self.below(3) as usize];
+                let name = ["a", "b", "late"][self.random.below(3) as usize];
                 *self.partitions.entry(name).or_insert(0) += 1;
                 self.deliver_topics();
             }
@@ -483,9 +475,14 @@ impl World {
         self.deliver_metadata(self.log.leader, delay, leads(self.log.leader_epoch, are_enough));
     }
 
+    /// Returns the node that a client sends to: usually the leader.
+    fn guess_leader(&mut self) -> usize {
+        if self.chance(85) { self.log.leader } else { self.random.below(NODES as u64) as usize }
+    }
+
     fn up(&mut self) -> usize {
         let up: Vec<usize> = (0..NODES).filter(|node| self.nodes[*node].is_up).collect();
-        up[self.below(up.len() as u64) as usize]
+        up[self.random.below(up.len() as u64) as usize]
     }
 
     fn crash_node(&mut self) -> Result<(), String> {
@@ -506,8 +503,8 @@ impl World {
     }
 
     fn disturb_client(&mut self) {
-        let client = self.below(self.clients.len() as u64) as usize;
-        match self.below(5) {
+        let client = self.random.below(self.clients.len() as u64) as usize;
+        match self.random.below(5) {
             0 | 1 => {
                 let pause = self.millis(500, 15_000);
                 self.clients[client].paused_until = self.now + pause;
@@ -536,11 +533,7 @@ impl World {
 
     /// Ends the faults: starts all nodes, and elects a leader one last time.
     fn stop_faults(&mut self) -> Result<(), String> {
-        for node in 0..NODES {
-            if !self.nodes[node].is_up {
-                self.nodes[node].is_up = true;
-            }
-        }
+        self.nodes.iter_mut().for_each(|node| node.is_up = true);
         let before = self.log.leader;
         self.depose(before)?;
         self.is_short = false;
@@ -567,11 +560,7 @@ impl World {
         client.fire_timers(now);
         if client.beating.is_none() && client.beats_at <= now {
             if client.sends_full_state {
-                client.node = if self.random.next_u64() % 100 < 85 {
-                    self.log.leader
-                } else {
-                    (self.random.next_u64() % NODES as u64) as usize
-                };
+                self.clients[number].node = self.guess_leader();
             }
             let heartbeat = self.clients[number].heartbeat();
             let id = self.send(number, Request::Heartbeat(heartbeat));
@@ -589,7 +578,7 @@ impl World {
         let mut offsets = Vec::new();
         let mut unknown = Vec::new();
         for partition in &member.owned {
-            let step = self.below(8);
+            let step = self.random.below(8);
             match self.clients[number].positions.get_mut(partition) {
                 Some(position) => {
                     *position += step;
@@ -669,7 +658,10 @@ impl World {
                 }
             }
             (Ok(Response::Commit(outcomes)), _) => self.check_commit(&sent, outcomes)?,
-            (Ok(Response::Offsets(_)), _) => {}
+            (Ok(Response::Offsets(offsets)), _) => {
+                let read = offsets.iter().map(|(partition, committed)| (*partition, committed.offset.0));
+                self.check_read(&sent, &read.collect())?;
+            }
             (Err(refusal), Request::Heartbeat(_)) => {
                 let code = refusal.code();
                 self.coverage.fenced +=
@@ -679,10 +671,6 @@ impl World {
                 self.coverage.stale += u64::from(refusal.code() == ErrorCode::StaleMemberEpoch);
             }
             _ => {}
-        }
-        if let Ok(Response::Offsets(offsets)) = &result {
-            let read = offsets.iter().map(|(partition, committed)| (*partition, committed.offset.0));
-            self.check_read(&sent, &read.collect())?;
         }
         let client = &mut self.clients[sent.client];
         if client.life != sent.life || !client.is_alive || self.now < client.starts_at {
