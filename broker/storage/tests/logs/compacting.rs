@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use crate::harness::{self, DIR, NO_SYNC, SYNC};
+use crate::harness::{self, DIR, NO_SYNC, SYNC, next_job};
 use crate::keyed::{KeyedLog, compaction, filled, plain, value};
 use bytes::Bytes;
 use quire_protocol::ids::Offset;
@@ -63,24 +63,13 @@ impl Disk for SwapsBeforeOpening {
     }
 }
 
-/// Runs a compaction up to its swap job, and returns that.
-fn until_swap(log: &mut Log) -> Job {
-    loop {
-        let job = log.next_job(NO_SYNC).expect("a part of it");
-        match job.kind() {
-            JobKind::Swap => return job,
-            _ => drop(log.complete(job.run())),
-        }
-    }
-}
-
 #[test]
 fn reader_continues_in_the_compacted_segments() {
     let mut log = filled(1, 3);
     let reader = log.log.reader();
     log.log.compact(log.now, &compaction());
     // Run the swap job, but do not complete it yet.
-    let done = until_swap(&mut log.log).run();
+    let done = next_job(&mut log.log, NO_SYNC, JobKind::Swap).run();
     assert_eq!(log.read_with(&reader).expect("intact").len(), 7);
     let last = log.records.iter().rev().find(|record| record.key == Some(7)).expect("written").timestamp;
     let found = reader.offset_at_time(last, log.log.end_offset()).expect("intact");
@@ -102,7 +91,7 @@ fn reader_retries_if_its_segment_is_replaced() {
         let opened = Log::open(disk.clone(), Path::new(DIR), harness::partition(), harness::options());
         let mut log = opened.expect("intact").0;
         log.compact(keyed.now, &compaction());
-        let swap = until_swap(&mut log);
+        let swap = next_job(&mut log, NO_SYNC, JobKind::Swap);
         let reader = log.reader();
         *disk.then.lock().expect("healthy") = Some(swap);
         match is_by_time {
@@ -123,7 +112,7 @@ fn replaced_files_are_removed_concurrently_with_other_jobs() {
         let mut log = filled(1, 3);
         let files = log.segments();
         log.log.compact(log.now, &compaction());
-        let swap = until_swap(&mut log.log);
+        let swap = next_job(&mut log.log, NO_SYNC, JobKind::Swap);
         let _ = log.log.complete(swap.run());
         assert_eq!(log.segments(), files + 1, "they are still there");
         let removal = log.log.next_job(NO_SYNC).expect("due");

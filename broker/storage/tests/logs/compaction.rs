@@ -174,7 +174,7 @@ fn only_the_last_record_of_each_key_is_left_and_segments_become_one() {
     let size = log.log.size_bytes();
     log.compact_all();
     log.check();
-    let keys: Vec<_> = log.read().expect("intact").iter().map(|record| record.key).collect();
+    let keys = keys(&log);
     let mut unique = keys.clone();
     unique.sort_unstable();
     unique.dedup();
@@ -182,11 +182,9 @@ fn only_the_last_record_of_each_key_is_left_and_segments_become_one() {
     assert!(log.log.size_bytes() < size / 3);
     assert_eq!(log.segments(), 2, "the rest of all, and the active one");
     let again = log.log.size_bytes();
-    log.log.compact(log.now, &compaction());
-    assert!(!log.log.is_compacting(), "nothing is dirty");
+    assert!(!log.start_compaction(&compaction()), "nothing is dirty");
     log.restart(SimDisk::kill);
-    log.log.compact(log.now, &compaction());
-    assert!(!log.log.is_compacting(), "the manifest says so");
+    assert!(!log.start_compaction(&compaction()), "the manifest says so");
     assert_eq!(log.log.size_bytes(), again);
 }
 
@@ -198,8 +196,7 @@ fn uncommitted_and_young_records_are_not_compacted() {
     log.roll();
     let before = log.frames();
     let young = CompactionSettings { lag_ms_min: 1, ..compaction() };
-    log.log.compact(log.now, &young);
-    log.settle(NO_SYNC);
+    log.compact(&young);
     assert_eq!(log.frames(), before, "appended right now");
     log.compact_all();
     let (last, after) = (before.last().expect("some"), log.frames());
@@ -221,10 +218,8 @@ fn no_stop_finds_the_high_watermark_before_the_end_of_what_was_compacted() {
     log.settle(NO_SYNC);
     let (committed, end) = (log.log.high_watermark(), log.log.end_offset());
     assert!(committed < end);
-    log.commit();
-    log.roll();
-    log.log.compact(log.now, &compaction());
-    log.settle(NO_SYNC);
+    log.commit_and_roll();
+    log.compact(&compaction());
     let gap = log.frames().windows(2).any(|pair| pair[0].0.next_offset() < pair[1].0.base_offset);
     assert!(gap, "some frames are gone");
     log.restart(SimDisk::kill);
@@ -255,17 +250,13 @@ fn a_log_is_compacted_once_enough_of_it_is_dirty_or_for_too_long() {
     log.compact_all();
     let settings = CompactionSettings { dirty_millionths_min: 900_000, ..compaction() };
     log.append(&plain(vec![value(1, 100)]));
-    log.commit();
-    log.roll();
-    log.log.compact(log.now, &settings);
-    assert!(!log.log.is_compacting(), "a little is dirty");
+    log.commit_and_roll();
+    assert!(!log.start_compaction(&settings), "a little is dirty");
     log.now.0 += 5000;
     let lagging = CompactionSettings { lag_ms_max: Some(6000), ..settings };
-    log.log.compact(log.now, &lagging);
-    assert!(!log.log.is_compacting());
+    assert!(!log.start_compaction(&lagging));
     log.now.0 += 2000;
-    log.log.compact(log.now, &lagging);
-    assert!(log.log.is_compacting(), "for too long");
+    assert!(log.start_compaction(&lagging), "for too long");
     log.settle(NO_SYNC);
     log.check();
 }
@@ -275,10 +266,6 @@ fn a_log_is_compacted_once_enough_of_it_is_dirty_or_for_too_long() {
 fn max_lag_counts_from_the_first_dirty_record() {
     let settings =
         CompactionSettings { dirty_millionths_min: 1_000_001, lag_ms_max: Some(6000), ..compaction() };
-    let is_due = |log: &mut KeyedLog| {
-        log.log.compact(log.now, &settings);
-        log.log.is_compacting()
-    };
     let reopened: [fn(&mut KeyedLog); 3] = [|_| (), KeyedLog::close, |log| log.restart(SimDisk::kill)];
     for reopen in reopened {
         let mut log = KeyedLog::new(1);
@@ -288,14 +275,13 @@ fn max_lag_counts_from_the_first_dirty_record() {
             log.append(&plain(vec![value(1, 100)]));
             log.now.0 += 4000;
             log.append(&plain(vec![value(2, 100)]));
-            log.commit();
-            log.roll();
+            log.commit_and_roll();
             reopen(&mut log);
             log.commit();
             log.now.0 += 2000;
-            assert!(!is_due(&mut log), "six seconds");
+            assert!(!log.start_compaction(&settings), "six seconds");
             log.now.0 += 1;
-            assert!(is_due(&mut log));
+            assert!(log.start_compaction(&settings));
             log.settle(NO_SYNC);
             log.check();
         }
@@ -308,17 +294,14 @@ fn an_active_segment_is_sealed_when_it_is_old_or_large_beside_the_rest() {
     log.append(&plain(vec![value(1, 100)]));
     log.commit();
     let settings = CompactionSettings { lag_ms_max: Some(1000), ..compaction() };
-    log.log.compact(log.now, &settings);
-    log.settle(NO_SYNC);
+    log.compact(&settings);
     assert_eq!(log.segments(), 1, "young and small");
     log.now.0 += 1001;
-    log.log.compact(log.now, &settings);
-    log.settle(NO_SYNC);
+    log.compact(&settings);
     assert_eq!(log.segments(), 2, "old");
     log.append(&plain(vec![value(1, 2500)]));
     log.commit();
-    log.log.compact(log.now, &compaction());
-    log.settle(NO_SYNC);
+    log.compact(&compaction());
     // Half a segment, and larger than the rest: it is sealed, and compacted with the earlier segment.
     assert_eq!((log.segments(), log.frames().len()), (2, 2));
     assert_eq!(log.read().expect("intact").len(), 1);
@@ -330,8 +313,7 @@ fn with_a_tombstone() -> KeyedLog {
     let mut log = KeyedLog::new(1);
     log.append(&plain(vec![value(1, 10), value(2, 10)]));
     log.append(&plain(vec![tombstone(1), value(3, 10)]));
-    log.commit();
-    log.roll();
+    log.commit_and_roll();
     log
 }
 
@@ -345,32 +327,25 @@ fn tombstone_expires_after_its_delete_horizon() {
     let settings = CompactionSettings { delete_retention_ms: 1000, ..compaction() };
     // The delay counts from the compaction, not from the append.
     log.now.0 += 10_000;
-    log.log.compact(log.now, &settings);
-    log.settle(NO_SYNC);
+    log.compact(&settings);
     assert_eq!(keys(&log), [Some(2), Some(1), Some(3)], "consumers see the tombstone");
     log.check();
     log.now.0 += 999;
-    log.log.compact(log.now, &settings);
-    assert!(!log.log.is_compacting());
+    assert!(!log.start_compaction(&settings));
     log.now.0 += 1;
-    log.log.compact(log.now, &settings);
-    assert!(log.log.is_compacting(), "it is time, though nothing is dirty");
+    assert!(log.start_compaction(&settings), "it is time, though nothing is dirty");
     log.settle(NO_SYNC);
     assert_eq!(keys(&log), [Some(2), Some(3)]);
     log.check();
     // The delete horizon is stored in the batch, so it survives a restart.
     log.append(&plain(vec![tombstone(2), value(4, 10)]));
-    log.commit();
-    log.roll();
-    log.log.compact(log.now, &settings);
-    log.settle(NO_SYNC);
+    log.commit_and_roll();
+    log.compact(&settings);
     log.restart(SimDisk::kill);
     log.now.0 += 1000;
     log.append(&plain(vec![value(4, 20)]));
-    log.commit();
-    log.roll();
-    log.log.compact(log.now, &settings);
-    log.settle(NO_SYNC);
+    log.commit_and_roll();
+    log.compact(&settings);
     assert_eq!(keys(&log), [Some(3), Some(4)]);
     log.check();
 }
@@ -380,26 +355,18 @@ fn tombstone_expires_after_its_delete_horizon() {
 #[test]
 fn delete_horizon_survives_restarts_and_failed_swaps() {
     let settings = CompactionSettings { delete_retention_ms: 1000, ..compaction() };
-    let is_due = |log: &mut KeyedLog| {
-        log.log.compact(log.now, &settings);
-        log.log.is_compacting()
-    };
     for is_close in [false, true] {
-        let mut log = KeyedLog::new(1);
-        log.append(&plain(vec![value(1, 10), value(2, 10)]));
-        log.append(&plain(vec![tombstone(1), value(3, 10)]));
-        log.commit();
-        log.roll();
-        assert!(is_due(&mut log));
+        let mut log = with_a_tombstone();
+        assert!(log.start_compaction(&settings));
         log.settle(NO_SYNC);
         match is_close {
             true => log.close(),
             false => log.restart(SimDisk::kill),
         }
         log.now.0 += 999;
-        assert!(!is_due(&mut log));
+        assert!(!log.start_compaction(&settings));
         log.now.0 += 1;
-        assert!(is_due(&mut log), "it is time, though nothing was written since");
+        assert!(log.start_compaction(&settings), "it is time, though nothing was written since");
         while !log.out.iter().any(|job| job.kind() == JobKind::Swap) {
             log.finish();
             log.hand_out(NO_SYNC);
@@ -411,11 +378,11 @@ fn delete_horizon_survives_restarts_and_failed_swaps() {
         log.settle(NO_SYNC);
         assert_eq!(log.read().expect("intact").len(), 3);
         log.now.0 += 3_600_000;
-        assert!(is_due(&mut log), "it is not done");
+        assert!(log.start_compaction(&settings), "it is not done");
         log.settle(NO_SYNC);
         assert_eq!(log.read().expect("intact").len(), 2);
         log.check();
-        assert!(!is_due(&mut log));
+        assert!(!log.start_compaction(&settings));
     }
 }
 
@@ -429,10 +396,8 @@ fn retention_by_time_deletes_old_records_of_a_compacted_log() {
             log.append(&plain(vec![value(day, 30), value(100, 30)]));
             log.now.0 += 500;
             log.append(&plain(vec![value(day, 20), value(100, 30)]));
-            log.commit();
-            log.roll();
-            log.log.compact(log.now, &settings);
-            log.settle(NO_SYNC);
+            log.commit_and_roll();
+            log.compact(&settings);
             log.check();
             log.now.0 += 9500;
         }
@@ -452,23 +417,18 @@ fn a_tombstone_stays_until_every_replica_has_it() {
     let settings = CompactionSettings { delete_retention_ms: 0, ..compaction() };
     // One replica lacks the last record.
     log.log.tombstones_may_go_to(Offset(3));
-    log.log.compact(log.now, &settings);
-    log.settle(NO_SYNC);
-    log.log.compact(log.now, &settings);
-    assert!(!log.log.is_compacting(), "it would change nothing, again and again");
+    log.compact(&settings);
+    assert!(!log.start_compaction(&settings), "it would change nothing, again and again");
     assert_eq!(keys(&log), [Some(2), Some(1), Some(3)]);
     log.append(&plain(vec![value(4, 10)]));
-    log.commit();
-    log.roll();
-    log.log.compact(log.now, &settings);
-    log.settle(NO_SYNC);
+    log.commit_and_roll();
+    log.compact(&settings);
     assert_eq!(keys(&log), [Some(2), Some(1), Some(3), Some(4)], "in its time, and not everywhere");
 
     // All replicas have it, but one resets at some step: output without the tombstone is then discarded.
     for steps in 1.. {
         log.log.tombstones_may_go_to(Offset(5));
-        log.log.compact(log.now, &settings);
-        assert!(log.log.is_compacting());
+        assert!(log.start_compaction(&settings));
         let mut is_swapped = false;
         for _ in 0..steps {
             let Some(job) = log.log.next_job(NO_SYNC) else { break };
@@ -493,8 +453,7 @@ fn a_tombstone_stays_until_every_replica_has_it() {
 fn keys_that_do_not_fit_are_compacted_a_part_at_a_time() {
     let mut log = filled(1, 4);
     for round in 0..40 {
-        log.log.compact(log.now, &CompactionSettings { keys_max: 1, ..compaction() });
-        if !log.log.is_compacting() {
+        if !log.start_compaction(&CompactionSettings { keys_max: 1, ..compaction() }) {
             assert!(round > 4, "{round} rounds");
             let keys = log.read().expect("intact").len();
             assert_eq!(keys, 7, "in the end each key once");
@@ -517,8 +476,7 @@ fn compaction_keeps_the_last_frames_of_producers() {
         }
     }
     log.append(&plain(vec![value(1, 10), value(2, 10)]));
-    log.commit();
-    log.roll();
+    log.commit_and_roll();
     log.compact_all();
     assert_eq!(log.read().expect("intact").len(), 2);
     assert_eq!(log.frames().len(), 7, "what may be sent again is remembered, each batch of it");
@@ -526,8 +484,7 @@ fn compaction_keeps_the_last_frames_of_producers() {
     // After ten minutes only each producer's last frame stays, and after a day none.
     log.now.0 += 600_000;
     log.append(&plain(vec![value(1, 10)]));
-    log.commit();
-    log.roll();
+    log.commit_and_roll();
     log.compact_all();
     // The first frame of the leader epoch always stays.
     let frames = log.frames();
@@ -538,8 +495,7 @@ fn compaction_keeps_the_last_frames_of_producers() {
     log.check();
     log.now.0 += 24 * 3600 * 1000;
     log.append(&plain(vec![value(1, 10)]));
-    log.commit();
-    log.roll();
+    log.commit_and_roll();
     log.compact_all();
     assert!(log.frames().iter().skip(1).all(|(_, batch)| batch.producer_id == -1));
     log.check();
@@ -552,8 +508,7 @@ fn compaction_keeps_the_start_of_each_leader_epoch() {
         log.epoch = LeaderEpoch(epoch * 2);
         (0..3).for_each(|_| log.append(&plain(vec![value(1, 30)])));
     }
-    log.commit();
-    log.roll();
+    log.commit_and_roll();
     log.compact_all();
     let starts: Vec<_> = log.log.epochs().entries().iter().map(|start| start.start_offset.0).collect();
     assert_eq!(starts, [0, 3, 6, 9]);
@@ -621,8 +576,7 @@ fn full_disk_postpones_compaction() {
     log.settle(NO_SYNC);
     let before = log.frames();
     log.disk.set_capacity(Some(0));
-    log.log.compact(log.now, &compaction());
-    log.settle(NO_SYNC);
+    log.compact(&compaction());
     assert!(!log.log.is_compacting() && !log.log.is_poisoned());
     assert_eq!(log.frames(), before);
     log.disk.set_capacity(None);
@@ -666,12 +620,10 @@ fn a_power_loss_at_every_operation_of_a_compaction_loses_nothing() {
         for seed in 0..6 {
             let mut log = filled(seed, 3);
             log.append(&plain(vec![tombstone(7), value(6, 50)]));
-            log.commit();
-            log.roll();
+            log.commit_and_roll();
             log.settle(SYNC);
             log.disk.inject(Fault::StopsAfter { operations });
-            log.log.compact(log.now, &compaction());
-            log.settle(NO_SYNC);
+            log.compact(&compaction());
             went_through = !log.disk.is_stopped();
             log.restart(|disk| disk.crash(&CrashOptions::default()));
             let report = inspect::verify(&log.disk, Path::new(DIR), Some(harness::partition()));
@@ -692,8 +644,7 @@ fn every_flipped_bit_of_a_compacted_segment_is_found() {
     let mut log = filled(1, 3);
     log.append(&BatchSpec { producer: Some(1), ..plain(vec![value(6, 5)]) });
     log.append(&plain(vec![value(6, 5), tombstone(5)]));
-    log.commit();
-    log.roll();
+    log.commit_and_roll();
     log.compact_all();
     let good = log.read().expect("intact");
     let (path, len) = log.first_segment();
@@ -704,8 +655,7 @@ fn every_flipped_bit_of_a_compacted_segment_is_found() {
         // A read from any offset returns the right records or an error, never wrong or silently missing ones.
         for from in 0..damaged.log.end_offset().0 {
             let expected: Vec<_> = good.iter().filter(|record| record.offset.0 >= from).collect();
-            let found = damaged.read_some(Offset(from));
-            let (found, is_whole) = found;
+            let (found, is_whole) = damaged.read_some(Offset(from));
             assert!(
                 found.len() <= expected.len() && found.iter().eq(expected[..found.len()].iter().copied())
             );

@@ -252,8 +252,7 @@ fn a_stop_within_a_roll_leaves_the_old_manifest_or_all_that_the_new_one_lists() 
     for seed in 0..100 {
         for operations in 0..12 {
             let mut harness = Harness::new(SimDisk::new(seed), options());
-            harness.append(vec![new_batch(1, 3000, 1, Timestamp(5))]).expect("room");
-            harness.commit();
+            harness.commit_batch(new_batch(1, 3000, 1, Timestamp(5)));
             let refused = harness.try_append(vec![new_batch(1, 3000, 2, Timestamp(5))]);
             assert!(refused.is_err(), "it belongs into another segment");
             let job = harness.log.next_job(NO_SYNC).expect("a roll");

@@ -31,8 +31,7 @@ fn lose(disk: &SimDisk, name: &str) {
 /// A log with one record, not closed.
 fn written(seed: u64) -> SimDisk {
     let mut harness = Harness::new(SimDisk::new(seed), options());
-    harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     harness.disk.kill();
     harness.disk
 }
@@ -53,8 +52,7 @@ fn vanished_log_is_not_recreated() {
     assert!(error.to_string().contains(DIR), "{error}");
     assert!(disk.list(Path::new(DIR)).is_err(), "looking for it creates nothing");
     let mut harness = Harness::new(disk, options());
-    harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     let Harness { disk, log, .. } = harness;
     log.close().expect("healthy");
     open_existing(&disk).expect("it is there");
@@ -89,8 +87,7 @@ fn a_creation_that_was_interrupted_is_made_durable_by_the_next_open() {
         disk.kill();
         let (log, _) = open(&disk, &options()).expect("creation can be repeated");
         let mut harness = Harness { log, disk, ..Harness::new(SimDisk::new(0), options()) };
-        harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
         lose_power(&harness.disk);
         let (log, _) = open_existing(&harness.disk).unwrap_or_else(|error| panic!("{operations}: {error}"));
         assert_eq!(log.end_offset(), Offset(1));
@@ -105,8 +102,7 @@ fn a_creation_that_was_interrupted_is_made_durable_by_the_next_open() {
 #[test]
 fn recovery_makes_the_names_above_the_log_durable() {
     let mut harness = Harness::new(SimDisk::new(3), options());
-    harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     harness.disk.take_trace();
     harness.restart(SimDisk::kill);
     let events = harness.disk.take_trace();
@@ -273,8 +269,7 @@ fn empty_log_of_an_older_release_opens_and_accepts_records() {
     let (log, report) = open_existing(&disk).expect("it was created");
     assert!(report.was_clean && names(&disk) == [MANIFEST]);
     let mut harness = Harness { log, disk, ..Harness::new(SimDisk::new(0), options()) };
-    harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     let report = harness.restart(SimDisk::kill);
     assert_eq!((report.corruption, harness.log.end_offset()), (None, Offset(1)));
 }

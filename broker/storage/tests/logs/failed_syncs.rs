@@ -5,10 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quire_protocol::ids::{Offset, Timestamp};
-use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk, Survival};
+use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
 use quire_storage::{AppendErrorKind, Log, LogOptions, Shortage};
 
-use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, options, partition, read_all, rounds};
+use crate::harness::{
+    DIR, Harness, NO_SYNC, SYNC, files, new_batch, open, options, partition, read_all, rounds,
+};
 
 const NOTHING: CrashOptions = CrashOptions { data: Survival::Nothing, names: Survival::Nothing };
 
@@ -21,8 +23,7 @@ fn large_segments() -> LogOptions {
 fn failed(seed: u64) -> Harness {
     let mut harness = Harness::new(SimDisk::new(seed), large_segments());
     for tag in 0..6 {
-        harness.append(vec![new_batch(2, 7_000, tag, Timestamp(5))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(2, 7_000, tag, Timestamp(5)));
     }
     harness
         .append(vec![new_batch(2, 7_000, 6, Timestamp(5)), new_batch(1, 9_000, 7, Timestamp(5))])
@@ -33,16 +34,10 @@ fn failed(seed: u64) -> Harness {
     harness
 }
 
-fn logs(disk: &SimDisk) -> Vec<String> {
-    let names = disk.list(Path::new(DIR)).expect("there");
-    names.into_iter().filter(|name| name.ends_with(".log")).collect()
-}
-
 /// Appends, loses power, and checks that the synced records survive.
 fn check_accepts_appends(harness: &mut Harness) {
     for tag in 0..4 {
-        harness.append(vec![new_batch(3, 9_000, 0x80 | tag, Timestamp(9))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(3, 9_000, 0x80 | tag, Timestamp(9)));
     }
     let end = harness.end();
     harness.restart(|disk| disk.crash(&NOTHING));
@@ -53,14 +48,14 @@ fn check_accepts_appends(harness: &mut Harness) {
 fn unsynced_frames_are_copied_to_new_files_after_a_failed_sync() {
     for seed in 0..20 {
         let mut harness = failed(seed);
-        let (durable, end, before) = (harness.durable_end, harness.end(), logs(&harness.disk));
+        let (durable, end, before) = (harness.durable_end, harness.end(), files(&harness.disk, ".log"));
         harness.disk.set_full_when_synced(false);
         let report = harness.open_failed();
         assert!(report.suspicion.has_lost_writes && durable < end);
         assert_eq!(harness.end(), end, "all of it was in memory");
         harness.disk.take_trace();
         check_accepts_appends(&mut harness);
-        let is_old = |path: &Path| before.iter().any(|name| path.ends_with(name));
+        let is_old = |path: &Path| before.iter().any(|old| old == path);
         let written = harness.disk.take_trace();
         let written = written.iter().filter_map(|event| match &event.operation {
             quire_storage::disk::Operation::Write(path, _) => Some(path),
@@ -98,7 +93,7 @@ fn failed_sync_is_detected_after_a_restart() {
 fn a_failed_log_without_room_for_new_files_is_read_and_not_written() {
     let mut harness = failed(1);
     let (committed, durable, before) =
-        (harness.log.high_watermark(), harness.durable_end, logs(&harness.disk));
+        (harness.log.high_watermark(), harness.durable_end, files(&harness.disk, ".log"));
     for stop in [SimDisk::kill, |disk: &SimDisk| disk.crash(&CrashOptions::default()), SimDisk::kill] {
         stop(&harness.disk);
         let (mut log, report) = open(&harness.disk, &harness.options).expect("it can be read");
@@ -111,7 +106,7 @@ fn a_failed_log_without_room_for_new_files_is_read_and_not_written() {
         assert!(log.high_watermark() > Offset::ZERO && log.high_watermark() <= committed);
         read_all(&log.reader(), Offset::ZERO, log.high_watermark()).expect("what is committed is served");
         assert!(log.next_job(SYNC).is_none(), "nothing is changed");
-        assert_eq!(logs(&harness.disk), before);
+        assert_eq!(files(&harness.disk, ".log"), before);
     }
     harness.disk.set_full_when_synced(false);
     harness.open_failed();

@@ -15,7 +15,8 @@ use quire_storage::{
 };
 
 use crate::harness::{
-    DIR, Harness, ModelFrame, NO_SYNC, SYNC, config, frames, new_batch, open, options, partition, read_all,
+    DIR, Harness, ModelFrame, NO_SYNC, SYNC, append_to, config, context, files, frames, new_batch, open,
+    options, partition, read_all,
 };
 
 /// A log of several segments, all of it committed.
@@ -31,12 +32,6 @@ fn filled(seed: u64) -> Harness {
         harness.commit();
     }
     harness
-}
-
-fn files(disk: &SimDisk, extension: &str) -> Vec<PathBuf> {
-    let names = disk.list(Path::new(DIR)).expect("there");
-    let is_kind = |name: &String| Path::new(name).extension().is_some_and(|other| other == extension);
-    names.iter().filter(|name| is_kind(name)).map(|name| Path::new(DIR).join(name)).collect()
 }
 
 fn len(disk: &SimDisk, path: &Path) -> u64 {
@@ -80,7 +75,7 @@ fn recovery_repairs_an_unnoticed_write_back_failure() {
     for seed in 0..20 {
         let mut harness = filled(seed);
         harness.append(vec![new_batch(3, 100, 1, Timestamp(9))]).expect("room");
-        let active = files(&harness.disk, "log").pop().expect("a segment");
+        let active = files(&harness.disk, ".log").pop().expect("a segment");
         harness.disk.inject(Fault::WriteBackFails { path: active });
         harness.restart(SimDisk::kill);
         let end = harness.end();
@@ -97,7 +92,7 @@ fn a_lost_write_is_reported_to_the_log_and_not_to_the_job_that_fills_space() {
     harness.append(vec![new_batch(1, 50_000, 1, Timestamp(5))]).expect("room");
     let grow = harness.log.next_job(NO_SYNC).expect("less than half of the step is left");
     assert_eq!(grow.kind(), JobKind::Grow);
-    let active = files(&harness.disk, "log").pop().expect("a segment");
+    let active = files(&harness.disk, ".log").pop().expect("a segment");
     let sync = harness.log.next_job(SYNC).expect("unsynced");
     harness.disk.inject(Fault::WriteBackFails { path: active });
     let grown = grow.run();
@@ -111,18 +106,13 @@ fn a_lost_write_is_reported_to_the_log_and_not_to_the_job_that_fills_space() {
 fn full_disk_rejects_appends_serves_reads_and_recovers() {
     let mut harness = filled(2);
     harness.disk.set_capacity(Some(0));
-    let mut batches = vec![new_batch(1, 3000, 1, Timestamp(5))];
     let mut refused = 0;
     for _ in 0..10 {
-        match harness.append(batches) {
-            Ok(()) => {}
-            Err(kind) => {
-                assert_eq!(kind, AppendErrorKind::DiskFull);
-                assert!(kind.is_retriable());
-                refused += 1;
-            }
+        if let Err(kind) = harness.append(vec![new_batch(1, 3000, 1, Timestamp(5))]) {
+            assert_eq!(kind, AppendErrorKind::DiskFull);
+            assert!(kind.is_retriable());
+            refused += 1;
         }
-        batches = vec![new_batch(1, 3000, 1, Timestamp(5))];
     }
     assert!(refused > 5);
     harness.commit();
@@ -144,8 +134,7 @@ fn write_that_hit_a_full_disk_is_overwritten() {
     assert!(refused);
     harness.restart(SimDisk::kill);
     harness.disk.set_capacity(None);
-    harness.append(vec![new_batch(1, 500, 0, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 500, 0, Timestamp(5)));
     harness.check();
 }
 
@@ -183,7 +172,7 @@ fn log_of_another_partition_is_rejected() {
 fn derived_files_may_be_deleted_or_damaged() {
     let (disk, bytes, end) = close(filled(7));
     let mut victims: Vec<PathBuf> =
-        ["index", "timeindex"].iter().flat_map(|kind| files(&disk, kind)).collect();
+        [".index", ".timeindex"].iter().flat_map(|kind| files(&disk, kind)).collect();
     assert!(victims.len() > 4);
     victims.extend(["epochs", "checkpoint", "clean"].map(|name| Path::new(DIR).join(name)));
     for path in victims {
@@ -236,10 +225,9 @@ fn check_times(log: &Log) {
 fn corruption_is_distinguished_from_a_torn_tail() {
     let mut harness = Harness::new(SimDisk::new(8), options());
     for tag in 0..6 {
-        harness.append(vec![new_batch(1, 300, tag, Timestamp(5))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 300, tag, Timestamp(5)));
     }
-    let active = files(&harness.disk, "log").pop().expect("a segment");
+    let active = files(&harness.disk, ".log").pop().expect("a segment");
     let frame_len = harness.frames[0].bytes.len() as u64;
     // The third frame of six: later frames were appended when it was committed.
     let disk = harness.disk.fork(1);
@@ -291,13 +279,12 @@ fn corruption_is_distinguished_from_a_torn_tail() {
 #[test]
 fn frame_with_a_foreign_chain_is_truncated() {
     let mut ours = Harness::new(SimDisk::new(14), options());
-    ours.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
-    ours.commit();
+    ours.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     let mut theirs = Harness::new(SimDisk::new(14), options());
     theirs.append(vec![new_batch(1, 100, 2, Timestamp(5))]).expect("room");
     theirs.append(vec![new_batch(1, 100, 3, Timestamp(5))]).expect("room");
     let stray = &theirs.frames[1];
-    let active = files(&ours.disk, "log").pop().expect("a segment");
+    let active = files(&ours.disk, ".log").pop().expect("a segment");
     let file = ours.disk.open(&active, OpenMode::ReadWrite).expect("there");
     let position = ours.frames[0].bytes.len() as u64;
     file.write_at(position, &[IoSlice::new(&stray.bytes)]).expect("room");
@@ -347,7 +334,7 @@ fn a_frame_that_claims_fewer_records_is_not_skipped() {
         harness.append(vec![new_batch(2, 50, tag, Timestamp(5))]).expect("room");
     }
     harness.commit();
-    let active = files(&harness.disk, "log").pop().expect("a segment");
+    let active = files(&harness.disk, ".log").pop().expect("a segment");
     // The first frame's last offset delta.
     harness.disk.flip_bit(&active, 20, 0);
     let reader = harness.log.reader();
@@ -359,7 +346,7 @@ fn a_frame_that_claims_fewer_records_is_not_skipped() {
 #[test]
 fn a_missing_segment_is_corruption() {
     let (disk, ..) = close(filled(9));
-    for path in files(&disk, "log") {
+    for path in files(&disk, ".log") {
         let disk = disk.fork(1);
         disk.remove(&path).expect("there");
         let (log, report) = open(&disk, &options()).expect("damage does not fail the open");
@@ -421,28 +408,18 @@ fn reset_after_a_failed_sync_uses_only_new_files() {
     harness.disk.inject(Fault::SyncFails { nth: 1 });
     harness.settle(SYNC);
     assert!(harness.log.is_poisoned() && harness.log.can_reset());
-    let before = files(&harness.disk, "log");
+    let before = files(&harness.disk, ".log");
     harness.log.restart_at(Offset(7));
     let completed = harness.log.run_jobs(NO_SYNC);
     assert_eq!((completed.cut, completed.poisoned), (Some(Offset(7)), None));
     assert!(!harness.log.is_poisoned());
     assert!(harness.log.suspicion().is_unclean && !harness.log.suspicion().has_lost_writes);
-    let at = AppendContext {
-        leader_epoch: LeaderEpoch(9),
-        may_set_back: false,
-        now: Timestamp(9),
-        high_watermark: Offset(7),
-        timestamp_type: TimestampType::CreateTime,
-    };
-    let mut batches = vec![new_batch(2, 100, 1, Timestamp(9))];
-    while let Err(error) = harness.log.append(batches, at) {
-        assert!(matches!(error.kind, AppendErrorKind::NoSpaceYet), "{error}");
-        batches = error.batches;
-        let _ = harness.log.run_jobs(NO_SYNC);
-    }
+    let at =
+        AppendContext { high_watermark: Offset(7), ..context(&harness.log, LeaderEpoch(9), Timestamp(9)) };
+    append_to(&mut harness.log, vec![new_batch(2, 100, 1, Timestamp(9))], at);
     let _ = harness.log.run_jobs(SYNC);
     assert_eq!((harness.log.start_offset(), harness.log.durable_end()), (Offset(7), Offset(9)));
-    let after = files(&harness.disk, "log");
+    let after = files(&harness.disk, ".log");
     assert!(!after.is_empty() && after.iter().all(|file| !before.contains(file)), "{before:?} {after:?}");
     harness.disk.crash(&CrashOptions::default());
     let (mut log, report) = open(&harness.disk, &options()).expect("it is whole");
@@ -494,7 +471,7 @@ fn scrub_covers_all_committed_frames_and_finds_any_flipped_bit() {
     let mut harness = filled(22);
     harness.log.request_checkpoint();
     harness.settle(SYNC);
-    let files = files(&harness.disk, "log");
+    let files = files(&harness.disk, ".log");
     let scrub = |disk_reader: &quire_storage::LogReader, step: u64| {
         let (mut rest, mut bytes) = (Some(Scrub::new()), 0);
         while let Some(scrub) = rest {
@@ -533,8 +510,7 @@ fn empty_leader_epoch_survives_a_restart() {
     harness.log.start_epoch(LeaderEpoch(2));
     harness.settle(SYNC);
     harness.epoch = LeaderEpoch(2);
-    harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     harness.log.start_epoch(LeaderEpoch(5));
     harness.settle(SYNC);
     harness.restart(|disk| disk.crash(&CrashOptions::default()));
@@ -555,8 +531,7 @@ fn empty_leader_epoch_survives_a_restart() {
 #[test]
 fn readers_of_a_reopened_log_see_its_leader_epochs() {
     let mut harness = Harness::new(SimDisk::new(13), options());
-    harness.append(vec![new_batch(1, 100, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 100, 1, Timestamp(5)));
     let readers = harness.log.reader();
     let (disk, ..) = close(harness);
     let (mut log, _) = open(&disk, &options()).expect("closed cleanly");
@@ -574,14 +549,7 @@ fn the_brokers_clock_stamps_records_and_never_goes_back() {
             timestamp_type: TimestampType::LogAppendTime,
             ..harness.context()
         };
-        let mut batches = vec![new_batch(2, 10, 1, Timestamp(5))];
-        loop {
-            match harness.log.append(batches, context) {
-                Ok(frames) => return frames[0],
-                Err(error) => batches = error.batches,
-            }
-            harness.log.run_jobs(NO_SYNC);
-        }
+        append_to(&mut harness.log, vec![new_batch(2, 10, 1, Timestamp(5))], context)[0]
     };
     assert_eq!((at(100).append_time, at(90).append_time, at(110).max_timestamp), {
         (Timestamp(100), Timestamp(100), Timestamp(110))
@@ -600,7 +568,7 @@ fn torn(segments: usize) -> (Harness, Vec<u8>) {
     }
     let kept = bytes_of(&harness.frames[..segments - 1]);
     harness.disk.kill();
-    let active = files(&harness.disk, "log").pop().expect("a segment");
+    let active = files(&harness.disk, ".log").pop().expect("a segment");
     harness.disk.flip_bit(&active, 1000, 1);
     harness.frames.pop();
     harness.durable_end = Offset(segments as u64 - 1);
@@ -633,8 +601,7 @@ fn a_torn_tail_on_a_full_disk_is_cut_when_there_is_room() {
         harness.commit();
         let report = harness.restart(|disk| disk.crash(&CrashOptions::default()));
         assert_eq!(report.torn_tail, None, "it is cut for good");
-        harness.append(vec![new_batch(1, 100, 9, Timestamp(7))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 100, 9, Timestamp(7)));
         harness.check();
     }
 }
@@ -736,7 +703,7 @@ fn bytes_past_a_cleanly_closed_end_are_harmless() {
     let harness = filled(41);
     let end = harness.end();
     let (disk, ..) = close(harness);
-    let last = files(&disk, "log").pop().expect("a segment");
+    let last = files(&disk, ".log").pop().expect("a segment");
     let flipped = disk.fork(1);
     flipped.flip_bit(&last, len(&disk, &last) - 20, 3);
     let report = inspect::verify(&flipped, Path::new(DIR), None).expect("readable");
@@ -770,7 +737,7 @@ fn lost_empty_segment_damages_no_record() {
     }
     assert!(is_empty_last(&harness), "the next segment is made ahead");
     let (disk, _, end) = close(harness);
-    disk.remove(&files(&disk, "log").pop().expect("a segment")).expect("there");
+    disk.remove(&files(&disk, ".log").pop().expect("a segment")).expect("there");
     let finding = inspect::verify(&disk, Path::new(DIR), None).expect("readable").finding.expect("lost");
     assert_eq!((finding.kind, finding.offset), (FindingKind::Corruption, end));
     assert!(finding.meaning.contains("no record was there, and none is damaged"), "{}", finding.meaning);
@@ -783,10 +750,9 @@ fn lost_empty_segment_damages_no_record() {
 fn closed_without_room() -> (SimDisk, PathBuf, u64) {
     let mut harness = Harness::new(SimDisk::new(8), options());
     for tag in 0..6 {
-        harness.append(vec![new_batch(1, 300, tag, Timestamp(5))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 300, tag, Timestamp(5)));
     }
-    let active = files(&harness.disk, "log").pop().expect("a segment");
+    let active = files(&harness.disk, ".log").pop().expect("a segment");
     let position = harness.frames[0].bytes.len() as u64 * 5 + 150;
     harness.disk.set_capacity(Some(0));
     assert!(harness.log.close().is_err(), "there is no room for a checkpoint");
@@ -831,7 +797,7 @@ fn clean_close_removes_the_synced_end_note() {
     let (log, _) = open(&disk, &options()).expect("it opens on a full disk");
     disk.set_capacity(None);
     log.close().expect("there is room");
-    let notes = files(&disk, "tmp").into_iter().filter(|file| file.to_string_lossy().contains("synced-"));
+    let notes = files(&disk, ".tmp").into_iter().filter(|file| file.to_string_lossy().contains("synced-"));
     assert_eq!(notes.count(), 0);
 }
 
@@ -848,6 +814,6 @@ fn recovery_or_reset_removes_the_synced_end_note() {
             log.restart_at(Offset::ZERO);
             assert!(log.run_jobs(SYNC).is_reset);
         }
-        assert_eq!(files(&disk, "tmp"), [] as [PathBuf; 0]);
+        assert_eq!(files(&disk, ".tmp"), [] as [PathBuf; 0]);
     }
 }

@@ -1,7 +1,7 @@
 //! Maintenance jobs, and what may happen while one is outstanding.
 
 use std::io::IoSlice;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use quire_protocol::ids::{Offset, Timestamp};
@@ -9,12 +9,11 @@ use quire_storage::disk::{CrashOptions, Disk, Event, Fault, OpenMode, Operation,
 use quire_storage::small_file::{self, Format};
 use quire_storage::{AppendErrorKind, Job, JobKind, LogOptions, ReadError, Residency};
 
-use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, options};
+use crate::harness::{DIR, Harness, NO_SYNC, SYNC, files, new_batch, next_job, open, options};
 
 fn filled() -> Harness {
     let mut harness = Harness::new(SimDisk::new(1), options());
-    harness.append(vec![new_batch(1, 3000, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 3000, 1, Timestamp(5)));
     harness
 }
 
@@ -25,24 +24,8 @@ fn want_space(harness: &mut Harness, len: usize) -> Job {
     harness.log.next_job(NO_SYNC).expect("something makes space")
 }
 
-/// Returns the first job of this kind, after running those due before it.
-fn next_job(harness: &mut Harness, kind: JobKind) -> Job {
-    loop {
-        match harness.log.next_job(NO_SYNC).expect("such a job is due") {
-            job if job.kind() == kind => return job,
-            job => drop(harness.log.complete(job.run())),
-        }
-    }
-}
-
 pub fn segments(disk: &SimDisk) -> usize {
-    segment_files(disk).len()
-}
-
-fn segment_files(disk: &SimDisk) -> Vec<PathBuf> {
-    let names = disk.list(Path::new(DIR)).expect("there");
-    let names = names.iter().filter(|name| name.ends_with(".log"));
-    names.map(|name| Path::new(DIR).join(name)).collect()
+    files(disk, ".log").len()
 }
 
 /// A shard retries its append when a sync completes during a roll.
@@ -58,8 +41,7 @@ fn appends_retried_during_a_roll_cause_no_second_roll() {
         }
         let completed = harness.log.complete(roll.run());
         assert!(completed.space);
-        harness.append(vec![new_batch(1, 3000, 2, Timestamp(5))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 3000, 2, Timestamp(5)));
         assert_eq!(segments(&harness.disk), appended, "one segment for each append that fills one");
     }
     harness.check();
@@ -82,12 +64,11 @@ fn an_empty_segment_is_not_sealed() {
 fn read_of_a_segment_being_deleted_is_out_of_range() {
     let mut harness = filled();
     for _ in 0..3 {
-        harness.append(vec![new_batch(1, 3000, 2, Timestamp(500))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 3000, 2, Timestamp(500)));
     }
     let reader = harness.log.reader();
     harness.log.retain(harness.now, None, Some(0));
-    let done = next_job(&mut harness, JobKind::Retain).run();
+    let done = next_job(&mut harness.log, NO_SYNC, JobKind::Retain).run();
     let read = reader.read(Offset(0), 1000, Offset(4), Residency::Any);
     assert!(matches!(read, Err(ReadError::OutOfRange { log_start: Offset(3), .. })), "{read:?}");
     let found = reader.offset_at_time(Timestamp(500), Offset(4)).expect("what is left is searched");
@@ -116,8 +97,7 @@ fn list_empty_segment(disk: &SimDisk) {
 fn empty_sealed_segment_does_not_block_retention() {
     let mut harness = filled();
     for _ in 0..2 {
-        harness.append(vec![new_batch(1, 3000, 2, Timestamp(500))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 3000, 2, Timestamp(500)));
     }
     list_empty_segment(&harness.disk);
     harness.restart(SimDisk::kill);
@@ -145,7 +125,7 @@ fn damage_below_a_requested_checkpoint_is_not_truncated() {
         assert!(harness.log.next_job(NO_SYNC).is_none(), "there is nothing more to cover");
         let Harness { disk, .. } = harness;
         disk.kill();
-        disk.flip_bit(&segment_files(&disk)[0], 500, 2);
+        disk.flip_bit(&files(&disk, ".log")[0], 500, 2);
         let (log, report) = open(&disk, &options()).expect("damage does not fail the open");
         assert_eq!((report.torn_tail, log.end_offset()), (None, Offset(1)));
         let read = log.reader().read(Offset(0), 1000, Offset(1), Residency::Any);
@@ -157,8 +137,7 @@ fn damage_below_a_requested_checkpoint_is_not_truncated() {
 #[test]
 fn retention_reaches_the_records_of_the_active_segment() {
     let mut harness = Harness::new(SimDisk::new(1), LogOptions { segment_age_ms: 604_800_000, ..options() });
-    harness.append(vec![new_batch(1, 300, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 300, 1, Timestamp(5)));
     let day = Duration::from_millis(86_400_000);
     harness.append(vec![new_batch(1, 300, 1, Timestamp(5))]).expect("room");
     harness.now.0 += 86_400_001;
@@ -172,12 +151,11 @@ fn retention_reaches_the_records_of_the_active_segment() {
     }
     assert_eq!((harness.log.start_offset(), harness.log.size_bytes()), (Offset(2), 0));
     assert_eq!(
-        segment_files(&harness.disk).len(),
+        files(&harness.disk, ".log").len(),
         1,
         "an empty segment stays, and is not sealed for its age"
     );
-    harness.append(vec![new_batch(1, 300, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 300, 1, Timestamp(5)));
     harness.check();
     harness.restart(|disk| disk.crash(&CrashOptions::default()));
     assert_eq!(harness.log.start_offset(), Offset(2));
@@ -188,8 +166,7 @@ fn retention_frees_a_disk_on_which_not_a_byte_is_left() {
     for appends in 4..8 {
         let mut harness = filled();
         for tag in 1..appends {
-            harness.append(vec![new_batch(1, 3000, tag, Timestamp(5))]).expect("room");
-            harness.commit();
+            harness.commit_batch(new_batch(1, 3000, tag, Timestamp(5)));
         }
         let size = 1 << 40;
         harness.disk.set_capacity(Some(size));
@@ -252,16 +229,14 @@ fn a_lack_of_descriptors_is_survived() {
 fn a_log_of_more_segments_than_descriptors_is_recovered() {
     let mut harness = filled();
     for tag in 1..12 {
-        harness.append(vec![new_batch(1, 3000, tag, Timestamp(5))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 3000, tag, Timestamp(5)));
     }
     harness.disk.kill();
     harness.disk.remove(&Path::new(DIR).join("checkpoint")).expect("there");
     harness.disk.inject(Fault::FewDescriptors { count: 5 });
     let report = harness.restart(|_| {});
     assert_eq!(report.frames_scanned, 12, "all of it");
-    harness.append(vec![new_batch(1, 10, 2, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 10, 2, Timestamp(5)));
     harness.disk.take_trace();
     harness.log.request_checkpoint();
     harness.settle(NO_SYNC);
@@ -275,7 +250,7 @@ fn externally_truncated_segment_is_not_appended_to() {
     let mut harness = filled();
     harness.settle(SYNC);
     harness.log.close_idle_files();
-    let path = &segment_files(&harness.disk)[0];
+    let path = &files(&harness.disk, ".log")[0];
     harness.disk.remove(path).expect("there");
     let file = harness.disk.open(path, OpenMode::CreateNew).expect("room");
     file.write_at(0, &[IoSlice::new(&[1; 100])]).expect("room");
@@ -367,7 +342,7 @@ fn power_loss_between_sync_pieces_keeps_durable_records() {
 #[test]
 fn a_piece_that_fails_poisons_the_log() {
     let mut harness = ahead_of_the_disk(1);
-    harness.disk.inject(Fault::WriteBackFails { path: segment_files(&harness.disk).remove(0) });
+    harness.disk.inject(Fault::WriteBackFails { path: files(&harness.disk, ".log").remove(0) });
     assert!(harness.settle(SYNC).poisoned.is_some());
     assert_eq!(harness.log.durable_end(), Offset(1));
 }

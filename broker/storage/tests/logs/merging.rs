@@ -1,13 +1,12 @@
 //! Merging segments changes nothing that a reader, a follower or retention can see, wherever it is interrupted.
 
-use std::path::Path;
 use std::time::Duration;
 
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
-use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk};
+use quire_storage::disk::{CrashOptions, Fault, SimDisk};
 use quire_storage::{JobKind, MergeSettings, RetentionClocks, Scrub};
 
-use crate::harness::{DIR, Harness, NO_SYNC, new_batch, options};
+use crate::harness::{Harness, NO_SYNC, files, new_batch, options};
 
 /// Merges up to four of these tests' segments as soon as it can.
 pub const EAGER: MergeSettings =
@@ -19,8 +18,7 @@ fn filled(seed: u64, segments: u8) -> Harness {
     for tag in 0..segments {
         harness.now.0 += 10;
         harness.epoch = LeaderEpoch((tag / 3).into());
-        harness.append(vec![new_batch(1, 2200, tag, harness.now)]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 2200, tag, harness.now));
     }
     harness
 }
@@ -35,13 +33,6 @@ fn merge(harness: &mut Harness, settings: &MergeSettings) -> usize {
         harness.settle(NO_SYNC);
     }
     panic!("a merge is due and never runs");
-}
-
-fn log_files(harness: &Harness) -> Vec<String> {
-    let mut names = harness.disk.list(Path::new(DIR)).expect("the directory");
-    names.retain(|name| Path::new(name).extension().is_some_and(|extension| extension == "log"));
-    names.sort();
-    names
 }
 
 #[test]
@@ -59,7 +50,7 @@ fn readers_and_appends_continue_between_the_steps_of_a_merge() {
             harness.try_append(vec![new_batch(1, 1, 0, harness.now)]).expect("room");
         }
     }
-    assert_eq!((reader.segment_count(), log_files(&harness).len()), (4, 4));
+    assert_eq!((reader.segment_count(), files(&harness.disk, ".log").len()), (4, 4));
     for (offset, time) in harness.frames[..9].iter().flat_map(|frame| frame.records()) {
         harness.check_read(offset, 1, harness.end());
         assert_eq!(reader.offset_at_time(time, harness.end()).expect("intact"), Some((offset, time)));
@@ -83,7 +74,7 @@ fn a_stop_at_every_operation_of_a_merge_loses_nothing_and_leaves_no_garbage() {
             harness
                 .restart(|disk| if seed == 0 { disk.kill() } else { disk.crash(&CrashOptions::default()) });
             harness.commit();
-            assert_eq!((merge(&mut harness, &EAGER), log_files(&harness).len()), (4, 4));
+            assert_eq!((merge(&mut harness, &EAGER), files(&harness.disk, ".log").len()), (4, 4));
             harness.check();
         }
         if !was_stopped {
@@ -123,17 +114,17 @@ fn merged_records_that_a_slow_clock_stamped_are_not_deleted_early() {
 #[test]
 fn a_merge_waits_for_room_and_copies_no_damage() {
     let mut harness = filled(1, 10);
-    let files = log_files(&harness);
+    let before = files(&harness.disk, ".log");
     harness.disk.set_capacity(Some(1 << 20));
     assert_eq!(merge(&mut harness, &EAGER), 10);
     assert!(!harness.log.is_poisoned());
     harness.disk.set_capacity(None);
-    harness.disk.flip_bit(&Path::new(DIR).join(&files[2]), 500, 0);
+    harness.disk.flip_bit(&before[2], 500, 0);
     harness.now.0 += 3_600_000;
     harness.log.merge(harness.now, &EAGER);
     harness.settle(NO_SYNC);
     assert!(harness.log.take_damage().is_some());
-    assert_eq!(log_files(&harness), files);
+    assert_eq!(files(&harness.disk, ".log"), before);
 }
 
 /// Ten segments, of which the first four are being merged.
@@ -160,6 +151,6 @@ fn a_trim_cancels_a_merge() {
     let mut harness = merging();
     harness.log.delete_before(Offset(1));
     harness.settle(NO_SYNC);
-    assert_eq!((harness.log.start_offset(), log_files(&harness).len()), (Offset(1), 9));
+    assert_eq!((harness.log.start_offset(), files(&harness.disk, ".log").len()), (Offset(1), 9));
     harness.check();
 }

@@ -6,41 +6,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use quire_protocol::batch::TimestampType;
 use quire_protocol::frame::{FrameHeader, FrameSeed};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::OsDisk;
 use quire_storage::inspect::{self, FindingKind};
-use quire_storage::{
-    AppendContext, AppendErrorKind, Log, LogOptions, LogReader, NewBatch, ReadAhead, ReadError,
-    RecoveryReport, Residency,
-};
+use quire_storage::{Log, LogOptions, LogReader, NewBatch, ReadAhead, ReadError, RecoveryReport, Residency};
 
-use crate::harness::{NO_SYNC, SYNC, frames, new_batch, partition, read_all};
+use crate::harness::{NO_SYNC, SYNC, append_to, context, frames, new_batch, partition, read_all};
 
 fn open(dir: &Path, segment_bytes: u64) -> (Log, RecoveryReport) {
     let options = LogOptions { segment_bytes, ..LogOptions::default() };
     Log::open(Arc::new(OsDisk), &dir.join("log"), partition(), options).expect("a healthy disk")
 }
 
-fn append(log: &mut Log, mut batches: Vec<NewBatch>) -> Vec<FrameHeader> {
-    let context = AppendContext {
-        leader_epoch: LeaderEpoch(0),
-        may_set_back: false,
-        now: Timestamp(1000),
-        high_watermark: log.high_watermark(),
-        timestamp_type: TimestampType::CreateTime,
-    };
-    loop {
-        match log.append(batches, context) {
-            Ok(frames) => return frames,
-            Err(error) => {
-                assert_eq!(error.kind, AppendErrorKind::NoSpaceYet);
-                batches = error.batches;
-            }
-        }
-        log.run_jobs(NO_SYNC);
-    }
+fn append(log: &mut Log, batches: Vec<NewBatch>) -> Vec<FrameHeader> {
+    let context = context(log, LeaderEpoch(0), Timestamp(1000));
+    append_to(log, batches, context)
 }
 
 fn commit(log: &mut Log) {

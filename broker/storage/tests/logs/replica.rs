@@ -49,8 +49,7 @@ fn take(follower: &mut Harness, frames: &[ModelFrame]) {
 }
 
 fn cut(follower: &mut Harness) -> Option<Offset> {
-    let completed = follower.log.run_jobs(NO_SYNC);
-    completed.cut
+    follower.log.run_jobs(NO_SYNC).cut
 }
 
 /// The end of the last frame that ends at `to` or before.
@@ -76,13 +75,10 @@ fn a_follower_has_its_leaders_bytes() {
 #[test]
 fn frames_that_do_not_continue_the_log_are_rejected() {
     let leader = leader(&[100, 100, 100, 100]);
-    let other = {
-        let mut other = Harness::new(SimDisk::new(3), options());
-        for number in 0..4 {
-            other.append(vec![new_batch(1 + number % 3, 100, 0x77, Timestamp(5))]).expect("room");
-        }
-        other
-    };
+    let mut other = Harness::new(SimDisk::new(3), options());
+    for number in 0..4 {
+        other.append(vec![new_batch(1 + number % 3, 100, 0x77, Timestamp(5))]).expect("room");
+    }
     let mut follower = follower(2);
     let refusal =
         |log: &mut Log, frames: &[ModelFrame]| append_frames(log, frames).expect_err("it does not fit");
@@ -115,8 +111,7 @@ fn frames_that_do_not_continue_the_log_are_rejected() {
 fn lagging_follower_gets_disk_full_until_retention_frees_space() {
     let mut leader = leader(&[3000, 3000, 3000, 3000, 40]);
     for _ in 0..2 {
-        leader.append(vec![new_batch(1, 40, 9, Timestamp(5))]).expect("room");
-        leader.commit();
+        leader.commit_batch(new_batch(1, 40, 9, Timestamp(5)));
     }
     let (old, new) = leader.frames.split_at(5);
     let mut follower = follower(2);
@@ -145,8 +140,7 @@ fn lagging_follower_gets_disk_full_until_retention_frees_space() {
 fn frames_from_behind_wait_while_a_caught_up_checkpoint_is_written() {
     let mut leader = leader(&[40]);
     for len in [40, 40, 3000, 3000, 40, 40] {
-        leader.append(vec![new_batch(1, len, 9, Timestamp(5))]).expect("room");
-        leader.commit();
+        leader.commit_batch(new_batch(1, len, 9, Timestamp(5)));
     }
     let pairs: Vec<_> = leader.frames[1..].chunks(2).collect();
     let mut follower = follower(2);
@@ -158,13 +152,7 @@ fn frames_from_behind_wait_while_a_caught_up_checkpoint_is_written() {
     let sync = follower.log.next_job(SYNC).expect("there is something to sync");
     assert_eq!(sync.kind(), JobKind::Sync);
     follower.log.complete(sync.run());
-    let checkpoint = loop {
-        let job = follower.log.next_job(NO_SYNC).expect("a checkpoint is due");
-        match job.kind() {
-            JobKind::Checkpoint => break job,
-            _ => follower.log.complete(job.run()),
-        };
-    };
+    let checkpoint = next_job(&mut follower.log, NO_SYNC, JobKind::Checkpoint);
     let frames = pairs[2].iter().map(|frame| frame.bytes.clone().into()).collect();
     let refused = follower.log.append_frames(frames).expect_err("it needs a new checkpoint");
     assert_eq!(refused.kind, AppendErrorKind::NoSpaceYet.into());
@@ -423,8 +411,7 @@ fn step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
     match step {
         Step::Lead { bytes, is_new_epoch } => {
             leader.epoch.0 += u32::from(*is_new_epoch);
-            leader.append(vec![new_batch(1 + tag as usize % 3, *bytes, tag, Timestamp(5))]).expect("room");
-            leader.commit();
+            leader.commit_batch(new_batch(1 + tag as usize % 3, *bytes, tag, Timestamp(5)));
         }
         Step::Follow { frames } => {
             reconcile(follower, leader);
@@ -533,10 +520,8 @@ fn a_log_start_moves_without_a_segment_to_delete() {
     follower.log.advance_log_start(start);
     let completed = follower.log.run_jobs(NO_SYNC);
     assert_eq!(completed.log_start, Some(start));
-    let (log, _) = {
-        follower.disk.crash(&CrashOptions::default());
-        open(&follower.disk, &follower.options).expect("nothing is damaged")
-    };
+    follower.disk.crash(&CrashOptions::default());
+    let (log, _) = open(&follower.disk, &follower.options).expect("nothing is damaged");
     assert_eq!(log.start_offset(), start);
 }
 
@@ -547,13 +532,7 @@ fn pending_truncation_completes_although_damage_is_found() {
     let leader = leader(&[100, 200, 300]);
     let mut follower = follower(2);
     take(&mut follower, &leader.frames);
-    let sync = loop {
-        let job = follower.log.next_job(SYNC).expect("it has something to sync");
-        if job.kind() == JobKind::Sync {
-            break job;
-        }
-        let _ = follower.log.complete(job.run());
-    };
+    let sync = next_job(&mut follower.log, SYNC, JobKind::Sync);
     follower.log.truncate(leader.frames[1].header.next_offset());
     assert!(follower.log.next_job(SYNC).is_none(), "the cut waits for the sync");
     follower.log.mark_corrupt();

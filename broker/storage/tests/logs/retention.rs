@@ -14,8 +14,7 @@ const WEEK: Duration = Duration::from_millis(7 * DAY_MS);
 
 /// Appends a record that fills a segment.
 fn append(harness: &mut Harness) {
-    harness.append(vec![new_batch(1, 3000, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 3000, 1, Timestamp(5)));
 }
 
 fn retain(harness: &mut Harness, days_up: u64, bytes: Option<u64>) -> Option<Retained> {
@@ -105,8 +104,7 @@ fn a_segment_ends_where_append_times_are_set_back() {
     harness.may_set_back = true;
     let mut append = |ahead_ms: i64| {
         harness.now.0 += ahead_ms;
-        harness.append(vec![new_batch(1, 10, 1, Timestamp(5))]).expect("room");
-        harness.commit();
+        harness.commit_batch(new_batch(1, 10, 1, Timestamp(5)));
         harness.now.0 -= ahead_ms;
         harness.log.run_jobs(SYNC);
         segments(&harness.disk)

@@ -21,11 +21,6 @@ fn offsets<'a>(frames: impl IntoIterator<Item = &'a ModelFrame>) -> Vec<Range<Of
     union(frames.into_iter().map(|frame| frame.header.base_offset..frame.header.next_offset()))
 }
 
-fn files(disk: &SimDisk, extension: &str) -> Vec<PathBuf> {
-    let names = disk.list(Path::new(DIR)).expect("the directory");
-    names.iter().filter(|name| name.ends_with(extension)).map(|name| Path::new(DIR).join(name)).collect()
-}
-
 /// The segment that holds the frame, and its position there.
 fn place(disk: &SimDisk, frame: &ModelFrame) -> (PathBuf, u64) {
     let find = |path: PathBuf| {

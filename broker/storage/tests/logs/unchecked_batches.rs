@@ -8,7 +8,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{NewBatch, Scrub, inspect};
 
-use crate::harness::{DIR, Harness, NO_SYNC, SYNC, new_batch, open, options, partition, read_all};
+use crate::harness::{DIR, Harness, NO_SYNC, SYNC, files, new_batch, open, options, partition, read_all};
 use crate::keyed::compaction;
 
 const ATTRIBUTES_AT: usize = 21;
@@ -38,8 +38,7 @@ fn max_timestamp_unset(first: i64) -> NewBatch {
 fn log_of(batches: impl IntoIterator<Item = NewBatch>) -> Harness {
     let mut harness = Harness::new(SimDisk::new(1), options());
     for batch in batches {
-        harness.append(vec![batch]).expect("room");
-        harness.commit();
+        harness.commit_batch(batch);
     }
     harness
 }
@@ -93,10 +92,8 @@ fn recovery_scrubbing_verifying_and_compaction_keep_malformed_batches() {
     }
     let report = inspect::verify(&harness.disk, Path::new(DIR), Some(partition())).expect("readable");
     assert!(report.is_intact(), "{report:?}");
-    for name in
-        harness.disk.list(Path::new(DIR)).expect("there").iter().filter(|name| name.ends_with("index"))
-    {
-        harness.disk.remove(&Path::new(DIR).join(name)).expect("there");
+    for path in files(&harness.disk, "index") {
+        harness.disk.remove(&path).expect("there");
     }
     harness.restart(SimDisk::kill);
     assert_eq!(at_time(&harness, 21), Some((3, 22)), "with rebuilt indexes");
@@ -114,8 +111,7 @@ fn a_frame_inside_a_record_does_not_turn_a_torn_tail_into_damage() {
     let header = BatchHeader::check(&bytes).expect("just built");
     harness.append(vec![NewBatch { header, bytes: bytes[..].into() }]).expect("room");
     harness.settle(SYNC);
-    let names = harness.disk.list(Path::new(DIR)).expect("there");
-    let active = Path::new(DIR).join(names.iter().rfind(|name| name.ends_with(".log")).expect("a segment"));
+    let active = files(&harness.disk, ".log").pop().expect("a segment");
     let disk = harness.disk.fork(1);
     disk.flip_bit(&active, harness.log.size_bytes() - 1, 0);
     let (log, report) = open(&disk, &options()).expect("a torn tail is cut");

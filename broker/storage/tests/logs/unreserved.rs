@@ -9,8 +9,7 @@ use crate::harness::{Harness, NO_SYNC, new_batch, options};
 /// A log whose last append hit a full disk inside allocated space.
 fn refused() -> Harness {
     let mut harness = Harness::new(SimDisk::new(2), LogOptions { segment_bytes: 4 << 20, ..options() });
-    harness.append(vec![new_batch(1, 500, 1, Timestamp(5))]).expect("room");
-    harness.commit();
+    harness.commit_batch(new_batch(1, 500, 1, Timestamp(5)));
     harness.log.request_room();
     let _ = harness.log.run_jobs(NO_SYNC);
     assert!(harness.log.has_room());

@@ -1,6 +1,6 @@
 //! A log on a simulated disk, checked against a model: a plain list of frames.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,8 +10,8 @@ use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{
-    AppendContext, AppendError, AppendErrorKind, Completed, Job, Log, LogOptions, LogReader, NewBatch,
-    OpenError, ReadError, RecoveryReport, Residency, Want,
+    AppendContext, AppendError, AppendErrorKind, Completed, Job, JobKind, Log, LogOptions, LogReader,
+    NewBatch, OpenError, ReadError, RecoveryReport, Residency, Want,
 };
 
 pub const DIR: &str = "/topics/t/0";
@@ -109,6 +109,39 @@ pub fn open(disk: &SimDisk, options: &LogOptions) -> Result<(Log, RecoveryReport
     Log::open(Arc::new(disk.clone()), Path::new(DIR), partition(), options.clone())
 }
 
+/// The paths of the log's files whose names end with `suffix`, in order.
+pub fn files(disk: &SimDisk, suffix: &str) -> Vec<PathBuf> {
+    let names = disk.list(Path::new(DIR)).expect("the directory");
+    names.iter().filter(|name| name.ends_with(suffix)).map(|name| Path::new(DIR).join(name)).collect()
+}
+
+pub fn context(log: &Log, leader_epoch: LeaderEpoch, now: Timestamp) -> AppendContext {
+    let (high_watermark, timestamp_type) = (log.high_watermark(), TimestampType::CreateTime);
+    AppendContext { leader_epoch, may_set_back: false, now, high_watermark, timestamp_type }
+}
+
+/// Appends to a log that has no model, making space as needed.
+pub fn append_to(log: &mut Log, mut batches: Vec<NewBatch>, context: AppendContext) -> Vec<FrameHeader> {
+    loop {
+        match log.append(batches, context) {
+            Ok(frames) => return frames,
+            Err(AppendError { kind: AppendErrorKind::NoSpaceYet, batches: back }) => batches = back,
+            Err(error) => panic!("{error}"),
+        }
+        log.run_jobs(NO_SYNC);
+    }
+}
+
+/// Returns the first job of this kind, after running those due before it.
+pub fn next_job(log: &mut Log, want: Want, kind: JobKind) -> Job {
+    loop {
+        match log.next_job(want).expect("such a job is due") {
+            job if job.kind() == kind => return job,
+            job => drop(log.complete(job.run())),
+        }
+    }
+}
+
 impl Harness {
     pub fn new(disk: SimDisk, options: LogOptions) -> Harness {
         disk.create_dir_all(Path::new("/topics")).expect("an empty disk");
@@ -132,13 +165,7 @@ impl Harness {
     }
 
     pub fn context(&self) -> AppendContext {
-        AppendContext {
-            leader_epoch: self.epoch,
-            may_set_back: self.may_set_back,
-            now: self.now,
-            high_watermark: self.log.high_watermark(),
-            timestamp_type: TimestampType::CreateTime,
-        }
+        AppendContext { may_set_back: self.may_set_back, ..context(&self.log, self.epoch, self.now) }
     }
 
     pub fn end(&self) -> Offset {
@@ -166,8 +193,7 @@ impl Harness {
     }
 
     /// Appends, making space as needed.
-    pub fn append(&mut self, batches: Vec<NewBatch>) -> Result<(), AppendErrorKind> {
-        let mut batches = batches;
+    pub fn append(&mut self, mut batches: Vec<NewBatch>) -> Result<(), AppendErrorKind> {
         for _ in 0..12 {
             match self.try_append(batches) {
                 Ok(()) => return Ok(()),
@@ -207,6 +233,13 @@ impl Harness {
         if !self.log.is_poisoned() {
             self.log.set_high_watermark(self.log.durable_end());
         }
+    }
+
+    /// Appends a batch for which there is room, and commits it.
+    #[track_caller]
+    pub fn commit_batch(&mut self, batch: NewBatch) {
+        self.append(vec![batch]).expect("room");
+        self.commit();
     }
 
     pub fn note(&mut self, completed: &Completed) {

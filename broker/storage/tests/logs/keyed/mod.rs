@@ -5,18 +5,17 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use quire_protocol::batch::{
-    self, BatchBuilder, BatchHeader, Compression, Numbering, ProducerIdentity, Record, Records, TimestampType,
+    self, BatchBuilder, BatchHeader, Compression, Numbering, ProducerIdentity, Record, Records,
 };
 use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
 use quire_storage::epochs::EpochCache;
 use quire_storage::{
-    AppendContext, AppendErrorKind, CompactionSettings, Job, Log, LogOptions, LogReader, NewBatch, ReadError,
-    Residency, Want, inspect,
+    AppendErrorKind, CompactionSettings, Job, Log, LogReader, NewBatch, ReadError, Residency, Want, inspect,
 };
 
-use crate::harness::{DIR, NO_SYNC, SYNC, open, options, partition};
+use crate::harness::{DIR, Harness, NO_SYNC, SYNC, context, files, open, options, partition};
 
 /// Settings that compact at any dirty ratio.
 pub fn compaction() -> CompactionSettings {
@@ -65,16 +64,9 @@ pub struct KeyedLog {
     appended: u64,
 }
 
-fn keyed_options() -> LogOptions {
-    options()
-}
-
 impl KeyedLog {
     pub fn new(seed: u64) -> KeyedLog {
-        let disk = SimDisk::new(seed);
-        disk.create_dir_all(Path::new("/topics")).expect("an empty disk");
-        disk.sync_dir(Path::new("/")).expect("an empty disk");
-        let (log, _) = open(&disk, &keyed_options()).expect("an empty directory");
+        let Harness { disk, log, .. } = Harness::new(SimDisk::new(seed), options());
         KeyedLog::with(disk, log)
     }
 
@@ -98,7 +90,7 @@ impl KeyedLog {
 
     pub fn fork(&mut self) -> KeyedLog {
         let disk = self.disk.fork(1);
-        let (log, _) = open(&disk, &keyed_options()).expect("intact");
+        let (log, _) = open(&disk, &options()).expect("intact");
         KeyedLog::with(disk, log)
     }
 
@@ -108,13 +100,7 @@ impl KeyedLog {
             return;
         }
         let batch = self.build(sent);
-        let context = AppendContext {
-            leader_epoch: self.epoch,
-            may_set_back: false,
-            now: self.now,
-            high_watermark: self.log.high_watermark(),
-            timestamp_type: TimestampType::CreateTime,
-        };
+        let context = context(&self.log, self.epoch, self.now);
         let mut batches = vec![batch];
         for _ in 0..20 {
             let error = match self.log.append(batches, context) {
@@ -211,6 +197,23 @@ impl KeyedLog {
         self.settle(NO_SYNC);
     }
 
+    pub fn commit_and_roll(&mut self) {
+        self.commit();
+        self.roll();
+    }
+
+    /// Starts a compaction if one is due, and returns whether the log is compacting.
+    pub fn start_compaction(&mut self, settings: &CompactionSettings) -> bool {
+        self.log.compact(self.now, settings);
+        self.log.is_compacting()
+    }
+
+    /// Runs a compaction to its end, if one is due.
+    pub fn compact(&mut self, settings: &CompactionSettings) {
+        self.log.compact(self.now, settings);
+        self.settle(NO_SYNC);
+    }
+
     /// Commits and seals everything, and compacts it fully.
     pub fn compact_all(&mut self) {
         self.compact_by_keys(compaction().keys_max);
@@ -218,22 +221,20 @@ impl KeyedLog {
 
     /// Like [`KeyedLog::compact_all`], in three rounds of at most `keys_max` keys.
     pub fn compact_by_keys(&mut self, keys_max: usize) {
-        self.commit();
-        self.roll();
+        self.commit_and_roll();
         for _ in 0..3 {
-            self.log.compact(self.now, &CompactionSettings { keys_max, ..compaction() });
-            self.settle(NO_SYNC);
+            self.compact(&CompactionSettings { keys_max, ..compaction() });
         }
     }
 
     pub fn close(&mut self) {
         self.finish();
-        let (fresh, _) = open(&SimDisk::new(0), &keyed_options()).expect("an empty disk");
+        let (fresh, _) = open(&SimDisk::new(0), &options()).expect("an empty disk");
         let end = self.log.end_offset();
         if std::mem::replace(&mut self.log, fresh).close().is_ok() {
             self.durable_end = end;
         }
-        match open(&self.disk, &keyed_options()) {
+        match open(&self.disk, &options()) {
             Err(_) if self.disk.is_stopped() => {}
             opened => self.reopened(opened.expect("nothing is damaged").0),
         }
@@ -241,7 +242,7 @@ impl KeyedLog {
 
     pub fn restart(&mut self, stop: impl FnOnce(&SimDisk)) {
         stop(&self.disk);
-        let (log, report) = open(&self.disk, &keyed_options()).expect("nothing is damaged");
+        let (log, report) = open(&self.disk, &options()).expect("nothing is damaged");
         assert_eq!(report.corruption, None, "{report:?}");
         self.reopened(log);
     }
@@ -288,8 +289,7 @@ impl KeyedLog {
     }
 
     pub fn segments(&self) -> usize {
-        let names = self.disk.list(Path::new(DIR)).expect("there");
-        names.iter().filter(|name| name.ends_with(".log")).count()
+        files(&self.disk, ".log").len()
     }
 
     /// The file of the first segment that the manifest lists, and its frames' length (bytes).
@@ -451,11 +451,7 @@ impl KeyedLog {
         follower.restart(SimDisk::kill);
         let mut next = follower.follow();
         next.check();
-        next.append(&BatchSpec {
-            records: vec![NewRecord { key: Some(1), has_value: true, len: 3 }],
-            compression: Compression::None,
-            producer: None,
-        });
+        next.append(&plain(vec![value(1, 3)]));
         next.commit();
         next.check();
     }
@@ -517,8 +513,7 @@ pub fn filled(seed: u64, segments: usize) -> KeyedLog {
             let key = (segment + batch) as u8 % 5;
             log.append(&plain(vec![value(key, 40), value(key + 1, 300), value(7, 200)]));
         }
-        log.commit();
-        log.roll();
+        log.commit_and_roll();
     }
     log
 }
