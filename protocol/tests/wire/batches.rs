@@ -42,6 +42,12 @@ pub(crate) fn build(compression: Compression, records: &[Record]) -> Bytes {
     builder.finish().expect("compression in memory succeeds")
 }
 
+pub(crate) fn compressed(compression: Compression, records: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    compression.compress(records, &mut out).expect("compression in memory succeeds");
+    out
+}
+
 pub(crate) fn read(batch: &Bytes) -> Result<Vec<RecordView>, RecordsError> {
     let header = BatchHeader::check(batch).expect("an intact batch");
     Records::open(&header, batch)?.collect()
@@ -200,11 +206,11 @@ fn a_batch_cut_short_or_continued_is_rejected() {
 
 #[test]
 fn decompression_stops_at_the_cap() {
-    let block = vec![0u8; 1024 * 1024];
+    let zeros = vec![0u8; limits::DECOMPRESSION_BUFFER_BYTES_MAX + 1];
     for compression in COMPRESSIONS.into_iter().skip(1) {
         // The data decompresses to more than any builder would accept.
-        let bomb = bomb(compression, &block, limits::DECOMPRESSION_BUFFER_BYTES_MAX + 1);
-        assert!(bomb.len() < 8 * block.len(), "{compression:?}: a bomb is small");
+        let bomb = compressed(compression, &zeros);
+        assert!(bomb.len() < 8 * 1024 * 1024, "{compression:?}: a bomb is small");
         assert!(
             matches!(compression.decompress(&bomb), Err(CompressionError::TooLarge)),
             "{compression:?} gave more than the cap"
@@ -216,22 +222,10 @@ fn decompression_stops_at_the_cap() {
 fn exactly_the_cap_is_restored() {
     let most = vec![7u8; limits::DECOMPRESSION_BUFFER_BYTES_MAX];
     for compression in [Compression::Snappy, Compression::Lz4, Compression::Zstd] {
-        let mut compressed = Vec::new();
-        compression.compress(&most, &mut compressed).expect("compression in memory succeeds");
-        let restored = compression.decompress(&compressed).expect("the cap itself is allowed");
+        let restored =
+            compression.decompress(&compressed(compression, &most)).expect("the cap itself is allowed");
         assert!(restored == most, "{compression:?}");
     }
-}
-
-fn bomb(compression: Compression, block: &[u8], len: usize) -> Vec<u8> {
-    let mut records = Vec::with_capacity(len);
-    while records.len() < len {
-        let take = block.len().min(len - records.len());
-        records.extend_from_slice(&block[..take]);
-    }
-    let mut out = Vec::new();
-    compression.compress(&records, &mut out).expect("compression in memory succeeds");
-    out
 }
 
 #[test]

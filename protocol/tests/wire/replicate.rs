@@ -4,19 +4,17 @@ use proptest::prelude::*;
 use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{Follow, FollowerMessage, LeaderMessage, Progress};
 use quire_protocol::stream::{Frames, StreamError};
-use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition, limits};
+use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
+
+use crate::streams::any_partition;
 
 fn any_offset() -> impl Strategy<Value = Offset> {
     (0..=Offset::MAX.0).prop_map(Offset)
 }
 
 fn any_follow() -> impl Strategy<Value = Follow> {
-    let partition = (any::<[u8; 16]>(), any::<u32>()).prop_map(|(topic, index)| TopicPartition {
-        topic: TopicId(topic),
-        partition: PartitionIndex(index),
-    });
     let last_epoch = proptest::option::of((0..i32::MAX as u32).prop_map(LeaderEpoch));
-    (any::<[u32; 3]>(), partition, any::<u64>(), last_epoch, any_offset()).prop_map(
+    (any::<[u32; 3]>(), any_partition(), any::<u64>(), last_epoch, any_offset()).prop_map(
         |([slot, leader_epoch, credit], partition, broker_epoch, last_epoch, end)| Follow {
             slot,
             partition,

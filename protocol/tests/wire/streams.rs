@@ -12,7 +12,7 @@ use quire_protocol::{
     TopicPartition, limits,
 };
 
-fn any_partition() -> impl Strategy<Value = TopicPartition> {
+pub(crate) fn any_partition() -> impl Strategy<Value = TopicPartition> {
     (any::<[u8; 16]>(), any::<u32>()).prop_map(|(topic, partition)| TopicPartition {
         topic: TopicId(topic),
         partition: PartitionIndex(partition),
@@ -140,21 +140,11 @@ proptest! {
                 prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
             }
         }
-        if let Some(header) = bytes.first_chunk() {
-            let _ = ProduceHeader::decode(header);
-        }
-        if let Some(header) = bytes.first_chunk() {
-            let _ = ProduceHeader::decode_numbered(header);
-        }
-        if let Some(header) = bytes.first_chunk() {
-            let _ = ConsumeHeader::decode(header);
-        }
-        if let Some(header) = bytes.first_chunk() {
-            let _ = ConsumeHeader::decode_after(header);
-        }
-        if let Some(prefix) = bytes.first_chunk() {
-            let _ = StreamKind::from_prefix(*prefix);
-        }
+        let _ = bytes.first_chunk().map(ProduceHeader::decode);
+        let _ = bytes.first_chunk().map(ProduceHeader::decode_numbered);
+        let _ = bytes.first_chunk().map(ConsumeHeader::decode);
+        let _ = bytes.first_chunk().map(ConsumeHeader::decode_after);
+        let _ = bytes.first_chunk().map(|prefix| StreamKind::from_prefix(*prefix));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use quire_protocol::batch::{
 };
 use quire_protocol::{Timestamp, limits};
 
-use crate::batches::{COMPRESSIONS, NOW, any_compression, any_record, build, forged, read};
+use crate::batches::{COMPRESSIONS, NOW, any_compression, any_record, build, compressed, forged, read};
 
 const MIB: usize = 1024 * 1024;
 const RULES: RecordRules =
@@ -36,12 +36,6 @@ fn record(parts: &[&[u8]]) -> Vec<u8> {
 
 fn plain(offset_delta: i64) -> Vec<u8> {
     record(&[&[0, 0], &varint(offset_delta), FIELDS, &[0]])
-}
-
-fn compressed(compression: Compression, records: &[u8]) -> Vec<u8> {
-    let mut out = Vec::new();
-    compression.compress(records, &mut out).expect("compression in memory succeeds");
-    out
 }
 
 /// Validates a batch and returns its records. Asserts that compaction reads it and that its header is right.
