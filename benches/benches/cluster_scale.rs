@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use quire::bench::process::usage_of_process;
 use quire::drill::cluster::{Cluster, ClusterSetup, Node};
 use quire_benches::runner::block_on;
@@ -129,30 +129,25 @@ async fn write_all(client: &Client, partitions: Vec<u32>) -> Result<()> {
 
 /// Polls any broker's own view of the topic's metadata until every partition meets the condition.
 async fn wait_for_topic(client: &Client, condition: impl Fn(&PartitionDescription) -> bool) -> Result<()> {
-    let started = Instant::now();
-    while started.elapsed() < TIMEOUT {
-        if let Ok(topic) = client.admin().describe_topic_metadata(TOPIC).await
-            && topic.partitions.iter().all(&condition)
-        {
-            return Ok(());
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    bail!("not within {TIMEOUT:?}")
+    let admin = client.admin();
+    until(async || {
+        admin.describe_topic_metadata(TOPIC).await.is_ok_and(|it| it.partitions.iter().all(&condition))
+    })
+    .await
 }
 
 async fn wait_for(client: &Client, condition: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
+    // The request may go to the killed broker.
+    until(async || client.admin().cluster_status().await.is_ok_and(|status| condition(&status))).await
+}
+
+async fn until(condition: impl AsyncFn() -> bool) -> Result<()> {
     let started = Instant::now();
-    while started.elapsed() < TIMEOUT {
-        // The request may go to the killed broker.
-        if let Ok(status) = client.admin().cluster_status().await
-            && condition(&status)
-        {
-            return Ok(());
-        }
+    while !condition().await {
+        ensure!(started.elapsed() < TIMEOUT, "not within {TIMEOUT:?}");
         sleep(POLL_INTERVAL).await;
     }
-    bail!("not within {TIMEOUT:?}")
+    Ok(())
 }
 
 fn id(at: usize) -> BrokerId {

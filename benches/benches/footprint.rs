@@ -225,11 +225,7 @@ impl Drop for Process {
 fn serve(dir: &Path) -> Result<()> {
     block_on(async {
         let broker = Broker::builder().data_dir(dir.join("data")).start().await?;
-        let credentials = broker.credentials();
-        Profile::new(format!("quire://{}", broker.address()))
-            .authority_pem(credentials.authority_pem)
-            .identity_pem(credentials.certificate_pem, credentials.key_pem)
-            .save(Path::new(&profile_path(dir)))?;
+        quire::embedded::profile(&broker).save(Path::new(&profile_path(dir)))?;
         println!("ready");
         tokio::task::spawn_blocking(wait_for_end).await??;
         ensure!(broker.shutdown().await.clean, "the broker did not stop cleanly");

@@ -8,8 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use quire::embedded::profile;
 use quire_broker::Broker;
-use quire_client::{Client, GroupPartition, GroupState, NewTopic, Profile, TopicPartition};
+use quire_client::{Client, GroupPartition, GroupState, NewTopic, TopicPartition};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
@@ -36,13 +37,6 @@ struct Seen {
 struct Member {
     stop: watch::Sender<bool>,
     task: JoinHandle<Result<()>>,
-}
-
-fn profile(broker: &Broker) -> Profile {
-    let credentials = broker.credentials();
-    Profile::new(format!("quire://{}", broker.address()))
-        .authority_pem(credentials.authority_pem)
-        .identity_pem(credentials.certificate_pem, credentials.key_pem)
 }
 
 fn join(client: &Client, number: usize, seen: &Arc<Mutex<Seen>>) -> Result<Member> {

@@ -1,6 +1,6 @@
 //! Producers that send numbered records across broker restarts, and the check of their results.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,6 +24,28 @@ pub struct Load {
     pub stop: AtomicBool,
     /// Records acknowledged so far.
     pub acknowledged: watch::Sender<u64>,
+}
+
+impl Load {
+    /// Starts a producer for each partition. All of them count in the returned load.
+    pub fn start(client: &Client, partitions: u32) -> (Arc<Load>, Vec<JoinHandle<Result<SendLog>>>) {
+        let load = Arc::new(Load::default());
+        let start = |partition| tokio::spawn(produce(client.clone(), partition, Arc::clone(&load)));
+        let producers = (0..partitions).map(start).collect();
+        (load, producers)
+    }
+
+    /// Waits for `more` acknowledgements.
+    ///
+    /// # Errors
+    /// On a timeout.
+    pub async fn wait_for(&self, more: u64) -> Result<()> {
+        let mut acknowledged = self.acknowledged.subscribe();
+        let enough = *acknowledged.borrow() + more;
+        let waited = timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= enough)).await;
+        waited.context("nothing is acknowledged any more")??;
+        Ok(())
+    }
 }
 
 /// A producer's sent and acknowledged records.
@@ -57,10 +79,7 @@ impl Producers {
     /// On a timeout.
     pub async fn acknowledged(&self, more: u64) -> Result<()> {
         for load in &self.loads {
-            let mut acknowledged = load.acknowledged.subscribe();
-            let enough = *acknowledged.borrow() + more;
-            let waited = timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= enough)).await;
-            waited.context("nothing is acknowledged any more")??;
+            load.wait_for(more).await?;
         }
         Ok(())
     }
@@ -128,14 +147,8 @@ pub async fn produce(client: Client, partition: u32, load: Arc<Load>) -> Result<
 /// # Errors
 /// If reading fails, or a record was never sent.
 pub async fn read(client: &Client, partition: u32) -> Result<BTreeMap<Offset, u64>> {
-    let mut consumer = client
-        .consumer()
-        .topic(TOPIC)
-        .partitions([PartitionIndex(partition)])
-        .from(Position::Beginning)
-        .until(Position::End)
-        .build()
-        .await?;
+    let consumer = client.consumer().topic(TOPIC).partitions([PartitionIndex(partition)]);
+    let mut consumer = consumer.from(Position::Beginning).until(Position::End).build().await?;
     let mut found = BTreeMap::new();
     while let Some(record) = consumer.next().await {
         let record = record?;
@@ -170,13 +183,12 @@ pub fn check(partition: u32, account: &SendLog, found: &BTreeMap<Offset, u64>) -
         previous = Some(*offset);
     }
     // A lost response may duplicate a record. First occurrences are still in order.
-    let mut first = HashMap::new();
+    let mut first = HashSet::new();
     for counter in found.values() {
         let seen = first.len() as u64;
-        if !first.contains_key(counter) {
+        if first.insert(*counter) {
             ensure!(*counter == seen, "partition {partition}: record {counter} stands before record {seen}");
         }
-        first.entry(*counter).or_insert(());
     }
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use quire::drill::cluster::{FirstStart, Node, NodeSetup};
+use quire::drill::cluster::{ClusterSetup, FirstStart, Node, NodeSetup};
 use quire_client::BrokerId;
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -133,22 +133,21 @@ impl FakeClock {
     }
 }
 
+/// Returns the settings of a broker without relays, with its files in `folder`.
+///
+/// # Errors
+/// If the binary is missing.
+pub fn node_setup(folder: &Path, id: u32, first_start: FirstStart) -> Result<NodeSetup> {
+    Ok(ClusterSetup::new(&quire_binary()?, folder, 1).of(BrokerId(id), first_start))
+}
+
 /// Starts a standalone broker on `data`, behind the command words of `wrapper` (`strace …`). Its log is beside the data.
 ///
 /// # Errors
 /// If the binary is missing or cannot be started.
 pub async fn standalone(data: &Path, wrapper: Vec<String>) -> Result<Node> {
-    let mut node = Node::new(NodeSetup {
-        binary: quire_binary()?,
-        folder: data.parent().context("data lies in a folder")?.to_owned(),
-        id: BrokerId(1),
-        relay: None,
-        peer_relay: None,
-        data: Some(data.to_owned()),
-        first_start: FirstStart::Standalone,
-        wrapper,
-    })
-    .await?;
+    let setup = node_setup(data.parent().context("data lies in a folder")?, 1, FirstStart::Standalone)?;
+    let mut node = Node::new(NodeSetup { data: Some(data.to_owned()), wrapper, ..setup }).await?;
     node.start()?;
     Ok(node)
 }

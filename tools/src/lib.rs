@@ -41,7 +41,7 @@ mod question;
 mod stdout_buffer;
 
 pub use quire_bench as bench;
-pub use quire_command::{choice, failure, flags, output, random, schedule, signals, time};
+pub use quire_command::{choice, embedded, failure, flags, output, random, schedule, signals, time};
 pub use quire_drill as drill;
 
 use args::{Cli, Command};

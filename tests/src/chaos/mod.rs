@@ -234,11 +234,21 @@ impl Trial {
         &self,
         topic: &str,
         what: &str,
+        is_so: impl FnMut(&[PartitionDescription]) -> bool,
+    ) -> Result<()> {
+        self.poll(&self.client, topic, what, is_so).await
+    }
+
+    async fn poll(
+        &self,
+        client: &Client,
+        topic: &str,
+        what: &str,
         mut is_so: impl FnMut(&[PartitionDescription]) -> bool,
     ) -> Result<()> {
         let deadline = Instant::now() + TIME_MAX;
         loop {
-            let found = partitions_of(&self.client, topic).await;
+            let found = partitions_of(client, topic).await;
             match &found {
                 Ok(partitions) if is_so(partitions) => return Ok(()),
                 Ok(_) | Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
@@ -257,15 +267,7 @@ impl Trial {
             self.cluster.nodes().iter().find(|node| node.id() != from).context("there is no other broker")?;
         let client = Client::connect_with(other.profile()?).await?;
         let is_elsewhere = |found: &PartitionDescription| found.leader.is_some_and(|leader| leader != from);
-        let deadline = Instant::now() + TIME_MAX;
-        loop {
-            let found = partitions_of(&client, &self.load.topic).await;
-            match &found {
-                Ok(partitions) if partitions.iter().all(is_elsewhere) => return Ok(()),
-                _ if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
-                _ => bail!("{}: it still leads: {found:?}", self.describe()),
-            }
-        }
+        self.poll(&client, self.topic(), "it still leads", |found| found.iter().all(is_elsewhere)).await
     }
 
     /// Waits until every replica of the load is in sync.
@@ -277,6 +279,15 @@ impl Trial {
             found.leader.is_some() && found.in_sync_replicas.len() == found.replicas.len()
         };
         self.wait_for("a replica is not in sync", |found| found.iter().all(is_whole)).await
+    }
+
+    /// Ends every fault, and waits until every replica of the load is in sync.
+    ///
+    /// # Errors
+    /// If a broker does not start, or on a timeout.
+    pub async fn heal(&mut self) -> Result<()> {
+        self.cluster.heal().await?;
+        self.whole().await
     }
 
     /// Reassigns every partition to `brokers`, and waits until the first leads.

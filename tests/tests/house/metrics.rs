@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, KafkaProbe};
-use quire_client::{Client, NewTopic, Profile, Record};
+use quire_client::{Client, NewTopic, Record};
 use quire_tests::embedded::Embedded;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -63,11 +63,7 @@ async fn the_manual_has_each_metric() -> Result<()> {
 
 /// Creates a user, a group with an offset, and the topic `strict`, which needs all three brokers.
 async fn use_cluster(broker: &Broker) -> Result<Client> {
-    let credentials = broker.credentials();
-    let profile = Profile::new(format!("quire://{}", broker.address()))
-        .authority_pem(credentials.authority_pem)
-        .identity_pem(credentials.certificate_pem, credentials.key_pem);
-    let client = Client::connect_with(profile).await?;
+    let client = Client::connect_with(quire::embedded::profile(broker)).await?;
     client.admin().create_user("billing").await?;
     // With three partitions, each broker leads one.
     let topic = NewTopic::new("strict").partitions(3).replicas(3).config("min.insync.replicas", "3");

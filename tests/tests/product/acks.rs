@@ -80,19 +80,8 @@ async fn ack_follows_fdatasync() -> Result<()> {
     let trace = folder.path().join("trace");
     let trace_path = trace.to_str().context("a plain path")?;
     // With -D the broker, not strace, is our direct child, so it receives our signals.
-    let strace = [
-        "strace",
-        "-D",
-        "-f",
-        "-ttt",
-        "-T",
-        "-y",
-        "-e",
-        "trace=pwritev,pwrite64,fdatasync",
-        "-o",
-        trace_path,
-    ];
-    let mut broker = standalone(&data, strace.map(String::from).into()).await?;
+    let strace = "strace -D -f -ttt -T -y -e trace=pwritev,pwrite64,fdatasync -o".split(' ');
+    let mut broker = standalone(&data, strace.chain([trace_path]).map(String::from).collect()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("watched").partitions(1)).await?;
 

@@ -1,18 +1,19 @@
 //! Restoring a cluster from data directories that were copied one by one while it was serving.
 
 use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use quire::drill::cluster::{Cluster, ClusterSetup, FirstStart, Node, NodeSetup};
-use quire_client::{BrokerId, BrokerState, Client, NewTopic, PartitionIndex, Position, Record};
+use quire::drill::cluster::{FirstStart, Node};
+use quire_client::{BrokerState, Client, NewTopic, PartitionIndex, Position, Record};
 use quire_tests::chaos::alone;
 use quire_tests::load::{self, Producers, TOPIC};
-use quire_tests::process::quire_binary;
+use quire_tests::process::{node_setup, quire_binary};
 use tokio::time::{Instant, sleep};
+
+use crate::support::{TIMEOUT, copy_all, eventually, start_three};
 
 const PARTITIONS: u32 = 4;
 const BROKERS: u32 = 3;
@@ -21,42 +22,13 @@ const GROUP: &str = "billing";
 const ACKNOWLEDGED: (u64, u64) = (2_000, 500);
 /// Records that the group commits before the backup.
 const COMMITTED: usize = 700;
-const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-
-/// Copies like `cp -r`, skipping files that disappear meanwhile.
-fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
-    fs::create_dir_all(to)?;
-    for entry in fs::read_dir(from)? {
-        let entry = entry?;
-        let to = to.join(entry.file_name());
-        let copied = match entry.file_type()?.is_dir() {
-            true => copy_all(&entry.path(), &to),
-            false => fs::copy(entry.path(), &to).map(drop),
-        };
-        match copied {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            copied => copied?,
-        }
-    }
-    Ok(())
-}
 
 /// Starts brokers from the copies on new ports, connected by `network.moved_peers`.
 async fn restore(folder: &Path) -> Result<Vec<Node>> {
     let mut nodes = Vec::new();
     for number in 1..=BROKERS {
-        let setup = NodeSetup {
-            binary: quire_binary()?,
-            folder: folder.to_owned(),
-            id: BrokerId(number),
-            relay: None,
-            peer_relay: None,
-            data: None,
-            first_start: FirstStart::Bootstrap,
-            wrapper: Vec::new(),
-        };
-        nodes.push(Node::new(setup).await?);
+        nodes.push(Node::new(node_setup(folder, number, FirstStart::Bootstrap)?).await?);
     }
     let moved: Vec<_> = nodes.iter().map(|node| format!("{}={}", node.id(), node.peer_address())).collect();
     let moved = format!("QUIRE_NETWORK_MOVED_PEERS={}", moved.join(","));
@@ -114,15 +86,8 @@ async fn commit(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
 }
 
 async fn committed(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
-    let deadline = Instant::now() + TIMEOUT;
-    let group = loop {
-        match client.admin().describe_group(GROUP).await {
-            Ok(group) => break group,
-            // The coordinator may still be loading.
-            Err(error) => ensure!(Instant::now() < deadline, "{error}"),
-        }
-        sleep(POLL_INTERVAL).await;
-    };
+    // The coordinator may still be loading.
+    let group = eventually(async || Ok(client.admin().describe_group(GROUP).await?)).await?;
     let mut offsets: Vec<_> =
         group.offsets.iter().map(|offset| (offset.id.partition, offset.offset.0)).collect();
     offsets.sort_unstable();
@@ -134,10 +99,8 @@ async fn committed(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
 async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
-    let (original, copies): (PathBuf, PathBuf) =
-        (folder.path().join("original"), folder.path().join("copies"));
-    let mut cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, &original, BROKERS)).await?;
-    let client = Client::connect_with(cluster.profile()?).await?;
+    let (original, copies) = (folder.path().join("original"), folder.path().join("copies"));
+    let (mut cluster, client) = start_three(&original).await?;
     // Small segments, so that files are created and removed during the copy.
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "65536");
     client.admin().create_topic(topic).await?;

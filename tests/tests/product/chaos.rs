@@ -33,8 +33,15 @@ fn set_inbound(trial: &Trial, broker: BrokerId, conditions: Conditions) {
 }
 
 async fn wait_for_sole_replica(trial: &Trial, broker: BrokerId) -> Result<()> {
-    let is_alone = |found: &PartitionDescription| found.in_sync_replicas == [broker];
-    trial.wait_for("a stopped replica is still in sync", |found| found.iter().all(is_alone)).await
+    wait_for_all(trial, "a stopped replica is still in sync", |it| it.in_sync_replicas == [broker]).await
+}
+
+async fn wait_for_all(
+    trial: &Trial,
+    what: &str,
+    is_so: impl Fn(&PartitionDescription) -> bool,
+) -> Result<()> {
+    trial.wait_for(what, |found| found.iter().all(&is_so)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,8 +97,7 @@ async fn failover_time_after_a_leader_is_killed() -> Result<()> {
         trial.fault(&format!("kill -9 broker {leader}"));
         trial.node(leader)?.kill()?;
         trial.resumed().await?;
-        trial.cluster.heal().await?;
-        trial.whole().await?;
+        trial.heal().await?;
         trial.client.admin().elect_preferred_leaders(None).await?;
         sleep(trial.draw_time(ms(200), ms(700))).await;
     }
@@ -124,8 +130,7 @@ async fn power_loss_of_one() -> Result<()> {
         trial.node(second)?.start()?;
         trial.resumed().await?;
         trial.node(third)?.resume()?;
-        trial.cluster.heal().await?;
-        trial.whole().await?;
+        trial.heal().await?;
     }
     trial.finish().await?;
     Ok(())
@@ -211,8 +216,7 @@ async fn failed_syncs() -> Result<()> {
         disk.restore_power()?;
         trial.node(failing)?.start()?;
         trial.resumed().await?;
-        trial.cluster.heal().await?;
-        trial.whole().await?;
+        trial.heal().await?;
         trial.client.admin().elect_preferred_leaders(None).await?;
     }
     trial.finish().await?;
@@ -235,11 +239,10 @@ async fn shrink_then_lose_the_leader() -> Result<()> {
     let probe = NewTopic::new("probe").partitions(1).replicas(3).config("min.insync.replicas", "2");
     trial.client.admin().create_topic(probe).await?;
     trial.client.admin().reassign("probe", PartitionIndex(0), Some(&[leader, one, other])).await?;
-    trial
-        .wait_for_topic("probe", "it did not move", |found| {
-            found[0].in_sync_replicas.len() == 3 && found[0].replicas == [leader, one, other]
-        })
-        .await?;
+    let has_moved = |found: &[PartitionDescription]| {
+        found[0].in_sync_replicas.len() == 3 && found[0].replicas == [leader, one, other]
+    };
+    trial.wait_for_topic("probe", "it did not move", has_moved).await?;
     trial.client.admin().elect_preferred_leaders(None).await?;
     for _ in 0..rounds(1, 10) {
         trial.fault("the followers are paused");
@@ -301,11 +304,7 @@ async fn the_last_replica_standing() -> Result<()> {
             ensure!(led.is_none(), "a replica that lacks acknowledged records leads: {led:?}");
             sleep(ms(50)).await;
         }
-        trial
-            .wait_for("the last one still counts as leader", |found| {
-                found.iter().all(|found| found.leader.is_none())
-            })
-            .await?;
+        wait_for_all(&trial, "the last one still counts as leader", |it| it.leader.is_none()).await?;
         trial.node(last)?.start()?;
         trial.resumed().await?;
         trial.whole().await?;
@@ -408,15 +407,13 @@ async fn network_partitions() -> Result<()> {
         trial.cluster.set_link(other, one, Conditions::CUT);
         trial.resumed().await?;
         sleep(SESSION_EXPIRY).await;
-        trial.cluster.heal().await?;
-        trial.whole().await?;
+        trial.heal().await?;
 
         trial.fault(&format!("one way: broker {one} cannot send to {other}"));
         trial.cluster.set_link(one, other, Conditions::CUT);
         trial.resumed().await?;
         sleep(SESSION_EXPIRY).await;
-        trial.cluster.heal().await?;
-        trial.whole().await?;
+        trial.heal().await?;
 
         trial.fault("flapping: links are cut and come back");
         let end = Instant::now() + Duration::from_secs(3);
@@ -527,11 +524,7 @@ async fn slow_disk() -> Result<()> {
     let slow = BROKERS[2];
     let mut trial = Trial::start("slow disk", 23, |_, load| load.partitions = 2).await?;
     trial.client.admin().drain_broker(slow).await?;
-    trial
-        .wait_for("the slow broker still leads", |found| {
-            found.iter().all(|found| found.leader.is_some_and(|leader| leader != slow))
-        })
-        .await?;
+    wait_for_all(&trial, "the slow broker still leads", |it| it.leader.is_some_and(|id| id != slow)).await?;
     // A topic without a replica on the slow broker must be unaffected.
     let elsewhere = NewTopic::new(UNAFFECTED).partitions(1).replicas(2).config("min.insync.replicas", "2");
     trial.client.admin().create_topic(elsewhere).await?;
@@ -549,28 +542,20 @@ async fn slow_disk() -> Result<()> {
     trial.node(slow)?.set_wrapper(strace.map(str::to_owned).into());
     trial.node(slow)?.start()?;
     trial.resumed().await?;
-    trial
-        .wait_for("the slow broker is still in sync", |found| {
-            found.iter().all(|found| !found.in_sync_replicas.contains(&slow))
-        })
+    wait_for_all(&trial, "the slow broker is still in sync", |it| !it.in_sync_replicas.contains(&slow))
         .await?;
     trial.node(slow)?.ready().await?;
     trial.fault("the others go on");
     // The slow broker must stay responsive: serving threads do not block on the disk.
-    let (slowest, now) = tokio::join!(
-        slowest_response(
-            trial.cluster.nodes().iter().find(|node| node.id() == slow).context("it is one of three")?
-        ),
-        produce_p99(&trial)
-    );
+    let node = trial.cluster.nodes().iter().find(|node| node.id() == slow).context("it is one of three")?;
+    let (slowest, now) = tokio::join!(slowest_response(node), produce_p99(&trial));
     let (slowest, now) = (slowest?, now?);
     let gap = trial.resumed().await?;
     ensure!(gap < Duration::from_secs(1), "a slow follower that is not in sync held writes back for {gap:?}");
     trial.node(slow)?.kill()?;
     trial.node(slow)?.set_wrapper(Vec::new());
     trial.client.admin().undrain_broker(slow).await?;
-    trial.cluster.heal().await?;
-    trial.whole().await?;
+    trial.heal().await?;
     trial.finish().await?;
     println!("slow disk: p99 elsewhere {now:?}, before {usual:?}; its slowest response took {slowest:?}");
     let p99_max = usual * 3 + ms(50);

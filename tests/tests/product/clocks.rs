@@ -1,13 +1,12 @@
 //! Brokers with a wrong wall clock, set by libfaketime.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex, Record};
-use quire_tests::load::{self, Load, TOPIC};
+use quire_tests::load::{Load, TOPIC};
 use quire_tests::process::{FakeClock, quire_binary, standalone};
 use tokio::time::{sleep, timeout};
 
@@ -56,10 +55,8 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     let topic = kept(TOPIC).partitions(PARTITIONS).replicas(3).config("min.insync.replicas", "2");
     client.admin().create_topic(topic).await?;
     client.admin().create_topic(kept(LONE).partitions(1).replicas(1)).await?;
-    client
-        .admin()
-        .create_topic(kept(SMALL).partitions(1).replicas(1).config("retention.bytes", "65536"))
-        .await?;
+    let small = kept(SMALL).partitions(1).replicas(1).config("retention.bytes", "65536");
+    client.admin().create_topic(small).await?;
     for lone in [LONE, SMALL] {
         client.admin().reassign(lone, PartitionIndex(0), Some(&[WRONG])).await?;
     }
@@ -76,10 +73,8 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     })
     .await?;
 
-    let load = Arc::new(Load::default());
+    let (load, producers) = Load::start(&client, PARTITIONS);
     let mut acknowledged = load.acknowledged.subscribe();
-    let produce = |partition| tokio::spawn(load::produce(client.clone(), partition, Arc::clone(&load)));
-    let producers: Vec<_> = (0..PARTITIONS).map(produce).collect();
     let producer = client.producer().build();
     // Each record gets its own segment.
     let record = || Record { value: Some(vec![7; 60_000].into()), ..Record::default() };
@@ -121,8 +116,7 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     node.kill()?;
     node.start()?;
     node.ready().await?;
-    let count = *acknowledged.borrow_and_update();
-    timeout(TIMEOUT, acknowledged.wait_for(|now| *now >= count + ACKNOWLEDGED_MIN / 2)).await??;
+    load.wait_for(ACKNOWLEDGED_MIN / 2).await?;
     sleep(RETENTION_ROUND).await;
     ensure!(lone_start(&client).await? == Offset(0), "records were deleted for a clock wrong from the start");
     ensure!(leads(&client).await? == 0, "it leads again with a wrong clock");
@@ -161,9 +155,8 @@ async fn standalone_recovers_from_start_with_wrong_clock() -> Result<()> {
     let mut broker = standalone(&folder.path().join("data"), clock.wrapper()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
-    let load = Arc::new(Load::default());
+    let (load, producers) = Load::start(&client, 1);
     let mut acknowledged = load.acknowledged.subscribe();
-    let producer = tokio::spawn(load::produce(client, 0, Arc::clone(&load)));
     timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN / 2)).await??;
 
     broker.terminate().await?;
@@ -172,8 +165,7 @@ async fn standalone_recovers_from_start_with_wrong_clock() -> Result<()> {
     let client = broker.client().await.context("it does not work with the right clock")?;
     timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN)).await??;
     load.stop.store(true, Ordering::Relaxed);
-    let account = producer.await??;
-    load::check(0, &account, &load::read(&client, 0).await?)?;
+    verify(&client, producers).await?;
     client.close().await;
     broker.terminate().await?;
     Ok(())

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
-use quire_client::{
-    BrokerId, Client, NewTopic, PartitionDescription, PartitionIndex, Position, Record, TopicDescription,
-};
+use quire_client::{BrokerId, Client, NewTopic, PartitionDescription, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
 use quire_tests::process::quire_binary;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
+
+use crate::support::{eventually, start_three};
 
 const TOPIC: &str = "state";
 const PARTITION: PartitionIndex = PartitionIndex(0);
@@ -68,18 +68,14 @@ async fn check(client: &Client, expected: &State, when: &str) -> Result<u64> {
 async fn wait_for(
     client: &Client,
     what: &str,
-    mut condition: impl FnMut(&PartitionDescription) -> bool,
+    condition: impl Fn(&PartitionDescription) -> bool,
 ) -> Result<()> {
-    let end = Instant::now() + TIMEOUT;
-    loop {
-        let described: Option<TopicDescription> = client.admin().describe_topic(TOPIC).await.ok();
-        let partition = described.and_then(|topic| topic.partitions.into_iter().next());
-        match partition {
-            Some(partition) if condition(&partition) => return Ok(()),
-            found if Instant::now() > end => bail!("{what}: {found:?}"),
-            _ => sleep(Duration::from_millis(100)).await,
-        }
-    }
+    eventually(async || {
+        let found = client.admin().describe_topic(TOPIC).await.context(what.to_owned())?.partitions;
+        ensure!(found.first().is_some_and(&condition), "{what}: {found:?}");
+        Ok(())
+    })
+    .await
 }
 
 async fn all_compacted(client: &Client, replicas: usize) -> Result<()> {
@@ -151,8 +147,7 @@ async fn every_replica_serves_the_compacted_log() -> Result<()> {
 #[ignore = "slow"]
 async fn offline_replica_does_not_resurrect_deleted_keys() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let mut cluster = Cluster::start(ClusterSetup::new(&quire_binary()?, folder.path(), 3)).await?;
-    let client = Client::connect_with(cluster.profile()?).await?;
+    let (mut cluster, client) = start_three(folder.path()).await?;
     let admin = client.admin();
     let topic = NewTopic::new(TOPIC).partitions(1).replicas(3).config("cleanup.policy", "compact");
     let topic = topic.config("segment.bytes", "65536").config("min.cleanable.dirty.ratio", "0.01");

@@ -3,24 +3,24 @@
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use quire_client::{Client, NewTopic, Offset, PartitionIndex, Record};
+use quire_client::{Client, NewTopic, Offset, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
 use quire_storage::disk::{Disk, OpenMode, OsDisk};
 use quire_tests::load::{self, Load, TOPIC};
 use quire_tests::power_loss::{LossyDisk, SmallDisk};
 use quire_tests::process::standalone;
 
+use crate::support::{TIMEOUT, eventually};
+
 const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 4;
 const POWER_LOSSES: u32 = 8;
 /// Maximum number of records acknowledged between two power losses.
 const ACKNOWLEDGED_MAX: u64 = 6_000;
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn record(counter: u64, bytes: usize) -> Record {
     let value = format!("{counter}:{}", "y".repeat(bytes));
@@ -29,22 +29,13 @@ fn record(counter: u64, bytes: usize) -> Record {
 
 /// Reads the record numbers of partition 0 by offset, waiting for log recovery.
 async fn numbers(client: &Client, topic: &str) -> Result<BTreeMap<Offset, u64>> {
-    let deadline = tokio::time::Instant::now() + TIMEOUT;
-    loop {
-        match read(client, topic).await {
-            // Only a successful read shows that the log is open.
-            Err(_) if tokio::time::Instant::now() < deadline => {
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            read => return read,
-        }
-    }
+    // Only a successful read shows that the log is open.
+    eventually(async || read(client, topic).await).await
 }
 
 async fn read(client: &Client, topic: &str) -> Result<BTreeMap<Offset, u64>> {
     let consumer = client.consumer().topic(topic).partitions([PartitionIndex(0)]);
-    let mut consumer =
-        consumer.from(quire_client::Position::Beginning).until(quire_client::Position::End).build().await?;
+    let mut consumer = consumer.from(Position::Beginning).until(Position::End).build().await?;
     let mut found = BTreeMap::new();
     while let Some(record) = consumer.next().await {
         let record = record?;
@@ -68,23 +59,16 @@ fn ensure_all_there(acknowledged: &[(u64, Offset)], found: &BTreeMap<Offset, u64
 async fn acked_records_survive_power_loss() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::new(folder.path(), 512 * MIB)?;
-    let data = disk.path().to_owned();
-    let mut broker = standalone(&data, Vec::new()).await?;
+    let mut broker = standalone(disk.path(), Vec::new()).await?;
     let client = broker.client().await?;
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
     client.admin().create_topic(topic).await?;
 
-    let load = Arc::new(Load::default());
-    let producers: Vec<_> = (0..PARTITIONS)
-        .map(|partition| tokio::spawn(load::produce(client.clone(), partition, Arc::clone(&load))))
-        .collect();
+    let (load, producers) = Load::start(&client, PARTITIONS);
     let mut random = SplitMix64::new(0x0ff);
-    let mut acknowledged = load.acknowledged.subscribe();
     for loss in 0..POWER_LOSSES {
-        let enough = *acknowledged.borrow() + 1 + random.next_u64() % ACKNOWLEDGED_MAX;
-        tokio::time::timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= enough)).await.with_context(
-            || format!("loss {loss}: nothing was acknowledged any more\n{}", broker.log_tail()),
-        )??;
+        let more = 1 + random.next_u64() % ACKNOWLEDGED_MAX;
+        load.wait_for(more).await.with_context(|| format!("loss {loss}\n{}", broker.log_tail()))?;
         // Alternates whether the power or the process goes first. The page cache is lost either way.
         if loss % 2 == 0 {
             disk.cut_power()?;
@@ -136,8 +120,7 @@ fn power_loss_drops_unsynced_data() -> Result<()> {
 async fn acked_records_survive_failed_write_back() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::with_small_device(folder.path(), 256 * MIB, 160 * MIB)?;
-    let data = disk.path().to_owned();
-    let mut broker = standalone(&data, Vec::new()).await?;
+    let mut broker = standalone(disk.path(), Vec::new()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("failing").partitions(1)).await?;
     let producer = client.producer().delivery_timeout(Duration::from_secs(5)).build();
@@ -193,8 +176,7 @@ async fn acked_records_survive_failed_write_back() -> Result<()> {
 async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let disk = SmallDisk::new(folder.path(), 64 * MIB)?;
-    let data = disk.path().to_owned();
-    let mut broker = standalone(&data, Vec::new()).await?;
+    let mut broker = standalone(disk.path(), Vec::new()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("full").partitions(1)).await?;
     let producer = client.producer().delivery_timeout(Duration::from_secs(2)).build();

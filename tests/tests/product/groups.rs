@@ -313,7 +313,6 @@ async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<
                 let node = cluster.node(broker).context("it is one of three")?;
                 node.kill()?;
                 sleep(Duration::from_millis(random.next_u64() % 1500)).await;
-                let node = cluster.node(broker).context("it is one of three")?;
                 node.start()?;
                 node.ready().await?;
                 "broker killed"
@@ -337,14 +336,9 @@ async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<
     let caught_up = caught_up(&client, events).await;
     ensure!(!watching.is_finished(), "{:?}", watching.await);
     watching.abort();
-    let kept = match caught_up {
-        Ok(()) => Ok(()),
-        Err(error) => {
-            let kept = folder.keep();
-            Err(error.context(format!("kept in {}", kept.display())))
-        }
-    };
-    kept?;
+    if let Err(error) = caught_up {
+        return Err(error.context(format!("kept in {}", folder.keep().display())));
+    }
     for group in groups {
         let Group { name, members, mut outputs, started, .. } = group;
         for member in members {

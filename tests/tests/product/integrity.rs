@@ -11,13 +11,14 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire_broker::config::FirstStart;
 use quire_broker::{Broker, Config};
-use quire_client::{Client, NewTopic, PartitionIndex, Position, Profile, Record};
+use quire_client::{Client, NewTopic, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
 use quire_tests::embedded::Embedded;
 use tempfile::TempDir;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
+
+use crate::operator::get;
+use crate::support::{TIMEOUT, until};
 
 const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 2;
@@ -25,7 +26,6 @@ const PARTITIONS: u32 = 2;
 const RECORDS: u64 = 300;
 const RUNNING_ROUNDS: usize = 3;
 const STOPPED_ROUNDS: usize = 2;
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct Node {
     dir: TempDir,
@@ -71,10 +71,7 @@ impl Node {
     }
 
     async fn metric(&self, name: &str) -> Result<f64> {
-        let mut stream = TcpStream::connect(self.broker()?.admin_address().context("it has one")?).await?;
-        stream.write_all(b"GET /metrics HTTP/1.0\r\nHost: broker\r\nConnection: close\r\n\r\n").await?;
-        let mut text = String::new();
-        stream.read_to_string(&mut text).await?;
+        let text = get(self.broker()?.admin_address().context("it has one")?, "/metrics", 200).await?;
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         Ok(line.with_context(|| format!("no metric {name}"))?.trim().parse()?)
     }
@@ -92,10 +89,8 @@ impl Three {
         let nodes = brokers.into_iter().zip(dirs).map(Node::of).collect::<Result<Vec<_>>>()?;
         let addresses: Vec<_> =
             nodes.iter().map(|node| Ok(node.broker()?.address().to_string())).collect::<Result<_>>()?;
-        let credentials = nodes[0].broker()?.credentials();
-        let profile = Profile::new(format!("quire://{}", addresses.join(",")))
-            .authority_pem(credentials.authority_pem)
-            .identity_pem(credentials.certificate_pem, credentials.key_pem);
+        let profile =
+            quire::embedded::profile(nodes[0].broker()?).at(format!("quire://{}", addresses.join(",")));
         Ok(Three { nodes, client: Client::connect_with(profile).await? })
     }
 
@@ -109,29 +104,15 @@ impl Three {
         Ok(three)
     }
 
-    async fn until(
-        &self,
-        what: &str,
-        node: usize,
-        condition: impl AsyncFn(&Three) -> Result<bool>,
-    ) -> Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        while !condition(self).await.unwrap_or(false) {
-            ensure!(Instant::now() < deadline, "not in time: {what} (broker {node})");
-            sleep(Duration::from_millis(50)).await;
-        }
-        Ok(())
-    }
-
     async fn is_in_sync(&self) -> Result<bool> {
         let topic = self.client.admin().describe_topic(TOPIC).await?;
         Ok(topic.partitions.iter().all(|partition| partition.in_sync_replicas.len() == 3))
     }
 
     async fn until_healthy(&self, node: usize) -> Result<()> {
-        self.until("its replicas are in sync", node, async |three| {
-            let impaired = three.nodes[node].metric("quire_partitions_impaired").await?;
-            Ok(impaired == 0.0 && three.is_in_sync().await?)
+        until(&format!("the replicas of broker {node} are in sync"), async || {
+            let impaired = self.nodes[node].metric("quire_partitions_impaired").await?;
+            Ok(impaired == 0.0 && self.is_in_sync().await?)
         })
         .await
     }
@@ -162,11 +143,11 @@ impl Three {
     /// Waits until the broker has refetched its logs and is in sync. It had fetched `before` bytes earlier.
     async fn until_repaired(&self, node: usize, before: f64) -> Result<()> {
         let log_bytes = self.nodes[(node + 1) % 3].metric("quire_log_bytes").await?;
-        self.until("what is damaged is fetched again", node, async |three| {
-            let node = &three.nodes[node];
+        until(&format!("broker {node} refetches its damaged logs"), async || {
+            let node = &self.nodes[node];
             let fetched = node.metric("quire_replica_fetched_bytes_total").await? - before;
             let is_well = node.metric("quire_partitions_impaired").await? == 0.0;
-            Ok(fetched >= 0.9 * log_bytes && is_well && three.is_in_sync().await?)
+            Ok(fetched >= 0.9 * log_bytes && is_well && self.is_in_sync().await?)
         })
         .await
     }

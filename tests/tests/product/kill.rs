@@ -1,19 +1,16 @@
 //! After kill -9 under load, the log holds exactly the acknowledged records, in order, at their offsets.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quire_client::NewTopic;
 use quire_engine::{Random, SplitMix64};
 use quire_tests::chaos::quick_or_usual;
-use quire_tests::load::{Load, TOPIC, check, produce, read};
+use quire_tests::load::{Load, TOPIC, check, read};
 use quire_tests::process::standalone;
 
 const PARTITIONS: u32 = 4;
 const ACKNOWLEDGED_BEFORE_KILL_MAX: u64 = 10_000;
-const RESUME_TIME_MAX: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acked_records_survive_kills() -> Result<()> {
@@ -25,20 +22,13 @@ async fn acked_records_survive_kills() -> Result<()> {
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
     client.admin().create_topic(topic).await?;
 
-    let load = Arc::new(Load::default());
-    let producers: Vec<_> =
-        (0..PARTITIONS).map(|p| tokio::spawn(produce(client.clone(), p, Arc::clone(&load)))).collect();
+    let (load, producers) = Load::start(&client, PARTITIONS);
     let mut random = SplitMix64::new(0x5eed);
-    let mut acknowledged = load.acknowledged.subscribe();
     let kills = quick_or_usual(5, 50);
     for kill in 0..kills {
         // Each process acknowledges at least one record before it is killed.
-        let enough = *acknowledged.borrow() + 1 + random.next_u64() % ACKNOWLEDGED_BEFORE_KILL_MAX;
-        tokio::time::timeout(RESUME_TIME_MAX, acknowledged.wait_for(|count| *count >= enough))
-            .await
-            .with_context(|| {
-                format!("kill {kill}: nothing was acknowledged any more\n{}", broker.log_tail())
-            })??;
+        let more = 1 + random.next_u64() % ACKNOWLEDGED_BEFORE_KILL_MAX;
+        load.wait_for(more).await.with_context(|| format!("kill {kill}\n{}", broker.log_tail()))?;
         broker.kill()?;
         broker.start()?;
     }

@@ -7,14 +7,13 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, ClusterReport, NewTopic, PartitionDescription, PartitionIndex};
-use quire_tests::load::{self, Load, SendLog, TOPIC};
+use quire_tests::load::{Load, SendLog, TOPIC};
 use quire_tests::power_loss::SmallDisk;
 use quire_tests::process::{FailingSyncs, quire_binary, require_strace};
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
-use crate::support::{TIMEOUT, partitions, until, until_some, verify};
+use crate::support::{partitions, until, until_some, verify};
 
 const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 2;
@@ -31,7 +30,6 @@ struct Scenario {
     cluster: Cluster,
     client: Client,
     load: Arc<Load>,
-    acknowledged: watch::Receiver<u64>,
     producers: Vec<JoinHandle<Result<SendLog>>>,
 }
 
@@ -56,21 +54,15 @@ impl Scenario {
         client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
         let leads = |found: &[PartitionDescription]| found.iter().all(|found| found.leader == Some(LEADER));
         until("it does not lead", async || Ok(leads(&partitions(&client).await?))).await?;
-        let load = Arc::new(Load::default());
-        let produce = |partition| tokio::spawn(load::produce(client.clone(), partition, Arc::clone(&load)));
-        let producers = (0..PARTITIONS).map(produce).collect();
-        let acknowledged = load.acknowledged.subscribe();
-        let mut scenario = Scenario { cluster, client, load, acknowledged, producers };
+        let (load, producers) = Load::start(&client, PARTITIONS);
+        let scenario = Scenario { cluster, client, load, producers };
         scenario.acknowledges("everything is well").await?;
         Ok(scenario)
     }
 
     /// Waits for another `ACKNOWLEDGED_MIN / 2` acknowledgements.
-    async fn acknowledges(&mut self, when: &str) -> Result<()> {
-        let enough = *self.acknowledged.borrow_and_update() + ACKNOWLEDGED_MIN / 2;
-        let waited = timeout(TIMEOUT, self.acknowledged.wait_for(|count| *count >= enough)).await;
-        waited.with_context(|| format!("too little is acknowledged: {when}"))??;
-        Ok(())
+    async fn acknowledges(&self, when: &str) -> Result<()> {
+        self.load.wait_for(ACKNOWLEDGED_MIN / 2).await.with_context(|| when.to_owned())
     }
 
     /// Waits until other brokers lead and acknowledge. Returns the reported reason.
@@ -96,7 +88,7 @@ impl Scenario {
     /// Waits for recovery, then verifies all records.
     async fn end(mut self) -> Result<()> {
         let client = self.client.clone();
-        let (load, mut acknowledged) = (Arc::clone(&self.load), self.acknowledged.clone());
+        let (load, mut acknowledged) = (Arc::clone(&self.load), self.load.acknowledged.subscribe());
         let enough = *acknowledged.borrow() + RECOVERY_RECORDS_MAX;
         tokio::spawn(async move {
             if acknowledged.wait_for(|count| *count >= enough).await.is_ok() {

@@ -15,7 +15,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::operator::{Operator, containing, environment, eventually, get};
+use crate::operator::{Operator, containing, environment, get};
+use crate::support::eventually;
 
 async fn is_not_ready(node: &Node, why: &str) -> Result<()> {
     eventually(async || containing(get(node.admin(), "/readyz", 503).await?, why)).await?;

@@ -10,7 +10,8 @@ use anyhow::{Context, Result, ensure};
 use quire_tests::repository::root;
 use serde_json::{Value, json};
 
-use crate::operator::{Operator, containing, eventually, get};
+use crate::operator::{Operator, containing, get};
+use crate::support::eventually;
 
 fn shipped(name: &str) -> PathBuf {
     root().join("config/monitoring").join(name)
@@ -110,11 +111,8 @@ impl Prometheus {
         fs::write(operator.folder.path().join("prometheus.yml"), config.to_string())?;
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?;
         let process = tokio::process::Command::new("prometheus")
-            .args([
-                "--config.file=prometheus.yml",
-                "--storage.tsdb.path=series",
-                &format!("--web.listen-address={address}"),
-            ])
+            .args(["--config.file=prometheus.yml", "--storage.tsdb.path=series"])
+            .arg(format!("--web.listen-address={address}"))
             .current_dir(operator.folder.path())
             .stderr(Stdio::null())
             .kill_on_drop(true)
@@ -190,12 +188,8 @@ async fn broker_failures_fire_alerts() -> Result<()> {
         fs::write(&page, get(operator.node(broker).admin(), "/metrics", 200).await?)?;
         passes(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(page)?))?;
     }
-    recording
-        .stage(
-            &operator,
-            &["BrokerDown", "PartitionsOffline", "PartitionsBelowMinimum", "PartitionsUnderReplicated"],
-        )
-        .await?;
+    let alerts = ["BrokerDown", "PartitionsOffline", "PartitionsBelowMinimum", "PartitionsUnderReplicated"];
+    recording.stage(&operator, &alerts).await?;
     operator.node(3).kill()?;
     prometheus.finds(r#"ALERTS{alertname="QuireNoController"}"#).await?;
     prometheus.finds("quire_ready == 0").await?;

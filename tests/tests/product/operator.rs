@@ -1,19 +1,18 @@
 //! A cluster of processes, driven through the command line and the admin servers.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use quire::drill::cluster::{Cluster, ClusterSetup, FirstStart, Node, NodeSetup};
+use quire::drill::cluster::{Cluster, ClusterSetup, FirstStart, Node};
 use quire_client::BrokerId;
-use quire_tests::process::quire_binary;
+use quire_tests::process::{node_setup, quire_binary};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::Command;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::{TIMEOUT, eventually};
 
 pub struct Operator {
     pub cluster: Cluster,
@@ -56,18 +55,7 @@ impl Operator {
 
     /// Creates a broker on new ports without starting it.
     pub async fn new_node(&self, broker: u32, first_start: FirstStart) -> Result<Node> {
-        let (binary, folder, id) = (quire_binary()?, self.folder.path().to_owned(), BrokerId(broker));
-        let setup = NodeSetup {
-            binary,
-            folder,
-            id,
-            relay: None,
-            peer_relay: None,
-            data: None,
-            first_start,
-            wrapper: Vec::new(),
-        };
-        Ok(Node::new(setup).await?)
+        Ok(Node::new(node_setup(self.folder.path(), broker, first_start)?).await?)
     }
 
     /// Runs a `quire` command, which may start with `NAME=value` variables. Returns its exit code, and stdout
@@ -76,13 +64,8 @@ impl Operator {
         let home = self.folder.path();
         let mut command = Command::new(quire_binary()?);
         let variables: Vec<_> = line.split(' ').map_while(|word| word.split_once('=')).collect();
-        command
-            .args(line.split(' ').skip(variables.len()))
-            .env_clear()
-            .envs(variables)
-            .env("HOME", home)
-            .current_dir(home)
-            .kill_on_drop(true);
+        command.args(line.split(' ').skip(variables.len())).current_dir(home).kill_on_drop(true);
+        command.env_clear().envs(variables).env("HOME", home);
         let output = timeout(TIMEOUT, command.output()).await.with_context(|| line.to_owned())??;
         Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))
     }
@@ -112,16 +95,6 @@ impl Operator {
 /// Returns an `env` command prefix that sets these variables.
 pub fn environment(settings: &[&str]) -> Vec<String> {
     ["env"].iter().chain(settings).map(|word| (*word).to_owned()).collect()
-}
-
-pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        match attempt().await {
-            Err(_) if Instant::now() < deadline => sleep(Duration::from_millis(200)).await,
-            outcome => return outcome,
-        }
-    }
 }
 
 pub fn containing(text: String, expected: &str) -> Result<String> {

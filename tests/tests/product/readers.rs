@@ -33,15 +33,10 @@ async fn read_to(consumer: &mut Consumer, offset: Offset) -> Result<()> {
 }
 
 /// Checks that the consumer reaches the new leader's log end after the failover.
-async fn follows_failover(
-    trial: &mut Trial,
-    consumer: &mut Consumer,
-    topic: &str,
-    lost: BrokerId,
-) -> Result<()> {
+async fn follows_failover(trial: &mut Trial, consumer: &mut Consumer, lost: BrokerId) -> Result<()> {
     trial.moved_away(lost).await?;
     trial.resumed().await?;
-    let ends = trial.client.admin().list_offsets(topic, [(PARTITION, Position::End)]).await?;
+    let ends = trial.client.admin().list_offsets(trial.topic(), [(PARTITION, Position::End)]).await?;
     let end = ends.first().context("one was asked for")?.offset;
     let found = timeout(FOUND_WITHIN, read_to(consumer, end)).await;
     found.with_context(|| format!("the consumer still reads from broker {lost}, which was deposed"))?
@@ -52,12 +47,9 @@ async fn follows_failover(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn consumer_leaves_deposed_leader() -> Result<()> {
-    let mut topic = String::new();
-    let mut trial = Trial::start("readers of a lost leader", 0x131, |setup, load| {
-        setup.peer_relays = Some(0x131);
-        topic.clone_from(&load.topic);
-    })
-    .await?;
+    let mut trial =
+        Trial::start("readers of a lost leader", 0x131, |setup, _| setup.peer_relays = Some(0x131)).await?;
+    let topic = trial.topic().to_owned();
     let client = Client::connect_with(trial.cluster.profile()?).await?;
     let from_end = client.consumer().topic(&topic).partitions([PARTITION]).from(Position::End);
     let mut consumer = from_end.follow(true).build().await?;
@@ -66,14 +58,14 @@ async fn consumer_leaves_deposed_leader() -> Result<()> {
     let leader = trial.leader(0).await?;
     trial.fault(&format!("broker {leader} and the others do not reach each other"));
     set_links(&trial, leader, Conditions::CUT);
-    follows_failover(&mut trial, &mut consumer, &topic, leader).await?;
+    follows_failover(&mut trial, &mut consumer, leader).await?;
     set_links(&trial, leader, Conditions::default());
     trial.whole().await?;
 
     let leader = trial.leader(0).await?;
     trial.fault(&format!("SIGSTOP broker {leader}"));
     trial.node(leader)?.pause()?;
-    follows_failover(&mut trial, &mut consumer, &topic, leader).await?;
+    follows_failover(&mut trial, &mut consumer, leader).await?;
     trial.node(leader)?.resume()?;
     trial.whole().await?;
 
@@ -104,12 +96,9 @@ async fn read_in_group(mut member: GroupConsumer, offset: Offset) -> Result<Offs
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn deposed_leader_does_not_rewind_group() -> Result<()> {
-    let mut topic = String::new();
-    let mut trial = Trial::start("a group of a lost leader", 0x133, |setup, load| {
-        setup.peer_relays = Some(0x133);
-        topic.clone_from(&load.topic);
-    })
-    .await?;
+    let mut trial =
+        Trial::start("a group of a lost leader", 0x133, |setup, _| setup.peer_relays = Some(0x133)).await?;
+    let topic = trial.topic().to_owned();
     let client = Client::connect_with(trial.cluster.profile()?).await?;
     let member =
         |client: &Client, group: &str| client.consumer().group(group).topics([topic.as_str()]).build();

@@ -65,8 +65,7 @@ async fn retries_after_lost_responses_are_deduplicated() -> Result<()> {
         set_responses(&trial, Some(leader), Conditions::default());
         trial.node(leader)?.start()?;
         trial.resumed().await?;
-        trial.cluster.heal().await?;
-        trial.whole().await?;
+        trial.heal().await?;
         duplicates.count(&trial).await?;
     }
     trial.finish().await?;

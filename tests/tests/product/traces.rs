@@ -94,12 +94,8 @@ async fn the_broker_continues_each_sampled_trace() -> Result<()> {
     producer.build().send("orders", Record::default()).await?;
     let mut unsampled = TraceParent::root();
     unsampled.is_sampled = false;
-    produce_as_kafka(
-        kafka,
-        "orders",
-        &[unsampled.to_string(), of_kafka.to_string(), "nonsense".into(), of_kafka.to_string()],
-    )
-    .await?;
+    let parents = [unsampled.to_string(), of_kafka.to_string(), "nonsense".into(), of_kafka.to_string()];
+    produce_as_kafka(kafka, "orders", &parents).await?;
     // Shutdown exports the queued spans.
     operator.node(1).terminate().await?;
 

@@ -21,11 +21,13 @@ use anyhow::{Context, Result, ensure};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use quire_broker::{Broker, Builder};
-use quire_client::{Client, ClientConfig, NewTopic, PartitionIndex, Profile, Record};
+use quire_client::{Client, ClientConfig, NewTopic, PartitionIndex, Record};
 use quire_storage::disk::{CrashOptions, SimDisk};
 use quire_tests::embedded::Embedded;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
+
+use crate::support::until;
 
 const TOPIC: &str = "flights";
 const BROKERS: u8 = 3;
@@ -282,11 +284,9 @@ impl Cluster {
         let nodes: Vec<_> = parts
             .map(|((host, broker), (dir, disk))| Node { host, dir, disk, broker: Some(broker) })
             .collect();
-        let credentials = nodes[0].broker.as_ref().context("it runs")?.credentials();
         let addresses: Vec<_> = (1..=BROKERS).map(|host| format!("{}:{CLIENT_PORT}", ip(host))).collect();
-        let profile = Profile::new(format!("quire://{}", addresses.join(",")))
-            .authority_pem(credentials.authority_pem)
-            .identity_pem(credentials.certificate_pem, credentials.key_pem);
+        let profile = quire::embedded::profile(nodes[0].broker.as_ref().context("it runs")?);
+        let profile = profile.at(format!("quire://{}", addresses.join(",")));
         let ports = Arc::clone(&network.hosts[&CLIENT]);
         let config = ClientConfig {
             sockets: quire_client::Sockets::new(move |address| ports.bind(CLIENT, address.port())),
@@ -299,21 +299,12 @@ impl Cluster {
         Ok(Cluster { nodes, client, network })
     }
 
-    async fn until(&self, what: &str, condition: impl AsyncFn() -> Result<bool>) -> Result<()> {
-        let deadline = Instant::now() + TIMEOUT;
-        while !condition().await.unwrap_or(false) {
-            ensure!(Instant::now() < deadline, "not in time: {what}");
-            sleep(Duration::from_millis(20)).await;
-        }
-        Ok(())
-    }
-
     async fn in_sync(&self, count: usize) -> Result<()> {
         let condition = async || {
             let topic = self.client.admin().describe_topic(TOPIC).await?;
             Ok(topic.partitions[0].in_sync_replicas.len() == count)
         };
-        self.until(&format!("{count} replicas in sync"), condition).await
+        until(&format!("{count} replicas in sync"), condition).await
     }
 
     /// Returns the index of the leader's node.
@@ -369,9 +360,9 @@ impl Load {
         Load { acknowledged, stop, task }
     }
 
-    async fn makes_progress(&self, cluster: &Cluster) -> Result<()> {
+    async fn makes_progress(&self) -> Result<()> {
         let goal = self.acknowledged.load(Ordering::SeqCst) + 100;
-        cluster.until("writes go on", async || Ok(self.acknowledged.load(Ordering::SeqCst) >= goal)).await
+        until("writes go on", async || Ok(self.acknowledged.load(Ordering::SeqCst) >= goal)).await
     }
 }
 
@@ -380,21 +371,21 @@ async fn run(seed: u64) -> Result<()> {
     let mut cluster = Cluster::start(seed).await?;
     cluster.in_sync(3).await?;
     let load = Load::start(&cluster.client);
-    load.makes_progress(&cluster).await?;
+    load.makes_progress().await?;
 
     let cut_off = (cluster.leader().await? as u8 + 1) % BROKERS + 1;
     cluster.network.order(Order::Partition(cut_off))?;
     cluster.in_sync(2).await.context("cut off")?;
-    load.makes_progress(&cluster).await.context("cut off")?;
+    load.makes_progress().await.context("cut off")?;
     cluster.network.order(Order::Repair(cut_off))?;
     cluster.in_sync(3).await.context("together again")?;
 
     let leader = cluster.leader().await?;
     cluster.nodes[leader].lose_power(&cluster.network, seed)?;
-    load.makes_progress(&cluster).await.context("without the leader")?;
+    load.makes_progress().await.context("without the leader")?;
     cluster.nodes[leader].restart(&cluster.network).await?;
     cluster.in_sync(3).await.context("after the power loss")?;
-    load.makes_progress(&cluster).await?;
+    load.makes_progress().await?;
 
     load.stop.store(true, Ordering::SeqCst);
     let acked = tokio::time::timeout(TIMEOUT, load.task).await???;

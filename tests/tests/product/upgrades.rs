@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
@@ -13,7 +12,8 @@ use quire_tests::chaos::alone;
 use quire_tests::load::{self, Producers, TOPIC};
 use quire_tests::process::quire_binary;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+
+use crate::support::until;
 
 const VARIABLE: &str = "QUIRE_RELEASED";
 const PARTITIONS: u32 = 4;
@@ -21,8 +21,6 @@ const BROKERS: u32 = 3;
 const GROUP: &str = "billing";
 /// Records acknowledged per partition after each step.
 const ACKNOWLEDGED: u64 = 1_000;
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Consumes up to the offsets in `ends`, counting how often each record is delivered.
 async fn read_as_group(
@@ -53,23 +51,18 @@ async fn read_as_group(
 }
 
 async fn wait_in_sync(client: &Client, step: &str) -> Result<()> {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let status = client.admin().cluster_status().await;
-        let topics = client.admin().list_topics().await;
-        let mut is_whole = status.is_ok() && topics.is_ok();
-        for topic in topics.iter().flatten() {
-            let found = client.admin().describe_topic(&topic.name).await;
-            is_whole &= found.is_ok_and(|found| {
-                found.partitions.iter().all(|found| found.in_sync_replicas.len() == found.replicas.len())
-            });
+    until(&format!("{step}: a replica is not in sync"), async || {
+        let status = client.admin().cluster_status().await?;
+        for topic in client.admin().list_topics().await? {
+            let found = client.admin().describe_topic(&topic.name).await?.partitions;
+            ensure!(
+                found.iter().all(|found| found.in_sync_replicas.len() == found.replicas.len()),
+                "{status:?}"
+            );
         }
-        if is_whole {
-            return Ok(());
-        }
-        ensure!(Instant::now() < deadline, "{step}: a replica is not in sync: {status:?}");
-        sleep(POLL_INTERVAL).await;
-    }
+        Ok(true)
+    })
+    .await
 }
 
 /// Creates, alters and deletes topics, which writes metadata records that both versions must read.

@@ -134,6 +134,18 @@ pub struct Comparison {
     pub verdict: Significance,
 }
 
+impl Comparison {
+    /// Formats the ratio, with a mark if the difference is not significant.
+    pub fn short(&self) -> String {
+        let ratio = self.ratio.map(quantity::ratio).unwrap_or_default();
+        match self.verdict {
+            Significance::Better | Significance::Worse => ratio,
+            Significance::WithinSpread => format!("≈ {ratio}"),
+            Significance::TooFew => format!("{ratio} ?"),
+        }
+    }
+}
+
 /// Whether a difference between two reports is significant, and in which direction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Significance {

@@ -56,31 +56,10 @@ pub fn spread(figures: &[f64]) -> Option<Spread> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{Flow, Process, Verification};
+    use crate::report::Verification;
 
     fn run(records_per_second: f64) -> Run {
-        let flow =
-            Flow { records: 10, bytes: 100, records_per_second, bytes_per_second: 10.0 * records_per_second };
-        let process = Process {
-            cpu_seconds: 1.0,
-            cpu_seconds_per_gb: Some(2.0),
-            memory_bytes_max: 4096,
-            anonymous_bytes_max: None,
-        };
-        Run {
-            seconds: 1.0,
-            produced: Some(flow),
-            consumed: None,
-            latencies: Vec::new(),
-            timeline: Vec::new(),
-            client: process,
-            broker: None,
-            syncs: None,
-            syncs_per_record: None,
-            syncs_per_batch: None,
-            failed: 1,
-            verification: None,
-        }
+        Run { broker: None, failed: 1, verification: None, ..crate::sample::run(records_per_second) }
     }
 
     #[test]

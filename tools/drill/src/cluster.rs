@@ -145,18 +145,13 @@ impl Node {
         };
         let peer_listen = free_udp_address(peer_host).map_err(failed("no free port"))?;
         let admin = free_tcp_address().map_err(failed("no free port"))?;
-        let (relay, peer_relay) =
-            (setup.relay.map(|seed| (listen, seed)), setup.peer_relay.map(|seed| (peer_listen, seed)));
-        let mut relays = Vec::new();
-        for relay in [relay, peer_relay] {
-            relays.push(match relay {
-                Some((target, seed)) => {
-                    Some(UdpRelay::start(target, seed).await.map_err(failed("no relay"))?)
-                }
-                None => None,
-            });
+        let (mut relay, mut peer_relay) = (None, None);
+        if let Some(seed) = setup.relay {
+            relay = Some(UdpRelay::start(listen, seed).await.map_err(failed("no relay"))?);
         }
-        let (peer_relay, relay) = (relays.pop().flatten(), relays.pop().flatten());
+        if let Some(seed) = setup.peer_relay {
+            peer_relay = Some(UdpRelay::start(peer_listen, seed).await.map_err(failed("no relay"))?);
+        }
         let node =
             Node { setup, listen, peer_listen, admin, relay, peer_relay, child: None, is_paused: false };
         fs::create_dir_all(&node.setup.folder).map_err(failed("its folder cannot be made"))?;
@@ -312,12 +307,7 @@ impl Node {
         // This fails only if the process has just exited.
         let _ = child.kill();
         let reaped = child.wait();
-        let broker = self.setup.id;
-        reaped.map(drop).map_err(|source| ClusterError::System {
-            broker,
-            what: "it cannot be reaped",
-            source,
-        })
+        reaped.map(drop).map_err(system(self.setup.id, "it cannot be reaped"))
     }
 
     /// Suspends the process with SIGSTOP.
@@ -428,11 +418,7 @@ impl Node {
     fn ended(&mut self) -> Result<Option<ExitStatus>, ClusterError> {
         let broker = self.setup.id;
         let child = self.child.as_mut().ok_or(ClusterError::NotRunning(broker))?;
-        child.try_wait().map_err(|source| ClusterError::System {
-            broker,
-            what: "its status cannot be read",
-            source,
-        })
+        child.try_wait().map_err(system(broker, "its status cannot be read"))
     }
 
     fn timed_out(&self, what: &'static str, after: Duration) -> ClusterError {
@@ -488,7 +474,8 @@ impl ClusterSetup {
         }
     }
 
-    fn of(&self, id: BrokerId, first_start: FirstStart) -> NodeSetup {
+    /// Returns the settings of one broker.
+    pub fn of(&self, id: BrokerId, first_start: FirstStart) -> NodeSetup {
         let seed = |seed: u64| seed.wrapping_add(u64::from(id.0));
         NodeSetup {
             binary: self.binary.clone(),

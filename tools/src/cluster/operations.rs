@@ -396,17 +396,15 @@ mod tests {
             controller: Some(BrokerId(1)),
             controller_term: 7,
             voters: vec![BrokerId(0), BrokerId(1), BrokerId(2)],
-            learners: Vec::new(),
             brokers,
             partitions: 8,
             under_replicated: 8,
-            offline: 0,
-            recovering: 0,
             reassigning: 1,
             unbalanced: 2,
             suspect_count: 3,
             suspects: vec![suspect],
             unasked: vec![BrokerId(2)],
+            ..ClusterStatus::default()
         });
         report.wrong_clocks = vec![WrongClock::new(BrokerId(1), -7_200_000)];
         assert_eq!(

@@ -42,47 +42,16 @@ pub(super) fn has_members(group: &GroupDescription, then: &str) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use quire_client::{BrokerId, GroupState, GroupSummary};
 
     use super::*;
+    use crate::group::sample;
 
     fn member(instance: &str, is_away: bool) -> GroupMember {
-        GroupMember {
-            id: format!("id-of-{instance}"),
-            instance_id: Some(instance.to_owned()),
-            rack: None,
-            client_name: "quire".into(),
-            host: "127.0.0.1".into(),
-            epoch: 1,
-            topics: vec!["t".into()],
-            assigned: Vec::new(),
-            target: Vec::new(),
-            awaited: Vec::new(),
-            revoking: Vec::new(),
-            revoking_for: None,
-            silent_for: Some(Duration::from_secs(3)),
-            is_away,
-            session_timeout: Duration::from_secs(45),
-            rebalance_timeout: Duration::from_secs(60),
-        }
+        GroupMember { silent_for: Some(Duration::from_secs(3)), is_away, ..sample::member(instance, &[]) }
     }
 
     fn group(members: Vec<GroupMember>) -> GroupDescription {
-        GroupDescription {
-            summary: GroupSummary {
-                name: "billing".into(),
-                state: GroupState::Stable,
-                generation: 1,
-                members: members.len() as u32,
-                topics: vec!["t".into()],
-            },
-            coordinator: BrokerId(1),
-            assignor: "sticky".into(),
-            protocol: "native".into(),
-            members,
-            offsets: Vec::new(),
-            since: None,
-        }
+        sample::snapshot(members, Vec::new()).group
     }
 
     #[test]

@@ -3,6 +3,8 @@
 mod away;
 pub mod explain;
 mod reset;
+#[cfg(test)]
+mod sample;
 mod table;
 
 use std::collections::BTreeSet;

@@ -243,83 +243,23 @@ fn millis(time: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use quire_client::{
-        BrokerId, GroupDescription, GroupMember, GroupState, GroupSummary, Offset, PartitionIndex,
-        ProgressLog, Timestamp, TopicId, TopicPartition,
-    };
+    use quire_client::{GroupMember, Offset};
 
     use super::*;
-
-    fn snapshot(members: Vec<GroupMember>, progress: Vec<GroupProgress>) -> Snapshot {
-        let summary = GroupSummary {
-            name: "sp ace".into(),
-            state: if members.is_empty() { GroupState::Empty } else { GroupState::Stable },
-            generation: 3,
-            members: members.len() as u32,
-            topics: Vec::new(),
-        };
-        let group = GroupDescription {
-            summary,
-            coordinator: BrokerId(1),
-            assignor: "sticky".into(),
-            protocol: "native".into(),
-            members,
-            offsets: Vec::new(),
-            since: None,
-        };
-        Snapshot {
-            rewound: Vec::new(),
-            group,
-            unassigned: Vec::new(),
-            offsets_retention: None,
-            removed: Vec::new(),
-            progress,
-            at: Timestamp(0),
-        }
-    }
+    use crate::group::sample::{self, snapshot};
 
     fn progress() -> GroupProgress {
-        GroupProgress {
-            topic: "flights".into(),
-            id: TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) },
-            member: None,
-            committed: Some(Offset(10)),
-            committed_at: Some(Timestamp(0)),
-            log: Ok(ProgressLog {
-                log_start: Offset(0),
-                end: Offset(30),
-                lag: 20,
-                behind: None,
-                retention_in: None,
-                lost: 0,
-            }),
-        }
+        sample::progress(0, 30, 10, 0, None)
     }
 
     fn away() -> GroupMember {
-        GroupMember {
-            id: "0123456789".into(),
-            instance_id: Some("k".into()),
-            rack: None,
-            client_name: "quire".into(),
-            host: "10.0.0.11".into(),
-            epoch: 3,
-            topics: vec!["flights".into()],
-            assigned: Vec::new(),
-            target: vec![MemberPartition { topic: "flights".into(), id: progress().id }],
-            awaited: Vec::new(),
-            revoking: Vec::new(),
-            revoking_for: None,
-            silent_for: None,
-            is_away: true,
-            session_timeout: Duration::from_secs(45),
-            rebalance_timeout: Duration::from_secs(60),
-        }
+        GroupMember { assigned: Vec::new(), silent_for: None, is_away: true, ..sample::member("k", &[0]) }
     }
 
     #[test]
     fn unknown_lag_is_not_shown_as_zero() {
-        let nothing = snapshot(Vec::new(), Vec::new());
+        let mut nothing = snapshot(Vec::new(), Vec::new());
+        nothing.group.summary.name = "sp ace".into();
         let page = page(&nothing, &BTreeSet::new(), Palette::PLAIN);
         assert!(page.contains("0 members   lag unknown: it has committed nothing"), "{page}");
         assert!(!page.contains("waiting record"), "{page}");

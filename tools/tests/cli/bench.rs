@@ -172,8 +172,7 @@ fn matrix_continues_after_failed_combination() {
     // One broker cannot hold three replicas.
     let flags = ["bench", "produce", "--cluster", "--matrix", "--replicas", "3,1", "--count", "200"];
     let more = ["--repeat", "1", "--warm-up", "0", "--report", path(&page)];
-    let ran = dev.home.quire(&[&flags[..], &more].concat()).assert().code(1);
-    let (out, err) = (text(&ran.get_output().stdout), text(&ran.get_output().stderr));
+    let (out, err) = dev.home.output(&[&flags[..], &more].concat(), 1);
     let rows: Vec<_> = out.lines().skip(1).take(2).collect();
     assert!(rows[0].contains(" 1 KiB  ") && !rows[0].contains('!'), "what was measured: {out}");
     assert!(rows[1].contains("! not measured: ") && rows[1].contains("INVALID_REPLICA_COUNT"), "{out}");
@@ -205,8 +204,7 @@ fn prints_progress_table_and_html_report() {
     let page = home.path().join("page.html");
     let flags = ["bench", "produce", "--count", "500", "--repeat", "2", "--warm-up", "0"];
     let more = ["--page-cache-warm-up", "1MiB", "--report", path(&page)];
-    let ran = home.quire(&[&flags[..], &more].concat()).assert().success();
-    let (out, err) = (text(&ran.get_output().stdout), text(&ran.get_output().stderr));
+    let (out, err) = home.output(&[&flags[..], &more].concat(), 0);
     assert!(out.starts_with("produce: 1 producer, 1 partition, 1 KiB records, sync always"), "{out}");
     for row in ["produced", "acknowledged p50", "CPU, client", "CPU, broker", "memory, broker", "syncs"] {
         assert!(out.contains(&format!("\n {row} ")), "{row}: {out}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{Dev, Home, path, text};
+use crate::support::{Dev, Home, Running, path, text};
 
 fn config(home: &Home) -> std::path::PathBuf {
     let data = home.path().join("broker-data");
@@ -38,6 +38,16 @@ fn broker_notifies_systemd_and_drains_on_sigterm() {
     let err = text(&ended.stderr);
     assert!(ended.status.success(), "{err}");
     assert!(err.contains("stopping: 0 clients told, 0 partitions synced, clean ("), "{err}");
+}
+
+/// Reads the log up to the first line that starts with `prefix`.
+fn log_until(broker: &mut Running, prefix: &str) -> Vec<String> {
+    let mut lines: Vec<String> = Vec::new();
+    while !lines.last().is_some_and(|line| line.starts_with(prefix)) {
+        lines.push(broker.error_line());
+        assert!(lines.last().is_some_and(|line| !line.is_empty()), "it ended: {lines:?}");
+    }
+    lines
 }
 
 fn notification(socket: &UnixDatagram) -> String {
@@ -93,16 +103,10 @@ fn new_data_directory_is_logged_and_provides_profile() {
     let (config, data) = (config(&home), home.path().join("broker-data"));
     let profile = ["cluster", "profile", "--data", path(&data)];
     assert!(home.failure(&profile, 1).contains("holds no broker\n"));
-    let until_ready = |lines: &mut Vec<String>, broker: &mut crate::support::Running| {
-        while !lines.last().is_some_and(|line| line.starts_with("clients: quire cluster profile --data ")) {
-            lines.push(broker.error_line());
-            assert!(lines.last().is_some_and(|line| !line.is_empty()), "it ended: {lines:?}");
-        }
-    };
+
     for is_new in [true, false] {
         let mut broker = home.spawn(&["broker", "--config", path(&config)]);
-        let mut lines = Vec::new();
-        until_ready(&mut lines, &mut broker);
+        let lines = log_until(&mut broker, "clients: quire cluster profile --data ");
         let created = format!("new data directory created at {}", data.display());
         assert_eq!(lines.contains(&created), is_new, "{lines:?}");
         home.stdout(&profile);
@@ -126,14 +130,7 @@ fn broker_starts_despite_unwritable_profile() {
     let occupied = home.path().join("broker-data/client-profile.toml/occupied");
     std::fs::create_dir_all(occupied).expect("a temporary folder has room");
     let mut broker = home.spawn(&["broker", "--config", path(&config)]);
-    let mut lines = Vec::new();
-    while !lines
-        .last()
-        .is_some_and(|line: &String| line.starts_with("standalone broker 1 serves clients on "))
-    {
-        lines.push(broker.error_line());
-        assert!(lines.last().is_some_and(|line| !line.is_empty()), "it ended: {lines:?}");
-    }
+    let lines = log_until(&mut broker, "standalone broker 1 serves clients on ");
     assert!(lines.iter().any(|line| line.contains("cannot write the client profile")), "{lines:?}");
     broker.signal(Signal::TERM);
     assert!(broker.end().status.success());

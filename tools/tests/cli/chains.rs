@@ -32,16 +32,9 @@ fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
         "[tls]\ncertificate = {identity:?}\nkey = {identity:?}\n[kafka]\nlisten = ['127.0.0.1:0']\nsecurity = ['tls']\n"
     );
     let (config, data) = (home.file("quire.toml", config), home.path().join("broker"));
-    let mut broker = home.spawn(&[
-        "broker",
-        "-c",
-        path(&config),
-        "--data",
-        path(&data),
-        "--no-admin",
-        "--listen",
-        "127.0.0.1:0",
-    ]);
+    let args =
+        ["broker", "-c", path(&config), "--data", path(&data), "--no-admin", "--listen", "127.0.0.1:0"];
+    let mut broker = home.spawn(&args);
     let mut logged = String::new();
     let port = (0..1000).find_map(|_| {
         let line = broker.error_line();
@@ -54,11 +47,8 @@ fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
 
     let check = ["kafka", "check", &at, "--security", "tls"];
     let settings = ["kafka", "client-config", &at, "--security", "tls", "--for"];
-    let failed = home.quire(&check).assert().code(1).get_output().clone();
-    assert!(
-        text(&failed.stdout).contains("the root certificate is missing")
-            && text(&failed.stderr).contains("--ca-file")
-    );
+    let (out, err) = home.output(&check, 1);
+    assert!(out.contains("the root certificate is missing") && err.contains("--ca-file"));
     for (library, needs_root) in [("librdkafka", true), ("python", true), ("kafkajs", true), ("java", false)]
     {
         let printed = home.quire(&[&settings[..], &[library]].concat()).assert().success();

@@ -4,8 +4,10 @@ use std::path::{Path, PathBuf};
 
 use rustix::process::Signal;
 
-use crate::support::{Home, Running, path, text, wait_until};
+use crate::support::{Home, Running, numbered, path, text, wait_until};
 use crate::three::Three;
+
+const FREE_PORTS: [&str; 5] = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--no-admin"];
 
 fn data(home: &Home, broker: u32) -> PathBuf {
     home.path().join(format!("broker-{broker}"))
@@ -15,10 +17,9 @@ fn start(home: &Home, broker: u32, flags: &[&str]) -> Running {
     let config =
         Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../config/cluster/broker-{broker}.toml"));
     let data = data(home, broker);
-    let mut args = vec!["broker", "--config", path(&config), "--data", path(&data), "--no-admin"];
-    args.extend(["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0"]);
-    args.extend(flags);
-    home.spawn(&args)
+    home.spawn(
+        &[&["broker", "--config", path(&config), "--data", path(&data)][..], &FREE_PORTS, flags].concat(),
+    )
 }
 
 fn wait_for(file: &Path) {
@@ -60,8 +61,7 @@ fn profile_lists_all_brokers_for_failover() {
     let line = whole.lines().find(|line| line.starts_with("address")).expect("it has one");
     std::fs::write(&old, whole.replace(line, &format!("address = \"quire://{founder}\"")))
         .expect("it is ours");
-    let renewed = home.quire(&["--profile", "cluster", "cluster", "profile"]).assert().success();
-    let stderr = text(&renewed.get_output().stderr);
+    let (_, stderr) = home.output(&["--profile", "cluster", "cluster", "profile"], 0);
     assert_eq!(reached(&stderr), 3, "{stderr}");
     assert_eq!(text_of(&old).matches("127.0.0.1:").count(), 3);
 
@@ -88,23 +88,9 @@ fn init_and_two_joins_form_a_replicated_cluster() {
     brokers.push(start(&home, 2, &["--join", &founder, "--token-file", path(&token_file)]));
     address(&home, 2);
 
-    let used = home.failure(
-        &[
-            "broker",
-            "--data",
-            path(&data(&home, 9)),
-            "--listen",
-            "127.0.0.1:0",
-            "--peer-listen",
-            "127.0.0.1:0",
-            "--no-admin",
-            "--join",
-            &founder,
-            "--token",
-            token.trim(),
-        ],
-        1,
-    );
+    let ninth = data(&home, 9);
+    let join = ["broker", "--data", path(&ninth), "--join", &founder, "--token", token.trim()];
+    let used = home.failure(&[&join[..], &FREE_PORTS].concat(), 1);
     assert!(used.contains("used by another broker; make a new one with 'quire cluster token'"), "{used}");
 
     home.stdout(&["cluster", "profile", "--data", path(&data(&home, 2))]);
@@ -112,13 +98,11 @@ fn init_and_two_joins_form_a_replicated_cluster() {
     brokers.push(start(&home, 3, &["--join", &founder, "--token", token.trim()]));
     address(&home, 3);
 
-    let ran = home.quire(&["cluster", "profile", "--data", path(&data(&home, 3))]).assert().success();
-    let noted = text(&ran.get_output().stderr).to_owned();
+    let (_, noted) = home.output(&["cluster", "profile", "--data", path(&data(&home, 3))], 0);
     assert_eq!(reached(&noted), 3, "{noted}");
 
     home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "3"]);
-    let records: String = (0..300).map(|number| format!("{number}\n")).collect();
-    home.pipe(&["produce", "flights"], records.clone());
+    home.pipe(&["produce", "flights"], numbered(0..300));
     let consumed = home.stdout(&["consume", "flights", "--from", "beginning", "--until", "end"]);
     assert_eq!(consumed.lines().count(), 300);
 
@@ -140,8 +124,7 @@ fn joining_without_a_token_or_with_half_of_one_is_a_usage_error() {
     assert!(home.failure(&half, 2).contains("incomplete or mistyped"));
     let both = [&join[..], &["--token", "quire-join-1-00", "--init"]].concat();
     home.failure(&both, 2);
-    let address = ["--listen", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0", "--no-admin"];
-    let new = home.failure(&[&["broker", "--data", path(&data)][..], &address].concat(), 1);
+    let new = home.failure(&[&["broker", "--data", path(&data)][..], &FREE_PORTS].concat(), 1);
     assert!(new.contains("holds no broker yet") && new.contains("its disk is not in place"), "{new}");
     let profile = home.failure(&["cluster", "profile", "--data", path(&data)], 1);
     assert!(profile.contains("holds no broker\n"), "{profile}");

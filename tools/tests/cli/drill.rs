@@ -1,32 +1,26 @@
 //! `quire drill`: killed brokers lose no records, and the drill cleans up after itself.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, test_kill_process};
 use serde_json::Value;
 
-use crate::support::{Dev, Home, path, text};
-
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Polls until `look` returns a value.
-fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = look() {
-            return found;
-        }
-        assert!(Instant::now() < deadline, "{what}");
-        std::thread::sleep(Duration::from_millis(20));
-    }
-}
+use crate::support::{Dev, Home, path, text, wait_until};
 
 fn children(parent: u32) -> Vec<Pid> {
     let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
     let ids: String =
         threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok()).collect();
     ids.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)).collect()
+}
+
+fn first_children(parent: u32) -> Vec<Pid> {
+    let mut found = Vec::new();
+    wait_until("a broker starts", || {
+        found = children(parent);
+        !found.is_empty()
+    });
+    found
 }
 
 fn folders(home: &Home) -> Vec<PathBuf> {
@@ -89,8 +83,7 @@ fn existing_cluster_gets_load_but_no_faults() {
 fn ctrl_c_leaves_no_process_and_no_file() {
     let home = Home::new();
     let drill = home.spawn(&["drill", "--duration", "60s"]);
-    let brokers =
-        wait_for("a broker starts", || Some(children(drill.id())).filter(|found| !found.is_empty()));
+    let brokers = first_children(drill.id());
     drill.signal(Signal::INT);
     let ended = drill.end();
     assert_eq!(ended.status.code(), Some(130), "{}", text(&ended.stderr));
@@ -104,18 +97,14 @@ fn ctrl_c_leaves_no_process_and_no_file() {
 fn no_broker_outlives_a_drill_that_is_killed() {
     let home = Home::new();
     let drill = home.spawn(&["drill", "--duration", "60s"]);
-    let brokers =
-        wait_for("a broker starts", || Some(children(drill.id())).filter(|found| !found.is_empty()));
+    let brokers = first_children(drill.id());
     drill.signal(Signal::KILL);
     drop(drill.end());
     for broker in brokers {
-        wait_for("it ends", || {
-            test_kill_process(broker).err().or_else(|| {
-                // A zombie process has exited too.
-                let stat = std::fs::read_to_string(format!("/proc/{}/stat", broker.as_raw_nonzero())).ok()?;
-                stat.contains(") Z ").then_some(rustix::io::Errno::SRCH)
-            })
-        });
+        // A zombie process has exited too.
+        let stat = format!("/proc/{}/stat", broker.as_raw_nonzero());
+        let is_zombie = || std::fs::read_to_string(&stat).is_ok_and(|stat| stat.contains(") Z "));
+        wait_until("it ends", || test_kill_process(broker).is_err() || is_zombie());
     }
 }
 

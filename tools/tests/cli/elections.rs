@@ -11,7 +11,7 @@ use quire_storage::{Log, LogOptions, Want};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::support::{Dev, Home, path, text};
+use crate::support::{Dev, Home, path, text, words};
 use crate::three::Three;
 
 const VALUES: [&str; 5] = ["first", "second", "DAMAGED", "fourth", "fifth"];
@@ -135,16 +135,9 @@ fn plan_lists_brokers_that_may_hold_lost_records() {
     let damaged = ["second", "fourth"].map(|value| position_of(value, &bytes).expect("it is stored"));
     flip(&file, &damaged);
     let plan = |three: &Three, expected: &str| {
-        let shown = three.home.stdout_unchecked(&[
-            "--profile",
-            "broker-1",
-            "topic",
-            "elect",
-            "orders",
-            "--unclean",
-            "0",
-            "--dry-run",
-        ]);
+        let shown = three
+            .home
+            .stdout_unchecked(&words("--profile broker-1 topic elect orders --unclean 0 --dry-run"));
         assert!(shown.contains(expected), "{shown}");
     };
     let is_offline = |serving: usize| {

@@ -48,9 +48,7 @@ fn unknown_partition_error_lists_valid_range() {
 fn bad_input_line_reports_where_to_resume() {
     let dev = Dev::with_topic("t");
     let file = dev.home.file("in.ndjson", "{\"value\":1}\n{\"value\":2}\n{\"valeu\":3}\n{\"value\":4}\n");
-    let failed =
-        dev.home.quire(&["produce", "t", "-i", "ndjson", "-f", path(&file)]).assert().failure().code(1);
-    let (out, err) = (text(&failed.get_output().stdout), text(&failed.get_output().stderr));
+    let (out, err) = dev.home.output(&["produce", "t", "-i", "ndjson", "-f", path(&file)], 1);
     assert!(err.starts_with(&format!("error: {}:3: unknown field `valeu`", file.display())), "{err}");
     assert!(err.ends_with("  2 records before it acknowledged; resume with --from-line 3\n"), "{err}");
     assert!(out.contains("2 records acknowledged"), "{out}");

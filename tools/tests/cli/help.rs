@@ -1,6 +1,6 @@
 //! Help and completions.
 
-use crate::support::{Home, text};
+use crate::support::{Home, text, words};
 
 const HELP: &str = "\
 Quire: an event log whose acknowledgements are on disk.
@@ -127,19 +127,7 @@ fn every_json_field_is_documented() {
     let [always, interval] = ["always", "interval"].map(crate::bench_compare::fixture);
     for args in [
         &["bench", "compare", &always, &interval, "--json"][..],
-        &[
-            "bench",
-            "end-to-end",
-            "--count",
-            "50",
-            "--repeat",
-            "1",
-            "--warm-up",
-            "0",
-            "--no-page-cache-warm-up",
-            "--verify",
-            "--json",
-        ],
+        &words("bench end-to-end --count 50 --repeat 1 --warm-up 0 --no-page-cache-warm-up --verify --json"),
         &["produce", "t", "--json"],
         &["consume", "t", "--json"],
         &["replay", "t", "--flat-out", "--json"],

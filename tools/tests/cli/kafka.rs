@@ -117,22 +117,11 @@ fn group_commands_work_on_classic_groups() {
     // Joins and assigns itself the partition. Returns the length-prefixed member id.
     let enter = |group: &str, kind: &str| {
         let group = text(group);
+        let (session, protocol) = (600_000_u32.to_be_bytes(), [text("range"), bytes(&subscription)].concat());
         let mut tries = (0..3000).map(|_| {
             ask(&stream, 10, &[&group]);
             std::thread::sleep(Duration::from_millis(20));
-            ask(
-                &stream,
-                11,
-                &[
-                    &group,
-                    &600_000_u32.to_be_bytes(),
-                    &text(""),
-                    &text(kind),
-                    one,
-                    &text("range"),
-                    &bytes(&subscription),
-                ],
-            )
+            ask(&stream, 11, &[&group, &session, &text(""), &text(kind), one, &protocol])
         });
         let joined = tries.find(|answer| answer[..2] == [0, 0]).expect("the coordinator starts");
         let (generation, member) = (&joined[2..6], &joined[13..15 + usize::from(joined[14])]);
@@ -188,19 +177,8 @@ fn broker(lines: &str) -> (Home, Running, String) {
     let home = Home::new();
     let (config, data) = (home.file("quire.toml", format!("[kafka]\n{lines}")), home.path().join("broker"));
     let free = "127.0.0.1:0";
-    let mut broker = home.spawn(&[
-        "broker",
-        "-v",
-        "-c",
-        path(&config),
-        "--data",
-        path(&data),
-        "--no-admin",
-        "--listen",
-        free,
-        "--kafka",
-        free,
-    ]);
+    let args = ["broker", "-v", "-c", path(&config), "--data", path(&data), "--no-admin"];
+    let mut broker = home.spawn(&[&args[..], &["--listen", free, "--kafka", free]].concat());
     let address = kafka_address(&mut broker);
     home.stdout(&["cluster", "profile", "--data", path(&data)]);
     (home, broker, address)
@@ -251,9 +229,9 @@ fn check_and_client_config_cover_tls_and_sasl() {
     }
     let config = ["kafka", "client-config", &at, "--for", "java", "--user", "billing"];
     for (flags, is_asked) in [(&[][..], false), (&["--password-file", path(&right)], true)] {
-        let printed = home.quire(&[&config, flags].concat()).assert().success().get_output().clone();
-        assert_eq!(crate::support::text(&printed.stderr).contains("only bootstrap server"), !is_asked);
-        assert!(!crate::support::text(&printed.stdout).contains("pencil"));
+        let (out, err) = home.output(&[&config, flags].concat(), 0);
+        assert_eq!(err.contains("only bootstrap server"), !is_asked);
+        assert!(!out.contains("pencil"));
     }
     home.failure(&["kafka", "client-config", "--for", "java", "--security", "mtls"], 2);
 }

@@ -1,6 +1,5 @@
 //! `quire log`
 
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::support::{Dev, Home, path, sample};
@@ -25,6 +24,12 @@ fn segment(partition: &Path) -> PathBuf {
     let mut files =
         std::fs::read_dir(partition).expect("it is a directory").map(|entry| entry.expect("listed").path());
     files.find(|file| file.extension().is_some_and(|extension| extension == "log")).expect("it has a segment")
+}
+
+fn flip_a_bit(segment: &Path) {
+    let mut bytes = std::fs::read(segment).expect("it is there");
+    bytes[1000] ^= 1;
+    std::fs::write(segment, bytes).expect("it can be written");
 }
 
 #[test]
@@ -75,16 +80,10 @@ fn a_flipped_bit_is_found_at_its_byte_and_is_exit_code_1() {
     let (home, data) = stopped();
     let partition = partition(data.path());
     let file = segment(&partition);
-    let position = 1000;
-    let segment = std::fs::OpenOptions::new().read(true).write(true).open(&file).expect("it is there");
-    let mut byte = [0];
-    segment.read_exact_at(&mut byte, position).expect("it is longer");
-    segment.write_all_at(&[byte[0] ^ 1], position).expect("it can be written");
-    drop(segment);
+    flip_a_bit(&file);
 
     for dir in [data.path(), &partition] {
-        let ran = home.quire(&["log", "verify", path(dir)]).assert().failure().code(1);
-        let out = crate::support::text(&ran.get_output().stdout);
+        let (out, _) = home.output(&["log", "verify", path(dir)], 1);
         assert!(out.contains(&format!("{} at byte ", file.display())), "{out}");
         assert!(out.contains("DAMAGED: 1 log\n"), "{out}");
         assert!(out.contains("damaged. The broker serves what is intact"), "{out}");
@@ -107,8 +106,7 @@ fn directory_without_logs_is_an_error() {
 fn a_running_brokers_directory_is_warned_about() {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
-    let ran = dev.home.quire(&["log", "inspect", path(data.path())]).assert().success();
-    let err = crate::support::text(&ran.get_output().stderr);
+    let (_, err) = dev.home.output(&["log", "inspect", path(data.path())], 0);
     assert!(err.contains("a broker has this directory open"), "{err}");
 }
 
@@ -135,16 +133,14 @@ fn missing_log_is_reported_as_damage() {
             std::fs::create_dir(&lost).expect("it can be made");
         }
         for command in ["inspect", "verify"] {
-            let ran = home.quire(&["log", command, path(data.path())]).assert().failure().code(1);
-            let out = crate::support::text(&ran.get_output().stdout);
+            let (out, _) = home.output(&["log", command, path(data.path())], 1);
             assert!(out.contains("flights/0 (") && out.contains("its log is missing"), "{out}");
             assert!(out.contains("flights/1 ("), "the others are shown all the same: {out}");
         }
     }
     let topic = lost.parent().expect("a topic's directory");
     std::fs::remove_dir_all(topic).expect("it was there");
-    let ran = home.quire(&["log", "verify", path(data.path()), "--json"]).assert().failure().code(1);
-    let out = crate::support::text(&ran.get_output().stdout);
+    let (out, _) = home.output(&["log", "verify", path(data.path()), "--json"], 1);
     assert_eq!(out.matches("\"missing\":true").count(), 2, "{out}");
 }
 
@@ -163,8 +159,7 @@ fn orphaned_directory_is_reported() {
         let file = file.expect("listed");
         std::fs::copy(file.path(), third.join(file.file_name())).expect("room");
     }
-    let ran = home.quire(&["log", "verify", path(data.path())]).assert().failure().code(1);
-    let out = crate::support::text(&ran.get_output().stdout);
+    let (out, _) = home.output(&["log", "verify", path(data.path())], 1);
     assert!(out.contains("/2: no topic owns this directory"), "{out}");
 }
 
@@ -228,11 +223,7 @@ fn records_are_exported_as_they_are_consumed() {
 #[test]
 fn export_continues_after_corruption() {
     let (home, data) = stopped();
-    let file = segment(&partition(data.path()));
-    let segment = std::fs::OpenOptions::new().read(true).write(true).open(&file).expect("it is there");
-    let mut byte = [0];
-    segment.read_exact_at(&mut byte, 1000).expect("it is longer");
-    segment.write_all_at(&[byte[0] ^ 1], 1000).expect("it can be written");
+    flip_a_bit(&segment(&partition(data.path())));
     let ran = home.quire(&["log", "export", path(data.path()), "flights"]).assert().failure().code(1);
     let (out, err) = (&ran.get_output().stdout, crate::support::text(&ran.get_output().stderr));
     assert!(err.contains("at byte ") && err.contains("were on disk and are damaged"), "{err}");

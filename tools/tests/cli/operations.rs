@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::support::{Dev, Home, path};
+use crate::support::{Dev, Home, numbered, path};
 use crate::three::Three;
 
 #[test]
@@ -28,9 +28,7 @@ fn cluster_and_acl_commands_work_on_one_broker() {
     assert_eq!(home.stdout(&["cluster", "rebalance"]), "balanced: nothing to move\n");
     let way_out = home.failure(&["cluster", "drain", &broker, "--json"], 1);
     assert!(way_out.contains("quire topic alter TOPIC --replicas 2"), "{way_out}");
-    let drained = crate::support::text(
-        &home.quire(&["cluster", "drain", &broker]).assert().code(1).get_output().stdout,
-    );
+    let (drained, _) = home.output(&["cluster", "drain", &broker], 1);
     assert_eq!(drained, format!("broker {broker} still leads 3 partitions\n"));
     assert!(home.stdout(&["cluster", "status"]).contains("draining"));
     let undone = home.stdout(&["cluster", "drain", &broker, "--undo"]);
@@ -98,10 +96,9 @@ fn join_permission_applies_to_groups() {
     let odd = home.failure(&["acl", "add", "billing-service", "join", "--group", "two\nlines"], 1);
     assert!(odd.contains("control characters"), "{odd}");
     let remove = ["acl", "remove", "billing-service", "join", "--group", "billing"];
-    let removed = home.quire(&remove).assert().success().get_output().clone();
-    let revoked = crate::support::text(&removed.stdout);
+    let (revoked, note) = home.output(&remove, 0);
     assert_eq!(revoked, "revoked: billing-service may join groups that begin with \"billing\"\n");
-    assert!(crate::support::text(&removed.stderr).contains("at their next heartbeat"));
+    assert!(note.contains("at their next heartbeat"));
     assert_eq!(home.json(&["acl", "list", "--json"]).len(), 3);
 }
 
@@ -114,8 +111,7 @@ fn numbers(value: &Value) -> Vec<u64> {
 fn status_agrees_across_brokers_and_shows_dead_broker() {
     let mut three = Three::start();
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
-    let records: String = (0..600).map(|number| format!("{number}\n")).collect();
-    three.home.pipe(&["produce", "flights"], records);
+    three.home.pipe(&["produce", "flights"], numbered(0..600));
 
     let vote = |status: &Value| numbers(&status["voters"]) == [1, 2, 3] && status["controller"].is_u64();
     let statuses = [1, 2, 3].map(|broker| three.wait_for_status(broker, "all of them vote", vote));
@@ -147,8 +143,7 @@ fn status_agrees_across_brokers_and_shows_dead_broker() {
     assert_eq!((&status["under_replicated"], &status["offline"]), (&6.into(), &0.into()), "{status}");
     assert_eq!(numbers(&status["not_asked"]), [controller]);
     let profile = format!("broker-{other}");
-    let status = three.home.quire(&["--profile", &profile, "cluster", "status"]).assert().code(1);
-    let page = crate::support::text(&status.get_output().stdout);
+    let (page, _) = three.home.output(&["--profile", &profile, "cluster", "status"], 1);
     let verdict = format!("broker {dead} does not answer, 6 partitions lack replicas in sync\n");
     assert!(
         page.starts_with(&verdict)
@@ -186,8 +181,7 @@ fn rebalance_plans_then_empties_a_broker() {
     let mut three = Three::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "flights", "--replicas", "2", "--partitions", "6"]);
-    let records: String = (0..600).map(|number| format!("{number}\n")).collect();
-    home.pipe(&["produce", "flights"], records);
+    home.pipe(&["produce", "flights"], numbered(0..600));
     assert_eq!(home.stdout(&["cluster", "rebalance"]), "balanced: nothing to move\n");
 
     let plan = home.stdout(&["cluster", "rebalance", "--without", "3"]);
@@ -199,8 +193,7 @@ fn rebalance_plans_then_empties_a_broker() {
     assert!(in_use.contains("4 replicas") && in_use.contains("rebalance --without 3"), "{in_use}");
 
     let moving = ["cluster", "rebalance", "--without", "3", "--execute", "--at-once", "2", "--pace", "1GB"];
-    let moved = home.quire(&moving).assert().success().get_output().stderr.clone();
-    let moved = crate::support::text(&moved);
+    let (_, moved) = home.output(&moving, 0);
     assert!(moved.contains("moved: flights partition"), "{moved}");
     let status = three.status(1);
     assert_eq!(status["brokers"][2]["replicas"], 0, "{status}");
@@ -220,8 +213,7 @@ fn a_topic_gets_more_replicas_and_fewer() {
     let three = Three::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "orders", "--replicas", "1", "--partitions", "3"]);
-    let records: String = (0..300).map(|number| format!("{number}\n")).collect();
-    home.pipe(&["produce", "orders"], records);
+    home.pipe(&["produce", "orders"], numbered(0..300));
     let altered = home.stdout(&["topic", "alter", "orders", "--replicas", "3"]);
     assert!(
         altered.starts_with("altered orders   3 partitions   3 replicas   min.insync.replicas 2"),
@@ -244,8 +236,7 @@ fn rack_aware_consumer_fails_over_to_another_rack() {
     let mut three = Three::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "3"]);
-    let records: String = (0..300).map(|number| format!("{number}\n")).collect();
-    home.pipe(&["produce", "flights"], records);
+    home.pipe(&["produce", "flights"], numbered(0..300));
     for rack in ["rack-2", "nowhere"] {
         let consumed = home.stdout(&["consume", "flights", "--rack", rack, "--no-follow"]);
         assert_eq!(consumed.lines().count(), 300, "{rack}");
@@ -253,8 +244,7 @@ fn rack_aware_consumer_fails_over_to_another_rack() {
     let mut following = home.spawn(&["consume", "flights", "--rack", "rack-2", "--follow"]);
     let mut read: BTreeSet<String> = (0..300).map(|_| following.line()).collect();
     three.kill(2);
-    let records: String = (300..330).map(|number| format!("{number}\n")).collect();
-    three.home.pipe(&["produce", "flights"], records);
+    three.home.pipe(&["produce", "flights"], numbered(300..330));
     read.extend((300..330).map(|_| following.line()));
     assert_eq!(read, (0..330).map(|number| number.to_string()).collect(), "each once, none left out");
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::Dev;
+use crate::support::{Dev, words};
 use crate::three::Three;
 
 /// Fetches an admin page. Returns whether the status is 200, and the body.
@@ -22,15 +22,7 @@ fn page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, String)> {
 fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
     let mut three = Three::start();
     three.home.stdout(&["topic", "create", "single", "--replicas", "1"]);
-    three.home.stdout(&[
-        "topic",
-        "create",
-        "t",
-        "--replicas",
-        "3",
-        "--config",
-        "catch.up.bytes.per.second=65536",
-    ]);
+    three.home.stdout(&words("topic create t --replicas 3 --config catch.up.bytes.per.second=65536"));
     let ready = three.home.json(&["cluster", "ready", "--wait", "50s", "--json"]).remove(0);
     assert!(ready["warnings"][0].as_str().is_some_and(|it| it.ends_with(": single")), "{ready}");
 

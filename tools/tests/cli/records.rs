@@ -131,22 +131,12 @@ fn records_spread_by_key_and_keys_stay_together() {
 #[test]
 fn consume_exits_quietly_on_closed_stdout() {
     let dev = Dev::with_partitions("t", "1");
-    dev.home.pipe(&["produce", "t"], "x".repeat(100).add_lines(20_000));
+    dev.home.pipe(&["produce", "t"], ("x".repeat(100) + "\n").repeat(20_000));
     let mut consume = dev.home.spawn(&["consume", "t"]);
     assert_eq!(consume.line(), "x".repeat(100));
     consume.close_stdout();
     let ended = consume.end();
     assert_eq!((ended.status.code(), text(&ended.stderr)), (Some(0), String::new()));
-}
-
-trait Lines {
-    fn add_lines(self, count: usize) -> Vec<u8>;
-}
-
-impl Lines for String {
-    fn add_lines(self, count: usize) -> Vec<u8> {
-        (self + "\n").repeat(count).into_bytes()
-    }
 }
 
 #[test]

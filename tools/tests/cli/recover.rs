@@ -1,11 +1,7 @@
 //! `quire cluster recover`: two of three machines are permanently lost.
 
-use crate::support::{Home, path, text, wait_until};
+use crate::support::{Home, numbered, path, text, wait_until};
 use crate::three::Three;
-
-fn lines(count: u32) -> String {
-    (0..count).map(|number| format!("{number}\n")).collect()
-}
 
 #[test]
 #[ignore = "slow"]
@@ -14,8 +10,8 @@ fn cluster_recovers_from_one_surviving_broker() {
     let home = &three.home;
     home.stdout(&["topic", "create", "orders", "--partitions", "4", "--replicas", "3"]);
     home.stdout(&["topic", "create", "thin", "--partitions", "6", "--replicas", "1"]);
-    home.pipe(&["produce", "orders"], lines(2_000));
-    home.pipe(&["produce", "thin"], lines(600));
+    home.pipe(&["produce", "orders"], numbered(0..2_000));
+    home.pipe(&["produce", "thin"], numbered(0..600));
     let read = home.stdout(&["consume", "orders", "--group", "billing", "-n", "500"]);
     assert_eq!(read.lines().count(), 500);
     home.stdout(&["acl", "add", "billing-service", "consume", "--prefix", "orders"]);
@@ -40,8 +36,7 @@ fn cluster_recovers_from_one_surviving_broker() {
     let exported = home.stdout(&["log", "export", path(&dir), "orders"]);
     assert!(exported == consumed, "a broker's files hold what the cluster served");
 
-    let asked = home.quire(&recover).assert().failure().code(1);
-    let (page, why) = (text(&asked.get_output().stdout), text(&asked.get_output().stderr));
+    let (page, why) = home.output(&recover, 1);
     assert!(why.contains("nothing changed") && why.contains("--yes"), "{why}");
     assert!(
         page.contains("removed for good: broker 1 at ") && page.contains("its metadata changed last"),
@@ -77,8 +72,8 @@ fn cluster_recovers_from_one_surviving_broker() {
     assert_eq!(all("orders"), 2_000);
     assert_eq!(all("thin"), kept, "partitions {lost:?} are lost, and nothing else");
     assert!(home.stdout(&["acl", "list"]).contains("billing-service"));
-    home.pipe(&["produce", "orders"], lines(100));
-    home.pipe(&["produce", "thin"], lines(100));
+    home.pipe(&["produce", "orders"], numbered(0..100));
+    home.pipe(&["produce", "thin"], numbered(0..100));
     let rest = home.stdout(&["consume", "orders", "--group", "billing", "-n", "1600"]);
     assert_eq!(rest.lines().count(), 1_600, "the group goes on where it was");
 
@@ -97,7 +92,7 @@ fn cluster_recovers_from_one_surviving_broker() {
     });
     home.stdout(&["topic", "alter", "orders", "--replicas", "2"]);
     home.stdout(&["topic", "alter", "orders", "--config", "min.insync.replicas=2"]);
-    home.pipe(&["produce", "orders"], lines(100));
+    home.pipe(&["produce", "orders"], numbered(0..100));
 }
 
 #[test]

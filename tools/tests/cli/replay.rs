@@ -28,13 +28,10 @@ fn replay_merges_partitions_by_timestamp() {
     let dev = Dev::with_partitions("flights", "8");
     dev.home.stdout(&["produce", "flights", "--file", path(&sample()), "--input", "ndjson"]);
     let day = ["replay", "flights", "--from", "2013-01-08", "--until", "2013-01-09"];
-    let replayed =
-        dev.home.quire(&[&day[..], &["--speed", "86400", "--format", "%T\\n"]].concat()).assert().success();
-    let output = replayed.get_output();
-    let times: Vec<i64> = text(&output.stdout).lines().map(|line| line.parse().expect(line)).collect();
+    let (out, stderr) = dev.home.output(&[&day[..], &["--speed", "86400", "--format", "%T\\n"]].concat(), 0);
+    let times: Vec<i64> = out.lines().map(|line| line.parse().expect(line)).collect();
     assert_eq!(times.len(), 908);
     assert!(times.is_sorted());
-    let stderr = text(&output.stderr);
     assert!(stderr.starts_with("908 records, stopped by --until; 23 h 5"), "{stderr}");
     let everything = dev.home.json(&["replay", "flights", "--flat-out", "--json"]);
     assert_eq!(everything.len(), 11_045);
@@ -58,8 +55,7 @@ fn filters_and_bounds_select_records() {
     assert_eq!(replay(&["--key", "0", "--key", "1", "-n", "2"]), "0 1");
     assert_eq!(replay(&["--header", "half=second", "--key", "1"]), "5 7 9");
     assert_eq!(replay(&["--header", "half=second", "--header", "half=first"]), "");
-    let stopped = dev.home.quire(&["replay", "t", "--flat-out", "-n", "2"]).assert().success();
-    let stderr = text(&stopped.get_output().stderr);
+    let (_, stderr) = dev.home.output(&["replay", "t", "--flat-out", "-n", "2"], 0);
     assert!(stderr.starts_with("2 records, stopped by -n; 1 s in "), "{stderr}");
 }
 
@@ -175,8 +171,7 @@ fn a_topic_is_replayed_into_another_cluster() {
     assert!(failure.contains("no topic \"t\""), "{failure}");
     dev.home.stdout(&["topic", "create", "t", "--profile", "other"]);
     let flat_out = ["replay", "t", "--into", "t", "--into-profile", "other", "--flat-out"];
-    let replayed = dev.home.quire(&[&flat_out[..], &first].concat()).assert().success();
-    let stderr = text(&replayed.get_output().stderr);
+    let (_, stderr) = dev.home.output(&[&flat_out[..], &first].concat(), 0);
     assert!(stderr.starts_with("10 records acknowledged by \"t\", reached the end"), "{stderr}");
     assert_eq!(dev.home.json(&["consume", "t", "--json", "--profile", "other"]).len(), 10);
     assert_eq!(dev.home.json(&["consume", "t", "--json", "--profile", "dev"]).len(), 10);

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{Dev, Home, dev_args, path, text};
+use crate::support::{Dev, Home, dev_args, path, text, wait_until};
 
 #[test]
 fn ctrl_c_stops_dev_cleanly_and_its_data_stays() {
@@ -87,14 +87,8 @@ fn sigterm_ends_a_broker_that_is_still_starting() {
     let made = std::process::Command::new("mkfifo").arg(&authority).status().expect("it is installed");
     assert!(made.success());
     let starting = home.spawn(&dev_args(data.path()));
-    let has_begun = || {
-        let inspected = home.quire(&["log", "inspect", path(data.path())]).assert().success();
-        text(&inspected.get_output().stderr).contains("a broker has this directory open")
-    };
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while !has_begun() {
-        assert!(Instant::now() < deadline, "it never takes its data folder");
-    }
+    let inspect = || home.output(&["log", "inspect", path(data.path())], 0).1;
+    wait_until("it takes its data folder", || inspect().contains("a broker has this directory open"));
     starting.signal(Signal::TERM);
     let ended = starting.end();
     assert!(ended.status.success(), "{}", ended.status);
@@ -114,16 +108,10 @@ fn interrupt_in_flight(pause: Duration) -> bool {
     let dev = Dev::with_topic("t");
     let mut produce = dev.home.spawn(&["produce", "t"]);
     let mut consume = dev.home.spawn(&["consume", "t", "--follow"]);
-    produce.write(
-        b"one
-",
-    );
+    produce.write(b"one\n");
     assert_eq!(consume.line(), "one");
     dev.broker.signal(Signal::STOP);
-    produce.write(
-        b"two
-",
-    );
+    produce.write(b"two\n");
     std::thread::sleep(pause);
     produce.signal(Signal::INT);
     let note = produce.error_line();

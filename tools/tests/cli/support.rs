@@ -78,12 +78,8 @@ impl Home {
     }
 
     fn run(command: &mut Command) -> Running {
-        let mut child = command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the binary starts");
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().expect("the binary starts");
         let stdout = child.stdout.take().expect("it is piped");
         let stderr = BufReader::new(child.stderr.take().expect("it is piped"));
         Running { child, stdout: Some(BufReader::new(stdout)), stderr }
@@ -98,7 +94,13 @@ impl Home {
 
     /// Expects success and returns stdout.
     pub fn stdout(&self, args: &[&str]) -> String {
-        text(&self.quire(args).assert().success().get_output().stdout)
+        self.output(args, 0).0
+    }
+
+    /// Expects exit code `code` and returns stdout and stderr.
+    pub fn output(&self, args: &[&str], code: i32) -> (String, String) {
+        let ran = self.quire(args).assert().code(code);
+        (text(&ran.get_output().stdout), text(&ran.get_output().stderr))
     }
 
     /// Returns stdout, whatever the exit code.
@@ -119,7 +121,7 @@ impl Home {
 
     /// Expects exit code `code` and returns stderr.
     pub fn failure(&self, args: &[&str], code: i32) -> String {
-        text(&self.quire(args).assert().failure().code(code).get_output().stderr)
+        self.output(args, code).1
     }
 
     /// Writes `input` to the binary's standard input, and expects success.
@@ -279,6 +281,16 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
+}
+
+/// Splits a command line in which no word needs quoting.
+pub fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+/// Returns a line for each number.
+pub fn numbered(numbers: std::ops::Range<u32>) -> String {
+    numbers.map(|number| format!("{number}\n")).collect()
 }
 
 pub fn sample() -> PathBuf {

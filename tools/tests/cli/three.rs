@@ -42,14 +42,8 @@ impl Three {
         let home = Home::new();
         let wrapper = |broker: u32| {
             let rack = format!("QUIRE_BROKER_RACK=rack-{broker}");
-            (
-                BrokerId(broker),
-                ["env", "-u", "RUST_LOG", "-u", "NOTIFY_SOCKET", &rack]
-                    .iter()
-                    .chain(environment)
-                    .map(|word| word.to_string())
-                    .collect(),
-            )
+            let env = ["env", "-u", "RUST_LOG", "-u", "NOTIFY_SOCKET", &rack];
+            (BrokerId(broker), env.iter().chain(environment).map(|word| word.to_string()).collect())
         };
         let setup = ClusterSetup {
             wrappers: (1..=3).map(wrapper).collect(),

@@ -1,6 +1,6 @@
 //! `quire topic`
 
-use crate::support::{Dev, text};
+use crate::support::{Dev, words};
 
 #[test]
 fn topic_is_created_altered_and_deleted() {
@@ -35,17 +35,7 @@ fn topic_is_created_altered_and_deleted() {
     assert!(described["partitions"][1]["size_bytes"].as_u64() > Some(0), "{described}");
     assert_eq!(described["overrides"]["retention.ms"], "3600000");
 
-    let altered = home.stdout(&[
-        "topic",
-        "alter",
-        "flights",
-        "-p",
-        "4",
-        "-c",
-        "sync=interval",
-        "--unset",
-        "retention.ms",
-    ]);
+    let altered = home.stdout(&words("topic alter flights -p 4 -c sync=interval --unset retention.ms"));
     assert_eq!(altered, "altered flights   4 partitions   1 replica   sync interval   retention 7d\n");
 
     assert_eq!(home.stdout(&["topic", "delete", "flights"]), "deleted flights\n");
@@ -87,8 +77,7 @@ fn a_script_that_sets_up_topics_can_run_twice() {
     let set_up = ["topic", "create", "a", "b", "--partitions", "2", "--if-not-exists"];
     assert_eq!(home.stdout(&set_up).matches("created ").count(), 2);
     assert_eq!(home.stdout(&set_up).matches("there is ").count(), 2);
-    let other = home.quire(&["topic", "create", "a", "-p", "1", "--if-not-exists"]).assert().success();
-    let stderr = text(&other.get_output().stderr);
+    let (_, stderr) = home.output(&["topic", "create", "a", "-p", "1", "--if-not-exists"], 0);
     assert_eq!(stderr, "a stays as it is: it has 2 partitions, not 1\n");
 
     let slip = home.failure(&["topic", "delete", "a", "bb"], 1);
@@ -142,15 +131,13 @@ fn trimmed_topic_is_read_from_log_start() {
     let home = &dev.home;
     home.pipe(&["produce", "t"], "0\n1\n2\n");
     home.pipe(&["produce", "t"], "3\n4\n");
-    let planned = home.quire(&["topic", "trim", "t", "--before", "2", "--dry-run"]).assert().success();
-    let (table, notes) = (text(&planned.get_output().stdout), text(&planned.get_output().stderr));
+    let (table, notes) = home.output(&["topic", "trim", "t", "--before", "2", "--dry-run"], 0);
     assert!(table.ends_with("    0          0   0        0\n"), "what is deleted in fact: {table}");
     assert!(notes.starts_with("2 records before that position stay"), "{notes}");
     home.stdout(&["topic", "trim", "t", "--before", "3", "--yes"]);
 
     for command in [&["consume", "t", "--from", "0"][..], &["replay", "t", "--from", "0", "--flat-out"]] {
-        let read = home.quire(command).assert().success();
-        let (records, notes) = (text(&read.get_output().stdout), text(&read.get_output().stderr));
+        let (records, notes) = home.output(command, 0);
         assert_eq!(records, "3\n4\n", "{command:?}");
         assert!(
             notes.starts_with("the oldest records were deleted: partition 0 begins at offset 3\n"),

@@ -93,8 +93,7 @@ fn topic_settings_accept_units_and_suggest_right_key() {
 fn tilde_expands_to_home() {
     let home = Home::new();
     home.file("in-home.toml", "[network]\nlisten = \"localhost:0\"\n");
-    let checked = home.quire(&["broker", "--check", "--config=~/in-home.toml"]).assert().success();
-    let stderr = text(&checked.get_output().stderr);
+    let (_, stderr) = home.output(&["broker", "--check", "--config=~/in-home.toml"], 0);
     assert!(stderr.contains(&format!("{}/in-home.toml: fine", home.path().display())), "{stderr}");
 }
 

@@ -4,7 +4,6 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use futures_util::future::try_join_all;
@@ -14,14 +13,12 @@ use quire_client::{BrokerId, Client, NewTopic, PartitionIndex};
 use quire_tests::embedded::Embedded;
 use quire_tests::process::free_address;
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
 
 use super::fixture::{pack, unpack};
 use super::{IDLE, PARTITIONS, TOPICS, check, client_of, fill, record};
+use crate::support::eventually;
 
 const BROKERS: usize = 3;
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 fn config(data: &Path) -> Result<Config> {
     let mut config = Config::new(data);
@@ -60,19 +57,14 @@ pub async fn freeze(target: &Path) -> Result<()> {
 }
 
 async fn in_sync(client: &Client) -> Result<()> {
-    let deadline = Instant::now() + TIMEOUT;
     for topic in TOPICS.iter().chain([&IDLE]) {
-        loop {
-            let found = client.admin().describe_topic(topic).await;
-            let is_in_sync = found.as_ref().is_ok_and(|found| {
-                found.partitions.iter().all(|partition| partition.in_sync_replicas.len() == BROKERS)
-            });
-            if is_in_sync {
-                break;
-            }
-            ensure!(Instant::now() < deadline, "a replica is not in sync: {found:?}");
-            sleep(POLL_INTERVAL).await;
-        }
+        eventually(async || {
+            let found = client.admin().describe_topic(topic).await?.partitions;
+            let is_in_sync = found.iter().all(|partition| partition.in_sync_replicas.len() == BROKERS);
+            ensure!(is_in_sync, "a replica is not in sync: {found:?}");
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
 }

@@ -12,8 +12,7 @@ use anyhow::{Context, Result, ensure};
 use fixture::{pack, unpack};
 use quire_broker::Broker;
 use quire_client::{
-    Client, Compression, GroupConsumer, Header, NewTopic, Offset, PartitionIndex, Position, Profile, Record,
-    Timestamp,
+    Client, Compression, GroupConsumer, Header, NewTopic, Offset, PartitionIndex, Position, Record, Timestamp,
 };
 use quire_tests::repository::root;
 
@@ -56,11 +55,7 @@ fn has_group(version: &str) -> bool {
 }
 
 async fn client_of(broker: &Broker) -> Result<Client> {
-    let credentials = broker.credentials();
-    let profile = Profile::new(format!("quire://{}", broker.address()))
-        .authority_pem(credentials.authority_pem)
-        .identity_pem(credentials.certificate_pem, credentials.key_pem);
-    Ok(Client::connect_with(profile).await?)
+    Ok(Client::connect_with(quire::embedded::profile(broker)).await?)
 }
 
 async fn fill(client: &Client) -> Result<()> {

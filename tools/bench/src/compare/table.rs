@@ -5,7 +5,7 @@ use std::path::Path;
 use quire_command::output::{Align, Palette, Table, counted};
 
 use super::label;
-use crate::figure::{Comparison, FIGURES, FigureValues, Significance, Unit};
+use crate::figure::{Comparison, FIGURES, FigureValues, Unit};
 use crate::quantity;
 use crate::report::Report;
 use crate::{remark, setting};
@@ -136,7 +136,7 @@ fn rows(reports: &[Report], differing: &[(&'static str, Vec<String>)], palette: 
             let this = figure.of(report);
             let compared = figure.of(&reports[0]).filter(|_| index > 0).zip(this.as_ref());
             row.push(this.as_ref().map_or("-".to_owned(), |this| figure.unit.show(this.spread.median)));
-            row.push(compared.map_or(String::new(), |(first, this)| short(&figure.compare(&first, this))));
+            row.push(compared.map_or(String::new(), |(first, this)| figure.compare(&first, this).short()));
         }
         table.row(row);
     }
@@ -156,15 +156,6 @@ fn remark(comparison: Option<Comparison>) -> [String; 2] {
     let Some(comparison) = comparison else { return [String::new(), String::new()] };
     let ratio = comparison.ratio.map(quantity::ratio).unwrap_or_default();
     [ratio, comparison.verdict.words().to_owned()]
-}
-
-fn short(comparison: &Comparison) -> String {
-    let ratio = comparison.ratio.map(quantity::ratio).unwrap_or_default();
-    match comparison.verdict {
-        Significance::Better | Significance::Worse => ratio,
-        Significance::WithinSpread => format!("≈ {ratio}"),
-        Significance::TooFew => format!("{ratio} ?"),
-    }
 }
 
 /// Replaces control characters in text from a report file, so that it cannot control the terminal.

@@ -156,7 +156,7 @@ fn overview(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> St
                     .as_ref()
                     .filter(|_| index > 0)
                     .zip(this.as_ref())
-                    .map_or(String::new(), |(first, this)| short_remark(&figure.compare(first, this))),
+                    .map_or(String::new(), |(first, this)| figure.compare(first, this).short()),
             })
             .collect()
         };
@@ -180,15 +180,6 @@ fn draw_bars(figure: &Figure, bars: &[Bar<'_>], size: Size) -> String {
         Size::Narrow => (360.0, 30.0),
     };
     bars::draw(figure.label, figure.unit, bars, size.class(), width, label_width)
-}
-
-fn short_remark(comparison: &Comparison) -> String {
-    let ratio = comparison.ratio.map(quantity::ratio).unwrap_or_default();
-    match comparison.verdict {
-        Significance::Better | Significance::Worse => ratio,
-        Significance::WithinSpread => format!("≈ {ratio}"),
-        Significance::TooFew => format!("{ratio} ?"),
-    }
 }
 
 /// Returns this report's values of the settings that differ.

@@ -117,7 +117,7 @@ fn fraction(number: u64) -> f64 {
 }
 
 /// A shared handle to a relay's network conditions, which can be changed while it runs. Cheap to clone.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct LinkControl {
     shared: Arc<RwLock<Rules>>,
     changed: watch::Sender<()>,
@@ -130,12 +130,6 @@ struct Rules {
     of_hosts: BTreeMap<(IpAddr, Direction), Conditions>,
     /// Conditions by socket address. They override both.
     particular: BTreeMap<(SocketAddr, Direction), Conditions>,
-}
-
-impl Default for LinkControl {
-    fn default() -> LinkControl {
-        LinkControl { shared: Arc::default(), changed: watch::Sender::new(()) }
-    }
 }
 
 impl LinkControl {
