@@ -8,10 +8,8 @@
 //! The faults of the n-th datagram of a sender and direction depend only on the seed and the conditions ([`FaultInjector`]); only
 //! timing depends on the machine. Sockets, senders and queues are bounded.
 
-mod tcp;
 mod udp;
 
-pub use tcp::TcpRelay;
 pub use udp::UdpRelay;
 
 use std::collections::BTreeMap;
@@ -20,7 +18,6 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use quire_command::random::hash;
-use tokio::sync::watch;
 
 /// Most senders per relay. The UDP relay evicts the one that has been idle longest.
 pub const SENDERS_MAX: usize = 256;
@@ -120,7 +117,6 @@ fn fraction(number: u64) -> f64 {
 #[derive(Debug, Clone, Default)]
 pub struct LinkControl {
     shared: Arc<RwLock<Rules>>,
-    changed: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -178,22 +174,8 @@ impl LinkControl {
         found.or_else(|| rules.general.get(&direction)).copied().unwrap_or_default()
     }
 
-    /// Waits until a direction is not cut.
-    async fn open(&self, sender: SocketAddr, direction: Direction) -> Conditions {
-        let mut changed = self.changed.subscribe();
-        loop {
-            let conditions = self.of(sender, direction);
-            if !conditions.is_cut {
-                return conditions;
-            }
-            // `self` owns the channel's sender, so this cannot fail.
-            let _ = changed.changed().await;
-        }
-    }
-
     fn change(&self, change: impl FnOnce(&mut Rules)) {
         change(&mut self.shared.write().unwrap_or_else(PoisonError::into_inner));
-        self.changed.send_replace(());
     }
 }
 
