@@ -36,18 +36,18 @@ impl Catalog {
         // An interrupted conversion leaves Raft files beside the standalone log, which stays authoritative.
         let identity = dir.parent().and_then(|data| BrokerIdentity::peek(disk, data));
         let is_converted = identity.is_none_or(|found| found.membership == Membership::Cluster);
-        if is_converted && offline::is_node(disk, dir) {
-            return Catalog::of_node(disk, dir);
+        if is_converted && offline::is_node_directory(disk, dir) {
+            return Catalog::read_raft_node(disk, dir);
         }
         let mut image = Image::default();
         let mut is_understood = true;
         let is_read = each_batch(disk, dir, METADATA, |batch| {
-            is_understood = is_understood && apply(&mut image, &batch).is_some();
+            is_understood = is_understood && apply_batch(&mut image, &batch).is_some();
         })?;
         Ok(Catalog { image: Arc::new(image), broker: None, is_whole: is_read && is_understood })
     }
 
-    fn of_node(disk: &dyn Disk, dir: &Path) -> Result<Catalog, InspectError> {
+    fn read_raft_node(disk: &dyn Disk, dir: &Path) -> Result<Catalog, InspectError> {
         let broker = dir.parent().and_then(|data| BrokerIdentity::peek(disk, data)).map(|found| found.broker);
         match offline::read(disk, dir) {
             Ok(node) => Ok(Catalog { image: node.image, broker, is_whole: node.is_whole }),
@@ -114,7 +114,7 @@ impl Catalog {
 }
 
 /// Applies the records of one batch; `None` if this version does not understand them.
-fn apply(image: &mut Image, batch: &Bytes) -> Option<()> {
+fn apply_batch(image: &mut Image, batch: &Bytes) -> Option<()> {
     let header = BatchHeader::parse(batch).ok()?;
     for record in Records::open(&header, batch).ok()? {
         let record = Record::decode(&record.ok()?.value.unwrap_or_default()).ok()?;

@@ -35,7 +35,7 @@ pub trait Clock: Debug + Send + Sync + 'static {
     fn now(&self) -> Now;
 
     /// Checks the wall clock against the time of the last metadata change before this start.
-    fn remember(&self, _earlier: Timestamp) {}
+    fn check_not_before(&self, _earlier: Timestamp) {}
 }
 
 /// The operating system's clocks. Clones share their state.
@@ -73,15 +73,15 @@ const SAMPLE_INTERVAL_MS: i64 = 1000;
 impl SystemClock {
     /// Creates the clock of a standalone broker. Its monotonic time starts now.
     pub fn new() -> SystemClock {
-        SystemClock::with_verdict(ClockVerdict::Alone)
+        SystemClock::with_skew_check(ClockVerdict::Alone)
     }
 
     /// Creates the clock of a cluster member, not yet compared with other brokers' clocks.
-    pub(crate) fn of_member() -> SystemClock {
-        SystemClock::with_verdict(ClockVerdict::Pending)
+    pub(crate) fn for_cluster_member() -> SystemClock {
+        SystemClock::with_skew_check(ClockVerdict::Pending)
     }
 
-    fn with_verdict(verdict: ClockVerdict) -> SystemClock {
+    fn with_skew_check(verdict: ClockVerdict) -> SystemClock {
         let state = ClockState {
             wall: Mutex::new(WallClock::new(verdict)),
             is_trusted: AtomicBool::new(false),
@@ -95,19 +95,19 @@ impl SystemClock {
     }
 
     /// Returns a receiver that signals each detected jump of the wall clock.
-    pub(crate) fn jumps(&self) -> watch::Receiver<()> {
+    pub(crate) fn watch_jumps(&self) -> watch::Receiver<()> {
         self.jumps.subscribe()
     }
 
     /// Applies the controller's verdict on an earlier reading of this clock.
-    pub(crate) fn on_verdict(&self, shown: Now, verdict: ClockVerdict) {
-        let mut wall = self.wall();
+    pub(crate) fn on_skew_check(&self, shown: Now, verdict: ClockVerdict) {
+        let mut wall = self.lock_wall_clock();
         wall.on_verdict(shown.time, verdict);
         self.publish_trust(&wall, shown.time);
     }
 
     /// Waits until this clock may timestamp records: see [`Now::awaits_verdict`].
-    pub(crate) async fn first_verdict(&self) {
+    pub(crate) async fn wait_for_skew_check(&self) {
         while self.now().awaits_verdict {
             tokio::time::sleep(limits::CLOCK_VERDICT_POLL_INTERVAL).await;
         }
@@ -120,7 +120,7 @@ impl SystemClock {
 
     /// Returns how far a wrong wall clock is ahead of other brokers' clocks (ms); negative if it is behind.
     pub(crate) fn wrong_by_ms(&self) -> Option<i64> {
-        match self.wall().verdict() {
+        match self.lock_wall_clock().verdict() {
             ClockVerdict::Wrong { ahead_ms } => Some(ahead_ms),
             ClockVerdict::Pending | ClockVerdict::Uncompared | ClockVerdict::Alone | ClockVerdict::Right => {
                 None
@@ -128,7 +128,7 @@ impl SystemClock {
         }
     }
 
-    fn wall(&self) -> MutexGuard<'_, WallClock> {
+    fn lock_wall_clock(&self) -> MutexGuard<'_, WallClock> {
         self.state.wall.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -144,8 +144,8 @@ impl SystemClock {
     }
 
     /// Checks the wall clock for a jump, and returns whether it is trusted.
-    fn sample(&self, time: Time, shown: Timestamp, ahead_ms: i64) -> bool {
-        let mut wall = self.wall();
+    fn check_for_jump(&self, time: Time, shown: Timestamp, ahead_ms: i64) -> bool {
+        let mut wall = self.lock_wall_clock();
         let jump = wall.sample(time, shown);
         let is_trusted = self.publish_trust(&wall, time);
         self.state.ahead_ms.store(ahead_ms, Ordering::Relaxed);
@@ -198,7 +198,7 @@ impl Clock for SystemClock {
             && state.ahead_ms.load(Ordering::Relaxed).abs_diff(ahead_ms) <= DRIFT_MS_MAX;
         let is_trusted = match is_as_before {
             true => state.is_trusted.load(Ordering::Relaxed),
-            false => self.sample(time, wall, ahead_ms),
+            false => self.check_for_jump(time, wall, ahead_ms),
         };
         let may_set_back = is_trusted && state.allows_set_back.load(Ordering::Relaxed);
         let awaits_verdict = state.awaits_verdict.load(Ordering::Acquire);
@@ -206,9 +206,9 @@ impl Clock for SystemClock {
         Now { time, timestamp, wall, is_trusted, may_set_back, awaits_verdict }
     }
 
-    fn remember(&self, earlier: Timestamp) {
+    fn check_not_before(&self, earlier: Timestamp) {
         let Now { time, wall: shown, .. } = self.now();
-        let mut wall = self.wall();
+        let mut wall = self.lock_wall_clock();
         let is_doubtful = wall.remember(time, shown, earlier);
         self.publish_trust(&wall, time);
         drop(wall);
@@ -232,12 +232,12 @@ mod tests {
     /// Regression: all shards took the same lock in each iteration while the clock was untrusted.
     #[test]
     fn untrusted_clock_is_read_without_the_lock() {
-        let clock = SystemClock::of_member();
+        let clock = SystemClock::for_cluster_member();
         assert!(!clock.now().is_trusted);
         // Prevents a new sample, however slow this machine is.
         clock.state.next_sample_ms.fetch_add(3_600_000, Ordering::Relaxed);
         let (shard, (sender, receiver)) = (clock.clone(), std::sync::mpsc::channel());
-        let held = clock.wall();
+        let held = clock.lock_wall_clock();
         std::thread::spawn(move || sender.send(shard.now().is_trusted));
         let is_trusted = receiver.recv_timeout(std::time::Duration::from_secs(20));
         drop(held);
@@ -247,12 +247,12 @@ mod tests {
     #[tokio::test]
     async fn slow_clock_is_corrected_after_the_first_verdict() {
         const DAY_MS: i64 = 24 * 3600 * 1000;
-        let clock = SystemClock::of_member();
-        clock.on_verdict(clock.now(), ClockVerdict::Pending);
-        assert!(clock.now().awaits_verdict && clock.first_verdict().now_or_never().is_none());
-        clock.on_verdict(clock.now(), ClockVerdict::Wrong { ahead_ms: -DAY_MS });
+        let clock = SystemClock::for_cluster_member();
+        clock.on_skew_check(clock.now(), ClockVerdict::Pending);
+        assert!(clock.now().awaits_verdict && clock.wait_for_skew_check().now_or_never().is_none());
+        clock.on_skew_check(clock.now(), ClockVerdict::Wrong { ahead_ms: -DAY_MS });
         let now = clock.now();
-        assert!(!now.awaits_verdict && clock.first_verdict().now_or_never().is_some());
+        assert!(!now.awaits_verdict && clock.wait_for_skew_check().now_or_never().is_some());
         assert!((now.timestamp.0 - now.wall.0).abs_diff(DAY_MS) <= DRIFT_MS_MAX, "{now:?}");
     }
 

@@ -12,7 +12,7 @@ pub(crate) fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     // `None` means unlimited.
     let Some(mut soft) = limit.current else { return };
-    let hard = highest(limit);
+    let hard = highest_soft_limit(limit);
     if soft < hard {
         let raised = Rlimit { current: Some(hard), ..limit };
         match setrlimit(Resource::Nofile, raised) {
@@ -30,14 +30,14 @@ pub(crate) fn raise_limit() {
 }
 
 /// Returns the highest soft limit to request.
-fn highest(limit: Rlimit) -> u64 {
+fn highest_soft_limit(limit: Rlimit) -> u64 {
     limit.maximum.unwrap_or(OPEN_MAX)
 }
 
 /// Returns how many connections each Kafka listener may hold. Logs it if that is less than `configured`.
 pub(crate) fn connections_max(configured: usize, listeners: usize) -> usize {
     let limit = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok());
-    let possible = limit.map_or(usize::MAX, |limit| per_listener(limit, listeners));
+    let possible = limit.map_or(usize::MAX, |limit| listener_share(limit, listeners));
     if possible < configured {
         tracing::info!(
             limit,
@@ -49,7 +49,7 @@ pub(crate) fn connections_max(configured: usize, listeners: usize) -> usize {
     possible.min(configured)
 }
 
-fn per_listener(limit: usize, listeners: usize) -> usize {
+fn listener_share(limit: usize, listeners: usize) -> usize {
     let each = (limit / 2).saturating_sub(limits::ADMIN_CONNECTIONS_MAX) / listeners;
     each.saturating_sub(limits::CONNECTIONS_SPARE).max(limits::CONNECTIONS_SPARE)
 }
@@ -60,7 +60,10 @@ mod tests {
 
     #[test]
     fn all_listeners_together_leave_half_of_the_descriptors() {
-        assert_eq!([per_listener(4096, 1), per_listener(4096, 2), per_listener(100, 1)], [1952, 960, 32]);
+        assert_eq!(
+            [listener_share(4096, 1), listener_share(4096, 2), listener_share(100, 1)],
+            [1952, 960, 32]
+        );
     }
 
     #[test]
@@ -70,12 +73,12 @@ mod tests {
         setrlimit(Resource::Nofile, lowered).expect("it may be lowered");
         raise_limit();
         let after = getrlimit(Resource::Nofile);
-        assert_eq!(after.current, Some(highest(before)));
+        assert_eq!(after.current, Some(highest_soft_limit(before)));
     }
 
     #[test]
     fn an_unlimited_hard_limit_raises_the_soft_one_too() {
-        assert_eq!(highest(Rlimit { current: Some(256), maximum: None }), OPEN_MAX);
-        assert_eq!(highest(Rlimit { current: Some(256), maximum: Some(1024) }), 1024);
+        assert_eq!(highest_soft_limit(Rlimit { current: Some(256), maximum: None }), OPEN_MAX);
+        assert_eq!(highest_soft_limit(Rlimit { current: Some(256), maximum: Some(1024) }), 1024);
     }
 }

@@ -155,7 +155,7 @@ impl From<SequenceError> for RequestError {
     }
 }
 
-pub(crate) fn unexpected(response: &Response) -> RequestError {
+pub(crate) fn unexpected_response(response: &Response) -> RequestError {
     RequestError::new(ErrorCode::Internal, format!("the controller answered something else: {response:?}"))
 }
 

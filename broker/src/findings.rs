@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// The log target of lines that end a warning or an error. `quire dev` shows them, although it hides other INFO lines.
-pub(crate) const RESOLVED: &str = "quire_broker::findings";
+pub(crate) const RESOLVED_TARGET: &str = "quire_broker::findings";
 
 /// One condition to report to operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub(crate) struct Finding {
 
 /// The check that reported a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Check {
+pub(crate) enum HealthCheck {
     Links,
     Outages,
     Rebuild,
@@ -33,20 +33,20 @@ pub(crate) enum Check {
 
 /// The current findings of one broker. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Findings(Arc<Mutex<BTreeMap<Check, Vec<Finding>>>>);
+pub(crate) struct Findings(Arc<Mutex<BTreeMap<HealthCheck, Vec<Finding>>>>);
 
 /// Shows a duration in one unit: `29 minutes`.
 pub(crate) struct RoundedDuration(pub(crate) Duration);
 
 impl Findings {
     /// Replaces the findings of one check.
-    pub(crate) fn report(&self, check: Check, now: Vec<Finding>) {
+    pub(crate) fn report(&self, check: HealthCheck, now: Vec<Finding>) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let before = all.entry(check).or_default();
-        for Finding { summary, .. } in only_in(before, &now) {
-            tracing::info!(target: RESOLVED, "no longer reported: {summary}");
+        for Finding { summary, .. } in difference(before, &now) {
+            tracing::info!(target: RESOLVED_TARGET, "no longer reported: {summary}");
         }
-        for Finding { summary, detail, needs_action } in only_in(&now, before) {
+        for Finding { summary, detail, needs_action } in difference(&now, before) {
             match needs_action {
                 true => tracing::error!("{summary}: {detail}"),
                 false => tracing::warn!("{summary}: {detail}"),
@@ -60,7 +60,7 @@ impl Findings {
     }
 }
 
-fn only_in<'a>(these: &'a [Finding], others: &'a [Finding]) -> impl Iterator<Item = &'a Finding> {
+fn difference<'a>(these: &'a [Finding], others: &'a [Finding]) -> impl Iterator<Item = &'a Finding> {
     these.iter().filter(|finding| others.iter().all(|other| other.summary != finding.summary))
 }
 

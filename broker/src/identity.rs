@@ -11,8 +11,8 @@ use quire_protocol::BrokerId;
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
 
-const LOCK: &str = "lock";
-const IDENTITY: &str = "broker";
+const LOCK_FILE: &str = "lock";
+const IDENTITY_FILE: &str = "broker";
 const CLUSTER_ID_LEN: usize = 16;
 const DIRECTORY_ID_LEN: usize = 16;
 const BODY_LEN: usize = 4 + CLUSTER_ID_LEN + DIRECTORY_ID_LEN + 1;
@@ -99,7 +99,7 @@ impl LockedDirectory {
     pub(crate) fn open(disk: &dyn Disk, dir: &Path) -> Result<LockedDirectory, DataDirectoryError> {
         let failed = |source| DataDirectoryError::Io { path: dir.to_owned(), source };
         create_durably(disk, dir).map_err(failed)?;
-        let path = dir.join(LOCK);
+        let path = dir.join(LOCK_FILE);
         let on_wait = || {
             tracing::warn!(
                 dir = %dir.display(),
@@ -107,11 +107,13 @@ impl LockedDirectory {
             );
         };
         let lock =
-            lock_within(LOCK_WAIT_MAX, || disk.lock(&path), on_wait).map_err(|error| match error.kind() {
-                io::ErrorKind::WouldBlock => DataDirectoryError::InUse { path: dir.to_owned() },
-                _ => failed(error),
+            lock_with_timeout(LOCK_WAIT_MAX, || disk.lock(&path), on_wait).map_err(|error| {
+                match error.kind() {
+                    io::ErrorKind::WouldBlock => DataDirectoryError::InUse { path: dir.to_owned() },
+                    _ => failed(error),
+                }
             })?;
-        let identity = match small_file::load(disk, dir, IDENTITY, FORMAT) {
+        let identity = match small_file::load(disk, dir, IDENTITY_FILE, FORMAT) {
             Ok(body) => BrokerIdentity::decode(&body).map(Some).ok_or("its fields are impossible".to_owned()),
             Err(LoadError::Missing) => Ok(None),
             Err(LoadError::Version { found: 1, .. }) => {
@@ -120,13 +122,13 @@ impl LockedDirectory {
             Err(error) => Err(error.to_string()),
         };
         let identity =
-            identity.map_err(|what| DataDirectoryError::Identity { path: dir.join(IDENTITY), what })?;
+            identity.map_err(|what| DataDirectoryError::Identity { path: dir.join(IDENTITY_FILE), what })?;
         Ok(LockedDirectory { identity, lock })
     }
 
     /// Stores `identity` unless the directory has it already. All files that the identity depends on must be
     /// durable first. Blocking.
-    pub(crate) fn claim(
+    pub(crate) fn store_identity(
         self,
         disk: &dyn Disk,
         dir: &Path,
@@ -142,7 +144,7 @@ impl LockedDirectory {
 
 /// Retries `lock` for up to `time`, because a killed process holds its locks until it has fully exited. Calls
 /// `on_wait` once, before waiting. Blocking.
-fn lock_within<L>(
+fn lock_with_timeout<L>(
     time: Duration,
     mut lock: impl FnMut() -> io::Result<L>,
     on_wait: impl FnOnce(),
@@ -183,16 +185,16 @@ fn create_durably(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 impl BrokerIdentity {
     /// Reads the identity without locking or changing anything.
     pub(crate) fn peek(disk: &dyn Disk, dir: &Path) -> Option<BrokerIdentity> {
-        BrokerIdentity::decode(&small_file::load(disk, dir, IDENTITY, FORMAT).ok()?)
+        BrokerIdentity::decode(&small_file::load(disk, dir, IDENTITY_FILE, FORMAT).ok()?)
     }
 
     /// The id of the broker that founds a cluster.
-    pub(crate) const FOUNDER: BrokerId = BrokerId(1);
+    pub(crate) const FIRST_BROKER_ID: BrokerId = BrokerId(1);
 
     /// Generates the identity of a new cluster's first broker.
     pub(crate) fn generate() -> BrokerIdentity {
         BrokerIdentity {
-            broker: BrokerIdentity::FOUNDER,
+            broker: BrokerIdentity::FIRST_BROKER_ID,
             cluster_id: hex(&random::<CLUSTER_ID_LEN>()),
             directory: random(),
             membership: Membership::Cluster,
@@ -200,7 +202,7 @@ impl BrokerIdentity {
     }
 
     fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        small_file::replace(disk, dir, IDENTITY, FORMAT, &self.encode()?)
+        small_file::replace(disk, dir, IDENTITY_FILE, FORMAT, &self.encode()?)
     }
 
     fn encode(&self) -> io::Result<Vec<u8>> {
@@ -228,7 +230,7 @@ impl BrokerIdentity {
 
     /// Rewrites a version 1 identity file in the current format. The inner error describes a damaged file.
     fn upgrade(disk: &dyn Disk, dir: &Path) -> io::Result<Result<BrokerIdentity, String>> {
-        let body = match small_file::load(disk, dir, IDENTITY, FORMAT_1) {
+        let body = match small_file::load(disk, dir, IDENTITY_FILE, FORMAT_1) {
             Ok(body) => body,
             Err(error) => return Ok(Err(error.to_string())),
         };
@@ -253,7 +255,7 @@ mod tests {
     fn open(disk: &dyn Disk, dir: &Path) -> Result<DataDirectory, DataDirectoryError> {
         let locked = LockedDirectory::open(disk, dir)?;
         let identity = locked.identity.clone().unwrap_or_else(BrokerIdentity::generate);
-        locked.claim(disk, dir, identity)
+        locked.store_identity(disk, dir, identity)
     }
 
     #[test]
@@ -261,7 +263,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let identity = BrokerIdentity { broker: BrokerId(7), ..BrokerIdentity::generate() };
         let locked = LockedDirectory::open(&OsDisk, dir.path()).expect("new");
-        drop(locked.claim(&OsDisk, dir.path(), identity.clone()).expect("stored"));
+        drop(locked.store_identity(&OsDisk, dir.path(), identity.clone()).expect("stored"));
         let again = LockedDirectory::open(&OsDisk, dir.path()).expect("there");
         assert_eq!(again.identity, Some(identity));
         assert_eq!(unhex::<2>("0aFf"), Some([10, 255]));
@@ -276,7 +278,8 @@ mod tests {
             attempts += 1;
             if attempts < 4 { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(()) }
         };
-        lock_within(Duration::from_secs(60), lock, || warnings += 1).expect("the fourth attempt succeeds");
+        lock_with_timeout(Duration::from_secs(60), lock, || warnings += 1)
+            .expect("the fourth attempt succeeds");
         assert_eq!((attempts, warnings), (4, 1));
     }
 
@@ -290,7 +293,7 @@ mod tests {
             move || open(&disk, dir).map(|directory| directory.identity)
         });
         let is_lock =
-            |event: &Event| matches!(&event.operation, Operation::Lock(path) if path.ends_with(LOCK));
+            |event: &Event| matches!(&event.operation, Operation::Lock(path) if path.ends_with(LOCK_FILE));
         let started = Instant::now();
         while !disk.take_trace().iter().any(is_lock) {
             assert!(started.elapsed() < Duration::from_secs(20), "it tries at once");
@@ -312,7 +315,7 @@ mod tests {
                 Err(kind.into())
             };
             let failed =
-                lock_within(time, lock, || unreachable!("it does not wait")).expect_err("never free");
+                lock_with_timeout(time, lock, || unreachable!("it does not wait")).expect_err("never free");
             assert_eq!((failed.kind(), attempts), (kind, 1));
         }
     }
@@ -322,9 +325,9 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let mut body = 1u32.to_le_bytes().to_vec();
         body.extend_from_slice(&[0xab; CLUSTER_ID_LEN]);
-        small_file::replace(&OsDisk, dir.path(), IDENTITY, FORMAT_1, &body).expect("written");
+        small_file::replace(&OsDisk, dir.path(), IDENTITY_FILE, FORMAT_1, &body).expect("written");
         let first = open(&OsDisk, dir.path()).expect("it is read").identity;
-        assert_eq!((first.broker, first.membership), (BrokerIdentity::FOUNDER, Membership::Alone));
+        assert_eq!((first.broker, first.membership), (BrokerIdentity::FIRST_BROKER_ID, Membership::Alone));
         assert_eq!(first.cluster_id, "ab".repeat(CLUSTER_ID_LEN));
         assert_eq!(open(&OsDisk, dir.path()).expect("again").identity, first, "the directory's id stays");
     }
@@ -355,7 +358,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let disk = OsDisk;
         drop(open(&disk, dir.path()).expect("new"));
-        std::fs::write(dir.path().join(IDENTITY), b"not what was written").expect("overwritten");
+        std::fs::write(dir.path().join(IDENTITY_FILE), b"not what was written").expect("overwritten");
         assert!(matches!(open(&disk, dir.path()), Err(DataDirectoryError::Identity { .. })));
     }
 }

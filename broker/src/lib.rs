@@ -267,7 +267,7 @@ impl Broker {
     /// Waits until the metadata log fails, and returns the reason. The broker then receives no more metadata
     /// updates: restart it. Cancel-safe.
     pub async fn failed(&self) -> String {
-        self.running.failed().await
+        self.running.wait_for_failure().await
     }
 
     /// Shuts down gracefully: rejects new requests, finishes accepted ones, notifies clients, and closes

@@ -11,11 +11,11 @@ pub(crate) struct LogThrottle(Mutex<(Option<Instant>, u64)>);
 
 impl LogThrottle {
     /// If the line may be logged now, returns how many were suppressed before it.
-    pub(crate) fn admit(&self) -> Option<u64> {
-        self.admit_at(Instant::now())
+    pub(crate) fn try_log(&self) -> Option<u64> {
+        self.try_log_at(Instant::now())
     }
 
-    fn admit_at(&self, now: Instant) -> Option<u64> {
+    fn try_log_at(&self, now: Instant) -> Option<u64> {
         let (logged_at, left_out) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if logged_at.is_some_and(|at| now < at + INTERVAL) {
             *left_out += 1;
@@ -34,7 +34,7 @@ mod tests {
     fn logs_once_a_minute_and_counts_suppressed_lines() {
         let (throttle, start) = (LogThrottle::default(), Instant::now());
         let admitted =
-            [0, 1, 59, 60, 200].map(|second| throttle.admit_at(start + Duration::from_secs(second)));
+            [0, 1, 59, 60, 200].map(|second| throttle.try_log_at(start + Duration::from_secs(second)));
         assert_eq!(admitted, [Some(0), None, None, Some(2), Some(0)]);
     }
 }

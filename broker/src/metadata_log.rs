@@ -133,9 +133,9 @@ mod tests {
 
     /// Counts proposals, and completes none.
     #[derive(Debug)]
-    struct Stalled(Quorum, AtomicUsize);
+    struct StalledMetadata(Quorum, AtomicUsize);
 
-    impl Metadata for Stalled {
+    impl Metadata for StalledMetadata {
         fn propose(&self, _: Request) -> BoxFuture<'static, Result<Response, ProposeError>> {
             self.1.fetch_add(1, Ordering::Relaxed);
             Box::pin(std::future::pending())
@@ -159,7 +159,7 @@ mod tests {
         for (leader, expected) in [(0, 64), (1, 21)] {
             let quorum = Quorum { leader: Some((leader, BrokerId(1))), ..Quorum::default() };
             let (metadata, throttle) =
-                (Stalled(quorum, AtomicUsize::new(0)), ProposalThrottle::new(Duration::MAX));
+                (StalledMetadata(quorum, AtomicUsize::new(0)), ProposalThrottle::new(Duration::MAX));
             let propose =
                 |_| Box::pin(throttle.propose(&metadata, Request::DeleteTopic { name: "t".into() }));
             let mut all: Vec<_> = (0..100).map(propose).collect();
@@ -172,7 +172,7 @@ mod tests {
     /// connections indefinitely.
     #[tokio::test(start_paused = true)]
     async fn proposal_without_a_permit_fails_as_unavailable() {
-        let metadata = Stalled(Quorum::default(), AtomicUsize::new(0));
+        let metadata = StalledMetadata(Quorum::default(), AtomicUsize::new(0));
         let throttle = ProposalThrottle::new(Duration::from_secs(1));
         let propose = |_| Box::pin(throttle.propose(&metadata, Request::DeleteTopic { name: "t".into() }));
         let first = timeout(Duration::from_secs(2), select_all((0..22).map(propose))).await;

@@ -24,7 +24,7 @@ pub(crate) struct Memory {
 
 /// Returns `None` on systems without `/proc`.
 pub(crate) fn memory() -> Option<Memory> {
-    parse(&std::fs::read_to_string("/proc/self/status").ok()?)
+    parse_memory(&std::fs::read_to_string("/proc/self/status").ok()?)
 }
 
 /// Returns the size and free space of the file system of `dir`; `None` if it reports no size. Blocking.
@@ -41,11 +41,11 @@ pub(crate) fn open_files() -> Option<(usize, u64)> {
 }
 
 /// Returns the CPU time of the threads whose names start with `prefix`, keyed by the rest of the name.
-pub(crate) fn thread_seconds(prefix: &str) -> BTreeMap<String, f64> {
+pub(crate) fn thread_cpu_seconds(prefix: &str) -> BTreeMap<String, f64> {
     let mut threads = BTreeMap::new();
     for task in std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
         let stat = std::fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-        if let Some((name, seconds)) = parse_thread(&stat)
+        if let Some((name, seconds)) = parse_thread_stat(&stat)
             && let Some(rest) = name.strip_prefix(prefix)
         {
             *threads.entry(rest.to_owned()).or_default() += seconds;
@@ -55,13 +55,13 @@ pub(crate) fn thread_seconds(prefix: &str) -> BTreeMap<String, f64> {
 }
 
 /// Name and processor time: fields 2, 14 and 15 of proc_pid_stat(5), the times in hundredths of a second.
-fn parse_thread(stat: &str) -> Option<(&str, f64)> {
+fn parse_thread_stat(stat: &str) -> Option<(&str, f64)> {
     let (name, rest) = stat.split_once('(')?.1.rsplit_once(')')?;
     let mut times = rest.split_whitespace().skip(11).map(|ticks| ticks.parse::<f64>().ok());
     Some((name, (times.next()?? + times.next()??) / 100.0))
 }
 
-fn parse(status: &str) -> Option<Memory> {
+fn parse_memory(status: &str) -> Option<Memory> {
     let bytes = |name| {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
         line.split_whitespace().next()?.parse::<u64>().ok().map(|kibibytes| kibibytes * 1024)
@@ -75,14 +75,14 @@ mod tests {
 
     #[test]
     fn a_thread_has_user_and_system_time() {
-        assert_eq!(parse_thread("7 (a (b) S 1 1 1 0 -1 64 9 0 3 0 120 30 5 5 20"), Some(("a (b", 1.5)));
+        assert_eq!(parse_thread_stat("7 (a (b) S 1 1 1 0 -1 64 9 0 3 0 120 30 5 5 20"), Some(("a (b", 1.5)));
     }
 
     #[test]
     fn memory_is_parsed_from_proc_status() {
         let status = "Name:\tquire\nVmHWM:\t   99 kB\nVmRSS:\t   12 kB\nRssAnon:\t    8 kB\n";
-        assert_eq!(parse(status), Some(Memory { resident: 12_288, anonymous: 8_192 }));
-        assert_eq!(parse("VmRSS:\t   12 kB\n"), None);
+        assert_eq!(parse_memory(status), Some(Memory { resident: 12_288, anonymous: 8_192 }));
+        assert_eq!(parse_memory("VmRSS:\t   12 kB\n"), None);
     }
 
     #[test]

@@ -30,7 +30,7 @@ impl StartProgress {
         *self.0.borrow()
     }
 
-    pub(crate) fn enter(&self, phase: StartPhase) {
+    pub(crate) fn set_phase(&self, phase: StartPhase) {
         self.0.send_replace(phase);
     }
 }

@@ -102,13 +102,13 @@ impl Recovery {
         let metadata_dir = dir.join("metadata");
         let unreadable = |what: String| RecoveryError::Metadata { path: metadata_dir.clone(), what };
         let offline = offline::read(&*disk, &metadata_dir).map_err(|error| unreadable(error.to_string()))?;
-        let plan = match offline.unfinished(identity.broker) {
+        let plan = match offline.interrupted_node_id(identity.broker) {
             Some(node) => Plan::Finish { node },
             None => {
                 let recovered = recovery::recover(&offline.image, identity.broker).ok_or_else(|| {
                     unreadable("it does not name this broker, which never finished joining".to_owned())
                 })?;
-                if recovered.removed.is_empty() && offline.is_alone() {
+                if recovered.removed.is_empty() && offline.is_only_voter() {
                     return Err(RecoveryError::Complete(identity.broker));
                 }
                 let lost = recovered.removed.into_iter();

@@ -31,26 +31,27 @@ impl StopBudget {
     const CLOSING_MESSAGE_MIN: Duration = Duration::from_millis(100);
     const CLOSING_MESSAGE_MAX: Duration = Duration::from_secs(1);
 
-    pub(crate) fn begin(whole: Duration) -> StopBudget {
+    pub(crate) fn start(whole: Duration) -> StopBudget {
         StopBudget { started: Instant::now(), whole }
     }
 
     /// Returns the time left to hand over leaderships.
-    pub(crate) fn handover(self) -> Duration {
-        self.until(self.whole / 2)
+    pub(crate) fn handover_time_left(self) -> Duration {
+        self.time_until(self.whole / 2)
     }
 
     /// Returns the time left for clients to receive their responses.
-    pub(crate) fn responses(self) -> Duration {
-        self.until(self.whole / 4 * 3)
+    pub(crate) fn response_time_left(self) -> Duration {
+        self.time_until(self.whole / 4 * 3)
     }
 
     /// Returns the time for one closing message and its response.
-    pub(crate) fn closing_message(self) -> Duration {
-        (self.until(self.whole) / 3).clamp(StopBudget::CLOSING_MESSAGE_MIN, StopBudget::CLOSING_MESSAGE_MAX)
+    pub(crate) fn closing_message_timeout(self) -> Duration {
+        (self.time_until(self.whole) / 3)
+            .clamp(StopBudget::CLOSING_MESSAGE_MIN, StopBudget::CLOSING_MESSAGE_MAX)
     }
 
-    fn until(self, part: Duration) -> Duration {
+    fn time_until(self, part: Duration) -> Duration {
         part.saturating_sub(self.started.elapsed())
     }
 }
@@ -80,7 +81,7 @@ impl Stopping {
     }
 
     /// Returns once the stop is requested. Cancel-safe.
-    pub(crate) async fn requested(&mut self) {
+    pub(crate) async fn wait_for_stop(&mut self) {
         let _ = self.0.wait_for(|stop| *stop).await;
     }
 }
@@ -108,7 +109,7 @@ impl ActiveCount {
     }
 
     /// Waits until no operation is in progress.
-    pub(crate) async fn idle(&self) {
+    pub(crate) async fn wait_until_idle(&self) {
         let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
 }
@@ -125,13 +126,13 @@ mod tests {
 
     #[test]
     fn a_stop_in_which_every_wait_times_out_stays_within_its_budget() {
-        let mut budget = StopBudget::begin(Duration::from_secs(9));
-        let closing_message: fn(StopBudget) -> Duration = StopBudget::closing_message;
+        let mut budget = StopBudget::start(Duration::from_secs(9));
+        let closing_message: fn(StopBudget) -> Duration = StopBudget::closing_message_timeout;
         let mut waited = Duration::ZERO;
         for wait in [
-            StopBudget::handover,
+            StopBudget::handover_time_left,
             closing_message,
-            StopBudget::responses,
+            StopBudget::response_time_left,
             closing_message,
             closing_message,
             closing_message,
@@ -152,7 +153,7 @@ mod tests {
         assert_eq!(active.count(), 2);
         let waiting = tokio::spawn({
             let active = active.clone();
-            async move { active.idle().await }
+            async move { active.wait_until_idle().await }
         });
         drop(first);
         tokio::task::yield_now().await;
@@ -166,7 +167,7 @@ mod tests {
         let (signal, mut stopping) = StopSignal::new();
         assert!(!stopping.is_requested());
         drop(signal);
-        stopping.requested().await;
+        stopping.wait_for_stop().await;
         assert!(stopping.is_requested());
     }
 }

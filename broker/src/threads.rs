@@ -17,7 +17,7 @@ pub(crate) fn spawn(name: String, body: impl FnOnce() + Send + 'static) -> io::R
         move || {
             // Unwind safety does not matter, because the process aborts.
             if let Err(panic) = catch_unwind(AssertUnwindSafe(body)) {
-                end_process(&name, &*panic);
+                abort_on_panic(&name, &*panic);
             }
         }
     };
@@ -31,17 +31,21 @@ pub(crate) fn spawn_task(
 ) -> tokio::task::JoinHandle<()> {
     tokio::spawn(async move {
         if let Err(panic) = AssertUnwindSafe(body).catch_unwind().await {
-            end_process(name, &*panic);
+            abort_on_panic(name, &*panic);
         }
     })
 }
 
-fn end_process(name: &str, panic: &(dyn Any + Send)) -> ! {
-    tracing::error!(name, what = message(panic), "the broker panicked and ends at once: this is a defect");
+fn abort_on_panic(name: &str, panic: &(dyn Any + Send)) -> ! {
+    tracing::error!(
+        name,
+        what = panic_message(panic),
+        "the broker panicked and ends at once: this is a defect"
+    );
     std::process::abort();
 }
 
-fn message(panic: &(dyn Any + Send)) -> &str {
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no message")
 }
@@ -62,15 +66,15 @@ mod tests {
 
     const SIGABRT: i32 = 6;
 
-    const IS_CHILD: &str = "QUIRE_TEST_CHILD";
+    const CHILD_ENV_VAR: &str = "QUIRE_TEST_CHILD";
 
     /// Runs `test` again in a child process, which calls `doomed` and must abort.
     fn assert_aborts(test: &str, doomed: fn()) {
-        if std::env::var_os(IS_CHILD).is_some() {
+        if std::env::var_os(CHILD_ENV_VAR).is_some() {
             return doomed();
         }
         let mut child = Command::new(std::env::current_exe().expect("this test is a program"));
-        child.args([&format!("threads::tests::{test}"), "--exact"]).env(IS_CHILD, "1");
+        child.args([&format!("threads::tests::{test}"), "--exact"]).env(CHILD_ENV_VAR, "1");
         let status = child.stdout(Stdio::null()).stderr(Stdio::null()).status().expect("it runs");
         assert_eq!(status.signal(), Some(SIGABRT), "{status}");
     }

@@ -20,10 +20,10 @@ pub(crate) use pace::{StallDetector, Stalled};
 pub(crate) use upload::{Upload, UploadError};
 
 /// Uploads reserve their whole announced length while together they hold at most the budget divided by this.
-const ANNOUNCED_DIVISOR: usize = 8;
+const WHOLE_UPLOADS_DIVISOR: usize = 8;
 /// Uploads reserve step by step while together they hold at most the budget divided by this. Beyond that, an
 /// upload waits for all its remaining memory at once, so that partial uploads cannot deadlock.
-const STEPWISE_DIVISOR: usize = 4;
+const STEPWISE_UPLOADS_DIVISOR: usize = 4;
 
 /// One shared resource. No single reservation may exceed half of it.
 #[derive(Debug)]
@@ -72,12 +72,12 @@ struct State {
 struct Waiter {
     ticket: u64,
     account: Account,
-    want: Demand,
+    want: ReservationRequest,
     granted: oneshot::Sender<usize>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Demand {
+struct ReservationRequest {
     /// The amount already reserved.
     held: usize,
     rest: usize,
@@ -91,8 +91,8 @@ impl Budget {
     }
 
     /// Opens an account for a new connection. Before a login, `user` is the client's address.
-    pub(crate) fn account(self: &Arc<Budget>, user: &str) -> Account {
-        let users = &mut self.state().users;
+    pub(crate) fn open_account(self: &Arc<Budget>, user: &str) -> Account {
+        let users = &mut self.lock_state().users;
         let of_user = users.get(user).cloned().unwrap_or_else(|| {
             users.retain(|_, held| Arc::strong_count(held) > 1);
             Arc::clone(users.entry(user.to_owned()).or_default())
@@ -109,25 +109,25 @@ impl Budget {
     }
 
     pub(crate) fn used(&self) -> usize {
-        self.state().used
+        self.lock_state().used
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Account {
     /// Waits for this amount, capped at half of the budget.
-    pub(crate) async fn take(&self, amount: usize) -> Reservation {
+    pub(crate) async fn reserve(&self, amount: usize) -> Reservation {
         let mut held = Reservation::empty(self, false);
         held.grow(amount.min(self.0.budget.size.div_ceil(2)), None).await;
         held
     }
 
-    /// Like [`Account::take`], but returns `None` instead of waiting.
-    pub(crate) fn try_take(&self, amount: usize) -> Option<Reservation> {
-        futures_util::FutureExt::now_or_never(self.take(amount))
+    /// Like [`Account::reserve`], but returns `None` instead of waiting.
+    pub(crate) fn try_reserve(&self, amount: usize) -> Option<Reservation> {
+        futures_util::FutureExt::now_or_never(self.reserve(amount))
     }
 
     pub(crate) fn held(&self) -> usize {
@@ -136,7 +136,7 @@ impl Account {
 
     /// Returns whether this account holds a reservation while other clients wait.
     fn blocks_others(&self) -> bool {
-        self.held() > 0 && self.0.budget.state().is_contended
+        self.held() > 0 && self.0.budget.lock_state().is_contended
     }
 }
 
@@ -148,14 +148,14 @@ impl Reservation {
     /// Waits for `rest` more, or for `step` of it. Cancel-safe: the next call resumes the same wait.
     async fn grow(&mut self, rest: usize, step: Option<usize>) {
         if self.waiting.is_none() {
-            let want = Demand { held: self.amount, rest, step };
-            let mut state = self.account.0.budget.state();
-            let amount = state.amount(&self.account.0, want);
+            let want = ReservationRequest { held: self.amount, rest, step };
+            let mut state = self.account.0.budget.lock_state();
+            let amount = state.next_grant(&self.account.0, want);
             if state.queue.is_empty()
                 && fits_connection(&self.account.0, want, amount)
                 && state.fits(&self.account.0, amount)
             {
-                state.add(&self.account.0, amount, self.is_upload);
+                state.add_usage(&self.account.0, amount, self.is_upload);
                 self.amount += amount;
                 return;
             }
@@ -163,7 +163,7 @@ impl Reservation {
             state.tickets += 1;
             let ticket = state.tickets;
             state.queue.push_back(Waiter { ticket, account: self.account.clone(), want, granted });
-            state.serve();
+            state.grant_waiters();
             self.waiting = Some((ticket, receiver));
         }
         if let Some((_, receiver)) = &mut self.waiting {
@@ -177,9 +177,9 @@ impl Reservation {
     /// Stops counting the reservation as an upload.
     fn end_upload(&mut self) {
         if std::mem::take(&mut self.is_upload) {
-            let mut state = self.account.0.budget.state();
+            let mut state = self.account.0.budget.lock_state();
             state.uploading -= self.amount;
-            state.serve();
+            state.grant_waiters();
         }
     }
 }
@@ -187,7 +187,7 @@ impl Reservation {
 impl Drop for Reservation {
     fn drop(&mut self) {
         let balance = &self.account.0;
-        let mut state = balance.budget.state();
+        let mut state = balance.budget.lock_state();
         if let Some((ticket, receiver)) = &mut self.waiting {
             state.queue.retain(|waiter| waiter.ticket != *ticket);
             self.amount += receiver.try_recv().unwrap_or(0);
@@ -196,16 +196,18 @@ impl Drop for Reservation {
         state.uploading -= if self.is_upload { self.amount } else { 0 };
         balance.of_user.fetch_sub(self.amount, Relaxed);
         balance.of_connection.fetch_sub(self.amount, Relaxed);
-        state.serve();
+        state.grant_waiters();
     }
 }
 
 impl State {
     /// Returns how much to grant next.
-    fn amount(&self, balance: &Balance, want: Demand) -> usize {
+    fn next_grant(&self, balance: &Balance, want: ReservationRequest) -> usize {
         let size = balance.budget.size;
-        let is_announced = want.held == 0 && self.uploading + want.rest <= size / ANNOUNCED_DIVISOR;
-        let step = want.step.filter(|step| !is_announced && self.uploading + step <= size / STEPWISE_DIVISOR);
+        let is_announced = want.held == 0 && self.uploading + want.rest <= size / WHOLE_UPLOADS_DIVISOR;
+        let step = want
+            .step
+            .filter(|step| !is_announced && self.uploading + step <= size / STEPWISE_UPLOADS_DIVISOR);
         step.unwrap_or(want.rest)
     }
 
@@ -215,7 +217,7 @@ impl State {
         of_user + amount <= left_by_others - left_by_others / 4
     }
 
-    fn add(&mut self, balance: &Balance, amount: usize, is_upload: bool) {
+    fn add_usage(&mut self, balance: &Balance, amount: usize, is_upload: bool) {
         self.used += amount;
         self.uploading += if is_upload { amount } else { 0 };
         balance.of_user.fetch_add(amount, Relaxed);
@@ -223,14 +225,14 @@ impl State {
     }
 
     /// Grants the amounts that fit now.
-    fn serve(&mut self) {
+    fn grant_waiters(&mut self) {
         // The smallest amount held by a user with a blocked waiter.
         let mut blocked_at: Option<usize> = None;
         // Connections with a waiter that exceeds their limit.
         let mut full = HashSet::new();
         let mut at = 0;
         while let Some(Waiter { account, want, .. }) = self.queue.get(at) {
-            let (amount, of_user) = (self.amount(&account.0, *want), account.0.of_user.load(Relaxed));
+            let (amount, of_user) = (self.next_grant(&account.0, *want), account.0.of_user.load(Relaxed));
             // An upload that has started does not wait behind its connection's waiter, which may need its memory.
             let is_behind = want.held == 0 && full.contains(&Arc::as_ptr(&account.0));
             if is_behind || blocked_at.is_some_and(|held| held <= of_user) {
@@ -241,7 +243,7 @@ impl State {
             } else if !self.fits(&account.0, amount) {
                 (blocked_at, at) = (Some(of_user), at + 1);
             } else if let Some(Waiter { account, want, granted, .. }) = self.queue.remove(at) {
-                self.add(&account.0, amount, want.step.is_some());
+                self.add_usage(&account.0, amount, want.step.is_some());
                 // Cannot fail: a reservation dequeues its waiter before it drops the receiver.
                 let _ = granted.send(amount);
             }
@@ -251,7 +253,7 @@ impl State {
 }
 
 /// Whether the amount is within the connection's limit. A connection's only reservation is exempt.
-fn fits_connection(balance: &Balance, want: Demand, amount: usize) -> bool {
+fn fits_connection(balance: &Balance, want: ReservationRequest, amount: usize) -> bool {
     let held = balance.of_connection.load(Relaxed);
     held == want.held || held + amount <= balance.budget.connection_max
 }

@@ -28,7 +28,7 @@ impl StallDetector {
         StallDetector { step: (len / limits::STALL_STEPS).max(1), moved: 0, since: Instant::now() }
     }
 
-    pub(crate) fn moved(&mut self, bytes: usize) {
+    pub(crate) fn record_progress(&mut self, bytes: usize) {
         self.moved += bytes;
         if self.moved >= self.step {
             (self.moved, self.since) = (0, Instant::now());
@@ -37,7 +37,7 @@ impl StallDetector {
 
     /// Runs one read or write of a client with these accounts. Cancel-safe if `io` is. Fails if the transfer
     /// [stalls](Pace::stalled) first.
-    pub(crate) async fn watch<T>(
+    pub(crate) async fn run_io<T>(
         &self,
         accounts: &[&Account],
         io: impl Future<Output = T>,
@@ -45,13 +45,13 @@ impl StallDetector {
         tokio::select! {
             biased;
             done = io => Ok(done),
-            () = self.stalled(accounts) => Err(Stalled),
+            () = self.wait_for_stall(accounts) => Err(Stalled),
         }
     }
 
     /// Returns once there was no progress for too long, and other clients wait for a budget in which one of
     /// the accounts holds a part.
-    pub(crate) async fn stalled(&self, accounts: &[&Account]) {
+    pub(crate) async fn wait_for_stall(&self, accounts: &[&Account]) {
         if accounts.is_empty() {
             return pending().await;
         }

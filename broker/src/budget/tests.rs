@@ -10,39 +10,39 @@ use tokio::time::{Instant, sleep, timeout};
 use super::*;
 
 const KIB: usize = 1024;
-const SIZE: usize = 1024 * KIB;
+const BUDGET_BYTES: usize = 1024 * KIB;
 
-fn budget() -> Arc<Budget> {
-    Budget::new(SIZE, SIZE / 4)
+fn test_budget() -> Arc<Budget> {
+    Budget::new(BUDGET_BYTES, BUDGET_BYTES / 4)
 }
 
 /// Reserves this amount on one new connection after another, until that would wait.
-fn fill(budget: &Arc<Budget>, user: &str, amount: usize) -> Vec<Reservation> {
-    std::iter::from_fn(|| budget.account(user).try_take(amount)).collect()
+fn exhaust_budget(budget: &Arc<Budget>, user: &str, amount: usize) -> Vec<Reservation> {
+    std::iter::from_fn(|| budget.open_account(user).try_reserve(amount)).collect()
 }
 
-fn waiting(account: &Account, amount: usize) -> Pin<Box<impl Future<Output = Reservation>>> {
-    let mut taking = Box::pin(account.take(amount));
+fn pending_reservation(account: &Account, amount: usize) -> Pin<Box<impl Future<Output = Reservation>>> {
+    let mut taking = Box::pin(account.reserve(amount));
     assert!((&mut taking).now_or_never().is_none(), "it waits");
     taking
 }
 
 #[test]
 fn a_connection_holds_its_share_and_waits_without_blocking_others() {
-    let budget = budget();
-    let account = budget.account("a");
-    let mut held: Vec<_> = std::iter::from_fn(|| account.try_take(KIB)).collect();
-    assert_eq!(budget.used(), SIZE / 4);
-    let next = waiting(&account, KIB);
-    assert!(budget.account("a").try_take(KIB).is_some() && !account.blocks_others());
+    let budget = test_budget();
+    let account = budget.open_account("a");
+    let mut held: Vec<_> = std::iter::from_fn(|| account.try_reserve(KIB)).collect();
+    assert_eq!(budget.used(), BUDGET_BYTES / 4);
+    let next = pending_reservation(&account, KIB);
+    assert!(budget.open_account("a").try_reserve(KIB).is_some() && !account.blocks_others());
     held.pop();
     assert!(next.now_or_never().is_some());
 }
 
 #[test]
 fn each_user_leaves_some_for_the_next() {
-    let budget = budget();
-    let held = ["a", "b", "c"].map(|user| fill(&budget, user, KIB));
+    let budget = test_budget();
+    let held = ["a", "b", "c"].map(|user| exhaust_budget(&budget, user, KIB));
     assert_eq!(held.each_ref().map(Vec::len), [768, 192, 48]);
     drop(held);
     assert_eq!(budget.used(), 0);
@@ -51,12 +51,12 @@ fn each_user_leaves_some_for_the_next() {
 #[test]
 fn a_large_amount_is_not_starved_by_small_ones_of_any_larger_user() {
     for user in ["a", "b"] {
-        let budget = budget();
-        let mut held = fill(&budget, "a", KIB);
-        let account = budget.account(user);
-        let mut large = waiting(&account, SIZE / 4);
+        let budget = test_budget();
+        let mut held = exhaust_budget(&budget, "a", KIB);
+        let account = budget.open_account(user);
+        let mut large = pending_reservation(&account, BUDGET_BYTES / 4);
         while (&mut large).now_or_never().is_none() {
-            assert!(budget.account("a").try_take(KIB).is_none(), "a small one overtakes");
+            assert!(budget.open_account("a").try_reserve(KIB).is_none(), "a small one overtakes");
             held.pop().expect("the large one fits before all are returned");
         }
     }
@@ -65,39 +65,39 @@ fn a_large_amount_is_not_starved_by_small_ones_of_any_larger_user() {
 /// Regression: small reads and batches on a connection's other streams kept a large one waiting forever.
 #[test]
 fn a_large_amount_is_not_starved_by_small_ones_of_its_connection() {
-    let account = budget().account("a");
-    let mut held: Vec<_> = std::iter::from_fn(|| account.try_take(KIB)).collect();
-    let mut large = waiting(&account, SIZE / 8);
+    let account = test_budget().open_account("a");
+    let mut held: Vec<_> = std::iter::from_fn(|| account.try_reserve(KIB)).collect();
+    let mut large = pending_reservation(&account, BUDGET_BYTES / 8);
     while (&mut large).now_or_never().is_none() {
-        assert!(account.try_take(KIB).is_none(), "a small one overtakes");
+        assert!(account.try_reserve(KIB).is_none(), "a small one overtakes");
         held.pop().expect("the large one fits before all are returned");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_upload_that_has_started_overtakes_the_waiters_of_its_connection() {
-    let account = budget().account("a");
-    let (mut client, mut socket) = duplex(SIZE);
-    let mut upload = Upload::new(&account, SIZE / 4, None);
+    let account = test_budget().open_account("a");
+    let (mut client, mut socket) = duplex(BUDGET_BYTES);
+    let mut upload = Upload::new(&account, BUDGET_BYTES / 4, None);
     assert!(upload.receive(&mut socket).now_or_never().is_none());
-    let _queued = waiting(&account, SIZE / 4);
-    client.write_all(&vec![7; SIZE / 4]).await.expect("there is room");
+    let _queued = pending_reservation(&account, BUDGET_BYTES / 4);
+    client.write_all(&vec![7; BUDGET_BYTES / 4]).await.expect("there is room");
     assert_eq!(upload.receive(&mut socket).now_or_never(), Some(Ok(())));
 }
 
 #[test]
 fn another_user_overtakes_the_waiters_of_a_full_one() {
-    let budget = budget();
-    let (_held, account) = (fill(&budget, "a", KIB), budget.account("a"));
-    let _queued = waiting(&account, KIB);
-    assert!(budget.account("b").try_take(KIB).is_some());
+    let budget = test_budget();
+    let (_held, account) = (exhaust_budget(&budget, "a", KIB), budget.open_account("a"));
+    let _queued = pending_reservation(&account, KIB);
+    assert!(budget.open_account("b").try_reserve(KIB).is_some());
 }
 
 #[test]
 fn cancelled_waiter_releases_its_grant() {
-    let budget = budget();
-    let (held, account) = (fill(&budget, "a", KIB), budget.account("a"));
-    let queued = waiting(&account, KIB);
+    let budget = test_budget();
+    let (held, account) = (exhaust_budget(&budget, "a", KIB), budget.open_account("a"));
+    let queued = pending_reservation(&account, KIB);
     drop(held);
     assert_eq!(budget.used(), KIB);
     drop(queued);
@@ -106,9 +106,9 @@ fn cancelled_waiter_releases_its_grant() {
 
 #[tokio::test(start_paused = true)]
 async fn memory_follows_the_bytes_that_arrived() {
-    let budget = budget();
-    let (mut client, mut socket) = duplex(SIZE);
-    let mut upload = Upload::new(&budget.account("a"), SIZE / 4, None);
+    let budget = test_budget();
+    let (mut client, mut socket) = duplex(BUDGET_BYTES);
+    let mut upload = Upload::new(&budget.open_account("a"), BUDGET_BYTES / 4, None);
     let mut used = Vec::new();
     for len in [0, 5 * KIB, 20 * KIB] {
         client.write_all(&vec![7; len]).await.expect("there is room");
@@ -116,17 +116,17 @@ async fn memory_follows_the_bytes_that_arrived() {
         used.push(budget.used() / KIB);
     }
     assert_eq!(used, [4, 16, 64]);
-    client.write_all(&vec![7; SIZE / 4]).await.expect("there is room");
+    client.write_all(&vec![7; BUDGET_BYTES / 4]).await.expect("there is room");
     upload.receive(&mut socket).await.expect("it is complete");
-    assert!(upload.finish().0 == vec![7; SIZE / 4], "it has its bytes, and none of the next message");
+    assert!(upload.finish().0 == vec![7; BUDGET_BYTES / 4], "it has its bytes, and none of the next message");
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_ordinary_upload_gets_its_whole_buffer_at_once() {
-    let budget = budget();
+    let budget = test_budget();
     let (_client, mut socket) = duplex(1);
     for _ in 0..100 {
-        let mut upload = Upload::new(&budget.account("a"), 100 * KIB, None);
+        let mut upload = Upload::new(&budget.open_account("a"), 100 * KIB, None);
         assert!(upload.receive(&mut socket).now_or_never().is_none());
         assert_eq!(budget.used(), 100 * KIB);
     }
@@ -134,15 +134,17 @@ async fn an_ordinary_upload_gets_its_whole_buffer_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn half_received_uploads_never_wait_for_each_other_forever() {
-    for (users, len) in [(1, SIZE / 2), (3, SIZE / 2), (1, SIZE / 4), (7, 100 * KIB)] {
-        let budget = budget();
+    for (users, len) in [(1, BUDGET_BYTES / 2), (3, BUDGET_BYTES / 2), (1, BUDGET_BYTES / 4), (7, 100 * KIB)]
+    {
+        let budget = test_budget();
         let uploads = (0..100).map(async |number| {
             let (mut client, mut socket) = duplex(KIB);
-            let mut upload = Upload::new(&budget.account(&format!("user {}", number % users)), len, None);
+            let mut upload =
+                Upload::new(&budget.open_account(&format!("user {}", number % users)), len, None);
             let sent =
                 async { tokio::io::copy(&mut tokio::io::repeat(7).take(len as u64), &mut client).await };
             let (_, received) = tokio::join!(sent, upload.receive(&mut socket));
-            assert!(budget.used() <= SIZE);
+            assert!(budget.used() <= BUDGET_BYTES);
             received
         });
         let received = timeout(limits::STALL_TIME_MAX, join_all(uploads)).await.expect("no deadlock");
@@ -151,13 +153,13 @@ async fn half_received_uploads_never_wait_for_each_other_forever() {
 }
 
 /// Runs an upload at `rate` bytes per second, and returns its outcome and its duration in seconds.
-async fn upload_at(rate: usize, is_contended: bool) -> (Result<(), UploadError>, u64) {
-    let (budget, started) = (budget(), Instant::now());
-    let (mut client, mut socket) = duplex(SIZE);
-    let mut upload = Upload::new(&budget.account("a"), SIZE / 8, None);
+async fn upload_at_rate(rate: usize, is_contended: bool) -> (Result<(), UploadError>, u64) {
+    let (budget, started) = (test_budget(), Instant::now());
+    let (mut client, mut socket) = duplex(BUDGET_BYTES);
+    let mut upload = Upload::new(&budget.open_account("a"), BUDGET_BYTES / 8, None);
     assert!(upload.receive(&mut socket).now_or_never().is_none());
-    let (_held, other) = (fill(&budget, "a", KIB), budget.account("a"));
-    let _queued = is_contended.then(|| waiting(&other, KIB));
+    let (_held, other) = (exhaust_budget(&budget, "a", KIB), budget.open_account("a"));
+    let _queued = is_contended.then(|| pending_reservation(&other, KIB));
     tokio::spawn(async move {
         while client.write_all(&vec![0; rate]).await.is_ok() {
             sleep(std::time::Duration::from_secs(1)).await;
@@ -168,23 +170,23 @@ async fn upload_at(rate: usize, is_contended: bool) -> (Result<(), UploadError>,
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_upload_loses_its_memory_only_while_others_wait() {
-    assert_eq!(upload_at(10, true).await, (Err(Stalled.into()), 2));
-    assert_eq!(upload_at(10, false).await, (Err(UploadError::TooSlow), 30));
-    assert_eq!(upload_at(8 * KIB, true).await, (Ok(()), 15));
+    assert_eq!(upload_at_rate(10, true).await, (Err(Stalled.into()), 2));
+    assert_eq!(upload_at_rate(10, false).await, (Err(UploadError::TooSlow), 30));
+    assert_eq!(upload_at_rate(8 * KIB, true).await, (Ok(()), 15));
 }
 
 /// Uses the sizes of the budgets for timestamp lookups (per connection) and password checks (per address).
 #[test]
 fn backlog_on_a_small_budget_does_not_delay_other_clients() {
     let lookups = Budget::new(limits::TIME_LOOKUPS_MAX, 1);
-    let (busy, other) = (lookups.account("a"), lookups.account("a"));
-    let _running = busy.try_take(1).expect("it is free");
-    let _backlog: Vec<_> = (0..100).map(|_| waiting(&busy, 1)).collect();
-    assert!(other.try_take(1).is_some());
+    let (busy, other) = (lookups.open_account("a"), lookups.open_account("a"));
+    let _running = busy.try_reserve(1).expect("it is free");
+    let _backlog: Vec<_> = (0..100).map(|_| pending_reservation(&busy, 1)).collect();
+    assert!(other.try_reserve(1).is_some());
 
     let checks = Budget::new(4, 1);
-    let _running = fill(&checks, "127.0.0.2", 1);
-    let connections: Vec<_> = (0..100).map(|_| checks.account("127.0.0.2")).collect();
-    let _backlog: Vec<_> = connections.iter().map(|account| waiting(account, 1)).collect();
-    assert!(checks.account("127.0.0.1").try_take(1).is_some());
+    let _running = exhaust_budget(&checks, "127.0.0.2", 1);
+    let connections: Vec<_> = (0..100).map(|_| checks.open_account("127.0.0.2")).collect();
+    let _backlog: Vec<_> = connections.iter().map(|account| pending_reservation(account, 1)).collect();
+    assert!(checks.open_account("127.0.0.1").try_reserve(1).is_some());
 }

@@ -13,9 +13,9 @@ use tokio::time::{Instant, timeout_at};
 use super::{Account, Reservation, StallDetector, Stalled};
 
 /// The first buffer of an upload that grows (bytes).
-const FIRST_STEP_BYTES: usize = 4096;
+const FIRST_BUFFER_BYTES: usize = 4096;
 /// The factor by which the buffer grows.
-const GROWTH: usize = 4;
+const GROWTH_FACTOR: usize = 4;
 
 /// A message that is arriving.
 #[derive(Debug)]
@@ -66,10 +66,10 @@ impl Upload {
             }
             let room = self.memory.amount - self.bytes.len();
             let (mut buffer, accounts) = ((&mut self.bytes).limit(room), [&self.memory.account]);
-            let read = timeout_at(self.due, self.pace.watch(&accounts, from.read_buf(&mut buffer))).await;
+            let read = timeout_at(self.due, self.pace.run_io(&accounts, from.read_buf(&mut buffer))).await;
             match read.map_err(|_| UploadError::TooSlow)?? {
                 Ok(0) | Err(_) => return Err(UploadError::Gone),
-                Ok(count) => self.pace.moved(count),
+                Ok(count) => self.pace.record_progress(count),
             }
         }
         Ok(())
@@ -83,7 +83,7 @@ impl Upload {
 
     async fn grow(&mut self) -> Result<(), UploadError> {
         let (held, since) = (self.memory.amount, *self.waiting_since.get_or_insert_with(Instant::now));
-        let next = (held * GROWTH).max(FIRST_STEP_BYTES).min(self.len);
+        let next = (held * GROWTH_FACTOR).max(FIRST_BUFFER_BYTES).min(self.len);
         let grown = self.memory.grow(self.len - held, Some(next - held));
         match self.wait_max {
             Some(time) => timeout_at(since + time, grown).await.map_err(|_| UploadError::NoMemory)?,

@@ -16,13 +16,13 @@ use crate::metadata_log::Metadata;
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps this broker's feature level in every broker's metadata.
-pub(super) async fn announce_level(metadata: Arc<dyn Metadata>, broker: BrokerId) {
+pub(super) async fn announce_feature_level(metadata: Arc<dyn Metadata>, broker: BrokerId) {
     let request = |epoch| Request::AnnounceLevel { broker, epoch, level: Level::CURRENT };
-    announce(&*metadata, broker, |own| own.level == Level::CURRENT, request).await;
+    keep_announced(&*metadata, broker, |own| own.level == Level::CURRENT, request).await;
 }
 
 /// Repeats an announcement whenever it may be missing, until metadata closes. `request` takes a broker epoch.
-pub(crate) async fn announce(
+pub(crate) async fn keep_announced(
     metadata: &dyn Metadata,
     broker: BrokerId,
     is_stored: impl Fn(&Broker) -> bool,

@@ -12,7 +12,7 @@ use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
 
 use super::ClusterError;
-use super::converting::Converting;
+use super::converting::DirectoryConverter;
 use super::join::client::{JoinOptions, join_with_token};
 use super::join::members::{self, JoinDecision};
 use super::peer_port::PeerPort;
@@ -29,7 +29,7 @@ use crate::tls::issuers::TlsError;
 use crate::tls::member::{self, ExistingAuthority, IssuedCertificates};
 
 /// The file with the addresses at which a newly joined broker first contacts the others.
-const SEEDS: &str = "seeds";
+const SEEDS_FILE: &str = "seeds";
 const SEEDS_FORMAT: Format = Format { magic: *b"QSED", version: 1, body_len_max: limits::JOIN_BYTES_MAX };
 
 /// The data directory cannot be opened or initialized.
@@ -74,23 +74,23 @@ pub(crate) async fn open_data_directory(
             return Err(ClusterError::Alone { dir }.into());
         }
         (Some(identity @ BrokerIdentity { membership: Membership::Alone, .. }), _) => {
-            let converting = Converting { dir: dir.clone(), peer_port, names, identity };
+            let converting = DirectoryConverter { dir: dir.clone(), peer_port, names, identity };
             let (converted, changed_at) = blocking(move || converting.convert()).await?;
             if let Some(changed_at) = changed_at {
-                clock.remember(changed_at);
+                clock.check_not_before(changed_at);
             }
             converted
         }
         (Some(identity), _) => identity,
         (None, _) if let Some(members) = &settings.cluster.members => {
             let keys = joining_keys(&dir).await?;
-            match members::wait(settings, members, &keys, &names).await? {
+            match members::wait_for_cluster(settings, members, &keys, &names).await? {
                 JoinDecision::Join(admission) => store_admission(disk.clone(), &dir, admission).await?,
                 JoinDecision::Found => {
                     tracing::info!("no member has a cluster: this broker founds it");
                     // An interrupted join may have left seeds.
-                    forget_seeds(&*disk, &dir)?;
-                    found(disk.clone(), &dir, names, None).await?
+                    delete_seeds(&*disk, &dir)?;
+                    found_cluster(disk.clone(), &dir, names, None).await?
                 }
             }
         }
@@ -100,7 +100,7 @@ pub(crate) async fn open_data_directory(
         (None, FirstStart::Alone | FirstStart::Found) => {
             let is_explicit = settings.cluster.first_start == FirstStart::Found
                 || settings.network.has_explicit_peer_listen();
-            found(disk.clone(), &dir, names, (!is_explicit).then_some(peer_port)).await?
+            found_cluster(disk.clone(), &dir, names, (!is_explicit).then_some(peer_port)).await?
         }
         (None, FirstStart::Join { at, token }) => {
             let keys = joining_keys(&dir).await?;
@@ -118,7 +118,7 @@ pub(crate) async fn open_data_directory(
         }
     };
     let directory = blocking(move || {
-        let directory = locked.claim(&*disk, &dir, identity)?;
+        let directory = locked.store_identity(&*disk, &dir, identity)?;
         let metadata = dir.join("metadata");
         if let Err(error) = standalone::remove_log(&*disk, &metadata) {
             tracing::warn!(dir = %metadata.display(), %error, "cannot remove the metadata log of an earlier version");
@@ -141,7 +141,7 @@ pub(crate) fn renew_authority(
         return Ok(());
     }
     if is_only_broker(disk, dir, broker) {
-        member::create_first(&tls_dir, broker, names, ExistingAuthority::Unused)?;
+        member::create_for_founder(&tls_dir, broker, names, ExistingAuthority::Unused)?;
     }
     Ok(())
 }
@@ -149,7 +149,7 @@ pub(crate) fn renew_authority(
 /// Whether the stored metadata names no other broker. Blocking.
 fn is_only_broker(disk: &dyn Disk, dir: &Path, broker: BrokerId) -> bool {
     let metadata = offline::read(disk, &dir.join("metadata"));
-    metadata.is_ok_and(|node| node.is_alone() && node.image.brokers().all(|known| known.id == broker))
+    metadata.is_ok_and(|node| node.is_only_voter() && node.image.brokers().all(|known| known.id == broker))
 }
 
 /// Whether the directory belongs to a broker that started standalone, and that no other broker has joined.
@@ -169,11 +169,11 @@ async fn is_founder(identity: &BrokerIdentity, peer_port: &PeerPort) -> Result<b
     let path = peer_port.dir.clone();
     let kept = blocking(move || peer_port.load()).await;
     let kept = kept.map_err(|source| ClusterError::File { path, source })?;
-    Ok(kept.is_some() && identity.broker == BrokerIdentity::FOUNDER)
+    Ok(kept.is_some() && identity.broker == BrokerIdentity::FIRST_BROKER_ID)
 }
 
 /// Creates a new cluster's certificates and metadata. With `peer_port`, also picks the broker's peer port.
-async fn found(
+async fn found_cluster(
     disk: Arc<dyn Disk>,
     dir: &Path,
     names: Vec<String>,
@@ -182,7 +182,7 @@ async fn found(
     let identity = BrokerIdentity::generate();
     let (tls_dir, broker, dir) = (super::tls_dir(dir), identity.broker, dir.to_owned());
     let certified =
-        blocking(move || member::create_first(&tls_dir, broker, &names, ExistingAuthority::Unused));
+        blocking(move || member::create_for_founder(&tls_dir, broker, &names, ExistingAuthority::Unused));
     let formatted = blocking(move || {
         if let Some(peer_port) = peer_port {
             peer_port.pick_free().map_err(|source| ClusterError::File { path: dir.clone(), source })?;
@@ -232,13 +232,13 @@ async fn store_admission(
 }
 
 /// Returns a random Raft node id. It is never 0, which means none.
-pub(super) fn new_node() -> u64 {
+pub(super) fn random_node_id() -> u64 {
     u64::from_le_bytes(random()).max(1)
 }
 
 /// Formats the metadata directory, unless an interrupted first start has already done so.
 fn format_metadata(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), ClusterError> {
-    match raft::format(disk, &dir.join("metadata"), new_node()) {
+    match raft::format_directory(disk, &dir.join("metadata"), random_node_id()) {
         Ok(()) | Err(FormatError::Formatted { .. }) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -246,7 +246,7 @@ fn format_metadata(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), ClusterError> 
 
 /// Replaces a Raft node that has lost votes with a new one, which joins the log like a new broker. The seeds
 /// are stored before the old node is removed, so that the next start can finish an interrupted replacement.
-pub(super) fn begin_new_node(
+pub(super) fn start_node_replacement(
     disk: Arc<dyn Disk>,
     dir: &Path,
     others: Vec<raft::Member>,
@@ -261,18 +261,18 @@ pub(super) fn begin_new_node(
     };
     store_seeds(&*disk, dir, others.into_iter().map(seed).collect())?;
     let metadata = dir.join("metadata");
-    raft::forget_node(&*disk, &metadata)
+    raft::delete_node_id(&*disk, &metadata)
         .map_err(|source| ClusterError::File { path: metadata.clone(), source })?;
-    finish_new_node(disk, dir)
+    finish_node_replacement(disk, dir)
 }
 
 /// Formats the new node's metadata directory, unless that is done or no replacement is in progress.
-pub(super) fn finish_new_node(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), ClusterError> {
+pub(super) fn finish_node_replacement(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), ClusterError> {
     if load_seeds(&*disk, dir)?.is_empty() {
         return Ok(());
     }
     let metadata = dir.join("metadata");
-    if raft::node_of(Arc::clone(&disk), &metadata)?.is_none() {
+    if raft::read_node_id(Arc::clone(&disk), &metadata)?.is_none() {
         let failed = |source| ClusterError::File { path: metadata.clone(), source };
         raft::remove_files(&*disk, &metadata).map_err(failed)?;
         format_metadata(disk, dir)?;
@@ -282,14 +282,14 @@ pub(super) fn finish_new_node(disk: Arc<dyn Disk>, dir: &Path) -> Result<(), Clu
 
 fn store_seeds(disk: &dyn Disk, dir: &Path, seeds: Vec<Seed>) -> Result<(), ClusterError> {
     let body = Seeds { seeds }.encode_to_vec();
-    let stored = small_file::replace(disk, dir, SEEDS, SEEDS_FORMAT, &body);
-    stored.map_err(|source| ClusterError::File { path: dir.join(SEEDS), source })
+    let stored = small_file::replace(disk, dir, SEEDS_FILE, SEEDS_FORMAT, &body);
+    stored.map_err(|source| ClusterError::File { path: dir.join(SEEDS_FILE), source })
 }
 
 /// Loads the brokers to contact for joining the metadata log; empty once this broker has joined.
 pub(super) fn load_seeds(disk: &dyn Disk, dir: &Path) -> Result<Vec<(BrokerId, HostPort)>, ClusterError> {
-    let failed = |source| ClusterError::File { path: dir.join(SEEDS), source };
-    let body = match small_file::load(disk, dir, SEEDS, SEEDS_FORMAT) {
+    let failed = |source| ClusterError::File { path: dir.join(SEEDS_FILE), source };
+    let body = match small_file::load(disk, dir, SEEDS_FILE, SEEDS_FORMAT) {
         Ok(body) => body,
         Err(LoadError::Missing) => return Ok(Vec::new()),
         Err(error) => return Err(failed(std::io::Error::other(error.to_string()))),
@@ -302,9 +302,9 @@ pub(super) fn load_seeds(disk: &dyn Disk, dir: &Path) -> Result<Vec<(BrokerId, H
     Ok(reachable.collect())
 }
 
-pub(super) fn forget_seeds(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
-    let removed = small_file::remove(disk, dir, SEEDS).map(drop);
-    removed.map_err(|source| ClusterError::File { path: dir.join(SEEDS), source })
+pub(super) fn delete_seeds(disk: &dyn Disk, dir: &Path) -> Result<(), ClusterError> {
+    let removed = small_file::remove(disk, dir, SEEDS_FILE).map(drop);
+    removed.map_err(|source| ClusterError::File { path: dir.join(SEEDS_FILE), source })
 }
 
 #[cfg(test)]
@@ -325,14 +325,14 @@ mod tests {
             let stored_epoch = StoredEpoch { disk: Arc::clone(&disk), dir: dir.to_owned() };
             stored_epoch.store(7).expect("there is room");
             format_metadata(Arc::clone(&disk), dir).expect("there is room");
-            let node = || raft::node_of(Arc::clone(&disk), &metadata).expect("readable");
+            let node = || raft::read_node_id(Arc::clone(&disk), &metadata).expect("readable");
             let before = node();
 
             sim.inject(Fault::SyncDirFails { nth });
             let other = raft::Member { broker: BrokerId(2), host: "b2".to_owned(), port: 9441 };
-            let begun = begin_new_node(Arc::clone(&disk), dir, vec![other], &stored_epoch);
+            let begun = start_node_replacement(Arc::clone(&disk), dir, vec![other], &stored_epoch);
             sim.crash(&CrashOptions::default());
-            finish_new_node(Arc::clone(&disk), dir).expect("the next start continues it");
+            finish_node_replacement(Arc::clone(&disk), dir).expect("the next start continues it");
 
             assert!(node().is_some(), "interrupted at sync {nth}");
             if node() != before {

@@ -16,7 +16,7 @@ use crate::tls::clients::BrokerCertificate;
 use crate::tls::issuers::TlsError;
 use crate::tls::member::BrokerCredentials;
 use crate::tls::parsed::CertificateInfo;
-use crate::tls::peers::Revoked;
+use crate::tls::peers::RevokedSerials;
 use crate::tls::renewal::Step;
 use crate::tls::signer::{Authorities, SignError, Signer};
 use crate::tls::trust::Trust;
@@ -26,7 +26,7 @@ use crate::tls::trust::Trust;
 pub(crate) struct Tls {
     pub(crate) certificate: Arc<BrokerCertificate>,
     pub(crate) trust: Arc<Trust>,
-    pub(crate) revoked: Arc<Revoked>,
+    pub(crate) revoked: Arc<RevokedSerials>,
 }
 
 /// Holds the broker's certificates, and signs new ones with the cluster's certificate authorities.
@@ -40,7 +40,7 @@ pub(crate) struct Certificates {
 }
 
 /// A client's new certificate.
-pub(crate) struct Signed {
+pub(crate) struct SignedCert {
     pub(crate) certificate_pem: String,
     pub(crate) certificate: CertificateInfo,
     /// The authorities that its holder must trust.
@@ -83,17 +83,21 @@ impl Certificates {
     }
 
     /// Returns the roots for clients: the cluster's authorities, and the issuers of an external certificate.
-    pub(crate) fn with_external(&self, authority_pem: &str) -> String {
+    pub(crate) fn client_roots_pem(&self, authority_pem: &str) -> String {
         [authority_pem, &self.tls.trust.external.load().issuers_pem].concat()
     }
 
-    pub(crate) async fn sign_client(&self, subject: Subject, key: PublicKey) -> Result<Signed, SignError> {
+    pub(crate) async fn sign_client(
+        &self,
+        subject: Subject,
+        key: PublicKey,
+    ) -> Result<SignedCert, SignError> {
         let (signer, authorities) = (Arc::clone(&self.signer), self.authorities()?);
-        let authority_pem = self.with_external(&authorities.broker_issuers_pem);
+        let authority_pem = self.client_roots_pem(&authorities.broker_issuers_pem);
         let certificate_pem = blocking(move || signer.sign(&authorities.of_clients, &subject, &key)).await?;
         let certificate =
             CertificateInfo::from_pem(&certificate_pem).expect("the authority returns a valid certificate");
-        Ok(Signed { certificate_pem, certificate, authority_pem })
+        Ok(SignedCert { certificate_pem, certificate, authority_pem })
     }
 
     pub(super) async fn sign_broker(&self, subject: Subject, key: PublicKey) -> Result<String, SignError> {
@@ -102,7 +106,7 @@ impl Certificates {
     }
 
     /// Proposes a change of users or of the rotation. The first one needs [`Feature::Users`]: older brokers stop at these records.
-    pub(crate) async fn change(&self, request: LoginRequest) -> Result<(), RequestError> {
+    pub(crate) async fn propose_login_change(&self, request: LoginRequest) -> Result<(), RequestError> {
         if **self.metadata.image().logins() == Logins::default() && !self.metadata.supports(Feature::Users) {
             return Err(RequestError::unavailable(
                 "the first user, and a rotation, need every broker to be running and upgraded",
@@ -113,11 +117,11 @@ impl Certificates {
     }
 
     /// Performs one step of the certificate authority's rotation.
-    pub(crate) async fn rotate(&self, step: Step) -> Result<(), RequestError> {
+    pub(crate) async fn rotate_authority(&self, step: Step) -> Result<(), RequestError> {
         let (request, done) = match step {
             Step::Begin => {
                 let (signer, current) = (Arc::clone(&self.signer), self.authorities()?.of_brokers);
-                let next = blocking(move || signer.successor(&current)).await?;
+                let next = blocking(move || signer.create_next_authority(&current)).await?;
                 (
                     LoginRequest::BeginRotation(next),
                     "clients that do not renew their certificates must trust 'quire cluster authority show --pem' before it finishes",
@@ -126,7 +130,7 @@ impl Certificates {
             Step::Switch => (LoginRequest::SwitchAuthority, "clients of the old authority are refused"),
             Step::End => (LoginRequest::EndRotation, "the old authority is forgotten"),
         };
-        self.change(request).await?;
+        self.propose_login_change(request).await?;
         tracing::warn!("rotating the certificate authority: {done}");
         Ok(())
     }

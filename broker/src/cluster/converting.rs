@@ -17,7 +17,7 @@ use crate::controller::raft::{self, standalone};
 use crate::identity::{BrokerIdentity, Membership};
 use crate::tls::member::{self, ExistingAuthority};
 
-pub(super) struct Converting {
+pub(super) struct DirectoryConverter {
     pub(super) dir: PathBuf,
     pub(super) peer_port: PeerPort,
     /// Host names and addresses in the broker's certificate.
@@ -25,21 +25,22 @@ pub(super) struct Converting {
     pub(super) identity: BrokerIdentity,
 }
 
-impl Converting {
+impl DirectoryConverter {
     /// Converts the directory. Returns the new identity, and when the metadata last changed. Blocking.
     pub(super) fn convert(self) -> Result<(BrokerIdentity, Option<Timestamp>), BootstrapError> {
-        let Converting { dir, peer_port, names, identity } = self;
+        let DirectoryConverter { dir, peer_port, names, identity } = self;
         let failed = |source| ClusterError::File { path: dir.clone(), source };
         tracing::info!(dir = %dir.display(), "converting the data directory of an earlier version");
         let address = peer_port.pick_free().map_err(failed)?;
         let member =
             raft::Member { broker: identity.broker, host: address.ip().to_string(), port: address.port() };
         let (metadata, topics) = (dir.join("metadata"), dir.join("topics"));
-        let old = standalone::convert(&peer_port.disk, &metadata, &topics, bootstrap::new_node(), member)?;
+        let old =
+            standalone::convert(&peer_port.disk, &metadata, &topics, bootstrap::random_node_id(), member)?;
         let epoch = old.image.broker(identity.broker).map_or(0, |known| known.epoch);
         let stored_epoch = StoredEpoch { disk: Arc::clone(&peer_port.disk), dir: dir.clone() };
         stored_epoch.store(epoch).map_err(failed)?;
-        member::create_first(&tls_dir(&dir), identity.broker, &names, ExistingAuthority::Trusted)?;
+        member::create_for_founder(&tls_dir(&dir), identity.broker, &names, ExistingAuthority::Trusted)?;
         Ok((BrokerIdentity { membership: Membership::Cluster, ..identity }, old.changed_at))
     }
 }
@@ -63,13 +64,13 @@ mod tests {
     const TOPICS: [&str; 4] = ["__consumer_offsets", "always", "idle", "interval"];
 
     /// Copies a fixture's gzipped files to a simulated disk.
-    fn copy(from: &Path, disk: &SimDisk, to: &Path) {
+    fn copy_fixture(from: &Path, disk: &SimDisk, to: &Path) {
         disk.create_dir_all(to).expect("there is room");
         for entry in fs::read_dir(from).expect("a folder") {
             let path = entry.expect("readable").path();
             let name = path.file_name().and_then(|name| name.to_str()).expect("a name").to_owned();
             if path.is_dir() {
-                copy(&path, disk, &to.join(name));
+                copy_fixture(&path, disk, &to.join(name));
                 continue;
             }
             let mut bytes = Vec::new();
@@ -104,7 +105,7 @@ mod tests {
             let data = tempfile::tempdir().expect("a temporary folder");
             let dir = data.path();
             let original = SimDisk::new(1);
-            copy(
+            copy_fixture(
                 &Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures").join(fixture),
                 &original,
                 dir,
@@ -128,7 +129,7 @@ mod tests {
                 assert_eq!(after, BrokerIdentity { membership: Membership::Cluster, ..before.clone() });
                 let metadata = dir.join("metadata");
                 let node = offline::read(&disk, &metadata).expect("readable");
-                assert!(node.is_alone() && node.is_whole, "{fixture} after {operations} operations");
+                assert!(node.is_only_voter() && node.is_whole, "{fixture} after {operations} operations");
                 let mut topics: Vec<_> = node.image.topics().map(|topic| &*topic.name).collect();
                 topics.sort_unstable();
                 assert_eq!(topics, TOPICS);
@@ -151,7 +152,7 @@ mod tests {
         let data = tempfile::tempdir().expect("a temporary folder");
         let disk = SimDisk::new(1);
         let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/fixtures/v3/stopped");
-        copy(&fixture, &disk, data.path());
+        copy_fixture(&fixture, &disk, data.path());
         let metadata = data.path().join("metadata");
         let log = metadata.join("00000000000000000000-00000000.log");
         let damaged = disk.fork(2);

@@ -24,10 +24,10 @@ const SURVEY_WAIT: Duration = Duration::from_secs(1);
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
 /// A survey for which no request has arrived for this long is discarded, because a failing disk loses more records as time passes.
 const SURVEY_IDLE_MAX: Duration = Duration::from_secs(5);
-const AUTOMATIC_INTERVAL: Duration = Duration::from_millis(500);
+const AUTO_ELECTION_INTERVAL: Duration = Duration::from_millis(500);
 /// An automatic election among suspects waits this long for replicas that cannot be read. After a restart of the whole cluster, the
 /// broker with the most records may be the last to start.
-const ABSENCE_WAIT: Duration = Duration::from_secs(30);
+const OFFLINE_REPLICA_WAIT: Duration = Duration::from_secs(30);
 
 /// The result of asking one replica's broker.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ impl Survey {
     }
 
     /// Returns the plan's request. The controller rejects it if the partition had a leader since the survey.
-    pub(crate) fn request(&self) -> Option<Request> {
+    pub(crate) fn election_request(&self) -> Option<Request> {
         let (partition, leader_epoch) = (self.partition, self.leader_epoch);
         Some(Request::ElectReplica { partition, leader: self.plan.as_ref()?.leader, leader_epoch })
     }
@@ -72,11 +72,11 @@ impl Survey {
 
 impl ClusterView {
     /// Asks each replica's broker which records its log holds. `None` if there is no such partition.
-    pub(crate) async fn survey(&self, image: &Image, id: TopicPartition) -> Option<Survey> {
+    pub(crate) async fn survey_replicas(&self, image: &Image, id: TopicPartition) -> Option<Survey> {
         let partition = image.partition(id)?;
         let leader_epoch = partition.leader_epoch;
         let ask = async |broker: BrokerId| match image.is_active(broker) {
-            true => (broker, self.ask_replica(broker, id, leader_epoch).await),
+            true => (broker, self.survey_replica(broker, id, leader_epoch).await),
             false => (broker, ReplicaSurvey::Unknown("the broker is down".to_owned())),
         };
         let replicas = join_all(partition.replicas.iter().copied().map(ask)).await;
@@ -92,7 +92,12 @@ impl ClusterView {
         Some(survey)
     }
 
-    async fn ask_replica(&self, broker: BrokerId, id: TopicPartition, epoch: LeaderEpoch) -> ReplicaSurvey {
+    async fn survey_replica(
+        &self,
+        broker: BrokerId,
+        id: TopicPartition,
+        epoch: LeaderEpoch,
+    ) -> ReplicaSurvey {
         let request = SurveyRequest {
             topic_id: id.topic.0.to_vec().into(),
             partition: id.partition.0,
@@ -155,12 +160,13 @@ impl LocalSurveys {
         };
         let mut surveys = self.surveys.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        surveys.retain(|key, (survey, used_at)| is_current(key) && is_usable(survey.peek(), now - *used_at));
+        surveys
+            .retain(|key, (survey, used_at)| is_current(key) && is_reusable(survey.peek(), now - *used_at));
         let start = || {
             let readers = Arc::clone(&self.readers);
             let read = async move {
                 let _turn = readers.acquire().await;
-                partitions.survey(key.0).await
+                partitions.scan_intact_records(key.0).await
             };
             let survey = read.boxed().shared();
             tokio::spawn(survey.clone());
@@ -173,42 +179,50 @@ impl LocalSurveys {
 }
 
 /// Whether a cached survey with this result, last requested `idle` ago, may be reused.
-fn is_usable(result: Option<&Result<LogContents, RequestError>>, idle: Duration) -> bool {
+fn is_reusable(result: Option<&Result<LogContents, RequestError>>, idle: Duration) -> bool {
     result.is_none_or(|result| result.is_ok() && idle < SURVEY_IDLE_MAX)
 }
 
 /// A partition's wait for the replicas that are down.
-struct Wait {
+struct ElectionWait {
     since: Instant,
     active_replicas: usize,
 }
 
-impl Wait {
+impl ElectionWait {
     /// The wait starts again when a broker returns, because the others may be starting too.
-    fn next(last: Option<&Wait>, active_replicas: usize, now: Instant) -> Wait {
+    fn next(last: Option<&ElectionWait>, active_replicas: usize, now: Instant) -> ElectionWait {
         let last = last.filter(|last| active_replicas <= last.active_replicas);
-        Wait { since: last.map_or(now, |last| last.since), active_replicas }
+        ElectionWait { since: last.map_or(now, |last| last.since), active_replicas }
     }
 }
 
 /// Elects among suspect replicas for topics with `unclean.leader.election.enable`, while this broker is the active controller.
-pub(super) async fn run(cluster: ClusterView) {
+pub(super) async fn run_unclean_elections(cluster: ClusterView) {
     let mut images = cluster.metadata.changes();
-    let mut pending: HashMap<TopicPartition, Wait> = HashMap::new();
+    let mut pending: HashMap<TopicPartition, ElectionWait> = HashMap::new();
     loop {
         let (image, now) = (images.borrow_and_update().clone(), Instant::now());
         let wait = |id| {
             let replicas = image.partition(id).into_iter().flat_map(|partition| &partition.replicas);
-            (id, Wait::next(pending.get(&id), replicas.filter(|id| image.is_active(**id)).count(), now))
+            (
+                id,
+                ElectionWait::next(
+                    pending.get(&id),
+                    replicas.filter(|id| image.is_active(**id)).count(),
+                    now,
+                ),
+            )
         };
         pending = election::pending(&image).into_iter().map(wait).collect();
         if pending.is_empty() && images.changed().await.is_err() {
             return;
         }
         if cluster.is_controller() && image.supports(Feature::ElectionByContents) {
-            join_all(pending.iter().map(|(id, wait)| elect(&cluster, &image, *id, now - wait.since))).await;
+            join_all(pending.iter().map(|(id, wait)| elect_unclean(&cluster, &image, *id, now - wait.since)))
+                .await;
         }
-        sleep(AUTOMATIC_INTERVAL).await;
+        sleep(AUTO_ELECTION_INTERVAL).await;
     }
 }
 
@@ -220,13 +234,13 @@ fn may_elect(replicas: &[(BrokerId, ReplicaSurvey)], waited: Duration) -> bool {
     }));
     // Only an operator may decide that a partition whose logs are all lost continues empty.
     let are_all_lost = logs.iter().all(|log| log.is_damaged && log.runs.is_empty());
-    !are_all_lost && (logs.len() == replicas.len() || waited >= ABSENCE_WAIT)
+    !are_all_lost && (logs.len() == replicas.len() || waited >= OFFLINE_REPLICA_WAIT)
 }
 
-async fn elect(cluster: &ClusterView, image: &Image, id: TopicPartition, waited: Duration) {
-    let survey = cluster.survey(image, id).await;
+async fn elect_unclean(cluster: &ClusterView, image: &Image, id: TopicPartition, waited: Duration) {
+    let survey = cluster.survey_replicas(image, id).await;
     let Some(survey) = survey.filter(|survey| may_elect(&survey.replicas, waited)) else { return };
-    let Some((request, plan)) = survey.request().zip(survey.plan) else { return };
+    let Some((request, plan)) = survey.election_request().zip(survey.plan) else { return };
     let partition = image.partition_name(id);
     match cluster.metadata.propose(request).await {
         Ok(_) => {
@@ -245,15 +259,15 @@ mod tests {
     #[test]
     fn a_finished_survey_expires_and_a_running_one_does_not() {
         let (read, failed) = (Ok(LogContents::default()), Err(RequestError::unavailable("opening")));
-        assert!(is_usable(Some(&read), RESPONSE_TIME_MAX) && !is_usable(Some(&read), SURVEY_IDLE_MAX));
-        assert!(is_usable(None, SURVEY_IDLE_MAX) && !is_usable(Some(&failed), Duration::ZERO));
+        assert!(is_reusable(Some(&read), RESPONSE_TIME_MAX) && !is_reusable(Some(&read), SURVEY_IDLE_MAX));
+        assert!(is_reusable(None, SURVEY_IDLE_MAX) && !is_reusable(Some(&failed), Duration::ZERO));
     }
 
     #[test]
     fn the_wait_starts_again_when_a_broker_returns() {
         let start = Instant::now();
-        let (first, later) = (Wait::next(None, 2, start), start + ABSENCE_WAIT);
-        let since = |active_replicas| Wait::next(Some(&first), active_replicas, later).since;
+        let (first, later) = (ElectionWait::next(None, 2, start), start + OFFLINE_REPLICA_WAIT);
+        let since = |active_replicas| ElectionWait::next(Some(&first), active_replicas, later).since;
         assert_eq!([since(1), since(2), since(3)], [start, start, later]);
     }
 
@@ -265,7 +279,9 @@ mod tests {
         let down = (BrokerId(3), ReplicaSurvey::Unknown("the broker is down".to_owned()));
         assert!(may_elect(&[empty.clone(), lost.clone()], Duration::ZERO));
         let one_down = [empty, down.clone()];
-        assert!(!may_elect(&one_down, ABSENCE_WAIT / 2) && may_elect(&one_down, ABSENCE_WAIT));
-        assert!(!may_elect(&[lost, down], ABSENCE_WAIT));
+        assert!(
+            !may_elect(&one_down, OFFLINE_REPLICA_WAIT / 2) && may_elect(&one_down, OFFLINE_REPLICA_WAIT)
+        );
+        assert!(!may_elect(&[lost, down], OFFLINE_REPLICA_WAIT));
     }
 }

@@ -14,7 +14,7 @@ use super::peers::Peers;
 use super::session::{HeartbeatSchedule, Outcome, SessionStatus};
 use crate::clock::{Clock, ClockSkew, Now, SystemClock};
 use crate::controller::raft::RaftMetadata;
-use crate::findings::RESOLVED;
+use crate::findings::RESOLVED_TARGET;
 use crate::metadata_log::Metadata;
 use crate::shard::{DiskHealth, WriteBlocker};
 
@@ -67,7 +67,7 @@ impl HeartbeatHandle {
     }
 
     /// Makes heartbeats report whether the broker can write records.
-    pub(super) fn watch(&self, health: Arc<DiskHealth>) {
+    pub(super) fn set_disk_health(&self, health: Arc<DiskHealth>) {
         self.shared.health.set(health).expect("the shards are started once");
     }
 
@@ -83,7 +83,7 @@ impl HeartbeatHandle {
     }
 
     /// Watches whether a heartbeat was accepted within the session timeout. If not, metadata may be stale.
-    pub(super) fn has_session(&self) -> watch::Receiver<bool> {
+    pub(super) fn watch_session(&self) -> watch::Receiver<bool> {
         self.shared.has_session.subscribe()
     }
 
@@ -98,24 +98,24 @@ impl HeartbeatHandle {
     }
 
     /// Returns once this broker is known to be removed.
-    pub(super) async fn removed(&self) {
+    pub(super) async fn wait_until_removed(&self) {
         let _ = self.shared.is_removed.subscribe().wait_for(|is_removed| *is_removed).await;
     }
 
     /// Records the removal, and logs it once.
-    pub(super) fn note_removal(&self) {
+    pub(super) fn mark_removed(&self) {
         if !self.shared.is_removed.send_replace(true) {
             tracing::error!("this broker was removed from the cluster and serves nothing: stop it");
         }
     }
 
     /// Waits until the controller reports that the broker is unfenced.
-    pub(super) async fn unfenced(&self) {
+    pub(super) async fn wait_until_unfenced(&self) {
         let _ = self.shared.status.subscribe().wait_for(|status| !status.is_fenced).await;
     }
 
     /// Waits until the controller reports the current broker epoch as stale.
-    pub(super) async fn stale(&self, registration: &watch::Sender<Option<u64>>) {
+    pub(super) async fn wait_for_stale_epoch(&self, registration: &watch::Sender<Option<u64>>) {
         let mut stale = self.shared.stale.subscribe();
         // This cannot fail: the handle owns the sender.
         let _ = stale.wait_for(|stale| stale.is_some() && *stale == *registration.borrow()).await;
@@ -123,7 +123,7 @@ impl HeartbeatHandle {
     }
 
     /// Records that the controller rejected this broker epoch as stale.
-    pub(super) fn is_stale(&self, registration: u64) {
+    pub(super) fn mark_epoch_stale(&self, registration: u64) {
         self.shared.stale.send_replace(Some(registration));
     }
 }
@@ -176,7 +176,7 @@ pub(super) async fn run(heartbeats: Heartbeats, handle: HeartbeatHandle) {
                     session = ?heartbeats.session,
                     "no heartbeat of this broker is answered: it may be fenced; it still serves the records that it has"
                 ),
-                false => tracing::info!(target: RESOLVED, "heartbeats of this broker are answered"),
+                false => tracing::info!(target: RESOLVED_TARGET, "heartbeats of this broker are answered"),
             }
         }
     }
@@ -194,7 +194,7 @@ fn log_write_blocker(write_blocker: Option<WriteBlocker>) {
         Some(why) => tracing::error!(
             %why, "this broker cannot write records: other in-sync replicas lead its partitions until it can"
         ),
-        None => tracing::info!(target: RESOLVED, "this broker can write records again"),
+        None => tracing::info!(target: RESOLVED_TARGET, "this broker can write records again"),
     }
 }
 
@@ -212,7 +212,7 @@ impl Heartbeats {
         self.metadata.set_reported_level(Level(reply.is_some_and(|reply| reply.is_sent_by_all).into()));
         self.clock.allow_set_back(self.metadata.supports(Feature::DecreasingAppendTimes));
         let was_wrong = self.clock.wrong_by_ms().is_some();
-        self.clock.on_verdict(shown, verdict);
+        self.clock.on_skew_check(shown, verdict);
         match self.clock.wrong_by_ms() {
             Some(ahead_ms) if !was_wrong => tracing::error!(
                 wrong_by = %ClockSkew(ahead_ms),
@@ -220,7 +220,7 @@ impl Heartbeats {
                  partitions that no other broker can lead, and deletes no records for their age; check NTP on this machine"
             ),
             None if was_wrong => {
-                tracing::info!(target: RESOLVED, "this broker's wall clock agrees with the others again")
+                tracing::info!(target: RESOLVED_TARGET, "this broker's wall clock agrees with the others again")
             }
             _ => {}
         }
@@ -252,10 +252,10 @@ impl Heartbeats {
             return Outcome::NotController;
         }
         if reply.is_removed {
-            handle.note_removal();
+            handle.mark_removed();
         }
         if reply.is_stale {
-            handle.is_stale(epoch);
+            handle.mark_epoch_stale(epoch);
             return Outcome::Lost;
         }
         self.on_clock_verdict(shown, reply.clock.as_ref());

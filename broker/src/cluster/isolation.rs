@@ -20,7 +20,7 @@ use super::status::{self, PeerStatus};
 use crate::metadata_log::Metadata;
 
 /// The interval between rounds of status requests, and the timeout of a port probe.
-const ROUND_TIME: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a response stays valid, so that one lost response changes nothing.
 const RESPONSE_VALID_FOR: Duration = Duration::from_secs(3);
 /// How long a closed port stays valid as evidence. Hosts limit these ICMP errors to about one per second, and
@@ -36,13 +36,13 @@ pub(crate) struct Isolation {
 
 impl Isolation {
     /// `None` if the other voters are too few to elect a controller.
-    fn of(voters: &BTreeMap<u64, BrokerId>, without_controller: BTreeSet<BrokerId>) -> Option<Isolation> {
+    fn detect(voters: &BTreeMap<u64, BrokerId>, without_controller: BTreeSet<BrokerId>) -> Option<Isolation> {
         let others = voters.values().filter(|voter| !without_controller.contains(voter)).count();
         (2 * others > voters.len()).then_some(Isolation { without_controller })
     }
 
     /// Whether a broker on the other side may lead this partition by now.
-    pub(crate) fn may_have_moved(&self, topic: &Topic, partition: &Partition) -> bool {
+    pub(crate) fn leader_may_have_moved(&self, topic: &Topic, partition: &Partition) -> bool {
         let is_electable = |id: &&BrokerId| {
             topic.config.is_unclean_election_enabled
                 || partition.in_sync.contains(id)
@@ -53,46 +53,49 @@ impl Isolation {
 }
 
 /// Keeps [`ClusterView::isolation`] up to date. Sends nothing while the controller responds.
-pub(super) async fn watch(view: ClusterView) {
-    let mut has_session = view.heartbeat.has_session();
+pub(super) async fn track_isolation(view: ClusterView) {
+    let mut has_session = view.heartbeat.watch_session();
     while has_session.wait_for(|has_session| !has_session).await.is_ok() {
         tokio::select! {
-            () = survey(&view) => {}
+            () = poll_peers(&view) => {}
             _ = has_session.wait_for(|has_session| *has_session) => {}
         }
-        publish(&view, None);
+        publish_isolation(&view, None);
     }
 }
 
-async fn survey(view: &ClusterView) {
+async fn poll_peers(view: &ClusterView) {
     // Until when each broker counts as having no controller.
     let mut valid_until = BTreeMap::new();
     while !view.is_removed() {
         let image = view.metadata.image();
         let others = image.brokers().map(|broker| broker.id).filter(|id| *id != view.broker);
-        let queries = join_all(others.map(|id| async move { (id, evidence(view, id).await) }));
-        let (found, ()) = tokio::join!(queries, sleep(ROUND_TIME));
+        let queries = join_all(others.map(|id| async move { (id, probe_peer(view, id).await) }));
+        let (found, ()) = tokio::join!(queries, sleep(PROBE_INTERVAL));
         let now = Instant::now();
         valid_until.extend(found.into_iter().filter_map(|(id, valid_for)| Some((id, now + valid_for?))));
         valid_until.retain(|_, until| *until > now);
         if view.has_lost_controller() {
             let without_controller = valid_until.keys().copied().chain([view.broker]).collect();
-            publish(view, Isolation::of(&view.metadata.quorum().voters, without_controller));
+            publish_isolation(view, Isolation::detect(&view.metadata.quorum().voters, without_controller));
         }
     }
     std::future::pending().await
 }
 
 /// Returns for how long a broker counts as having no controller; `None` if it does not respond.
-async fn evidence(view: &ClusterView, broker: BrokerId) -> Option<Duration> {
-    match tokio::join!(status::ask(view, broker), view.peers.is_port_closed(broker, ROUND_TIME)) {
+async fn probe_peer(view: &ClusterView, broker: BrokerId) -> Option<Duration> {
+    match tokio::join!(
+        status::query_peer_status(view, broker),
+        view.peers.is_port_closed(broker, PROBE_INTERVAL)
+    ) {
         (PeerStatus::Reported(status), _) if !status.has_controller => Some(RESPONSE_VALID_FOR),
         (PeerStatus::Reported(_) | PeerStatus::Older, _) => Some(Duration::ZERO),
         (PeerStatus::Silent, is_closed) => is_closed.then_some(CLOSED_PORT_VALID_FOR),
     }
 }
 
-fn publish(view: &ClusterView, isolation: Option<Isolation>) {
+fn publish_isolation(view: &ClusterView, isolation: Option<Isolation>) {
     if view.isolation().as_deref() == isolation.as_ref() {
         return;
     }
@@ -112,7 +115,7 @@ mod tests {
     fn a_broker_is_cut_off_only_if_the_other_voters_can_elect_a_controller() {
         let is_cut_off = |voters: u32, without_controller: &[u32]| {
             let voters = (1..=voters).map(|id| (u64::from(id), BrokerId(id))).collect();
-            Isolation::of(&voters, without_controller.iter().copied().map(BrokerId).collect()).is_some()
+            Isolation::detect(&voters, without_controller.iter().copied().map(BrokerId).collect()).is_some()
         };
         assert!(is_cut_off(3, &[1]) && is_cut_off(3, &[4]) && is_cut_off(3, &[1, 4, 5]));
         assert!(!is_cut_off(3, &[1, 2]) && !is_cut_off(3, &[2, 3, 4]));

@@ -56,7 +56,7 @@ use crate::findings::Findings;
 use crate::identity::BrokerIdentity;
 use crate::metadata_log::{Metadata, ProposeError};
 use crate::random::random;
-use crate::replication::Replicas;
+use crate::replication::ReplicationTask;
 use crate::shard::{Outgoing, Partitions};
 use crate::threads::blocking;
 use crate::tls::authority::Authority;
@@ -86,7 +86,7 @@ pub(crate) use view::ClusterView;
 /// How long startup waits for the cluster before each warning.
 const WAIT_WARN_INTERVAL: Duration = Duration::from_secs(5);
 /// How many other ports a broker tries if its automatically chosen peer port is in use.
-const PORTS_TRIED: u32 = 10;
+const PORT_ATTEMPTS_MAX: u32 = 10;
 
 /// A broker failed to create, join or take part in a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -212,8 +212,8 @@ impl Cluster {
             })
         };
         let peers = open_peers(settings, &disk, opening).await?;
-        peers.set_moved(&settings.network.moved_peers);
-        peers.set_candidates(&settings.network.peers);
+        peers.override_addresses(&settings.network.moved_peers);
+        peers.set_fallback_addresses(&settings.network.peers);
         let advertised = peer_address(settings, peers.address());
         let stored_epoch = StoredEpoch { disk: Arc::clone(&disk), dir: settings.broker.data_dir.clone() };
         let open = || {
@@ -234,17 +234,19 @@ impl Cluster {
         };
         {
             let (disk, dir) = (Arc::clone(&disk), settings.broker.data_dir.clone());
-            blocking(move || bootstrap::finish_new_node(disk, &dir)).await?;
+            blocking(move || bootstrap::finish_node_replacement(disk, &dir)).await?;
         }
         let mut metadata = open().await?;
         // The node is not reachable yet, so it cannot vote before it knows whether it lost earlier votes.
         let check = {
             let (peers, metadata, at) = (peers.clone(), metadata.clone(), advertised.clone());
             let (broker, duplicate_timeout) =
-                (identity.broker, registration::duplicate_timeout(settings.cluster.session));
+                (identity.broker, registration::duplicate_id_timeout(settings.cluster.session));
             let asking = async move {
                 metadata.allow_candidacy(false);
-                let check = startup_check::run(&peers, &metadata, (broker, &at), duplicate_timeout).await;
+                let check =
+                    startup_check::check_data_directory(&peers, &metadata, (broker, &at), duplicate_timeout)
+                        .await;
                 metadata.allow_candidacy(true);
                 check
             };
@@ -255,13 +257,13 @@ impl Cluster {
                 "the data directory is an older copy: the broker joins the metadata log as a new node, and its replicas lead \
                  nothing until they have caught up"
             );
-            let (seeds, _) = metadata.others();
+            let (seeds, _) = metadata.other_members();
             let closing = metadata.clone();
             // The log is about to be deleted, so an error does not matter.
             drop(await_task(control.handle().spawn(async move { closing.close().await })).await);
             let (disk, dir, stored_epoch) =
                 (Arc::clone(&disk), settings.broker.data_dir.clone(), stored_epoch.clone());
-            blocking(move || bootstrap::begin_new_node(disk, &dir, seeds, &stored_epoch)).await?;
+            blocking(move || bootstrap::start_node_replacement(disk, &dir, seeds, &stored_epoch)).await?;
             metadata = open().await?;
         }
 
@@ -305,16 +307,20 @@ impl Cluster {
             isolation: watch::Sender::new(None),
         };
         let mut tasks = vec![
-            control.handle().spawn(isolation::watch(view.clone())),
+            control.handle().spawn(isolation::track_isolation(view.clone())),
             control.handle().spawn(view.clone().check_round_trips(settings.cluster.round_trip_max)),
-            control.handle().spawn(broken_links::watch(view.clone())),
-            control.handle().spawn(removal::watch(view.clone())),
-            control.handle().spawn(elections::run(view.clone())),
+            control.handle().spawn(broken_links::report_broken_links(view.clone())),
+            control.handle().spawn(removal::detect_own_removal(view.clone())),
+            control.handle().spawn(elections::run_unclean_elections(view.clone())),
             control.handle().spawn(heartbeat::run(heartbeats, heartbeat.clone())),
-            control.handle().spawn(peer_updates::follow(metadata.clone(), peers.clone(), tls.revoked)),
+            control.handle().spawn(peer_updates::sync_with_metadata(
+                metadata.clone(),
+                peers.clone(),
+                tls.revoked,
+            )),
         ];
         if let Some(delay) = settings.cluster.rebuild_after {
-            tasks.push(control.handle().spawn(rebuilding::run(view.clone(), delay)));
+            tasks.push(control.handle().spawn(rebuilding::rebuild_lost_replicas(view.clone(), delay)));
         }
         let cluster = Cluster {
             view,
@@ -346,7 +352,7 @@ impl Cluster {
     }
 
     /// Starts serving followers, and forwards the shards' requests to other brokers and the controller.
-    pub(crate) fn replicate(
+    pub(crate) fn start_replication(
         &self,
         broker: BrokerId,
         partitions: &Partitions,
@@ -354,8 +360,8 @@ impl Cluster {
     ) {
         let is_first = self.service.partitions.set(partitions.clone()).is_ok();
         assert!(is_first, "the shards are started once");
-        self.heartbeat.watch(Arc::clone(partitions.health()));
-        let replicas = Replicas {
+        self.heartbeat.set_disk_health(Arc::clone(partitions.health()));
+        let replicas = ReplicationTask {
             broker,
             metadata: Arc::new(self.metadata.clone()),
             router: partitions.router().clone(),
@@ -366,13 +372,13 @@ impl Cluster {
     }
 
     /// Watches this process's broker epoch; `None` until it has registered.
-    pub(crate) fn registration(&self) -> watch::Receiver<Option<u64>> {
+    pub(crate) fn watch_broker_epoch(&self) -> watch::Receiver<Option<u64>> {
         self.registration.epoch.subscribe()
     }
 
     /// Watches whether the controller has accepted a heartbeat within the session timeout.
-    pub(crate) fn has_session(&self) -> watch::Receiver<bool> {
-        self.heartbeat.has_session()
+    pub(crate) fn watch_session(&self) -> watch::Receiver<bool> {
+        self.heartbeat.watch_session()
     }
 
     /// Initializes the metadata log or joins it, unless an earlier start has done so.
@@ -385,9 +391,11 @@ impl Cluster {
         let dir = settings.broker.data_dir.clone();
         let seeds = bootstrap::load_seeds(&*disk, &dir)?;
         if seeds.is_empty() {
-            if identity.broker == BrokerIdentity::FOUNDER {
+            if identity.broker == BrokerIdentity::FIRST_BROKER_ID {
                 let metadata = self.metadata.clone();
-                let founded = await_task(self.control.handle().spawn(async move { metadata.found().await }));
+                let founded = await_task(
+                    self.control.handle().spawn(async move { metadata.initialize_quorum().await }),
+                );
                 founded.await.map_err(ClusterError::Refused)?;
             }
             let metadata = self.metadata.clone();
@@ -399,7 +407,7 @@ impl Cluster {
             .into_iter()
             .map(|(broker, address)| LogMember { broker, host: address.host, port: address.port })
             .collect();
-        let mut wait_log = WaitLog::new("the cluster does not answer yet");
+        let mut wait_log = WaitLogger::new("the cluster does not answer yet");
         loop {
             let (metadata, seeds) = (self.metadata.clone(), members.clone());
             let asked =
@@ -410,7 +418,7 @@ impl Cluster {
                 Err(error) => return Err(ClusterError::Refused(error)),
             }
         }
-        bootstrap::forget_seeds(&*disk, &dir)
+        bootstrap::delete_seeds(&*disk, &dir)
     }
 
     /// Registers this process with the controller, with retries, and again whenever the registration is lost.
@@ -420,11 +428,11 @@ impl Cluster {
         partitions: &Partitions,
         session: Duration,
     ) -> Result<u64, ClusterError> {
-        let (id, duplicate_timeout) = (broker.broker, registration::duplicate_timeout(session));
+        let (id, duplicate_timeout) = (broker.broker, registration::duplicate_id_timeout(session));
         broker.is_alone = self.is_only_broker(id);
         let epoch = tokio::select! {
             registered = self.registration.register(broker.clone(), duplicate_timeout) => registered?,
-            () = removal::reported(&self.view) => {
+            () = removal::poll_until_removed(&self.view) => {
                 let refusal = Refusal::BrokerRemoved { broker: id };
                 return Err(ClusterError::Refused(ProposeError::Refused(refusal)));
             }
@@ -435,20 +443,20 @@ impl Cluster {
         let suspects = move || {
             let partitions = partitions.clone();
             async move {
-                partitions.all_opened().await;
+                partitions.wait_all_open().await;
                 partitions.suspects()
             }
             .boxed()
         };
-        let kept = self.registration.clone().keep(broker, self.heartbeat.clone(), suspects);
+        let kept = self.registration.clone().keep_registered(broker, self.heartbeat.clone(), suspects);
         self.tasks.push(self.control.handle().spawn(kept));
-        let announced = announcing::announce_level(Arc::new(self.metadata.clone()), id);
+        let announced = announcing::announce_feature_level(Arc::new(self.metadata.clone()), id);
         self.tasks.push(self.control.handle().spawn(announced));
         Ok(epoch)
     }
 
     /// Moves the authority's key from local disk into the metadata, encrypted, if this broker still has it.
-    pub(crate) async fn hand_over_authority(
+    pub(crate) async fn move_ca_key_to_metadata(
         &self,
         settings: &Settings,
         identity: &BrokerIdentity,
@@ -466,7 +474,7 @@ impl Cluster {
             Ok(seal::seal(&authority, &seal_key, &cluster_id).into())
         };
         let sealed = await_task(tokio::task::spawn_blocking(sealing)).await?;
-        let mut wait_log = WaitLog::new("the cluster's authority is not kept yet");
+        let mut wait_log = WaitLogger::new("the cluster's authority is not kept yet");
         // A standalone broker may have created a new authority.
         while self.metadata.image().authority().is_none() || self.is_only_broker(identity.broker) {
             match self.metadata.propose(Request::SetAuthority { sealed: Arc::clone(&sealed) }).await {
@@ -476,12 +484,12 @@ impl Cluster {
             }
         }
         let dir = settings.broker.data_dir.join("tls");
-        await_task(tokio::task::spawn_blocking(move || member::forget_authority_key(&dir))).await?;
+        await_task(tokio::task::spawn_blocking(move || member::delete_authority_key(&dir))).await?;
         Ok(())
     }
 
     /// Renews due certificates, and starts periodic renewal. `names` are the broker certificate's hosts.
-    pub(crate) async fn keep_certificates(
+    pub(crate) async fn start_certificate_renewal(
         &mut self,
         settings: &Settings,
         broker: BrokerId,
@@ -503,14 +511,14 @@ impl Cluster {
             image.broker(broker).is_some_and(|known| known.epoch >= epoch) || image.is_removed(broker)
         };
         if images.wait_for(is_current).await.is_ok() {
-            renewing.round().await;
+            renewing.run_once().await;
             self.tasks.push(self.control.handle().spawn(renewing.run()));
         }
     }
 
     /// Waits until the controller has unfenced this broker, for at most [`WAIT_WARN_INTERVAL`].
-    pub(crate) async fn unfenced(&self) {
-        if timeout(WAIT_WARN_INTERVAL, self.heartbeat.unfenced()).await.is_err() {
+    pub(crate) async fn wait_until_unfenced(&self) {
+        if timeout(WAIT_WARN_INTERVAL, self.heartbeat.wait_until_unfenced()).await.is_err() {
             tracing::warn!("the controller has not unfenced this broker yet");
         }
     }
@@ -526,7 +534,7 @@ async fn open_peers(
     let failed = |source| ClusterError::File { path: settings.broker.data_dir.clone(), source };
     let (kept, chosen) = (port.clone(), settings.network.clone());
     let mut listen = blocking(move || kept.address(&chosen)).await.map_err(failed)?;
-    let mut attempts_left = if listen == settings.network.peer_listen { 0 } else { PORTS_TRIED };
+    let mut attempts_left = if listen == settings.network.peer_listen { 0 } else { PORT_ATTEMPTS_MAX };
     loop {
         match opening(listen) {
             Err(PeersOpenError::Listen { source, .. })
@@ -556,7 +564,7 @@ pub(crate) async fn issue_token(metadata: &dyn Metadata, age: Duration) -> Resul
 }
 
 /// Rate-limits the log messages of a startup step that is being retried.
-struct WaitLog {
+struct WaitLogger {
     what: &'static str,
     /// Follows `what` when the wait becomes an error.
     advice: &'static str,
@@ -565,12 +573,12 @@ struct WaitLog {
     alarm: Option<Instant>,
 }
 
-impl WaitLog {
+impl WaitLogger {
     const ALARM_AFTER: Duration = Duration::from_secs(30);
 
-    fn new(what: &'static str) -> WaitLog {
+    fn new(what: &'static str) -> WaitLogger {
         let advice = "check that the other brokers run and can be reached";
-        WaitLog { what, advice, last_logged: None, alarm: Some(Instant::now() + WaitLog::ALARM_AFTER) }
+        WaitLogger { what, advice, last_logged: None, alarm: Some(Instant::now() + WaitLogger::ALARM_AFTER) }
     }
 
     fn report(&mut self, why: &str) {
@@ -591,7 +599,7 @@ fn peer_address(settings: &Settings, bound: SocketAddr) -> HostPort {
     // The host advertised to clients also reaches this machine from other brokers.
     let host = match (bound.ip().is_unspecified(), &settings.network.advertise) {
         (true, Some(advertised)) => advertised.host.clone(),
-        _ => crate::config::reachable(bound).host,
+        _ => crate::config::local_connect_address(bound).host,
     };
     HostPort { host, port: bound.port() }
 }

@@ -10,10 +10,10 @@ use super::peers::Peers;
 use crate::config::HostPort;
 use crate::controller::raft::RaftMetadata;
 use crate::metadata_log::Metadata;
-use crate::tls::peers::Revoked;
+use crate::tls::peers::RevokedSerials;
 
 /// Runs until the metadata is closed.
-pub(super) async fn follow(metadata: RaftMetadata, peers: Peers, revoked: Arc<Revoked>) {
+pub(super) async fn sync_with_metadata(metadata: RaftMetadata, peers: Peers, revoked: Arc<RevokedSerials>) {
     let mut images = metadata.changes();
     let mut known = BTreeSet::new();
     loop {

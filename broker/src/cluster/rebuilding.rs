@@ -13,28 +13,28 @@ use quire_protocol::{BrokerId, TopicPartition};
 use tokio::time::{Instant, sleep};
 
 use super::ClusterView;
-use super::stalls::Stalls;
+use super::stalls::StallTracker;
 use super::usage::{self, ReplicaSizes};
-use crate::findings::{Check, Finding, RoundedDuration};
+use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::metadata_log::Metadata;
 use crate::threads::blocking;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// The check interval after copies were started; small ones finish within it.
-const BUSY_INTERVAL: Duration = Duration::from_millis(250);
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A copy has stalled once it makes no progress for the rebuild delay, clamped to these bounds.
 const STALL_TIME_MIN: Duration = Duration::from_secs(5);
 const STALL_TIME_MAX: Duration = Duration::from_secs(60);
 /// Most stalled copies that a finding names.
-const COPIES_NAMED: usize = 5;
+const REPORTED_COPIES_MAX: usize = 5;
 
 /// A partition, and the broker that it is copied to.
 type Replica = (TopicPartition, BrokerId);
 
 /// Rebuilds the replicas of brokers that are fenced for `delay`.
-pub(super) async fn run(cluster: ClusterView, delay: Duration) {
+pub(super) async fn rebuild_lost_replicas(cluster: ClusterView, delay: Duration) {
     let (origin, mut absences) = (Instant::now(), Absences::default());
-    let mut stalls = Stalls::new(delay.clamp(STALL_TIME_MIN, STALL_TIME_MAX));
+    let mut stalls = StallTracker::new(delay.clamp(STALL_TIME_MIN, STALL_TIME_MAX));
     loop {
         let now = Time::after_origin(origin.elapsed());
         let mut absent = absences.observe(now, &cluster.metadata.image());
@@ -42,24 +42,25 @@ pub(super) async fn run(cluster: ClusterView, delay: Duration) {
         absent.retain(|_, time| !time.is_zero());
         let is_busy = if !absent.is_empty() && cluster.is_controller() {
             let waits = absent.into_iter().map(|(broker, time)| (broker, delay.saturating_sub(time)));
-            step(&cluster, waits.collect(), &mut stalls, now).await
+            start_due_rebuilds(&cluster, waits.collect(), &mut stalls, now).await
         } else {
-            stalls.observe(now, []);
-            cluster.findings.report(Check::Rebuild, Vec::new());
+            stalls.find_stalled(now, []);
+            cluster.findings.report(HealthCheck::Rebuild, Vec::new());
             false
         };
-        sleep(if is_busy { BUSY_INTERVAL } else { CHECK_INTERVAL.min(delay).max(BUSY_INTERVAL) }).await;
+        sleep(if is_busy { BUSY_CHECK_INTERVAL } else { CHECK_INTERVAL.min(delay).max(BUSY_CHECK_INTERVAL) })
+            .await;
     }
 }
 
 /// `waits` is the time until each fenced broker counts as lost. Returns whether copies were started.
-async fn step(
+async fn start_due_rebuilds(
     cluster: &ClusterView,
     mut waits: BTreeMap<BrokerId, Duration>,
-    stalls: &mut Stalls<Replica>,
+    stalls: &mut StallTracker<Replica>,
     now: Time,
 ) -> bool {
-    let (usage, sizes) = usage::collect(&cluster.peers, &cluster.metadata.image()).await;
+    let (usage, sizes) = usage::collect_disk_usage(&cluster.peers, &cluster.metadata.image()).await;
     let image = cluster.metadata.image();
     waits.retain(|broker, _| !image.is_active(*broker));
     let planned = Arc::clone(&image);
@@ -68,15 +69,16 @@ async fn step(
         let outlook = rebuild::plan(&planned, &waits.keys().copied().collect(), &usage);
         let counts = planned.replica_counts();
         let held = |broker| counts.get(broker).copied().unwrap_or(0);
-        let findings =
-            waits.iter().filter_map(|(broker, wait)| describe(*broker, held(broker), *wait, &outlook));
+        let findings = waits
+            .iter()
+            .filter_map(|(broker, wait)| describe_rebuild(*broker, held(broker), *wait, &outlook));
         let plan = rebuild::plan(&planned, &lost, &usage);
-        let copies = lacking(copies(&planned, &lost, &plan), &usage, &sizes);
+        let copies = remaining_bytes(pending_copies(&planned, &lost, &plan), &usage, &sizes);
         (plan, copies, Vec::from_iter(findings))
     })
     .await;
-    findings.extend(describe_stall(&image, &stalls.observe(now, copies), stalls.stall_time));
-    cluster.findings.report(Check::Rebuild, findings);
+    findings.extend(describe_stall(&image, &stalls.find_stalled(now, copies), stalls.stall_time));
+    cluster.findings.report(HealthCheck::Rebuild, findings);
     let mut has_started = false;
     for reassign in plan.start {
         let (id, replicas) = (reassign.partition, reassign.replicas.clone().unwrap_or_default());
@@ -98,7 +100,7 @@ async fn step(
 }
 
 /// Returns the replicas a rebuild awaits. Planned ones count, because the controller may keep rejecting them.
-fn copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<Replica> {
+fn pending_copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<Replica> {
     let mut copies = Vec::new();
     for (topic, partition) in
         image.topics().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it)))
@@ -118,7 +120,7 @@ fn copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<Replica>
     copies
 }
 
-fn lacking(copies: Vec<Replica>, usage: &Usage, sizes: &ReplicaSizes) -> Vec<(Replica, u64)> {
+fn remaining_bytes(copies: Vec<Replica>, usage: &Usage, sizes: &ReplicaSizes) -> Vec<(Replica, u64)> {
     let bytes = |copy: Replica| usage.bytes(copy.0).saturating_sub(sizes.get(&copy).copied().unwrap_or(0));
     // Each replica compacts by itself, so a copy may be the largest while it is behind. Its size then says nothing about progress.
     let is_largest = |copy: &Replica| bytes(*copy) == 0 && usage.bytes(copy.0) > 0;
@@ -131,18 +133,19 @@ fn describe_stall(image: &Image, stalled: &[Replica], stall_time: Duration) -> O
         summary: "the rebuild of replicas has stalled".to_owned(),
         detail: format!(
             "{} made no progress in {}; check the disk and the log there, and the topic's catch.up.bytes.per.second",
-            Vec::from_iter(stalled.iter().take(COPIES_NAMED).map(name)).join(", "),
+            Vec::from_iter(stalled.iter().take(REPORTED_COPIES_MAX).map(name)).join(", "),
             RoundedDuration(stall_time)
         ),
         needs_action: true,
     })
 }
 
-fn describe(broker: BrokerId, replicas: u32, wait: Duration, outlook: &Plan) -> Option<Finding> {
+fn describe_rebuild(broker: BrokerId, replicas: u32, wait: Duration, outlook: &Plan) -> Option<Finding> {
     let blocked = outlook.blocked.iter().filter(|((lost, _), _)| *lost == broker);
     let possible = replicas.saturating_sub(blocked.clone().map(|(_, count)| count).sum());
-    let obstacles: Vec<_> =
-        blocked.map(|((_, why), count)| format!("for {count} of {replicas}, {}", explain(*why))).collect();
+    let obstacles: Vec<_> = blocked
+        .map(|((_, why), count)| format!("for {count} of {replicas}, {}", describe_obstacle(*why)))
+        .collect();
     let needs_action = wait.is_zero() && !obstacles.is_empty();
     let (summary, detail) = match (replicas, wait.is_zero()) {
         (0, false) => return None,
@@ -171,7 +174,7 @@ fn describe(broker: BrokerId, replicas: u32, wait: Duration, outlook: &Plan) -> 
     Some(Finding { summary, detail, needs_action })
 }
 
-fn explain(obstacle: Obstacle) -> &'static str {
+fn describe_obstacle(obstacle: Obstacle) -> &'static str {
     match obstacle {
         Obstacle::NoLeader => "there is no leader to copy from (start the brokers that are down)",
         Obstacle::NoWitness => {
@@ -193,7 +196,9 @@ mod tests {
         let summary = |blocked: Option<u32>| {
             let mut outlook = Plan::default();
             outlook.blocked.extend(blocked.map(|count| ((BrokerId(2), Obstacle::NoBroker), count)));
-            describe(BrokerId(2), 21, Duration::from_secs(600), &outlook).expect("it has replicas").summary
+            describe_rebuild(BrokerId(2), 21, Duration::from_secs(600), &outlook)
+                .expect("it has replicas")
+                .summary
         };
         assert_eq!(summary(None), "the replicas of broker 2 will be rebuilt on other brokers");
         assert_eq!(summary(Some(20)), "only some of the replicas of broker 2 can be rebuilt");

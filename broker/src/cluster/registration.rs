@@ -16,8 +16,8 @@ use tokio::time::{Instant, sleep};
 
 use super::heartbeat::HeartbeatHandle;
 use super::stored_epoch::StoredEpoch;
-use super::{ClusterError, WaitLog};
-use crate::findings::RESOLVED;
+use super::{ClusterError, WaitLogger};
+use crate::findings::RESOLVED_TARGET;
 use crate::metadata_log::{Metadata, ProposeError};
 use crate::random::random;
 use crate::threads::blocking;
@@ -25,13 +25,13 @@ use crate::threads::blocking;
 /// The pause before a request to the controller is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The initial backoff after repeated loss of the registration, as when two processes share a broker id.
-const PAUSE_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// The backoff doubles up to this.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// Returns how long a starting process waits for another one with its broker id to die. It exceeds the time
 /// that the controller needs to notice.
-pub(super) fn duplicate_timeout(session: Duration) -> Duration {
+pub(super) fn duplicate_id_timeout(session: Duration) -> Duration {
     3 * session
 }
 
@@ -56,7 +56,7 @@ impl Registration {
         duplicate_timeout: Duration,
     ) -> Result<u64, ClusterError> {
         let began = Instant::now();
-        let mut wait_log = WaitLog::new("the broker is not registered yet");
+        let mut wait_log = WaitLogger::new("the broker is not registered yet");
         broker.remembered_epoch = Some(self.load_epoch().await?);
         broker.replaces = broker.remembered_epoch;
         loop {
@@ -122,15 +122,15 @@ impl Registration {
 
     /// Registers again whenever the registration is lost, until the controller rejects it. `suspects` returns
     /// the partitions whose logs may lack records at that time.
-    pub(super) async fn keep(
+    pub(super) async fn keep_registered(
         self,
         mut broker: RegisterBroker,
         heartbeat: HeartbeatHandle,
         suspects: impl Fn() -> BoxFuture<'static, Vec<TopicPartition>> + Send,
     ) {
-        let (mut pause, mut lost_at) = (PAUSE_MIN, None::<Instant>);
+        let (mut pause, mut lost_at) = (BACKOFF_MIN, None::<Instant>);
         loop {
-            heartbeat.stale(&self.epoch).await;
+            heartbeat.wait_for_stale_epoch(&self.epoch).await;
             if heartbeat.is_removed() {
                 return;
             }
@@ -139,10 +139,14 @@ impl Registration {
                  repeats, another process runs with a copy of its data directory"
             );
             if let Some(before) = lost_at.replace(Instant::now()) {
-                pause = if before.elapsed() > 2 * PAUSE_MAX { PAUSE_MIN } else { (2 * pause).min(PAUSE_MAX) };
+                pause = if before.elapsed() > 2 * BACKOFF_MAX {
+                    BACKOFF_MIN
+                } else {
+                    (2 * pause).min(BACKOFF_MAX)
+                };
                 sleep(pause).await;
             }
-            let mut wait_log = WaitLog::new("the broker is not registered again yet");
+            let mut wait_log = WaitLogger::new("the broker is not registered again yet");
             let registered = loop {
                 // As at startup, report the replicas that may lack records.
                 broker.suspects = suspects().await;
@@ -154,7 +158,7 @@ impl Registration {
                 sleep(RETRY_INTERVAL).await;
             };
             match registered {
-                Ok(epoch) => tracing::info!(target: RESOLVED, epoch, "the broker is registered again"),
+                Ok(epoch) => tracing::info!(target: RESOLVED_TARGET, epoch, "the broker is registered again"),
                 Err(error) => {
                     tracing::error!(%error, "the broker no longer belongs to the cluster: it leads and follows nothing");
                     return;
@@ -175,11 +179,11 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::replication::tests::{SharedMetadata, broker};
+    use crate::replication::tests::{SharedMetadata, test_broker};
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
-    fn registration(metadata: &Arc<SharedMetadata>, disk: &SimDisk) -> Registration {
+    fn test_registration(metadata: &Arc<SharedMetadata>, disk: &SimDisk) -> Registration {
         Registration {
             metadata: metadata.clone(),
             epoch: watch::Sender::new(None),
@@ -191,26 +195,29 @@ mod tests {
     #[tokio::test]
     async fn superseded_registration_is_renewed_with_the_current_suspects() {
         let metadata = SharedMetadata::new();
-        let registration = registration(&metadata, &SimDisk::new(1));
-        let mine = broker(0, 2);
+        let registration = test_registration(&metadata, &SimDisk::new(1));
+        let mine = test_broker(0, 2);
         assert_eq!(registration.register(mine.clone(), TIMEOUT).await.expect("registered"), 1);
         assert_eq!(registration.register(mine.clone(), TIMEOUT).await.expect("the same process"), 1);
-        metadata.ask(Request::UnfenceBroker { broker: mine.broker, epoch: 1 }).expect("it is unfenced");
-        metadata.register(broker(1, 1));
+        metadata
+            .apply_request(Request::UnfenceBroker { broker: mine.broker, epoch: 1 })
+            .expect("it is unfenced");
+        metadata.register(test_broker(1, 1));
         let create = CreateTopic { name: "t".into(), partitions: 1, ..CreateTopic::default() };
         let id = TopicPartition { topic: metadata.create_topic(create), partition: PartitionIndex(0) };
 
         let heartbeat = HeartbeatHandle::new();
         let suspects = move || async move { vec![id] }.boxed();
-        let kept = tokio::spawn(registration.clone().keep(mine.clone(), heartbeat.clone(), suspects));
+        let kept =
+            tokio::spawn(registration.clone().keep_registered(mine.clone(), heartbeat.clone(), suspects));
         let mut epochs = registration.epoch.subscribe();
         for late in [7, 8] {
-            metadata.register(broker(0, late));
+            metadata.register(test_broker(0, late));
             let lost = epochs.borrow_and_update().expect("it had one");
             // A late report about an earlier epoch does not affect this one.
-            heartbeat.is_stale(lost - 1);
+            heartbeat.mark_epoch_stale(lost - 1);
             assert!(!epochs.has_changed().expect("the sender lives"));
-            heartbeat.is_stale(lost);
+            heartbeat.mark_epoch_stale(lost);
             timeout(TIMEOUT, epochs.changed()).await.expect("in time").expect("the sender lives");
             let image = Metadata::image(&*metadata);
             let known = image.broker(mine.broker).expect("registered");
@@ -225,10 +232,10 @@ mod tests {
     #[tokio::test]
     async fn a_broker_that_cannot_read_its_epoch_for_a_moment_registers_again() {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
-        let registration = registration(&metadata, &disk);
-        let mine = broker(0, 2);
+        let registration = test_registration(&metadata, &disk);
+        let mine = test_broker(0, 2);
         let lost = registration.register(mine.clone(), TIMEOUT).await.expect("registered");
-        metadata.register(broker(0, 7));
+        metadata.register(test_broker(0, 7));
         disk.inject(Fault::FewDescriptors { count: 0 });
         let attempts = AtomicU32::new(0);
         let suspects = move || {
@@ -239,8 +246,8 @@ mod tests {
         };
         let heartbeat = HeartbeatHandle::new();
         let mut epochs = registration.epoch.subscribe();
-        heartbeat.is_stale(lost);
-        let kept = tokio::spawn(registration.keep(mine, heartbeat, suspects));
+        heartbeat.mark_epoch_stale(lost);
+        let kept = tokio::spawn(registration.keep_registered(mine, heartbeat, suspects));
         timeout(TIMEOUT, epochs.changed()).await.expect("in time").expect("the sender lives");
         assert_eq!(*epochs.borrow(), Some(lost + 2));
         kept.abort();
@@ -251,17 +258,17 @@ mod tests {
     async fn an_older_copy_of_a_directory_is_recognized_by_the_epoch_in_it() {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
         let serve = async |disk: &SimDisk, incarnation| {
-            let epoch = registration(&metadata, disk)
-                .register(broker(0, incarnation), TIMEOUT)
+            let epoch = test_registration(&metadata, disk)
+                .register(test_broker(0, incarnation), TIMEOUT)
                 .await
                 .expect("registered");
             metadata
-                .ask(Request::UnfenceBroker { broker: broker(0, 0).broker, epoch })
+                .apply_request(Request::UnfenceBroker { broker: test_broker(0, 0).broker, epoch })
                 .expect("it is unfenced");
             epoch
         };
         assert_eq!(serve(&disk, 1).await, 1);
-        metadata.register(broker(1, 1));
+        metadata.register(test_broker(1, 1));
         let create =
             CreateTopic { name: "t".into(), partitions: 1, replicas: Some(2), ..CreateTopic::default() };
         let id = TopicPartition { topic: metadata.create_topic(create), partition: PartitionIndex(0) };
@@ -269,12 +276,12 @@ mod tests {
         let copy = disk.fork(2);
         assert_eq!((serve(&disk, 2).await, suspects()), (2, vec![]));
         // Neither a start interrupted before the epoch was stored, nor one on a full disk, counts as a copy.
-        let cut_short = RegisterBroker { remembered_epoch: Some(2), ..broker(0, 3) };
-        metadata.ask(Request::RegisterBroker(cut_short)).expect("registered");
+        let cut_short = RegisterBroker { remembered_epoch: Some(2), ..test_broker(0, 3) };
+        metadata.apply_request(Request::RegisterBroker(cut_short)).expect("registered");
         disk.inject(Fault::WriteFails { nth: 1 });
         assert_eq!((serve(&disk, 4).await, suspects()), (5, vec![]));
         assert_eq!((serve(&disk, 5).await, suspects()), (6, vec![]));
-        assert_eq!((serve(&copy, 6).await, suspects()), (7, vec![broker(0, 0).broker]));
+        assert_eq!((serve(&copy, 6).await, suspects()), (7, vec![test_broker(0, 0).broker]));
     }
 
     /// Regression: the request of a dead process arrived after its successor had served, and made intact
@@ -283,12 +290,12 @@ mod tests {
     async fn late_registration_request_is_rejected() {
         let (metadata, disk) = (SharedMetadata::new(), SimDisk::new(1));
         for incarnation in [1, 2] {
-            registration(&metadata, &disk)
-                .register(broker(0, incarnation), TIMEOUT)
+            test_registration(&metadata, &disk)
+                .register(test_broker(0, incarnation), TIMEOUT)
                 .await
                 .expect("registered");
         }
-        let late = metadata.ask(metadata.proposed().remove(0));
+        let late = metadata.apply_request(metadata.proposals().remove(0));
         assert!(
             matches!(late, Err(ProposeError::Refused(Refusal::OtherRegistration { epoch: 2, .. }))),
             "{late:?}"
@@ -298,14 +305,15 @@ mod tests {
     #[tokio::test]
     async fn removed_broker_stops_registering() {
         let metadata = SharedMetadata::new();
-        let registration = registration(&metadata, &SimDisk::new(1));
-        let mine = broker(0, 2);
+        let registration = test_registration(&metadata, &SimDisk::new(1));
+        let mine = test_broker(0, 2);
         let epoch = registration.register(mine.clone(), TIMEOUT).await.expect("registered");
         let heartbeat = HeartbeatHandle::new();
-        let kept =
-            tokio::spawn(registration.keep(mine.clone(), heartbeat.clone(), || async { vec![] }.boxed()));
-        metadata.ask(Request::RemoveBroker { broker: mine.broker }).expect("it holds nothing");
-        heartbeat.is_stale(epoch);
+        let kept = tokio::spawn(
+            registration.keep_registered(mine.clone(), heartbeat.clone(), || async { vec![] }.boxed()),
+        );
+        metadata.apply_request(Request::RemoveBroker { broker: mine.broker }).expect("it holds nothing");
+        heartbeat.mark_epoch_stale(epoch);
         timeout(TIMEOUT, kept).await.expect("it ends").expect("in order");
     }
 }

@@ -16,7 +16,7 @@ use quire_protocol::{BrokerId, limits};
 use super::certificates::Certificates;
 use super::peers::{PeerError, Peers};
 use crate::clock::Clock;
-use crate::findings::RESOLVED;
+use crate::findings::RESOLVED_TARGET;
 use crate::threads::blocking;
 use crate::tls::authority::{self, PublicKey, Subject};
 use crate::tls::certificates::{ADMINISTRATOR, Identity};
@@ -26,7 +26,7 @@ use crate::tls::peers::broker_subject;
 use crate::tls::renewal;
 
 /// The interval between checks of the files and expiry dates.
-const INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long another broker may take to sign.
 const SIGN_TIME_MAX: Duration = Duration::from_secs(3);
 
@@ -48,7 +48,8 @@ pub(super) struct CertificateRenewal {
 impl CertificateRenewal {
     /// Runs until the metadata is closed.
     pub(super) async fn run(mut self) {
-        let (mut images, mut jumps) = (self.certificates.metadata.changes(), self.certificates.clock.jumps());
+        let (mut images, mut jumps) =
+            (self.certificates.metadata.changes(), self.certificates.clock.watch_jumps());
         let relevant = |image: &Image| {
             (
                 image.authority().cloned(),
@@ -58,10 +59,10 @@ impl CertificateRenewal {
         };
         loop {
             let seen = relevant(&images.borrow());
-            self.round().await;
+            self.run_once().await;
             self.rotate_if_due().await;
             tokio::select! {
-                () = tokio::time::sleep(INTERVAL) => {}
+                () = tokio::time::sleep(CHECK_INTERVAL) => {}
                 Ok(()) = jumps.changed() => {}
                 changed = images.wait_for(|image| relevant(image) != seen) => if changed.is_err() { return },
             }
@@ -69,15 +70,15 @@ impl CertificateRenewal {
     }
 
     /// Runs every renewal step once. A step that fails keeps its previous state.
-    pub(super) async fn round(&mut self) {
-        let done = [self.renew().await, self.store().await, self.reread().await, self.check_expiry()];
+    pub(super) async fn run_once(&mut self) {
+        let done = [self.renew().await, self.store().await, self.reload_files().await, self.check_expiry()];
         let errors: Vec<_> =
             done.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect();
         for why in errors.iter().filter(|why| !self.errors.contains(why)) {
             tracing::error!(why, "cannot renew the broker's certificates");
         }
         if errors.is_empty() && !self.errors.is_empty() {
-            tracing::info!(target: RESOLVED, "the broker's certificates are up to date again");
+            tracing::info!(target: RESOLVED_TARGET, "the broker's certificates are up to date again");
         }
         self.errors = errors;
     }
@@ -89,13 +90,13 @@ impl CertificateRenewal {
         let member = certificates.member.load_full();
         let authority_pem = authorities.broker_issuers_pem;
         if member.authority_pem != authority_pem {
-            self.change(|member| member.authority_pem.clone_from(&authority_pem));
+            self.update_credentials(|member| member.authority_pem.clone_from(&authority_pem));
         }
         let subject = broker_subject(self.broker, &self.names);
         if renewal::is_due(&member.broker, &subject, &authorities.of_brokers.name) {
             let identity = self.new_identity(subject).await?;
             certificates.tls.certificate.replace(&identity, &authority_pem)?;
-            self.change(|member| member.broker = identity);
+            self.update_credentials(|member| member.broker = identity);
         }
         let subject =
             Subject::client(ADMINISTRATOR, certificates.metadata.image().logins().series(ADMINISTRATOR));
@@ -103,7 +104,7 @@ impl CertificateRenewal {
             let signer = Arc::clone(&certificates.signer);
             let identity =
                 blocking(move || renewal::new_identity(&signer, &authorities.of_clients, &subject)).await?;
-            self.change(|member| member.client = identity);
+            self.update_credentials(|member| member.client = identity);
         }
         Ok(())
     }
@@ -119,7 +120,7 @@ impl CertificateRenewal {
             Err(here) => {
                 let voters = self.certificates.metadata.quorum().voters.into_values();
                 let others: Vec<_> = voters.filter(|broker| *broker != self.broker).collect();
-                renew_anywhere(&self.peers, others, &request, SIGN_TIME_MAX)
+                renew_at_any_broker(&self.peers, others, &request, SIGN_TIME_MAX)
                     .await
                     .map_err(|there| format!("{here}; {there}"))?
             }
@@ -127,7 +128,7 @@ impl CertificateRenewal {
         Ok(Identity { certificate_pem, key_pem: key.serialize_pem() })
     }
 
-    fn change(&self, change: impl FnOnce(&mut BrokerCredentials)) {
+    fn update_credentials(&self, change: impl FnOnce(&mut BrokerCredentials)) {
         let mut member = BrokerCredentials::clone(&self.certificates.member.load());
         change(&mut member);
         self.certificates.member.store(Arc::new(member));
@@ -144,11 +145,11 @@ impl CertificateRenewal {
         Ok(())
     }
 
-    async fn reread(&self) -> Result<(), Failure> {
+    async fn reload_files(&self) -> Result<(), Failure> {
         if self.external != ExternalTls::default() {
             let (files, before) = (self.external.clone(), self.certificates.tls.trust.external.load_full());
             let warn_if_new = move |loaded: &External| {
-                if !loaded.has_chain_of(&before) {
+                if !loaded.has_same_chain(&before) {
                     loaded.warn_of_incomplete_chain();
                 }
             };
@@ -185,7 +186,7 @@ impl CertificateRenewal {
                 metadata.image().logins().rotation(),
                 now.wall,
             )
-            && let Err(error) = self.certificates.rotate(step).await
+            && let Err(error) = self.certificates.rotate_authority(step).await
         {
             tracing::debug!(?step, %error, "the rotation of the authority waits");
         }
@@ -193,7 +194,7 @@ impl CertificateRenewal {
 }
 
 /// Asks each broker in turn until one signs.
-async fn renew_anywhere(
+async fn renew_at_any_broker(
     peers: &Peers,
     brokers: impl IntoIterator<Item = BrokerId>,
     request: &RenewRequest,

@@ -21,7 +21,7 @@ use tokio::sync::watch;
 use super::certificates::Certificates;
 use super::elections::LocalSurveys;
 use super::heartbeat::HeartbeatHandle;
-use super::join::admit::{JoinStore, RedeemError, check_names};
+use super::join::admit::{JoinStore, RedeemError, check_host_names};
 use super::peers::PeerService;
 use super::usage;
 use crate::clock::Clock;
@@ -35,7 +35,7 @@ use crate::tls::authority::PublicKey;
 use crate::tls::peers::broker_subject;
 
 /// The lifetime of the token for a join by shared secret. It exceeds any clock skew between brokers.
-const ENROLLMENT_AGE_MS: i64 = 3_600_000;
+const ENROLLMENT_TOKEN_TTL_MS: i64 = 3_600_000;
 
 /// The broker's implementation of [`PeerService`].
 pub(super) struct Service {
@@ -56,11 +56,11 @@ impl Service {
         StatusResponse {
             broker_epoch: epoch.unwrap_or_default(),
             applied: self.metadata.quorum().applied,
-            has_controller: epoch.is_some() && *self.heartbeat.has_session().borrow(),
+            has_controller: epoch.is_some() && *self.heartbeat.watch_session().borrow(),
             is_stopping: self.heartbeat.wants_drain(),
             are_logs_open: self.partitions.get().is_some_and(|partitions| {
                 // Without this, tokio's budget would make a long list of open logs look pending.
-                tokio::task::unconstrained(partitions.all_opened()).now_or_never().is_some()
+                tokio::task::unconstrained(partitions.wait_all_open()).now_or_never().is_some()
             }),
         }
     }
@@ -81,16 +81,18 @@ impl PeerService for Service {
             request::Body::Renew(request) => {
                 let certificates = Arc::clone(&self.certificates);
                 async move {
-                    match renew(&certificates, from, request).await {
+                    match renew_certificate(&certificates, from, request).await {
                         Ok(certificate_pem) => response::Body::Renew(RenewResponse { certificate_pem }),
                         Err(failure) => response::Body::Failure(failure),
                     }
                 }
                 .boxed()
             }
-            request::Body::Usage(_) => usage::report(self.data_dir.clone(), self.partitions.get().cloned())
-                .map(response::Body::Usage)
-                .boxed(),
+            request::Body::Usage(_) => {
+                usage::local_disk_usage(self.data_dir.clone(), self.partitions.get().cloned())
+                    .map(response::Body::Usage)
+                    .boxed()
+            }
             request::Body::Status(_) => std::future::ready(response::Body::Status(self.status())).boxed(),
             request::Body::Survey(survey) => {
                 let (surveys, image) = (Arc::clone(&self.surveys), self.metadata.image());
@@ -104,7 +106,7 @@ impl PeerService for Service {
         }
     }
 
-    fn stream(
+    fn serve_stream(
         &self,
         from: BrokerId,
         kind: StreamKind,
@@ -154,7 +156,7 @@ async fn handle_heartbeat(
         HeartbeatOutcome::Accepted { is_fenced, may_stop, clock } => HeartbeatResponse {
             is_fenced,
             may_stop,
-            clock: Some(write_verdict(clock, metadata.image().supported_level())),
+            clock: Some(encode_clock_verdict(clock, metadata.image().supported_level())),
             ..HeartbeatResponse::default()
         },
         HeartbeatOutcome::Stale => HeartbeatResponse { is_stale: true, ..HeartbeatResponse::default() },
@@ -166,7 +168,7 @@ async fn handle_heartbeat(
     }
 }
 
-fn write_verdict(clock: ClockVerdict, supported: Level) -> peer::ClockVerdict {
+fn encode_clock_verdict(clock: ClockVerdict, supported: Level) -> peer::ClockVerdict {
     let (state, ahead_ms) = match clock {
         ClockVerdict::Pending => (ClockState::Pending, 0),
         ClockVerdict::Uncompared => (ClockState::Uncompared, 0),
@@ -178,7 +180,7 @@ fn write_verdict(clock: ClockVerdict, supported: Level) -> peer::ClockVerdict {
 }
 
 /// Signs a new key for an authenticated broker.
-async fn renew(
+async fn renew_certificate(
     certificates: &Certificates,
     broker: BrokerId,
     request: RenewRequest,
@@ -188,7 +190,7 @@ async fn renew(
     }
     let key = PublicKey::from_bytes(&request.public_key)
         .ok_or_else(|| Failure::new(ErrorCode::InvalidRequest, "no key to certify"))?;
-    check_names(&request.names).map_err(|why| Failure::new(ErrorCode::InvalidRequest, why))?;
+    check_host_names(&request.names).map_err(|why| Failure::new(ErrorCode::InvalidRequest, why))?;
     let signed = certificates.sign_broker(broker_subject(broker, &request.names), key).await;
     signed.map_err(|error| Failure::new(ErrorCode::Unavailable, error.to_string()))
 }
@@ -205,7 +207,7 @@ impl JoinStore for MetadataJoinStore {
         self.metadata.image().authority().cloned()
     }
 
-    fn redeem(
+    fn redeem_token(
         &self,
         hash: [u8; 32],
         redeemer: [u8; 32],
@@ -217,7 +219,7 @@ impl JoinStore for MetadataJoinStore {
                 Ok(_) => Err(RedeemError::Unavailable("an unexpected response".to_owned())),
                 // A remote controller's rejection keeps only its code, not its variant.
                 Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::NotAuthorized => {
-                    Err(why_invalid(&metadata, hash, now))
+                    Err(invalid_token_reason(&metadata, hash, now))
                 }
                 Err(error) => Err(RedeemError::Unavailable(error.to_string())),
             }
@@ -225,14 +227,14 @@ impl JoinStore for MetadataJoinStore {
         .boxed()
     }
 
-    fn enroll(
+    fn enroll_member(
         &self,
         hash: [u8; 32],
         redeemer: [u8; 32],
         address: HostPort,
     ) -> BoxFuture<'static, Result<BrokerId, RedeemError>> {
-        let expires_at = Timestamp(self.clock.now().timestamp.0.saturating_add(ENROLLMENT_AGE_MS));
-        let (metadata, redeemed) = (self.metadata.clone(), self.redeem(hash, redeemer));
+        let expires_at = Timestamp(self.clock.now().timestamp.0.saturating_add(ENROLLMENT_TOKEN_TTL_MS));
+        let (metadata, redeemed) = (self.metadata.clone(), self.redeem_token(hash, redeemer));
         async move {
             let issued = metadata.propose(Request::IssueToken { hash, expires_at }).await;
             issued.map_err(|error| RedeemError::Unavailable(error.to_string()))?;
@@ -265,7 +267,7 @@ impl JoinStore for MetadataJoinStore {
 
 /// Explains why a token is invalid. The caller has proven that it knows this token's secret, and learns
 /// nothing about other tokens.
-fn why_invalid(metadata: &RaftMetadata, hash: [u8; 32], now: Timestamp) -> RedeemError {
+fn invalid_token_reason(metadata: &RaftMetadata, hash: [u8; 32], now: Timestamp) -> RedeemError {
     let image = metadata.image();
     let known = image.tokens().find(|(known, _)| **known == hash).map(|(_, token)| token);
     match known {

@@ -100,52 +100,52 @@ impl HeartbeatSchedule {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Time {
+    fn at_ms(ms: u64) -> Time {
         Time::after_origin(Duration::from_millis(ms))
     }
 
-    fn schedule() -> HeartbeatSchedule {
-        HeartbeatSchedule::new(at(0), Duration::from_millis(200), Duration::from_secs(1))
+    fn test_schedule() -> HeartbeatSchedule {
+        HeartbeatSchedule::new(at_ms(0), Duration::from_millis(200), Duration::from_secs(1))
     }
 
     const ACCEPTED: Outcome = Outcome::Accepted(SessionStatus { is_fenced: false, may_stop: false });
 
     #[test]
     fn heartbeats_follow_the_interval_with_one_in_flight() {
-        let mut schedule = schedule();
-        assert!(schedule.try_start(at(0)) && !schedule.try_start(at(0)));
+        let mut schedule = test_schedule();
+        assert!(schedule.try_start(at_ms(0)) && !schedule.try_start(at_ms(0)));
         assert_eq!(schedule.deadline(), None);
-        assert!(!schedule.try_start(at(500)), "the first is under way");
-        schedule.complete(at(510), at(0), ACCEPTED);
-        assert!(schedule.try_start(at(510)), "the second is overdue");
-        schedule.complete(at(520), at(510), ACCEPTED);
-        assert_eq!(schedule.deadline(), Some(at(710)));
-        assert!(!schedule.try_start(at(709)) && schedule.try_start(at(710)));
+        assert!(!schedule.try_start(at_ms(500)), "the first is under way");
+        schedule.complete(at_ms(510), at_ms(0), ACCEPTED);
+        assert!(schedule.try_start(at_ms(510)), "the second is overdue");
+        schedule.complete(at_ms(520), at_ms(510), ACCEPTED);
+        assert_eq!(schedule.deadline(), Some(at_ms(710)));
+        assert!(!schedule.try_start(at_ms(709)) && schedule.try_start(at_ms(710)));
     }
 
     #[test]
     fn heartbeat_is_sent_early_after_a_redirect_or_a_state_change() {
-        let mut schedule = schedule();
-        assert!(schedule.try_start(at(0)));
-        schedule.complete(at(3), at(0), Outcome::NotController);
-        assert_eq!(schedule.deadline(), Some(at(53)));
-        schedule.send_now(at(10));
-        assert!(schedule.try_start(at(10)));
-        schedule.complete(at(11), at(10), Outcome::Lost);
-        assert_eq!(schedule.deadline(), Some(at(210)), "a lost heartbeat is not retried early");
+        let mut schedule = test_schedule();
+        assert!(schedule.try_start(at_ms(0)));
+        schedule.complete(at_ms(3), at_ms(0), Outcome::NotController);
+        assert_eq!(schedule.deadline(), Some(at_ms(53)));
+        schedule.send_now(at_ms(10));
+        assert!(schedule.try_start(at_ms(10)));
+        schedule.complete(at_ms(11), at_ms(10), Outcome::Lost);
+        assert_eq!(schedule.deadline(), Some(at_ms(210)), "a lost heartbeat is not retried early");
     }
 
     #[test]
     fn session_runs_from_the_send_time_of_the_last_accepted_heartbeat() {
-        let mut schedule = schedule();
-        assert!(schedule.has_expired(at(0)) && schedule.status().is_fenced, "it was never accepted");
-        assert!(schedule.try_start(at(0)));
+        let mut schedule = test_schedule();
+        assert!(schedule.has_expired(at_ms(0)) && schedule.status().is_fenced, "it was never accepted");
+        assert!(schedule.try_start(at_ms(0)));
         // The response was slow: the controller's timer may have started at any time since the send.
-        schedule.complete(at(400), at(0), ACCEPTED);
+        schedule.complete(at_ms(400), at_ms(0), ACCEPTED);
         assert!(!schedule.status().is_fenced);
-        assert!(!schedule.has_expired(at(999)) && schedule.has_expired(at(1000)));
-        assert!(schedule.try_start(at(400)));
-        schedule.complete(at(900), at(400), Outcome::Lost);
-        assert!(schedule.has_expired(at(1000)), "no answer extends nothing");
+        assert!(!schedule.has_expired(at_ms(999)) && schedule.has_expired(at_ms(1000)));
+        assert!(schedule.try_start(at_ms(400)));
+        schedule.complete(at_ms(900), at_ms(400), Outcome::Lost);
+        assert!(schedule.has_expired(at_ms(1000)), "no answer extends nothing");
     }
 }

@@ -14,7 +14,7 @@ use quire_protocol::rpc::peer::{HeartbeatRequest, KnownBroker, StartingBroker, r
 use tokio::time::{Instant, sleep};
 
 use super::peers::Peers;
-use super::{ClusterError, WaitLog};
+use super::{ClusterError, WaitLogger};
 use crate::config::HostPort;
 use crate::controller::raft::{Member, RaftMetadata};
 use crate::metadata_log::ProposeError;
@@ -31,20 +31,20 @@ pub(super) enum DirectoryCheck {
 }
 
 /// Queries the controller until no other process of this broker is alive, for at most `duplicate_timeout`.
-pub(super) async fn run(
+pub(super) async fn check_data_directory(
     peers: &Peers,
     metadata: &RaftMetadata,
     (broker, address): (BrokerId, &HostPort),
     duplicate_timeout: Duration,
 ) -> Result<DirectoryCheck, ClusterError> {
-    let (others, entries) = metadata.others();
+    let (others, entries) = metadata.other_members();
     let others: Vec<_> = others.into_iter().filter(|member| member.broker != broker).collect();
     let began = Instant::now();
     // If all brokers start at once there is no active controller, and no node starts an election any sooner.
     let search_time = metadata.timing().election_min;
-    let mut wait_log = WaitLog::new("another process runs with this data directory, or with a copy of it");
+    let mut wait_log = WaitLogger::new("another process runs with this data directory, or with a copy of it");
     while !others.is_empty() {
-        match ask_all(peers, &others, address, search_time).await {
+        match query_peers(peers, &others, address, search_time).await {
             QueryResult::Known(known) if !known.served_at.is_empty() => {
                 let refusal = Refusal::ServedElsewhere { broker, address: known.served_at };
                 if began.elapsed() >= duplicate_timeout {
@@ -79,7 +79,7 @@ enum QueryResult {
     None,
 }
 
-async fn ask_all(peers: &Peers, others: &[Member], address: &HostPort, time: Duration) -> QueryResult {
+async fn query_peers(peers: &Peers, others: &[Member], address: &HostPort, time: Duration) -> QueryResult {
     let starting = StartingBroker { host: address.host.clone(), port: address.port.into() };
     let question = HeartbeatRequest { starting: Some(starting), ..HeartbeatRequest::default() };
     let mut replies: FuturesUnordered<_> = others

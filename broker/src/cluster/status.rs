@@ -21,7 +21,7 @@ pub(super) enum PeerStatus {
     Silent,
 }
 
-pub(super) async fn ask(view: &ClusterView, broker: BrokerId) -> PeerStatus {
+pub(super) async fn query_peer_status(view: &ClusterView, broker: BrokerId) -> PeerStatus {
     let time_limit = view.metadata.timing().election_max;
     match view.peers.call(broker, request::Body::Status(StatusRequest {}), time_limit).await {
         Ok(response::Body::Status(status)) => PeerStatus::Reported(status),
@@ -35,15 +35,15 @@ impl ClusterView {
     ///
     /// # Errors
     /// The reasons to wait.
-    pub(crate) async fn check_in_sync(&self) -> Result<(), String> {
+    pub(crate) async fn check_safe_to_stop(&self) -> Result<(), String> {
         let applied = self.metadata.quorum().applied;
-        let image = self.image_without_obstacle()?;
+        let image = self.image_if_safe_to_stop()?;
         let active: Vec<_> =
             image.brokers().filter(|it| it.is_active()).map(|it| (it.id, it.epoch)).collect();
-        let replies = join_all(active.iter().map(|(broker, _)| ask(self, *broker))).await;
+        let replies = join_all(active.iter().map(|(broker, _)| query_peer_status(self, *broker))).await;
         let mut newest = applied;
         for ((broker, epoch), reply) in active.into_iter().zip(replies) {
-            if let Some(why) = fault(&reply, epoch, applied) {
+            if let Some(why) = not_ready_reason(&reply, epoch, applied) {
                 return Err(format!("broker {broker} {why}"));
             }
             if let PeerStatus::Reported(status) = reply {
@@ -53,17 +53,17 @@ impl ClusterView {
         let mut own = self.metadata.applied();
         let caught_up = async { own.wait_for(|own| *own >= newest).await.is_ok() };
         match timeout(self.metadata.timing().election_max, caught_up).await {
-            Ok(true) => self.image_without_obstacle().map(drop),
+            Ok(true) => self.image_if_safe_to_stop().map(drop),
             _ => Err(format!("broker {} is behind in the metadata log", self.broker)),
         }
     }
 
-    fn image_without_obstacle(&self) -> Result<std::sync::Arc<Image>, String> {
+    fn image_if_safe_to_stop(&self) -> Result<std::sync::Arc<Image>, String> {
         let image = self.metadata.image();
         if !image.is_active(self.broker) {
             return Err(rolling::Obstacle::Fenced(self.broker).to_string());
         }
-        if !*self.heartbeat.has_session().borrow() {
+        if !*self.heartbeat.watch_session().borrow() {
             return Err(format!("broker {} reaches no controller", self.broker));
         }
         rolling::obstacle(&image, &self.metadata.quorum().voters)
@@ -72,7 +72,7 @@ impl ClusterView {
 }
 
 /// Why a broker cannot be relied on, although the metadata show it as active in `epoch`.
-fn fault(reply: &PeerStatus, epoch: u64, applied: u64) -> Option<&'static str> {
+fn not_ready_reason(reply: &PeerStatus, epoch: u64, applied: u64) -> Option<&'static str> {
     match reply {
         PeerStatus::Silent => Some("does not answer"),
         PeerStatus::Older => None,
@@ -109,9 +109,13 @@ mod tests {
             (StatusResponse { are_logs_open: false, ..well }, Some("is opening its logs")),
             (StatusResponse { applied: 900, ..well }, Some("is behind in the metadata log")),
         ] {
-            assert_eq!(fault(&PeerStatus::Reported(status), 7, 1000), expected);
+            assert_eq!(not_ready_reason(&PeerStatus::Reported(status), 7, 1000), expected);
         }
-        assert_eq!(fault(&PeerStatus::Silent, 7, 1000), Some("does not answer"));
-        assert_eq!(fault(&PeerStatus::Older, 7, 1000), None, "an upgrade begins beside older brokers");
+        assert_eq!(not_ready_reason(&PeerStatus::Silent, 7, 1000), Some("does not answer"));
+        assert_eq!(
+            not_ready_reason(&PeerStatus::Older, 7, 1000),
+            None,
+            "an upgrade begins beside older brokers"
+        );
     }
 }

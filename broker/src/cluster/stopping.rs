@@ -18,13 +18,13 @@ impl Cluster {
         }
         tokio::select! {
             () = self.heartbeat.drain() => {}
-            () = sleep(budget.handover()) => tracing::warn!("some leaderships were not handed over in time"),
-            () = self.controller_lost() => return tracing::warn!("leaderships stay here: no controller answers"),
+            () = sleep(budget.handover_time_left()) => tracing::warn!("some leaderships were not handed over in time"),
+            () = self.wait_for_controller_loss() => return tracing::warn!("leaderships stay here: no controller answers"),
         }
         let Some(epoch) = *self.registration.epoch.borrow() else { return };
         // Leave every ISR, or commits would wait for this broker until its session expires.
         let goodbye = Request::FenceBroker { broker: self.view.broker, epoch };
-        match timeout(budget.closing_message(), self.metadata.propose(goodbye)).await {
+        match timeout(budget.closing_message_timeout(), self.metadata.propose(goodbye)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::info!(%error, "the controller rejected the notice of this shutdown"),
             Err(_) => tracing::info!("the controller did not answer the notice of this shutdown in time"),
@@ -37,22 +37,22 @@ impl Cluster {
         let Cluster { metadata, peers, tasks, control, .. } = self;
         tasks.iter().for_each(JoinHandle::abort);
         let closing = control.handle().spawn(async move {
-            metadata.resign(budget.closing_message()).await;
+            metadata.resign(budget.closing_message_timeout()).await;
             metadata.close().await
         });
         let closed = await_task(closing).await;
         if let Err(error) = &closed {
             tracing::warn!(%error, "the metadata log was not closed cleanly and is recovered at the next start");
         }
-        let _ = timeout(budget.closing_message(), peers.close()).await;
+        let _ = timeout(budget.closing_message_timeout(), peers.close()).await;
         let socket = peers.take_socket();
         drop((peers, control));
         (closed.is_ok(), socket)
     }
 
     /// Returns once the session has been expired for two election timeouts.
-    async fn controller_lost(&self) {
-        let (election, has_session) = (self.metadata.timing().election_max, self.has_session());
+    async fn wait_for_controller_loss(&self) {
+        let (election, has_session) = (self.metadata.timing().election_max, self.watch_session());
         let mut last_seen = Instant::now();
         while last_seen.elapsed() < 2 * election {
             sleep(election / 4).await;

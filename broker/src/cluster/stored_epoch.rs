@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quire_storage::disk::Disk;
 use quire_storage::small_file::{self, Format, LoadError};
 
-const REGISTRATION: &str = "registration";
+const EPOCH_FILE: &str = "registration";
 const EPOCH_LEN: usize = 8;
 const FORMAT: Format = Format { magic: *b"QREG", version: 1, body_len_max: EPOCH_LEN };
 
@@ -22,13 +22,13 @@ pub(super) struct StoredEpoch {
 impl StoredEpoch {
     /// Loads the epoch; 0 if the file is missing or damaged. Blocking.
     pub(super) fn load(&self) -> io::Result<u64> {
-        match small_file::load(&*self.disk, &self.dir, REGISTRATION, FORMAT) {
+        match small_file::load(&*self.disk, &self.dir, EPOCH_FILE, FORMAT) {
             Ok(body) => Ok(<[u8; EPOCH_LEN]>::try_from(&body[..]).map_or(0, u64::from_le_bytes)),
             Err(LoadError::Missing) => Ok(0),
             Err(LoadError::Io(error)) => Err(error),
             Err(error @ (LoadError::Damaged(_) | LoadError::Version { .. })) => {
                 tracing::error!(
-                    file = %self.dir.join(REGISTRATION).display(), %error,
+                    file = %self.dir.join(EPOCH_FILE).display(), %error,
                     "the file with the last broker epoch cannot be read: this broker's replicas lead nothing until they have \
                      caught up"
                 );
@@ -39,7 +39,7 @@ impl StoredEpoch {
 
     /// Stores the epoch durably. Blocking.
     pub(super) fn store(&self, epoch: u64) -> io::Result<()> {
-        small_file::replace(&*self.disk, &self.dir, REGISTRATION, FORMAT, &epoch.to_le_bytes())
+        small_file::replace(&*self.disk, &self.dir, EPOCH_FILE, FORMAT, &epoch.to_le_bytes())
     }
 }
 

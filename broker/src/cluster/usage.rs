@@ -23,7 +23,7 @@ const LOG_BYTES_MAX: u64 = limits::SEGMENT_BYTES_MAX * limits::SEGMENTS_MAX as u
 pub(super) type ReplicaSizes = BTreeMap<(TopicPartition, BrokerId), u64>;
 
 /// Queries all unfenced brokers. Omits those that do not respond or run an older version.
-pub(super) async fn collect(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
+pub(super) async fn collect_disk_usage(peers: &Peers, image: &Image) -> (Usage, ReplicaSizes) {
     let ask = |broker| async move {
         (broker, peers.call(broker, request::Body::Usage(UsageRequest {}), RESPONSE_TIME_MAX).await)
     };
@@ -47,10 +47,10 @@ pub(super) async fn collect(peers: &Peers, image: &Image) -> (Usage, ReplicaSize
 }
 
 /// Returns this broker's disk usage.
-pub(super) async fn report(data_dir: PathBuf, partitions: Option<Partitions>) -> UsageResponse {
+pub(super) async fn local_disk_usage(data_dir: PathBuf, partitions: Option<Partitions>) -> UsageResponse {
     blocking(move || {
         let disk = process::disk_space(&data_dir).unwrap_or_default();
-        let replicas = partitions.iter().flat_map(Partitions::all).map(|replica| ReplicaSize {
+        let replicas = partitions.iter().flat_map(Partitions::open_handles).map(|replica| ReplicaSize {
             topic_id: replica.id().topic.0.to_vec().into(),
             partition: replica.id().partition.0,
             bytes: replica.reader().size_bytes(),

@@ -13,7 +13,7 @@ use super::isolation::Isolation;
 use super::peers::Peers;
 use super::usage;
 use crate::controller::raft::RaftMetadata;
-use crate::findings::{Check, Finding, Findings, RoundedDuration};
+use crate::findings::{Finding, Findings, HealthCheck, RoundedDuration};
 use crate::metadata_log::Metadata;
 
 const ROUND_TRIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ impl ClusterView {
     }
 
     /// Waits until this broker becomes isolated, or the set of brokers on its side changes.
-    pub(crate) async fn newly_isolated(&self) {
+    pub(crate) async fn wait_for_isolation(&self) {
         let mut isolation = self.isolation.subscribe();
         while isolation.changed().await.is_ok() && isolation.borrow().is_none() {}
     }
@@ -75,13 +75,13 @@ impl ClusterView {
     }
 
     /// Waits until this broker learns of its removal. Its metadata then freezes, so it must not serve.
-    pub(crate) async fn removed(&self) {
-        self.heartbeat.removed().await;
+    pub(crate) async fn wait_until_removed(&self) {
+        self.heartbeat.wait_until_removed().await;
     }
 
     /// Asks the brokers for their disk usage.
-    pub(crate) async fn usage(&self) -> Usage {
-        usage::collect(&self.peers, &self.metadata.image()).await.0
+    pub(crate) async fn disk_usage(&self) -> Usage {
+        usage::collect_disk_usage(&self.peers, &self.metadata.image()).await.0
     }
 
     /// Returns the round-trip time to each connected broker.
@@ -106,7 +106,7 @@ impl ClusterView {
                 ),
                 needs_action: false,
             });
-            self.findings.report(Check::RoundTrips, findings.collect());
+            self.findings.report(HealthCheck::RoundTrips, findings.collect());
             slow_before = slow.into_keys().collect();
         }
     }

@@ -1,6 +1,6 @@
 //! Sizes a broker's buffers and threads by its memory limit.
 //!
-//! At [`AMPLE_BYTES`] or more, every budget has its full size. Below that all shrink in proportion, each to a
+//! At [`AMPLE_MEMORY_BYTES`] or more, every budget has its full size. Below that all shrink in proportion, each to a
 //! floor. Most of the limit stays free, because the page cache, the sockets and the partitions count against
 //! it too.
 
@@ -9,10 +9,10 @@ use std::num::NonZero;
 use quire_protocol::limits;
 
 /// The smallest limit at which all budgets have their full size (bytes).
-const AMPLE_BYTES: usize = 2 * 1024 * 1024 * 1024;
+const AMPLE_MEMORY_BYTES: usize = 2 * 1024 * 1024 * 1024;
 /// The memory needed per shard or validation thread, each of which may hold a compaction's keys or
 /// decompressed records (bytes).
-const THREAD_BYTES: usize = 64 * 1024 * 1024;
+const BYTES_PER_THREAD: usize = 64 * 1024 * 1024;
 /// The smallest budget for batches. No single reservation may exceed half of a budget (bytes).
 pub(super) const BATCHES_BYTES_MIN: usize = 2 * limits::BATCH_BYTES_MAX;
 
@@ -35,13 +35,14 @@ pub(crate) struct Budgets {
 
 impl Budgets {
     /// Returns the budgets for this process. The CPU count respects the cgroup's quota and cpuset.
-    pub(crate) fn within(limit_bytes: Option<usize>) -> Budgets {
+    pub(crate) fn for_memory_limit(limit_bytes: Option<usize>) -> Budgets {
         Budgets::new(limit_bytes, std::thread::available_parallelism().map_or(1, NonZero::get))
     }
 
     fn new(limit_bytes: Option<usize>, processors: usize) -> Budgets {
         let limit_bytes = limit_bytes.unwrap_or(usize::MAX);
-        let scaled = |full: usize, floor: usize| (limit_bytes / (AMPLE_BYTES / full)).clamp(floor, full);
+        let scaled =
+            |full: usize, floor: usize| (limit_bytes / (AMPLE_MEMORY_BYTES / full)).clamp(floor, full);
         let window = |full: u32| scaled(full as usize, full as usize / 16) as u32;
         Budgets {
             produce_bytes: scaled(limits::PRODUCE_MEMORY_BYTES_DEFAULT, BATCHES_BYTES_MIN),
@@ -50,7 +51,7 @@ impl Budgets {
             rpc_bytes: scaled(limits::RPC_MEMORY_BYTES, 2 * limits::RPC_CONNECTION_BYTES),
             connection_window_bytes: window(limits::CONNECTION_WINDOW_BYTES),
             stream_window_bytes: window(limits::STREAM_WINDOW_BYTES),
-            threads: (limit_bytes / THREAD_BYTES).clamp(1, processors),
+            threads: (limit_bytes / BYTES_PER_THREAD).clamp(1, processors),
         }
     }
 }

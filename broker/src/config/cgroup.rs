@@ -4,11 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Version 1 shows "no limit" as a number near 2^63.
-const UNLIMITED_FROM: u64 = 1 << 60;
+const UNLIMITED_BYTES_MIN: u64 = 1 << 60;
 
 /// The names that differ between the versions of cgroups.
 #[derive(Debug)]
-struct Layout {
+struct CgroupFileNames {
     /// Its name in `/proc/self/cgroup`, and its directory under the mount point.
     controller: &'static str,
     limits: &'static [&'static str],
@@ -17,14 +17,14 @@ struct Layout {
     cache: [&'static str; 2],
 }
 
-static LAYOUTS: [Layout; 2] = [
-    Layout {
+static FILE_NAMES: [CgroupFileNames; 2] = [
+    CgroupFileNames {
         controller: "",
         limits: &["memory.max", "memory.high"],
         usage: "memory.current",
         cache: ["active_file", "inactive_file"],
     },
-    Layout {
+    CgroupFileNames {
         controller: "memory",
         limits: &["memory.limit_in_bytes"],
         usage: "memory.usage_in_bytes",
@@ -36,7 +36,7 @@ static LAYOUTS: [Layout; 2] = [
 #[derive(Debug)]
 pub struct Cgroup {
     dir: PathBuf,
-    layout: &'static Layout,
+    layout: &'static CgroupFileNames,
     limit_bytes: u64,
 }
 
@@ -60,12 +60,14 @@ impl Cgroup {
         for (controllers, path) in
             membership.lines().filter_map(|line| line.split_once(':')?.1.split_once(":/"))
         {
-            let is_listed = |layout: &&Layout| controllers.split(',').any(|name| name == layout.controller);
-            let Some(layout) = LAYOUTS.iter().find(is_listed) else { continue };
+            let is_listed =
+                |layout: &&CgroupFileNames| controllers.split(',').any(|name| name == layout.controller);
+            let Some(layout) = FILE_NAMES.iter().find(is_listed) else { continue };
             found.extend(Path::new(path).ancestors().filter_map(|path| {
                 let dir = mount.join(layout.controller).join(path);
-                let limit_bytes = layout.limits.iter().filter_map(|name| number(&dir.join(name))).min()?;
-                (limit_bytes < UNLIMITED_FROM).then_some(Cgroup { dir, layout, limit_bytes })
+                let limit_bytes =
+                    layout.limits.iter().filter_map(|name| read_number(&dir.join(name))).min()?;
+                (limit_bytes < UNLIMITED_BYTES_MIN).then_some(Cgroup { dir, layout, limit_bytes })
             }));
         }
         found
@@ -73,7 +75,7 @@ impl Cgroup {
 
     /// Returns how many bytes can be allocated before the kernel has to reclaim any.
     pub fn free_bytes(&self) -> u64 {
-        self.limit_bytes.saturating_sub(number(&self.dir.join(self.layout.usage)).unwrap_or(0))
+        self.limit_bytes.saturating_sub(read_number(&self.dir.join(self.layout.usage)).unwrap_or(0))
     }
 
     /// Returns how many bytes can be allocated before the kernel kills a process.
@@ -86,7 +88,7 @@ impl Cgroup {
     }
 }
 
-fn number(file: &Path) -> Option<u64> {
+fn read_number(file: &Path) -> Option<u64> {
     fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
@@ -95,7 +97,7 @@ mod tests {
     use super::*;
 
     /// The limit, free and available bytes of each cgroup that is found among these files.
-    fn found(membership: &str, files: &[(&str, &str)]) -> Vec<[u64; 3]> {
+    fn find_in_files(membership: &str, files: &[(&str, &str)]) -> Vec<[u64; 3]> {
         let mount = tempfile::tempdir().expect("a temporary directory");
         for (name, text) in files {
             let file = mount.path().join(name);
@@ -114,15 +116,18 @@ mod tests {
             ("pod/memory.current", "900\n"),
             ("pod/memory.stat", "anon 400\nfile 500\nactive_file 100\ninactive_file 300\n"),
         ];
-        assert_eq!(found("0::/pod/app\n", &files), [[1000, 100, 500]]);
-        assert!(found("0::/other\n", &files).is_empty());
+        assert_eq!(find_in_files("0::/pod/app\n", &files), [[1000, 100, 500]]);
+        assert!(find_in_files("0::/other\n", &files).is_empty());
     }
 
     #[test]
     fn version_1_is_found_at_the_mount_point_of_a_container() {
         let membership = "5:cpu,cpuacct:/docker/a\n4:memory:/docker/a\n0::/\n";
         let files = [("memory/memory.limit_in_bytes", "1000\n"), ("memory/memory.usage_in_bytes", "200\n")];
-        assert_eq!(found(membership, &files), [[1000, 800, 800]]);
-        assert!(found(membership, &[("memory/memory.limit_in_bytes", "9223372036854771712\n")]).is_empty());
+        assert_eq!(find_in_files(membership, &files), [[1000, 800, 800]]);
+        assert!(
+            find_in_files(membership, &[("memory/memory.limit_in_bytes", "9223372036854771712\n")])
+                .is_empty()
+        );
     }
 }

@@ -7,8 +7,11 @@ use super::paths::from_home;
 use super::raw::{Tls, invalid_value};
 use crate::tls::external::ExternalTls;
 
-pub(super) fn check(tls: &Tls) -> Result<ExternalTls, ConfigError> {
-    let identity = match (file("tls.certificate", &tls.certificate)?, file("tls.key", &tls.key)?) {
+pub(super) fn check_external_tls(tls: &Tls) -> Result<ExternalTls, ConfigError> {
+    let identity = match (
+        parse_file_option("tls.certificate", &tls.certificate)?,
+        parse_file_option("tls.key", &tls.key)?,
+    ) {
         (Some(_), None) => {
             return Err(invalid_value("tls.key", "", "the file with the key of tls.certificate"));
         }
@@ -17,12 +20,12 @@ pub(super) fn check(tls: &Tls) -> Result<ExternalTls, ConfigError> {
         }
         (certificate, key) => certificate.zip(key),
     };
-    let client_authorities = file("tls.client_authorities", &tls.client_authorities)?;
+    let client_authorities = parse_file_option("tls.client_authorities", &tls.client_authorities)?;
     Ok(ExternalTls { identity, client_authorities, principal: tls.principal })
 }
 
 /// Rejects a value that looks like a key instead of a path, because errors quote the path.
-fn file(option: &'static str, given: &str) -> Result<Option<PathBuf>, ConfigError> {
+fn parse_file_option(option: &'static str, given: &str) -> Result<Option<PathBuf>, ConfigError> {
     let is_base64 = given.len() >= 64
         && !given.starts_with('/')
         && given.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte));

@@ -8,12 +8,12 @@ use quire_protocol::limits;
 use serde::{Deserialize, Serialize};
 
 use super::load::ConfigError;
-use super::raw::{address, advertised, in_range, invalid_value};
+use super::raw::{check_range, invalid_value, parse_address, parse_advertised};
 use super::{KafkaConfig, KafkaListen, KafkaSecurity};
 use crate::tls::clients::ANONYMOUS;
 
 /// The default name of a listener.
-const DEFAULT_NAME: &str = "kafka";
+const DEFAULT_LISTENER_NAME: &str = "kafka";
 /// Clients give up on a group whose first rebalance does not start within their session timeout.
 const GROUP_DELAY_MS_MAX: u64 = 10_000;
 
@@ -76,7 +76,7 @@ impl KafkaConfig {
         }
         match self.listen.first_mut() {
             Some(first) => first.address = address,
-            None => self.listen.push(KafkaListen::new(DEFAULT_NAME, address, ANONYMOUS)),
+            None => self.listen.push(KafkaListen::new(DEFAULT_LISTENER_NAME, address, ANONYMOUS)),
         }
         Ok(())
     }
@@ -100,14 +100,14 @@ impl KafkaListen {
 impl Kafka {
     pub(super) fn check(self) -> Result<KafkaConfig, ConfigError> {
         let max = limits::TOPIC_PARTITIONS_MAX;
-        let default_partitions = in_range("kafka.default_partitions", self.default_partitions, 1, max)?;
-        let group_delay_ms = in_range("kafka.group_delay_ms", self.group_delay_ms, 0, GROUP_DELAY_MS_MAX)?;
+        let default_partitions = check_range("kafka.default_partitions", self.default_partitions, 1, max)?;
+        let group_delay_ms = check_range("kafka.group_delay_ms", self.group_delay_ms, 0, GROUP_DELAY_MS_MAX)?;
         let group_delay = Duration::from_millis(group_delay_ms);
-        let connections_max = in_range("kafka.connections_max", self.connections_max, 1, 1 << 20)?;
+        let connections_max = check_range("kafka.connections_max", self.connections_max, 1, 1 << 20)?;
         let mut listen: Vec<KafkaListen> = Vec::new();
         for given in &self.listen {
-            let (name, place) = named(given);
-            let address = address("kafka.listen", place)?;
+            let (name, place) = split_listener_name(given);
+            let address = parse_address("kafka.listen", place)?;
             if listen.iter().any(|other| other.name == name) {
                 return Err(invalid_value(
                     "kafka.listen",
@@ -118,9 +118,9 @@ impl Kafka {
             listen.push(KafkaListen::new(name, address, ANONYMOUS));
         }
         for given in &self.advertise {
-            let (name, place) = named(given);
-            let message = advertised("kafka.advertise", place)?;
-            of_listener(&mut listen, "kafka.advertise", given, name)?.advertise = message;
+            let (name, place) = split_listener_name(given);
+            let message = parse_advertised("kafka.advertise", place)?;
+            find_listener(&mut listen, "kafka.advertise", given, name)?.advertise = message;
         }
         self.check_security(&mut listen)?;
         let auto_create_topics = self.auto_create_topics;
@@ -132,11 +132,11 @@ impl Kafka {
     fn check_security(&self, listen: &mut [KafkaListen]) -> Result<(), ConfigError> {
         let mut chosen = Vec::new();
         for given in &self.security {
-            let (name, kind) = named(given);
+            let (name, kind) = split_listener_name(given);
             if chosen.contains(&name) {
                 return Err(invalid_value("kafka.security", given, "one entry for each listener"));
             }
-            of_listener(listen, "kafka.security", given, name)?.security = kind
+            find_listener(listen, "kafka.security", given, name)?.security = kind
                 .parse()
                 .map_err(|kinds| invalid_value("kafka.security", given, format!("NAME= and {kinds}")))?;
             chosen.push(name);
@@ -156,11 +156,13 @@ impl Kafka {
 }
 
 /// Splits `name=value`. A value alone gets the default name.
-fn named(given: &str) -> (&str, &str) {
-    given.split_once('=').map_or((DEFAULT_NAME, given.trim()), |(name, value)| (name.trim(), value.trim()))
+fn split_listener_name(given: &str) -> (&str, &str) {
+    given
+        .split_once('=')
+        .map_or((DEFAULT_LISTENER_NAME, given.trim()), |(name, value)| (name.trim(), value.trim()))
 }
 
-fn of_listener<'a>(
+fn find_listener<'a>(
     listen: &'a mut [KafkaListen],
     option: &'static str,
     given: &str,

@@ -71,30 +71,30 @@ pub enum ConfigError {
 }
 
 /// Reads `text`, then lets variables override it.
-pub(super) fn raw(
+pub(super) fn parse_raw_config(
     text: &str,
     origin: &str,
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<raw::Config, ConfigError> {
-    let known = known();
-    let tree = DeTable::parse(text).map_err(|error| syntax(&error, text, origin))?;
+    let known = default_options();
+    let tree = DeTable::parse(text).map_err(|error| syntax_error(&error, text, origin))?;
     reject_unknown(tree.get_ref(), &known, text, origin)?;
-    let text = &in_plain_numbers(tree.get_ref(), &known, text);
+    let text = &expand_units(tree.get_ref(), &known, text);
     // Deserialize from the text first, so that errors name the line. Overrides are then applied as values.
-    let given: raw::Config = toml::from_str(text).map_err(|error| syntax(&error, text, origin))?;
+    let given: raw::Config = toml::from_str(text).map_err(|error| syntax_error(&error, text, origin))?;
     let mut table = Table::try_from(given).expect("our own options serialise");
     for (variable, value) in variables {
-        override_one(&mut table, &known, &variable, &value)?;
+        apply_variable(&mut table, &known, &variable, &value)?;
     }
     let config = raw::Config::deserialize(table);
-    config.map_err(|error| syntax(&error, "", "the environment"))
+    config.map_err(|error| syntax_error(&error, "", "the environment"))
 }
 
 /// Returns the variables that name a section. Others belong to other programs, and need not be UTF-8.
-pub(super) fn candidates(
+pub(super) fn config_variables(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> Result<Vec<(String, String)>, ConfigError> {
-    let known = known();
+    let known = default_options();
     let named = variables.into_iter().filter_map(|(name, value)| {
         let name = name.into_string().ok()?;
         let section = name.strip_prefix("QUIRE_")?.split('_').next()?.to_lowercase();
@@ -109,7 +109,7 @@ pub(super) fn candidates(
 }
 
 /// Returns every section and option with its default.
-fn known() -> Table {
+fn default_options() -> Table {
     Table::try_from(raw::Config::default()).expect("our own options serialise")
 }
 
@@ -117,19 +117,27 @@ fn reject_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -
     for (section, body) in tree.iter() {
         let name = section.get_ref().as_ref();
         let Some(Value::Table(options)) = known.get(name) else {
-            return Err(unknown(place(origin, text, section.span().start), name.to_owned(), known.keys()));
+            return Err(unknown_key_error(
+                format_location(origin, text, section.span().start),
+                name.to_owned(),
+                known.keys(),
+            ));
         };
         // Deserializing reports a section that is not a table.
         for key in body.get_ref().as_table().into_iter().flat_map(|body| body.keys()) {
             let option = key.get_ref().as_ref();
             if !options.contains_key(option) {
-                let place = place(origin, text, key.span().start);
-                let value = body.get_ref().get(option).and_then(|value| written(value.get_ref()));
-                if let Some(instead) = value.and_then(|value| in_known_unit(option, value, options)) {
+                let place = format_location(origin, text, key.span().start);
+                let value = body.get_ref().get(option).and_then(|value| value_text(value.get_ref()));
+                if let Some(instead) = value.and_then(|value| suggest_known_unit(option, value, options)) {
                     let (name, nearest) = (format!("{name}.{option}"), Some(format!("{name}.{instead}")));
                     return Err(ConfigError::Unknown { place, name, nearest });
                 }
-                return Err(unknown(place, format!("{name}.{option}"), &qualified(name, options)));
+                return Err(unknown_key_error(
+                    place,
+                    format!("{name}.{option}"),
+                    &qualified_names(name, options),
+                ));
             }
         }
     }
@@ -138,7 +146,7 @@ fn reject_unknown(tree: &DeTable<'_>, known: &Table, text: &str, origin: &str) -
 
 /// Replaces durations and sizes, as in `session_ms = "45s"`, with plain numbers. Line numbers do not change.
 /// Other strings stay, and fail to deserialize.
-fn in_plain_numbers(tree: &DeTable<'_>, known: &Table, text: &str) -> String {
+fn expand_units(tree: &DeTable<'_>, known: &Table, text: &str) -> String {
     let mut plain = text.to_owned();
     let mut found = Vec::new();
     for (section, body) in tree.iter() {
@@ -146,7 +154,7 @@ fn in_plain_numbers(tree: &DeTable<'_>, known: &Table, text: &str) -> String {
             let option = key.get_ref().as_ref();
             let takes_number = known.get(section.get_ref().as_ref()).and_then(|options| options.get(option));
             if let (Some(Value::Integer(_)), DeValue::String(given)) = (takes_number, value.get_ref())
-                && let Some(number) = count(option, given)
+                && let Some(number) = parse_with_unit(option, given)
             {
                 found.push((value.span(), number));
             }
@@ -160,7 +168,7 @@ fn in_plain_numbers(tree: &DeTable<'_>, known: &Table, text: &str) -> String {
 }
 
 /// Converts `45s` to milliseconds, or `4MiB` to bytes, according to the unit in the option's name.
-fn count(option: &str, text: &str) -> Option<i64> {
+fn parse_with_unit(option: &str, text: &str) -> Option<i64> {
     let number = match Unit::of(option) {
         Some(unit) => unit.count(text)?,
         None => quantity::whole(text)?,
@@ -170,13 +178,13 @@ fn count(option: &str, text: &str) -> Option<i64> {
 
 /// Suggests `session_ms = 45000` for `session_seconds = 45`. Suggesting only the name would change the
 /// duration.
-fn in_known_unit(option: &str, value: &str, options: &Table) -> Option<String> {
+fn suggest_known_unit(option: &str, value: &str, options: &Table) -> Option<String> {
     let known: Vec<&str> = options.keys().map(String::as_str).collect();
     let (known, number) = quantity::in_known_unit(option, value, known)?;
     Some(format!("{known} = {number}"))
 }
 
-fn written<'a>(value: &'a DeValue<'_>) -> Option<&'a str> {
+fn value_text<'a>(value: &'a DeValue<'_>) -> Option<&'a str> {
     match value {
         DeValue::String(text) => Some(text),
         DeValue::Integer(number) => Some(number.as_str()),
@@ -185,21 +193,21 @@ fn written<'a>(value: &'a DeValue<'_>) -> Option<&'a str> {
     }
 }
 
-fn qualified(section: &str, options: &Table) -> Vec<String> {
+fn qualified_names(section: &str, options: &Table) -> Vec<String> {
     options.keys().map(|option| format!("{section}.{option}")).collect()
 }
 
 /// Applies one variable, unless it names no section.
-fn override_one(table: &mut Table, known: &Table, variable: &str, text: &str) -> Result<(), ConfigError> {
+fn apply_variable(table: &mut Table, known: &Table, variable: &str, text: &str) -> Result<(), ConfigError> {
     let Some(name) = variable.strip_prefix("QUIRE_").map(str::to_lowercase) else { return Ok(()) };
     let Some((section, option)) = name.split_once('_') else { return Ok(()) };
     let Some(Value::Table(options)) = known.get(section) else { return Ok(()) };
     let Some(default) = options.get(option) else {
-        if text.is_empty() || is_service_link(option, text) {
+        if text.is_empty() || is_kubernetes_variable(option, text) {
             return Ok(());
         }
         let names: Vec<String> = options.keys().map(|key| variable_name(section, key)).collect();
-        return Err(unknown("environment".to_owned(), variable.to_owned(), &names));
+        return Err(unknown_key_error("environment".to_owned(), variable.to_owned(), &names));
     };
     // An empty variable is unset, except where empty is a value of the option.
     if text.is_empty() && !default.is_array() && default.as_str() != Some("") {
@@ -214,7 +222,7 @@ fn override_one(table: &mut Table, known: &Table, variable: &str, text: &str) ->
 }
 
 /// Whether Kubernetes set the variable, for a service with a name such as `quire-broker` or `quire-admin-0`.
-fn is_service_link(option: &str, text: &str) -> bool {
+fn is_kubernetes_variable(option: &str, text: &str) -> bool {
     let words: Vec<_> = option.split('_').collect();
     words.windows(2).any(|pair| matches!(pair, ["service", "host" | "port"]))
         || words.windows(3).any(|three| matches!(three, ["port", _, "tcp" | "udp" | "sctp"]))
@@ -228,7 +236,7 @@ fn variable_name(section: &str, option: &str) -> String {
 /// Parses a variable as the type of the option's default.
 fn parse_as_type_of(option: &str, default: &Value, text: &str) -> Result<Value, &'static str> {
     match default {
-        Value::Integer(_) => count(option, text).map(Value::Integer).ok_or("a whole number"),
+        Value::Integer(_) => parse_with_unit(option, text).map(Value::Integer).ok_or("a whole number"),
         Value::Boolean(_) => {
             text.trim().to_lowercase().parse().map(Value::Boolean).map_err(|_| "true or false")
         }
@@ -240,7 +248,7 @@ fn parse_as_type_of(option: &str, default: &Value, text: &str) -> Result<Value, 
     }
 }
 
-fn unknown<'a, S: AsRef<str> + 'a>(
+fn unknown_key_error<'a, S: AsRef<str> + 'a>(
     place: String,
     name: String,
     known: impl IntoIterator<Item = &'a S>,
@@ -249,19 +257,19 @@ fn unknown<'a, S: AsRef<str> + 'a>(
     ConfigError::Unknown { place, name, nearest }
 }
 
-fn syntax(error: &toml::de::Error, text: &str, origin: &str) -> ConfigError {
+fn syntax_error(error: &toml::de::Error, text: &str, origin: &str) -> ConfigError {
     ConfigError::Syntax {
         origin: origin.to_owned(),
-        line: line(text, error.span().map_or(0, |span| span.start)),
+        line: line_number(text, error.span().map_or(0, |span| span.start)),
         message: error.message().to_owned(),
     }
 }
 
-fn place(origin: &str, text: &str, position: usize) -> String {
-    format!("{origin}, line {}", line(text, position))
+fn format_location(origin: &str, text: &str, position: usize) -> String {
+    format!("{origin}, line {}", line_number(text, position))
 }
 
-fn line(text: &str, position: usize) -> usize {
+fn line_number(text: &str, position: usize) -> usize {
     text.as_bytes().iter().take(position).filter(|byte| **byte == b'\n').count() + 1
 }
 
@@ -277,7 +285,7 @@ mod tests {
         Config::parse(text, "quire.toml", variables)
     }
 
-    fn error(text: &str, variables: &[(&str, &str)]) -> String {
+    fn parse_error(text: &str, variables: &[(&str, &str)]) -> String {
         parse(text, variables).expect_err("not acceptable").to_string()
     }
 
@@ -290,22 +298,27 @@ mod tests {
     fn an_unknown_key_names_its_line_and_the_nearest_known_one() {
         let text = "[broker]\nshards = 2\n[network]\nlissten = \"0.0.0.0:1\"\n";
         assert_eq!(
-            error(text, &[]),
+            parse_error(text, &[]),
             "quire.toml, line 4: no option \"network.lissten\"; did you mean \"network.listen\"?"
         );
         assert_eq!(
-            error("\n[netwrok]\n", &[]),
+            parse_error("\n[netwrok]\n", &[]),
             "quire.toml, line 2: no option \"netwrok\"; did you mean \"network\"?"
         );
-        assert_eq!(error("[tls]\ncolour = 1\n", &[]), "quire.toml, line 2: no option \"tls.colour\"");
+        assert_eq!(parse_error("[tls]\ncolour = 1\n", &[]), "quire.toml, line 2: no option \"tls.colour\"");
     }
 
     #[test]
     fn invalid_value_error_names_the_expected_values() {
-        assert!(error("[broker]\nshards = \"two\"\n", &[]).starts_with("quire.toml, line 2: invalid type"));
-        assert_eq!(error("[broker]\nshards = 1000\n", &[]), "broker.shards = \"1000\": expected 0 to 256");
-        assert!(error("[network]\nadvertise = \"host\"\n", &[]).contains("HOST:PORT"));
-        assert!(error("[memory]\nproduce_bytes = 5\n", &[]).contains("memory.produce_bytes"));
+        assert!(
+            parse_error("[broker]\nshards = \"two\"\n", &[]).starts_with("quire.toml, line 2: invalid type")
+        );
+        assert_eq!(
+            parse_error("[broker]\nshards = 1000\n", &[]),
+            "broker.shards = \"1000\": expected 0 to 256"
+        );
+        assert!(parse_error("[network]\nadvertise = \"host\"\n", &[]).contains("HOST:PORT"));
+        assert!(parse_error("[memory]\nproduce_bytes = 5\n", &[]).contains("memory.produce_bytes"));
     }
 
     #[test]
@@ -316,14 +329,14 @@ mod tests {
         assert_eq!(config.cluster.session, Duration::from_secs(45));
         assert_eq!((config.memory.produce_bytes, config.shards), (256 << 20, 2));
         assert_eq!((config.drain, config.tls.anonymous), (Duration::from_secs(60), true));
-        let message = error("[cluster]\nsession_ms = \"45s\"\nheartbeat_ms = \"soon\"\n", &[]);
+        let message = parse_error("[cluster]\nsession_ms = \"45s\"\nheartbeat_ms = \"soon\"\n", &[]);
         assert!(message.starts_with("quire.toml, line 3: invalid type"), "{message}");
     }
 
     #[test]
     fn option_with_wrong_unit_suggests_the_converted_value() {
         for given in ["session_seconds = 45", "session_s = 45", "session = \"45s\""] {
-            let message = error(&format!("[cluster]\n{given}\n"), &[]);
+            let message = parse_error(&format!("[cluster]\n{given}\n"), &[]);
             assert!(message.ends_with("did you mean \"cluster.session_ms = 45000\"?"), "{message}");
         }
     }
@@ -333,7 +346,8 @@ mod tests {
         let listen = parse("[network]\nlisten = \"localhost:1\"\n", &[]).expect("an address").network.listen;
         assert_eq!(listen.to_string(), "127.0.0.1:1");
         assert!(
-            error("[network]\nlisten = \"log.example:1\"\n", &[]).contains("ADDRESS:PORT of this machine")
+            parse_error("[network]\nlisten = \"log.example:1\"\n", &[])
+                .contains("ADDRESS:PORT of this machine")
         );
         let data = parse("[broker]\ndata_dir = \"~/no-such-folder\"\n", &[]).expect("a folder").data_dir;
         let home = std::env::home_dir().expect("tests have a home folder");
@@ -344,11 +358,11 @@ mod tests {
     fn invalid_certificate_names_are_rejected() {
         for name in ["", "no spaces", "münchen.example", "a..b", "https://a"] {
             assert!(
-                error(&format!("[tls]\nnames = [\"{name}\"]\n"), &[]).starts_with("tls.names = "),
+                parse_error(&format!("[tls]\nnames = [\"{name}\"]\n"), &[]).starts_with("tls.names = "),
                 "\"{name}\" is no host"
             );
         }
-        assert!(error("[network]\nadvertise = \"a..b:1\"\n", &[]).starts_with("network.advertise = "));
+        assert!(parse_error("[network]\nadvertise = \"a..b:1\"\n", &[]).starts_with("network.advertise = "));
         let names = "[tls]\nnames = [\"log.example\", \"*.log.example\", \"10.0.0.1\", \"fe80::1\"]\n";
         assert_eq!(parse(names, &[]).expect("all can be certified").tls.names.len(), 4);
     }
@@ -393,20 +407,22 @@ mod tests {
         let parsed = |text| parse(text, &[]).expect("in range");
         assert_eq!(parsed("").cluster.replica_lag.as_millis(), 5_000);
         assert_eq!(parsed("[cluster]\nreplica_lag_ms = 700\n").cluster.replica_lag.as_millis(), 700);
-        assert!(error("[cluster]\nreplica_lag_ms = 1\n", &[]).contains("expected 100 to 3600000"));
+        assert!(parse_error("[cluster]\nreplica_lag_ms = 1\n", &[]).contains("expected 100 to 3600000"));
         let off = parsed("[broker]\nscrub_bytes_per_second = 0\nscrub_interval_ms = 100\n").scrub;
         assert_eq!((off.bytes_per_second, off.interval.as_millis()), (0, 100));
-        assert!(error("[broker]\nscrub_interval_ms = 0\n", &[]).starts_with("broker.scrub_interval_ms"));
+        assert!(
+            parse_error("[broker]\nscrub_interval_ms = 0\n", &[]).starts_with("broker.scrub_interval_ms")
+        );
     }
 
     #[test]
     fn a_mistyped_variable_of_ours_is_an_error() {
         assert_eq!(
-            error("", &[("QUIRE_NETWORK_LISTN", "x")]),
+            parse_error("", &[("QUIRE_NETWORK_LISTN", "x")]),
             "environment: no option \"QUIRE_NETWORK_LISTN\"; did you mean \"QUIRE_NETWORK_LISTEN\"?"
         );
         assert_eq!(
-            error("", &[("QUIRE_BROKER_SHARDS", "x")]),
+            parse_error("", &[("QUIRE_BROKER_SHARDS", "x")]),
             "environment variable QUIRE_BROKER_SHARDS: expected a whole number"
         );
     }
@@ -423,8 +439,8 @@ mod tests {
             variable("QUIRE_TLS_NAMES", "a".into()),
         ];
         let ours = [("QUIRE_TLS_NAMES".to_owned(), "a".to_owned())];
-        assert_eq!(candidates(others).expect("nothing of ours is amiss"), ours);
-        let error = candidates([variable("QUIRE_TLS_NAMES", no_text())]).expect_err("not a name");
+        assert_eq!(config_variables(others).expect("nothing of ours is amiss"), ours);
+        let error = config_variables([variable("QUIRE_TLS_NAMES", no_text())]).expect_err("not a name");
         assert_eq!(error.to_string(), "environment variable QUIRE_TLS_NAMES: its value is not UTF-8");
     }
 
@@ -433,7 +449,7 @@ mod tests {
     fn the_sample_lists_every_option_with_its_default() {
         let text = include_str!("../../../config/quire.toml");
         let sample: Table = text.parse().expect("the sample is TOML");
-        assert_eq!(sample, known(), "config/quire.toml and the options differ");
+        assert_eq!(sample, default_options(), "config/quire.toml and the options differ");
         let lines: Vec<&str> = text.lines().collect();
         for (number, pair) in lines.windows(2).enumerate() {
             let is_option = !pair[1].starts_with(['#', '[']) && pair[1].contains('=');

@@ -1,6 +1,6 @@
 //! The brokers of a cluster that forms without an operator: their addresses, and a secret that all of them have.
 
-use super::{Config, HostPort, reachable};
+use super::{Config, HostPort, local_connect_address};
 use crate::tls::join_secret::JoinSecret;
 
 /// Brokers that found and join their cluster by themselves: see [`Config::set_members`].
@@ -50,7 +50,8 @@ impl Config {
         if let Some((_, twice)) = members.iter().enumerate().find(|(at, it)| members[..*at].contains(it)) {
             return Err(InvalidMembers::Repeated(twice.clone()));
         }
-        let own = self.network.advertise.clone().unwrap_or_else(|| reachable(self.network.listen));
+        let own =
+            self.network.advertise.clone().unwrap_or_else(|| local_connect_address(self.network.listen));
         if !members.contains(&own) {
             return Err(InvalidMembers::NotListed);
         }
@@ -71,7 +72,7 @@ mod tests {
 
     const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
-    fn members(own: Option<&str>, list: &[&str], secret: &str) -> Result<Members, InvalidMembers> {
+    fn parse_members(own: Option<&str>, list: &[&str], secret: &str) -> Result<Members, InvalidMembers> {
         let parse = |text: &str| text.parse::<HostPort>().expect("an address");
         let mut config = Config::new("data");
         config.network.listen = "127.0.0.1:2".parse().expect("an address");
@@ -83,7 +84,7 @@ mod tests {
     #[test]
     fn a_broker_finds_itself_in_the_list() {
         let list = ["a:1", "b:1", "c:1"];
-        let [a, b] = ["a:1", "b:1"].map(|own| members(Some(own), &list, SECRET).expect("valid"));
+        let [a, b] = ["a:1", "b:1"].map(|own| parse_members(Some(own), &list, SECRET).expect("valid"));
         assert_eq!((a.is_founder(), b.is_founder()), (true, false));
         assert_eq!(b.others.iter().map(ToString::to_string).collect::<Vec<_>>(), ["a:1", "c:1"]);
     }
@@ -91,16 +92,19 @@ mod tests {
     #[test]
     fn the_listen_address_is_used_only_without_advertise() {
         let list = ["127.0.0.1:1", "127.0.0.1:2"];
-        assert_eq!(members(None, &list, SECRET).expect("valid").own.to_string(), list[1]);
-        assert_eq!(members(Some("a:2"), &list, SECRET), Err(InvalidMembers::NotListed));
+        assert_eq!(parse_members(None, &list, SECRET).expect("valid").own.to_string(), list[1]);
+        assert_eq!(parse_members(Some("a:2"), &list, SECRET), Err(InvalidMembers::NotListed));
     }
 
     #[test]
     fn unusable_lists_and_secrets_are_rejected() {
-        assert_eq!(members(None, &["a:1"], SECRET), Err(InvalidMembers::NotListed));
-        assert_eq!(members(Some("a:2"), &["a:1"], SECRET), Err(InvalidMembers::NotListed));
-        assert!(matches!(members(Some("a:1"), &["a:1", "a:1"], SECRET), Err(InvalidMembers::Repeated(_))));
+        assert_eq!(parse_members(None, &["a:1"], SECRET), Err(InvalidMembers::NotListed));
+        assert_eq!(parse_members(Some("a:2"), &["a:1"], SECRET), Err(InvalidMembers::NotListed));
+        assert!(matches!(
+            parse_members(Some("a:1"), &["a:1", "a:1"], SECRET),
+            Err(InvalidMembers::Repeated(_))
+        ));
         let padded = format!("{}\n", &SECRET[1..]);
-        assert_eq!(members(Some("a:1"), &["a:1"], &padded), Err(InvalidMembers::ShortSecret));
+        assert_eq!(parse_members(Some("a:1"), &["a:1"], &padded), Err(InvalidMembers::ShortSecret));
     }
 }

@@ -190,8 +190,8 @@ impl Config {
         let text = crate::whole_file::read_text(file, limits::CONFIG_FILE_BYTES_MAX)
             .map_err(|source| ConfigError::Read { file: file.to_owned(), source })?;
         let config =
-            Config::parse(&text, &file.display().to_string(), load::candidates(std::env::vars_os())?)?;
-        Ok(config.with_passphrase())
+            Config::parse(&text, &file.display().to_string(), load::config_variables(std::env::vars_os())?)?;
+        Ok(config.with_env_passphrase())
     }
 
     /// Reads only the environment variables, over the defaults.
@@ -199,12 +199,12 @@ impl Config {
     /// # Errors
     /// If a variable that names a section is not an option, or is out of range.
     pub fn from_env() -> Result<Config, ConfigError> {
-        let config = Config::parse("", "the environment", load::candidates(std::env::vars_os())?)?;
-        Ok(config.with_passphrase())
+        let config = Config::parse("", "the environment", load::config_variables(std::env::vars_os())?)?;
+        Ok(config.with_env_passphrase())
     }
 
     /// Reads the passphrase from `QUIRE_CA_PASSPHRASE` only, because a secret does not belong in the file.
-    fn with_passphrase(mut self) -> Config {
+    fn with_env_passphrase(mut self) -> Config {
         let given = std::env::var("QUIRE_CA_PASSPHRASE").ok().filter(|text| !text.is_empty());
         self.cluster.passphrase = given.map(Passphrase);
         self
@@ -219,7 +219,7 @@ impl Config {
         origin: &str,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Config, ConfigError> {
-        let mut config = load::raw(text, origin, variables)?.check()?;
+        let mut config = load::parse_raw_config(text, origin, variables)?.check()?;
         config.data_dir = from_home(config.data_dir);
         Ok(config)
     }
@@ -271,7 +271,7 @@ impl FromStr for HostPort {
 }
 
 /// Returns the address at which a local client reaches a bound socket.
-pub(crate) fn reachable(address: SocketAddr) -> HostPort {
+pub(crate) fn local_connect_address(address: SocketAddr) -> HostPort {
     let host = match address.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => "127.0.0.1".to_owned(),
         IpAddr::V6(ip) if ip.is_unspecified() => "::1".to_owned(),

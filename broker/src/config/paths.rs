@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 /// A path that exists as written is unchanged.
 pub fn from_home(path: PathBuf) -> PathBuf {
     let home = std::env::home_dir().filter(|home| home.is_absolute());
-    below_home(&path, home.as_deref()).filter(|_| !path.exists()).unwrap_or(path)
+    expand_tilde_with(&path, home.as_deref()).filter(|_| !path.exists()).unwrap_or(path)
 }
 
-fn below_home(path: &Path, home: Option<&Path>) -> Option<PathBuf> {
+fn expand_tilde_with(path: &Path, home: Option<&Path>) -> Option<PathBuf> {
     let below = path.strip_prefix("~").ok()?;
     Some(home?.join(below))
 }
@@ -45,13 +45,13 @@ mod tests {
     #[test]
     fn a_tilde_is_the_home_folder_only_before_a_path() {
         let home = Some(Path::new("/h/ann"));
-        let below = |path: &str| below_home(Path::new(path), home);
+        let below = |path: &str| expand_tilde_with(Path::new(path), home);
         assert_eq!(below("~/quire"), Some("/h/ann/quire".into()));
         assert_eq!(below("~"), Some("/h/ann/".into()));
         for path in ["/data/~", "~bob/quire", "quire", "./~/quire", ""] {
             assert_eq!(below(path), None, "{path}");
         }
-        assert_eq!(below_home(Path::new("~/quire"), None), None);
+        assert_eq!(expand_tilde_with(Path::new("~/quire"), None), None);
     }
 
     #[test]

@@ -173,72 +173,77 @@ impl Config {
         if broker.data_dir.as_os_str().is_empty() {
             return Err(invalid_value("broker.data_dir", "", "a directory"));
         }
-        let session_ms = in_range("cluster.session_ms", cluster.session_ms, SESSION_MS_MIN, SESSION_MS_MAX)?;
+        let session_ms =
+            check_range("cluster.session_ms", cluster.session_ms, SESSION_MS_MIN, SESSION_MS_MAX)?;
         // Two heartbeats may be lost before the session expires.
         let heartbeat_ms =
-            in_range("cluster.heartbeat_ms", cluster.heartbeat_ms, HEARTBEAT_MS_MIN, session_ms / 3)?;
+            check_range("cluster.heartbeat_ms", cluster.heartbeat_ms, HEARTBEAT_MS_MIN, session_ms / 3)?;
         let leader_return_ms =
-            in_range("cluster.leader_return_ms", cluster.leader_return_ms, 0, LEADER_RETURN_MS_MAX)?;
-        let admin_listen = address("admin.listen", &admin.listen)?;
-        let offsets_retention_ms = in_range(
+            check_range("cluster.leader_return_ms", cluster.leader_return_ms, 0, LEADER_RETURN_MS_MAX)?;
+        let admin_listen = parse_address("admin.listen", &admin.listen)?;
+        let offsets_retention_ms = check_range(
             "broker.offsets_retention_ms",
             broker.offsets_retention_ms,
             0,
             OFFSETS_RETENTION_MS_MAX,
         )?;
-        let round_trip_ms = in_range(
+        let round_trip_ms = check_range(
             "cluster.round_trip_ms_max",
             cluster.round_trip_ms_max,
             ROUND_TRIP_MS_MIN,
             ROUND_TRIP_MS_MAX,
         )?;
         let rebuild_after_ms =
-            in_range("cluster.rebuild_after_ms", cluster.rebuild_after_ms, 0, REBUILD_AFTER_MS_MAX)?;
+            check_range("cluster.rebuild_after_ms", cluster.rebuild_after_ms, 0, REBUILD_AFTER_MS_MAX)?;
         let memory_limit_bytes = match memory.limit_bytes {
             0 => Cgroup::lowest_limit_bytes().and_then(|limit| limit.try_into().ok()),
-            limit => Some(in_range("memory.limit_bytes", limit, MEMORY_LIMIT_BYTES_MIN, usize::MAX)?),
+            limit => Some(check_range("memory.limit_bytes", limit, MEMORY_LIMIT_BYTES_MIN, usize::MAX)?),
         };
-        let budgets = Budgets::within(memory_limit_bytes);
+        let budgets = Budgets::for_memory_limit(memory_limit_bytes);
         let additions = Additions {
             memory_limit_bytes,
-            peers: peers(&network.peers)?,
+            peers: parse_peers(&network.peers)?,
             round_trip_max: Duration::from_millis(round_trip_ms),
             rebuild_after: Some(Duration::from_millis(rebuild_after_ms)).filter(|time| !time.is_zero()),
-            external_tls: super::external::check(&tls)?,
+            external_tls: super::external::check_external_tls(&tls)?,
             offsets_retention: Some(Duration::from_millis(offsets_retention_ms))
                 .filter(|time| !time.is_zero()),
-            clock_offset_max: Duration::from_millis(in_range(
+            clock_offset_max: Duration::from_millis(check_range(
                 "cluster.clock_offset_ms_max",
                 cluster.clock_offset_ms_max,
                 CLOCK_OFFSET_MS_MIN,
                 CLOCK_OFFSET_MS_MAX,
             )?),
-            moved_peers: network.moved_peers.iter().map(|peer| moved(peer)).collect::<Result<_, _>>()?,
+            moved_peers: network
+                .moved_peers
+                .iter()
+                .map(|peer| parse_moved_broker(peer))
+                .collect::<Result<_, _>>()?,
             kafka: kafka.check()?,
             ..Additions::default()
         };
         Ok(super::Config {
             data_dir: broker.data_dir,
-            shards: match in_range("broker.shards", broker.shards, 0, SHARDS_MAX)? {
+            shards: match check_range("broker.shards", broker.shards, 0, SHARDS_MAX)? {
                 0 => budgets.threads.min(SHARDS_MAX),
                 shards => shards,
             },
             rack: broker.rack,
-            drain: Duration::from_millis(in_range("broker.drain_ms", broker.drain_ms, 0, DRAIN_MS_MAX)?),
-            deletion_grace: Duration::from_millis(in_range(
+            drain: Duration::from_millis(check_range("broker.drain_ms", broker.drain_ms, 0, DRAIN_MS_MAX)?),
+            deletion_grace: Duration::from_millis(check_range(
                 "broker.deletion_grace_ms",
                 broker.deletion_grace_ms,
                 0,
                 DELETION_GRACE_MS_MAX,
             )?),
             scrub: ScrubConfig {
-                bytes_per_second: in_range(
+                bytes_per_second: check_range(
                     "broker.scrub_bytes_per_second",
                     broker.scrub_bytes_per_second,
                     0,
                     SCRUB_BYTES_PER_SECOND_MAX,
                 )?,
-                interval: Duration::from_millis(in_range(
+                interval: Duration::from_millis(check_range(
                     "broker.scrub_interval_ms",
                     broker.scrub_interval_ms,
                     SCRUB_INTERVAL_MS_MIN,
@@ -247,24 +252,24 @@ impl Config {
             },
             network: NetworkConfig {
                 sockets: additions,
-                listen: address("network.listen", &network.listen)?,
-                advertise: advertised("network.advertise", &network.advertise)?,
-                connections_max: in_range(
+                listen: parse_address("network.listen", &network.listen)?,
+                advertise: parse_advertised("network.advertise", &network.advertise)?,
+                connections_max: check_range(
                     "network.connections_max",
                     network.connections_max,
                     1,
                     CONNECTIONS_MAX,
                 )?,
             },
-            tls: TlsConfig { names: names(tls.names)?, anonymous: tls.anonymous },
+            tls: TlsConfig { names: check_tls_names(tls.names)?, anonymous: tls.anonymous },
             admin_listen: admin.enabled.then_some(admin_listen),
             memory: MemoryConfig {
-                produce_bytes: memory_bytes(
+                produce_bytes: check_memory_bytes(
                     "memory.produce_bytes",
                     memory.produce_bytes,
                     budgets.produce_bytes,
                 )?,
-                cold_read_bytes: memory_bytes(
+                cold_read_bytes: check_memory_bytes(
                     "memory.cold_read_bytes",
                     memory.cold_read_bytes,
                     budgets.cold_read_bytes,
@@ -272,11 +277,11 @@ impl Config {
             },
             cluster: ClusterConfig {
                 is_expected: network.peer_listen != PEER_LISTEN_DEFAULT || !network.peer_advertise.is_empty(),
-                peer_listen: address("network.peer_listen", &network.peer_listen)?,
-                peer_advertise: advertised("network.peer_advertise", &network.peer_advertise)?,
+                peer_listen: parse_address("network.peer_listen", &network.peer_listen)?,
+                peer_advertise: parse_advertised("network.peer_advertise", &network.peer_advertise)?,
                 session: Duration::from_millis(session_ms),
                 heartbeat: Duration::from_millis(heartbeat_ms),
-                replica_lag: Duration::from_millis(in_range(
+                replica_lag: Duration::from_millis(check_range(
                     "cluster.replica_lag_ms",
                     cluster.replica_lag_ms,
                     REPLICA_LAG_MS_MIN,
@@ -290,11 +295,11 @@ impl Config {
     }
 }
 
-pub(super) fn address(option: &'static str, value: &str) -> Result<SocketAddr, ConfigError> {
+pub(super) fn parse_address(option: &'static str, value: &str) -> Result<SocketAddr, ConfigError> {
     super::listen_address(value).map_err(|error| invalid_value(option, value, error.to_string()))
 }
 
-pub(super) fn advertised(option: &'static str, value: &str) -> Result<Option<HostPort>, ConfigError> {
+pub(super) fn parse_advertised(option: &'static str, value: &str) -> Result<Option<HostPort>, ConfigError> {
     if value.is_empty() {
         return Ok(None);
     }
@@ -307,24 +312,24 @@ pub(super) fn advertised(option: &'static str, value: &str) -> Result<Option<Hos
     }
 }
 
-fn peers(values: &[String]) -> Result<Vec<HostPort>, ConfigError> {
+fn parse_peers(values: &[String]) -> Result<Vec<HostPort>, ConfigError> {
     let option = "network.peers";
     if let Some(excess) = values.get(limits::PEER_ADDRESSES_MAX) {
         return Err(invalid_value(option, excess, format!("at most {} entries", limits::PEER_ADDRESSES_MAX)));
     }
-    values.iter().filter_map(|value| advertised(option, value).transpose()).collect()
+    values.iter().filter_map(|value| parse_advertised(option, value).transpose()).collect()
 }
 
-fn moved(value: &str) -> Result<(BrokerId, HostPort), ConfigError> {
+fn parse_moved_broker(value: &str) -> Result<(BrokerId, HostPort), ConfigError> {
     let option = "network.moved_peers";
     let parsed = value.split_once('=').and_then(|(broker, address)| {
-        Some((BrokerId(broker.trim().parse().ok()?), advertised(option, address.trim()).ok()??))
+        Some((BrokerId(broker.trim().parse().ok()?), parse_advertised(option, address.trim()).ok()??))
     });
     parsed.ok_or_else(|| invalid_value(option, value, "the number of a broker and where it is: 2=HOST:PORT"))
 }
 
-fn names(names: Vec<String>) -> Result<Vec<String>, ConfigError> {
-    match names.iter().find(|name| !is_certifiable(name)) {
+fn check_tls_names(names: Vec<String>) -> Result<Vec<String>, ConfigError> {
+    match names.iter().find(|name| !is_valid_tls_name(name)) {
         Some(name) => Err(invalid_value(
             "tls.names",
             name,
@@ -335,18 +340,18 @@ fn names(names: Vec<String>) -> Result<Vec<String>, ConfigError> {
 }
 
 /// Returns whether a name is valid in a certificate and as a TLS server name.
-fn is_certifiable(name: &str) -> bool {
+fn is_valid_tls_name(name: &str) -> bool {
     ServerName::try_from(name.strip_prefix("*.").unwrap_or(name)).is_ok()
 }
 
-fn memory_bytes(option: &'static str, value: usize, default: usize) -> Result<usize, ConfigError> {
+fn check_memory_bytes(option: &'static str, value: usize, default: usize) -> Result<usize, ConfigError> {
     match value {
         0 => Ok(default),
-        value => in_range(option, value, BATCHES_BYTES_MIN, MEMORY_BYTES_MAX),
+        value => check_range(option, value, BATCHES_BYTES_MIN, MEMORY_BYTES_MAX),
     }
 }
 
-pub(super) fn in_range<T: PartialOrd + std::fmt::Display>(
+pub(super) fn check_range<T: PartialOrd + std::fmt::Display>(
     option: &'static str,
     value: T,
     min: T,

@@ -128,7 +128,7 @@ impl Settings {
             memory: Budgets {
                 produce_bytes: config.memory.produce_bytes,
                 cold_read_bytes: config.memory.cold_read_bytes,
-                ..Budgets::within(memory_limit_bytes)
+                ..Budgets::for_memory_limit(memory_limit_bytes)
             },
             cluster: ClusterSettings {
                 first_start: config.first_start,

@@ -10,28 +10,28 @@ use quire_engine::group::request::{Commit, ResetOffsets};
 use quire_engine::group::{Evicted, GroupSettings, Request};
 use quire_protocol::{OFFSETS_TOPIC, limits};
 
-use super::hosted::Hosted;
-use super::recent::{Departure, Recent};
+use super::hosted::HostedCoordinator;
+use super::recent::{MemberTimeout, RecentEvents};
 
 /// A commit takes one more queue slot for each this many bytes, so that all slots together match the size of
 /// the append queue.
-const SLOT_BYTES: usize =
+const QUEUE_SLOT_BYTES: usize =
     limits::GROUP_QUEUED_APPENDS_MAX * limits::GROUP_APPEND_BYTES / limits::GROUP_REQUESTS_MAX;
 /// The estimated size of an offset record without its strings.
-const OFFSET_BYTES: usize = 48;
+const OFFSET_RECORD_BYTES: usize = 48;
 
 /// Shared by the group coordinators of this broker.
 #[derive(Clone, Default)]
 pub(super) struct GroupContext {
     pub(super) settings: GroupSettings,
-    pub(super) departures: Arc<Mutex<Recent<Departure>>>,
+    pub(super) departures: Arc<Mutex<RecentEvents<MemberTimeout>>>,
 }
 
-impl Hosted for GroupMachine {
+impl HostedCoordinator for GroupMachine {
     type Context = GroupContext;
 
     const TOPIC: &'static str = OFFSETS_TOPIC;
-    const SUBJECT: &'static str = "group";
+    const ENTITY_NAME: &'static str = "group";
 
     fn create(context: &GroupContext) -> GroupMachine {
         GroupMachine::new(context.settings.clone())
@@ -47,8 +47,9 @@ impl Hosted for GroupMachine {
             Request::Classic(ClassicRequest::Join(_) | ClassicRequest::Sync(_)) => None,
             Request::Commit(Commit { group, offsets, .. })
             | Request::ResetOffsets(ResetOffsets { group, offsets, .. }) => {
-                let bytes = offsets.iter().map(|offset| OFFSET_BYTES + group.len() + offset.metadata.len());
-                Some(1 + bytes.sum::<usize>() / SLOT_BYTES)
+                let bytes =
+                    offsets.iter().map(|offset| OFFSET_RECORD_BYTES + group.len() + offset.metadata.len());
+                Some(1 + bytes.sum::<usize>() / QUEUE_SLOT_BYTES)
             }
             _ => Some(1),
         }
@@ -58,7 +59,7 @@ impl Hosted for GroupMachine {
         match notice {
             Notice::Removed { group, member, why } => {
                 tracing::info!(group = %group.escape_debug(), %member, ?why, "a member was removed from its group");
-                let departure = Departure { member, why, at: Instant::now() };
+                let departure = MemberTimeout { member, why, at: Instant::now() };
                 context.departures.lock().expect("the lock is not poisoned").add(group, departure);
             }
             Notice::Unassigned { group, partitions } => {

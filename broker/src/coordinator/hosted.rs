@@ -21,7 +21,7 @@ use crate::shard::Partitions;
 use crate::shutdown::Stopping;
 
 /// A state machine that the broker can run on an internal topic.
-pub(super) trait Hosted:
+pub(super) trait HostedCoordinator:
     StateMachine<
         Topics = Arc<Topics>,
         Request: Send,
@@ -38,7 +38,7 @@ pub(super) trait Hosted:
     /// The name of the internal topic.
     const TOPIC: &'static str;
     /// The noun for the coordinated thing in log and error messages, such as "group".
-    const SUBJECT: &'static str;
+    const ENTITY_NAME: &'static str;
 
     fn create(context: &Self::Context) -> Self;
 
@@ -52,7 +52,7 @@ pub(super) trait Hosted:
 }
 
 /// The [`Runner`]s of one internal topic on this broker.
-pub(super) struct Runners<M: Hosted> {
+pub(super) struct Runners<M: HostedCoordinator> {
     pub(super) metadata: Arc<dyn Metadata>,
     pub(super) broker: BrokerId,
     pub(super) context: M::Context,
@@ -67,7 +67,7 @@ pub(crate) struct CoordinatorLocation {
     pub(crate) leader_epoch: LeaderEpoch,
 }
 
-impl<M: Hosted> Runners<M> {
+impl<M: HostedCoordinator> Runners<M> {
     pub(super) fn new(metadata: Arc<dyn Metadata>, broker: BrokerId, context: M::Context) -> Arc<Runners<M>> {
         Arc::new(Runners { metadata, broker, context, running: Mutex::default() })
     }
@@ -84,7 +84,7 @@ impl<M: Hosted> Runners<M> {
         let leader = partition.leader.ok_or_else(|| {
             let message = format!(
                 "the {}'s partition {index} of \"{}\" has no leader at the moment",
-                M::SUBJECT,
+                M::ENTITY_NAME,
                 M::TOPIC
             );
             RequestError::new(ErrorCode::NotCoordinator, message)
@@ -99,11 +99,11 @@ impl<M: Hosted> Runners<M> {
         partition: TopicPartition,
         request: M::Request,
     ) -> Reply<M> {
-        let queue = self.running().get(&partition).cloned();
+        let queue = self.lock_queues().get(&partition).cloned();
         queue.ok_or(Rejection::Loading)?.send(principal, request).await
     }
 
-    pub(super) fn running(&self) -> MutexGuard<'_, HashMap<TopicPartition, Arc<Queue<M>>>> {
+    pub(super) fn lock_queues(&self) -> MutexGuard<'_, HashMap<TopicPartition, Arc<Queue<M>>>> {
         self.running.lock().expect("the lock is not poisoned")
     }
 
@@ -130,9 +130,9 @@ impl<M: Hosted> Runners<M> {
                     is_other
                 });
                 for id in local_replicas(&current, topic, self.broker) {
-                    if !self.running().contains_key(&id) {
+                    if !self.lock_queues().contains_key(&id) {
                         let (messages, receiver) = Queue::new();
-                        self.running().insert(id, messages);
+                        self.lock_queues().insert(id, messages);
                         let runner = Runner::new(
                             id,
                             clock.clone(),
@@ -152,10 +152,10 @@ impl<M: Hosted> Runners<M> {
             tokio::select! {
                 changed = image.changed() => if changed.is_err() { return },
                 // Aborting the runners releases their partition handles.
-                () = stopping.requested() => return tasks.shutdown().await,
+                () = stopping.wait_for_stop() => return tasks.shutdown().await,
                 Some(ended) = tasks.join_next(), if !tasks.is_empty() => {
                     let id = ended.expect("a coordinator does not panic");
-                    self.running().remove(&id);
+                    self.lock_queues().remove(&id);
                 }
             }
         }

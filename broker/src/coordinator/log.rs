@@ -16,7 +16,7 @@ use crate::error::RequestError;
 use crate::shard::{PartitionHandle, ProduceReply, ProduceRequest};
 
 /// Bytes read at a time.
-const READ_BYTES: usize = 1024 * 1024;
+const READ_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Why the log cannot be loaded.
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ pub(super) fn read_all(
     let reader = partition.reader();
     let mut next = reader.log_start();
     while next < below {
-        let slice = match reader.read(next, READ_BYTES, below, Residency::Any) {
+        let slice = match reader.read(next, READ_CHUNK_BYTES, below, Residency::Any) {
             // Compaction or retention has moved the log start meanwhile.
             Err(ReadError::OutOfRange { log_start, .. }) if log_start > next => {
                 next = log_start;

@@ -33,17 +33,17 @@ use groups::GroupContext;
 pub(crate) use hosted::CoordinatorLocation;
 use hosted::Runners;
 use queue::Message;
-use recent::Recent;
-pub(crate) use recent::{Departure, Rewind};
+use recent::RecentEvents;
+pub(crate) use recent::{MemberTimeout, OffsetRewind};
 
 /// A stuck coordinator must not hold back the metrics that show why.
-const POSITIONS_TIME_MAX: Duration = Duration::from_secs(1);
+const OFFSET_METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A handle to this broker's group coordinators.
 #[derive(Clone)]
 pub(crate) struct Coordinators {
     groups: Arc<Runners<GroupMachine>>,
-    rewinds: Arc<Mutex<Recent<Rewind>>>,
+    rewinds: Arc<Mutex<RecentEvents<OffsetRewind>>>,
 }
 
 impl Coordinators {
@@ -112,7 +112,7 @@ impl Coordinators {
             image.partition(*id).is_some_and(|partition| partition.leader == Some(self.groups.broker))
         };
         let running: Vec<_> =
-            self.groups.running().iter().map(|(id, messages)| (*id, messages.clone())).collect();
+            self.groups.lock_queues().iter().map(|(id, messages)| (*id, messages.clone())).collect();
         let leading = running.into_iter().filter(|(id, _)| is_leading(id));
         let queries = leading.map(async |(id, messages)| {
             let result =
@@ -131,31 +131,31 @@ impl Coordinators {
     }
 
     /// Returns the members of a group that timed out recently, oldest first.
-    pub(crate) fn departures(&self, group: &str) -> Vec<Departure> {
-        self.groups.context.departures.lock().expect("the lock is not poisoned").of(group)
+    pub(crate) fn recent_departures(&self, group: &str) -> Vec<MemberTimeout> {
+        self.groups.context.departures.lock().expect("the lock is not poisoned").of_group(group)
     }
 
     /// Returns the offsets of a group that members moved back recently, oldest first.
-    pub(crate) fn rewinds(&self, group: &str) -> Vec<Rewind> {
-        self.rewinds.lock().expect("the lock is not poisoned").of(group)
+    pub(crate) fn recent_rewinds(&self, group: &str) -> Vec<OffsetRewind> {
+        self.rewinds.lock().expect("the lock is not poisoned").of_group(group)
     }
 
-    pub(crate) fn add_rewind(&self, group: Arc<str>, rewind: Rewind) {
+    pub(crate) fn add_rewind(&self, group: Arc<str>, rewind: OffsetRewind) {
         self.rewinds.lock().expect("the lock is not poisoned").add(group, rewind);
     }
 
     /// Returns the committed offsets of the groups that this broker coordinates, sorted by group id, for metrics. They are read
     /// from memory, because a request would wait for a commit, and may include uncommitted changes.
-    pub(crate) async fn positions(&self) -> Vec<GroupPosition> {
+    pub(crate) async fn committed_offsets(&self) -> Vec<GroupPosition> {
         let mut replies = Vec::new();
-        for queue in self.groups.running().values() {
+        for queue in self.groups.lock_queues().values() {
             let (sender, reply) = oneshot::channel();
             let inspect = |coordinator: &Coordinator| {
                 // One more than is shown, so that the excess is reported.
                 let _ = sender.send(coordinator.groups().positions(limits::METRIC_SERIES_MAX + 1));
             };
             if queue.messages.try_send(Message::Inspect(Box::new(inspect))).is_ok() {
-                replies.push(timeout(POSITIONS_TIME_MAX, reply));
+                replies.push(timeout(OFFSET_METRICS_TIMEOUT, reply));
             }
         }
         let mut groups: Vec<_> =
@@ -168,19 +168,19 @@ impl Coordinators {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replication::tests::{SharedMetadata, broker};
+    use crate::replication::tests::{SharedMetadata, test_broker};
 
     /// The error must be retriable: `UnknownGroup` from a broker with stale metadata would stop the member.
     #[tokio::test]
     async fn missing_offsets_topic_is_a_retriable_error() {
         let metadata = SharedMetadata::new();
-        metadata.register(broker(0, 1));
-        let id = broker(0, 1).broker;
+        metadata.register(test_broker(0, 1));
+        let id = test_broker(0, 1).broker;
         let groups = Runners::new(metadata.clone(), id, GroupContext::default());
         let coordinators = Coordinators { groups, rewinds: Arc::default() };
         let error = coordinators.locate("billing").expect_err("there is no topic");
         assert!(error.code == ErrorCode::NotCoordinator && error.code.is_retriable(), "{error:?}");
-        topic::ensure(&*metadata).await.expect("the topic can be created");
+        topic::ensure_offsets_topic(&*metadata).await.expect("the topic can be created");
         assert_eq!(coordinators.locate("billing").expect("the member exists").leader, id);
     }
 }

@@ -8,11 +8,11 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::hosted::Hosted;
+use super::hosted::HostedCoordinator;
 use crate::budget::{Budget, Reservation};
 
 /// A message to a coordinator.
-pub(super) enum Message<M: Hosted> {
+pub(super) enum Message<M: HostedCoordinator> {
     Request {
         request: M::Request,
         responder: Responder<M>,
@@ -24,24 +24,24 @@ pub(super) enum Message<M: Hosted> {
 type Inspector<M> = Box<dyn FnOnce(&Coordinator<M>) + Send>;
 
 /// Sends the response to a request. Holds the request's queue slots until then, even if the client has disconnected.
-pub(super) struct Responder<M: Hosted> {
+pub(super) struct Responder<M: HostedCoordinator> {
     sender: oneshot::Sender<Reply<M>>,
     _slots: Option<Reservation>,
 }
 
 /// The sending side of the queue.
-pub(super) struct Queue<M: Hosted> {
+pub(super) struct Queue<M: HostedCoordinator> {
     pub(super) messages: mpsc::Sender<Message<M>>,
     slots: Arc<Budget>,
 }
 
-impl<M: Hosted> Responder<M> {
+impl<M: HostedCoordinator> Responder<M> {
     pub(super) fn send(self, result: Reply<M>) {
         let _ = self.sender.send(result);
     }
 }
 
-impl<M: Hosted> Queue<M> {
+impl<M: HostedCoordinator> Queue<M> {
     pub(super) fn new() -> (Arc<Queue<M>>, mpsc::Receiver<Message<M>>) {
         let (messages, receiver) = mpsc::channel(limits::GROUP_REQUESTS_MAX);
         (Arc::new(Queue { messages, slots: Budget::new(limits::GROUP_REQUESTS_MAX, 1) }), receiver)
@@ -51,8 +51,8 @@ impl<M: Hosted> Queue<M> {
     pub(super) async fn send(&self, principal: &str, request: M::Request) -> Reply<M> {
         let slots = match M::queue_slots(&request) {
             Some(count) => {
-                let account = self.slots.account(principal);
-                let taken = timeout(limits::GROUP_RESPONSE_TIME_MAX, account.take(count)).await;
+                let account = self.slots.open_account(principal);
+                let taken = timeout(limits::GROUP_RESPONSE_TIME_MAX, account.reserve(count)).await;
                 Some(taken.map_err(|_| Rejection::Busy)?)
             }
             None => None,

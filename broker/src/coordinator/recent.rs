@@ -12,7 +12,7 @@ const EVENTS_MAX: usize = 1000;
 
 /// A member that missed a deadline.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Departure {
+pub(crate) struct MemberTimeout {
     pub(crate) member: Arc<str>,
     pub(crate) why: RemovalReason,
     pub(crate) at: Instant,
@@ -20,7 +20,7 @@ pub(crate) struct Departure {
 
 /// A member moved a committed offset back.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Rewind {
+pub(crate) struct OffsetRewind {
     pub(crate) partition: TopicPartition,
     pub(crate) from: Offset,
     pub(crate) to: Offset,
@@ -29,15 +29,15 @@ pub(crate) struct Rewind {
 
 /// The latest events of one kind.
 #[derive(Debug)]
-pub(super) struct Recent<T>(VecDeque<(Arc<str>, T)>);
+pub(super) struct RecentEvents<T>(VecDeque<(Arc<str>, T)>);
 
-impl<T> Default for Recent<T> {
-    fn default() -> Recent<T> {
-        Recent(VecDeque::new())
+impl<T> Default for RecentEvents<T> {
+    fn default() -> RecentEvents<T> {
+        RecentEvents(VecDeque::new())
     }
 }
 
-impl<T: Clone> Recent<T> {
+impl<T: Clone> RecentEvents<T> {
     pub(super) fn add(&mut self, group: Arc<str>, event: T) {
         if self.0.len() == EVENTS_MAX {
             self.0.pop_front();
@@ -46,7 +46,7 @@ impl<T: Clone> Recent<T> {
     }
 
     /// Returns the events of one group, oldest first.
-    pub(super) fn of(&self, group: &str) -> Vec<T> {
+    pub(super) fn of_group(&self, group: &str) -> Vec<T> {
         self.0.iter().filter(|(of, _)| **of == *group).map(|(_, event)| event.clone()).collect()
     }
 }
@@ -57,8 +57,8 @@ mod tests {
 
     #[test]
     fn latest_events_are_kept_and_filtered_by_group() {
-        let mut departures = Recent::default();
-        let departure = |member: &str| Departure {
+        let mut departures = RecentEvents::default();
+        let departure = |member: &str| MemberTimeout {
             member: member.into(),
             why: RemovalReason::Silent,
             at: Instant::now(),
@@ -66,8 +66,12 @@ mod tests {
         departures.add("billing".into(), departure("a"));
         departures.add("other".into(), departure("b"));
         departures.add("billing".into(), departure("c"));
-        let members = |departures: &Recent<Departure>| {
-            departures.of("billing").iter().map(|departure| departure.member.to_string()).collect::<Vec<_>>()
+        let members = |departures: &RecentEvents<MemberTimeout>| {
+            departures
+                .of_group("billing")
+                .iter()
+                .map(|departure| departure.member.to_string())
+                .collect::<Vec<_>>()
         };
         assert_eq!(members(&departures), ["a", "c"]);
         (0..EVENTS_MAX - 2).for_each(|_| departures.add("other".into(), departure("b")));

@@ -14,7 +14,7 @@ use quire_engine::group::Topics;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition, limits};
 use tokio::sync::{mpsc, watch};
 
-use super::hosted::Hosted;
+use super::hosted::HostedCoordinator;
 use super::log::{self, Appender, LogError};
 use super::queue::{Message, Responder};
 use crate::clock::{Clock, SystemClock};
@@ -23,12 +23,12 @@ use crate::metadata_log::Metadata;
 use crate::shard::{PartitionHandle, Partitions, ProduceReply, Watermarks};
 
 /// The number of chunks that a load reads ahead.
-const CHUNKS_AHEAD: usize = 4;
+const READ_AHEAD_CHUNKS: usize = 4;
 /// The pause before a failed open or read of the log is retried.
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the coordinator of one partition of `M`'s topic.
-pub(super) struct Runner<M: Hosted> {
+pub(super) struct Runner<M: HostedCoordinator> {
     id: TopicPartition,
     driver: Driver<M>,
     clock: SystemClock,
@@ -39,19 +39,19 @@ pub(super) struct Runner<M: Hosted> {
     /// The requests without a response yet. A classic member can wait for others for minutes.
     responses: HashMap<RequestId, Responder<M>>,
     last_request: u64,
-    appending: Option<Appending>,
+    appending: Option<PendingAppends>,
     loading: Option<mpsc::Receiver<Event<M>>>,
     context: M::Context,
 }
 
 /// The appends in flight, in order.
-struct Appending {
+struct PendingAppends {
     appender: Appender,
     replies: mpsc::Receiver<ProduceReply>,
     serials: VecDeque<Serial>,
 }
 
-impl<M: Hosted> Runner<M> {
+impl<M: HostedCoordinator> Runner<M> {
     pub(super) fn new(
         id: TopicPartition,
         clock: SystemClock,
@@ -78,27 +78,27 @@ impl<M: Hosted> Runner<M> {
 
     /// Runs until the replica is closed.
     pub(super) async fn run(mut self, partitions: Partitions) {
-        let Some(handle) = self.opened(&partitions).await else {
+        let Some(handle) = self.wait_until_open(&partitions).await else {
             // The supervisor restarts the runner; the pause avoids a busy loop.
             return tokio::time::sleep(READ_RETRY_INTERVAL).await;
         };
         let mut changes = handle.changes();
         let topics = self.topics.borrow_and_update().clone();
-        self.report(&handle, Event::Input(Input::Topics(topics))).await;
-        self.report(&handle, Event::Partition(handle.leadership())).await;
-        while let Some(event) = self.next(&handle, &mut changes).await {
-            self.report(&handle, event).await;
+        self.handle_event(&handle, Event::Input(Input::Topics(topics))).await;
+        self.handle_event(&handle, Event::Partition(handle.leadership())).await;
+        while let Some(event) = self.next_event(&handle, &mut changes).await {
+            self.handle_event(&handle, event).await;
         }
-        self.report(&handle, Event::Partition(None)).await;
+        self.handle_event(&handle, Event::Partition(None)).await;
     }
 
     /// Waits until the log is open and the wall clock has been checked, because offsets expire by their
     /// commit time. Rejects requests meanwhile.
-    async fn opened(&mut self, partitions: &Partitions) -> Option<PartitionHandle> {
+    async fn wait_until_open(&mut self, partitions: &Partitions) -> Option<PartitionHandle> {
         let (id, clock) = (self.id, self.clock.clone());
         let opened = async {
-            clock.first_verdict().await;
-            partitions.opened_replica(id).await
+            clock.wait_for_skew_check().await;
+            partitions.wait_replica_open(id).await
         };
         tokio::pin!(opened);
         loop {
@@ -114,7 +114,7 @@ impl<M: Hosted> Runner<M> {
     }
 
     /// Waits for the next event. Returns `None` once the partition is closed or the broker stops.
-    async fn next(
+    async fn next_event(
         &mut self,
         handle: &PartitionHandle,
         changes: &mut watch::Receiver<Watermarks>,
@@ -131,9 +131,9 @@ impl<M: Hosted> Runner<M> {
                 let is_open = changed.is_ok() && !changes.borrow_and_update().is_closed;
                 is_open.then(|| Event::Partition(handle.leadership()))
             }
-            Some(event) = appended(handle, &mut self.appending) => Some(event),
+            Some(event) = next_append_result(handle, &mut self.appending) => Some(event),
             Some(event) = async { self.loading.as_mut()?.recv().await } => Some(event),
-            () = sleep(deadline) => Some(Event::Input(Input::TimePassed)),
+            () = sleep_or_forever(deadline) => Some(Event::Input(Input::TimePassed)),
         }
     }
 
@@ -155,7 +155,7 @@ impl<M: Hosted> Runner<M> {
     }
 
     /// Reports an event to the driver, and carries out its commands.
-    async fn report(&mut self, handle: &PartitionHandle, event: Event<M>) {
+    async fn handle_event(&mut self, handle: &PartitionHandle, event: Event<M>) {
         let now = self.clock.now();
         let has_older_brokers = !self.metadata.supports(Feature::ClassicGroups);
         let now = Now { time: now.time, wall: now.timestamp, is_trusted: now.is_trusted, has_older_brokers };
@@ -173,10 +173,10 @@ impl<M: Hosted> Runner<M> {
                     }
                     Command::Drain(load) => {
                         let replies = self.appending.take().map(|appending| appending.replies);
-                        tokio::spawn(drain(handle.clone(), load, replies, self.replace_loading()));
+                        tokio::spawn(drain_appends(handle.clone(), load, replies, self.new_load_channel()));
                     }
                     Command::Read(load, end) => {
-                        tokio::spawn(read_log(handle.clone(), load, end, self.replace_loading()));
+                        tokio::spawn(read_log(handle.clone(), load, end, self.new_load_channel()));
                     }
                     Command::Respond(id, result) => {
                         if let Some(responder) = self.responses.remove(&id) {
@@ -188,7 +188,7 @@ impl<M: Hosted> Runner<M> {
             }
         }
         if let Some(failure) = self.driver.coordinator().failure().filter(|_| !had_failed) {
-            tracing::error!(partition = %handle, %failure, "the {}s of this partition cannot be read", M::SUBJECT);
+            tracing::error!(partition = %handle, %failure, "the {}s of this partition cannot be read", M::ENTITY_NAME);
         }
     }
 
@@ -201,40 +201,40 @@ impl<M: Hosted> Runner<M> {
     ) -> Result<(), RequestError> {
         let appending = self.appending.get_or_insert_with(|| {
             let (appender, replies) = Appender::new(handle.clone(), leader_epoch, limits::GROUP_APPENDS_MAX);
-            Appending { appender, replies, serials: VecDeque::new() }
+            PendingAppends { appender, replies, serials: VecDeque::new() }
         });
-        let appended = appending.appender.append(M::SUBJECT, self.clock.now().timestamp, records).await;
+        let appended = appending.appender.append(M::ENTITY_NAME, self.clock.now().timestamp, records).await;
         match &appended {
             Ok(()) => appending.serials.push_back(serial),
             Err(error) => {
-                tracing::error!(partition = %handle, %error, "a change of a {} cannot be appended", M::SUBJECT);
+                tracing::error!(partition = %handle, %error, "a change of a {} cannot be appended", M::ENTITY_NAME);
             }
         }
         appended
     }
 
     /// Returns the event channel for the next drain or read task. The previous task stops at its next send.
-    fn replace_loading(&mut self) -> mpsc::Sender<Event<M>> {
-        let (events, loading) = mpsc::channel(CHUNKS_AHEAD);
+    fn new_load_channel(&mut self) -> mpsc::Sender<Event<M>> {
+        let (events, loading) = mpsc::channel(READ_AHEAD_CHUNKS);
         self.loading = Some(loading);
         events
     }
 }
 
 /// Waits for the result of the oldest append. Returns `None` if there is no produce stream.
-async fn appended<M: Hosted>(
+async fn next_append_result<M: HostedCoordinator>(
     handle: &PartitionHandle,
-    appending: &mut Option<Appending>,
+    appending: &mut Option<PendingAppends>,
 ) -> Option<Event<M>> {
     let appending = appending.as_mut()?;
     let reply = appending.replies.recv().await?;
     if let Err(error) = &reply {
-        tracing::info!(partition = %handle, %error, "a change of a {} was not appended, or its outcome is unknown", M::SUBJECT);
+        tracing::info!(partition = %handle, %error, "a change of a {} was not appended, or its outcome is unknown", M::ENTITY_NAME);
     }
     Some(Event::Appended(appending.serials.pop_front()?, reply.map(drop).map_err(|error| error.code)))
 }
 
-async fn sleep(time: Option<Duration>) {
+async fn sleep_or_forever(time: Option<Duration>) {
     match time {
         Some(time) => tokio::time::sleep(time).await,
         None => std::future::pending().await,
@@ -243,7 +243,7 @@ async fn sleep(time: Option<Duration>) {
 
 /// Waits until no batch of a closed stream is in flight. Each batch holds a sender until it completes, or is
 /// dropped after a rejected one.
-async fn drain<M: Hosted>(
+async fn drain_appends<M: HostedCoordinator>(
     handle: PartitionHandle,
     load: Load,
     replies: Option<mpsc::Receiver<ProduceReply>>,
@@ -256,7 +256,7 @@ async fn drain<M: Hosted>(
 }
 
 /// Reads the log below `end`. Retries after a disk error while this broker leads in the load's epoch.
-async fn read_log<M: Hosted>(
+async fn read_log<M: HostedCoordinator>(
     handle: PartitionHandle,
     load: Load,
     end: Offset,
@@ -288,7 +288,7 @@ async fn read_log<M: Hosted>(
             Ok(Err(LogError::Disk(error))) if is_wanted => {
                 // If the log is corrupt, another replica soon leads. Replaying records twice is harmless.
                 let error = handle.read_failed(error).await;
-                tracing::warn!(partition = %handle, %error, "the log of the {}s cannot be read; trying again", M::SUBJECT);
+                tracing::warn!(partition = %handle, %error, "the log of the {}s cannot be read; trying again", M::ENTITY_NAME);
                 tokio::time::sleep(READ_RETRY_INTERVAL).await;
             }
             _ => return,

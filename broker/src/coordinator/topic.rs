@@ -30,7 +30,9 @@ pub fn offsets_topic_config() -> BTreeMap<String, String> {
 }
 
 /// Returns the topic, and creates it if it does not exist. Fails if it cannot be created at the moment.
-pub(crate) async fn ensure(metadata: &dyn Metadata) -> Result<std::sync::Arc<Topic>, RequestError> {
+pub(crate) async fn ensure_offsets_topic(
+    metadata: &dyn Metadata,
+) -> Result<std::sync::Arc<Topic>, RequestError> {
     if let Some(topic) = metadata.image().topic_named(OFFSETS_TOPIC) {
         return Ok(topic.clone());
     }
@@ -46,7 +48,7 @@ pub(crate) async fn ensure(metadata: &dyn Metadata) -> Result<std::sync::Arc<Top
             tracing::info!(topic = OFFSETS_TOPIC, replicas = topic.replicas, "created for the first group");
             Ok(topic)
         }
-        Ok(other) => Err(crate::error::unexpected(&other)),
+        Ok(other) => Err(crate::error::unexpected_response(&other)),
         // Another request created it first. A controller on another broker reports that by the code alone.
         Err(ProposeError::Refused(refusal)) if refusal.code() == ErrorCode::TopicAlreadyExists => {
             let image = metadata.image();

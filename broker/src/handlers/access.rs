@@ -16,34 +16,34 @@ use super::caller::Caller;
 use crate::error::RequestError;
 
 /// The permission of an open stream. It is checked again whenever permissions change.
-pub(crate) struct Permission<'a> {
+pub(crate) struct StreamPermission<'a> {
     caller: &'a Caller,
     operation: Operation,
     partition: TopicPartition,
     changes: watch::Receiver<Arc<Image>>,
 }
 
-impl<'a> Permission<'a> {
-    pub(super) fn take(
+impl<'a> StreamPermission<'a> {
+    pub(super) fn acquire(
         caller: &'a Caller,
         operation: Operation,
         partition: TopicPartition,
-    ) -> Result<Permission<'a>, RequestError> {
+    ) -> Result<StreamPermission<'a>, RequestError> {
         let changes = caller.permission_changes();
         check_partition(caller, operation, partition)?;
-        Ok(Permission { caller, operation, partition, changes })
+        Ok(StreamPermission { caller, operation, partition, changes })
     }
 
     /// Fails if the permission was revoked. Costs one atomic load while nothing has changed.
     pub(crate) fn check(&mut self) -> Result<(), RequestError> {
         if self.changes.has_changed().unwrap_or(false) {
-            *self = Permission::take(self.caller, self.operation, self.partition)?;
+            *self = StreamPermission::acquire(self.caller, self.operation, self.partition)?;
         }
         Ok(())
     }
 
     /// Waits until the permission is revoked. Cancel-safe.
-    pub(crate) async fn revoked(&mut self) -> RequestError {
+    pub(crate) async fn wait_until_revoked(&mut self) -> RequestError {
         while self.changes.changed().await.is_ok() {
             if let Err(error) = check_partition(self.caller, self.operation, self.partition) {
                 return error;
@@ -70,15 +70,15 @@ fn check_topic(image: &Image, principal: &str, operation: Operation, name: &str)
         Operation::Manage => format!("create, alter or delete topic {name:?}"),
         Operation::Administer => "administer the cluster".to_owned(),
     };
-    Err(denied(principal, &what, operation, name))
+    Err(denied_error(principal, &what, operation, name))
 }
 
 pub(super) fn is_allowed(image: &Image, principal: &str, operation: Operation, name: &str) -> bool {
-    image.is_allowed(principal, needed(operation, name), name)
+    image.is_allowed(principal, required_permission(operation, name), name)
 }
 
 /// Returns the permission that an operation needs. A permission on all topics does not cover internal topics.
-fn needed(operation: Operation, name: &str) -> Operation {
+fn required_permission(operation: Operation, name: &str) -> Operation {
     match operation {
         Operation::Join => Operation::Join,
         _ if is_internal_topic(name) => Operation::Administer,
@@ -88,8 +88,9 @@ fn needed(operation: Operation, name: &str) -> Operation {
 
 /// Fails unless the caller may join the group. `what` is the verb for the error message, such as "look at".
 pub(super) fn check_group(caller: &Caller, what: &str, group: &str) -> Result<(), RequestError> {
-    authorize(caller, Operation::Join, group)
-        .map_err(|_| denied(&caller.principal, &format!("{what} group {group:?}"), Operation::Join, group))
+    authorize(caller, Operation::Join, group).map_err(|_| {
+        denied_error(&caller.principal, &format!("{what} group {group:?}"), Operation::Join, group)
+    })
 }
 
 /// Whether a principal may join a group, which also lets it see the group.
@@ -124,12 +125,12 @@ pub(super) fn may_describe(image: &Image, principal: &str, topic: &str) -> bool 
 
 /// Returns the same error whether or not the topic exists.
 pub(super) fn describe_denied(principal: &str, topic: &str) -> RequestError {
-    denied(principal, &format!("look at topic {topic:?}"), Operation::Consume, topic)
+    denied_error(principal, &format!("look at topic {topic:?}"), Operation::Consume, topic)
 }
 
 /// Builds the error, including the command that grants the narrowest sufficient permission.
-fn denied(principal: &str, what: &str, operation: Operation, name: &str) -> RequestError {
-    let (permission, flag) = match needed(operation, name) {
+fn denied_error(principal: &str, what: &str, operation: Operation, name: &str) -> RequestError {
+    let (permission, flag) = match required_permission(operation, name) {
         Operation::Produce => ("produce", "--prefix"),
         Operation::Consume => ("consume", "--prefix"),
         Operation::Join => ("join", "--group"),
@@ -145,7 +146,7 @@ fn denied(principal: &str, what: &str, operation: Operation, name: &str) -> Requ
     let advice = match prefix {
         "" => "no such name exists".to_owned(),
         prefix => {
-            let (principal, prefix) = (quoted(principal), quoted(prefix));
+            let (principal, prefix) = (shell_quote(principal), shell_quote(prefix));
             format!(
                 "an administrator grants the permission with: quire acl add {principal} {permission} {flag} {prefix}"
             )
@@ -155,7 +156,7 @@ fn denied(principal: &str, what: &str, operation: Operation, name: &str) -> Requ
 }
 
 /// Quotes text for a shell.
-fn quoted(text: &str) -> Cow<'_, str> {
+fn shell_quote(text: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
     match !text.is_empty() && text.chars().all(is_plain) {
         true => text.into(),

@@ -37,7 +37,7 @@ pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError>
         expires_at: authorities.of_brokers.expires_at,
         next_name: started_at.map(|_| authorities.of_clients.name),
         users_behind: behind.map(|user| Arc::clone(&user.name)).collect(),
-        authority_pem: certificates.with_external(&authorities.broker_issuers_pem),
+        authority_pem: certificates.client_roots_pem(&authorities.broker_issuers_pem),
     })
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn describe(caller: &Caller) -> Result<AuthorityStatus, RequestError>
 /// every broker has applied the step or is fenced before the next step.
 pub(crate) async fn rotate(caller: &Caller, step: Step) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
-    caller.context.certificates.rotate(step).await?;
+    caller.context.certificates.rotate_authority(step).await?;
     tokio::time::sleep(PROPAGATION_TIME + caller.context.settings.cluster.session.min(10 * PROPAGATION_TIME))
         .await;
     Ok(())

@@ -19,7 +19,7 @@ use crate::error::RequestError;
 use crate::shard::PartitionHandle;
 
 /// The operation that a handle is authorized for.
-pub(crate) trait Purpose: Copy {
+pub(crate) trait AuthorizedOperation: Copy {
     const OPERATION: Operation;
 }
 
@@ -29,11 +29,11 @@ pub(crate) enum ToProduce {}
 #[derive(Clone, Copy)]
 pub(crate) enum ToConsume {}
 
-impl Purpose for ToProduce {
+impl AuthorizedOperation for ToProduce {
     const OPERATION: Operation = Operation::Produce;
 }
 
-impl Purpose for ToConsume {
+impl AuthorizedOperation for ToConsume {
     const OPERATION: Operation = Operation::Consume;
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct AuthorizedPartition<'a, P> {
 pub(crate) type WritablePartition<'a> = AuthorizedPartition<'a, ToProduce>;
 pub(crate) type ReadablePartition<'a> = AuthorizedPartition<'a, ToConsume>;
 
-impl<'a, P: Purpose> AuthorizedTopic<'a, P> {
+impl<'a, P: AuthorizedOperation> AuthorizedTopic<'a, P> {
     /// Checks the permission before the name, so that unauthorized callers cannot learn which topics exist.
     pub(crate) fn authorize(caller: &'a Caller, topic: TopicRef<'_>) -> Result<Self, TopicDenial> {
         let image = caller.image();
@@ -96,18 +96,22 @@ impl<'a, P: Purpose> AuthorizedTopic<'a, P> {
         self.id
     }
 
-    pub(crate) fn leader(
+    pub(crate) fn led_partition(
         self,
         partition: PartitionIndex,
     ) -> Result<AuthorizedPartition<'a, P>, RequestError> {
-        let handle = self.caller.context.partitions.find(TopicPartition { topic: self.id, partition })?;
+        let handle =
+            self.caller.context.partitions.leader_replica(TopicPartition { topic: self.id, partition })?;
         Ok(AuthorizedPartition::new(self.caller, handle))
     }
 }
 
 impl<'a> AuthorizedTopic<'a, ToConsume> {
     /// Returns a partition that this broker leads or follows.
-    pub(crate) fn replica(self, partition: PartitionIndex) -> Result<ReadablePartition<'a>, RequestError> {
+    pub(crate) fn local_replica(
+        self,
+        partition: PartitionIndex,
+    ) -> Result<ReadablePartition<'a>, RequestError> {
         let id = TopicPartition { topic: self.id, partition };
         Ok(AuthorizedPartition::new(self.caller, self.caller.context.partitions.find_replica(id)?))
     }

@@ -32,9 +32,9 @@ impl Caller {
     pub(crate) fn new(context: Arc<Context>, principal: String, host: IpAddr) -> Caller {
         Caller {
             validator: context.memory.validation.validator(&principal),
-            produce: context.memory.produce.account(&principal),
-            cold_read: context.memory.cold_read.account(&principal),
-            time_lookups: context.memory.time_lookups.account(&principal),
+            produce: context.memory.produce.open_account(&principal),
+            cold_read: context.memory.cold_read.open_account(&principal),
+            time_lookups: context.memory.time_lookups.open_account(&principal),
             receiving: Semaphore::new(context.memory.produce.connection_max()),
             context,
             principal,

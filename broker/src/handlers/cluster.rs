@@ -11,7 +11,7 @@ use super::access;
 use super::caller::Caller;
 use super::context::Context;
 use crate::cluster::announcing;
-use crate::error::{RequestError, unexpected};
+use crate::error::{RequestError, unexpected_response};
 use crate::metadata_log::ProposeError;
 use crate::threads::blocking;
 
@@ -25,7 +25,7 @@ pub(crate) async fn drain(caller: &Caller, broker: BrokerId) -> Result<u32, Requ
             tracing::info!(%broker, leaderships, by = caller.principal, "draining the broker: other brokers take over its leaderships");
             Ok(leaderships)
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
@@ -43,7 +43,7 @@ pub(crate) async fn undrain(caller: &Caller, broker: BrokerId) -> Result<(), Req
 }
 
 /// Removes a broker from the cluster. Fails if it still holds replicas.
-pub(crate) async fn remove(caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
+pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     if broker == caller.context.identity.broker {
         let message = format!("broker {broker} answers this request; ask another one to remove it");
@@ -56,7 +56,7 @@ pub(crate) async fn remove(caller: &Caller, broker: BrokerId) -> Result<(), Requ
     {
         // The rejection recommends a rebalance. If that is impossible, return the plan's error, which lists
         // the alternatives.
-        plan(caller, [broker].into()).await?;
+        plan_rebalance(caller, [broker].into()).await?;
     }
     removed?;
     tracing::info!(%broker, by = caller.principal, "the broker was removed from the cluster");
@@ -65,7 +65,7 @@ pub(crate) async fn remove(caller: &Caller, broker: BrokerId) -> Result<(), Requ
 
 /// Plans a rebalance that empties the brokers in `without`; changes nothing. Fails if the other brokers
 /// cannot take their replicas.
-pub(crate) async fn plan(
+pub(crate) async fn plan_rebalance(
     caller: &Caller,
     without: BTreeSet<BrokerId>,
 ) -> Result<rebalance::Plan, RequestError> {
@@ -74,16 +74,16 @@ pub(crate) async fn plan(
     if let Some(unknown) = without.iter().find(|id| image.broker(**id).is_none()) {
         return Err(Refusal::UnknownBroker { broker: *unknown }.into());
     }
-    let usage = caller.context.cluster.usage().await;
+    let usage = caller.context.cluster.disk_usage().await;
     let serving = image.brokers().filter(|it| image.is_unfenced(it.id) && !without.contains(&it.id)).count();
     let plan = blocking(move || rebalance::plan(&image, &without, &usage)).await;
     match plan.stuck.is_empty() {
         true => Ok(plan),
-        false => Err(too_few_brokers(&plan.stuck, serving)),
+        false => Err(too_few_brokers_error(&plan.stuck, serving)),
     }
 }
 
-fn too_few_brokers(topics: &[Arc<str>], serving: usize) -> RequestError {
+fn too_few_brokers_error(topics: &[Arc<str>], serving: usize) -> RequestError {
     let altered = topics.iter().find(|name| !is_internal_topic(name));
     let others = if topics.len() > 1 { format!(" and {} more", topics.len() - 1) } else { String::new() };
     let fewer = altered
@@ -109,7 +109,7 @@ pub(crate) async fn reassign(
         let message = format!("a partition has at most {} replicas", limits::REPLICAS_MAX);
         return Err(RequestError::new(ErrorCode::InvalidReplicaCount, message));
     }
-    let topic = find(caller, topic)?;
+    let topic = find_topic(caller, topic)?;
     let partition = TopicPartition { topic: topic.id, partition };
     let request = Request::Reassign(Reassign { partition, replicas });
     match caller.context.metadata.propose(request).await? {
@@ -119,7 +119,7 @@ pub(crate) async fn reassign(
             );
             Ok(state)
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
@@ -127,10 +127,10 @@ pub(crate) async fn reassign(
 pub(crate) async fn advertise_kafka(context: Arc<Context>, addresses: Vec<KafkaAddress>) {
     let broker = context.identity.broker;
     let request = |epoch| Request::AdvertiseKafka { broker, epoch, addresses: addresses.clone() };
-    announcing::announce(&*context.metadata, broker, |own| own.kafka == addresses, request).await;
+    announcing::keep_announced(&*context.metadata, broker, |own| own.kafka == addresses, request).await;
 }
 
-pub(super) fn find(caller: &Caller, name: &str) -> Result<Arc<Topic>, RequestError> {
+pub(super) fn find_topic(caller: &Caller, name: &str) -> Result<Arc<Topic>, RequestError> {
     let image = caller.image();
     let unknown = || Refusal::UnknownTopic {
         name: name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect(),

@@ -36,7 +36,7 @@ pub(crate) struct Context {
     pub(crate) metrics: Metrics,
     /// `None` while tracing is off.
     pub(crate) tracer: Option<Tracer>,
-    pub(crate) memory: Memory,
+    pub(crate) memory: MemoryBudgets,
     /// Streams being served.
     pub(crate) streams: ActiveCount,
     /// Connections being served.
@@ -55,7 +55,7 @@ pub(crate) struct Context {
 }
 
 /// The broker's memory budgets, counted in bytes.
-pub(crate) struct Memory {
+pub(crate) struct MemoryBudgets {
     /// The sizes derived from the memory limit.
     pub(crate) budgets: Budgets,
     /// Batches that are being received, or are not on this broker's disk yet.
@@ -79,13 +79,13 @@ impl Context {
     }
 }
 
-impl Memory {
-    pub(crate) fn new(settings: &Settings) -> Memory {
+impl MemoryBudgets {
+    pub(crate) fn new(settings: &Settings) -> MemoryBudgets {
         let (produce, cold_read) = (settings.memory.produce_bytes, settings.memory.cold_read_bytes);
         // The largest batch must fit, or it could never be received.
         let produce_share = (produce / limits::PRODUCE_MEMORY_SHARES).max(limits::BATCH_BYTES_MAX);
         let budgets = settings.memory;
-        Memory {
+        MemoryBudgets {
             budgets,
             produce: Budget::new(produce, produce_share),
             cold_read: Budget::new(cold_read, cold_read / 4),

@@ -12,7 +12,7 @@ use super::caller::Caller;
 use crate::error::RequestError;
 
 /// Returns the partition count, replica count and settings that a new topic gets.
-pub(crate) fn in_effect(image: &Image) -> BTreeMap<String, String> {
+pub(crate) fn topic_defaults(image: &Image) -> BTreeMap<String, String> {
     let defaults = image.topic_defaults();
     let replicas = defaults.replicas(image.brokers().len());
     let config = TopicConfig::with_overrides(&defaults.of_new_topic(replicas)).unwrap_or_default();
@@ -26,7 +26,7 @@ pub(crate) fn in_effect(image: &Image) -> BTreeMap<String, String> {
 
 /// Fails if the caller is not an administrator, an older broker could ignore the defaults, or the controller
 /// rejects the change.
-pub(crate) async fn change(
+pub(crate) async fn alter_topic_defaults(
     caller: &Caller,
     set: BTreeMap<String, String>,
     unset: Vec<String>,

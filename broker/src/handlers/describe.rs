@@ -32,24 +32,27 @@ pub(crate) struct LogState {
 }
 
 /// Returns the topics that the caller has any permission on, sorted by name.
-pub(crate) fn list(caller: &Caller) -> Vec<Arc<Topic>> {
-    let mut topics: Vec<_> = visible(caller, &caller.image()).cloned().collect();
+pub(crate) fn list_topics(caller: &Caller) -> Vec<Arc<Topic>> {
+    let mut topics: Vec<_> = visible_topics(caller, &caller.image()).cloned().collect();
     topics.sort_by(|a, b| a.name.cmp(&b.name));
     topics
 }
 
 /// Returns the topics that the caller has any permission on, in the image's order.
-pub(crate) fn visible<'a>(caller: &'a Caller, image: &'a Image) -> impl Iterator<Item = &'a Arc<Topic>> {
+pub(crate) fn visible_topics<'a>(
+    caller: &'a Caller,
+    image: &'a Image,
+) -> impl Iterator<Item = &'a Arc<Topic>> {
     image.topics().filter(|topic| access::may_describe(image, &caller.principal, &topic.name))
 }
 
 /// Returns the topic with this id, if the caller has any permission on it.
-pub(crate) fn by_id<'a>(caller: &Caller, image: &'a Image, id: TopicId) -> Option<&'a Arc<Topic>> {
+pub(crate) fn topic_by_id<'a>(caller: &Caller, image: &'a Image, id: TopicId) -> Option<&'a Arc<Topic>> {
     image.topic(id).filter(|topic| access::may_describe(image, &caller.principal, &topic.name))
 }
 
 /// Returns the topic with this name, if it exists. Fails if the caller has no permission on the name.
-pub(crate) fn by_name<'a>(
+pub(crate) fn topic_by_name<'a>(
     caller: &Caller,
     image: &'a Image,
     name: &str,
@@ -67,7 +70,7 @@ pub(crate) fn permissions(caller: &Caller, image: &Image, name: &str) -> impl It
 }
 
 /// Finds each topic; an unknown one does not fail the others. Fails if their partitions exceed one response.
-pub(crate) fn find(
+pub(crate) fn find_topics(
     caller: &Caller,
     names: &[String],
 ) -> Result<Vec<Result<Arc<Topic>, TopicLookupError>>, RequestError> {
@@ -82,7 +85,7 @@ pub(crate) fn find(
     }
     // A suggestion compares the name with all topics. That suits names typed by hand, but not thousands.
     let is_typed = names.len() <= SUGGESTED_NAMES_MAX;
-    let found = names.iter().map(|name| match by_name(caller, &image, name) {
+    let found = names.iter().map(|name| match topic_by_name(caller, &image, name) {
         Err(error) => Err(TopicLookupError { error, suggestion: None }),
         Ok(Some(topic)) => Ok(Arc::clone(topic)),
         Ok(None) => Err(TopicLookupError {
@@ -98,7 +101,7 @@ pub(crate) fn find(
 
 /// Whether a partition that this broker should lead is not available yet.
 pub(crate) fn is_unavailable(context: &Context, id: TopicPartition) -> bool {
-    context.partitions.find(id).is_err_and(|error| error.code == ErrorCode::Unavailable)
+    context.partitions.leader_replica(id).is_err_and(|error| error.code == ErrorCode::Unavailable)
 }
 
 /// Returns the size of this broker's replica (bytes), if it is open.

@@ -9,9 +9,9 @@ use tokio::time::{Instant, sleep};
 
 use super::access;
 use super::caller::Caller;
-use super::cluster::find;
+use super::cluster::find_topic;
 use crate::cluster::elections::{ReplicaSurvey, Survey};
-use crate::error::{RequestError, unexpected};
+use crate::error::{RequestError, unexpected_response};
 
 /// How long an election waits for replica logs to be scanned. Older clients do not plan the election first.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
@@ -20,12 +20,12 @@ const SURVEY_INTERVAL: Duration = Duration::from_millis(200);
 /// Elects the preferred leaders of one topic or of all. Returns how many were elected.
 pub(crate) async fn elect_preferred(caller: &Caller, topic: Option<&str>) -> Result<u32, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
-    let topic = topic.map(|name| find(caller, name)).transpose()?;
+    let topic = topic.map(|name| find_topic(caller, name)).transpose()?;
     let partitions = topic.iter().flat_map(|topic| topic.partitions.iter().map(|it| (topic.id, it.index)));
     let partitions = partitions.map(|(topic, partition)| TopicPartition { topic, partition }).collect();
     match caller.context.metadata.propose(Request::ElectPreferred { partitions }).await? {
         Response::Elected { partitions } => Ok(partitions),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
@@ -40,7 +40,7 @@ pub(crate) async fn plan_unclean(
     partition: PartitionIndex,
 ) -> Result<Option<Survey>, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
-    let topic = find(caller, topic)?;
+    let topic = find_topic(caller, topic)?;
     let id = TopicPartition { topic: topic.id, partition };
     let image = caller.image();
     let known = image.partition(id).ok_or_else(|| Refusal::UnknownPartition {
@@ -56,7 +56,7 @@ pub(crate) async fn plan_unclean(
         _ if !image.supports(Feature::ElectionByContents) => return Ok(None),
         _ => {}
     }
-    let survey = caller.context.cluster.survey(&image, id).await;
+    let survey = caller.context.cluster.survey_replicas(&image, id).await;
     let Some(failed) = survey.as_ref().filter(|survey| survey.plan.is_none() && !survey.is_pending()) else {
         return Ok(survey);
     };
@@ -94,11 +94,11 @@ pub(crate) async fn elect_unclean(
         sleep(SURVEY_INTERVAL).await;
         survey = plan_unclean(caller, topic, partition).await?;
     }
-    let id = TopicPartition { topic: find(caller, topic)?.id, partition };
+    let id = TopicPartition { topic: find_topic(caller, topic)?.id, partition };
     let name = caller.image().partition_name(id);
     let request = match &survey {
         None => Request::ElectUnclean { partition: id },
-        Some(survey) => survey.request().ok_or_else(|| {
+        Some(survey) => survey.election_request().ok_or_else(|| {
             RequestError::unavailable(&format!(
                 "the logs of partition {name} are still being read: try again"
             ))
@@ -122,6 +122,6 @@ pub(crate) async fn elect_unclean(
             );
             Ok(())
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }

@@ -19,25 +19,25 @@ use quire_protocol::{ErrorCode, OFFSETS_TOPIC, PartitionIndex, TopicId, TopicPar
 
 use super::access;
 use super::caller::Caller;
-use crate::coordinator::{CoordinatorLocation, Departure, Rewind, topic};
+use crate::coordinator::{CoordinatorLocation, MemberTimeout, OffsetRewind, topic};
 use crate::error::RequestError;
 
 /// A group that the caller may join.
-pub(crate) struct Group<'a> {
+pub(crate) struct AuthorizedGroup<'a> {
     caller: &'a Caller,
     name: &'a str,
 }
 
-impl<'a> Group<'a> {
+impl<'a> AuthorizedGroup<'a> {
     /// `action` is the verb for the error message, such as "delete".
     pub(crate) fn authorize(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self, RequestError> {
-        access::check_group(caller, action, name).map(|()| Group { caller, name })
+        access::check_group(caller, action, name).map(|()| AuthorizedGroup { caller, name })
     }
 
-    /// As [`Group::authorize`], after checking the length of the name.
+    /// As [`AuthorizedGroup::authorize`], after checking the length of the name.
     fn open(caller: &'a Caller, action: &str, name: &'a str) -> Result<Self, RequestError> {
-        check_group(name)?;
-        Group::authorize(caller, action, name)
+        check_group_name(name)?;
+        AuthorizedGroup::authorize(caller, action, name)
     }
 
     async fn send(&self, request: Request) -> Result<Response, RequestError> {
@@ -46,7 +46,7 @@ impl<'a> Group<'a> {
 
     /// Sends a request to the coordinator and keeps its rejection untranslated. Partitions in the request must come from an
     /// [`AuthorizedTopic`](super::authorized::AuthorizedTopic). A fetch of all offsets returns only those of topics that the caller may consume.
-    pub(crate) async fn forward(&self, request: Request) -> Result<Response, CoordinatorError> {
+    pub(crate) async fn send_raw(&self, request: Request) -> Result<Response, CoordinatorError> {
         let Caller { context, principal, .. } = self.caller;
         let fetches_all = matches!(request, Request::FetchOffsets(FetchOffsets { partitions: None, .. }));
         let mut response = context.coordinators.send_raw(principal, self.name, request).await?;
@@ -59,15 +59,15 @@ impl<'a> Group<'a> {
     }
 
     /// Returns the members that the coordinator removed recently, and the recent commits that moved an offset back.
-    pub(crate) fn history(&self) -> (Vec<Departure>, Vec<Rewind>) {
+    pub(crate) fn recent_events(&self) -> (Vec<MemberTimeout>, Vec<OffsetRewind>) {
         let coordinators = &self.caller.context.coordinators;
-        (coordinators.departures(self.name), coordinators.rewinds(self.name))
+        (coordinators.recent_departures(self.name), coordinators.recent_rewinds(self.name))
     }
 
     async fn description(&self) -> Result<Box<GroupDescription>, RequestError> {
         match self.send(Request::Describe { group: self.name.into() }).await? {
             Response::Description(description) => Ok(description),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 }
@@ -82,8 +82,8 @@ pub(crate) async fn coordinator_of(
     caller: &Caller,
     group: &str,
 ) -> Result<CoordinatorLocation, RequestError> {
-    Group::open(caller, "join", group)?;
-    topic::ensure(&*caller.context.metadata).await?;
+    AuthorizedGroup::open(caller, "join", group)?;
+    topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     caller.context.coordinators.locate(group)
 }
 
@@ -94,7 +94,7 @@ pub(crate) async fn heartbeat(
     heartbeat: Heartbeat,
 ) -> Result<Option<HeartbeatResponse>, RequestError> {
     let group = Arc::clone(&heartbeat.group);
-    check_group(&group)?;
+    check_group_name(&group)?;
     if heartbeat.epoch >= Generation::JOINS {
         access::check_group(caller, "join", &group)?;
         for topic in heartbeat.topics.iter().flatten() {
@@ -105,10 +105,10 @@ pub(crate) async fn heartbeat(
         // With ids chosen by the broker, a retried request would join twice.
         return Err(RequestError::invalid("a member has no id: the client must choose one"));
     }
-    match (Group { caller, name: &group }).send(Request::Heartbeat(heartbeat)).await? {
+    match (AuthorizedGroup { caller, name: &group }).send(Request::Heartbeat(heartbeat)).await? {
         Response::Heartbeat(reply) => Ok(Some(reply)),
         Response::Left => Ok(None),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
@@ -118,18 +118,19 @@ pub(crate) async fn commit(
     commit: Commit,
 ) -> Result<Vec<(TopicPartition, CommitOutcome)>, RequestError> {
     let group = Arc::clone(&commit.group);
-    let authorized = Group::open(caller, "commit offsets of", &group)?;
+    let authorized = AuthorizedGroup::open(caller, "commit offsets of", &group)?;
     check_partitions(caller, commit.offsets.iter().map(|offset| offset.partition))?;
     let offsets: Vec<_> = commit.offsets.iter().map(|offset| offset.offset).collect();
     let coordinators = &caller.context.coordinators;
     let Response::Commit(outcomes) = authorized.send(Request::Commit(commit)).await? else {
-        return Err(unexpected());
+        return Err(unexpected_response());
     };
     for (&(partition, outcome), to) in outcomes.iter().zip(offsets) {
         if let CommitOutcome::Rewound { from } = outcome {
             let name = caller.image().partition_name(partition);
             tracing::info!(group = %group.escape_debug(), partition = name, %from, %to, "a member moved a committed offset back");
-            coordinators.add_rewind(Arc::clone(&group), Rewind { partition, from, to, at: Instant::now() });
+            coordinators
+                .add_rewind(Arc::clone(&group), OffsetRewind { partition, from, to, at: Instant::now() });
         }
     }
     Ok(outcomes)
@@ -140,7 +141,7 @@ pub(crate) async fn fetch(
     fetch: FetchOffsets,
 ) -> Result<Vec<(TopicPartition, CommittedOffset)>, RequestError> {
     let group = Arc::clone(&fetch.group);
-    let group = Group::open(caller, "look at", &group)?;
+    let group = AuthorizedGroup::open(caller, "look at", &group)?;
     check_partitions(caller, fetch.partitions.iter().flatten().copied())?;
     match group.send(Request::FetchOffsets(fetch)).await? {
         Response::Offsets(mut offsets) => {
@@ -148,7 +149,7 @@ pub(crate) async fn fetch(
             offsets.retain(|(id, _)| may_describe_id(caller, &image, id.topic));
             Ok(offsets)
         }
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
@@ -174,8 +175,8 @@ pub(crate) async fn list(caller: &Caller) -> (Vec<GroupSummary>, Vec<PartitionIn
 pub(crate) async fn describe<'a>(
     caller: &'a Caller,
     group: &'a str,
-) -> Result<(Group<'a>, Box<GroupDescription>), RequestError> {
-    let group = Group::open(caller, "look at", group)?;
+) -> Result<(AuthorizedGroup<'a>, Box<GroupDescription>), RequestError> {
+    let group = AuthorizedGroup::open(caller, "look at", group)?;
     let description = group.description().await?;
     check_may_describe_topics(caller, &caller.image(), &description)?;
     Ok((group, description))
@@ -184,20 +185,20 @@ pub(crate) async fn describe<'a>(
 /// Resets the offsets of a group that has no members.
 pub(crate) async fn reset(caller: &Caller, reset: ResetOffsets) -> Result<(), RequestError> {
     let group = Arc::clone(&reset.group);
-    let authorized = Group::open(caller, "reset", &group)?;
+    let authorized = AuthorizedGroup::open(caller, "reset", &group)?;
     let moved = reset.offsets.iter().map(|offset| offset.partition);
     check_partitions(caller, moved.chain(reset.forget.iter().copied()))?;
-    topic::ensure(&*caller.context.metadata).await?;
+    topic::ensure_offsets_topic(&*caller.context.metadata).await?;
     tracing::info!(%group, principal = caller.principal, "resetting a group's offsets");
     match authorized.send(Request::ResetOffsets(reset)).await? {
         Response::Done => Ok(()),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
 /// Deletes a group without members. The caller must be allowed to consume every topic it has offsets for.
 pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestError> {
-    let authorized = Group::open(caller, "delete", group)?;
+    let authorized = AuthorizedGroup::open(caller, "delete", group)?;
     let description = authorized.description().await?;
     check_partitions(caller, description.offsets.iter().map(|(id, _)| *id))?;
     match authorized.send(Request::DeleteGroup { group: group.into() }).await? {
@@ -205,13 +206,13 @@ pub(crate) async fn delete(caller: &Caller, group: &str) -> Result<(), RequestEr
             tracing::info!(group, principal = caller.principal, "group deleted");
             Ok(())
         }
-        _ => Err(unexpected()),
+        _ => Err(unexpected_response()),
     }
 }
 
 /// Checks only the length. The coordinator applies the rules for new names, because a Kafka client may have
 /// created a group that breaks them.
-fn check_group(group: &str) -> Result<(), RequestError> {
+fn check_group_name(group: &str) -> Result<(), RequestError> {
     group_name::check_len(group).map_err(|error| RequestError::invalid(error.to_string()))
 }
 
@@ -246,7 +247,7 @@ fn may_describe_id(caller: &Caller, image: &Image, topic: TopicId) -> bool {
     image.topic(topic).is_none_or(|topic| access::may_describe(image, &caller.principal, &topic.name))
 }
 
-fn unexpected() -> RequestError {
+fn unexpected_response() -> RequestError {
     let message = format!("the coordinator on \"{OFFSETS_TOPIC}\" answered something else");
     RequestError::new(ErrorCode::Internal, message)
 }

@@ -11,29 +11,29 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::context::Context;
-use crate::cluster::certificates::Signed;
+use crate::cluster::certificates::SignedCert;
 use crate::error::RequestError;
 use crate::shutdown::Stopping;
-use crate::tls::authority::{self, LEAF_LIFE, PublicKey, Subject};
+use crate::tls::authority::{self, LEAF_LIFETIME, PublicKey, Subject};
 use crate::tls::certificates::ADMINISTRATOR;
 use crate::tls::clients::ANONYMOUS;
 use crate::tls::parsed::CertificateInfo;
-use crate::tls::peers::broker_named;
+use crate::tls::peers::parse_broker_name;
 
 /// The time after which a metadata change has reached every healthy broker.
 pub(super) const PROPAGATION_TIME: Duration = Duration::from_secs(1);
 
-pub(crate) const REVOKED: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
+pub(crate) const REVOKED_MESSAGE: &str = "the certificate is revoked; an administrator makes a new profile with 'quire user renew', and gets its own with 'quire cluster profile --data DIR'";
 
 /// An authenticated client.
 #[derive(Debug, Clone)]
 pub(crate) struct Login {
     pub(crate) principal: String,
-    proof: Proof,
+    proof: Credential,
 }
 
 #[derive(Debug, Clone)]
-enum Proof {
+enum Credential {
     None,
     /// A certificate from the cluster's certificate authority.
     Cluster(Arc<CertificateInfo>),
@@ -44,7 +44,7 @@ enum Proof {
 
 impl Login {
     pub(crate) fn without_credentials(principal: &str) -> Login {
-        Login { principal: principal.to_owned(), proof: Proof::None }
+        Login { principal: principal.to_owned(), proof: Credential::None }
     }
 
     /// Authenticates the certificate chain of a TLS handshake. The client must not be served while the login
@@ -55,7 +55,7 @@ impl Login {
     ) -> Result<Login, &'static str> {
         let (leaf, rest) =
             chain.split_first().ok_or("a client certificate of the cluster's authority is needed")?;
-        let holder = context.certificates.tls.trust.identify(leaf, rest, UnixTime::now());
+        let holder = context.certificates.tls.trust.verify_client(leaf, rest, UnixTime::now());
         let holder = holder.map_err(|_| "the certificate's authority is not trusted")?;
         let principal =
             holder.principal.ok_or("the certificate lacks the name that tls.principal asks for")?;
@@ -63,33 +63,33 @@ impl Login {
             // Any client of the external certificate authority could request a certificate with such a name.
             if context.metadata.image().logins().user(&principal).is_some()
                 || [ADMINISTRATOR, ANONYMOUS].contains(&principal.as_str())
-                || broker_named(&principal).is_some()
+                || parse_broker_name(&principal).is_some()
             {
                 return Err("only the cluster's authority may name its users, admin, anonymous and brokers");
             }
-            return Ok(Login { principal, proof: Proof::External(holder.certificate.expires_at) });
+            return Ok(Login { principal, proof: Credential::External(holder.certificate.expires_at) });
         }
-        let login = Login { principal, proof: Proof::Cluster(Arc::new(holder.certificate)) };
+        let login = Login { principal, proof: Credential::Cluster(Arc::new(holder.certificate)) };
         // Another broker may have created the user a moment ago.
         let mut images = context.metadata.changes();
         let is_valid = matches!(
             timeout(PROPAGATION_TIME, images.wait_for(|image| login.is_valid(image))).await,
             Ok(Ok(_))
         );
-        if is_valid { Ok(login) } else { Err(REVOKED) }
+        if is_valid { Ok(login) } else { Err(REVOKED_MESSAGE) }
     }
 
     /// Creates the login of a client that has proven this password. `None` if the password has changed since.
     pub(crate) fn by_password(image: &Image, user: &str, password: Arc<Password>) -> Option<Login> {
-        Some(Login { principal: user.to_owned(), proof: Proof::Password(password) })
+        Some(Login { principal: user.to_owned(), proof: Credential::Password(password) })
             .filter(|login| login.is_valid(image))
     }
 
     pub(crate) fn expires_at(&self) -> Option<Timestamp> {
         match &self.proof {
-            Proof::None | Proof::Password(_) => None,
-            Proof::Cluster(certificate) => Some(certificate.expires_at),
-            Proof::External(expires_at) => Some(*expires_at),
+            Credential::None | Credential::Password(_) => None,
+            Credential::Cluster(certificate) => Some(certificate.expires_at),
+            Credential::External(expires_at) => Some(*expires_at),
         }
     }
 
@@ -99,19 +99,19 @@ impl Login {
 
     /// Waits until the login is revoked, and returns the message for the client. Meanwhile, periodically
     /// records that the user is connected.
-    pub(crate) async fn ended(&self, context: &Context) -> &'static str {
+    pub(crate) async fn wait_until_revoked(&self, context: &Context) -> &'static str {
         let mut changes = context.access.clone();
-        if matches!(self.proof, Proof::None) {
+        if matches!(self.proof, Credential::None) {
             return std::future::pending().await;
         }
         loop {
             changes.mark_unchanged();
             let image = context.metadata.image();
             if !self.is_valid(&image) {
-                return if matches!(self.proof, Proof::Password(_)) {
+                return if matches!(self.proof, Credential::Password(_)) {
                     "the password was changed or revoked"
                 } else {
-                    REVOKED
+                    REVOKED_MESSAGE
                 };
             }
             if image
@@ -119,7 +119,7 @@ impl Login {
                 .user(&self.principal)
                 .is_some_and(|user| user.needs_seen_update(authority::now()))
             {
-                self.record(context, UserChange::Seen);
+                self.update_user(context, UserChange::Seen);
             }
             drop(image);
             if let Ok(Err(_)) = timeout(limits::USER_SEEN_INTERVAL, changes.changed()).await {
@@ -130,8 +130,11 @@ impl Login {
 
     /// Signs a new certificate for the same key if the client's is past half its lifetime, or the certificate
     /// authority is being rotated.
-    pub(crate) async fn renew(&mut self, context: &Context) -> Result<Option<Signed>, RequestError> {
-        let Proof::Cluster(certificate) = &self.proof else { return Ok(None) };
+    pub(crate) async fn renew_certificate(
+        &mut self,
+        context: &Context,
+    ) -> Result<Option<SignedCert>, RequestError> {
+        let Credential::Cluster(certificate) = &self.proof else { return Ok(None) };
         let Some(key) = PublicKey::from_bytes(&certificate.public_key) else { return Ok(None) };
         let (image, now) = (context.metadata.image(), authority::now());
         // Other brokers would reject a certificate until they have the new certificate authority.
@@ -140,32 +143,32 @@ impl Login {
         });
         let is_replaced =
             !is_spreading && certificate.issuer != context.certificates.authorities()?.of_clients.name;
-        let is_due = is_replaced || certificate.expires_within(LEAF_LIFE / 2, now);
-        if !is_due || !self.is_valid(&image) || broker_named(&self.principal).is_some() {
+        let is_due = is_replaced || certificate.expires_within(LEAF_LIFETIME / 2, now);
+        if !is_due || !self.is_valid(&image) || parse_broker_name(&self.principal).is_some() {
             return Ok(None);
         }
         let series = certificate.series();
         let signed = context.certificates.sign_client(Subject::client(&self.principal, series), key).await?;
         tracing::info!(principal = self.principal, "renewed a client's certificate");
         if image.logins().user(&self.principal).is_some() {
-            self.record(
+            self.update_user(
                 context,
                 UserChange::Certify(Issued { series, expires_at: signed.certificate.expires_at }),
             );
         }
-        self.proof = Proof::Cluster(Arc::new(signed.certificate.clone()));
+        self.proof = Credential::Cluster(Arc::new(signed.certificate.clone()));
         Ok(Some(signed))
     }
 
     pub(crate) fn is_valid(&self, image: &Image) -> bool {
         match &self.proof {
-            Proof::None => true,
-            Proof::External(_) => !self.has_expired() && image.logins().user(&self.principal).is_none(),
-            Proof::Password(password) => image
+            Credential::None => true,
+            Credential::External(_) => !self.has_expired() && image.logins().user(&self.principal).is_none(),
+            Credential::Password(password) => image
                 .logins()
                 .user(&self.principal)
                 .is_some_and(|user| user.password.as_ref() == Some(password)),
-            Proof::Cluster(certificate) => {
+            Credential::Cluster(certificate) => {
                 certificate.series() == image.logins().series(&self.principal)
                     && !image.is_revoked(&certificate.serial)
             }
@@ -174,7 +177,7 @@ impl Login {
 
     /// Proposes a change of the user in the background. It only informs operators, and a login must not
     /// depend on a quorum.
-    fn record(&self, context: &Context, change: UserChange) {
+    fn update_user(&self, context: &Context, change: UserChange) {
         // One proposal of each kind at a time, so that a thousand connections of one user do not fill the
         // controller's queue.
         let key = (self.principal.clone(), change == UserChange::Seen);
@@ -209,7 +212,7 @@ pub(crate) fn watch_access(
     tokio::spawn(async move {
         tokio::select! {
             () = follow => {}
-            () = stopping.requested() => {}
+            () = stopping.wait_for_stop() => {}
         }
     });
     receiver

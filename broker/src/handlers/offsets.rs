@@ -10,7 +10,7 @@ use super::caller::Caller;
 use super::reading::readable_end;
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
-use crate::shard::{PartitionHandle, not_leader};
+use crate::shard::{PartitionHandle, not_leader_error};
 
 /// A resolved offset. The timestamp is set only if a timestamp lookup found a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,7 +20,7 @@ pub(crate) struct FoundOffset {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Position {
+pub(crate) enum OffsetSpec {
     Beginning,
     End,
     Offset(Offset),
@@ -45,15 +45,15 @@ pub(crate) struct OffsetFinder<'a> {
 impl<'a> OffsetFinder<'a> {
     /// Fails if the caller has no permission on the topic.
     pub(crate) fn open(caller: &'a Caller, topic: TopicId) -> Result<OffsetFinder<'a>, RequestError> {
-        check_known(caller, topic)?;
+        check_topic_exists(caller, topic)?;
         Ok(OffsetFinder { caller, topic })
     }
 
-    pub(crate) async fn find(&self, partition: PartitionIndex, at: Position) -> ListedOffset {
-        match self.caller.context.partitions.find(TopicPartition { topic: self.topic, partition }) {
+    pub(crate) async fn find(&self, partition: PartitionIndex, at: OffsetSpec) -> ListedOffset {
+        match self.caller.context.partitions.leader_replica(TopicPartition { topic: self.topic, partition }) {
             Ok(partition) => ListedOffset {
                 log_start: partition.reader().log_start(),
-                found: find(self.caller, &partition, at).await,
+                found: find_offset(self.caller, &partition, at).await,
                 // Read last, because `find` checks that it is confirmed.
                 high_watermark: readable_end(&partition),
             },
@@ -63,29 +63,29 @@ impl<'a> OffsetFinder<'a> {
 
     /// Returns how long ago the record at this offset was appended, if it can be read.
     pub(crate) async fn age_ms(&self, partition: PartitionIndex, offset: Offset) -> Option<u64> {
-        age(self.caller, TopicPartition { topic: self.topic, partition }, offset).await
+        record_age_ms(self.caller, TopicPartition { topic: self.topic, partition }, offset).await
     }
 }
 
 impl ReadablePartition<'_> {
     /// Fails on a follower, and on a new leader whose high watermark is not confirmed yet.
     pub(crate) fn check_end_known(&self) -> Result<(), RequestError> {
-        end_is_known(&self.handle)
+        check_end_known(&self.handle)
     }
 
     /// Finds the first readable record with this timestamp or a later one.
-    pub(crate) async fn first_at(&self, time: i64) -> Result<Option<FoundOffset>, RequestError> {
-        let found = at_time(self.caller, &self.handle, Timestamp(time)).await?;
+    pub(crate) async fn offset_for_time(&self, time: i64) -> Result<Option<FoundOffset>, RequestError> {
+        let found = find_by_timestamp(self.caller, &self.handle, Timestamp(time)).await?;
         Ok(Some(found).filter(|found| found.timestamp != Timestamp::NONE))
     }
 
     /// Finds the readable record with the largest timestamp. The log's own maximum may belong to a deleted or uncommitted record; then
     /// this does a binary search.
-    pub(crate) async fn with_max_timestamp(&self) -> Result<Option<FoundOffset>, RequestError> {
+    pub(crate) async fn max_timestamp_offset(&self) -> Result<Option<FoundOffset>, RequestError> {
         let (mut low, mut high) = (0, self.handle.reader().max_timestamp().map_or(-1, |latest| latest.0));
         let (mut sought, mut best) = (high, None);
         while low <= high {
-            match self.first_at(sought).await? {
+            match self.offset_for_time(sought).await? {
                 Some(found) if found.timestamp.0 >= high => return Ok(Some(found)),
                 Some(found) => (low, best) = (found.timestamp.0.max(sought) + 1, Some(found)),
                 None => high = sought - 1,
@@ -121,7 +121,7 @@ impl From<RequestError> for ListedOffset {
     }
 }
 
-fn check_known(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
+fn check_topic_exists(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
     let image = caller.image();
     match image.topic(topic) {
         Some(known) if !access::may_describe(&image, &caller.principal, &known.name) => {
@@ -131,31 +131,31 @@ fn check_known(caller: &Caller, topic: TopicId) -> Result<(), RequestError> {
     }
 }
 
-async fn find(
+async fn find_offset(
     caller: &Caller,
     partition: &PartitionHandle,
-    at: Position,
+    at: OffsetSpec,
 ) -> Result<FoundOffset, RequestError> {
-    if at != Position::Beginning {
-        end_is_known(partition)?;
+    if at != OffsetSpec::Beginning {
+        check_end_known(partition)?;
     }
     let (log_start, end) = (partition.reader().log_start(), readable_end(partition));
     let offset = match at {
-        Position::Beginning => log_start,
-        Position::End => end,
-        Position::Offset(offset) => in_range(partition, offset)?,
-        Position::BeforeEnd(records) => Offset(end.0.saturating_sub(records)).max(log_start),
-        Position::Timestamp(timestamp) => return at_time(caller, partition, timestamp).await,
+        OffsetSpec::Beginning => log_start,
+        OffsetSpec::End => end,
+        OffsetSpec::Offset(offset) => check_in_range(partition, offset)?,
+        OffsetSpec::BeforeEnd(records) => Offset(end.0.saturating_sub(records)).max(log_start),
+        OffsetSpec::Timestamp(timestamp) => return find_by_timestamp(caller, partition, timestamp).await,
     };
     Ok(FoundOffset { offset, timestamp: Timestamp::NONE })
 }
 
 /// Fails with a retriable error unless this broker is the leader and its high watermark is confirmed. A new
 /// leader's high watermark may be below the one its predecessor exposed, and a follower's always may.
-pub(super) fn end_is_known(partition: &PartitionHandle) -> Result<(), RequestError> {
+pub(super) fn check_end_known(partition: &PartitionHandle) -> Result<(), RequestError> {
     let role = partition.role();
     if !role.is_leading {
-        return Err(not_leader(role.leader));
+        return Err(not_leader_error(role.leader));
     }
     if !role.is_settled {
         let message = "the leader is new, and its high watermark is not confirmed yet";
@@ -165,7 +165,7 @@ pub(super) fn end_is_known(partition: &PartitionHandle) -> Result<(), RequestErr
 }
 
 /// Checks that the offset is between log start and readable end, inclusive. The error names the range.
-pub(super) fn in_range(partition: &PartitionHandle, offset: Offset) -> Result<Offset, RequestError> {
+pub(super) fn check_in_range(partition: &PartitionHandle, offset: Offset) -> Result<Offset, RequestError> {
     let (log_start, end) = (partition.reader().log_start(), readable_end(partition));
     if offset < log_start || offset > end {
         return Err(RequestError::out_of_range(offset, log_start, end));
@@ -174,8 +174,8 @@ pub(super) fn in_range(partition: &PartitionHandle, offset: Offset) -> Result<Of
 }
 
 /// Returns how long ago the record at this offset was appended (milliseconds), if it can be read.
-async fn age(caller: &Caller, id: TopicPartition, offset: Offset) -> Option<u64> {
-    let partition = caller.context.partitions.find(id).ok()?;
+async fn record_age_ms(caller: &Caller, id: TopicPartition, offset: Offset) -> Option<u64> {
+    let partition = caller.context.partitions.leader_replica(id).ok()?;
     if offset >= readable_end(&partition) {
         return None;
     }
@@ -191,7 +191,7 @@ pub(super) async fn frame_at(
     partition: &PartitionHandle,
     offset: Offset,
 ) -> Result<Option<FrameHeader>, RequestError> {
-    let permit = caller.time_lookups.take(1).await;
+    let permit = caller.time_lookups.reserve(1).await;
     let reader = partition.reader().clone();
     let look = move || {
         let _permit = permit;
@@ -206,12 +206,12 @@ pub(super) async fn frame_at(
 }
 
 /// Finds the first record with this timestamp or a later one, or else the readable end. May read from disk.
-pub(super) async fn at_time(
+pub(super) async fn find_by_timestamp(
     caller: &Caller,
     partition: &PartitionHandle,
     timestamp: Timestamp,
 ) -> Result<FoundOffset, RequestError> {
-    let permit = caller.time_lookups.take(1).await;
+    let permit = caller.time_lookups.reserve(1).await;
     let reader = partition.reader().clone();
     let end = readable_end(partition);
     let look = move || {

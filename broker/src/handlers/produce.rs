@@ -11,7 +11,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, limits};
 use tokio::io::AsyncRead;
 use tokio::time::timeout;
 
-pub(crate) use super::access::Permission;
+pub(crate) use super::access::StreamPermission;
 use super::authorized::WritablePartition;
 use super::caller::Caller;
 use crate::budget::{Upload, UploadError};
@@ -30,7 +30,7 @@ pub(crate) struct Appender<'a> {
     principal_bytes: Counter,
 }
 
-/// A batch that passed [`check`], and the memory that it occupies.
+/// A batch that passed [`check_batch`], and the memory that it occupies.
 pub(crate) struct Batch {
     pub(crate) header: BatchHeader,
     pub(crate) bytes: BytesMut,
@@ -38,12 +38,12 @@ pub(crate) struct Batch {
 }
 
 /// Opens a produce stream. Fails if the caller may not produce to the partition, or [`admit`] fails.
-pub(crate) fn open<'a>(
+pub(crate) fn open_stream<'a>(
     caller: &'a Caller,
     to: &ProduceHeader,
-) -> Result<(Appender<'a>, Permission<'a>, Opened), RequestError> {
-    let permission = Permission::take(caller, Operation::Produce, to.partition)?;
-    let partition = caller.context.partitions.find(to.partition)?;
+) -> Result<(Appender<'a>, StreamPermission<'a>, Opened), RequestError> {
+    let permission = StreamPermission::acquire(caller, Operation::Produce, to.partition)?;
+    let partition = caller.context.partitions.leader_replica(to.partition)?;
     let opened = admit(&partition, to)?;
     let appender =
         Appender::new(WritablePartition::new(caller, partition), to.acks, UnknownProducerPolicy::Reject);
@@ -58,8 +58,8 @@ impl<'a> Appender<'a> {
         unknown_producer: UnknownProducerPolicy,
     ) -> Appender<'a> {
         let (caller, metrics) = (partition.caller, &partition.caller.context.metrics);
-        let topic_bytes = metrics.topic_produce_bytes.of(&partition.id().topic);
-        let principal_bytes = metrics.principal_produce_bytes.of(caller.principal.as_str());
+        let topic_bytes = metrics.topic_produce_bytes.for_key(&partition.id().topic);
+        let principal_bytes = metrics.principal_produce_bytes.for_key(caller.principal.as_str());
         Appender {
             topic_bytes,
             principal_bytes,
@@ -87,12 +87,12 @@ impl<'a> Appender<'a> {
     }
 
     /// Continues the traces of a batch that is about to be appended; `None` while tracing is off.
-    pub(crate) fn trace(&self, batch: &Batch) -> Option<Box<AppendTrace>> {
+    pub(crate) fn start_trace(&self, batch: &Batch) -> Option<Box<AppendTrace>> {
         let tracer = self.partition.caller.context.tracer.as_ref()?;
         let (id, image) = (self.partition.id(), self.partition.caller.image());
         let mut span = Span::begin(KIND_SERVER, "append", &image.topic(id.topic)?.name);
         span.attributes.push(Attribute::text("messaging.destination.partition.id", id.partition.to_string()));
-        tracer.follow(batch.header, &batch.bytes, span, self.acks != Acks::None)
+        tracer.trace_batch(batch.header, &batch.bytes, span, self.acks != Acks::None)
     }
 
     /// Returns once the batch is in the shard's queue. The shard sends the result to `reply`.
@@ -144,7 +144,7 @@ pub fn admit(partition: &PartitionHandle, header: &ProduceHeader) -> Result<Open
 }
 
 /// Rejects a batch length that is shorter than a header or above the topic's limit.
-pub(crate) fn check_len(len: usize, message_bytes_max: usize) -> Result<(), RequestError> {
+pub(crate) fn check_batch_len(len: usize, message_bytes_max: usize) -> Result<(), RequestError> {
     if len < HEADER_LEN {
         return Err(RequestError::new(ErrorCode::InvalidBatch, BatchError::Length(len as i64).to_string()));
     }
@@ -158,7 +158,7 @@ pub(crate) fn check_len(len: usize, message_bytes_max: usize) -> Result<(), Requ
 
 /// Checks the header and CRC of a client's batch, for both protocols. The caller's
 /// [`Validator`](super::validation::Validator) checks the records.
-pub(crate) fn check(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), HeaderError> {
+pub(crate) fn check_batch(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), HeaderError> {
     let header = BatchHeader::check(batch)?;
     let numbering = header.numbering()?;
     let rejected = if header.is_control {
@@ -173,7 +173,7 @@ pub(crate) fn check(batch: &[u8]) -> Result<(BatchHeader, Option<Numbering>), He
     rejected.map_or(Ok((header, numbering)), |why| Err(HeaderError::NotAllowed(why)))
 }
 
-/// Why [`check`] rejects a batch.
+/// Why [`check_batch`] rejects a batch.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HeaderError {
     #[error(transparent)]

@@ -10,12 +10,12 @@ use quire_protocol::{BrokerId, Timestamp, limits};
 
 use super::context::Context;
 use crate::clock::Clock;
-use crate::findings::{Check, Finding, RoundedDuration};
+use crate::findings::{Finding, HealthCheck, RoundedDuration};
 use crate::process;
 use crate::threads::blocking;
 
 /// The maximum number of users that a finding names.
-const USERS_NAMED: usize = 5;
+const REPORTED_USERS_MAX: usize = 5;
 
 /// Returns the space on the data directory's file system.
 pub(crate) async fn disk_space(context: &Context) -> Option<DiskSpace> {
@@ -24,15 +24,16 @@ pub(crate) async fn disk_space(context: &Context) -> Option<DiskSpace> {
 }
 
 /// Updates this broker's findings. The controller also reports for the whole cluster.
-pub(crate) fn check(context: &Context, disk: Option<DiskSpace>) {
+pub(crate) fn update_findings(context: &Context, disk: Option<DiskSpace>) {
     let (broker, image, now) = (context.identity.broker, context.metadata.image(), context.clock.now().wall);
     let expiry = context.certificates.expiry();
-    let longest = context.partitions.all().iter().map(|it| (it.reader().segment_count(), it.id())).max();
+    let longest =
+        context.partitions.open_handles().iter().map(|it| (it.reader().segment_count(), it.id())).max();
     let mut findings = vec![
         context.cluster.quorum_finding(),
         disk.and_then(|disk| disk_finding(broker, disk)),
         longest.and_then(|(segments, id)| segments_finding(&image.partition_name(id), segments)),
-        expiry.broker.and_then(|end| expiring(now, end)).map(|when| Finding {
+        expiry.broker.and_then(|end| expiry_warning(now, end)).map(|when| Finding {
             summary: format!("the certificate of broker {broker} was not renewed"),
             detail: format!(
                 "it {when}; replace tls.certificate if that is set, or else see the broker's log"
@@ -41,7 +42,7 @@ pub(crate) fn check(context: &Context, disk: Option<DiskSpace>) {
         }),
     ];
     if context.cluster.is_controller() {
-        findings.push(expiry.authority.and_then(|end| expiring(now, end)).map(|when| Finding {
+        findings.push(expiry.authority.and_then(|end| expiry_warning(now, end)).map(|when| Finding {
             summary: "the cluster's certificate authority must be rotated".to_owned(),
             detail: format!("it {when}; see 'quire cluster authority show'"),
             needs_action: true,
@@ -52,7 +53,7 @@ pub(crate) fn check(context: &Context, disk: Option<DiskSpace>) {
         });
         findings.push(listeners_finding(&listeners.collect::<Vec<_>>()));
     }
-    context.cluster.findings.report(Check::Resources, findings.into_iter().flatten().collect());
+    context.cluster.findings.report(HealthCheck::Resources, findings.into_iter().flatten().collect());
 }
 
 /// Returns when each user's certificate expires. Omits users with a password, who may never use theirs.
@@ -86,9 +87,11 @@ fn segments_finding(partition: &str, segments: usize) -> Option<Finding> {
 /// Only a warning, because a user that has not renewed may no longer be in use.
 fn users_finding(now: Timestamp, mut users: Vec<(Timestamp, &str)>) -> Option<Finding> {
     users.sort_unstable_by_key(|(end, name)| (*end <= now, *end, *name));
-    let due: Vec<_> =
-        users.iter().filter_map(|(end, name)| Some(format!("{name} {}", expiring(now, *end)?))).collect();
-    let (named, others) = due.split_at(due.len().min(USERS_NAMED));
+    let due: Vec<_> = users
+        .iter()
+        .filter_map(|(end, name)| Some(format!("{name} {}", expiry_warning(now, *end)?)))
+        .collect();
+    let (named, others) = due.split_at(due.len().min(REPORTED_USERS_MAX));
     let more = if others.is_empty() { String::new() } else { format!(", and {} more", others.len()) };
     (!due.is_empty()).then(|| Finding {
         summary: "certificates of users need renewal".to_owned(),
@@ -111,7 +114,7 @@ fn listeners_finding(brokers: &[(BrokerId, BTreeSet<&str>)]) -> Option<Finding> 
     })
 }
 
-fn expiring(now: Timestamp, end: Timestamp) -> Option<String> {
+fn expiry_warning(now: Timestamp, end: Timestamp) -> Option<String> {
     match u64::try_from(end.0.saturating_sub(now.0)).map(Duration::from_millis) {
         Ok(left) => (left <= limits::CERTIFICATE_WARNING_TIME)
             .then(|| format!("expires in {}", RoundedDuration(left))),

@@ -20,8 +20,8 @@ use crate::metadata_log::Quorum;
 pub(crate) struct Status {
     pub(crate) image: Arc<Image>,
     pub(crate) quorum: Quorum,
-    pub(crate) counts: Counts,
-    pub(crate) suspects: Vec<Suspect>,
+    pub(crate) counts: PartitionCounts,
+    pub(crate) suspects: Vec<SuspectReplica>,
     /// Why this broker cannot write records.
     pub(crate) cannot_write: Option<String>,
     /// How far this broker's clock is ahead, if it is wrong.
@@ -32,7 +32,7 @@ pub(crate) struct Status {
 
 /// Partition counts by state.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct PartitionCounts {
     pub(crate) partitions: u32,
     pub(crate) under_replicated: u32,
     pub(crate) offline: u32,
@@ -52,7 +52,7 @@ pub(crate) struct BrokerCounts {
 }
 
 /// A replica on this broker that may lack acknowledged records.
-pub(crate) struct Suspect {
+pub(crate) struct SuspectReplica {
     pub(crate) topic: Arc<str>,
     pub(crate) partition: PartitionIndex,
     pub(crate) why: String,
@@ -62,13 +62,13 @@ pub(crate) async fn status(caller: &Caller) -> Result<Status, RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let context = &caller.context;
     let disk = resources::disk_space(context).await;
-    resources::check(context, disk);
+    resources::update_findings(context, disk);
     let image = context.metadata.image();
     let write_blocker = context.partitions.health().write_blocker();
     Ok(Status {
         quorum: context.metadata.quorum(),
-        counts: count(&image),
-        suspects: suspects(context, &image),
+        counts: count_partitions(&image),
+        suspects: suspect_replicas(context, &image),
         cannot_write: write_blocker
             .map(|why| format!("{why}: {}", context.settings.broker.data_dir.display())),
         clock_ahead_ms: context.clock.wrong_by_ms(),
@@ -86,16 +86,18 @@ pub(crate) fn data_dir(caller: &Caller) -> Result<PathBuf, RequestError> {
 
 /// Returns why the next broker of a rolling restart may not stop yet, if so, and warnings about what any stop
 /// would interrupt.
-pub(crate) async fn check_in_sync(caller: &Caller) -> Result<(Option<String>, Vec<String>), RequestError> {
+pub(crate) async fn check_safe_to_stop(
+    caller: &Caller,
+) -> Result<(Option<String>, Vec<String>), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let Context { cluster, metadata, .. } = &*caller.context;
-    let waiting_for = cluster.check_in_sync().await.err();
+    let waiting_for = cluster.check_safe_to_stop().await.err();
     Ok((waiting_for, rolling::warnings(&metadata.image(), &metadata.quorum().voters)))
 }
 
 /// Lists this broker's replicas that may lack acknowledged records, by their own state or by the metadata. A
 /// replica that is in sync again and has no error is complete, and is omitted.
-fn suspects(context: &Context, image: &Image) -> Vec<Suspect> {
+fn suspect_replicas(context: &Context, image: &Image) -> Vec<SuspectReplica> {
     let broker = context.identity.broker;
     let own: BTreeSet<_> = context.partitions.suspects().into_iter().collect();
     let reported = image.topics().flat_map(|topic| {
@@ -129,13 +131,13 @@ fn suspects(context: &Context, image: &Image) -> Vec<Suspect> {
                 topic.name, id.partition
             ),
         };
-        Some(Suspect { topic: Arc::clone(&topic.name), partition: id.partition, why })
+        Some(SuspectReplica { topic: Arc::clone(&topic.name), partition: id.partition, why })
     });
     shown.collect()
 }
 
-fn count(image: &Image) -> Counts {
-    let mut counts = Counts::default();
+fn count_partitions(image: &Image) -> PartitionCounts {
+    let mut counts = PartitionCounts::default();
     for partition in image.topics().flat_map(|topic| &topic.partitions) {
         counts.partitions += 1;
         counts.under_replicated += u32::from(partition.is_under_replicated());

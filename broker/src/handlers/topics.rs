@@ -15,24 +15,24 @@ use tokio::time::timeout;
 use super::access;
 use super::caller::Caller;
 use super::context::Context;
-use crate::error::{RequestError, unexpected};
+use crate::error::{RequestError, unexpected_response};
 use crate::metadata_log::ProposeError;
 
 /// How long to wait for other brokers to open new partitions. A broker that has just died never does.
-const OPENING_TIME_MAX: Duration = Duration::from_secs(5);
+const OPEN_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Returns the topic that the caller wants to change, if it exists. Fails if the caller may not manage this name.
-pub(crate) fn find_managed(caller: &Caller, name: &str) -> Result<Option<Arc<Topic>>, RequestError> {
+pub(crate) fn find_for_admin(caller: &Caller, name: &str) -> Result<Option<Arc<Topic>>, RequestError> {
     access::authorize(caller, Operation::Manage, name).map(|()| caller.image().topic_named(name).cloned())
 }
 
 /// Creates a topic; returns when its partitions can be used.
 pub(crate) async fn create(caller: &Caller, topic: CreateTopic) -> Result<Arc<Topic>, RequestError> {
-    create_on(caller, topic, None).await
+    create_with_replicas(caller, topic, None).await
 }
 
 /// As [`create`], with the replicas of each partition if the caller chose them.
-pub(crate) async fn create_on(
+pub(crate) async fn create_with_replicas(
     caller: &Caller,
     topic: CreateTopic,
     chosen: Option<Vec<Vec<BrokerId>>>,
@@ -47,12 +47,12 @@ pub(crate) async fn create_on(
     };
     let topic = propose_topic(context, request).await?;
     if !validate_only {
-        note_compression(&topic);
+        log_compression_note(&topic);
         tracing::info!(
             topic = %topic.name, id = %topic.id, partitions = topic.partitions.len(), principal = caller.principal,
             "topic created"
         );
-        opened(context, &topic).await;
+        wait_until_open(context, &topic).await;
     }
     Ok(topic)
 }
@@ -60,17 +60,17 @@ pub(crate) async fn create_on(
 /// Alters a topic; returns when new partitions can be used.
 pub(crate) async fn alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
-    change(caller, Request::AlterTopic(alter)).await
+    propose_and_open(caller, Request::AlterTopic(alter)).await
 }
 
 /// Returns the topic as [`alter`] would leave it.
-pub(crate) fn preview(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
+pub(crate) fn preview_alter(caller: &Caller, alter: AlterTopic) -> Result<Arc<Topic>, RequestError> {
     check_alteration(caller, &alter)?;
     dry_run(&caller.context, Request::AlterTopic(alter))
 }
 
 /// Raises a topic's partition count to `partitions`, with the new partitions' replicas if given.
-pub(crate) async fn grow(
+pub(crate) async fn add_partitions(
     caller: &Caller,
     name: &str,
     partitions: u32,
@@ -83,7 +83,7 @@ pub(crate) async fn grow(
         Some(replicas) => Request::AddPartitionsOn { name: alter.name, partitions, replicas },
         None => Request::AlterTopic(alter),
     };
-    if validate_only { dry_run(&caller.context, request) } else { change(caller, request).await }
+    if validate_only { dry_run(&caller.context, request) } else { propose_and_open(caller, request).await }
 }
 
 fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestError> {
@@ -99,11 +99,11 @@ fn check_alteration(caller: &Caller, alter: &AlterTopic) -> Result<(), RequestEr
     Ok(())
 }
 
-async fn change(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
+async fn propose_and_open(caller: &Caller, request: Request) -> Result<Arc<Topic>, RequestError> {
     let topic = propose_topic(&caller.context, request).await?;
-    note_compression(&topic);
+    log_compression_note(&topic);
     tracing::info!(topic = %topic.name, id = %topic.id, principal = caller.principal, "topic altered");
-    opened(&caller.context, &topic).await;
+    wait_until_open(&caller.context, &topic).await;
     Ok(topic)
 }
 
@@ -117,7 +117,7 @@ pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestErr
             tracing::info!(topic = name, %id, principal = caller.principal, "topic deleted");
             Ok(())
         }
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
@@ -151,11 +151,11 @@ fn dry_run(context: &Context, request: Request) -> Result<Arc<Topic>, RequestErr
     );
     match decided.map_err(ProposeError::Refused)?.response {
         Response::Topic(topic) => Ok(topic),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
-fn note_compression(topic: &Topic) {
+fn log_compression_note(topic: &Topic) {
     if topic.notes.inert.get("compression.type").is_some_and(|codec| codec != "producer") {
         tracing::info!(topic = %topic.name, "compression.type has no effect: batches stay as producers sent them");
     }
@@ -168,21 +168,22 @@ async fn propose(context: &Context, request: Request) -> Result<Response, Propos
 async fn propose_topic(context: &Context, request: Request) -> Result<Arc<Topic>, RequestError> {
     match propose(context, request).await? {
         Response::Topic(topic) => Ok(topic),
-        other => Err(unexpected(&other)),
+        other => Err(unexpected_response(&other)),
     }
 }
 
 /// Waits until this broker has opened the topic's partitions and the metadata records that. A timeout is not
 /// an error: the change is made, and requests to the partitions report that they are opening.
-async fn opened(context: &Context, topic: &Topic) {
-    if timeout(limits::MESSAGE_TIME_MAX / 2, context.partitions.opened_and_held(topic.id)).await.is_err() {
+async fn wait_until_open(context: &Context, topic: &Topic) {
+    if timeout(limits::MESSAGE_TIME_MAX / 2, context.partitions.wait_topic_recorded(topic.id)).await.is_err()
+    {
         tracing::warn!(topic = %topic.name, "partitions are still being opened");
     }
 }
 
 /// Waits until every in-sync replica has opened the topic's partitions. Kafka's clients contact other brokers at once, and some give
 /// up if a broker does not know the new topic yet.
-pub(crate) async fn opened_everywhere(context: &Context, id: TopicId) {
+pub(crate) async fn wait_for_isr_open(context: &Context, id: TopicId) {
     let is_open = |image: &Arc<Image>| {
         let Some(topic) = image.topic(id) else { return true };
         topic
@@ -191,5 +192,5 @@ pub(crate) async fn opened_everywhere(context: &Context, id: TopicId) {
             .all(|partition| partition.in_sync.iter().all(|broker| topic.is_held(partition.index, *broker)))
     };
     // The topic exists even if this times out.
-    let _ = timeout(OPENING_TIME_MAX, context.metadata.changes().wait_for(is_open)).await;
+    let _ = timeout(OPEN_WAIT_MAX, context.metadata.changes().wait_for(is_open)).await;
 }

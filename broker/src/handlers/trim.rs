@@ -14,7 +14,7 @@ use crate::error::RequestError;
 use crate::shard::PartitionHandle;
 
 /// Which records to delete.
-pub(crate) struct Trim {
+pub(crate) struct TrimRequest {
     pub(crate) topic: TopicId,
     pub(crate) before: Vec<(PartitionIndex, TrimPoint)>,
     pub(crate) validate_only: bool,
@@ -32,7 +32,7 @@ pub(crate) enum TrimPoint {
 /// the caller may not manage it.
 pub(crate) async fn trim(
     caller: &Caller,
-    request: Trim,
+    request: TrimRequest,
 ) -> Result<Vec<Result<Offset, RequestError>>, RequestError> {
     let topic = request.topic;
     let image = caller.image();
@@ -41,7 +41,7 @@ pub(crate) async fn trim(
     };
     access::authorize(caller, Operation::Manage, &known.name)?;
     topics::reject_internal(&known.name, "cannot be trimmed: committed offsets would be lost")?;
-    check_named_once(&request.before)?;
+    reject_duplicates(&request.before)?;
     if !request.validate_only {
         let partitions = request.before.len();
         tracing::info!(topic = %known.name, partitions, principal = caller.principal, "deleting records on request");
@@ -50,7 +50,7 @@ pub(crate) async fn trim(
     // Sequential, because each lookup may read a batch from disk. The deletions then run concurrently.
     for (partition, before) in request.before {
         let id = TopicPartition { topic, partition };
-        found.push(find_start(caller, id, before).await);
+        found.push(find_new_log_start(caller, id, before).await);
     }
     let trimmed = found.into_iter().map(async |found| match found {
         Ok((_, to)) if request.validate_only => Ok(to),
@@ -60,7 +60,7 @@ pub(crate) async fn trim(
     Ok(join_all(trimmed).await)
 }
 
-fn check_named_once(partitions: &[(PartitionIndex, TrimPoint)]) -> Result<(), RequestError> {
+fn reject_duplicates(partitions: &[(PartitionIndex, TrimPoint)]) -> Result<(), RequestError> {
     let mut named = BTreeSet::new();
     match partitions.iter().find(|(partition, _)| !named.insert(partition)) {
         Some((partition, _)) => {
@@ -72,13 +72,13 @@ fn check_named_once(partitions: &[(PartitionIndex, TrimPoint)]) -> Result<(), Re
 }
 
 /// Returns the partition and its new log start.
-async fn find_start(
+async fn find_new_log_start(
     caller: &Caller,
     id: TopicPartition,
     before: TrimPoint,
 ) -> Result<(PartitionHandle, Offset), RequestError> {
-    let partition = caller.context.partitions.find(id)?;
-    offsets::end_is_known(&partition)?;
+    let partition = caller.context.partitions.leader_replica(id)?;
+    offsets::check_end_known(&partition)?;
     if !partition.config().cleanup.deletes() {
         let message = "the topic is compacted: its old records are the last ones of their keys";
         return Err(RequestError::new(ErrorCode::NotPossible, message));
@@ -131,7 +131,7 @@ mod tests {
                 .iter()
                 .map(|partition| (PartitionIndex(*partition), TrimPoint::HighWatermark))
                 .collect();
-            check_named_once(&request).is_ok()
+            reject_duplicates(&request).is_ok()
         };
         assert!(named(&[]) && named(&[2, 0, 1]) && !named(&[2, 0, 2]));
     }

@@ -8,7 +8,7 @@ use quire_protocol::limits;
 
 use super::access;
 use super::caller::Caller;
-use crate::cluster::certificates::Signed;
+use crate::cluster::certificates::SignedCert;
 use crate::error::RequestError;
 use crate::random::random;
 use crate::threads::blocking;
@@ -16,16 +16,16 @@ use crate::tls::authority::{PublicKey, Subject};
 use crate::tls::password;
 
 /// Creates a user, and signs a certificate for its first key.
-pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<Signed, RequestError> {
-    let (signed, issued) = sign(caller, name, new_series(), key).await?;
-    change(caller, name, UserChange::Create(issued), "user created").await.map(|()| signed)
+pub(crate) async fn create(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert, RequestError> {
+    let (signed, issued) = sign_certificate(caller, name, new_certificate_series(), key).await?;
+    update_user(caller, name, UserChange::Create(issued), "user created").await.map(|()| signed)
 }
 
 /// Signs a certificate for another key of a user. Its other certificates stay valid.
-pub(crate) async fn certify(caller: &Caller, name: &str, key: &[u8]) -> Result<Signed, RequestError> {
+pub(crate) async fn certify_key(caller: &Caller, name: &str, key: &[u8]) -> Result<SignedCert, RequestError> {
     let series = caller.image().logins().series(name);
-    let (signed, issued) = sign(caller, name, series, key).await?;
-    change(caller, name, UserChange::Certify(issued), "certificate signed").await.map(|()| signed)
+    let (signed, issued) = sign_certificate(caller, name, series, key).await?;
+    update_user(caller, name, UserChange::Certify(issued), "certificate signed").await.map(|()| signed)
 }
 
 pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) -> Result<(), RequestError> {
@@ -40,16 +40,16 @@ pub(crate) async fn set_password(caller: &Caller, name: &str, password: String) 
         )));
     }
     let derived = blocking(move || password::derive(password.as_bytes())).await;
-    change(caller, name, UserChange::SetPassword(Arc::new(derived)), "password set").await
+    update_user(caller, name, UserChange::SetPassword(Arc::new(derived)), "password set").await
 }
 
 /// Invalidates a user's certificates and password.
 pub(crate) async fn revoke(caller: &Caller, name: &str) -> Result<(), RequestError> {
-    change(caller, name, UserChange::Revoke(new_series()), "user revoked").await
+    update_user(caller, name, UserChange::Revoke(new_certificate_series()), "user revoked").await
 }
 
 pub(crate) async fn delete(caller: &Caller, name: &str) -> Result<(), RequestError> {
-    change(caller, name, UserChange::Delete, "user deleted").await
+    update_user(caller, name, UserChange::Delete, "user deleted").await
 }
 
 /// Lists all users, sorted by name.
@@ -60,12 +60,12 @@ pub(crate) fn list(caller: &Caller) -> Result<Vec<Arc<User>>, RequestError> {
 
 /// Runs before the metadata change, so that a broker that cannot sign changes nothing. The client gets the
 /// certificate only if the change succeeds.
-async fn sign(
+async fn sign_certificate(
     caller: &Caller,
     name: &str,
     series: Series,
     key: &[u8],
-) -> Result<(Signed, Issued), RequestError> {
+) -> Result<(SignedCert, Issued), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let key =
         PublicKey::from_bytes(key).ok_or_else(|| RequestError::invalid("the key is not a point of P-256"))?;
@@ -74,13 +74,18 @@ async fn sign(
     Ok((signed, issued))
 }
 
-async fn change(caller: &Caller, name: &str, change: UserChange, done: &str) -> Result<(), RequestError> {
+async fn update_user(
+    caller: &Caller,
+    name: &str,
+    change: UserChange,
+    done: &str,
+) -> Result<(), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
-    caller.context.certificates.change(LoginRequest::User(name.to_owned(), change)).await?;
+    caller.context.certificates.propose_login_change(LoginRequest::User(name.to_owned(), change)).await?;
     tracing::info!(user = name, by = caller.principal, "{done}");
     Ok(())
 }
 
-fn new_series() -> Series {
+fn new_certificate_series() -> Series {
     Series(u64::from_le_bytes(random()).max(1))
 }

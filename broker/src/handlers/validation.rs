@@ -34,8 +34,8 @@ pub(crate) struct Validator {
     large: Account,
 }
 
-/// A batch whose header passed [`super::produce::check`].
-pub(crate) struct Unvalidated {
+/// A batch whose header passed [`super::produce::check_batch`].
+pub(crate) struct UnvalidatedBatch {
     pub(crate) batch: Batch,
     /// Whether every record must have a key.
     pub(crate) needs_keys: bool,
@@ -44,7 +44,7 @@ pub(crate) struct Unvalidated {
 /// The batches of one call, in order.
 struct ValidationQueue {
     done: Vec<Result<Batch, ValidationError>>,
-    waiting: VecDeque<Unvalidated>,
+    waiting: VecDeque<UnvalidatedBatch>,
     /// Whether the first waiting batch did not fit into an ordinary turn.
     is_next_large: bool,
 }
@@ -58,7 +58,7 @@ impl ValidationPool {
 
     /// Creates the validator for a new connection of this user.
     pub(crate) fn validator(&self, principal: &str) -> Validator {
-        Validator { threads: self.threads.account(principal), large: self.large.account(principal) }
+        Validator { threads: self.threads.open_account(principal), large: self.large.open_account(principal) }
     }
 }
 
@@ -66,7 +66,7 @@ impl Validator {
     /// Checks and repairs each batch's records, and returns the results in order. Fails on shutdown.
     pub(crate) async fn validate(
         &self,
-        batches: Vec<Unvalidated>,
+        batches: Vec<UnvalidatedBatch>,
     ) -> Result<Vec<Result<Batch, ValidationError>>, RequestError> {
         let is_inline = batches.iter().all(|one| one.batch.header.compression == Compression::None)
             && batches.iter().map(|one| one.batch.bytes.len()).sum::<usize>()
@@ -76,7 +76,7 @@ impl Validator {
         }
         let mut work = ValidationQueue { done: Vec::new(), waiting: batches.into(), is_next_large: false };
         while !work.waiting.is_empty() {
-            let turn = self.turn(work.is_next_large).await;
+            let turn = self.acquire_turn(work.is_next_large).await;
             let worked = tokio::task::spawn_blocking(move || {
                 // The thread holds the turn, because it continues if the client disconnects.
                 let _turn = turn;
@@ -90,15 +90,15 @@ impl Validator {
         Ok(work.done)
     }
 
-    async fn turn(&self, is_large: bool) -> Reservation {
+    async fn acquire_turn(&self, is_large: bool) -> Reservation {
         match is_large {
-            true => self.large.take(limits::LARGE_VALIDATION_BYTES).await,
-            false => self.threads.take(1).await,
+            true => self.large.reserve(limits::LARGE_VALIDATION_BYTES).await,
+            false => self.threads.reserve(1).await,
         }
     }
 }
 
-impl Unvalidated {
+impl UnvalidatedBatch {
     fn validate(&mut self, decompressed_bytes_max: usize) -> Result<usize, ValidationError> {
         let rules = RecordRules { needs_keys: self.needs_keys, decompressed_bytes_max };
         batch::validate(&mut self.batch.header, &mut self.batch.bytes, rules)
@@ -149,17 +149,17 @@ mod tests {
     const MIB: usize = 1024 * 1024;
 
     /// A batch of `count` records without keys, each with a value of `len` bytes.
-    fn batch(compression: Compression, count: usize, len: usize) -> Unvalidated {
+    fn test_batch(compression: Compression, count: usize, len: usize) -> UnvalidatedBatch {
         let mut builder = BatchBuilder::new(compression);
         let record = Record { value: Some(vec![0; len].into()), ..Record::default() };
         (0..count).for_each(|_| builder.push(&record, Timestamp(1)).expect("it fits"));
         let bytes = builder.finish().expect("it compresses");
         let permit = crate::shard::Permit::default();
         let header = BatchHeader::check(&bytes).expect("just built");
-        Unvalidated { batch: Batch { header, bytes: bytes[..].into(), permit }, needs_keys: false }
+        UnvalidatedBatch { batch: Batch { header, bytes: bytes[..].into(), permit }, needs_keys: false }
     }
 
-    fn work(batches: impl IntoIterator<Item = Unvalidated>) -> ValidationQueue {
+    fn queue_of(batches: impl IntoIterator<Item = UnvalidatedBatch>) -> ValidationQueue {
         ValidationQueue { done: Vec::new(), waiting: batches.into_iter().collect(), is_next_large: false }
     }
 
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn a_turn_ends_after_its_bytes_and_before_a_large_batch() {
-        let mut work = work([9, 9, 1, 17, 1].map(|count| batch(Compression::Lz4, count, MIB)));
+        let mut work = queue_of([9, 9, 1, 17, 1].map(|count| test_batch(Compression::Lz4, count, MIB)));
         let mut turn = || {
             work.run_turn();
             (work.done.len(), work.is_next_large)
@@ -180,8 +180,9 @@ mod tests {
 
     #[tokio::test]
     async fn results_are_in_the_order_of_the_batches() {
-        let keyless = Unvalidated { needs_keys: true, ..batch(Compression::Gzip, 2, 1) };
-        let batches = vec![batch(Compression::Lz4, 17, MIB), keyless, batch(Compression::None, 3, 1)];
+        let keyless = UnvalidatedBatch { needs_keys: true, ..test_batch(Compression::Gzip, 2, 1) };
+        let batches =
+            vec![test_batch(Compression::Lz4, 17, MIB), keyless, test_batch(Compression::None, 3, 1)];
         let done = ValidationPool::new(2).validator("a").validate(batches).await.expect("it runs");
         let counts: Vec<_> =
             done.into_iter().map(|done| done.ok().map(|batch| batch.header.record_count)).collect();
@@ -191,30 +192,30 @@ mod tests {
     #[tokio::test]
     async fn only_a_few_uncompressed_batches_are_checked_without_a_turn() {
         let validator = ValidationPool::new(2).validator("a");
-        let _turn = validator.turn(false).await;
-        assert!(is_ready(validator.validate(vec![batch(Compression::None, 1, MIB)])));
-        assert!(!is_ready(validator.validate(vec![batch(Compression::None, 3, MIB)])));
-        assert!(!is_ready(validator.validate(vec![batch(Compression::Snappy, 1, 1)])));
+        let _turn = validator.acquire_turn(false).await;
+        assert!(is_ready(validator.validate(vec![test_batch(Compression::None, 1, MIB)])));
+        assert!(!is_ready(validator.validate(vec![test_batch(Compression::None, 3, MIB)])));
+        assert!(!is_ready(validator.validate(vec![test_batch(Compression::Snappy, 1, 1)])));
     }
 
     #[tokio::test]
     async fn a_large_batch_delays_only_the_large_batches_of_its_user() {
         let pool = ValidationPool::new(2);
         let [first, second, other, third] = ["a", "a", "b", "c"].map(|user| pool.validator(user));
-        let _turn = first.turn(true).await;
-        assert!(!is_ready(second.turn(true)));
-        assert!(is_ready(first.turn(false)) && is_ready(other.turn(true)));
-        let _turn = other.turn(true).await;
-        assert!(!is_ready(third.turn(true)), "the memory is bounded");
+        let _turn = first.acquire_turn(true).await;
+        assert!(!is_ready(second.acquire_turn(true)));
+        assert!(is_ready(first.acquire_turn(false)) && is_ready(other.acquire_turn(true)));
+        let _turn = other.acquire_turn(true).await;
+        assert!(!is_ready(third.acquire_turn(true)), "the memory is bounded");
     }
 
     #[tokio::test]
     async fn another_user_finds_a_thread_however_many_connections_wait() {
         let pool = ValidationPool::new(2);
         let many: Vec<_> = (0..2 * limits::VALIDATION_THREADS_MAX).map(|_| pool.validator("a")).collect();
-        let mut turns: Vec<_> = many.iter().map(|one| Box::pin(one.turn(false))).collect();
+        let mut turns: Vec<_> = many.iter().map(|one| Box::pin(one.acquire_turn(false))).collect();
         let running: Vec<_> = turns.iter_mut().filter_map(FutureExt::now_or_never).collect();
         assert!(!running.is_empty() && running.len() < pool.threads.size());
-        assert!(is_ready(pool.validator("b").turn(false)));
+        assert!(is_ready(pool.validator("b").acquire_turn(false)));
     }
 }

@@ -18,7 +18,7 @@ impl<K: Ord + Clone> KeyedCounters<K> {
 
     /// Returns the key's counter; cache it on hot paths. Keys beyond the limit are not counted, except one,
     /// which shows as a dropped series.
-    pub(crate) fn of<Q>(&self, key: &Q) -> Counter
+    pub(crate) fn for_key<Q>(&self, key: &Q) -> Counter
     where
         K: Borrow<Q>,
         Q: Ord + ToOwned<Owned = K> + ?Sized,
@@ -39,7 +39,7 @@ impl<K: Ord + Clone> KeyedCounters<K> {
     }
 
     /// At the limit, removes the keys whose counter is not in use. They restart from 0 when they return.
-    pub(crate) fn make_room(&self) {
+    pub(crate) fn evict_unused(&self) {
         let mut counters = self.0.write().unwrap_or_else(PoisonError::into_inner);
         if counters.len() > limits::METRIC_SERIES_MAX {
             counters.retain(|_, counter| Arc::strong_count(counter) > 1);
@@ -59,12 +59,12 @@ mod tests {
     #[test]
     fn keys_are_bounded_and_forgotten_ones_make_room() {
         let keyed = KeyedCounters::<usize>::new();
-        (0..2 * limits::METRIC_SERIES_MAX).chain([0]).for_each(|key| keyed.of(&key).increment(1));
+        (0..2 * limits::METRIC_SERIES_MAX).chain([0]).for_each(|key| keyed.for_key(&key).increment(1));
         assert_eq!(keyed.values().len(), limits::METRIC_SERIES_MAX + 1);
-        let _in_use = [keyed.of(&0), keyed.of(&1)];
-        keyed.make_room();
+        let _in_use = [keyed.for_key(&0), keyed.for_key(&1)];
+        keyed.evict_unused();
         keyed.retain(|key| *key != 1);
-        keyed.of(&usize::MAX).increment(5);
+        keyed.for_key(&usize::MAX).increment(5);
         assert_eq!(keyed.values(), [(0, 2), (usize::MAX, 5)]);
     }
 }

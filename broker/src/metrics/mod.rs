@@ -64,7 +64,7 @@ const COMMITTED_TRUNCATED: Description = count(
     "quire_committed_truncated_total",
     "Committed offsets that a follower truncated because its leader lacks them, after an unclean election.",
 );
-const LACKING_LEADERS: Description = count(
+const LEADERS_MISSING_RECORDS: Description = count(
     "quire_lacking_leaders_total",
     "Times that a follower refused a leader that lacks committed records.",
 );
@@ -274,7 +274,7 @@ impl Metrics {
                 duplicate_batches: registry.counter(&PRODUCE_DUPLICATES),
                 fetched_bytes: registry.counter(&REPLICA_FETCHED_BYTES),
                 committed_truncated: registry.counter(&COMMITTED_TRUNCATED),
-                lacking_leaders: registry.counter(&LACKING_LEADERS),
+                lacking_leaders: registry.counter(&LEADERS_MISSING_RECORDS),
                 syncs: registry.counter(&LOG_SYNCS),
                 sync_seconds: registry.histogram(&LOG_SYNC_SECONDS),
                 scrubbed_bytes: registry.counter(&SCRUBBED_BYTES),
@@ -290,14 +290,14 @@ impl Metrics {
         let recorder = &self.registry.0;
         let key = |description: &Description| Key::from_parts(description.name, &[("api", api)]);
         let counter = |description: &Description| {
-            let (name, unit, help) = description.parts();
+            let (name, unit, help) = description.name_unit_help();
             recorder.describe_counter(name, unit, help);
-            recorder.register_counter(&key(description), &METADATA)
+            recorder.register_counter(&key(description), &RECORDER_METADATA)
         };
-        let (name, unit, help) = KAFKA_REQUEST_SECONDS.parts();
+        let (name, unit, help) = KAFKA_REQUEST_SECONDS.name_unit_help();
         recorder.describe_histogram(name, unit, help);
         KafkaApiMetrics {
-            seconds: recorder.register_histogram(&key(&KAFKA_REQUEST_SECONDS), &METADATA),
+            seconds: recorder.register_histogram(&key(&KAFKA_REQUEST_SECONDS), &RECORDER_METADATA),
             received_bytes: counter(&KAFKA_RECEIVED_BYTES),
             sent_bytes: counter(&KAFKA_SENT_BYTES),
         }
@@ -305,7 +305,7 @@ impl Metrics {
 
     /// Counts a response once per error code, or as code 0 without any. `None`: the connection was closed.
     pub(crate) fn count_kafka_response(&self, api: &'static str, errors: Option<&[i16]>) {
-        let count = |code| self.kafka_responses.of(&(api, code)).increment(1);
+        let count = |code| self.kafka_responses.for_key(&(api, code)).increment(1);
         match errors {
             None => count(None),
             Some([]) => count(Some(0)),
@@ -316,7 +316,7 @@ impl Metrics {
     /// Counts a client that failed to connect or to authenticate, and warns at most once a minute.
     pub(crate) fn handshake_failed(&self, address: impl std::fmt::Display, why: &str) {
         self.handshakes_failed.increment(1);
-        match self.handshake_log.admit() {
+        match self.handshake_log.try_log() {
             Some(not_logged) => tracing::warn!(%address, why, not_logged, "a client's handshake failed"),
             None => tracing::debug!(%address, why, "a client's handshake failed"),
         }
@@ -355,30 +355,30 @@ impl ShardMetrics {
 
 struct Registry(PrometheusRecorder);
 
-const METADATA: Metadata<'static> = Metadata::new("quire", Level::INFO, Some(module_path!()));
+const RECORDER_METADATA: Metadata<'static> = Metadata::new("quire", Level::INFO, Some(module_path!()));
 
 impl Registry {
     fn counter(&self, description: &Description) -> Counter {
-        let (name, unit, help) = description.parts();
+        let (name, unit, help) = description.name_unit_help();
         self.0.describe_counter(name, unit, help);
-        self.0.register_counter(&Key::from_static_name(description.name), &METADATA)
+        self.0.register_counter(&Key::from_static_name(description.name), &RECORDER_METADATA)
     }
 
     fn gauge(&self, description: &Description) -> Gauge {
-        let (name, unit, help) = description.parts();
+        let (name, unit, help) = description.name_unit_help();
         self.0.describe_gauge(name, unit, help);
-        self.0.register_gauge(&Key::from_static_name(description.name), &METADATA)
+        self.0.register_gauge(&Key::from_static_name(description.name), &RECORDER_METADATA)
     }
 
     fn histogram(&self, description: &Description) -> Histogram {
-        let (name, unit, help) = description.parts();
+        let (name, unit, help) = description.name_unit_help();
         self.0.describe_histogram(name, unit, help);
-        self.0.register_histogram(&Key::from_static_name(description.name), &METADATA)
+        self.0.register_histogram(&Key::from_static_name(description.name), &RECORDER_METADATA)
     }
 }
 
 impl Description {
-    fn parts(&self) -> (KeyName, Option<Unit>, SharedString) {
+    fn name_unit_help(&self) -> (KeyName, Option<Unit>, SharedString) {
         (KeyName::from_const_str(self.name), Some(self.unit), SharedString::const_str(self.help))
     }
 }

@@ -23,7 +23,7 @@ pub(crate) struct Family<'a> {
 
 impl Page {
     /// Creates a page that appends to `text`.
-    pub(crate) fn after(text: String) -> Page {
+    pub(crate) fn appending_to(text: String) -> Page {
         Page { text, dropped: 0 }
     }
 
@@ -35,13 +35,13 @@ impl Page {
     }
 
     /// Writes a metric without labels.
-    pub(crate) fn single(&mut self, name: &'static str, help: &str, value: impl Display) {
+    pub(crate) fn add_scalar(&mut self, name: &'static str, help: &str, value: impl Display) {
         self.family(name, help).add(&[], value);
     }
 
     pub(crate) fn finish(mut self) -> String {
         let help = "Series left out of this scrape because their metric has too many.";
-        self.single("quire_series_dropped", help, self.dropped);
+        self.add_scalar("quire_series_dropped", help, self.dropped);
         self.text
     }
 }
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn labels_are_escaped_and_series_are_bounded() {
-        let mut page = Page::after(String::new());
+        let mut page = Page::appending_to(String::new());
         let mut family = page.family("lag", "Help.");
         for partition in 0..limits::METRIC_SERIES_MAX + 3 {
             family.add(&[("group", &"a\"b\\\n"), ("partition", &partition)], 7);

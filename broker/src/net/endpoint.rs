@@ -24,13 +24,13 @@ pub(crate) fn open(
     reset_key: ResetKey,
     sockets: &Sockets,
 ) -> io::Result<(Endpoint, HeldSocket)> {
-    open_with(bind(listen, sockets)?, Some(server), reset_key)
+    open_on_socket(bind(listen, sockets)?, Some(server), reset_key)
 }
 
 /// Opens a client-only endpoint on a free port of `from`.
-pub(crate) fn open_to_connect(from: IpAddr, reset_key: ResetKey, sockets: &Sockets) -> io::Result<Endpoint> {
+pub(crate) fn open_client(from: IpAddr, reset_key: ResetKey, sockets: &Sockets) -> io::Result<Endpoint> {
     let socket = bind(SocketAddr::new(from, 0), sockets)?;
-    open_with(socket, None, reset_key).map(|(endpoint, _)| endpoint)
+    open_on_socket(socket, None, reset_key).map(|(endpoint, _)| endpoint)
 }
 
 /// Starts the handshake of a connection with this transport configuration.
@@ -55,7 +55,7 @@ pub(crate) fn server_config(tls: Arc<QuicServerConfig>) -> ServerConfig {
     server
 }
 
-fn open_with(
+fn open_on_socket(
     socket: Arc<dyn AsyncUdpSocket>,
     server: Option<ServerConfig>,
     reset_key: ResetKey,
@@ -78,7 +78,7 @@ pub(crate) struct HeldSocket(Weak<dyn AsyncUdpSocket>);
 impl HeldSocket {
     /// Polls until the address is free. The endpoint's task releases the socket soon after the last handle is
     /// dropped, without a notification.
-    pub(crate) async fn released(self) {
+    pub(crate) async fn wait_until_released(self) {
         while self.0.strong_count() > 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -88,11 +88,11 @@ impl HeldSocket {
 fn bind(address: SocketAddr, sockets: &Sockets) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     match sockets.bind(address) {
         Some(bound) => bound,
-        None => quire_quic::socket(socket(address)?.into()),
+        None => quire_quic::socket(udp_socket(address)?.into()),
     }
 }
 
-fn socket(listen: SocketAddr) -> io::Result<Socket> {
+fn udp_socket(listen: SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(listen), Type::DGRAM, Some(Protocol::UDP))?;
     enlarge_buffers(&socket);
     // Systems differ in their default, and some have no dual-stack sockets.
@@ -141,7 +141,7 @@ fn buffer_warning(send: usize, receive: usize, has_warned: &AtomicBool) -> Optio
 }
 
 /// Returns the transport configuration for client connections.
-pub(crate) fn transport(peer: SocketAddr) -> TransportConfig {
+pub(crate) fn transport_config(peer: SocketAddr) -> TransportConfig {
     let mut transport = quire_quic::transport(peer.ip());
     transport.max_concurrent_bidi_streams(VarInt::from_u32(limits::STREAMS_BEFORE_HELLO));
     transport
@@ -171,10 +171,10 @@ mod tests {
         let trust = Arc::new(crate::tls::trust::Trust::new(&made.authority_pem).expect("just made"));
         let tls = clients::server_config(trust, Arc::new(certificate)).expect("just made");
         let socket = quire_quic::socket(socket.into()).expect("a socket");
-        open_with(socket, Some(server_config(tls)), made.reset_key.clone()).expect("a socket").0
+        open_on_socket(socket, Some(server_config(tls)), made.reset_key.clone()).expect("a socket").0
     }
 
-    fn client(made: &BrokerCredentials) -> Endpoint {
+    fn client_endpoint(made: &BrokerCredentials) -> Endpoint {
         let mut endpoint = Endpoint::client("127.0.0.1:0".parse().expect("an address")).expect("a port");
         endpoint.set_default_client_config(client_config(made));
         endpoint
@@ -193,8 +193,8 @@ mod tests {
     }
 
     /// Loads the broker's certificates, and creates them at the first call.
-    fn read(dir: &std::path::Path) -> BrokerCredentials {
-        member::create_first(dir, BrokerId(1), &["localhost".to_owned()], ExistingAuthority::Trusted)
+    fn load_credentials(dir: &std::path::Path) -> BrokerCredentials {
+        member::create_for_founder(dir, BrokerId(1), &["localhost".to_owned()], ExistingAuthority::Trusted)
             .expect("made");
         member::open(dir, None).expect("it is there")
     }
@@ -205,15 +205,15 @@ mod tests {
     #[cfg_attr(not(target_os = "linux"), ignore = "needs the MTU of Linux's loopback")]
     async fn the_largest_datagram_is_found_with_few_probes() {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let made = read(dir.path());
+        let made = load_credentials(dir.path());
         let loopback = SocketAddr::from(([127, 0, 0, 1], 0));
-        let broker = open_broker(socket(loopback).expect("a port"), &made);
+        let broker = open_broker(udp_socket(loopback).expect("a port"), &made);
         let address = broker.local_addr().expect("it is bound");
         // The settings for a remote peer are also tried on loopback, which would carry larger datagrams.
         let elsewhere = SocketAddr::from(([192, 0, 2, 1], 0));
         for (peer, found, probes_max) in [(loopback, 32_000..=32_000, 3), (elsewhere, 8_900..=8_972, 10)] {
             let mut config = client_config(&made);
-            config.transport_config(Arc::new(transport(peer)));
+            config.transport_config(Arc::new(transport_config(peer)));
             let client = Endpoint::client(loopback).expect("a port");
             let connecting = client.connect_with(config, address, "localhost").expect("a valid name");
             let (connection, _accepted) =
@@ -238,8 +238,8 @@ mod tests {
     async fn every_unknown_connection_of_a_burst_is_reset() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let broker = open_broker(
-            socket("127.0.0.1:0".parse().expect("an address")).expect("a port"),
-            &read(dir.path()),
+            udp_socket("127.0.0.1:0".parse().expect("an address")).expect("a port"),
+            &load_credentials(dir.path()),
         );
         let clients = tokio::net::UdpSocket::bind("127.0.0.1:0").await.expect("a port");
         clients.connect(broker.local_addr().expect("it is bound")).await.expect("loopback");
@@ -256,15 +256,15 @@ mod tests {
     #[test]
     fn restarted_broker_resets_its_old_connections() {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let made = read(dir.path());
+        let made = load_credentials(dir.path());
         let killed = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         // Both starts share one socket, because another process could take a released port.
-        let socket = socket("127.0.0.1:0".parse().expect("an address")).expect("a free port");
+        let socket = udp_socket("127.0.0.1:0".parse().expect("an address")).expect("a free port");
         let again = socket.try_clone().expect("a descriptor");
         let first = killed.block_on(async { open_broker(socket, &made) });
         let address = first.local_addr().expect("it is bound");
-        let endpoint = runtime.block_on(async { client(&made) });
+        let endpoint = runtime.block_on(async { client_endpoint(&made) });
         let connecting = runtime.spawn({
             let endpoint = endpoint.clone();
             async move { endpoint.connect(address, "localhost").expect("a valid name").await }
@@ -277,7 +277,7 @@ mod tests {
 
         runtime.block_on(async {
             let (mut send, _recv) = connection.open_bi().await.expect("it notices nothing yet");
-            let read = read(dir.path());
+            let read = load_credentials(dir.path());
             let _second = open_broker(again, &read);
             // The write may fail already, if an earlier packet triggered the reset.
             let _ = send.write_all(b"anything").await;

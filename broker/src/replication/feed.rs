@@ -20,12 +20,12 @@ const COLD_READS_MAX: usize = 4;
 
 /// The partitions of a stream, and their slots.
 #[derive(Debug, Default)]
-struct Slots {
+struct PartitionSlots {
     partitions: HashMap<u32, TopicPartition>,
     slots: HashMap<TopicPartition, u32>,
 }
 
-impl Slots {
+impl PartitionSlots {
     /// Assigns a new slot to the partition, and returns its previous one.
     fn insert(&mut self, slot: u32, partition: TopicPartition) -> Option<u32> {
         let earlier = self.slots.insert(partition, slot);
@@ -52,13 +52,13 @@ pub struct TooManyPartitions;
 #[derive(Debug)]
 pub struct Requests {
     link: Arc<Downlink>,
-    slots: Slots,
+    slots: PartitionSlots,
 }
 
 impl Requests {
     /// Creates the receiving half of a new stream.
     pub fn new(link: Arc<Downlink>) -> Requests {
-        Requests { link, slots: Slots::default() }
+        Requests { link, slots: PartitionSlots::default() }
     }
 
     /// Converts a message to events, each with the index of its shard.
@@ -77,7 +77,7 @@ impl Requests {
                     return Err(TooManyPartitions);
                 }
                 let shard = shard_of(follow.partition);
-                Ok(vec![(shard, self.follow(follow))])
+                Ok(vec![(shard, self.follow_event(follow))])
             }
             FollowerMessage::Unfollow { slot } => {
                 self.link.forget(slot);
@@ -92,11 +92,11 @@ impl Requests {
                 self.link.enable_tombstones();
                 Ok(Vec::new())
             }
-            FollowerMessage::Progress(entries) => Ok(self.progress(&entries, shards, shard_of)),
+            FollowerMessage::Progress(entries) => Ok(self.progress_events(&entries, shards, shard_of)),
         }
     }
 
-    fn follow(&mut self, follow: Follow) -> Event {
+    fn follow_event(&mut self, follow: Follow) -> Event {
         if let Some(earlier) = self.slots.insert(follow.slot, follow.partition) {
             self.link.forget(earlier);
         }
@@ -104,7 +104,7 @@ impl Requests {
         Event::Follow { link: Arc::clone(&self.link), follow }
     }
 
-    fn progress(
+    fn progress_events(
         &self,
         entries: &[replicate::Progress],
         shards: usize,
@@ -205,7 +205,7 @@ struct Cursor {
 pub struct Feed {
     link: Arc<Downlink>,
     cursors: HashMap<u32, Cursor>,
-    slots: Slots,
+    slots: PartitionSlots,
     /// Credit of slots that are not accepted yet.
     early_credit: HashMap<u32, u64>,
     /// Responses, which are sent before anything else.
@@ -225,7 +225,7 @@ impl Feed {
         Feed {
             link,
             cursors: HashMap::new(),
-            slots: Slots::default(),
+            slots: PartitionSlots::default(),
             early_credit: HashMap::new(),
             answers: VecDeque::new(),
             queue: VecDeque::new(),
@@ -239,7 +239,7 @@ impl Feed {
     pub fn take(&mut self, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
         let ForFollower { answers, moved, credit, forgotten } = self.link.take();
         for slot in forgotten {
-            self.forget(slot);
+            self.remove_slot(slot);
         }
         for (slot, bytes) in credit {
             match self.cursors.get_mut(&slot) {
@@ -252,7 +252,7 @@ impl Feed {
             }
         }
         for answer in answers {
-            self.answer(answer, &find);
+            self.on_slot_message(answer, &find);
         }
         for slot in moved {
             self.enqueue(slot);
@@ -267,7 +267,7 @@ impl Feed {
                 return Some(Next::Send { message, frames: Vec::new() });
             }
             let slot = self.queue.pop_front()?;
-            if let Some(next) = self.step(slot) {
+            if let Some(next) = self.next_for_slot(slot) {
                 return Some(next);
             }
         }
@@ -292,7 +292,7 @@ impl Feed {
             let (partition, follower) = (cursor.handle.id(), self.link.follower());
             tracing::debug!(%partition, %follower, %code, "no longer sent");
         }
-        self.forget(slot);
+        self.remove_slot(slot);
         self.answers.push_back(LeaderMessage::Refused { slot, code });
     }
 
@@ -318,7 +318,11 @@ impl Feed {
         self.cursors.contains_key(&slot).then_some(LeaderMessage::Chain { slot, end, chain })
     }
 
-    fn answer(&mut self, answer: SlotMessage, find: impl Fn(TopicPartition) -> Option<PartitionHandle>) {
+    fn on_slot_message(
+        &mut self,
+        answer: SlotMessage,
+        find: impl Fn(TopicPartition) -> Option<PartitionHandle>,
+    ) {
         let SlotMessage { partition, leader_epoch, message } = answer;
         let slot = message.slot();
         let credit = self.early_credit.remove(&slot);
@@ -349,7 +353,7 @@ impl Feed {
         self.enqueue(slot);
     }
 
-    fn forget(&mut self, slot: u32) {
+    fn remove_slot(&mut self, slot: u32) {
         self.early_credit.remove(&slot);
         self.cursors.remove(&slot);
         self.slots.remove(slot);
@@ -364,7 +368,7 @@ impl Feed {
     }
 
     /// Returns the next action for one partition.
-    fn step(&mut self, slot: u32) -> Option<Next> {
+    fn next_for_slot(&mut self, slot: u32) -> Option<Next> {
         let cursor = self.cursors.get_mut(&slot)?;
         cursor.is_queued = false;
         if cursor.is_reading {
@@ -408,7 +412,7 @@ impl Feed {
             Ok(slice) => {
                 cursor.next = slice.next_offset;
                 cursor.credit -= slice.bytes as i64;
-                cursor.last_sent = range(&cursor.handle);
+                cursor.last_sent = readable_range(&cursor.handle);
                 let (high_watermark, log_start) = cursor.last_sent;
                 let length = slice.bytes as u32;
                 let message = LeaderMessage::Frames { slot, length, high_watermark, log_start };
@@ -427,7 +431,7 @@ impl Feed {
     /// Sends the high watermark and log start offset if they changed.
     fn send_watermarks(&mut self, slot: u32) -> Option<Next> {
         let cursor = self.cursors.get_mut(&slot)?;
-        let now = range(&cursor.handle);
+        let now = readable_range(&cursor.handle);
         let has_changed = std::mem::replace(&mut cursor.last_sent, now) != now;
         let (high_watermark, log_start) = now;
         let message = LeaderMessage::Watermarks { slot, high_watermark, log_start };
@@ -436,7 +440,7 @@ impl Feed {
 }
 
 /// Returns the high watermark and log start. Both only grow, so reading the start first keeps them in order.
-fn range(handle: &PartitionHandle) -> (Offset, Offset) {
+fn readable_range(handle: &PartitionHandle) -> (Offset, Offset) {
     let log_start = handle.reader().log_start();
     (handle.reader().high_watermark().max(log_start), log_start)
 }

@@ -14,7 +14,7 @@ use quire_protocol::stream::StreamError;
 use quire_protocol::{TopicPartition, limits};
 use tokio::io::AsyncReadExt;
 
-use super::Dial;
+use super::StreamDialer;
 use crate::metadata_log::Metadata;
 use crate::shard::{Event, FetchedFrames, Router, Uplink};
 
@@ -32,11 +32,11 @@ enum StreamEnd {
 }
 
 /// Keeps a stream to the leader open while the shard follows any partition there.
-pub(super) async fn keep(
+pub(super) async fn maintain_stream(
     uplink: Arc<Uplink>,
     shard: usize,
     router: Router,
-    dial: Arc<dyn Dial>,
+    dial: Arc<dyn StreamDialer>,
     metadata: Arc<dyn Metadata>,
 ) {
     let leader = uplink.leader();
@@ -56,7 +56,7 @@ pub(super) async fn keep(
         };
         router.send(shard, Event::LinkUp { leader });
         let began = tokio::time::Instant::now();
-        let end = exchange(&uplink, shard, &router, send, recv).await;
+        let end = run_stream(&uplink, shard, &router, send, recv).await;
         router.send(shard, Event::LinkDown { leader });
         match end {
             StreamEnd::Unwanted => {}
@@ -77,7 +77,7 @@ pub(super) async fn keep(
     }
 }
 
-async fn exchange(
+async fn run_stream(
     uplink: &Uplink,
     shard: usize,
     router: &Router,
@@ -99,7 +99,7 @@ async fn exchange(
 struct RequestedSlots(Mutex<HashMap<u32, (TopicPartition, FrameSeed)>>);
 
 impl RequestedSlots {
-    fn note(&self, message: &FollowerMessage) {
+    fn track_request(&self, message: &FollowerMessage) {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         match message {
             FollowerMessage::Follow(follow) => {
@@ -135,7 +135,7 @@ async fn send_all(uplink: &Uplink, slots: &RequestedSlots, send: &mut SendStream
             continue;
         }
         for message in &messages {
-            slots.note(message);
+            slots.track_request(message);
             message.encode(&mut bytes);
         }
         if let Err(error) = send.write_all(&bytes).await {
@@ -167,10 +167,10 @@ async fn receive(
     recv: &mut RecvStream,
 ) -> Result<(LeaderMessage, FetchedFrames), StreamEnd> {
     let mut tag = [0; 1];
-    read(recv, &mut tag).await?;
+    read_exact(recv, &mut tag).await?;
     let mut body = [0; LeaderMessage::BODY_LEN_MAX];
     let body = &mut body[..LeaderMessage::body_len(tag[0])?];
-    read(recv, body).await?;
+    read_exact(recv, body).await?;
     let message = LeaderMessage::decode(tag[0], body)?;
     let frames = match message {
         LeaderMessage::Frames { slot, length, .. } => {
@@ -194,7 +194,7 @@ async fn receive(
     Ok((message, frames))
 }
 
-async fn read(recv: &mut RecvStream, bytes: &mut [u8]) -> Result<(), StreamEnd> {
+async fn read_exact(recv: &mut RecvStream, bytes: &mut [u8]) -> Result<(), StreamEnd> {
     recv.read_exact(bytes).await.map_err(|error| StreamEnd::Lost(error.to_string()))
 }
 

@@ -25,7 +25,7 @@ use crate::shard::{Downlink, Partitions};
 use super::feed::{Feed, Next, Requests, TooManyPartitions};
 
 /// Bytes gathered for one write.
-const WRITE_BYTES: usize = 1024 * 1024;
+const WRITE_BUFFER_BYTES: usize = 1024 * 1024;
 
 #[derive(Debug, thiserror::Error)]
 enum StreamEnd {
@@ -46,7 +46,7 @@ pub(crate) async fn serve(
     mut recv: RecvStream,
 ) {
     let link = Arc::new(Downlink::new(follower));
-    let sending = Sending::new(&link, &partitions, &mut send);
+    let sending = StreamSender::new(&link, &partitions, &mut send);
     let end = tokio::select! {
         end = receive_all(&link, &partitions, &mut recv) => end,
         end = sending.run() => end,
@@ -84,7 +84,7 @@ async fn receive(recv: &mut RecvStream) -> Result<FollowerMessage, StreamEnd> {
     Ok(FollowerMessage::decode(tag[0], body, &entries)?)
 }
 
-struct Sending<'a> {
+struct StreamSender<'a> {
     link: &'a Downlink,
     partitions: &'a Partitions,
     send: &'a mut SendStream,
@@ -99,9 +99,13 @@ struct Sending<'a> {
     bytes: usize,
 }
 
-impl<'a> Sending<'a> {
-    fn new(link: &'a Arc<Downlink>, partitions: &'a Partitions, send: &'a mut SendStream) -> Sending<'a> {
-        Sending {
+impl<'a> StreamSender<'a> {
+    fn new(
+        link: &'a Arc<Downlink>,
+        partitions: &'a Partitions,
+        send: &'a mut SendStream,
+    ) -> StreamSender<'a> {
+        StreamSender {
             link,
             partitions,
             send,
@@ -117,10 +121,10 @@ impl<'a> Sending<'a> {
     async fn run(mut self) -> StreamEnd {
         loop {
             self.feed.take(|partition| self.partitions.find_replica(partition).ok());
-            while self.bytes < WRITE_BYTES
+            while self.bytes < WRITE_BUFFER_BYTES
                 && let Some(next) = self.feed.next()
             {
-                self.carry_out(next).await;
+                self.execute(next).await;
             }
             if !self.chunks.is_empty() {
                 self.bytes = 0;
@@ -136,7 +140,7 @@ impl<'a> Sending<'a> {
                 Some(read) = self.cold.join_next() => match read {
                     Ok((slot, read)) => {
                         if let Some(next) = self.feed.on_read(slot, read) {
-                            self.carry_out(next).await;
+                            self.execute(next).await;
                         }
                     }
                     Err(_) => return StreamEnd::Gone,
@@ -151,7 +155,7 @@ impl<'a> Sending<'a> {
         }
     }
 
-    async fn carry_out(&mut self, next: Next) {
+    async fn execute(&mut self, next: Next) {
         match next {
             Next::Send { message, frames } => self.queue_message(&message, frames),
             Next::Read(read) => {

@@ -25,7 +25,7 @@ use crate::shard::{Outgoing, Router};
 pub use follower::split;
 
 /// Opens replicate streams.
-pub(crate) trait Dial: Send + Sync + 'static {
+pub(crate) trait StreamDialer: Send + Sync + 'static {
     /// Opens a stream to `leader` and sends its prefix. `spread` selects one of the connections.
     fn dial(
         &self,
@@ -35,11 +35,11 @@ pub(crate) trait Dial: Send + Sync + 'static {
 }
 
 /// The task that carries out the shards' outgoing requests.
-pub(crate) struct Replicas {
+pub(crate) struct ReplicationTask {
     pub(crate) broker: BrokerId,
     pub(crate) metadata: Arc<dyn Metadata>,
     pub(crate) router: Router,
-    pub(crate) dial: Arc<dyn Dial>,
+    pub(crate) dial: Arc<dyn StreamDialer>,
 }
 
 /// Suspect reports in flight, one task per replica. The limit is needed because a leader that is unaware of
@@ -52,12 +52,12 @@ struct SuspectReports {
 }
 
 impl SuspectReports {
-    fn is_wanted_again(&mut self, partition: TopicPartition) -> bool {
+    fn must_report_again(&mut self, partition: TopicPartition) -> bool {
         self.partitions.remove(&partition).is_some_and(|is_wanted_again| is_wanted_again)
     }
 }
 
-impl Replicas {
+impl ReplicationTask {
     /// Runs until every shard has stopped. Dropping the future closes all streams.
     pub(crate) async fn run(self, mut outgoing: mpsc::UnboundedReceiver<(usize, Outgoing)>) {
         let mut under_way = JoinSet::new();
@@ -72,7 +72,7 @@ impl Replicas {
                 Some(_) = under_way.join_next(), if !under_way.is_empty() => continue,
                 Some(tasks) = reports.tasks.join_next(), if !reports.tasks.is_empty() => {
                     if let Ok(partition) = tasks
-                        && reports.is_wanted_again(partition)
+                        && reports.must_report_again(partition)
                     {
                         self.report_suspect(&mut reports, partition);
                     }
@@ -83,7 +83,8 @@ impl Replicas {
             match wanted {
                 Outgoing::Connect(uplink) => {
                     let key = (shard, uplink.leader());
-                    let stream = follower::keep(uplink, shard, router, Arc::clone(&self.dial), metadata);
+                    let stream =
+                        follower::maintain_stream(uplink, shard, router, Arc::clone(&self.dial), metadata);
                     streams.insert(key, under_way.spawn(stream));
                 }
                 Outgoing::Disconnect(leader) => {
@@ -92,7 +93,13 @@ impl Replicas {
                     }
                 }
                 Outgoing::Propose { partition, proposal } => {
-                    under_way.spawn(proposals::propose(metadata, router, self.broker, partition, proposal));
+                    under_way.spawn(proposals::propose_isr_change(
+                        metadata,
+                        router,
+                        self.broker,
+                        partition,
+                        proposal,
+                    ));
                 }
                 Outgoing::ReportSuspect { partition } => self.report_suspect(&mut reports, partition),
                 Outgoing::ReportSuspectLeader { partition, leader, leader_epoch } => {

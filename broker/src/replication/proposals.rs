@@ -14,7 +14,7 @@ use crate::shard::{Assignment, Event, Outcome, Router};
 const SUSPECT_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Requests an ISR change, and sends the outcome to the shard.
-pub(super) async fn propose(
+pub(super) async fn propose_isr_change(
     metadata: Arc<dyn Metadata>,
     router: Router,
     broker: BrokerId,

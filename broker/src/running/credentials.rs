@@ -74,7 +74,7 @@ impl fmt::Debug for ClientCredentials {
 }
 
 /// Locks the data directory, and reads or creates the certificates in it.
-pub(super) async fn prepare(
+pub(super) async fn open_data_directory(
     settings: &Settings,
     disk: Arc<dyn Disk>,
     clock: &SystemClock,

@@ -16,11 +16,11 @@ pub(super) async fn run(context: Arc<Context>) {
     loop {
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
-            () = stopping.requested() => return,
+            () = stopping.wait_for_stop() => return,
         }
         let (metrics, image) = (&context.metrics, context.metadata.image());
         metrics.run_upkeep();
-        metrics.principal_produce_bytes.make_room();
+        metrics.principal_produce_bytes.evict_unused();
         for counters in [&metrics.topic_produce_bytes, &metrics.topic_consume_bytes] {
             counters.retain(|topic| image.topic(*topic).is_some());
         }
@@ -28,6 +28,6 @@ pub(super) async fn run(context: Arc<Context>) {
         if !context.cluster.is_removed() {
             outages.check(&image);
         }
-        resources::check(&context, resources::disk_space(&context).await);
+        resources::update_findings(&context, resources::disk_space(&context).await);
     }
 }

@@ -24,9 +24,9 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::clock::{Clock, SystemClock};
-use crate::config::{Settings, reachable};
+use crate::config::{Settings, local_connect_address};
 use crate::coordinator::Coordinators;
-use crate::handlers::context::{Context, Memory};
+use crate::handlers::context::{Context, MemoryBudgets};
 use crate::handlers::login;
 use crate::handlers::producer_ids::ProducerIds;
 use crate::listeners::http::AdminServer;
@@ -41,7 +41,7 @@ use crate::tls::clients;
 use crate::tls::token::JoinToken;
 use crate::traces::{Exporter, Tracer};
 use crate::{cluster, descriptors, threads};
-use credentials::{prepare, set_up_tls};
+use credentials::{open_data_directory, set_up_tls};
 use listening::{bind_admin, bind_kafka};
 use opening::{ClosedLogs, LogOpener, Logs};
 
@@ -53,7 +53,7 @@ const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// A started broker.
 pub(crate) struct Running {
-    parts: Option<Parts>,
+    parts: Option<Components>,
     address: SocketAddr,
     admin_address: Option<SocketAddr>,
     kafka_address: Option<SocketAddr>,
@@ -68,7 +68,7 @@ pub(crate) enum Handover {
 }
 
 /// The components that a shutdown consumes.
-struct Parts {
+struct Components {
     context: Arc<Context>,
     endpoint: Endpoint,
     socket: HeldSocket,
@@ -87,9 +87,9 @@ impl Running {
     ) -> Result<Running, StartError> {
         let started = Instant::now();
         descriptors::raise_limit();
-        crate::controller::raft::prepare();
-        let clock = SystemClock::of_member();
-        let (directory, member) = prepare(&settings, Arc::clone(&disk), &clock).await?;
+        crate::controller::raft::prebuild_histograms();
+        let clock = SystemClock::for_cluster_member();
+        let (directory, member) = open_data_directory(&settings, Arc::clone(&disk), &clock).await?;
         if settings.tls.anonymous {
             tracing::warn!(
                 "clients without a certificate are accepted: everyone who reaches the port has the permissions of \"anonymous\""
@@ -119,7 +119,7 @@ impl Running {
         let admin = admin.map(|(listener, _)| listener.serve(progress.clone()));
         let metrics = Metrics::new();
         metrics.start_time.set(clock.now().wall.0 as f64 / 1000.0);
-        let advertised = settings.network.advertise.clone().unwrap_or_else(|| reachable(address));
+        let advertised = settings.network.advertise.clone().unwrap_or_else(|| local_connect_address(address));
         let opening = LogOpener {
             settings: &settings,
             disk: Arc::clone(&disk),
@@ -145,8 +145,8 @@ impl Running {
         let (stop, stopping) = StopSignal::new();
         let findings = logs.cluster.view.findings.clone();
         let (tracer, exporter) = Tracer::start(&logs.directory.identity, &metrics, findings).unzip();
-        let context = Arc::new(context(settings, &logs, metrics, tracer, stopping));
-        progress.enter(StartPhase::OpeningLogs);
+        let context = Arc::new(handler_context(settings, &logs, metrics, tracer, stopping));
+        progress.set_phase(StartPhase::OpeningLogs);
         if let Some(admin) = &admin {
             admin.attach(Arc::clone(&context));
         }
@@ -156,7 +156,7 @@ impl Running {
 
         // From here on, dropping `running` closes the logs, even if the caller cancels.
         let mut running = Running {
-            parts: Some(Parts {
+            parts: Some(Components {
                 context: Arc::clone(&context),
                 endpoint,
                 socket,
@@ -171,11 +171,11 @@ impl Running {
             kafka_address,
             ready_in: Duration::ZERO,
         };
-        context.partitions.all_opened().await;
+        context.partitions.wait_all_open().await;
         running.ready_in = started.elapsed();
-        progress.enter(StartPhase::Serving);
+        progress.set_phase(StartPhase::Serving);
         context.metrics.ready_seconds.set(running.ready_in.as_secs_f64());
-        let partitions = context.partitions.all().len();
+        let partitions = context.partitions.open_handles().len();
         let cluster = &context.identity.cluster_id;
         tracing::info!(%address, partitions, ready_in = ?running.ready_in, cluster, "broker ready");
         Ok(running)
@@ -194,13 +194,13 @@ impl Running {
     }
 
     pub(crate) fn credentials(&self) -> ClientCredentials {
-        let certificates = &self.parts().context.certificates;
+        let certificates = &self.components().context.certificates;
         let member = certificates.member.load();
-        ClientCredentials::new(certificates.with_external(&member.authority_pem), member.client.clone())
+        ClientCredentials::new(certificates.client_roots_pem(&member.authority_pem), member.client.clone())
     }
 
     pub(crate) fn cluster_id(&self) -> &str {
-        &self.parts().context.identity.cluster_id
+        &self.components().context.identity.cluster_id
     }
 
     pub(crate) fn ready_in(&self) -> Duration {
@@ -208,38 +208,38 @@ impl Running {
     }
 
     pub(crate) fn id(&self) -> BrokerId {
-        self.parts().context.identity.broker
+        self.components().context.identity.broker
     }
 
     pub(crate) fn peer_address(&self) -> Option<SocketAddr> {
-        Some(self.parts().logs.cluster.peers.address())
+        Some(self.components().logs.cluster.peers.address())
     }
 
     /// Watches the metadata image.
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<Image>> {
-        self.parts().logs.cluster.metadata.changes()
+        self.components().logs.cluster.metadata.changes()
     }
 
     pub(crate) async fn join_token(&self, age: Duration) -> Result<JoinToken, TokenError> {
-        let cluster = &self.parts().logs.cluster;
+        let cluster = &self.components().logs.cluster;
         let issued = cluster::issue_token(&cluster.metadata, age).await;
         issued.map_err(|error| TokenError::NotKept(error.to_string()))
     }
 
-    pub(crate) async fn failed(&self) -> String {
-        self.parts().logs.cluster.metadata.failed().await
+    pub(crate) async fn wait_for_failure(&self) -> String {
+        self.components().logs.cluster.metadata.wait_for_failure().await
     }
 
-    fn parts(&self) -> &Parts {
+    fn components(&self) -> &Components {
         self.parts.as_ref().expect("taken only on shutdown or drop")
     }
 
     /// Rejects new requests, finishes accepted ones, closes the connections, then the logs.
     pub(crate) async fn shutdown(mut self, handover: Handover) -> ShutdownReport {
         let started = Instant::now();
-        let Parts { context, endpoint, socket, stop, logs, admin, kafka, exporter } =
+        let Components { context, endpoint, socket, stop, logs, admin, kafka, exporter } =
             self.parts.take().expect("a broker is shut down once");
-        let budget = StopBudget::begin(context.settings.broker.drain);
+        let budget = StopBudget::start(context.settings.broker.drain);
         let connections = context.connections.count();
         tracing::info!(connections, "shutting down");
         // Move leaderships while the broker still serves, so that clients can follow.
@@ -247,7 +247,7 @@ impl Running {
             logs.cluster.drain(budget).await;
         }
         stop.request();
-        if timeout(budget.responses(), context.streams.idle()).await.is_err() {
+        if timeout(budget.response_time_left(), context.streams.wait_until_idle()).await.is_err() {
             tracing::warn!(
                 streams = context.streams.count(),
                 "some clients did not receive all their answers in time"
@@ -256,25 +256,25 @@ impl Running {
         for server in kafka {
             server.close().await;
         }
-        endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTTING_DOWN);
+        endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTDOWN_MESSAGE);
         // Bounded, because a disconnected client never acknowledges the close.
-        let _ = timeout(budget.closing_message(), endpoint.wait_idle()).await;
+        let _ = timeout(budget.closing_message_timeout(), endpoint.wait_idle()).await;
         drop(endpoint);
         let ClosedLogs { partitions, is_clean: clean, socket_for_brokers, directory } =
             logs.close(budget).await;
         if let Some(admin) = admin {
-            admin.close(budget.closing_message()).await;
+            admin.close(budget.closing_message_timeout()).await;
         }
         // The context holds the metadata handle, which holds the peer socket.
         drop(context);
         if let Some(exporter) = exporter {
-            exporter.finish(budget.closing_message()).await;
+            exporter.finish(budget.closing_message_timeout()).await;
         }
-        if timeout(CLOSE_TIME_MAX, socket.released()).await.is_err() {
+        if timeout(CLOSE_TIME_MAX, socket.wait_until_released()).await.is_err() {
             tracing::warn!("the address for clients is still in use");
         }
         if let Some(socket) = socket_for_brokers
-            && timeout(CLOSE_TIME_MAX, socket.released()).await.is_err()
+            && timeout(CLOSE_TIME_MAX, socket.wait_until_released()).await.is_err()
         {
             tracing::warn!("the address for other brokers is still in use");
         }
@@ -286,15 +286,15 @@ impl Running {
     }
 }
 
-const SHUTTING_DOWN: &[u8] = b"the broker is shutting down";
+const SHUTDOWN_MESSAGE: &[u8] = b"the broker is shutting down";
 
 impl Drop for Running {
     /// Disconnects clients, and closes the logs on a new thread, because the runtime may be shutting down.
     fn drop(&mut self) {
-        let Some(Parts { context, endpoint, stop, logs, .. }) = self.parts.take() else { return };
-        let budget = StopBudget::begin(context.settings.broker.drain);
+        let Some(Components { context, endpoint, stop, logs, .. }) = self.parts.take() else { return };
+        let budget = StopBudget::start(context.settings.broker.drain);
         stop.request();
-        endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTTING_DOWN);
+        endpoint.close(close_code(ErrorCode::ShuttingDown), SHUTDOWN_MESSAGE);
         let close = move || {
             if let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_time().build() {
                 drop(runtime.block_on(logs.close(budget)));
@@ -312,7 +312,7 @@ impl fmt::Debug for Running {
     }
 }
 
-fn context(
+fn handler_context(
     settings: Settings,
     logs: &Logs,
     metrics: Metrics,
@@ -338,7 +338,7 @@ fn context(
     let access = login::watch_access(metadata.changes(), stopping.clone());
     Context {
         topic_changes: ProposalThrottle::new(limits::PROPOSE_TIME_MAX),
-        memory: Memory::new(&settings),
+        memory: MemoryBudgets::new(&settings),
         settings,
         identity: logs.directory.identity.clone(),
         metadata,
@@ -351,7 +351,7 @@ fn context(
         connections: ActiveCount::new(),
         stopping,
         gate: Arc::clone(&logs.cluster.gate),
-        is_alive: logs.cluster.has_session(),
+        is_alive: logs.cluster.watch_session(),
         cluster: logs.cluster.view.clone(),
         clock: logs.clock.clone(),
         certificates: Arc::clone(&logs.cluster.certificates),

@@ -83,16 +83,16 @@ impl LogOpener<'_> {
         })
         .await?;
         let metadata: Arc<dyn Metadata> = Arc::new(cluster.metadata.clone());
-        self.progress.enter(StartPhase::OpeningLogs);
+        self.progress.set_phase(StartPhase::OpeningLogs);
         let (outgoing, wanted) = mpsc::unbounded_channel();
-        let shards = self.start_shards(clock.clone(), metadata, cluster.registration(), outgoing)?;
+        let shards = self.start_shards(clock.clone(), metadata, cluster.watch_broker_epoch(), outgoing)?;
         let (broker, partitions) = (self.directory.identity.broker, shards.partitions());
-        cluster.replicate(broker, &partitions, wanted);
+        cluster.start_replication(broker, &partitions, wanted);
         // The registration reports replicas that may lack records, so their logs are opened first. A
         // cluster's only broker has no other replicas to compare with, and serves each partition as soon as
         // its log is open.
         if !cluster.is_only_broker(broker) {
-            partitions.all_opened().await;
+            partitions.wait_all_open().await;
         }
         let peer = cluster.peer_address(self.settings);
         let registration = RegisterBroker {
@@ -102,11 +102,11 @@ impl LogOpener<'_> {
             suspects: partitions.suspects(),
             ..self.registration()
         };
-        self.progress.enter(StartPhase::Registering);
+        self.progress.set_phase(StartPhase::Registering);
         cluster.register(registration, &partitions, self.settings.cluster.session).await?;
-        cluster.hand_over_authority(self.settings, &self.directory.identity, member).await?;
-        cluster.keep_certificates(self.settings, broker, certificate_names(self.settings)).await;
-        cluster.unfenced().await;
+        cluster.move_ca_key_to_metadata(self.settings, &self.directory.identity, member).await?;
+        cluster.start_certificate_renewal(self.settings, broker, certificate_names(self.settings)).await;
+        cluster.wait_until_unfenced().await;
         Ok(Logs { clock, shards, cluster: Box::new(cluster), directory: self.directory })
     }
 

@@ -22,13 +22,13 @@ use super::assignment::Assignment;
 use super::event::Event;
 use super::handle::SharedPartition;
 use super::missing;
-use super::partitions::{Held, Partitions};
+use super::partitions::{PartitionMap, Partitions};
 use super::router::{ShardSender, shard_of};
 use crate::clock::Clock;
 use crate::metadata_log::{Metadata, ProposalThrottle, ProposeError};
 
 /// Minimum time before a replica that moved away is removed.
-const LEAVE_PAUSE_MIN: Duration = Duration::from_millis(100);
+const REMOVAL_DELAY_MIN: Duration = Duration::from_millis(100);
 
 /// Keeps the shards' partitions in line with the metadata.
 #[derive(Debug)]
@@ -49,14 +49,14 @@ pub(super) struct Assigner {
 }
 
 /// The metadata that was applied to the partitions.
-struct Assigned {
+struct AppliedImage {
     image: Arc<Image>,
     registration: Option<u64>,
 }
 
-impl Assigned {
+impl AppliedImage {
     /// Returns whether no broker joined, left, registered or changed state between the two.
-    fn has_same_brokers(&self, before: &Assigned) -> bool {
+    fn has_same_brokers(&self, before: &AppliedImage) -> bool {
         self.registration == before.registration && self.image.brokers().eq(before.image.brokers())
     }
 }
@@ -75,7 +75,7 @@ struct MovedReplicas {
 }
 
 /// The result of a spawned task.
-enum Done {
+enum TaskResult {
     /// Directories of replicas that have moved away.
     Found(Vec<TopicPartition>),
     /// A replica's grace period is over.
@@ -90,18 +90,18 @@ enum Done {
 
 impl Assigner {
     /// Applies metadata changes until the metadata log stops.
-    pub(super) async fn follow(self) {
+    pub(super) async fn follow_metadata(self) {
         let assigner = Arc::new(self);
         let mut changes = assigner.metadata.changes();
         let mut registration = assigner.registration.clone();
-        let mut assigned: Option<Assigned> = None;
+        let mut assigned: Option<AppliedImage> = None;
         let (mut removals, mut holdings) = (HashSet::new(), HashSet::new());
         // Dropping the set aborts its tasks.
         let mut under_way = tokio::task::JoinSet::new();
         let mut leaving = MovedReplicas::default();
-        under_way.spawn(assigner.clone().find_left());
+        under_way.spawn(assigner.clone().find_moved_dirs());
         loop {
-            let now = Assigned {
+            let now = AppliedImage {
                 image: changes.borrow_and_update().clone(),
                 registration: *registration.borrow_and_update(),
             };
@@ -118,19 +118,19 @@ impl Assigner {
             leaving.found.retain(|id| image.topic(id.topic).is_some());
             for topic in image.deleted_topics() {
                 if topic.unconfirmed.contains(&assigner.broker) && removals.insert(topic.id) {
-                    under_way.spawn(assigner.clone().remove(topic.clone()));
+                    under_way.spawn(assigner.clone().remove_topic_task(topic.clone()));
                 }
             }
             for topic in image.topics().filter(|topic| !topic.is_all_held(assigner.broker)) {
-                if assigner.replicated(topic).next().is_some()
+                if assigner.local_partitions(topic).next().is_some()
                     && holdings.insert((topic.id, topic.partitions.len()))
                 {
-                    under_way.spawn(assigner.clone().hold(topic.clone()));
+                    under_way.spawn(assigner.clone().record_logs_task(topic.clone()));
                 }
             }
-            for id in assigner.left(&now, &leaving) {
+            for id in assigner.moved_replicas(&now, &leaving) {
                 leaving.waiting.insert(id);
-                under_way.spawn(assigner.clone().wait_to_leave(id));
+                under_way.spawn(assigner.clone().wait_before_removal(id));
             }
             assigned = Some(now);
             tokio::select! {
@@ -138,24 +138,24 @@ impl Assigner {
                 // If the sender is gone, the last registration stays valid.
                 Ok(()) = registration.changed() => {}
                 Some(done) = next_outcome(&mut under_way) => match done {
-                    Done::Found(found) => leaving.found.extend(found),
-                    Done::Waited(id) => {
+                    TaskResult::Found(found) => leaving.found.extend(found),
+                    TaskResult::Waited(id) => {
                         leaving.waiting.remove(&id);
                         if assigned.as_ref().is_some_and(|now| may_remove_replica(assigner.broker, &now.image, now.registration, id)) {
                             leaving.found.remove(&id);
                             leaving.removing.insert(id);
-                            under_way.spawn(assigner.clone().leave(id, leaving.failed.remove(&id)));
+                            under_way.spawn(assigner.clone().remove_moved_replica(id, leaving.failed.remove(&id)));
                         }
                     }
-                    Done::Left(id) => {
+                    TaskResult::Left(id) => {
                         leaving.removing.remove(&id);
                     }
-                    Done::Stayed(id) => {
+                    TaskResult::Stayed(id) => {
                         leaving.removing.remove(&id);
                         leaving.found.insert(id);
                         leaving.failed.insert(id);
                     }
-                    Done::Other => {}
+                    TaskResult::Other => {}
                 },
             }
         }
@@ -166,18 +166,18 @@ impl Assigner {
     /// is opened after the removal.
     fn assign(
         &self,
-        now: &Assigned,
-        before: Option<&Assigned>,
+        now: &AppliedImage,
+        before: Option<&AppliedImage>,
         leaving: &MovedReplicas,
     ) -> Vec<Arc<SharedPartition>> {
         let before = before.filter(|before| now.has_same_brokers(before));
-        let held = self.partitions.held();
-        let mut wanted = Held::with_capacity(held.len());
+        let held = self.partitions.local_replicas();
+        let mut wanted = PartitionMap::with_capacity(held.len());
         let (mut opened, mut left) = (Vec::new(), Vec::new());
         for topic in now.image.topics() {
             let earlier = before.and_then(|before| before.image.topic(topic.id));
             let is_same = earlier.is_some_and(|earlier| Arc::ptr_eq(earlier, topic));
-            for partition in self.replicated(topic) {
+            for partition in self.local_partitions(topic) {
                 let id = TopicPartition { topic: topic.id, partition: partition.index };
                 if leaving.removing.contains(&id) {
                     continue;
@@ -190,7 +190,7 @@ impl Assigner {
                         shared.clone()
                     }
                     None => {
-                        let shared = self.share(now, id, topic, partition);
+                        let shared = self.new_shared_partition(now, id, topic, partition);
                         opened.push(shared.clone());
                         shared
                     }
@@ -210,7 +210,7 @@ impl Assigner {
         wanted.extend(left);
         self.partitions.replace(wanted);
         for shared in &opened {
-            self.sender(shared.id).direct.send(Event::Open(shared.clone()));
+            self.shard_sender(shared.id).direct.send(Event::Open(shared.clone()));
         }
         opened
     }
@@ -221,78 +221,78 @@ impl Assigner {
         }
     }
 
-    async fn report_missing(self: Arc<Self>, opened: Vec<Arc<SharedPartition>>) -> Done {
-        missing::report(self.partitions.clone(), opened).await;
-        Done::Other
+    async fn report_missing(self: Arc<Self>, opened: Vec<Arc<SharedPartition>>) -> TaskResult {
+        missing::report_missing_logs(self.partitions.clone(), opened).await;
+        TaskResult::Other
     }
 
-    fn share(
+    fn new_shared_partition(
         &self,
-        now: &Assigned,
+        now: &AppliedImage,
         id: TopicPartition,
         topic: &Topic,
         partition: &Partition,
     ) -> Arc<SharedPartition> {
-        let requests = self.sender(id).requests.clone();
+        let requests = self.shard_sender(id).requests.clone();
         let is_held = topic.is_held(id.partition, self.broker);
         let assignment = Arc::new(self.assignment(now, partition));
         Arc::new(
             SharedPartition::new(id, is_held, requests, assignment, topic.config.clone())
-                .of_topic(&topic.name),
+                .with_topic_name(&topic.name),
         )
     }
 
-    fn assignment(&self, now: &Assigned, partition: &Partition) -> Assignment {
+    fn assignment(&self, now: &AppliedImage, partition: &Partition) -> Assignment {
         Assignment::of(&now.image, partition, self.broker, now.registration)
     }
 
-    fn replicated<'a>(&self, topic: &'a Topic) -> impl Iterator<Item = &'a Partition> {
+    fn local_partitions<'a>(&self, topic: &'a Topic) -> impl Iterator<Item = &'a Partition> {
         let broker = self.broker;
         let partitions = topic.partitions.iter().map(|partition| &**partition);
         partitions.filter(move |partition| partition.replicas.contains(&broker))
     }
 
-    fn configure(&self, now: &Assigned, shared: &SharedPartition, topic: &Topic, partition: &Partition) {
+    fn configure(&self, now: &AppliedImage, shared: &SharedPartition, topic: &Topic, partition: &Partition) {
         let assignment = self.assignment(now, partition);
         if *shared.sent_assignment() == assignment && *shared.config() == *topic.config {
             return;
         }
         let assignment = Arc::new(assignment);
         shared.set_sent_assignment(assignment.clone());
-        self.sender(shared.id).direct.send(Event::Configure {
+        self.shard_sender(shared.id).direct.send(Event::Configure {
             partition: shared.id,
             assignment,
             config: topic.config.clone(),
         });
     }
 
-    fn sender(&self, id: TopicPartition) -> &ShardSender {
+    fn shard_sender(&self, id: TopicPartition) -> &ShardSender {
         &self.senders[shard_of(id, self.senders.len())]
     }
 
     /// Records in the metadata that the topic's logs are on disk. From then on a missing log counts as lost
     /// and is not recreated. A log that cannot be opened delays no other, and is recorded once it opens.
-    async fn hold(self: Arc<Self>, topic: Arc<Topic>) -> Done {
-        self.hold_all(&topic).await;
-        Done::Other
+    async fn record_logs_task(self: Arc<Self>, topic: Arc<Topic>) -> TaskResult {
+        self.record_all_logs(&topic).await;
+        TaskResult::Other
     }
 
-    async fn hold_all(&self, topic: &Arc<Topic>) {
-        let replicated = self.replicated(topic);
+    async fn record_all_logs(&self, topic: &Arc<Topic>) {
+        let replicated = self.local_partitions(topic);
         let own: Vec<_> = replicated
             .map(|partition| TopicPartition { topic: topic.id, partition: partition.index })
             .collect();
         loop {
             let mut missing = BTreeSet::new();
             for id in &own {
-                if !self.partitions.was_opened(*id).await {
+                if !self.partitions.wait_open_attempt(*id).await {
                     missing.insert(id.partition);
                 }
             }
             let absent = |id: &&TopicPartition| missing.contains(&id.partition);
-            let absent = own.iter().filter(absent).map(|id| self.partitions.is_on_disk(*id));
+            let absent = own.iter().filter(absent).map(|id| self.partitions.wait_until_on_disk(*id));
             let mut on_disk: FuturesUnordered<_> = absent.collect();
-            if !self.record_held(topic, missing).await {
+            if !self.record_logs_on_disk(topic, missing).await {
                 return;
             }
             // Stop if no log is missing or all missing ones are closed.
@@ -305,14 +305,14 @@ impl Assigner {
     }
 
     /// Records in the metadata that this broker has the topic's logs on disk, except those missing. Returns whether it is recorded.
-    async fn record_held(&self, topic: &Topic, missing: BTreeSet<PartitionIndex>) -> bool {
+    async fn record_logs_on_disk(&self, topic: &Topic, missing: BTreeSet<PartitionIndex>) -> bool {
         let partitions = topic.partitions.len() as u32;
         let request = Request::HoldTopic { id: topic.id, broker: self.broker, partitions, missing };
-        self.record(&topic.name, "this broker has the topic's logs on disk", request).await
+        self.propose_with_retries(&topic.name, "this broker has the topic's logs on disk", request).await
     }
 
     /// Proposes a fact about a topic until it is recorded, or can never be. Returns whether it is recorded.
-    async fn record(&self, topic: &str, fact: &str, request: Request) -> bool {
+    async fn propose_with_retries(&self, topic: &str, fact: &str, request: Request) -> bool {
         loop {
             let error = match self.reports.propose(&*self.metadata, request.clone()).await {
                 Ok(_) => return true,
@@ -328,13 +328,13 @@ impl Assigner {
     }
 
     /// Removes this broker's replicas of a deleted topic, and confirms that to the controller.
-    async fn remove(self: Arc<Self>, topic: DeletedTopic) -> Done {
+    async fn remove_topic_task(self: Arc<Self>, topic: DeletedTopic) -> TaskResult {
         self.remove_deleted(&topic).await;
-        Done::Other
+        TaskResult::Other
     }
 
     async fn remove_deleted(&self, topic: &DeletedTopic) {
-        if !self.release(topic).await {
+        if !self.close_deleted_topic(topic).await {
             return;
         }
         let now = self.clock.now();
@@ -355,13 +355,16 @@ impl Assigner {
             tokio::time::sleep(self.retry_interval).await;
         }
         let confirmation = Request::ConfirmTopicDeletion { id, broker: self.broker };
-        if self.record(&topic.name, "the files of the deleted topic are removed", confirmation).await {
+        if self
+            .propose_with_retries(&topic.name, "the files of the deleted topic are removed", confirmation)
+            .await
+        {
             tracing::info!(topic = %topic.name, "removed the files of a deleted topic");
         }
     }
 
     /// Finds the directories of partitions whose replicas are all on other brokers.
-    async fn find_left(self: Arc<Self>) -> Done {
+    async fn find_moved_dirs(self: Arc<Self>) -> TaskResult {
         let image = self.metadata.image();
         let found = tokio::task::spawn_blocking(move || {
             let mut found = Vec::new();
@@ -379,12 +382,12 @@ impl Assigner {
             }
             found
         });
-        Done::Found(found.await.unwrap_or_default())
+        TaskResult::Found(found.await.unwrap_or_default())
     }
 
     /// Returns the replicas that have moved away and whose removal has not started.
-    fn left(&self, now: &Assigned, leaving: &MovedReplicas) -> Vec<TopicPartition> {
-        let held = self.partitions.held();
+    fn moved_replicas(&self, now: &AppliedImage, leaving: &MovedReplicas) -> Vec<TopicPartition> {
+        let held = self.partitions.local_replicas();
         let is_new = |id: &TopicPartition| !leaving.waiting.contains(id) && !leaving.removing.contains(id);
         let is_elsewhere = |id: &TopicPartition| {
             now.image.partition(*id).is_some_and(|partition| !partition.replicas.contains(&self.broker))
@@ -393,18 +396,18 @@ impl Assigner {
         Vec::from_iter(here.filter(|id| is_elsewhere(id) && is_new(id)).collect::<HashSet<_>>())
     }
 
-    async fn wait_to_leave(self: Arc<Self>, id: TopicPartition) -> Done {
-        tokio::time::sleep(self.deletion_grace.max(LEAVE_PAUSE_MIN)).await;
-        Done::Waited(id)
+    async fn wait_before_removal(self: Arc<Self>, id: TopicPartition) -> TaskResult {
+        tokio::time::sleep(self.deletion_grace.max(REMOVAL_DELAY_MIN)).await;
+        TaskResult::Waited(id)
     }
 
     /// Closes a replica that has moved away, and removes its files.
-    async fn leave(self: Arc<Self>, id: TopicPartition, has_failed: bool) -> Done {
+    async fn remove_moved_replica(self: Arc<Self>, id: TopicPartition, has_failed: bool) -> TaskResult {
         let (done, is_done) = oneshot::channel();
-        self.sender(id).direct.send(Event::Remove { partition: id, done });
+        self.shard_sender(id).direct.send(Event::Remove { partition: id, done });
         // A closing shard does not confirm. The next start finds the directory.
         if is_done.await.is_err() {
-            return Done::Left(id);
+            return TaskResult::Left(id);
         }
         let store = self.store.clone();
         let removed =
@@ -420,20 +423,20 @@ impl Assigner {
                     tracing::error!(partition, %error, "cannot remove the files of a partition that other brokers hold now; trying again");
                 }
                 tokio::time::sleep(self.retry_interval).await;
-                return Done::Stayed(id);
+                return TaskResult::Stayed(id);
             }
             Err(_) => {}
         }
-        Done::Left(id)
+        TaskResult::Left(id)
     }
 
     /// Waits until no shard uses a file of the topic. Returns `false` if a shard is closing.
-    async fn release(&self, topic: &DeletedTopic) -> bool {
+    async fn close_deleted_topic(&self, topic: &DeletedTopic) -> bool {
         let mut release = Vec::new();
         for index in 0..topic.partitions {
             let partition = TopicPartition { topic: topic.id, partition: PartitionIndex(index) };
             let (done, is_done) = oneshot::channel();
-            self.sender(partition).direct.send(Event::Remove { partition, done });
+            self.shard_sender(partition).direct.send(Event::Remove { partition, done });
             release.push(is_done);
         }
         for is_done in release {
@@ -446,10 +449,10 @@ impl Assigner {
 }
 
 /// Waits for a result that needs action. Skips others, because each turn of the loop visits every partition.
-async fn next_outcome(tasks: &mut tokio::task::JoinSet<Done>) -> Option<Done> {
+async fn next_outcome(tasks: &mut tokio::task::JoinSet<TaskResult>) -> Option<TaskResult> {
     loop {
         match tasks.join_next().await? {
-            Ok(Done::Other) | Err(_) => {}
+            Ok(TaskResult::Other) | Err(_) => {}
             Ok(done) => return Some(done),
         }
     }
@@ -511,7 +514,7 @@ mod tests {
     #[test]
     fn replica_is_removed_only_with_current_metadata_and_another_leader() {
         let metadata = SharedMetadata::new();
-        let ask = |request| metadata.ask(request).expect("the request is accepted");
+        let ask = |request| metadata.apply_request(request).expect("the request is accepted");
         for broker in [0, 1, 2].map(BrokerId) {
             let registration = RegisterBroker {
                 cluster_id: "c".to_owned(),

@@ -12,7 +12,7 @@ use crate::clock::Now;
 
 /// A shard's progress through a pass.
 #[derive(Debug, Default)]
-pub(super) struct Compacting {
+pub(super) struct CompactionPass {
     /// The log that is being compacted.
     current: Option<TopicPartition>,
     /// The logs that this pass has yet to visit.
@@ -21,9 +21,9 @@ pub(super) struct Compacting {
     merged: Option<TopicPartition>,
 }
 
-impl Compacting {
+impl CompactionPass {
     /// Starts a pass over `partitions`, unless the last one is unfinished.
-    pub(super) fn begin_round(&mut self, partitions: impl Iterator<Item = TopicPartition>) {
+    pub(super) fn start_pass(&mut self, partitions: impl Iterator<Item = TopicPartition>) {
         if self.waiting.is_empty() {
             self.waiting.extend(partitions);
             let merged = self.merged.take();
@@ -53,7 +53,7 @@ impl Shard {
                     self.compacting.merged = Some(id);
                 }
                 self.compacting.current = Some(id);
-                self.touch(id);
+                self.mark_dirty(id);
                 return;
             }
         }

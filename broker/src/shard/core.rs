@@ -15,12 +15,12 @@ use quire_storage::{
 };
 
 use super::assignment::{Assignment, Election};
-use super::handle::{PartitionState, SharedPartition, damaged_here};
+use super::handle::{PartitionState, SharedPartition, damaged_replica_error};
 use super::producers;
 use super::task::Task;
 use crate::clock::Now;
 use crate::error::RequestError;
-use crate::findings::RESOLVED;
+use crate::findings::RESOLVED_TARGET;
 use crate::metrics::ShardMetrics;
 
 /// Maximum bytes in one append, unless a single batch is larger.
@@ -49,7 +49,7 @@ impl Default for Limits {
 
 /// A partition's log and the state around it that does not depend on the role.
 #[derive(Debug)]
-pub(super) struct Core {
+pub(super) struct PartitionCore {
     pub(super) broker: BrokerId,
     pub(super) limits: Limits,
     pub(super) shared: Arc<SharedPartition>,
@@ -112,7 +112,7 @@ fn retention_clocks(now: Now) -> RetentionClocks {
     }
 }
 
-fn compaction(config: &TopicConfig) -> CompactionSettings {
+fn compaction_settings(config: &TopicConfig) -> CompactionSettings {
     let ms = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     CompactionSettings {
         dirty_millionths_min: config.dirty_millionths_min,
@@ -124,7 +124,7 @@ fn compaction(config: &TopicConfig) -> CompactionSettings {
     }
 }
 
-impl Core {
+impl PartitionCore {
     pub(super) fn new(
         broker: BrokerId,
         limits: Limits,
@@ -133,8 +133,8 @@ impl Core {
         log: Log,
         health: Health<RequestError, Shortage>,
         metrics: Arc<ShardMetrics>,
-    ) -> Core {
-        Core {
+    ) -> PartitionCore {
+        PartitionCore {
             broker,
             limits,
             shared,
@@ -154,7 +154,7 @@ impl Core {
     }
 
     /// Returns the log end and the durable end.
-    pub(super) fn ends(&self) -> Progress {
+    pub(super) fn end_offsets(&self) -> Progress {
         Progress { log_end: self.log.end_offset(), durable_end: self.log.durable_end() }
     }
 
@@ -189,7 +189,7 @@ impl Core {
     }
 
     pub(super) fn on_progress(&mut self) {
-        self.health.on_progress(self.ends().safe_end(self.config.sync));
+        self.health.on_progress(self.end_offsets().safe_end(self.config.sync));
     }
 
     /// Handles current metadata that has the replica in the ISR: clears the suspicion, first in memory and then on disk.
@@ -200,7 +200,7 @@ impl Core {
         if self.health.on_in_sync() {
             self.shared.clear_suspect();
             if self.shared.is_replicated() {
-                tracing::info!(target: RESOLVED, partition = %self.shared, "this replica has caught up and is no longer suspect");
+                tracing::info!(target: RESOLVED_TARGET, partition = %self.shared, "this replica has caught up and is no longer suspect");
             }
         }
         if self.health.trust() == Trust::Trusted && self.log.suspicion().is_any() {
@@ -266,7 +266,7 @@ impl Core {
         }
         self.log.mark_corrupt();
         let is_first = self.health.on_damage(match self.shared.is_replicated() {
-            true => damaged_here(),
+            true => damaged_replica_error(),
             false => RequestError::corrupt_log(&what),
         });
         if is_first {
@@ -285,7 +285,7 @@ impl Core {
     }
 
     /// Handles a failed write or sync. Returns the error that rejects writes from now on.
-    pub(super) fn fail(&mut self, why: &str) -> RequestError {
+    pub(super) fn on_write_failure(&mut self, why: &str) -> RequestError {
         let what = self.log.poisoned().map_or_else(|| why.to_owned(), ToString::to_string);
         let lack = self.log.poisoning_shortage();
         // Logged once, however often reopening the log fails.
@@ -313,7 +313,7 @@ impl Core {
     }
 
     /// Rejects all further writes.
-    pub(super) fn stop(&mut self, refusal: RequestError) {
+    pub(super) fn reject_writes(&mut self, refusal: RequestError) {
         // Unsynced records are synced when the log is closed, or never.
         self.sync_due = None;
         self.log.cancel_compaction();
@@ -321,7 +321,7 @@ impl Core {
     }
 
     /// Applies the result of a log job.
-    pub(super) fn complete(&mut self, done: JobDone) -> Completed {
+    pub(super) fn on_job_done(&mut self, done: JobDone) -> Completed {
         self.jobs_under_way -= 1;
         let completed = self.shared.span().in_scope(|| self.log.complete(done));
         if let Some(Retained { from, to, reason }) = completed.retained {
@@ -346,7 +346,7 @@ impl Core {
     }
 
     /// Applies retention. Nothing is deleted by age while the wall clock may be wrong.
-    pub(super) fn retain(&mut self, now: Now) {
+    pub(super) fn apply_retention(&mut self, now: Now) {
         let is_trusted = now.is_trusted || mutant::is_on(Mutant::TrustedClock);
         if is_trusted {
             self.producers.expire(now.timestamp);
@@ -360,7 +360,7 @@ impl Core {
 
     /// Expires idle producers on a non-leader. Their batches must also have been here for a while: a leader
     /// with a wrong clock stamps new batches as old, and producers resend them to its successor.
-    pub(super) fn expire_copied_producers(&mut self, now: Now) {
+    pub(super) fn expire_follower_producers(&mut self, now: Now) {
         let (then, end) = *self.earlier_end.get_or_insert((now.time, self.log.high_watermark()));
         if now.is_trusted && now.time.since(then) >= limits::PRODUCER_IDLE_TIME {
             self.producers.expire_before(now.timestamp, end);
@@ -385,7 +385,7 @@ impl Core {
             let (config, merging) = (&self.config, self.limits.merging);
             if config.cleanup.compacts() {
                 // Compaction fills its segments itself.
-                self.log.compact(now.timestamp, &compaction(config));
+                self.log.compact(now.timestamp, &compaction_settings(config));
             } else if config.retention.is_some() || config.retention_bytes.is_some() {
                 self.log.merge(now.timestamp, &merging.under_retention());
             } else {
@@ -403,7 +403,7 @@ impl Core {
     }
 
     /// Handles a successful append.
-    pub(super) fn appended(&mut self, now: Now) {
+    pub(super) fn on_appended(&mut self, now: Now) {
         self.publish_writable();
         self.is_used = true;
         if self.config.sync == Sync::Interval {
@@ -432,13 +432,13 @@ impl Core {
     /// Publishes the partition as online if it was blocked by a shortage.
     fn publish_writable(&self) {
         if matches!(*self.shared.state(), PartitionState::DiskFull | PartitionState::Exhausted { .. }) {
-            tracing::info!(target: RESOLVED, partition = %self.shared, "records can be appended again");
+            tracing::info!(target: RESOLVED_TARGET, partition = %self.shared, "records can be appended again");
             self.shared.publish_state(PartitionState::Online);
         }
     }
 
     /// Checks whether a shortage has ended. No append finds that out if another broker leads by now.
-    pub(super) fn look_for_room(&mut self) {
+    pub(super) fn check_shortage_ended(&mut self) {
         if self.health.awaits_room() {
             self.log.request_room();
             self.on_allocation_done();

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 pub(super) fn doorbell() -> (Doorbell, DoorbellListener) {
     let (ring, rings) = mpsc::channel(1);
     let busy_rounds = Arc::new(AtomicU8::new(0));
-    let waker = Waker::from(Arc::new(Ring(ring)));
+    let waker = Waker::from(Arc::new(DoorbellWaker(ring)));
     (Doorbell { waker, busy_rounds: Arc::clone(&busy_rounds) }, DoorbellListener { rings, busy_rounds })
 }
 
@@ -35,7 +35,7 @@ pub(super) struct Doorbell {
 
 /// Statistics of one shard round.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Round {
+pub(super) struct RoundStats {
     /// Requests handled.
     pub(super) requests: usize,
     /// Disk tasks still running.
@@ -44,7 +44,7 @@ pub(super) struct Round {
 
 impl Doorbell {
     /// Updates whether the shard counts as busy.
-    pub(super) fn round_ended(&self, round: Round) {
+    pub(super) fn round_ended(&self, round: RoundStats) {
         let left = match round.requests {
             _ if round.tasks > 1 => 0,
             0 => return,
@@ -55,9 +55,9 @@ impl Doorbell {
     }
 }
 
-struct Ring(mpsc::Sender<()>);
+struct DoorbellWaker(mpsc::Sender<()>);
 
-impl Wake for Ring {
+impl Wake for DoorbellWaker {
     fn wake(self: Arc<Self>) {
         // A pending ring covers this one too.
         let _ = self.0.try_send(());
@@ -72,7 +72,7 @@ pub(super) struct DoorbellListener {
 
 impl DoorbellListener {
     /// Calls `wake` after each ring, until the waker is dropped. Must run on the handlers' runtime.
-    pub(super) async fn answer(mut self, wake: impl Fn()) {
+    pub(super) async fn wake_on_ring(mut self, wake: impl Fn()) {
         while self.rings.recv().await.is_some() {
             tokio::task::yield_now().await;
             let _ = self.rings.try_recv();
@@ -97,13 +97,13 @@ mod tests {
     use super::*;
 
     /// Runs two rounds of `tasks` requests. Returns the request count at each wake-up.
-    async fn wake_ups(tasks: usize) -> Vec<usize> {
+    async fn record_wake_ups(tasks: usize) -> Vec<usize> {
         let (bell, rings) = doorbell();
         let requests = Arc::new(AtomicUsize::new(0));
         let (woke, mut woken) = mpsc::unbounded_channel();
         let seen = Arc::clone(&requests);
         tokio::spawn(
-            rings.answer(move || woke.send(seen.load(Ordering::Relaxed)).expect("the test listens")),
+            rings.wake_on_ring(move || woke.send(seen.load(Ordering::Relaxed)).expect("the test listens")),
         );
         let mut all = Vec::new();
         for round in 1..=2 {
@@ -117,7 +117,7 @@ mod tests {
             while all.last() != Some(&(round * tasks)) {
                 all.push(woken.recv().await.expect("it runs as long as there is a waker"));
             }
-            bell.round_ended(Round { requests: tasks, tasks: 1 });
+            bell.round_ended(RoundStats { requests: tasks, tasks: 1 });
         }
         drop(bell);
         assert_eq!(woken.recv().await, None, "it stops polling, and ends with the waker");
@@ -130,7 +130,7 @@ mod tests {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
         let runtime = runtime.worker_threads(1).event_interval(u32::MAX).build().expect("a runtime");
         for tasks in [1, 8, 100] {
-            let woken = runtime.block_on(runtime.spawn(wake_ups(tasks))).expect("no panic");
+            let woken = runtime.block_on(runtime.spawn(record_wake_ups(tasks))).expect("no panic");
             assert_eq!(woken, [tasks, 2 * tasks]);
         }
     }
@@ -140,7 +140,7 @@ mod tests {
         let (bell, rings) = doorbell();
         let busy = limits::BUSY_ROUND_REQUESTS_MIN;
         let polls_after = |requests| {
-            bell.round_ended(Round { requests, tasks: 1 });
+            bell.round_ended(RoundStats { requests, tasks: 1 });
             rings.must_poll()
         };
         assert!(!polls_after(0) && !polls_after(busy - 1));
@@ -151,7 +151,7 @@ mod tests {
         let small_rounds = (1..100).find(|_| !polls_after(busy - 1));
         assert_eq!(small_rounds, Some(limits::BUSY_ROUNDS));
         assert!(polls_after(busy));
-        bell.round_ended(Round { requests: busy, tasks: 2 });
+        bell.round_ended(RoundStats { requests: busy, tasks: 2 });
         assert!(!rings.must_poll(), "flushers need the processors");
         assert!(polls_after(busy));
         bell.waker.wake_by_ref();

@@ -20,7 +20,7 @@ use super::task::{ScrubStep, Task, TaskDone};
 use crate::metrics::ShardMetrics;
 use crate::threads;
 
-struct Submitted {
+struct SubmittedTask {
     partition: TopicPartition,
     task: Task,
     back: DirectSender,
@@ -30,11 +30,11 @@ struct Submitted {
 /// Submits work to the pool.
 #[derive(Debug, Clone)]
 pub(super) struct FlusherQueue {
-    jobs: Sender<Submitted>,
+    jobs: Sender<SubmittedTask>,
     /// Opens and closes, which may take long.
-    openings: Sender<Submitted>,
+    openings: Sender<SubmittedTask>,
     /// Compaction steps, of at most one log per shard.
-    compactions: Sender<Submitted>,
+    compactions: Sender<SubmittedTask>,
     /// Scrub steps, at most one per shard.
     scrubs: Sender<(ScrubStep, DirectSender)>,
 }
@@ -47,7 +47,7 @@ impl FlusherQueue {
 
     /// Submits a task, which runs in the current span. Its result is sent to `back`.
     pub(super) fn submit(&self, partition: TopicPartition, task: Task, back: &DirectSender) {
-        let submitted = Submitted { partition, task, back: back.clone(), span: Span::current() };
+        let submitted = SubmittedTask { partition, task, back: back.clone(), span: Span::current() };
         let queue = match &submitted.task {
             Task::Job(job) if job.kind() == JobKind::Compact => &self.compactions,
             Task::Job(_) => &self.jobs,
@@ -74,8 +74,8 @@ impl Flushers {
         let mut started = Vec::with_capacity(flushers + openers + 2);
         let jobs = start_threads("flusher", flushers, &mut started, |number| {
             let (metrics, health) = (metrics.clone(), health.clone());
-            let thread = health.flusher(number);
-            move |partition, task: Task| health.wait(thread, partition, || task.perform(&metrics))
+            let thread = health.flusher_thread_index(number);
+            move |partition, task: Task| health.timed_io(thread, partition, || task.perform(&metrics))
         })?;
         // Not timed by `health`: recovery may take long, and no produce request waits for it.
         let openings = start_threads("opener", openers, &mut started, |_| {
@@ -91,7 +91,7 @@ impl Flushers {
         started.push(threads::spawn("scrubber".to_owned(), scrub)?);
         let (compactions, submitted) = crossbeam_channel::unbounded();
         let counted = metrics.clone();
-        started.push(threads::spawn("compactor".to_owned(), move || compact(&submitted, &counted))?);
+        started.push(threads::spawn("compactor".to_owned(), move || run_compactor(&submitted, &counted))?);
         Ok((FlusherQueue { jobs, openings, compactions, scrubs }, Flushers(started)))
     }
 
@@ -111,18 +111,18 @@ fn start_threads<P: Fn(TopicPartition, Task) -> TaskDone + Send + 'static>(
     count: usize,
     started: &mut Vec<JoinHandle<()>>,
     perform: impl Fn(usize) -> P,
-) -> io::Result<Sender<Submitted>> {
+) -> io::Result<Sender<SubmittedTask>> {
     let (submit, submitted) = crossbeam_channel::unbounded();
     for number in 0..count {
         let (submitted, perform) = (submitted.clone(), perform(number));
-        started.push(threads::spawn(format!("{name}-{number}"), move || flush(&submitted, &perform))?);
+        started.push(threads::spawn(format!("{name}-{number}"), move || run_flusher(&submitted, &perform))?);
     }
     Ok(submit)
 }
 
 /// Runs compaction steps at up to [`limits::COMPACTION_BYTES_PER_SECOND`], to leave room for other disk work.
-fn compact(submitted: &Receiver<Submitted>, metrics: &ShardMetrics) {
-    while let Ok(Submitted { partition, task, back, span }) = submitted.recv() {
+fn run_compactor(submitted: &Receiver<SubmittedTask>, metrics: &ShardMetrics) {
+    while let Ok(SubmittedTask { partition, task, back, span }) = submitted.recv() {
         let bytes = match &task {
             Task::Job(job) => job.compacted_bytes(),
             _ => 0,
@@ -134,8 +134,8 @@ fn compact(submitted: &Receiver<Submitted>, metrics: &ShardMetrics) {
     }
 }
 
-fn flush(submitted: &Receiver<Submitted>, perform: &impl Fn(TopicPartition, Task) -> TaskDone) {
-    while let Ok(Submitted { partition, task, back, span }) = submitted.recv() {
+fn run_flusher(submitted: &Receiver<SubmittedTask>, perform: &impl Fn(TopicPartition, Task) -> TaskDone) {
+    while let Ok(SubmittedTask { partition, task, back, span }) = submitted.recv() {
         back.send(Event::Done(partition, span.in_scope(|| perform(partition, task))));
     }
 }

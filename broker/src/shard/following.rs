@@ -19,7 +19,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, Completed, Residency};
 
 use super::assignment::Assignment;
-use super::core::{Core, Outbound};
+use super::core::{Outbound, PartitionCore};
 use super::event::FetchedFrames;
 use super::pace::TokenBucket;
 use super::task::Task;
@@ -27,7 +27,7 @@ use crate::clock::Now;
 
 /// A partition that another broker leads.
 #[derive(Debug)]
-pub(super) struct Following {
+pub(super) struct FollowerRole {
     leader: BrokerId,
     broker_epoch: u64,
     follower: Follower,
@@ -60,9 +60,9 @@ pub(super) struct Following {
     has_logged_wait: bool,
 }
 
-impl Following {
+impl FollowerRole {
     /// Starts following. The request is sent once the leader is reachable.
-    pub(super) fn start(core: &mut Core, leader: BrokerId, assignment: &Assignment) -> Following {
+    pub(super) fn start(core: &mut PartitionCore, leader: BrokerId, assignment: &Assignment) -> FollowerRole {
         let mut actions = Vec::new();
         let start = FollowerStart {
             leader_epoch: assignment.leader_epoch,
@@ -70,12 +70,12 @@ impl Following {
             sync: core.config.sync,
             log_start: core.log.start_offset(),
             high_watermark: core.log.high_watermark(),
-            ends: core.ends(),
+            ends: core.end_offsets(),
             is_counted: assignment.is_counted,
             is_damaged: !core.is_intact(),
-            discardable_before: discardable_before(core, assignment),
+            discardable_before: discardable_epoch_limit(core, assignment),
         };
-        let mut following = Following {
+        let mut following = FollowerRole {
             leader,
             broker_epoch: assignment.broker_epoch,
             follower: Follower::start(start, &mut actions),
@@ -95,11 +95,11 @@ impl Following {
             has_logged_wait: false,
         };
         following.log_wait(core, assignment);
-        following.act(core);
+        following.run_actions(core);
         following
     }
 
-    pub(super) fn end(self, core: &mut Core) {
+    pub(super) fn end(self, core: &mut PartitionCore) {
         if let Some(slot) = self.slot {
             core.outbound.push(Outbound::Unfollow { leader: self.leader, slot });
         }
@@ -109,7 +109,7 @@ impl Following {
         self.leader
     }
 
-    pub(super) fn tombstones_to(&self) -> Offset {
+    pub(super) fn tombstone_drop_limit(&self) -> Offset {
         self.tombstones_to
     }
 
@@ -119,7 +119,7 @@ impl Following {
     }
 
     /// Applies a change of the metadata.
-    pub(super) fn configure(&mut self, core: &mut Core, now: Now, assignment: &Assignment) {
+    pub(super) fn configure(&mut self, core: &mut PartitionCore, now: Now, assignment: &Assignment) {
         let (sync, is_counted) = (core.config.sync, assignment.is_counted);
         self.is_counted = is_counted;
         self.log_wait(core, assignment);
@@ -127,13 +127,13 @@ impl Following {
             // The replica was added to the ISR by a leader that did not know yet that it is incomplete.
             core.outbound.push(Outbound::ReportSuspect);
         }
-        let discardable_before = discardable_before(core, assignment);
-        self.drive(core, now, FollowerInput::Reconfigured { sync, is_counted, discardable_before });
+        let discardable_before = discardable_epoch_limit(core, assignment);
+        self.handle_input(core, now, FollowerInput::Reconfigured { sync, is_counted, discardable_before });
     }
 
-    pub(super) fn on_link_change(&mut self, core: &mut Core, now: Now, is_up: bool) {
+    pub(super) fn on_link_change(&mut self, core: &mut PartitionCore, now: Now, is_up: bool) {
         self.forget_request();
-        self.drive(core, now, if is_up { FollowerInput::LinkUp } else { FollowerInput::LinkDown });
+        self.handle_input(core, now, if is_up { FollowerInput::LinkUp } else { FollowerInput::LinkDown });
     }
 
     /// Records the slot of the outgoing follow request. Returns how much of `credit` is granted at once.
@@ -162,7 +162,7 @@ impl Following {
     /// Handles a message from the leader, unless it is for an earlier request.
     pub(super) fn on_leader_message(
         &mut self,
-        core: &mut Core,
+        core: &mut PartitionCore,
         now: Now,
         message: LeaderMessage,
         frames: FetchedFrames,
@@ -173,7 +173,7 @@ impl Following {
         match message {
             LeaderMessage::Accepted { from, high_watermark, log_start, .. } => {
                 core.health.on_leader_high_watermark(high_watermark);
-                self.drive(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
+                self.handle_input(core, now, FollowerInput::Accepted { from, high_watermark, log_start });
                 if self.follower.is_fetching() {
                     core.on_progress();
                 }
@@ -181,7 +181,11 @@ impl Following {
             LeaderMessage::Diverging { epoch, end, .. } => {
                 let own = core.log.epochs().end_offset_for(epoch, core.log.end_offset());
                 let own = own.map(|(epoch, end)| EpochEnd { epoch, end });
-                self.drive(core, now, FollowerInput::Diverging { leader: EpochEnd { epoch, end }, own });
+                self.handle_input(
+                    core,
+                    now,
+                    FollowerInput::Diverging { leader: EpochEnd { epoch, end }, own },
+                );
             }
             LeaderMessage::Frames { high_watermark, log_start, .. } => {
                 if self.follower.is_fetching() {
@@ -192,19 +196,19 @@ impl Following {
             LeaderMessage::Watermarks { high_watermark, log_start, .. } => {
                 self.watermarks = Some((high_watermark, log_start));
             }
-            LeaderMessage::Chain { end, chain, .. } => self.compare(core, now, end, chain),
+            LeaderMessage::Chain { end, chain, .. } => self.compare_chain_hash(core, now, end, chain),
             LeaderMessage::Tombstones { end, .. } => self.tombstones_to = end,
             LeaderMessage::Refused { code, .. } => {
                 tracing::debug!(partition = %core.shared, leader = %self.leader, %code, "not followed for now");
                 self.forget_request();
-                self.drive(core, now, FollowerInput::Refused);
+                self.handle_input(core, now, FollowerInput::Refused);
             }
         }
     }
 
     /// Compares the leader's chain hash at `end` with this log's. Skips the check if the log is shorter or
     /// the frame is not cached; the leader sends another later.
-    fn compare(&mut self, core: &mut Core, now: Now, end: Offset, chain: Chain) {
+    fn compare_chain_hash(&mut self, core: &mut PartitionCore, now: Now, end: Offset, chain: Chain) {
         if !self.follower.is_fetching() || core.log.is_corrupt() {
             return;
         }
@@ -238,7 +242,7 @@ impl Following {
         // Return credit once half of the window is used, so that the leader does not stall.
         let is_credit_due = match self.pace {
             None => self.owed > self.credit / 2,
-            Some(pace) => self.owed > 0 && pace.affords(self.paced_step(pace, self.owed)),
+            Some(pace) => self.owed > 0 && pace.affords(self.credit_step(pace, self.owed)),
         };
         let ends = match self.report.take() {
             Some(ends) => ends,
@@ -254,36 +258,36 @@ impl Following {
     }
 
     /// Returns the smallest part of `owed` that is worth a credit message.
-    fn paced_step(&self, pace: TokenBucket, owed: u32) -> u32 {
-        pace.step(owed.min(self.credit / 2).max(1))
+    fn credit_step(&self, pace: TokenBucket, owed: u32) -> u32 {
+        pace.credit_step(owed.min(self.credit / 2).max(1))
     }
 
-    fn keep_pace(&mut self, core: &Core, now: Now) {
+    fn throttle_catch_up(&mut self, core: &PartitionCore, now: Now) {
         let wanted = core.config.catch_up_bytes_per_second.filter(|_| !self.is_counted);
         match (&mut self.pace, wanted) {
-            (Some(pace), Some(wanted)) if pace.bytes_per_second() == wanted => pace.pass(now.time),
+            (Some(pace), Some(wanted)) if pace.bytes_per_second() == wanted => pace.refill(now.time),
             (pace, wanted) => *pace = wanted.map(|wanted| TokenBucket::new(wanted, now.time)),
         }
     }
 
     /// Returns when the rate limit allows more credit, beyond the credit sent at the end of this round.
-    fn paced_until(&self) -> Option<Time> {
+    fn throttled_until(&self) -> Option<Time> {
         let (mut pace, mut owed) = (self.pace?, self.owed);
-        if owed > 0 && pace.affords(self.paced_step(pace, owed)) {
+        if owed > 0 && pace.affords(self.credit_step(pace, owed)) {
             owed -= pace.spend(owed);
         }
         let waits = owed > 0 && self.slot.is_some() && self.follower.is_fetching();
-        waits.then(|| pace.affords_at(self.paced_step(pace, owed)))
+        waits.then(|| pace.affords_at(self.credit_step(pace, owed)))
     }
 
     /// Handles damage in the log, which is reset once the controller no longer counts on the replica.
-    pub(super) fn on_damage(&mut self, core: &mut Core, now: Now) {
+    pub(super) fn on_damage(&mut self, core: &mut PartitionCore, now: Now) {
         self.queued.clear();
-        self.drive(core, now, FollowerInput::Damaged);
+        self.handle_input(core, now, FollowerInput::Damaged);
     }
 
     /// Handles a completed log job.
-    pub(super) fn completed(&mut self, core: &mut Core, now: Now, completed: Completed) {
+    pub(super) fn on_job_done(&mut self, core: &mut PartitionCore, now: Now, completed: Completed) {
         if completed.space {
             self.awaits_space = false;
         }
@@ -293,37 +297,37 @@ impl Following {
         }
         if let Some(end) = completed.durable_end {
             core.on_progress();
-            self.drive(core, now, FollowerInput::LocalDurable { end });
+            self.handle_input(core, now, FollowerInput::LocalDurable { end });
         }
         if let Some(start) = completed.log_start.filter(|_| !self.is_truncating()) {
-            self.drive(core, now, FollowerInput::Trimmed { start });
+            self.handle_input(core, now, FollowerInput::Trimmed { start });
         }
         if completed.cut.is_some() {
             self.on_truncated(core, now);
         }
         if completed.is_cut_refused {
             tracing::info!(partition = %core.shared, "the log cannot be truncated there, and is fetched again from the leader");
-            self.drive(core, now, FollowerInput::TruncationFailed);
+            self.handle_input(core, now, FollowerInput::TruncationFailed);
         }
     }
 
-    fn on_truncated(&mut self, core: &mut Core, now: Now) {
+    fn on_truncated(&mut self, core: &mut PartitionCore, now: Now) {
         match self.resets_at.take() {
             Some(at) => {
                 core.on_reset_done();
-                self.drive(core, now, FollowerInput::ResetDone { at });
+                self.handle_input(core, now, FollowerInput::ResetDone { at });
             }
             None => {
-                let (ends, last_epoch) = (core.ends(), last_epoch(core));
-                self.drive(core, now, FollowerInput::Truncated { ends, last_epoch });
+                let (ends, last_epoch) = (core.end_offsets(), last_epoch(core));
+                self.handle_input(core, now, FollowerInput::Truncated { ends, last_epoch });
             }
         }
     }
 
     /// Appends queued frames and collects the jobs that are due.
-    pub(super) fn write(&mut self, core: &mut Core, now: Now, tasks: &mut Vec<Task>) {
+    pub(super) fn write(&mut self, core: &mut PartitionCore, now: Now, tasks: &mut Vec<Task>) {
         if self.follower.deadline().is_some_and(|due| due <= now.time) {
-            self.drive(core, now, FollowerInput::TimePassed);
+            self.handle_input(core, now, FollowerInput::TimePassed);
         }
         while !self.queued.is_empty() && !self.awaits_space && self.follower.is_fetching() {
             self.append_group(core, now);
@@ -331,18 +335,18 @@ impl Following {
         if self.queued.is_empty()
             && let Some((high_watermark, log_start)) = self.watermarks.take()
         {
-            self.drive(core, now, FollowerInput::Watermarks { high_watermark, log_start });
+            self.handle_input(core, now, FollowerInput::Watermarks { high_watermark, log_start });
         }
-        self.keep_pace(core, now);
+        self.throttle_catch_up(core, now);
         let sync = core.wants_sync(now);
         core.next_jobs(now, sync, tasks);
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        [self.follower.deadline(), self.paced_until()].into_iter().flatten().min()
+        [self.follower.deadline(), self.throttled_until()].into_iter().flatten().min()
     }
 
-    fn append_group(&mut self, core: &mut Core, now: Now) {
+    fn append_group(&mut self, core: &mut PartitionCore, now: Now) {
         let bytes_max = core.append_bytes_max();
         let (mut bytes, mut count) = (0, 0);
         for frame in &self.queued {
@@ -364,8 +368,8 @@ impl Following {
                 }
                 core.on_progress();
                 let (end, last_epoch) = (core.log.end_offset(), core.log.leader_epoch());
-                self.drive(core, now, FollowerInput::Appended { end, last_epoch });
-                core.appended(now);
+                self.handle_input(core, now, FollowerInput::Appended { end, last_epoch });
+                core.on_appended(now);
             }
             Err(error) => {
                 for frame in error.frames.into_iter().rev() {
@@ -376,7 +380,7 @@ impl Following {
         }
     }
 
-    fn on_append_error(&mut self, core: &mut Core, now: Now, kind: &AppendFramesErrorKind) {
+    fn on_append_error(&mut self, core: &mut PartitionCore, now: Now, kind: &AppendFramesErrorKind) {
         match kind {
             AppendFramesErrorKind::Append(AppendErrorKind::NoSpaceYet) => self.awaits_space = true,
             // The leader continues without this replica. The log's next job retries the allocation.
@@ -386,14 +390,14 @@ impl Following {
                 | AppendErrorKind::TooManySegments),
             ) => {
                 core.on_shortage(lacking);
-                self.drive(core, now, FollowerInput::Refused);
-                self.leave(core);
+                self.handle_input(core, now, FollowerInput::Refused);
+                self.cancel_follow(core);
             }
             AppendFramesErrorKind::Append(AppendErrorKind::Poisoned(_)) => self.fail(core, now),
             AppendFramesErrorKind::Append(AppendErrorKind::Corrupt) => self.on_damage(core, now),
             AppendFramesErrorKind::Unfitting { .. } if self.follower.may_meet_new_chain() => {
-                self.leave(core);
-                self.drive(core, now, FollowerInput::FramesMismatch);
+                self.cancel_follow(core);
+                self.handle_input(core, now, FollowerInput::FramesMismatch);
             }
             AppendFramesErrorKind::Append(AppendErrorKind::OffsetsExhausted)
             | AppendFramesErrorKind::Frame(_)
@@ -402,53 +406,53 @@ impl Following {
                     partition = %core.shared, leader = %self.leader, error = %kind,
                     "the leader's frames do not continue this log: the two logs have diverged"
                 );
-                self.leave(core);
-                self.drive(core, now, FollowerInput::FramesMismatch);
+                self.cancel_follow(core);
+                self.handle_input(core, now, FollowerInput::FramesMismatch);
             }
         }
     }
 
     /// Cancels the current follow request.
-    fn leave(&mut self, core: &mut Core) {
+    fn cancel_follow(&mut self, core: &mut PartitionCore) {
         if let Some(slot) = self.slot {
             core.outbound.push(Outbound::Unfollow { leader: self.leader, slot });
         }
         self.forget_request();
     }
 
-    fn fail(&mut self, core: &mut Core, now: Now) {
+    fn fail(&mut self, core: &mut PartitionCore, now: Now) {
         self.queued.clear();
         // If the reset itself failed, the state of the files is unknown.
         let resets = core.may_reset() && self.resets_at.is_none();
-        core.fail("a write or sync of its log failed");
+        core.on_write_failure("a write or sync of its log failed");
         let input = match resets {
             true if self.is_truncating() => FollowerInput::TruncationFailed,
             true => FollowerInput::Damaged,
             false => FollowerInput::Failed,
         };
-        self.drive(core, now, input);
+        self.handle_input(core, now, input);
     }
 
     /// Feeds an input to the state machine and runs its actions.
-    fn drive(&mut self, core: &mut Core, now: Now, input: FollowerInput) {
+    fn handle_input(&mut self, core: &mut PartitionCore, now: Now, input: FollowerInput) {
         self.follower.handle(now.time, input, &mut self.actions);
-        self.act(core);
+        self.run_actions(core);
     }
 
-    fn act(&mut self, core: &mut Core) {
+    fn run_actions(&mut self, core: &mut PartitionCore) {
         for action in std::mem::take(&mut self.actions) {
-            self.carry_out(core, action);
+            self.run_action(core, action);
         }
     }
 
-    fn carry_out(&mut self, core: &mut Core, action: FollowerAction) {
+    fn run_action(&mut self, core: &mut PartitionCore, action: FollowerAction) {
         match action {
             FollowerAction::Follow { leader_epoch, last_epoch, end } => {
                 let (leader, broker_epoch) = (self.leader, self.broker_epoch);
                 core.outbound.push(Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end });
             }
             FollowerAction::Truncate { to, is_committed } => self.truncate(core, to, is_committed),
-            FollowerAction::Reset { at, is_committed } => self.restart(core, at, is_committed),
+            FollowerAction::Reset { at, is_committed } => self.restart_log_at(core, at, is_committed),
             FollowerAction::AdvanceHighWatermark { to } => {
                 core.log.set_high_watermark(to);
                 core.offsets_changed = true;
@@ -456,14 +460,14 @@ impl Following {
             FollowerAction::AdvanceLogStart { to } => core.log.advance_log_start(to),
             FollowerAction::Report(ends) => self.report = Some(ends),
             FollowerAction::ReportSuspect => core.outbound.push(Outbound::ReportSuspect),
-            FollowerAction::LeaderLacks { from } => self.leader_lacks(core, from),
+            FollowerAction::LeaderLacks { from } => self.on_leader_missing_records(core, from),
             FollowerAction::Unfollow => {
-                self.leave(core);
+                self.cancel_follow(core);
             }
         }
     }
 
-    fn log_wait(&mut self, core: &Core, assignment: &Assignment) {
+    fn log_wait(&mut self, core: &PartitionCore, assignment: &Assignment) {
         if assignment.absent_witnesses.is_empty() || std::mem::replace(&mut self.has_logged_wait, true) {
             return;
         }
@@ -476,7 +480,7 @@ impl Following {
         );
     }
 
-    fn leader_lacks(&mut self, core: &mut Core, from: Offset) {
+    fn on_leader_missing_records(&mut self, core: &mut PartitionCore, from: Offset) {
         core.outbound.push(Outbound::ReportSuspectLeader {
             leader: self.leader,
             leader_epoch: self.follower.leader_epoch(),
@@ -494,7 +498,7 @@ impl Following {
         );
     }
 
-    fn truncate(&mut self, core: &mut Core, to: Offset, is_committed: bool) {
+    fn truncate(&mut self, core: &mut PartitionCore, to: Offset, is_committed: bool) {
         let (end, high_watermark) = (core.log.end_offset(), core.log.high_watermark());
         self.queued.clear();
         if is_committed {
@@ -509,7 +513,7 @@ impl Following {
         core.log.truncate(to);
     }
 
-    fn restart(&mut self, core: &mut Core, at: Offset, is_committed: bool) {
+    fn restart_log_at(&mut self, core: &mut PartitionCore, at: Offset, is_committed: bool) {
         let end = core.log.end_offset();
         self.queued.clear();
         if core.log.start_offset() == end {
@@ -527,13 +531,13 @@ impl Following {
 }
 
 /// Returns the leader epoch before which committed records may be discarded.
-fn discardable_before(core: &Core, assignment: &Assignment) -> LeaderEpoch {
+fn discardable_epoch_limit(core: &PartitionCore, assignment: &Assignment) -> LeaderEpoch {
     match core.config.is_unclean_election_enabled {
         true => LeaderEpoch(u32::MAX),
         false => assignment.unclean_epoch.unwrap_or_default(),
     }
 }
 
-fn last_epoch(core: &Core) -> Option<LeaderEpoch> {
+fn last_epoch(core: &PartitionCore) -> Option<LeaderEpoch> {
     core.log.epochs().latest().map(|latest| latest.epoch)
 }

@@ -21,7 +21,7 @@ use crate::error::RequestError;
 /// The error number for an unreadable block.
 const EIO: i32 = 5;
 /// How long to wait before repeating a request to delete records.
-const TRIM_AGAIN: Duration = Duration::from_secs(1);
+const TRIM_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A replica's published state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -219,10 +219,10 @@ impl PartitionHandle {
             let request = Request::Trim { partition: self.0.id, to };
             self.0.queue.send(request).await.map_err(|_| RequestError::shutting_down())?;
             let is_over = |watermarks: &Watermarks| watermarks.is_closed || watermarks.log_start >= to;
-            match timeout(TRIM_AGAIN, changes.wait_for(is_over)).await {
+            match timeout(TRIM_RETRY_INTERVAL, changes.wait_for(is_over)).await {
                 Ok(Ok(watermarks)) if !watermarks.is_closed => return Ok(watermarks.log_start),
                 Ok(_) => return Err(RequestError::shutting_down()),
-                Err(_) if !self.role().is_leading => return Err(not_leader(self.role().leader)),
+                Err(_) if !self.role().is_leading => return Err(not_leader_error(self.role().leader)),
                 // Retention by age or size may have chosen another offset meanwhile.
                 Err(_) => {}
             }
@@ -245,7 +245,7 @@ impl PartitionHandle {
             };
             self.0.report_damage(what).await;
         }
-        if is_replicated { damaged_here() } else { error.into() }
+        if is_replicated { damaged_replica_error() } else { error.into() }
     }
 }
 
@@ -298,7 +298,7 @@ impl SharedPartition {
     }
 
     /// Sets the topic's name.
-    pub(super) fn of_topic(self, name: &Arc<str>) -> SharedPartition {
+    pub(super) fn with_topic_name(self, name: &Arc<str>) -> SharedPartition {
         SharedPartition { topic: Some(Arc::clone(name)), ..self }
     }
 
@@ -434,7 +434,7 @@ impl SharedPartition {
 }
 
 /// Returns the error for a partition that this broker does not lead. The request had no effect.
-pub(crate) fn not_leader(leader: Option<BrokerId>) -> RequestError {
+pub(crate) fn not_leader_error(leader: Option<BrokerId>) -> RequestError {
     let message = match leader {
         Some(leader) => format!("broker {leader} leads the partition"),
         None => "the partition has no leader at the moment".to_owned(),
@@ -443,7 +443,7 @@ pub(crate) fn not_leader(leader: Option<BrokerId>) -> RequestError {
 }
 
 /// Returns the error for a damaged replica whose records other brokers have. The request had no effect.
-pub(super) fn damaged_here() -> RequestError {
+pub(super) fn damaged_replica_error() -> RequestError {
     RequestError::new(ErrorCode::NotLeader, "the replica here is damaged, and another takes its place")
 }
 

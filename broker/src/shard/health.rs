@@ -122,13 +122,18 @@ impl DiskHealth {
             .store(write_blocker.map_or(0, |write_blocker| write_blocker as u8), Ordering::Relaxed);
     }
 
-    /// Returns a flusher's thread number for [`DiskHealth::wait`]. A shard uses its own number.
-    pub(super) fn flusher(&self, number: usize) -> usize {
+    /// Returns a flusher's thread number for [`DiskHealth::timed_io`]. A shard uses its own number.
+    pub(super) fn flusher_thread_index(&self, number: usize) -> usize {
         self.blockers.len() + number
     }
 
     /// Runs blocking disk work on this thread, and logs a warning if it is slow.
-    pub(super) fn wait<T>(&self, thread: usize, partition: TopicPartition, work: impl FnOnce() -> T) -> T {
+    pub(super) fn timed_io<T>(
+        &self,
+        thread: usize,
+        partition: TopicPartition,
+        work: impl FnOnce() -> T,
+    ) -> T {
         let began = self.origin.elapsed();
         self.waiting[thread]
             .store(u64::try_from(began.as_nanos()).unwrap_or(u64::MAX).max(1), Ordering::Relaxed);

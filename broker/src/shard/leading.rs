@@ -27,7 +27,7 @@ use quire_storage::{AppendContext, AppendError, AppendErrorKind, Completed, NewB
 use tokio::sync::mpsc;
 
 use super::assignment::Assignment;
-use super::core::{Core, Outbound};
+use super::core::{Outbound, PartitionCore};
 use super::event::{Outcome, SlotProgress};
 use super::handle::PartitionRole;
 use super::link::{Downlink, SlotMessage};
@@ -40,14 +40,14 @@ use crate::error::RequestError;
 
 /// A partition that this broker leads.
 #[derive(Debug)]
-pub(super) struct Leading {
+pub(super) struct LeaderRole {
     leader: Leader,
     /// The broker epoch in which this broker leads.
     broker_epoch: u64,
     /// The state machine's pending actions; empty between events.
     actions: Vec<LeaderAction>,
     /// Batches not yet in the log, in order.
-    queued: VecDeque<Queued>,
+    queued: VecDeque<QueuedBatch>,
     /// The log is allocating space for the first queued batch.
     awaits_space: bool,
     /// When to check again, while queued batches wait for the wall clock to be verified.
@@ -61,7 +61,7 @@ pub(super) struct Leading {
 }
 
 #[derive(Debug)]
-struct Queued {
+struct QueuedBatch {
     batch: NewBatch,
     pending: PendingReply,
 }
@@ -83,14 +83,14 @@ struct FollowerStream {
     tombstones_to: Offset,
 }
 
-impl Leading {
+impl LeaderRole {
     /// Starts leading. Records that are already safe on every in-sync replica are committed at once.
     pub(super) fn start(
-        core: &mut Core,
+        core: &mut PartitionCore,
         now: Now,
         assignment: &Assignment,
         pending: PendingReplies,
-    ) -> Leading {
+    ) -> LeaderRole {
         if assignment.leader_epoch >= core.log.leader_epoch() {
             core.log.start_epoch(assignment.leader_epoch);
         }
@@ -105,12 +105,12 @@ impl Leading {
                 replica_lag: core.limits.replica_lag,
                 log_start: core.log.start_offset(),
                 high_watermark: core.log.high_watermark(),
-                local: core.ends(),
+                local: core.end_offsets(),
             },
             &mut actions,
         );
         let PendingReplies { waiters, broken } = pending;
-        let mut leading = Leading {
+        let mut leading = LeaderRole {
             leader,
             broker_epoch: assignment.broker_epoch,
             actions,
@@ -122,72 +122,72 @@ impl Leading {
             followers: BTreeMap::new(),
             woken_for: (Offset::ZERO, Offset::ZERO, Offset::ZERO),
         };
-        leading.act(core);
+        leading.run_actions(core);
         leading
     }
 
     /// Ends the role. Queued batches get `refusal`. Appended ones, whose outcome is unknown, get `lost`.
     pub(super) fn end(mut self, refusal: &RequestError, lost: &RequestError) {
-        self.stop(refusal);
+        self.reject_writes(refusal);
         self.waiters.fail(lost);
         self.release_followers();
     }
 
     /// Ends the leader epoch when this broker also leads the next. A stream belongs to one epoch, so its
     /// queued batches are rejected, after the replies to its appended ones.
-    pub(super) fn end_for_another(mut self, next: LeaderEpoch) -> PendingReplies {
-        self.stop(&other_leadership(self.leader.leader_epoch(), next));
+    pub(super) fn end_for_reelection(mut self, next: LeaderEpoch) -> PendingReplies {
+        self.reject_writes(&stale_epoch_error(self.leader.leader_epoch(), next));
         self.release_followers();
         PendingReplies { waiters: self.waiters, broken: self.broken }
     }
 
     /// Returns whether the assignment has the broker epoch in which this broker leads.
-    pub(super) fn is_of_registration(&self, assignment: &Assignment) -> bool {
+    pub(super) fn has_same_broker_epoch(&self, assignment: &Assignment) -> bool {
         self.broker_epoch == assignment.broker_epoch
     }
 
     /// Wakes each follower's stream, which then finds that the leader epoch is over.
     fn release_followers(&mut self) {
         for (_, FollowerStream { link, slot, .. }) in std::mem::take(&mut self.followers) {
-            link.moved(slot);
+            link.notify_slot(slot);
         }
     }
 
     /// Queues a batch, which is appended at the end of the round.
-    pub(super) fn produce(&mut self, core: &mut Core, request: ProduceRequest) {
+    pub(super) fn produce(&mut self, core: &mut PartitionCore, request: ProduceRequest) {
         let ProduceRequest { header, batch, leader_epoch, acks, unknown_producer, permit, reply } = request;
-        if is_broken(&mut self.broken, &reply) {
+        if has_stream_failed(&mut self.broken, &reply) {
             return;
         }
         let pending = PendingReply { acks, unknown_producer, reply, permit };
-        match core.health.write_error().cloned().or_else(|| self.refusal(leader_epoch, acks)) {
+        match core.health.write_error().cloned().or_else(|| self.produce_error(leader_epoch, acks)) {
             Some(refusal) => {
-                postpone(&mut core.producers, &header, &refusal);
+                await_producer_retry(&mut core.producers, &header, &refusal);
                 self.refuse(pending, refusal);
             }
-            None => self.queued.push_back(Queued { batch: NewBatch { header, bytes: batch }, pending }),
+            None => self.queued.push_back(QueuedBatch { batch: NewBatch { header, bytes: batch }, pending }),
         }
     }
 
-    fn refusal(&self, leader_epoch: LeaderEpoch, acks: Acks) -> Option<RequestError> {
+    fn produce_error(&self, leader_epoch: LeaderEpoch, acks: Acks) -> Option<RequestError> {
         let current = self.leader.leader_epoch();
         if leader_epoch != current {
-            return Some(other_leadership(leader_epoch, current));
+            return Some(stale_epoch_error(leader_epoch, current));
         }
         let is_short = acks == Acks::All && !self.leader.has_enough_replicas();
         is_short.then(|| not_enough_replicas(self.leader.in_sync().len()))
     }
 
     /// Applies a change of the metadata.
-    pub(super) fn configure(&mut self, core: &mut Core, now: Now, assignment: &Assignment) {
+    pub(super) fn configure(&mut self, core: &mut PartitionCore, now: Now, assignment: &Assignment) {
         let (sync, min_insync_replicas) = (core.config.sync, core.config.min_insync_replicas);
         let membership = assignment.membership.clone();
-        self.drive(core, now, LeaderInput::Reconfigured { membership, sync, min_insync_replicas });
+        self.handle_input(core, now, LeaderInput::Reconfigured { membership, sync, min_insync_replicas });
     }
 
-    pub(super) fn follow(
+    pub(super) fn on_follow(
         &mut self,
-        core: &mut Core,
+        core: &mut PartitionCore,
         now: Now,
         link: &Arc<Downlink>,
         request: &replicate::Follow,
@@ -209,14 +209,14 @@ impl Leading {
         for action in actions {
             match action {
                 LeaderAction::Respond(response) => self.respond_to_follow(core, link, request, response),
-                other => self.carry_out(core, other),
+                other => self.run_action(core, other),
             }
         }
     }
 
     fn respond_to_follow(
         &mut self,
-        core: &Core,
+        core: &PartitionCore,
         link: &Arc<Downlink>,
         request: &replicate::Follow,
         response: FollowResponse,
@@ -247,14 +247,14 @@ impl Leading {
         link.send(SlotMessage { partition: request.partition, leader_epoch, message });
     }
 
-    pub(super) fn unfollow(&mut self, link: &Arc<Downlink>, slot: u32) {
+    pub(super) fn on_unfollow(&mut self, link: &Arc<Downlink>, slot: u32) {
         self.followers.retain(|_, sent| !(sent.slot == slot && Arc::ptr_eq(&sent.link, link)));
     }
 
     /// Handles a progress report, unless it is for an earlier follow request.
     pub(super) fn on_progress(
         &mut self,
-        core: &mut Core,
+        core: &mut PartitionCore,
         now: Now,
         link: &Arc<Downlink>,
         progress: SlotProgress,
@@ -265,12 +265,12 @@ impl Leading {
             return;
         }
         let broker_epoch = sent.broker_epoch;
-        self.drive(core, now, LeaderInput::Progress { follower, broker_epoch, ends: progress.ends });
+        self.handle_input(core, now, LeaderInput::Progress { follower, broker_epoch, ends: progress.ends });
     }
 
-    pub(super) fn proposal_answered(
+    pub(super) fn on_isr_change_result(
         &mut self,
-        core: &mut Core,
+        core: &mut PartitionCore,
         now: Now,
         leader_epoch: LeaderEpoch,
         number: u64,
@@ -285,40 +285,40 @@ impl Leading {
             Outcome::Refused => ProposalOutcome::Refused,
             Outcome::Unknown => ProposalOutcome::Unknown,
         };
-        self.drive(core, now, LeaderInput::ProposalAnswered { number, outcome });
+        self.handle_input(core, now, LeaderInput::ProposalAnswered { number, outcome });
     }
 
     /// Handles damage in the log: resigns, unless this is the only replica.
-    pub(super) fn on_damage(&mut self, core: &mut Core, now: Now) {
+    pub(super) fn on_damage(&mut self, core: &mut PartitionCore, now: Now) {
         if let Some(refusal) = core.health.write_error().cloned() {
-            self.postpone_queued(core, &refusal);
+            self.refuse_queued_retriably(core, &refusal);
         }
         self.awaits_space = false;
         if self.leader.membership().replicas.len() > 1 {
-            self.drive(core, now, LeaderInput::Damaged);
+            self.handle_input(core, now, LeaderInput::Damaged);
         }
     }
 
     /// Handles a completed log job.
-    pub(super) fn completed(&mut self, core: &mut Core, now: Now, completed: Completed) {
+    pub(super) fn on_job_done(&mut self, core: &mut PartitionCore, now: Now, completed: Completed) {
         if completed.space {
             self.awaits_space = false;
         }
         if let Some(end) = completed.durable_end {
-            self.drive(core, now, LeaderInput::LocalDurable { end });
+            self.handle_input(core, now, LeaderInput::LocalDurable { end });
         }
         if let Some(start) = completed.log_start {
-            self.drive(core, now, LeaderInput::Trimmed { start });
+            self.handle_input(core, now, LeaderInput::Trimmed { start });
         }
         if completed.poisoned.is_some() {
-            self.drive(core, now, LeaderInput::SyncFailed);
+            self.handle_input(core, now, LeaderInput::SyncFailed);
         }
     }
 
     /// Appends queued batches, wakes followers, and collects the jobs that are due.
-    pub(super) fn write(&mut self, core: &mut Core, now: Now, tasks: &mut Vec<Task>) {
+    pub(super) fn write(&mut self, core: &mut PartitionCore, now: Now, tasks: &mut Vec<Task>) {
         if self.leader.deadline().is_some_and(|due| due <= now.time) {
-            self.drive(core, now, LeaderInput::TimePassed);
+            self.handle_input(core, now, LeaderInput::TimePassed);
         }
         self.held_until = (now.awaits_verdict && !self.queued.is_empty())
             .then(|| now.time + limits::CLOCK_VERDICT_POLL_INTERVAL);
@@ -330,13 +330,13 @@ impl Leading {
         core.next_jobs(now, sync, tasks);
         if self.awaits_space && core.is_idle() {
             tracing::error!(partition = %core.shared, "an append waits for space, and no job allocates any: this is a defect");
-            self.postpone_queued(core, &RequestError::from(&AppendErrorKind::NoSpaceYet));
+            self.refuse_queued_retriably(core, &RequestError::from(&AppendErrorKind::NoSpaceYet));
             self.awaits_space = false;
         }
     }
 
     /// Lets the log drop the tombstones that every replica has, and followers drop those that the log has dropped.
-    pub(super) fn release_tombstones(&mut self, core: &mut Core) {
+    pub(super) fn release_tombstones(&mut self, core: &mut PartitionCore) {
         let (everywhere, gone) = (self.leader.end_on_every_disk(), core.log.tombstones_gone_to());
         core.log.tombstones_may_go_to(everywhere);
         let end = if gone <= everywhere { gone } else { Offset::ZERO };
@@ -349,19 +349,19 @@ impl Leading {
         }
     }
 
-    fn wake_followers(&mut self, core: &Core) {
+    fn wake_followers(&mut self, core: &PartitionCore) {
         let now = (core.log.end_offset(), core.log.start_offset(), self.leader.high_watermark());
         if std::mem::replace(&mut self.woken_for, now) == now {
             return;
         }
         self.followers.retain(|_, sent| !sent.link.is_closed());
         for sent in self.followers.values() {
-            sent.link.moved(sent.slot);
+            sent.link.notify_slot(sent.slot);
         }
     }
 
     /// Sends the replies that are due.
-    pub(super) fn send_replies(&mut self, core: &Core) {
+    pub(super) fn send_replies(&mut self, core: &PartitionCore) {
         if self.waiters.is_empty() {
             return;
         }
@@ -371,7 +371,7 @@ impl Leading {
             leader: leader.safe_end(),
             log_start: core.log.start_offset(),
         };
-        self.waiters.complete(safe, |end| match leader.sync() {
+        self.waiters.send_due_replies(safe, |end| match leader.sync() {
             Sync::Always => leader.replicas_on_disk(end),
             Sync::Interval => 0,
         });
@@ -393,17 +393,17 @@ impl Leading {
     }
 
     /// Rejects queued batches. Appended ones still get their replies.
-    pub(super) fn stop(&mut self, refusal: &RequestError) {
+    pub(super) fn reject_writes(&mut self, refusal: &RequestError) {
         self.refuse_queued(refusal);
         self.awaits_space = false;
     }
 
     /// Fails every pending reply.
-    pub(super) fn abandon(&mut self, error: &RequestError) {
+    pub(super) fn fail_pending(&mut self, error: &RequestError) {
         self.waiters.fail(error);
     }
 
-    pub(super) fn machine(&self) -> &Leader {
+    pub(super) fn state_machine(&self) -> &Leader {
         &self.leader
     }
 
@@ -419,14 +419,14 @@ impl Leading {
     }
 
     /// Appends as many queued batches as fit in one write, or replies to the first without appending it.
-    fn append_group(&mut self, core: &mut Core, now: Now) {
+    fn append_group(&mut self, core: &mut PartitionCore, now: Now) {
         let count = match self.check_queued(core) {
             Ok(count) => count,
             Err(first) => return self.reply_to_first(core, first),
         };
         let group = self.queued.drain(..count).map(|queued| (queued.batch, queued.pending));
         let (batches, replies): (Vec<_>, Vec<_>) = group.unzip();
-        let numberings: Vec<_> = batches.iter().map(|batch| numbering(&batch.header)).collect();
+        let numberings: Vec<_> = batches.iter().map(|batch| producer_sequence(&batch.header)).collect();
         let at = AppendContext {
             leader_epoch: self.leader.leader_epoch(),
             may_set_back: now.may_set_back,
@@ -444,7 +444,7 @@ impl Leading {
                         core.producers.appended(&numbering, frame);
                     }
                 }
-                self.appended(core, now, &frames, replies);
+                self.on_appended(core, now, &frames, replies);
             }
             Err(AppendError { kind, batches }) => self.on_append_error(core, now, kind, batches, replies),
         }
@@ -453,19 +453,21 @@ impl Leading {
 
     /// Returns how many queued batches go into the next write, at least one, or why the first must not be
     /// appended. A later batch that must not be appended ends the group, so that replies stay in order.
-    fn check_queued(&mut self, core: &mut Core) -> Result<usize, NotAppended> {
+    fn check_queued(&mut self, core: &mut PartitionCore) -> Result<usize, NotAppended> {
         let bytes_max = core.append_bytes_max();
         let (mut bytes, mut count) = (0, 0);
-        while let Some(Queued { batch, pending }) = self.queued.get(count) {
+        while let Some(QueuedBatch { batch, pending }) = self.queued.get(count) {
             bytes += batch.bytes.len();
             if count > 0 && bytes > bytes_max {
                 break;
             }
-            let checked = match is_broken(&mut self.broken, &pending.reply) {
+            let checked = match has_stream_failed(&mut self.broken, &pending.reply) {
                 true => Err(NotAppended::Dropped),
-                false => {
-                    check_sequence(&mut core.producers, numbering(&batch.header), pending.unknown_producer)
-                }
+                false => check_sequence(
+                    &mut core.producers,
+                    producer_sequence(&batch.header),
+                    pending.unknown_producer,
+                ),
             };
             match checked {
                 Ok(()) => count += 1,
@@ -477,8 +479,8 @@ impl Leading {
     }
 
     /// Replies to the first queued batch without appending it.
-    fn reply_to_first(&mut self, core: &mut Core, what: NotAppended) {
-        let Some(Queued { pending, .. }) = self.queued.pop_front() else { return };
+    fn reply_to_first(&mut self, core: &mut PartitionCore, what: NotAppended) {
+        let Some(QueuedBatch { pending, .. }) = self.queued.pop_front() else { return };
         match what {
             NotAppended::Dropped => {}
             NotAppended::Refused(error) => self.refuse(pending, error),
@@ -492,12 +494,18 @@ impl Leading {
                     replicas_on_disk: 0,
                     chain: original.chain,
                 };
-                self.waiters.appended(pending, original.end(), ack);
+                self.waiters.queue_ack(pending, original.end(), ack);
             }
         }
     }
 
-    fn appended(&mut self, core: &mut Core, now: Now, frames: &[FrameHeader], replies: Vec<PendingReply>) {
+    fn on_appended(
+        &mut self,
+        core: &mut PartitionCore,
+        now: Now,
+        frames: &[FrameHeader],
+        replies: Vec<PendingReply>,
+    ) {
         for (frame, pending) in frames.iter().zip(replies) {
             let ack = Ack {
                 base_offset: frame.base_offset,
@@ -507,32 +515,32 @@ impl Leading {
                 replicas_on_disk: 0,
                 chain: frame.chain,
             };
-            self.waiters.appended(pending, frame.next_offset(), ack);
+            self.waiters.queue_ack(pending, frame.next_offset(), ack);
             core.metrics.appended_records.increment(frame.next_offset().0 - frame.base_offset.0);
             core.metrics.appended_bytes.increment(frame.frame_len() as u64);
         }
-        self.drive(core, now, LeaderInput::Appended { end: core.log.end_offset() });
-        core.appended(now);
+        self.handle_input(core, now, LeaderInput::Appended { end: core.log.end_offset() });
+        core.on_appended(now);
     }
 
     fn on_append_error(
         &mut self,
-        core: &mut Core,
+        core: &mut PartitionCore,
         now: Now,
         kind: AppendErrorKind,
         batches: Vec<NewBatch>,
         replies: Vec<PendingReply>,
     ) {
         for (batch, pending) in batches.into_iter().zip(replies).rev() {
-            self.queued.push_front(Queued { batch, pending });
+            self.queued.push_front(QueuedBatch { batch, pending });
         }
         match &kind {
             AppendErrorKind::NoSpaceYet => self.awaits_space = true,
             AppendErrorKind::DiskFull | AppendErrorKind::Exhausted(_) | AppendErrorKind::TooManySegments => {
                 core.on_shortage(&kind);
-                self.postpone_queued(core, &RequestError::from(&kind));
+                self.refuse_queued_retriably(core, &RequestError::from(&kind));
             }
-            AppendErrorKind::Poisoned(_) => self.drive(core, now, LeaderInput::SyncFailed),
+            AppendErrorKind::Poisoned(_) => self.handle_input(core, now, LeaderInput::SyncFailed),
             AppendErrorKind::Corrupt | AppendErrorKind::OffsetsExhausted => {
                 self.refuse_queued(&RequestError::from(&kind));
             }
@@ -540,18 +548,18 @@ impl Leading {
     }
 
     /// Feeds an input to the state machine and runs its actions.
-    fn drive(&mut self, core: &mut Core, now: Now, input: LeaderInput) {
+    fn handle_input(&mut self, core: &mut PartitionCore, now: Now, input: LeaderInput) {
         self.leader.handle(now.time, input, &mut self.actions);
-        self.act(core);
+        self.run_actions(core);
     }
 
-    fn act(&mut self, core: &mut Core) {
+    fn run_actions(&mut self, core: &mut PartitionCore) {
         for action in std::mem::take(&mut self.actions) {
-            self.carry_out(core, action);
+            self.run_action(core, action);
         }
     }
 
-    fn carry_out(&mut self, core: &mut Core, action: LeaderAction) {
+    fn run_action(&mut self, core: &mut PartitionCore, action: LeaderAction) {
         match action {
             LeaderAction::AdvanceHighWatermark { to } => {
                 core.log.set_high_watermark(to);
@@ -560,10 +568,10 @@ impl Leading {
             LeaderAction::Propose(proposal) => core.outbound.push(Outbound::Propose(proposal)),
             LeaderAction::Resign { why } => {
                 let error = match core.log.is_poisoned() {
-                    true => core.fail(&why.to_string()),
+                    true => core.on_write_failure(&why.to_string()),
                     false => RequestError::storage_failed(&why.to_string()),
                 };
-                self.stop(&error);
+                self.reject_writes(&error);
                 self.waiters.fail(&error);
                 core.outbound.push(Outbound::ReportSuspect);
             }
@@ -572,9 +580,9 @@ impl Leading {
     }
 
     /// Rejects the queued batches, and remembers that their producers may retry them.
-    fn postpone_queued(&mut self, core: &mut Core, error: &RequestError) {
+    fn refuse_queued_retriably(&mut self, core: &mut PartitionCore, error: &RequestError) {
         for queued in &self.queued {
-            postpone(&mut core.producers, &queued.batch.header, error);
+            await_producer_retry(&mut core.producers, &queued.batch.header, error);
         }
         self.refuse_queued(error);
     }
@@ -586,13 +594,13 @@ impl Leading {
     }
 
     fn refuse(&mut self, pending: PendingReply, error: RequestError) {
-        let is_first = !is_broken(&mut self.broken, &pending.reply);
+        let is_first = !has_stream_failed(&mut self.broken, &pending.reply);
         if let (true, Reply::Stream(stream)) = (is_first, &pending.reply) {
             self.broken.push(stream.downgrade());
         }
         // An `acks = none` stream has no window to bound its errors, so it gets only the first.
         if is_first || pending.acks != Acks::None {
-            self.waiters.refused(pending, error);
+            self.waiters.queue_error(pending, error);
         }
     }
 }
@@ -623,19 +631,19 @@ fn check_sequence(
 }
 
 /// After a retriable error, makes the producer's later batches wait for the retry of this one.
-fn postpone(producers: &mut ProducerStates, header: &BatchHeader, error: &RequestError) {
-    if let Some(numbering) = numbering(header).filter(|_| error.code.is_retriable()) {
+fn await_producer_retry(producers: &mut ProducerStates, header: &BatchHeader, error: &RequestError) {
+    if let Some(numbering) = producer_sequence(header).filter(|_| error.code.is_retriable()) {
         producers.postpone(&numbering, error.code);
     }
 }
 
 /// Returns the batch's producer id, epoch and sequence, which the listener has validated.
-fn numbering(header: &BatchHeader) -> Option<Numbering> {
+fn producer_sequence(header: &BatchHeader) -> Option<Numbering> {
     header.numbering().ok().flatten()
 }
 
 /// Returns whether the stream was already sent an error.
-fn is_broken(broken: &mut Vec<mpsc::WeakSender<ProduceReply>>, reply: &Reply) -> bool {
+fn has_stream_failed(broken: &mut Vec<mpsc::WeakSender<ProduceReply>>, reply: &Reply) -> bool {
     let Reply::Stream(stream) = reply else { return false };
     if broken.is_empty() {
         return false;
@@ -650,7 +658,7 @@ fn is_broken(broken: &mut Vec<mpsc::WeakSender<ProduceReply>>, reply: &Reply) ->
 }
 
 /// Returns the error for a stream that was opened in another leader epoch.
-fn other_leadership(opened_in: LeaderEpoch, current: LeaderEpoch) -> RequestError {
+fn stale_epoch_error(opened_in: LeaderEpoch, current: LeaderEpoch) -> RequestError {
     let message = format!("the stream was opened in leader epoch {opened_in}, it is {current} now");
     RequestError::new(ErrorCode::FencedLeaderEpoch, message)
 }

@@ -92,7 +92,7 @@ impl Downlink {
         self.send(SlotMessage { partition, leader_epoch, message });
     }
 
-    pub(super) fn moved(&self, slot: u32) {
+    pub(super) fn notify_slot(&self, slot: u32) {
         self.lock().moved.insert(slot);
         self.wake.notify_one();
     }
@@ -180,7 +180,7 @@ impl Uplink {
     }
 
     /// Queues a progress report, merging it with an unsent one for the same slot.
-    pub(super) fn on_progress(&self, progress: Progress) {
+    pub(super) fn queue_progress(&self, progress: Progress) {
         let mut mailbox = self.lock();
         let earlier = mailbox.progress.insert(progress.slot, progress);
         if let (Some(earlier), Some(entry)) = (earlier, mailbox.progress.get_mut(&progress.slot)) {
@@ -252,9 +252,9 @@ mod tests {
         let uplink = Uplink::new(BrokerId(1));
         let entry =
             |slot, credit, end| Progress { slot, credit, log_end: Offset(end), durable_end: Offset(end) };
-        uplink.on_progress(entry(4, 10, 5));
-        uplink.on_progress(entry(2, 0, 7));
-        uplink.on_progress(entry(4, 30, 9));
+        uplink.queue_progress(entry(4, 10, 5));
+        uplink.queue_progress(entry(2, 0, 7));
+        uplink.queue_progress(entry(4, 30, 9));
         let expected = FollowerMessage::Progress(vec![entry(2, 0, 7), entry(4, 40, 9)]);
         assert_eq!(uplink.take(), [expected]);
         assert_eq!(uplink.take(), []);
@@ -263,8 +263,8 @@ mod tests {
     #[test]
     fn repeated_updates_of_one_slot_are_merged() {
         let downlink = Downlink::new(BrokerId(1));
-        downlink.moved(3);
-        downlink.moved(3);
+        downlink.notify_slot(3);
+        downlink.notify_slot(3);
         downlink.grant([(3, 100), (3, 50), (4, 0)].into_iter());
         let taken = downlink.take();
         assert_eq!(taken.moved, BTreeSet::from([3]));

@@ -8,16 +8,16 @@ use super::handle::SharedPartition;
 use super::partitions::Partitions;
 
 /// Maximum topics named in one message.
-const NAMED_MAX: usize = 5;
+const LOGGED_TOPICS_MAX: usize = 5;
 
 /// Waits until each of these logs is open or failed to open, and reports those that are missing.
-pub(super) async fn report(partitions: Partitions, opened: Vec<Arc<SharedPartition>>) {
+pub(super) async fn report_missing_logs(partitions: Partitions, opened: Vec<Arc<SharedPartition>>) {
     for shared in &opened {
-        partitions.was_opened(shared.id).await;
+        partitions.wait_open_attempt(shared.id).await;
     }
     let missing = |is_replicated: bool| {
         let missing = opened.iter().filter(|shared| shared.was_missing());
-        summary(
+        count_by_topic(
             missing
                 .filter(|shared| shared.is_replicated() == is_replicated)
                 .map(|shared| shared.topic_name()),
@@ -38,14 +38,14 @@ pub(super) async fn report(partitions: Partitions, opened: Vec<Arc<SharedPartiti
 }
 
 /// Formats `3 partitions (2 of orders, 1 of payments)` from each partition's topic. `None` if there are none.
-fn summary<'a>(topics: impl Iterator<Item = &'a str>) -> Option<String> {
+fn count_by_topic<'a>(topics: impl Iterator<Item = &'a str>) -> Option<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     topics.for_each(|topic| *counts.entry(topic).or_default() += 1);
     let partitions: usize = counts.values().sum();
     let mut named: Vec<_> =
-        counts.iter().take(NAMED_MAX).map(|(topic, count)| format!("{count} of {topic}")).collect();
-    if counts.len() > NAMED_MAX {
-        named.push(format!("and {} more topics", counts.len() - NAMED_MAX));
+        counts.iter().take(LOGGED_TOPICS_MAX).map(|(topic, count)| format!("{count} of {topic}")).collect();
+    if counts.len() > LOGGED_TOPICS_MAX {
+        named.push(format!("and {} more topics", counts.len() - LOGGED_TOPICS_MAX));
     }
     let noun = if partitions == 1 { "partition" } else { "partitions" };
     (partitions > 0).then(|| format!("{partitions} {noun} ({})", named.join(", ")))
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn missing_logs_are_counted_by_topic() {
-        let text = |topics: &[&str]| summary(topics.iter().copied());
+        let text = |topics: &[&str]| count_by_topic(topics.iter().copied());
         assert_eq!(text(&[]), None);
         assert_eq!(text(&["orders"]).as_deref(), Some("1 partition (1 of orders)"));
         assert_eq!(text(&["b", "a", "b"]).as_deref(), Some("3 partitions (1 of a, 2 of b)"));

@@ -58,17 +58,17 @@ use tokio::sync::oneshot;
 
 use crate::error::RequestError;
 use crate::metrics::ShardMetrics;
-use compacting::Compacting;
-use partition::{Opened, Partition};
-use replication::Replication;
-use scrubbing::Scrubbing;
+use compacting::CompactionPass;
+use partition::{OpenedPartition, Partition};
+use replication::FollowedLeaders;
+use scrubbing::ScrubSchedule;
 
 use crate::clock::Now;
 pub use assign::{may_remove_replica, remove_topic};
 pub use assignment::Assignment;
 pub use core::Limits;
 pub use event::{Closed, Event, FetchedFrames, Outcome, Outgoing, SlotProgress};
-pub(crate) use handle::not_leader;
+pub(crate) use handle::not_leader_error;
 pub use handle::{PartitionHandle, PartitionRole, PartitionState, SharedPartition, Watermarks};
 pub(crate) use health::DiskHealth;
 pub use health::{SlowDisk, WriteBlocker};
@@ -107,7 +107,7 @@ pub struct Shard {
     store: Store,
     limits: Limits,
     slots: BTreeMap<TopicPartition, Slot>,
-    replication: Replication,
+    replication: FollowedLeaders,
     /// Partitions to process at the end of this round.
     touched: Vec<TopicPartition>,
     /// When partitions must be processed even if no event arrives.
@@ -116,9 +116,9 @@ pub struct Shard {
     shortages: BTreeMap<TopicPartition, Shortage>,
     retention_interval: Duration,
     retention_due: Time,
-    scrubbing: Option<Scrubbing>,
-    compacting: Compacting,
-    closing: Option<Closing>,
+    scrubbing: Option<ScrubSchedule>,
+    compacting: CompactionPass,
+    closing: Option<ShardShutdown>,
     metrics: Arc<ShardMetrics>,
 }
 
@@ -164,7 +164,7 @@ enum CloseReason {
 }
 
 #[derive(Debug)]
-struct Closing {
+struct ShardShutdown {
     done: Option<oneshot::Sender<Closed>>,
     closed: Closed,
 }
@@ -184,14 +184,14 @@ impl Shard {
             store,
             limits,
             slots: BTreeMap::new(),
-            replication: Replication::new(limits.fetch_bytes),
+            replication: FollowedLeaders::new(limits.fetch_bytes),
             touched: Vec::new(),
             deadlines: BTreeSet::new(),
             shortages: BTreeMap::new(),
             retention_interval,
             retention_due: now.time + retention_interval,
             scrubbing: None,
-            compacting: Compacting::default(),
+            compacting: CompactionPass::default(),
             closing: None,
             metrics,
         }
@@ -201,17 +201,17 @@ impl Shard {
     pub fn apply(&mut self, now: Now, event: Event, tasks: &mut Vec<(TopicPartition, Task)>) {
         match event {
             Event::Produce(id, request) => self.produce(id, request),
-            Event::Done(id, done) => self.done(now, id, done, tasks),
+            Event::Done(id, done) => self.on_task_done(now, id, done, tasks),
             Event::Damaged { partition, what } => {
                 if let Some(Slot::Open { partition: open, .. }) = self.slots.get_mut(&partition) {
                     open.on_damage(now, what);
-                    self.touch(partition);
+                    self.mark_dirty(partition);
                 }
             }
             Event::Trim { partition, to } => {
                 if let Some(Slot::Open { partition: open, end: None }) = self.slots.get_mut(&partition) {
                     open.trim(to);
-                    self.touch(partition);
+                    self.mark_dirty(partition);
                 }
             }
             Event::Scrubbed(done) => self.on_scrubbed(now, done),
@@ -219,13 +219,13 @@ impl Shard {
             Event::Configure { partition, assignment, config } => match self.slots.get_mut(&partition) {
                 Some(Slot::Open { partition: open, end: None }) => {
                     open.configure(now, assignment, config);
-                    self.touch(partition);
-                    self.relink(now, partition);
+                    self.mark_dirty(partition);
+                    self.update_leader_link(now, partition);
                 }
                 Some(Slot::Open { .. }) | None => {}
                 Some(Slot::Failed { shared, .. }) => {
                     shared.configure(assignment, config);
-                    self.recover(partition, tasks);
+                    self.on_open_failure(partition, tasks);
                 }
                 Some(Slot::Opening { shared, .. } | Slot::Closing { shared }) => {
                     shared.configure(assignment, config);
@@ -237,9 +237,11 @@ impl Shard {
             | Event::LinkUp { .. }
             | Event::LinkDown { .. }
             | Event::FromLeader { .. }
-            | Event::ProposalAnswered { .. } => self.replicate(now, event),
-            Event::BrokerRemoved(broker) => self.replication.forget(broker),
-            Event::Remove { partition, done } => self.end(partition, CloseReason::Remove(vec![done])),
+            | Event::ProposalAnswered { .. } => self.on_replication_event(now, event),
+            Event::BrokerRemoved(broker) => self.replication.forget_leader(broker),
+            Event::Remove { partition, done } => {
+                self.close_partition(partition, CloseReason::Remove(vec![done]))
+            }
             Event::Close { done } => self.close(done),
         }
     }
@@ -247,14 +249,14 @@ impl Shard {
     /// First half of ending a round: appends queued batches and collects disk tasks, so that the disk is busy
     /// while replies are sent.
     pub fn write(&mut self, now: Now, tasks: &mut Vec<(TopicPartition, Task)>) {
-        self.take_due(now, tasks);
+        self.run_timers(now, tasks);
         let mut jobs = Vec::new();
         for at in 0..self.touched.len() {
             let id = self.touched[at];
             let Some(Slot::Open { partition, end }) = self.slots.get_mut(&id) else { continue };
             match end {
                 None => partition.write(now, &mut jobs),
-                Some(CloseReason::Close) => partition.wind_down(now, &mut jobs),
+                Some(CloseReason::Close) => partition.collect_closing_jobs(now, &mut jobs),
                 Some(CloseReason::Remove(_)) => {}
             }
             // A closing partition's role no longer handles its deadline, which would fire again and again.
@@ -281,7 +283,7 @@ impl Shard {
             partition.is_touched = false;
             partition.send_replies();
             if end.is_some() && partition.is_idle() {
-                self.release(id, tasks);
+                self.release_if_idle(id, tasks);
             } else if partition.awaits_salvage() && partition.is_idle() {
                 self.salvage(id, tasks);
             }
@@ -292,7 +294,7 @@ impl Shard {
     /// Returns when the next round is due if no event arrives.
     pub fn deadline(&self) -> Option<Time> {
         let first = self.deadlines.first().map(|(due, _)| *due);
-        let scrub = self.scrubbing.as_ref().and_then(Scrubbing::due);
+        let scrub = self.scrubbing.as_ref().and_then(ScrubSchedule::next_step_time);
         [first, scrub, Some(self.retention_due)].into_iter().flatten().min()
     }
 
@@ -308,7 +310,7 @@ impl Shard {
     /// Returns a partition's log end and durable end, if its log is open.
     pub fn ends(&self, id: TopicPartition) -> Option<Progress> {
         match self.slots.get(&id) {
-            Some(Slot::Open { partition, .. }) => Some(partition.ends()),
+            Some(Slot::Open { partition, .. }) => Some(partition.end_offsets()),
             _ => None,
         }
     }
@@ -329,7 +331,7 @@ impl Shard {
         }
     }
 
-    fn touch(&mut self, id: TopicPartition) {
+    fn mark_dirty(&mut self, id: TopicPartition) {
         if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id)
             && !std::mem::replace(&mut partition.is_touched, true)
         {
@@ -346,7 +348,7 @@ impl Shard {
                     .state()
                     .error()
                     .unwrap_or_else(|| RequestError::unavailable("the log is being opened")),
-                (None, _) => deleted(),
+                (None, _) => deleted_error(),
             };
             request.reply.refuse(error);
             return;
@@ -368,7 +370,7 @@ impl Shard {
         assert!(earlier.is_none(), "a partition is assigned once");
     }
 
-    fn done(
+    fn on_task_done(
         &mut self,
         now: Now,
         id: TopicPartition,
@@ -378,18 +380,18 @@ impl Shard {
         match done {
             TaskDone::Job(done) => {
                 if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
-                    partition.job_done(now, done);
+                    partition.on_job_done(now, done);
                 }
-                self.touch(id);
+                self.mark_dirty(id);
                 self.compact_next(now);
-                self.relink(now, id);
+                self.update_leader_link(now, id);
             }
-            TaskDone::Opened(opened) => self.opened(now, id, *opened, tasks),
-            TaskDone::Closed(result) => self.log_closed(id, &result),
+            TaskDone::Opened(opened) => self.on_log_opened(now, id, *opened, tasks),
+            TaskDone::Closed(result) => self.on_log_closed(id, &result),
         }
     }
 
-    fn opened(
+    fn on_log_opened(
         &mut self,
         now: Now,
         id: TopicPartition,
@@ -414,10 +416,11 @@ impl Shard {
                     true if is_salvaged || !shared.is_replicated() => Trust::Suspect,
                     true => Trust::Unreported(None),
                 };
-                let opened = Opened { log, producers, trust, shortage: self.shortages.get(&id).copied() };
+                let opened =
+                    OpenedPartition { log, producers, trust, shortage: self.shortages.get(&id).copied() };
                 let mut partition = Box::new(Partition::open(now, broker, limits, shared, opened, metrics));
                 if let Some(end) = &end {
-                    partition.stop(refusal(end));
+                    partition.reject_writes(closing_error(end));
                 }
                 Slot::Open { partition, end }
             }
@@ -452,7 +455,7 @@ impl Shard {
                     None => Slot::Failed { shared, recovery },
                     Some(end) => {
                         self.shortages.remove(&id);
-                        confirm(end, &shared);
+                        confirm_closed(end, &shared);
                         return;
                     }
                 }
@@ -460,14 +463,14 @@ impl Shard {
         };
         self.slots.insert(id, slot);
         // The metadata that allows a recovery may have arrived during the open.
-        self.recover(id, tasks);
-        self.touch(id);
-        self.relink(now, id);
+        self.on_open_failure(id, tasks);
+        self.mark_dirty(id);
+        self.update_leader_link(now, id);
     }
 
     /// Handles a log that could not be opened. The replica is reported as suspect while the controller counts on it. After that, or once
     /// it is elected uncleanly, a new log replaces it.
-    fn recover(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+    fn on_open_failure(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let Some(Slot::Failed { shared, recovery }) = self.slots.get(&id) else { return };
         let (shared, recovery) = (shared.clone(), *recovery);
         let assignment = shared.assignment();
@@ -494,7 +497,7 @@ impl Shard {
 
     /// Starts closing a partition. The first reason stays: a removal that arrives while the shard is closing
     /// is not confirmed, and the next start performs it.
-    fn end(&mut self, id: TopicPartition, ending: CloseReason) {
+    fn close_partition(&mut self, id: TopicPartition, ending: CloseReason) {
         match self.slots.get_mut(&id) {
             Some(Slot::Open { end: Some(first), .. } | Slot::Opening { end: Some(first), .. }) => {
                 if let (CloseReason::Remove(senders), CloseReason::Remove(more)) = (first, ending) {
@@ -502,23 +505,23 @@ impl Shard {
                 }
             }
             Some(Slot::Open { partition, end }) => {
-                partition.stop(refusal(&ending));
+                partition.reject_writes(closing_error(&ending));
                 if let CloseReason::Remove(_) = ending {
-                    partition.abandon(&deleted());
+                    partition.fail_pending(&deleted_error());
                     partition.shared().publish_state(PartitionState::Closed);
                 }
                 *end = Some(ending);
-                self.touch(id);
-                self.unlink(id);
+                self.mark_dirty(id);
+                self.detach_from_leader(id);
             }
             Some(Slot::Opening { end, .. }) => *end = Some(ending),
             Some(Slot::Failed { shared, .. }) => {
-                confirm(ending, shared);
+                confirm_closed(ending, shared);
                 self.slots.remove(&id);
                 self.shortages.remove(&id);
             }
             Some(Slot::Closing { .. }) => {}
-            None => confirm_unheld(ending),
+            None => confirm_removal(ending),
         }
     }
 
@@ -536,7 +539,7 @@ impl Shard {
         if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
             partition.end_current_role();
         }
-        self.unlink(id);
+        self.detach_from_leader(id);
         let Some(Slot::Open { partition, .. }) = self.slots.remove(&id) else {
             unreachable!("the partition is open");
         };
@@ -548,7 +551,7 @@ impl Shard {
     }
 
     /// Releases a closing partition that has no running job.
-    fn release(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
+    fn release_if_idle(&mut self, id: TopicPartition, tasks: &mut Vec<(TopicPartition, Task)>) {
         let Some(Slot::Open { mut partition, end: Some(end) }) = self.slots.remove(&id) else {
             unreachable!("only an open partition that is closing is released");
         };
@@ -556,10 +559,10 @@ impl Shard {
             self.deadlines.remove(&(scheduled, id));
         }
         self.shortages.remove(&id);
-        partition.abandon(&refusal(&end));
+        partition.fail_pending(&closing_error(&end));
         let shared = partition.shared().clone();
         match end {
-            CloseReason::Remove(_) => confirm(end, &shared),
+            CloseReason::Remove(_) => confirm_closed(end, &shared),
             CloseReason::Close => {
                 tasks.push((id, Task::Close(Box::new(partition.into_log()))));
                 self.slots.insert(id, Slot::Closing { shared });
@@ -574,13 +577,13 @@ impl Shard {
             Slot::Closing { .. } | Slot::Failed { .. } => false,
         };
         let partitions = self.slots.values().filter(is_to_close).count();
-        self.closing = Some(Closing { done: Some(done), closed: Closed { partitions, clean: 0 } });
+        self.closing = Some(ShardShutdown { done: Some(done), closed: Closed { partitions, clean: 0 } });
         for id in held {
-            self.end(id, CloseReason::Close);
+            self.close_partition(id, CloseReason::Close);
         }
     }
 
-    fn log_closed(&mut self, id: TopicPartition, result: &Result<(), CloseError>) {
+    fn on_log_closed(&mut self, id: TopicPartition, result: &Result<(), CloseError>) {
         let closed = match self.slots.remove(&id) {
             Some(Slot::Closing { shared }) => {
                 shared.publish_state(PartitionState::Closed);
@@ -609,13 +612,13 @@ impl Shard {
     }
 
     /// Touches partitions whose deadline has passed. Periodically applies retention and retries failed logs.
-    fn take_due(&mut self, now: Now, tasks: &mut Vec<(TopicPartition, Task)>) {
+    fn run_timers(&mut self, now: Now, tasks: &mut Vec<(TopicPartition, Task)>) {
         while let Some((due, id)) = self.deadlines.first().copied().filter(|(due, _)| *due <= now.time) {
             self.deadlines.remove(&(due, id));
             if let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) {
                 partition.scheduled = None;
             }
-            self.touch(id);
+            self.mark_dirty(id);
         }
         if self.retention_due > now.time {
             return;
@@ -630,11 +633,11 @@ impl Shard {
         for id in failed {
             self.reopen(id, tasks);
         }
-        self.compacting.begin_round(self.slots.keys().copied());
+        self.compacting.start_pass(self.slots.keys().copied());
         for (id, slot) in &mut self.slots {
             match slot {
                 Slot::Open { partition, end: None } => {
-                    partition.retain(now);
+                    partition.apply_retention(now);
                     if !std::mem::replace(&mut partition.is_touched, true) {
                         self.touched.push(*id);
                     }
@@ -662,24 +665,24 @@ fn open_task(store: &Store, shared: &handle::SharedPartition) -> Task {
     }
 }
 
-fn deleted() -> RequestError {
+fn deleted_error() -> RequestError {
     RequestError::new(ErrorCode::UnknownTopic, "the topic was deleted")
 }
 
-fn refusal(end: &CloseReason) -> RequestError {
+fn closing_error(end: &CloseReason) -> RequestError {
     match end {
-        CloseReason::Remove(_) => deleted(),
+        CloseReason::Remove(_) => deleted_error(),
         CloseReason::Close => RequestError::shutting_down(),
     }
 }
 
 /// Publishes the partition as closed, and confirms a removal.
-fn confirm(end: CloseReason, shared: &handle::SharedPartition) {
+fn confirm_closed(end: CloseReason, shared: &handle::SharedPartition) {
     shared.publish_state(PartitionState::Closed);
-    confirm_unheld(end);
+    confirm_removal(end);
 }
 
-fn confirm_unheld(end: CloseReason) {
+fn confirm_removal(end: CloseReason) {
     if let CloseReason::Remove(senders) = end {
         for done in senders {
             // The assigner is waiting, unless the broker is shutting down.

@@ -28,7 +28,7 @@ impl TokenBucket {
     }
 
     /// Adds the bytes earned up to `now`.
-    pub(super) fn pass(&mut self, now: Time) {
+    pub(super) fn refill(&mut self, now: Time) {
         let earned = now.since(self.at).as_nanos() * u128::from(self.bytes_per_second) / NANOS_PER_SECOND;
         // Leaving `at` unchanged keeps a fraction of a byte.
         if earned > 0 {
@@ -39,7 +39,7 @@ impl TokenBucket {
     }
 
     /// Returns the smallest part of `bytes` that is worth a credit message.
-    pub(super) fn step(&self, bytes: u32) -> u32 {
+    pub(super) fn credit_step(&self, bytes: u32) -> u32 {
         bytes.min(u32::try_from(self.bytes_per_second / STEPS_PER_SECOND).unwrap_or(u32::MAX).max(1))
     }
 
@@ -66,21 +66,21 @@ impl TokenBucket {
 mod tests {
     use super::*;
 
-    fn after(millis: u64) -> Time {
+    fn after_ms(millis: u64) -> Time {
         Time::after_origin(Duration::from_millis(millis))
     }
 
     #[test]
     fn no_more_is_spent_than_a_seconds_worth_and_the_rate() {
         let mut pace = TokenBucket::new(1000, Time::ZERO);
-        assert_eq!((pace.spend(500), pace.affords(1), pace.step(500)), (0, false, 100));
+        assert_eq!((pace.spend(500), pace.affords(1), pace.credit_step(500)), (0, false, 100));
         let mut spent = 0;
         for millis in 1..=10_000 {
-            pace.pass(after(millis));
+            pace.refill(after_ms(millis));
             spent += pace.spend(7);
         }
         assert_eq!(spent, 10_000);
-        pace.pass(after(60_000));
+        pace.refill(after_ms(60_000));
         assert_eq!((pace.spend(u32::MAX), pace.spend(1)), (1000, 0));
     }
 
@@ -88,12 +88,12 @@ mod tests {
     fn affords_at_is_exact() {
         for bytes_per_second in [1, 3, 65_536, 1 << 40, u64::MAX] {
             for bytes in [1, 2, 65_537] {
-                let mut pace = TokenBucket::new(bytes_per_second, after(5));
+                let mut pace = TokenBucket::new(bytes_per_second, after_ms(5));
                 let due = pace.affords_at(bytes);
                 let mut early = pace;
-                early.pass(pace.at + due.since(pace.at).saturating_sub(Duration::from_nanos(1)));
+                early.refill(pace.at + due.since(pace.at).saturating_sub(Duration::from_nanos(1)));
                 assert!(!early.affords(bytes));
-                pace.pass(due);
+                pace.refill(due);
                 let is_more_than_a_second = u64::from(bytes) > bytes_per_second;
                 assert!(pace.affords(bytes) || is_more_than_a_second, "{bytes} at {bytes_per_second}");
             }
@@ -104,7 +104,7 @@ mod tests {
     fn fractions_of_a_byte_add_up() {
         let mut pace = TokenBucket::new(1, Time::ZERO);
         for nanos in 0..=10 {
-            pace.pass(Time::ZERO + Duration::from_millis(nanos * 100));
+            pace.refill(Time::ZERO + Duration::from_millis(nanos * 100));
         }
         assert!(pace.affords(1));
     }

@@ -19,11 +19,11 @@ use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
 use quire_storage::{Completed, JobDone, Log, LogReader, PoisonReason, ReadError, Shortage};
 
 use super::assignment::Assignment;
-use super::core::{Core, Limits, Outbound, log_options};
+use super::core::{Limits, Outbound, PartitionCore, log_options};
 use super::event::{FetchedFrames, Outcome, SlotProgress};
-use super::following::Following;
-use super::handle::{PartitionRole, PartitionState, SharedPartition, is_damage, not_leader};
-use super::leading::{Leading, PendingReplies};
+use super::following::FollowerRole;
+use super::handle::{PartitionRole, PartitionState, SharedPartition, is_damage, not_leader_error};
+use super::leading::{LeaderRole, PendingReplies};
 use super::link::Downlink;
 use super::request::ProduceRequest;
 use super::task::Task;
@@ -34,7 +34,7 @@ use crate::metrics::ShardMetrics;
 /// A partition whose log is open.
 #[derive(Debug)]
 pub(super) struct Partition {
-    core: Core,
+    core: PartitionCore,
     role: Role,
     /// The assignment of `role`, or of the next role while the log is being truncated.
     assignment: Arc<Assignment>,
@@ -52,7 +52,7 @@ pub(super) struct Partition {
 
 /// A log that was just opened.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenedPartition {
     pub(super) log: Log,
     pub(super) producers: ProducerStates,
     pub(super) trust: Trust,
@@ -62,15 +62,15 @@ pub(super) struct Opened {
 
 #[derive(Debug)]
 enum Role {
-    Leading(Box<Leading>),
-    Following(Box<Following>),
+    Leading(Box<LeaderRole>),
+    Following(Box<FollowerRole>),
     /// No leader is known, or the replica can neither lead nor follow. Committed records can still be read.
     Idle,
 }
 
 /// Returns why writes are rejected if the log has a later leader epoch than the metadata. After a crash the
 /// local metadata may lag briefly, until the quorum reports its commit index.
-fn outdated_leadership(led: LeaderEpoch, logged: LeaderEpoch) -> Option<String> {
+fn stale_metadata_reason(led: LeaderEpoch, logged: LeaderEpoch) -> Option<String> {
     (led < logged).then(|| {
         format!(
             "it was written in leader epoch {logged}, but the metadata has only {led}: it waits until the metadata here \
@@ -86,17 +86,17 @@ impl Partition {
         broker: BrokerId,
         limits: Limits,
         shared: Arc<SharedPartition>,
-        opened: Opened,
+        opened: OpenedPartition,
         metrics: Arc<ShardMetrics>,
     ) -> Partition {
-        let Opened { mut log, producers, trust, shortage } = opened;
+        let OpenedPartition { mut log, producers, trust, shortage } = opened;
         let (config, assignment) = (shared.config(), shared.assignment());
         // The settings may have changed while the log was being opened.
         log.set_options(log_options(&config));
         // Recovery reads only the log's tail, so it misses damage that a reader found before the last stop.
         let marked = || log.is_corrupt().then(|| "the damage was found before the broker started".to_owned());
         let damage = log.corruption().map(ToString::to_string).or_else(marked);
-        let outdated = outdated_leadership(assignment.leader_epoch, log.leader_epoch());
+        let outdated = stale_metadata_reason(assignment.leader_epoch, log.leader_epoch());
         let (writes, state) = match (damage, outdated) {
             (Some(what), _) => {
                 (Writes::Damaged(RequestError::corrupt_log(&what)), PartitionState::Corrupt { what })
@@ -109,7 +109,7 @@ impl Partition {
         let health = Health::new(trust, writes, shortage);
         let reader = log.reader();
         let mut partition = Partition {
-            core: Core::new(broker, limits, shared, config, log, health, metrics),
+            core: PartitionCore::new(broker, limits, shared, config, log, health, metrics),
             role: Role::Idle,
             assignment,
             is_role_pending: true,
@@ -132,7 +132,7 @@ impl Partition {
         }
         partition.core.shared.publish_state(state);
         // The log opened, so there is some room. Confirm that it is enough to end the shortage.
-        partition.core.look_for_room();
+        partition.core.check_shortage_ended();
         partition
     }
 
@@ -140,15 +140,15 @@ impl Partition {
     fn enter_read_only(&mut self, now: Now, reason: PoisonReason) {
         let failed = Completed { poisoned: Some(reason), ..Completed::default() };
         match &mut self.role {
-            Role::Leading(leading) => leading.completed(&mut self.core, now, failed),
-            Role::Following(following) => following.completed(&mut self.core, now, failed),
-            Role::Idle => drop(self.core.fail("the log could not be written")),
+            Role::Leading(leading) => leading.on_job_done(&mut self.core, now, failed),
+            Role::Following(following) => following.on_job_done(&mut self.core, now, failed),
+            Role::Idle => drop(self.core.on_write_failure("the log could not be written")),
         }
     }
 
     /// Returns the log end and the durable end.
-    pub(super) fn ends(&self) -> quire_engine::replication::Progress {
-        self.core.ends()
+    pub(super) fn end_offsets(&self) -> quire_engine::replication::Progress {
+        self.core.end_offsets()
     }
 
     pub(super) fn shared(&self) -> &Arc<SharedPartition> {
@@ -165,7 +165,7 @@ impl Partition {
     }
 
     /// Returns the leader that this replica follows.
-    pub(super) fn followed(&self) -> Option<BrokerId> {
+    pub(super) fn followed_leader(&self) -> Option<BrokerId> {
         match &self.role {
             Role::Following(following) => Some(following.leader()),
             Role::Leading(_) | Role::Idle => None,
@@ -182,7 +182,7 @@ impl Partition {
         match &mut self.role {
             Role::Leading(leading) => leading.produce(&mut self.core, request),
             Role::Following(_) | Role::Idle => {
-                request.reply.refuse(not_leader(self.assignment.leader));
+                request.reply.refuse(not_leader_error(self.assignment.leader));
             }
         }
     }
@@ -233,12 +233,12 @@ impl Partition {
                 self.core.log.cancel_compaction();
                 Role::Idle
             }
-            Some(_) if leads => self.lead(now, &assignment, pending),
+            Some(_) if leads => self.become_leader(now, &assignment, pending),
             Some(leader) if leader != self.core.broker && self.core.may_follow(&assignment) => {
                 if assignment.is_counted && self.core.health.is_incomplete() {
                     self.core.outbound.push(Outbound::ReportSuspect);
                 }
-                let following = Following::start(&mut self.core, leader, &assignment);
+                let following = FollowerRole::start(&mut self.core, leader, &assignment);
                 Role::Following(Box::new(following))
             }
             // An elected replica that cannot lead reports itself, so that another is elected. One with
@@ -252,9 +252,9 @@ impl Partition {
         self.publish_role();
     }
 
-    fn lead(&mut self, now: Now, assignment: &Assignment, pending: PendingReplies) -> Role {
+    fn become_leader(&mut self, now: Now, assignment: &Assignment, pending: PendingReplies) -> Role {
         #[allow(unused_mut)]
-        let mut leading = Leading::start(&mut self.core, now, assignment, pending);
+        let mut leading = LeaderRole::start(&mut self.core, now, assignment, pending);
         #[cfg(feature = "mutants")]
         if let Some(earlier) = &self.earlier {
             leading.keep_progress_of(earlier);
@@ -269,12 +269,12 @@ impl Partition {
             Role::Leading(leading) => {
                 #[cfg(feature = "mutants")]
                 if leading.keeps_stale_progress() {
-                    self.earlier = Some(leading.machine().clone());
+                    self.earlier = Some(leading.state_machine().clone());
                 }
-                if leads_next && leading.is_of_registration(&self.assignment) {
-                    return leading.end_for_another(self.assignment.leader_epoch);
+                if leads_next && leading.has_same_broker_epoch(&self.assignment) {
+                    return leading.end_for_reelection(self.assignment.leader_epoch);
                 }
-                leading.end(&not_leader(self.assignment.leader), &leadership_lost());
+                leading.end(&not_leader_error(self.assignment.leader), &leadership_lost());
             }
             Role::Following(following) => following.end(&mut self.core),
             Role::Idle => {}
@@ -283,17 +283,17 @@ impl Partition {
     }
 
     /// Handles another broker's request to follow.
-    pub(super) fn follow(&mut self, now: Now, link: &Arc<Downlink>, follow: &Follow) {
+    pub(super) fn on_follow(&mut self, now: Now, link: &Arc<Downlink>, follow: &Follow) {
         match &mut self.role {
-            Role::Leading(leading) => leading.follow(&mut self.core, now, link, follow),
+            Role::Leading(leading) => leading.on_follow(&mut self.core, now, link, follow),
             Role::Following(_) | Role::Idle => link.refuse(follow, ErrorCode::NotLeader),
         }
     }
 
     /// Handles a follower's request to stop.
-    pub(super) fn unfollow(&mut self, link: &Arc<Downlink>, slot: u32) {
+    pub(super) fn on_unfollow(&mut self, link: &Arc<Downlink>, slot: u32) {
         if let Role::Leading(leading) = &mut self.role {
-            leading.unfollow(link, slot);
+            leading.on_unfollow(link, slot);
         }
     }
 
@@ -305,7 +305,7 @@ impl Partition {
     }
 
     /// Handles the outcome of an ISR change.
-    pub(super) fn proposal_answered(
+    pub(super) fn on_isr_change_result(
         &mut self,
         now: Now,
         leader_epoch: LeaderEpoch,
@@ -313,7 +313,7 @@ impl Partition {
         outcome: Outcome,
     ) {
         if let Role::Leading(leading) = &mut self.role {
-            leading.proposal_answered(&mut self.core, now, leader_epoch, number, outcome);
+            leading.on_isr_change_result(&mut self.core, now, leader_epoch, number, outcome);
         }
     }
 
@@ -386,21 +386,21 @@ impl Partition {
     }
 
     /// Applies the result of a log job.
-    pub(super) fn job_done(&mut self, now: Now, done: JobDone) {
-        let completed = self.core.complete(done);
+    pub(super) fn on_job_done(&mut self, now: Now, done: JobDone) {
+        let completed = self.core.on_job_done(done);
         if completed.space {
             self.core.on_allocation_done();
         }
         match &mut self.role {
-            Role::Leading(leading) => leading.completed(&mut self.core, now, completed),
+            Role::Leading(leading) => leading.on_job_done(&mut self.core, now, completed),
             Role::Following(following) => {
-                following.completed(&mut self.core, now, completed);
+                following.on_job_done(&mut self.core, now, completed);
                 if self.is_role_pending {
                     self.apply_role(now);
                 }
             }
             Role::Idle if completed.poisoned.is_some() => {
-                self.core.fail("a write or sync of its log failed");
+                self.core.on_write_failure("a write or sync of its log failed");
                 self.report_suspect();
             }
             Role::Idle => {}
@@ -422,21 +422,21 @@ impl Partition {
     /// Deletes committed records before `to`, if this broker leads.
     pub(super) fn trim(&mut self, to: Offset) {
         if let Role::Leading(leading) = &self.role {
-            self.core.log.delete_before(to.min(leading.machine().high_watermark()));
+            self.core.log.delete_before(to.min(leading.state_machine().high_watermark()));
         }
     }
 
     /// Applies retention and closes idle files. A follower deletes only what its leader has deleted.
-    pub(super) fn retain(&mut self, now: Now) {
+    pub(super) fn apply_retention(&mut self, now: Now) {
         match self.role {
-            Role::Leading(_) => self.core.retain(now),
+            Role::Leading(_) => self.core.apply_retention(now),
             Role::Following(_) | Role::Idle => {
-                self.core.expire_copied_producers(now);
+                self.core.expire_follower_producers(now);
                 self.core.roll_if_old(now);
             }
         }
         self.core.close_idle_files();
-        self.core.look_for_room();
+        self.core.check_shortage_ended();
     }
 
     /// Starts a compaction if one is due, and returns whether one is pending. Every replica compacts its
@@ -455,7 +455,9 @@ impl Partition {
         if self.core.config.cleanup.compacts() {
             match &mut self.role {
                 Role::Leading(leading) => leading.release_tombstones(&mut self.core),
-                Role::Following(following) => self.core.log.follow_tombstones_to(following.tombstones_to()),
+                Role::Following(following) => {
+                    self.core.log.follow_tombstones_to(following.tombstone_drop_limit())
+                }
                 Role::Idle => self.core.log.tombstones_may_go_to(Offset::ZERO),
             }
         }
@@ -496,24 +498,24 @@ impl Partition {
     }
 
     /// Rejects new and queued batches. Appended ones still get their replies.
-    pub(super) fn stop(&mut self, refusal: RequestError) {
+    pub(super) fn reject_writes(&mut self, refusal: RequestError) {
         if let Role::Leading(leading) = &mut self.role {
-            leading.stop(&refusal);
+            leading.reject_writes(&refusal);
         } else {
             self.end_role(false);
         }
-        self.core.stop(refusal);
+        self.core.reject_writes(refusal);
     }
 
     /// Fails every pending reply.
-    pub(super) fn abandon(&mut self, error: &RequestError) {
+    pub(super) fn fail_pending(&mut self, error: &RequestError) {
         if let Role::Leading(leading) = &mut self.role {
-            leading.abandon(error);
+            leading.fail_pending(error);
         }
     }
 
     /// Collects the jobs that must run before the log is closed.
-    pub(super) fn wind_down(&mut self, now: Now, tasks: &mut Vec<Task>) {
+    pub(super) fn collect_closing_jobs(&mut self, now: Now, tasks: &mut Vec<Task>) {
         self.core.next_jobs(now, true, tasks);
     }
 

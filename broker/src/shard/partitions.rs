@@ -9,7 +9,7 @@ use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use tokio::sync::{mpsc, watch};
 
 use super::Store;
-use super::handle::{PartitionHandle, PartitionState, SharedPartition, not_leader};
+use super::handle::{PartitionHandle, PartitionState, SharedPartition, not_leader_error};
 use super::health::DiskHealth;
 use super::request::Request;
 use super::router::Router;
@@ -19,7 +19,7 @@ use crate::metadata_log::Metadata;
 /// The partitions that this broker holds. Lookups take no lock.
 #[derive(Debug, Clone)]
 pub struct Partitions {
-    held: Arc<ArcSwap<Held>>,
+    held: Arc<ArcSwap<PartitionMap>>,
     assigner: Arc<watch::Sender<AssignerState>>,
     metadata: Arc<dyn Metadata>,
     broker: BrokerId,
@@ -31,7 +31,7 @@ pub struct Partitions {
 }
 
 /// The held partitions. The whole map is replaced on each change.
-pub(super) type Held = HashMap<TopicPartition, Arc<SharedPartition>>;
+pub(super) type PartitionMap = HashMap<TopicPartition, Arc<SharedPartition>>;
 
 /// The assigner's state. Its channel also wakes tasks that wait for a partition to be held.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -76,20 +76,20 @@ impl Partitions {
     }
 
     /// Returns how many requests are queued for the shards.
-    pub fn queued(&self) -> usize {
+    pub fn queued_requests(&self) -> usize {
         self.queues.iter().map(|queue| queue.max_capacity() - queue.capacity()).sum()
     }
 
-    pub(super) fn held(&self) -> Arc<Held> {
+    pub(super) fn local_replicas(&self) -> Arc<PartitionMap> {
         self.held.load_full()
     }
 
-    pub(super) fn replace(&self, held: Held) {
+    pub(super) fn replace(&self, held: PartitionMap) {
         self.held.store(Arc::new(held));
         self.assigner.send_modify(|_| {});
     }
 
-    pub(super) fn end_assignment(&self) {
+    pub(super) fn mark_assigner_stopped(&self) {
         self.assigner.send_replace(AssignerState::Ended);
     }
 
@@ -97,13 +97,13 @@ impl Partitions {
     ///
     /// # Errors
     /// If it does not exist, is led by another broker, is still being opened, or its log could not be opened.
-    pub fn find(&self, id: TopicPartition) -> Result<PartitionHandle, RequestError> {
+    pub fn leader_replica(&self, id: TopicPartition) -> Result<PartitionHandle, RequestError> {
         let handle = self.find_replica(id)?;
         let role = handle.role();
         if role.is_leading {
             return Ok(handle);
         }
-        Err(not_leader(role.leader))
+        Err(not_leader_error(role.leader))
     }
 
     /// Finds a partition that this broker holds a replica of.
@@ -113,8 +113,8 @@ impl Partitions {
     pub fn find_replica(&self, id: TopicPartition) -> Result<PartitionHandle, RequestError> {
         match self.held.load().get(&id) {
             Some(shared) if shared.is_open() => Ok(PartitionHandle::of(shared.clone())),
-            Some(shared) => Err(shared.state().error().unwrap_or_else(opening)),
-            None => Err(self.why_not_held(id)),
+            Some(shared) => Err(shared.state().error().unwrap_or_else(still_opening_error)),
+            None => Err(self.no_replica_error(id)),
         }
     }
 
@@ -129,24 +129,24 @@ impl Partitions {
     }
 
     /// Returns every partition whose log is open.
-    pub fn all(&self) -> Vec<PartitionHandle> {
+    pub fn open_handles(&self) -> Vec<PartitionHandle> {
         let held = self.held.load();
         held.values().filter(|shared| shared.is_open()).cloned().map(PartitionHandle::of).collect()
     }
 
     /// Waits until each of the topic's replicas on this broker has opened or failed to open.
-    pub async fn opened(&self, topic: TopicId) {
+    pub async fn wait_topic_open(&self, topic: TopicId) {
         let image = self.metadata.image();
         for partition in image.topic(topic).iter().flat_map(|topic| &topic.partitions) {
             if partition.replicas.contains(&self.broker) {
-                self.settled(TopicPartition { topic, partition: partition.index }).await;
+                self.wait_while_opening(TopicPartition { topic, partition: partition.index }).await;
             }
         }
     }
 
-    /// Like [`Partitions::opened`], but if all opened, also waits until the metadata records them as on disk.
-    pub async fn opened_and_held(&self, topic: TopicId) {
-        self.opened(topic).await;
+    /// Like [`Partitions::wait_topic_open`], but if all opened, also waits until the metadata records them as on disk.
+    pub async fn wait_topic_recorded(&self, topic: TopicId) {
+        self.wait_topic_open(topic).await;
         let is_open = |id| self.held.load().get(&id).is_some_and(|shared| shared.is_open());
         let is_settled = |image: &Arc<Image>| {
             let Some(topic) = image.topic(topic) else { return true };
@@ -166,7 +166,7 @@ impl Partitions {
     }
 
     /// Waits for the current attempt to open a log. Returns whether the log is open, and therefore on disk.
-    pub(super) async fn was_opened(&self, id: TopicPartition) -> bool {
+    pub(super) async fn wait_open_attempt(&self, id: TopicPartition) -> bool {
         let Some(shared) = self.held.load().get(&id).cloned() else { return false };
         let mut changes = shared.changes();
         while *shared.state() == PartitionState::Opening && changes.changed().await.is_ok() {}
@@ -174,7 +174,7 @@ impl Partitions {
     }
 
     /// Waits until a log is open, and therefore on disk. Returns `false` if the partition is closed first.
-    pub(super) async fn is_on_disk(&self, id: TopicPartition) -> bool {
+    pub(super) async fn wait_until_on_disk(&self, id: TopicPartition) -> bool {
         let Some(shared) = self.held.load().get(&id).cloned() else { return false };
         let mut changes = shared.changes();
         loop {
@@ -188,21 +188,21 @@ impl Partitions {
     }
 
     /// Waits until every replica on this broker has opened or failed to open.
-    pub async fn all_opened(&self) {
+    pub async fn wait_all_open(&self) {
         let image = self.metadata.image();
         for topic in image.topics() {
-            self.opened(topic.id).await;
+            self.wait_topic_open(topic.id).await;
         }
     }
 
     /// Waits until a local replica is open. Returns `None` if there is none or it failed to open.
-    pub(crate) async fn opened_replica(&self, id: TopicPartition) -> Option<PartitionHandle> {
-        self.settled(id).await;
+    pub(crate) async fn wait_replica_open(&self, id: TopicPartition) -> Option<PartitionHandle> {
+        self.wait_while_opening(id).await;
         self.find_replica(id).ok()
     }
 
     /// Waits until a partition is held and no longer opening, or will never be held.
-    async fn settled(&self, id: TopicPartition) {
+    async fn wait_while_opening(&self, id: TopicPartition) {
         let mut image = self.metadata.changes();
         let mut assigner = self.assigner.subscribe();
         let shared = loop {
@@ -222,7 +222,7 @@ impl Partitions {
         while *shared.state() == PartitionState::Opening && changes.changed().await.is_ok() {}
     }
 
-    pub(super) fn why_not_held(&self, id: TopicPartition) -> RequestError {
+    pub(super) fn no_replica_error(&self, id: TopicPartition) -> RequestError {
         let image = self.metadata.image();
         let Some(topic) = image.topic(id.topic) else {
             return RequestError::new(ErrorCode::UnknownTopic, format!("no topic has the id {}", id.topic));
@@ -233,12 +233,12 @@ impl Partitions {
                 let message = format!("topic \"{name}\" has partitions 0 to {last}, not {}", id.partition);
                 RequestError::new(ErrorCode::UnknownPartition, message)
             }
-            Some(partition) if partition.replicas.contains(&self.broker) => opening(),
-            Some(partition) => not_leader(partition.leader),
+            Some(partition) if partition.replicas.contains(&self.broker) => still_opening_error(),
+            Some(partition) => not_leader_error(partition.leader),
         }
     }
 }
 
-fn opening() -> RequestError {
+fn still_opening_error() -> RequestError {
     RequestError::new(ErrorCode::Unavailable, "the partition's log is being opened")
 }

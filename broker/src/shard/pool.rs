@@ -78,7 +78,7 @@ struct ShardThread {
 
 impl Shards {
     /// Starts shards and flushers, and begins to follow the metadata. Partitions are opened from here on;
-    /// [`Partitions::all_opened`] waits for them. Must be called on a tokio runtime.
+    /// [`Partitions::wait_all_open`] waits for them. Must be called on a tokio runtime.
     ///
     /// # Errors
     /// If the operating system gives no more threads.
@@ -113,7 +113,7 @@ impl Shards {
         Ok(Shards {
             partitions,
             shards,
-            assigner: threads::spawn_task("assigner", assigner.follow()),
+            assigner: threads::spawn_task("assigner", assigner.follow_metadata()),
             flushers,
         })
     }
@@ -126,7 +126,7 @@ impl Shards {
     /// Rejects new requests, replies to accepted ones, syncs and closes every log, and joins the threads.
     pub async fn close(self) -> Closed {
         self.assigner.abort();
-        self.partitions.end_assignment();
+        self.partitions.mark_assigner_stopped();
         let mut total = Closed::default();
         let mut receivers = Vec::new();
         for shard in &self.shards {
@@ -185,6 +185,6 @@ fn start_shard(
     })?;
     let direct = DirectSender { events: direct, shard: thread.thread().clone() };
     let parked = thread.thread().clone();
-    threads::spawn_task("doorbell", rings.answer(move || parked.unpark()));
+    threads::spawn_task("doorbell", rings.wake_on_ring(move || parked.unpark()));
     Ok(ShardThread { sender: ShardSender { requests, direct }, thread })
 }

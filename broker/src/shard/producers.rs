@@ -9,7 +9,7 @@ use quire_storage::{Log, LogReader};
 /// Stops at damage: later frames cannot be read, and a damaged log accepts no writes.
 pub(super) fn load(log: &Log) -> ProducerStates {
     let reader = log.reader();
-    let (mut states, covered) = stored(&reader).unwrap_or_else(|| {
+    let (mut states, covered) = read_snapshot(&reader).unwrap_or_else(|| {
         let states = ProducerStates::new(ProducerLimits::default());
         (states, reader.log_start())
     });
@@ -26,7 +26,7 @@ pub(super) fn load(log: &Log) -> ProducerStates {
 }
 
 /// Returns the snapshot and the offset that it covers, unless it is missing or unusable.
-fn stored(reader: &LogReader) -> Option<(ProducerStates, Offset)> {
+fn read_snapshot(reader: &LogReader) -> Option<(ProducerStates, Offset)> {
     let snapshot = match reader.producers() {
         Ok(snapshot) => snapshot?,
         Err(error) => {

@@ -15,8 +15,8 @@ use crate::clock::Now;
 
 /// The leaders that a shard follows.
 #[derive(Debug)]
-pub(super) struct Replication {
-    leaders: BTreeMap<BrokerId, Followed>,
+pub(super) struct FollowedLeaders {
+    leaders: BTreeMap<BrokerId, FollowedLeader>,
     /// The following partitions, by the slot of their latest request.
     slots: BTreeMap<u32, TopicPartition>,
     /// The reverse of `slots`, because a partition forgets its slot when it is rejected or disconnected.
@@ -28,15 +28,15 @@ pub(super) struct Replication {
 }
 
 #[derive(Debug)]
-struct Followed {
+struct FollowedLeader {
     uplink: Arc<Uplink>,
     is_up: bool,
     partitions: BTreeSet<TopicPartition>,
 }
 
-impl Replication {
-    pub(super) fn new(fetch_bytes: usize) -> Replication {
-        Replication {
+impl FollowedLeaders {
+    pub(super) fn new(fetch_bytes: usize) -> FollowedLeaders {
+        FollowedLeaders {
             leaders: BTreeMap::new(),
             slots: BTreeMap::new(),
             last_slots: BTreeMap::new(),
@@ -51,7 +51,7 @@ impl Replication {
         leaders.find(|(_, followed)| followed.partitions.contains(&id)).map(|(leader, _)| *leader)
     }
 
-    fn leave(&mut self, leader: BrokerId, id: TopicPartition) {
+    fn remove_partition(&mut self, leader: BrokerId, id: TopicPartition) {
         if let Some(followed) = self.leaders.get_mut(&leader) {
             followed.partitions.remove(&id);
             followed.uplink.set_wanted(!followed.partitions.is_empty());
@@ -64,12 +64,12 @@ impl Replication {
     }
 
     /// Adds a partition to those that follow `leader`. Returns whether the leader is reachable.
-    fn join(&mut self, leader: BrokerId, id: TopicPartition) -> bool {
+    fn add_partition(&mut self, leader: BrokerId, id: TopicPartition) -> bool {
         let outgoing = &mut self.outgoing;
         let followed = self.leaders.entry(leader).or_insert_with(|| {
             let uplink = Arc::new(Uplink::new(leader));
             outgoing.push(Outgoing::Connect(Arc::clone(&uplink)));
-            Followed { uplink, is_up: false, partitions: BTreeSet::new() }
+            FollowedLeader { uplink, is_up: false, partitions: BTreeSet::new() }
         });
         followed.partitions.insert(id);
         followed.uplink.set_wanted(true);
@@ -77,7 +77,7 @@ impl Replication {
     }
 
     /// Allocates the slot for a follow request, replacing the partition's earlier one.
-    fn draw_slot(&mut self, id: TopicPartition) -> u32 {
+    fn allocate_slot(&mut self, id: TopicPartition) -> u32 {
         self.release_slot(id);
         let slot = self.next_slot;
         self.next_slot = self.next_slot.wrapping_add(1);
@@ -93,7 +93,7 @@ impl Replication {
     }
 
     /// A removed broker never leads again.
-    pub(super) fn forget(&mut self, leader: BrokerId) {
+    pub(super) fn forget_leader(&mut self, leader: BrokerId) {
         if self.leaders.remove(&leader).is_some() {
             self.outgoing.push(Outgoing::Disconnect(leader));
         }
@@ -106,7 +106,7 @@ impl Replication {
     }
 
     /// Returns each partition's flow control window: its share of `fetch_bytes`.
-    fn credit(&self) -> u32 {
+    fn credit_per_partition(&self) -> u32 {
         let followed: usize = self.leaders.values().map(|followed| followed.partitions.len()).sum();
         let share = self.fetch_bytes / followed.max(1);
         share.clamp(limits::FETCH_CREDIT_BYTES_MIN, limits::FETCH_CREDIT_BYTES_MAX) as u32
@@ -120,20 +120,20 @@ impl Shard {
     }
 
     /// Applies a replication event.
-    pub(super) fn replicate(&mut self, now: Now, event: Event) {
+    pub(super) fn on_replication_event(&mut self, now: Now, event: Event) {
         match event {
             Event::Follow { link, follow } => {
                 let id = follow.partition;
                 match self.open_partition(id) {
-                    Some(partition) => partition.follow(now, &link, &follow),
+                    Some(partition) => partition.on_follow(now, &link, &follow),
                     // The log may still be opening.
                     None => link.refuse(&follow, ErrorCode::Unavailable),
                 }
-                self.touch(id);
+                self.mark_dirty(id);
             }
             Event::Unfollow { link, partition, slot } => {
                 if let Some(open) = self.open_partition(partition) {
-                    open.unfollow(&link, slot);
+                    open.on_unfollow(&link, slot);
                 }
             }
             Event::Progress { link, entries } => {
@@ -141,7 +141,7 @@ impl Shard {
                     let id = progress.partition;
                     if let Some(partition) = self.open_partition(id) {
                         partition.on_progress(now, &link, progress);
-                        self.touch(id);
+                        self.mark_dirty(id);
                     }
                 }
             }
@@ -152,8 +152,8 @@ impl Shard {
             }
             Event::ProposalAnswered { partition: id, leader_epoch, number, outcome } => {
                 if let Some(partition) = self.open_partition(id) {
-                    partition.proposal_answered(now, leader_epoch, number, outcome);
-                    self.touch(id);
+                    partition.on_isr_change_result(now, leader_epoch, number, outcome);
+                    self.mark_dirty(id);
                 }
             }
             other => unreachable!("{other:?} is not about another broker"),
@@ -167,7 +167,7 @@ impl Shard {
         for id in followed.partitions.clone() {
             if let Some(partition) = self.open_partition(id) {
                 partition.on_link_change(now, is_up);
-                self.touch(id);
+                self.mark_dirty(id);
             }
         }
     }
@@ -181,25 +181,25 @@ impl Shard {
     ) {
         let Some(id) = self.replication.slots.get(&message.slot()).copied() else { return };
         let Some(partition) = self.open_partition(id) else { return };
-        if partition.followed() == Some(leader) {
+        if partition.followed_leader() == Some(leader) {
             partition.on_leader_message(now, message, frames);
-            self.touch(id);
+            self.mark_dirty(id);
         }
     }
 
     /// Updates which leader a partition follows, if its role changed.
-    pub(super) fn relink(&mut self, now: Now, id: TopicPartition) {
+    pub(super) fn update_leader_link(&mut self, now: Now, id: TopicPartition) {
         let Some(partition) = self.open_partition(id) else { return };
         if !partition.take_role_change() {
             return;
         }
-        let leader = partition.followed();
+        let leader = partition.followed_leader();
         self.send_outbound(id);
         if let Some(earlier) = self.replication.leader_of(id).filter(|earlier| Some(*earlier) != leader) {
-            self.replication.leave(earlier, id);
+            self.replication.remove_partition(earlier, id);
         }
         let Some(leader) = leader else { return };
-        if self.replication.join(leader, id)
+        if self.replication.add_partition(leader, id)
             && let Some(partition) = self.open_partition(id)
         {
             partition.on_link_change(now, true);
@@ -207,11 +207,11 @@ impl Shard {
     }
 
     /// Detaches a closing partition from its leader.
-    pub(super) fn unlink(&mut self, id: TopicPartition) {
+    pub(super) fn detach_from_leader(&mut self, id: TopicPartition) {
         self.send_outbound(id);
         self.replication.release_slot(id);
         if let Some(leader) = self.replication.leader_of(id) {
-            self.replication.leave(leader, id);
+            self.replication.remove_partition(leader, id);
         }
     }
 
@@ -221,8 +221,8 @@ impl Shard {
         for outbound in partition.take_outbound() {
             match outbound {
                 Outbound::Follow { leader, leader_epoch, broker_epoch, last_epoch, end } => {
-                    let slot = replication.draw_slot(id);
-                    let credit = partition.on_follow_request(slot, replication.credit());
+                    let slot = replication.allocate_slot(id);
+                    let credit = partition.on_follow_request(slot, replication.credit_per_partition());
                     let follow =
                         Follow { slot, partition: id, leader_epoch, broker_epoch, last_epoch, end, credit };
                     replication.send(leader, FollowerMessage::Follow(follow));
@@ -244,10 +244,10 @@ impl Shard {
                 }
             }
         }
-        if let (Some(leader), Some(progress)) = (partition.followed(), partition.take_progress())
+        if let (Some(leader), Some(progress)) = (partition.followed_leader(), partition.take_progress())
             && let Some(followed) = replication.leaders.get(&leader)
         {
-            followed.uplink.on_progress(progress);
+            followed.uplink.queue_progress(progress);
         }
     }
 

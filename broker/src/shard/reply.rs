@@ -32,7 +32,7 @@ impl From<mpsc::Sender<ProduceReply>> for Reply {
 
 impl Reply {
     /// Returns whether both replies go to the same stream.
-    pub(super) fn is_of_stream(&self, other: &Reply) -> bool {
+    pub(super) fn is_same_stream(&self, other: &Reply) -> bool {
         match (self, other) {
             (Reply::Stream(one), Reply::Stream(other)) => one.same_channel(other),
             _ => false,
@@ -113,7 +113,7 @@ impl ReplyCollector {
     }
 
     /// Waits until every slot is filled or dropped. Cancel-safe.
-    pub async fn complete(&self) {
+    pub async fn wait_for_all(&self) {
         while self.0.left.load(Ordering::Acquire) > 0 {
             self.0.complete.notified().await;
         }
@@ -137,9 +137,9 @@ mod tests {
         let (collected, mut slots) = ReplyCollector::new(2);
         let refused = RequestError::new(ErrorCode::DiskFull, "full");
         Reply::Once(slots.remove(1)).send(Err(refused.clone()));
-        assert!(collected.complete().now_or_never().is_none());
+        assert!(collected.wait_for_all().now_or_never().is_none());
         drop(slots);
-        collected.complete().await;
+        collected.wait_for_all().await;
         assert_eq!(collected.take(), [None, Some(Err(refused))]);
     }
 

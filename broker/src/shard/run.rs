@@ -9,7 +9,7 @@ use quire_protocol::{TopicPartition, limits};
 use tokio::sync::mpsc;
 
 use super::Shard;
-use super::doorbell::{Doorbell, Round};
+use super::doorbell::{Doorbell, RoundStats};
 use super::event::{Event, Outgoing};
 use super::flush::FlusherQueue;
 use super::health::DiskHealth;
@@ -105,17 +105,17 @@ pub(super) fn run(mut shard: Shard, mut inbox: Inbox, outputs: &Outputs<'_>, clo
         submit(&shard, &mut tasks, &mut inline);
         shard.send_replies(&mut tasks);
         submit(&shard, &mut tasks, &mut inline);
-        inbox.doorbell.round_ended(Round { requests, tasks: inline.under_way });
+        inbox.doorbell.round_ended(RoundStats { requests, tasks: inline.under_way });
         if let Some(step) = shard.take_scrub(now) {
             outputs.flushers.scrub(step, outputs.back);
         }
         if let Some((partition, sync)) = here {
             let perform = || sync.perform(shard.metrics());
-            events.push(Event::Done(partition, outputs.health.wait(outputs.number, partition, perform)));
-            inline.done(now.time, clock.now().time);
+            events.push(Event::Done(partition, outputs.health.timed_io(outputs.number, partition, perform)));
+            inline.record_duration(now.time, clock.now().time);
         }
     }
-    refuse_rest(shard, inbox, clock.now());
+    refuse_queued(shard, inbox, clock.now());
 }
 
 /// Decides which syncs run on the shard's thread: a small one, while no other task runs and no event waits.
@@ -135,7 +135,7 @@ pub(super) struct InlineSyncs {
 }
 
 impl InlineSyncs {
-    /// Removes the sync to run inline from `tasks`, if any. The caller must call [`InlineSyncs::done`] later.
+    /// Removes the sync to run inline from `tasks`, if any. The caller must call [`InlineSyncs::record_duration`] later.
     pub(super) fn take(
         &mut self,
         now: Time,
@@ -154,7 +154,7 @@ impl InlineSyncs {
     }
 
     /// Records the duration of an inline sync.
-    pub(super) fn done(&mut self, began: Time, ended: Time) {
+    pub(super) fn record_duration(&mut self, began: Time, ended: Time) {
         let took = ended.since(began);
         let is_slow = took > limits::LONE_SYNC_TIME_MAX;
         let pause = match (std::mem::replace(&mut self.was_slow, is_slow), is_slow) {
@@ -167,7 +167,7 @@ impl InlineSyncs {
 }
 
 /// Rejects the requests that are still queued after the shard has closed.
-fn refuse_rest(mut shard: Shard, mut inbox: Inbox, now: Now) {
+fn refuse_queued(mut shard: Shard, mut inbox: Inbox, now: Now) {
     inbox.requests.close();
     while let Ok(request) = inbox.requests.try_recv() {
         shard.apply(now, request.into(), &mut Vec::new());

@@ -27,8 +27,8 @@ impl Shard {
 
 impl Partitions {
     /// Runs [`SharedPartition::survey`], and reports any damage to the shard.
-    pub(crate) async fn survey(&self, id: TopicPartition) -> Result<LogContents, RequestError> {
-        let shared = self.held().get(&id).cloned().ok_or_else(|| self.why_not_held(id))?;
+    pub(crate) async fn scan_intact_records(&self, id: TopicPartition) -> Result<LogContents, RequestError> {
+        let shared = self.local_replicas().get(&id).cloned().ok_or_else(|| self.no_replica_error(id))?;
         let (read, store) = (shared.clone(), self.store().clone());
         let contents = blocking(move || read.survey(&store)).await?;
         if contents.is_damaged {

@@ -16,7 +16,8 @@ use super::{Shard, Slot};
 use crate::clock::Now;
 
 /// Sorts before every other partition.
-const FIRST: TopicPartition = TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(0) };
+const LOWEST_PARTITION: TopicPartition =
+    TopicPartition { topic: TopicId([0; 16]), partition: PartitionIndex(0) };
 /// Minimum time between steps, because even a step that reads little has a cost.
 const STEP_PAUSE_MIN: Duration = Duration::from_millis(5);
 
@@ -30,7 +31,7 @@ pub struct ScrubOptions {
 }
 
 #[derive(Debug)]
-pub(super) struct Scrubbing {
+pub(super) struct ScrubSchedule {
     options: ScrubOptions,
     /// When the current pass started.
     began: Time,
@@ -40,27 +41,27 @@ pub(super) struct Scrubbing {
     due: Option<Time>,
 }
 
-impl Scrubbing {
+impl ScrubSchedule {
     /// Starts the first pass, unless scrubbing is disabled.
-    pub(super) fn start(now: Time, options: ScrubOptions) -> Option<Scrubbing> {
+    pub(super) fn start(now: Time, options: ScrubOptions) -> Option<ScrubSchedule> {
         let is_wanted = options.bytes_per_second > 0;
-        is_wanted.then_some(Scrubbing { options, began: now, at: None, due: Some(now) })
+        is_wanted.then_some(ScrubSchedule { options, began: now, at: None, due: Some(now) })
     }
 
-    pub(super) fn due(&self) -> Option<Time> {
+    pub(super) fn next_step_time(&self) -> Option<Time> {
         self.due
     }
 
     /// Schedules the next step after one that read `bytes`. `rest` is where that partition continues.
-    fn stepped(&mut self, now: Time, partition: TopicPartition, bytes: u64, rest: Option<Scrub>) {
+    fn on_step_done(&mut self, now: Time, partition: TopicPartition, bytes: u64, rest: Option<Scrub>) {
         let nanos = u128::from(bytes) * 1_000_000_000 / u128::from(self.options.bytes_per_second);
         let pause = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).max(STEP_PAUSE_MIN);
         self.due = Some(now + pause);
         // Without a rest, continue with the next partition.
-        self.at = Some(rest.map_or((after(partition), Scrub::new()), |rest| (partition, rest)));
+        self.at = Some(rest.map_or((next_partition_id(partition), Scrub::new()), |rest| (partition, rest)));
     }
 
-    fn round_ended(&mut self, now: Time) {
+    fn on_pass_done(&mut self, now: Time) {
         let due = (self.began + self.options.interval).max(now + STEP_PAUSE_MIN);
         self.due = Some(due);
         self.began = due;
@@ -69,7 +70,7 @@ impl Scrubbing {
 }
 
 /// Returns the next partition id in sort order.
-fn after(id: TopicPartition) -> TopicPartition {
+fn next_partition_id(id: TopicPartition) -> TopicPartition {
     let mut next = id;
     match id.partition.0.checked_add(1) {
         Some(partition) => next.partition.0 = partition,
@@ -84,7 +85,7 @@ fn after(id: TopicPartition) -> TopicPartition {
 impl Shard {
     /// Starts scrubbing, which is off until this is called.
     pub fn scrub(&mut self, now: Now, options: ScrubOptions) {
-        self.scrubbing = Scrubbing::start(now.time, options);
+        self.scrubbing = ScrubSchedule::start(now.time, options);
     }
 
     /// Takes the next scrub step, if one is due.
@@ -96,12 +97,12 @@ impl Shard {
             return None;
         }
         let from = scrubbing.at.map(|(partition, _)| partition);
-        let found = self.slots.range(from.unwrap_or(FIRST)..).find_map(|(id, slot)| match slot {
+        let found = self.slots.range(from.unwrap_or(LOWEST_PARTITION)..).find_map(|(id, slot)| match slot {
             Slot::Open { partition, end: None } => Some((*id, partition.scrub_reader()?)),
             _ => None,
         });
         let Some((partition, reader)) = found else {
-            scrubbing.round_ended(now.time);
+            scrubbing.on_pass_done(now.time);
             return None;
         };
         let begun = scrubbing.at.filter(|(id, _)| *id == partition).map(|(_, scrub)| scrub);
@@ -118,7 +119,7 @@ impl Shard {
         };
         self.metrics.scrubbed_bytes.increment(if result.is_ok() { bytes } else { 0 });
         if let Some(scrubbing) = &mut self.scrubbing {
-            scrubbing.stepped(now.time, id, bytes, rest);
+            scrubbing.on_step_done(now.time, id, bytes, rest);
         }
         let Err(error) = result else { return };
         let Some(Slot::Open { partition, .. }) = self.slots.get_mut(&id) else { return };
@@ -128,6 +129,6 @@ impl Shard {
         }
         self.metrics.scrub_damage.increment(1);
         partition.on_damage(now, format!("found by reading it again: {error}"));
-        self.touch(id);
+        self.mark_dirty(id);
     }
 }

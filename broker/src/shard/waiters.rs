@@ -78,17 +78,19 @@ impl Waiters {
     }
 
     /// Queues the acknowledgement of a batch that ends at `end`. With `acks = none` there is none.
-    pub(super) fn appended(&mut self, pending: PendingReply, end: Offset, ack: Ack) {
-        if let Some(queue) = self.queue(pending.acks) {
+    pub(super) fn queue_ack(&mut self, pending: PendingReply, end: Offset, ack: Ack) {
+        if let Some(queue) = self.queue_for_acks(pending.acks) {
             queue.push_back(Waiter { pending, outcome: AppendResult::Appended { end, ack } });
         }
     }
 
     /// Rejects a batch. The error is queued only if its own stream has pending replies, because those of
     /// other streams may never be due.
-    pub(super) fn refused(&mut self, pending: PendingReply, error: RequestError) {
-        match self.queue(pending.acks) {
-            Some(queue) if !queue.iter().any(|waiter| waiter.pending.reply.is_of_stream(&pending.reply)) => {
+    pub(super) fn queue_error(&mut self, pending: PendingReply, error: RequestError) {
+        match self.queue_for_acks(pending.acks) {
+            Some(queue)
+                if !queue.iter().any(|waiter| waiter.pending.reply.is_same_stream(&pending.reply)) =>
+            {
                 pending.send(Err(error));
             }
             Some(queue) => queue.push_back(Waiter { pending, outcome: AppendResult::Refused(error) }),
@@ -97,17 +99,17 @@ impl Waiters {
     }
 
     /// Sends every reply that is due. `replicas_on_disk` counts the replicas that synced up to an offset.
-    pub(super) fn complete(&mut self, safe: SafeOffsets, replicas_on_disk: impl Fn(Offset) -> u32) {
+    pub(super) fn send_due_replies(&mut self, safe: SafeOffsets, replicas_on_disk: impl Fn(Offset) -> u32) {
         let before = self.all.len();
-        complete(&mut self.all, safe.high_watermark, safe.log_start, &replicas_on_disk);
-        complete(&mut self.leader, safe.leader, safe.log_start, &replicas_on_disk);
+        send_due_replies(&mut self.all, safe.high_watermark, safe.log_start, &replicas_on_disk);
+        send_due_replies(&mut self.leader, safe.leader, safe.log_start, &replicas_on_disk);
         self.released = self.released.saturating_sub(before - self.all.len());
-        self.release(safe.leader);
+        self.release_memory(safe.leader);
     }
 
     /// Releases the memory of batches that are on this broker's disk. Otherwise a partition that waits for
     /// its followers would take the memory of all other partitions.
-    fn release(&mut self, safe_end: Offset) {
+    fn release_memory(&mut self, safe_end: Offset) {
         while self.released < limits::REPLICATING_BATCHES_MAX
             && let Some(waiter) = self.all.get_mut(self.released).filter(|waiter| waiter.is_due(safe_end))
         {
@@ -127,7 +129,7 @@ impl Waiters {
         }
     }
 
-    fn queue(&mut self, acks: Acks) -> Option<&mut VecDeque<Waiter>> {
+    fn queue_for_acks(&mut self, acks: Acks) -> Option<&mut VecDeque<Waiter>> {
         match acks {
             Acks::All => Some(&mut self.all),
             Acks::Leader => Some(&mut self.leader),
@@ -136,7 +138,7 @@ impl Waiters {
     }
 }
 
-fn complete(
+fn send_due_replies(
     queue: &mut VecDeque<Waiter>,
     safe_end: Offset,
     log_start: Offset,
@@ -165,10 +167,10 @@ mod tests {
     fn batches_that_wait_for_other_replicas_hold_no_memory_up_to_a_limit() {
         let count = limits::REPLICATING_BATCHES_MAX as u64 + 5;
         let budget = Budget::new(1 << 20, 1 << 20);
-        let (account, (reply, replies)) = (budget.account("a"), mpsc::channel(count as usize));
+        let (account, (reply, replies)) = (budget.open_account("a"), mpsc::channel(count as usize));
         let mut waiters = Waiters::default();
         for offset in 0..count {
-            let permit = account.try_take(1).expect("there is room").into();
+            let permit = account.try_reserve(1).expect("there is room").into();
             let (base_offset, log_start) = (Offset(offset), Offset::ZERO);
             let ack = Ack {
                 base_offset,
@@ -178,7 +180,7 @@ mod tests {
                 leader_epoch: LeaderEpoch(1),
                 chain: Chain::START,
             };
-            waiters.appended(
+            waiters.queue_ack(
                 PendingReply {
                     acks: Acks::All,
                     unknown_producer: UnknownProducerPolicy::Reject,
@@ -191,7 +193,7 @@ mod tests {
         }
         let mut at = |high_watermark, leader| {
             let (high_watermark, leader) = (Offset(high_watermark), Offset(leader));
-            waiters.complete(SafeOffsets { high_watermark, leader, log_start: Offset::ZERO }, |_| 1);
+            waiters.send_due_replies(SafeOffsets { high_watermark, leader, log_start: Offset::ZERO }, |_| 1);
             (replies.len(), budget.used() as u64)
         };
         assert_eq!([at(0, 10), at(0, count), at(3, count)], [(0, count - 10), (0, 5), (3, 2)]);

@@ -13,12 +13,12 @@ use super::parsed::{CertificateInfo, SERIAL_WITH_SERIES_LEN};
 use crate::hex::hex;
 use crate::random::random;
 
-pub(crate) const AUTHORITY_LIFE: Duration = Duration::from_secs(3650 * 24 * 3600);
-pub(crate) const LEAF_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
+pub(crate) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(3650 * 24 * 3600);
+pub(crate) const LEAF_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 /// How long after its expiry a client certificate can still be exchanged for a new one.
-pub(crate) const RENEWAL_GRACE: Duration = LEAF_LIFE;
+pub(crate) const RENEWAL_GRACE: Duration = LEAF_LIFETIME;
 /// How far certificates are backdated, for peers whose clock is behind.
-const BACKDATED: Duration = Duration::from_secs(24 * 3600);
+const BACKDATE_MARGIN: Duration = Duration::from_secs(24 * 3600);
 /// A clock that shows an earlier time than 2026-01-01 is wrong.
 const PLAUSIBLE_TIME_MIN: Duration = Duration::from_secs(1_767_225_600);
 
@@ -52,11 +52,11 @@ pub(crate) struct PublicKey([u8; PublicKey::LEN]);
 impl PublicKey {
     pub(crate) const LEN: usize = 65;
     /// The first byte of an uncompressed point.
-    const UNCOMPRESSED: u8 = 4;
+    const UNCOMPRESSED_TAG: u8 = 4;
 
     pub(crate) fn from_bytes(bytes: &[u8]) -> Option<PublicKey> {
         let point = <[u8; PublicKey::LEN]>::try_from(bytes).ok()?;
-        (point[0] == PublicKey::UNCOMPRESSED).then_some(PublicKey(point))
+        (point[0] == PublicKey::UNCOMPRESSED_TAG).then_some(PublicKey(point))
     }
 
     /// Returns the public half of a key from [`new_key`].
@@ -134,7 +134,7 @@ impl Subject {
         params.extended_key_usages = self.usages.clone();
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(serial_number(self.series));
-        set_validity(&mut params, LEAF_LIFE);
+        set_validity(&mut params, LEAF_LIFETIME);
         Ok(params)
     }
 
@@ -159,7 +159,7 @@ impl Subject {
             (parsed.common_name.as_ref() != Some(&self.principal), "it names another principal"),
             (parsed.series() != self.series, "it is revoked"),
             (parsed.valid_from > now, "it is not valid yet: the clock was ahead when it was made"),
-            (parsed.expires_within(LEAF_LIFE / 2, now), "it is past half of its life"),
+            (parsed.expires_within(LEAF_LIFETIME / 2, now), "it is past half of its life"),
             (parsed.hosts != wanted, "the configured names changed"),
         ];
         faults.into_iter().find_map(|(is_so, why)| is_so.then_some(why))
@@ -190,7 +190,7 @@ fn authority_params(name: &str) -> CertificateParams {
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    set_validity(&mut params, AUTHORITY_LIFE);
+    set_validity(&mut params, AUTHORITY_LIFETIME);
     params
 }
 
@@ -198,6 +198,6 @@ fn authority_params(name: &str) -> CertificateParams {
 /// machine without a battery starts in 1970, and a clock that is ahead is later set back.
 fn set_validity(params: &mut CertificateParams, life: Duration) {
     let (now, earliest) = (SystemTime::now(), SystemTime::UNIX_EPOCH + PLAUSIBLE_TIME_MIN);
-    params.not_before = (now.min(earliest) - BACKDATED).into();
+    params.not_before = (now.min(earliest) - BACKDATE_MARGIN).into();
     params.not_after = (now.max(earliest) + life).into();
 }

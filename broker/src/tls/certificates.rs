@@ -61,19 +61,19 @@ pub enum CertificatesError {
 /// Reads the certificate authority, or creates it if there is none.
 pub(super) fn ensure_authority(folder: &mut Folder<'_>) -> Result<Authority, CertificatesError> {
     match folder.read("authority.pem")? {
-        Some(pem) => open(folder, pem),
+        Some(pem) => load_authority(folder, pem),
         None => create_authority(folder),
     }
 }
 
 /// Returns the subject of the initial administrator certificate.
-pub(crate) fn administrator() -> Subject {
+pub(crate) fn admin_subject() -> Subject {
     Subject::client(ADMINISTRATOR, Series::default())
 }
 
 /// Reads the key for QUIC stateless resets, or generates one if it is unreadable. A new key only makes
 /// clients notice later that the broker was killed.
-pub(super) fn reset_key(folder: &mut Folder<'_>) -> Result<ResetKey, CertificatesError> {
+pub(super) fn ensure_reset_key(folder: &mut Folder<'_>) -> Result<ResetKey, CertificatesError> {
     let parsed = folder.read("reset.key")?.and_then(|text| blake3::Hash::from_hex(text.trim()).ok());
     if let Some(key) = parsed {
         return Ok(ResetKey(key.into()));
@@ -93,7 +93,7 @@ pub(super) fn create_authority(folder: &mut Folder<'_>) -> Result<Authority, Cer
     Ok(authority)
 }
 
-fn open(folder: &Folder<'_>, pem: String) -> Result<Authority, CertificatesError> {
+fn load_authority(folder: &Folder<'_>, pem: String) -> Result<Authority, CertificatesError> {
     let unusable = |what: &str| CertificatesError::Authority {
         path: folder.path("authority.pem"),
         what: what.to_owned(),

@@ -48,14 +48,14 @@ pub(crate) fn is_joining(connection: &quinn::Connection) -> bool {
 }
 
 /// Returns the certificates that the peer presented.
-pub(crate) fn chain(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
+pub(crate) fn peer_certificates(connection: &quinn::Connection) -> Vec<CertificateDer<'static>> {
     connection.peer_identity().and_then(|chain| chain.downcast().ok()).map(|chain| *chain).unwrap_or_default()
 }
 
 /// Returns the verifier for client certificates.
 pub(super) fn verifier(trust: Arc<Trust>, is_mandatory: bool) -> Arc<Verifier> {
     Verifier::new(is_mandatory, move |chain| {
-        trust.identify(chain.leaf, chain.intermediates, chain.now).map(drop)
+        trust.verify_client(chain.leaf, chain.intermediates, chain.now).map(drop)
     })
 }
 
@@ -85,17 +85,17 @@ pub(crate) struct BrokerCertificate {
 
 impl BrokerCertificate {
     pub(crate) fn new(identity: &Identity, authority_pem: &str) -> Result<BrokerCertificate, TlsError> {
-        Ok(BrokerCertificate { current: ArcSwap::from_pointee(certified(identity, authority_pem)?) })
+        Ok(BrokerCertificate { current: ArcSwap::from_pointee(certified_key(identity, authority_pem)?) })
     }
 
     /// Replaces the certificate for new connections.
     pub(crate) fn replace(&self, identity: &Identity, authority_pem: &str) -> Result<(), TlsError> {
-        self.current.store(Arc::new(certified(identity, authority_pem)?));
+        self.current.store(Arc::new(certified_key(identity, authority_pem)?));
         Ok(())
     }
 
     #[cfg(test)]
-    pub(crate) fn presented(&self) -> Vec<CertificateDer<'static>> {
+    pub(crate) fn certificate_chain(&self) -> Vec<CertificateDer<'static>> {
         self.current.load().cert.clone()
     }
 }
@@ -117,7 +117,7 @@ impl ResolvesServerCert for BrokerCertificate {
 }
 
 /// Appends the authority to the chain, because joining brokers check its fingerprint.
-fn certified(identity: &Identity, authority_pem: &str) -> Result<CertifiedKey, TlsError> {
+fn certified_key(identity: &Identity, authority_pem: &str) -> Result<CertifiedKey, TlsError> {
     let authority = CertificateDer::from_pem_slice(authority_pem.as_bytes())?;
     let chain = vec![CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes())?, authority];
     let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())?;
@@ -127,7 +127,7 @@ fn certified(identity: &Identity, authority_pem: &str) -> Result<CertifiedKey, T
 #[cfg(test)]
 mod tests {
     use super::super::authority::{Authority, new_key};
-    use super::super::certificates::administrator;
+    use super::super::certificates::admin_subject;
     use super::*;
 
     #[test]
@@ -135,13 +135,13 @@ mod tests {
         let authority = Authority::create().expect("made");
         let identity = || {
             let key = new_key().expect("a key");
-            let certificate_pem = authority.sign(&administrator(), &key).expect("signed");
+            let certificate_pem = authority.sign(&admin_subject(), &key).expect("signed");
             Identity { certificate_pem, key_pem: key.serialize_pem() }
         };
         let certificate = BrokerCertificate::new(&identity(), &authority.pem).expect("usable");
-        let before = certificate.presented();
+        let before = certificate.certificate_chain();
         certificate.replace(&identity(), &authority.pem).expect("usable");
-        let after = certificate.presented();
+        let after = certificate.certificate_chain();
         assert!(before[0] != after[0] && before[1] == after[1]);
     }
 }

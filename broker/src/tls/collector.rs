@@ -15,7 +15,7 @@ pub(crate) fn client_config(
 ) -> Result<Arc<ClientConfig>, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(match authority {
-        Some(path) => certificates(path)?,
+        Some(path) => read_certificates(path)?,
         None => super::roots::system_roots(),
     });
     if roots.is_empty() {
@@ -29,13 +29,13 @@ pub(crate) fn client_config(
         .expect("there are suites for both versions")
         .with_root_certificates(roots);
     let Some((certificate, key)) = identity else { return Ok(Arc::new(builder.with_no_client_auth())) };
-    let secret = PrivateKeyDer::from_pem_slice(&read(&key)?).map_err(|_| not_pem(&key))?;
-    let config = builder.with_client_auth_cert(certificates(&certificate)?, secret);
+    let secret = PrivateKeyDer::from_pem_slice(&read(&key)?).map_err(|_| not_pem_error(&key))?;
+    let config = builder.with_client_auth_cert(read_certificates(&certificate)?, secret);
     config.map(Arc::new).map_err(|error| format!("cannot use {certificate} with {key}: {error}"))
 }
 
-fn certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<_, _>>().map_err(|_| not_pem(path))
+fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<_, _>>().map_err(|_| not_pem_error(path))
 }
 
 fn read(path: &str) -> Result<Vec<u8>, String> {
@@ -44,6 +44,6 @@ fn read(path: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Quotes nothing, because the file may hold a key.
-fn not_pem(path: &str) -> String {
+fn not_pem_error(path: &str) -> String {
     format!("{path} is not the expected PEM file")
 }

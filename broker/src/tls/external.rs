@@ -65,19 +65,20 @@ impl External {
             let blocks = read_certificates(certificate)?;
             let chain: Result<_, _> =
                 blocks.iter().map(|pem| CertificateDer::from_pem_slice(pem.as_bytes())).collect();
-            let chain = chain.map_err(|_| unusable(certificate, "a certificate in it is damaged"))?;
+            let chain =
+                chain.map_err(|_| unusable_file_error(certificate, "a certificate in it is damaged"))?;
             let certified = CertifiedKey::from_der(chain, read_key(key)?, &provider());
             let why = format!(
                 "it is not the key of the first certificate in {}, or of a kind that TLS cannot use",
                 certificate.display()
             );
-            external.identity = Some(Arc::new(certified.map_err(|_| unusable(key, &why))?));
+            external.identity = Some(Arc::new(certified.map_err(|_| unusable_file_error(key, &why))?));
             external.issuers_pem = blocks[1..].concat();
         }
         if let Some(path) = &files.client_authorities {
             let issuers = Issuers::new(&read_certificates(path)?.concat());
             external.client_issuers =
-                Some(issuers.map_err(|_| unusable(path, "a certificate in it is damaged"))?);
+                Some(issuers.map_err(|_| unusable_file_error(path, "a certificate in it is damaged"))?);
         }
         Ok(external)
     }
@@ -102,7 +103,7 @@ impl External {
     }
 
     /// Returns whether both present the same chain to clients.
-    pub(crate) fn has_chain_of(&self, other: &External) -> bool {
+    pub(crate) fn has_same_chain(&self, other: &External) -> bool {
         self.identity.as_ref().map(|it| &it.cert) == other.identity.as_ref().map(|it| &it.cert)
     }
 
@@ -153,7 +154,7 @@ fn read_certificates(path: &Path) -> Result<Vec<String>, CertificatesError> {
         .filter_map(|block| Some(block[block.rfind("-----BEGIN CERTIFICATE-----\n")?..].to_owned()))
         .collect();
     if blocks.is_empty() {
-        return Err(unusable(
+        return Err(unusable_file_error(
             path,
             "it holds no certificate as PEM, with BEGIN and END on lines of their own",
         ));
@@ -164,13 +165,13 @@ fn read_certificates(path: &Path) -> Result<Vec<String>, CertificatesError> {
 fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, CertificatesError> {
     let text = read(path)?;
     if text.contains("BEGIN ENCRYPTED") || text.contains("4,ENCRYPTED") {
-        return Err(unusable(
+        return Err(unusable_file_error(
             path,
             "the key is protected by a passphrase; remove it with: openssl pkey -in FILE -out NEW",
         ));
     }
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|_| {
-        unusable(path, "it holds no private key as PEM, with BEGIN and END on lines of their own")
+        unusable_file_error(path, "it holds no private key as PEM, with BEGIN and END on lines of their own")
     })
 }
 
@@ -179,13 +180,14 @@ fn read(path: &Path) -> Result<String, CertificatesError> {
     let failed = |source| CertificatesError::File { path: path.to_owned(), source };
     let about = fs::metadata(path).map_err(failed)?;
     if !about.is_file() || about.len() > FILE_BYTES_MAX {
-        return Err(unusable(path, "it is not a file of at most 1 MiB"));
+        return Err(unusable_file_error(path, "it is not a file of at most 1 MiB"));
     }
     let text = String::from_utf8(fs::read(path).map_err(failed)?);
-    let text = text.map_err(|_| unusable(path, "it is not PEM text; openssl converts DER and PKCS #12"))?;
+    let text =
+        text.map_err(|_| unusable_file_error(path, "it is not PEM text; openssl converts DER and PKCS #12"))?;
     Ok(text.trim_start_matches('\u{feff}').lines().flat_map(|line| [line.trim(), "\n"]).collect())
 }
 
-fn unusable(path: &Path, why: &str) -> CertificatesError {
+fn unusable_file_error(path: &Path, why: &str) -> CertificatesError {
     CertificatesError::File { path: path.to_owned(), source: io::Error::new(io::ErrorKind::InvalidData, why) }
 }

@@ -23,10 +23,10 @@ pub(super) enum FileKind {
 /// The directory, and the pending replacements.
 pub(super) struct Folder<'a> {
     path: &'a Path,
-    replaced: Vec<Replaced>,
+    replaced: Vec<PendingFile>,
 }
 
-struct Replaced {
+struct PendingFile {
     name: String,
     text: String,
     kind: FileKind,
@@ -40,7 +40,7 @@ impl<'a> Folder<'a> {
             .recursive(true)
             .mode(FOLDER_MODE)
             .create(path)
-            .map_err(|error| folder.failed(error))?;
+            .map_err(|error| folder.io_error(error))?;
         Ok(folder)
     }
 
@@ -59,7 +59,7 @@ impl<'a> Folder<'a> {
 
     /// Queues a replacement for [`Folder::store`].
     pub(super) fn replace(&mut self, name: impl Into<String>, text: impl Into<String>, kind: FileKind) {
-        self.replaced.push(Replaced { name: name.into(), text: text.into(), kind });
+        self.replaced.push(PendingFile { name: name.into(), text: text.into(), kind });
     }
 
     /// Writes the pending replacements, in parallel, because the disk syncs many files as fast as one.
@@ -69,7 +69,7 @@ impl<'a> Folder<'a> {
         }
         let written: Vec<io::Result<()>> = thread::scope(|scope| {
             let folder = &self;
-            let write = |file| scope.spawn(move || folder.write_new(file));
+            let write = |file| scope.spawn(move || folder.write_temporary(file));
             let writers: Vec<_> = self.replaced.iter().map(write).collect();
             writers.into_iter().map(|writer| writer.join().expect("writing a file does not panic")).collect()
         });
@@ -77,11 +77,11 @@ impl<'a> Folder<'a> {
             written.map_err(|source| CertificatesError::File { path: self.path(&file.name), source })?;
         }
         for kind in [FileKind::Key, FileKind::Certificate] {
-            self.put_in_place(kind)?;
+            self.rename_pending(kind)?;
         }
         // The directory itself may be new.
         let parent = self.path.parent().filter(|parent| !parent.as_os_str().is_empty());
-        sync_dir(parent.unwrap_or(Path::new("."))).map_err(|error| self.failed(error))
+        sync_dir(parent.unwrap_or(Path::new("."))).map_err(|error| self.io_error(error))
     }
 
     /// Durably removes a file, if it exists.
@@ -90,20 +90,20 @@ impl<'a> Folder<'a> {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(CertificatesError::File { path: self.path(name), source: error })
             }
-            _ => sync_dir(self.path).map_err(|error| self.failed(error)),
+            _ => sync_dir(self.path).map_err(|error| self.io_error(error)),
         }
     }
 
-    fn put_in_place(&self, kind: FileKind) -> Result<(), CertificatesError> {
-        for Replaced { name, .. } in self.replaced.iter().filter(|file| file.kind == kind) {
-            let renamed = fs::rename(self.path(&new_name(name)), self.path(name));
+    fn rename_pending(&self, kind: FileKind) -> Result<(), CertificatesError> {
+        for PendingFile { name, .. } in self.replaced.iter().filter(|file| file.kind == kind) {
+            let renamed = fs::rename(self.path(&temporary_name(name)), self.path(name));
             renamed.map_err(|source| CertificatesError::File { path: self.path(name), source })?;
         }
-        sync_dir(self.path).map_err(|error| self.failed(error))
+        sync_dir(self.path).map_err(|error| self.io_error(error))
     }
 
-    fn write_new(&self, file: &Replaced) -> io::Result<()> {
-        let path = self.path(&new_name(&file.name));
+    fn write_temporary(&self, file: &PendingFile) -> io::Result<()> {
+        let path = self.path(&temporary_name(&file.name));
         // A file left over from a crash may have other permissions.
         match fs::remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -114,12 +114,12 @@ impl<'a> Folder<'a> {
         new.sync_all()
     }
 
-    fn failed(&self, source: io::Error) -> CertificatesError {
+    fn io_error(&self, source: io::Error) -> CertificatesError {
         CertificatesError::File { path: self.path.to_owned(), source }
     }
 }
 
-fn new_name(name: &str) -> String {
+fn temporary_name(name: &str) -> String {
     format!("{name}.new")
 }
 

@@ -16,7 +16,7 @@ use std::path::Path;
 use rcgen::KeyPair;
 
 use super::authority::{self, PublicKey};
-use super::certificates::{self, CertificatesError, Identity, administrator};
+use super::certificates::{self, CertificatesError, Identity, admin_subject};
 use super::folder::{FileKind, Folder};
 use super::peers::broker_subject;
 use super::seal::SealKey;
@@ -54,7 +54,7 @@ pub(crate) enum ExistingAuthority {
 }
 
 /// Creates the missing certificates and keys of a cluster's first broker. Safe to repeat after a crash.
-pub(crate) fn create_first(
+pub(crate) fn create_for_founder(
     dir: &Path,
     broker: BrokerId,
     names: &[String],
@@ -68,11 +68,11 @@ pub(crate) fn create_first(
         authority => authority?,
     };
     certificates::ensure_leaf(&authority, &mut folder, "broker", &broker_subject(broker, names))?;
-    certificates::ensure_leaf(&authority, &mut folder, "client", &administrator())?;
+    certificates::ensure_leaf(&authority, &mut folder, "client", &admin_subject())?;
     if folder.read("seal.key")?.is_none() {
         folder.replace("seal.key", format!("{}\n", hex(&random::<{ SealKey::LEN }>())), FileKind::Key);
     }
-    certificates::reset_key(&mut folder)?;
+    certificates::ensure_reset_key(&mut folder)?;
     folder.store()
 }
 
@@ -138,14 +138,14 @@ pub(crate) fn open(dir: &Path, passphrase: Option<&str>) -> Result<BrokerCredent
         client,
         seal_key: passphrase.map(|text| SealKey::Passphrase(text.to_owned())).or(held),
         authority_key_pem: folder.read("authority.key")?,
-        reset_key: certificates::reset_key(&mut folder)?,
+        reset_key: certificates::ensure_reset_key(&mut folder)?,
     };
     folder.store()?;
     Ok(member)
 }
 
 /// Deletes the authority's key file, once the metadata stores the key encrypted.
-pub(crate) fn forget_authority_key(dir: &Path) -> Result<(), CertificatesError> {
+pub(crate) fn delete_authority_key(dir: &Path) -> Result<(), CertificatesError> {
     Folder::open(dir)?.remove("authority.key")
 }
 
@@ -182,17 +182,17 @@ mod tests {
 
     const BROKER: BrokerId = BrokerId(1);
 
-    fn founded(dir: &Path, names: &[&str]) -> BrokerCredentials {
+    fn founder_credentials(dir: &Path, names: &[&str]) -> BrokerCredentials {
         let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
-        create_first(dir, BROKER, &names, ExistingAuthority::Trusted).expect("made");
+        create_for_founder(dir, BROKER, &names, ExistingAuthority::Trusted).expect("made");
         open(dir, None).expect("all is there")
     }
 
     #[test]
     fn repeated_creation_keeps_all_certificates_and_keys() {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let first = founded(dir.path(), &["localhost"]);
-        let again = founded(dir.path(), &["localhost"]);
+        let first = founder_credentials(dir.path(), &["localhost"]);
+        let again = founder_credentials(dir.path(), &["localhost"]);
         assert_eq!(first.authority_pem, again.authority_pem);
         assert_eq!(first.broker.certificate_pem, again.broker.certificate_pem);
         assert_eq!(first.client.key_pem, again.client.key_pem);
@@ -205,14 +205,14 @@ mod tests {
             let mode = fs::metadata(dir.path().join(key)).expect("there").permissions().mode();
             assert_eq!(mode & 0o777, 0o600, "{key} is for its owner only");
         }
-        forget_authority_key(dir.path()).expect("removed");
+        delete_authority_key(dir.path()).expect("removed");
         assert!(open(dir.path(), Some("phrase")).expect("all else is there").authority_key_pem.is_none());
     }
 
     #[test]
     fn the_clients_certificate_names_the_administrator() {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let made = founded(dir.path(), &[]);
+        let made = founder_credentials(dir.path(), &[]);
         let parsed = CertificateInfo::from_pem(&made.client.certificate_pem).expect("PEM");
         assert_eq!(parsed.common_name.as_deref(), Some(certificates::ADMINISTRATOR));
     }
@@ -220,24 +220,24 @@ mod tests {
     #[test]
     fn mismatched_certificate_is_reissued_by_the_same_authority() {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let first = founded(dir.path(), &["localhost"]);
-        let renamed = founded(dir.path(), &["localhost", "log.example"]);
+        let first = founder_credentials(dir.path(), &["localhost"]);
+        let renamed = founder_credentials(dir.path(), &["localhost", "log.example"]);
         assert_eq!(first.authority_pem, renamed.authority_pem);
         assert_ne!(first.broker.certificate_pem, renamed.broker.certificate_pem);
         assert_eq!(first.client.certificate_pem, renamed.client.certificate_pem);
         fs::write(dir.path().join("broker.key"), &first.client.key_pem).expect("written");
-        let healed = founded(dir.path(), &["localhost", "log.example"]);
+        let healed = founder_credentials(dir.path(), &["localhost", "log.example"]);
         assert_ne!(renamed.broker.certificate_pem, healed.broker.certificate_pem);
     }
 
     #[test]
     fn an_authority_that_clients_trust_is_never_replaced() {
         let dir = tempfile::tempdir().expect("a temporary folder");
-        let first = founded(dir.path(), &[]);
+        let first = founder_credentials(dir.path(), &[]);
         fs::remove_file(dir.path().join("authority.key")).expect("removed");
-        let refused = create_first(dir.path(), BROKER, &[], ExistingAuthority::Trusted);
+        let refused = create_for_founder(dir.path(), BROKER, &[], ExistingAuthority::Trusted);
         assert!(matches!(refused, Err(CertificatesError::Authority { .. })), "{refused:?}");
-        create_first(dir.path(), BROKER, &[], ExistingAuthority::Unused).expect("no client trusts it");
+        create_for_founder(dir.path(), BROKER, &[], ExistingAuthority::Unused).expect("no client trusts it");
         assert_ne!(open(dir.path(), None).expect("made").authority_pem, first.authority_pem);
     }
 

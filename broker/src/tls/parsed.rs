@@ -37,7 +37,7 @@ impl CertificateInfo {
         Some(CertificateInfo {
             common_name: common_name(parsed.subject()),
             issuer: common_name(parsed.issuer()).unwrap_or_default(),
-            hosts: names.iter().filter_map(host).collect(),
+            hosts: names.iter().filter_map(alt_name_host).collect(),
             email: names.iter().find_map(|name| match name {
                 GeneralName::RFC822Name(email) => Some((*email).to_owned()),
                 _ => None,
@@ -74,7 +74,7 @@ fn common_name(name: &X509Name<'_>) -> Option<String> {
     name.iter_common_name().next()?.as_str().ok().map(str::to_owned)
 }
 
-fn host(name: &GeneralName<'_>) -> Option<String> {
+fn alt_name_host(name: &GeneralName<'_>) -> Option<String> {
     match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
         GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {

@@ -32,7 +32,7 @@ pub(crate) fn broker_name(broker: BrokerId) -> String {
 }
 
 /// Parses a common name as a broker id.
-pub(crate) fn broker_named(name: &str) -> Option<BrokerId> {
+pub(crate) fn parse_broker_name(name: &str) -> Option<BrokerId> {
     let id = name.strip_prefix(NAME_PREFIX)?.parse().ok().map(BrokerId)?;
     // Reject "broker-+1" and "broker-01".
     (broker_name(id) == name).then_some(id)
@@ -67,7 +67,7 @@ impl PeerIdentity {
             return None;
         }
         let mut names = parsed.subject().iter_common_name();
-        let broker = broker_named(names.next()?.as_str().ok()?)?;
+        let broker = parse_broker_name(names.next()?.as_str().ok()?)?;
         let serial = parsed.raw_serial().to_vec();
         names.next().is_none().then_some(PeerIdentity { broker, serial })
     }
@@ -81,9 +81,9 @@ impl PeerIdentity {
 
 /// The serial numbers of revoked broker certificates, from the committed metadata. All verifiers share them.
 #[derive(Debug, Default)]
-pub(crate) struct Revoked(ArcSwap<BTreeSet<Serial>>);
+pub(crate) struct RevokedSerials(ArcSwap<BTreeSet<Serial>>);
 
-impl Revoked {
+impl RevokedSerials {
     /// Replaces the set, and returns whether it changed.
     pub(crate) fn replace(&self, serials: BTreeSet<Serial>) -> bool {
         let is_changed = **self.0.load() != serials;
@@ -115,13 +115,13 @@ impl PeerTls {
     pub(crate) fn new(
         trust: &Arc<Trust>,
         certificate: &Arc<BrokerCertificate>,
-        revoked: &Arc<Revoked>,
+        revoked: &Arc<RevokedSerials>,
     ) -> Result<PeerTls, TlsError> {
         let (provider, trusted, serials) = (provider(), Arc::clone(trust), Arc::clone(revoked));
         let client_verifier =
             Verifier::new(true, move |PresentedChain { leaf, intermediates, now, .. }| {
                 trusted.of_brokers.load().verifier.verify_client_cert(leaf, intermediates, now)?;
-                identify(leaf, &serials).map(drop)
+                identify_broker(leaf, &serials).map(drop)
             });
         let mut server = rustls::ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])?
@@ -135,7 +135,7 @@ impl PeerTls {
         let (trusted, serials) = (Arc::clone(trust), Arc::clone(revoked));
         let server_verifier = Verifier::new(true, move |chain| {
             chain.verify_server(&trusted.of_brokers.load().roots)?;
-            let name = broker_name(identify(chain.leaf, &serials)?);
+            let name = broker_name(identify_broker(chain.leaf, &serials)?);
             match chain.server_name.is_some_and(|expected| expected.to_str() == name) {
                 true => Ok(()),
                 false => Err(Error::General(format!("by its certificate it is {name}"))),
@@ -156,7 +156,7 @@ impl PeerTls {
     }
 }
 
-fn identify(certificate: &CertificateDer<'_>, revoked: &Revoked) -> Result<BrokerId, Error> {
+fn identify_broker(certificate: &CertificateDer<'_>, revoked: &RevokedSerials) -> Result<BrokerId, Error> {
     let identity = PeerIdentity::of(certificate)
         .ok_or(Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))?;
     match revoked.contains(&identity.serial) {
@@ -171,11 +171,11 @@ mod tests {
 
     #[test]
     fn only_canonical_broker_names_parse() {
-        assert_eq!(broker_named(&broker_name(BrokerId(7))), Some(BrokerId(7)));
+        assert_eq!(parse_broker_name(&broker_name(BrokerId(7))), Some(BrokerId(7)));
         for name in
             ["broker-", "broker-+1", "broker-01", "broker-4294967296", "Broker-1", "admin", "broker-1.x"]
         {
-            assert_eq!(broker_named(name), None, "{name}");
+            assert_eq!(parse_broker_name(name), None, "{name}");
         }
     }
 }

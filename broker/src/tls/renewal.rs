@@ -5,13 +5,13 @@ use std::time::Duration;
 use quire_engine::controller::logins::Rotation;
 use quire_protocol::Timestamp;
 
-use super::authority::{self, AUTHORITY_LIFE, LEAF_LIFE, PublicKey, RENEWAL_GRACE, Subject};
+use super::authority::{self, AUTHORITY_LIFETIME, LEAF_LIFETIME, PublicKey, RENEWAL_GRACE, Subject};
 use super::certificates::Identity;
 use super::signer::{SealedAuthority, SignError, Signer};
 
 /// How long the old authority stays trusted after a switch. Brokers replace their certificates at once; this
 /// covers one that died just then and is not fenced yet.
-const SWITCH_TIME: Duration = Duration::from_secs(300);
+const OLD_AUTHORITY_GRACE: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
@@ -25,13 +25,13 @@ pub(crate) enum Step {
 pub(crate) fn step_due(expires_at: Timestamp, rotation: Option<&Rotation>, now: Timestamp) -> Option<Step> {
     let ms = |time: Duration| time.as_millis() as i64;
     let (step, due_at) = match rotation {
-        None => (Step::Begin, expires_at.0 - ms(AUTHORITY_LIFE / 2)),
+        None => (Step::Begin, expires_at.0 - ms(AUTHORITY_LIFETIME / 2)),
         // The clock was ahead at the switch.
-        Some(rotation) if rotation.is_switched && rotation.since.0 > now.0 + ms(SWITCH_TIME) => {
+        Some(rotation) if rotation.is_switched && rotation.since.0 > now.0 + ms(OLD_AUTHORITY_GRACE) => {
             (Step::End, now.0)
         }
-        Some(rotation) if rotation.is_switched => (Step::End, rotation.since.0 + ms(SWITCH_TIME)),
-        Some(rotation) => (Step::Switch, rotation.since.0 + ms(LEAF_LIFE + RENEWAL_GRACE)),
+        Some(rotation) if rotation.is_switched => (Step::End, rotation.since.0 + ms(OLD_AUTHORITY_GRACE)),
+        Some(rotation) => (Step::Switch, rotation.since.0 + ms(LEAF_LIFETIME + RENEWAL_GRACE)),
     };
     (now.0 >= due_at).then_some(step)
 }

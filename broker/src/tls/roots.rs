@@ -22,18 +22,18 @@ pub(super) fn system_roots() -> Vec<CertificateDer<'static>> {
 
 /// Certificates in any order. Unparsable ones are skipped.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Bundle(Vec<Entry>);
+pub(crate) struct Bundle(Vec<ParsedCert>);
 
 #[derive(Debug, Clone)]
-struct Entry {
+struct ParsedCert {
     der: Vec<u8>,
     public_key: Vec<u8>,
-    subject: Name,
-    issuer: Name,
+    subject: DistinguishedName,
+    issuer: DistinguishedName,
 }
 
 #[derive(Debug, Clone)]
-struct Name {
+struct DistinguishedName {
     text: String,
     key_id: Option<Vec<u8>>,
 }
@@ -44,7 +44,7 @@ impl Bundle {
     }
 
     pub(crate) fn from_der(certificates: &[CertificateDer<'_>]) -> Bundle {
-        Bundle(certificates.iter().filter_map(|der| Entry::read(der)).collect())
+        Bundle(certificates.iter().filter_map(|der| ParsedCert::read(der)).collect())
     }
 
     /// Loads the system's trusted roots. Blocking.
@@ -54,19 +54,19 @@ impl Bundle {
 
     /// Returns the missing issuer, if this chain leads to no root in `trusted`. The leaf must be first.
     pub(crate) fn missing_root(&self, trusted: &Bundle) -> Option<String> {
-        self.follow(self.0.first()?, trusted).err()
+        self.follow_to_root(self.0.first()?, trusted).err()
     }
 
     /// As [`Bundle::missing_root`], for any of these trusted certificates.
     pub(crate) fn any_missing_root(&self) -> Option<String> {
-        self.0.iter().find_map(|entry| self.follow(entry, self).err())
+        self.0.iter().find_map(|entry| self.follow_to_root(entry, self).err())
     }
 
     /// Returns, as PEM, the roots in `store` that complete the chains of these trusted certificates.
     pub(crate) fn roots_in(&self, store: &Bundle) -> String {
-        let open = self.0.iter().filter(|entry| self.follow(entry, self).is_err());
+        let open = self.0.iter().filter(|entry| self.follow_to_root(entry, self).is_err());
         let mut roots: Vec<_> =
-            open.filter_map(|entry| self.follow(entry, store).ok()).map(Entry::pem).collect();
+            open.filter_map(|entry| self.follow_to_root(entry, store).ok()).map(ParsedCert::pem).collect();
         roots.sort();
         roots.dedup();
         roots.concat()
@@ -74,11 +74,15 @@ impl Bundle {
 
     /// Follows issuers to a root in `trusted`. Checks for a root at each step, because a chain may continue
     /// with a cross-signed copy.
-    fn follow<'a>(&'a self, mut entry: &'a Entry, trusted: &'a Bundle) -> Result<&'a Entry, String> {
+    fn follow_to_root<'a>(
+        &'a self,
+        mut entry: &'a ParsedCert,
+        trusted: &'a Bundle,
+    ) -> Result<&'a ParsedCert, String> {
         let all = || self.0.iter().chain(&trusted.0);
         // Bounded, because authorities may sign each other.
         for _ in all() {
-            let is_root = |it: &&Entry| {
+            let is_root = |it: &&ParsedCert| {
                 let is_copy = it.public_key == entry.public_key && it.subject.matches(&entry.subject);
                 it.is_self_signed() && (is_copy || it.subject.matches(&entry.issuer))
             };
@@ -94,11 +98,11 @@ impl Bundle {
     }
 }
 
-impl Entry {
-    fn read(der: &[u8]) -> Option<Entry> {
+impl ParsedCert {
+    fn read(der: &[u8]) -> Option<ParsedCert> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
-        let mut subject = Name { text: parsed.subject().to_string(), key_id: None };
-        let mut issuer = Name { text: parsed.issuer().to_string(), key_id: None };
+        let mut subject = DistinguishedName { text: parsed.subject().to_string(), key_id: None };
+        let mut issuer = DistinguishedName { text: parsed.issuer().to_string(), key_id: None };
         for extension in parsed.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::SubjectKeyIdentifier(id) => subject.key_id = Some(id.0.to_vec()),
@@ -108,7 +112,7 @@ impl Entry {
                 _ => {}
             }
         }
-        Some(Entry { der: der.to_vec(), public_key: parsed.public_key().raw.to_vec(), subject, issuer })
+        Some(ParsedCert { der: der.to_vec(), public_key: parsed.public_key().raw.to_vec(), subject, issuer })
     }
 
     fn is_self_signed(&self) -> bool {
@@ -121,8 +125,8 @@ impl Entry {
     }
 }
 
-impl Name {
-    fn matches(&self, other: &Name) -> bool {
+impl DistinguishedName {
+    fn matches(&self, other: &DistinguishedName) -> bool {
         let key_ids = self.key_id.as_ref().zip(other.key_id.as_ref());
         self.text == other.text && key_ids.is_none_or(|(one, other)| one == other)
     }

@@ -100,7 +100,7 @@ impl Signer {
     }
 
     /// Creates a new authority, encrypted with the same key as `current`.
-    pub(crate) fn successor(&self, current: &SealedAuthority) -> Result<Arc<[u8]>, SignError> {
+    pub(crate) fn create_next_authority(&self, current: &SealedAuthority) -> Result<Arc<[u8]>, SignError> {
         // Check the key first: with a mistyped passphrase, no other broker could decrypt the result.
         self.unseal(current)?;
         let key = self.seal_key.as_ref().ok_or(UnsealError::NeedsKey)?;

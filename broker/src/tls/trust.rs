@@ -49,7 +49,7 @@ impl Trust {
     }
 
     /// Verifies a client's chain. Only a handshake proves that the client has the key.
-    pub(crate) fn identify(
+    pub(crate) fn verify_client(
         &self,
         leaf: &CertificateDer<'_>,
         rest: &[CertificateDer<'_>],

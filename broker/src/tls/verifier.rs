@@ -31,13 +31,13 @@ impl PresentedChain<'_> {
     }
 }
 
-type Check = dyn Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync;
+type ChainCheck = dyn Fn(PresentedChain<'_>) -> Result<(), Error> + Send + Sync;
 
 /// Verifies a server or a client. The closure checks the chain; rustls checks the handshake's signature.
 pub(crate) struct Verifier {
     algorithms: WebPkiSupportedAlgorithms,
     is_mandatory: bool,
-    check: Box<Check>,
+    check: Box<ChainCheck>,
 }
 
 impl Verifier {

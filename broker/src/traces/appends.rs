@@ -28,7 +28,7 @@ const COPIES_MAX: usize = 4096;
 /// A copy that waited longer is skipped: small batches may take long to decompress.
 const COPY_AGE_MAX: Duration = Duration::from_secs(2);
 /// A longer `tracestate` is left out.
-const STATE_BYTES_MAX: usize = 512;
+const TRACESTATE_BYTES_MAX: usize = 512;
 
 /// Traces produced batches.
 pub(crate) struct Tracer {
@@ -98,7 +98,7 @@ impl Tracer {
                     skipped.increment(1);
                     continue;
                 }
-                copy.pending.parents.get_or_init(|| copy.parents(&queue, &dropped));
+                copy.pending.parents.get_or_init(|| copy.group_by_parent(&queue, &dropped));
             }
         });
         reader.inspect_err(|error| tracing::warn!(%error, "cannot start the thread for traces")).ok()?;
@@ -107,7 +107,7 @@ impl Tracer {
     }
 
     /// Starts tracing a batch, with `span` as the template. `None` if the reader thread is too far behind.
-    pub(crate) fn follow(
+    pub(crate) fn trace_batch(
         &self,
         header: BatchHeader,
         batch: &[u8],
@@ -133,7 +133,7 @@ impl Tracer {
 }
 
 impl AppendTrace {
-    pub(crate) fn answered(mut self, reply: &ProduceReply) {
+    pub(crate) fn on_reply(mut self, reply: &ProduceReply) {
         match reply {
             Ok(ack) => (self.base_offset, self.error) = (Some(ack.base_offset), None),
             Err(error) => {
@@ -153,18 +153,22 @@ impl Drop for AppendTrace {
 
 impl BatchCopy {
     /// Groups the readable records by sampled parent.
-    fn parents(&self, queue: &mpsc::Sender<Span>, dropped: &Counter) -> BTreeMap<TraceParent, TracedRecords> {
+    fn group_by_parent(
+        &self,
+        queue: &mpsc::Sender<Span>,
+        dropped: &Counter,
+    ) -> BTreeMap<TraceParent, TracedRecords> {
         let (mut parents, mut last_dropped) = (BTreeMap::<_, TracedRecords>::new(), None);
         // Ignore the base offset that the producer sent.
         let records = Records::open(&BatchHeader { base_offset: Offset::ZERO, ..self.header }, &self.bytes);
         for record in records.into_iter().flatten().flatten() {
-            let parent = value(&record.headers, TraceParent::HEADER).and_then(TraceParent::parse);
+            let parent = last_header_value(&record.headers, TraceParent::HEADER).and_then(TraceParent::parse);
             let Some(parent) = parent.filter(|parent| parent.is_sampled) else { continue };
             if let Some(traced) = parents.get_mut(&parent) {
                 traced.count += 1;
             } else if let Ok(slot) = queue.clone().try_reserve_owned() {
-                let state = value(&record.headers, "tracestate")
-                    .filter(|it| it.len() <= STATE_BYTES_MAX && it.is_ascii());
+                let state = last_header_value(&record.headers, "tracestate")
+                    .filter(|it| it.len() <= TRACESTATE_BYTES_MAX && it.is_ascii());
                 let state = String::from_utf8_lossy(state.unwrap_or_default()).into_owned();
                 parents.insert(parent, TracedRecords { first: record.offset.0, count: 1, state, slot });
             } else if last_dropped.replace(parent) != Some(parent) {
@@ -176,7 +180,7 @@ impl BatchCopy {
 }
 
 /// Returns the value of the last header with this name, as Kafka's clients do.
-fn value<'a>(headers: &'a [Header], name: &str) -> Option<&'a [u8]> {
+fn last_header_value<'a>(headers: &'a [Header], name: &str) -> Option<&'a [u8]> {
     headers.iter().rfind(|header| header.key.eq_ignore_ascii_case(name))?.value.as_deref()
 }
 

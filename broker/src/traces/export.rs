@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::otlp::{Attribute, Request, Response, Span};
 use super::settings::ExportSettings;
-use crate::findings::{Check, Finding, Findings};
+use crate::findings::{Finding, Findings, HealthCheck};
 use crate::random::random;
 
 /// The first retry backoff; it doubles with each retry.
@@ -87,7 +87,7 @@ impl ExportReporter {
     fn report_error(&self, why: Option<String>) {
         let summary = format!("{} cannot export traces", self.who);
         let finding = why.map(|detail| Finding { summary, detail, needs_action: false });
-        self.findings.report(Check::Traces, Vec::from_iter(finding));
+        self.findings.report(HealthCheck::Traces, Vec::from_iter(finding));
     }
 }
 
@@ -119,7 +119,7 @@ async fn export(settings: &ExportSettings, spans: Vec<Span>) -> Result<(), Dropp
     loop {
         let (why, pause_min) = match timeout_at(due, settings.collector.post(&message)).await {
             Ok(Ok(response)) if response.status < 300 => {
-                return rejected(&response.body, count).map_or(Ok(()), Err);
+                return parse_rejected_spans(&response.body, count).map_or(Ok(()), Err);
             }
             Ok(Ok(response)) => {
                 let may_retry = matches!(response.status, 429 | 502..=504);
@@ -140,7 +140,7 @@ async fn export(settings: &ExportSettings, spans: Vec<Span>) -> Result<(), Dropp
 }
 
 /// Returns the spans that a partial-success response rejects.
-fn rejected(body: &[u8], sent: u64) -> Option<DroppedSpans> {
+fn parse_rejected_spans(body: &[u8], sent: u64) -> Option<DroppedSpans> {
     let partial = Response::decode(body).ok()?.partial_success.filter(|it| it.rejected_spans > 0)?;
     let message: String = partial.error_message.chars().take(MESSAGE_CHARS_MAX).collect();
     Some(DroppedSpans {
@@ -172,7 +172,7 @@ mod tests {
         let _ = stream.read_to_end(&mut Vec::new()).await;
     }
 
-    async fn export_three(variables: &str) -> Result<(), DroppedSpans> {
+    async fn export_three_spans(variables: &str) -> Result<(), DroppedSpans> {
         export(&read(variables).expect("valid").expect("on"), vec![Span::default(); 3]).await
     }
 
@@ -197,7 +197,7 @@ mod tests {
                 }
             });
             assert_eq!(
-                export_three(&variables).await.err(),
+                export_three_spans(&variables).await.err(),
                 expected.map(|(spans, why)| DroppedSpans { spans, why: why.into() })
             );
         }
@@ -230,7 +230,7 @@ mod tests {
     async fn https_verifies_the_collector_and_presents_a_certificate() {
         let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a folder"));
         let [own, other] = dirs.each_ref().map(|dir| {
-            member::create_first(
+            member::create_for_founder(
                 dir.path(),
                 BrokerId(1),
                 &["127.0.0.1".to_owned()],

@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 
 /// The limit for the head of a response, and for its body.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-const NOT_HTTP: &str =
+const NOT_HTTP_MESSAGE: &str =
     "it does not answer in HTTP/1.1; gRPC (port 4317) is not supported, use its HTTP port (4318)";
 
 pub(super) struct Collector {
@@ -65,7 +65,7 @@ impl Url {
         Some(Url { is_secure, authority: authority.to_owned(), host, port, target })
     }
 
-    pub(super) fn append(&mut self, relative: &str) {
+    pub(super) fn append_path(&mut self, relative: &str) {
         let (path, query) = self.target.split_at(self.target.find('?').unwrap_or(self.target.len()));
         self.target = format!("{}/{relative}{query}", path.trim_end_matches('/'));
     }
@@ -103,10 +103,10 @@ async fn exchange(
     request: Request<Full<Bytes>>,
 ) -> io::Result<HttpResponse> {
     let handshake = http1::Builder::new().max_buf_size(RESPONSE_BYTES_MAX).handshake(TokioIo::new(stream));
-    let (mut sender, connection) = handshake.await.map_err(explain)?;
+    let (mut sender, connection) = handshake.await.map_err(to_io_error)?;
     let sent = sender.send_request(request);
     let mut response = std::pin::pin!(async {
-        let (head, body) = sent.await.map_err(explain)?.into_parts();
+        let (head, body) = sent.await.map_err(to_io_error)?.into_parts();
         let seconds =
             head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
         let (status, retry_after) = (head.status.as_u16(), Duration::from_secs(seconds.unwrap_or(0)));
@@ -124,7 +124,7 @@ async fn exchange(
     }
 }
 
-fn explain(error: hyper::Error) -> io::Error {
+fn to_io_error(error: hyper::Error) -> io::Error {
     // An error that comes before the request is written, such as a gRPC server's first frame, is wrapped in a cancellation.
     let error = error.source().and_then(|source| source.downcast_ref::<hyper::Error>()).unwrap_or(&error);
     match error.source().and_then(|source| source.downcast_ref::<io::Error>()) {
@@ -132,6 +132,6 @@ fn explain(error: hyper::Error) -> io::Error {
         None if error.is_incomplete_message() || error.is_canceled() => {
             io::Error::other("it closed the connection without a whole answer")
         }
-        None => io::Error::other(NOT_HTTP),
+        None => io::Error::other(NOT_HTTP_MESSAGE),
     }
 }

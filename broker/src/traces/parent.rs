@@ -31,12 +31,13 @@ impl TraceParent {
 
     /// Parses a header; `None` if it must be ignored. Later versions of the format may have more fields.
     pub fn parse(value: &[u8]) -> Option<TraceParent> {
-        fn field<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
+        fn parse_hex<const N: usize>(digits: &[u8]) -> Option<[u8; N]> {
             unhex(str::from_utf8(digits).ok()?).filter(|_| !digits.iter().any(u8::is_ascii_uppercase))
         }
         let mut fields = value.trim_ascii().split(|byte| *byte == b'-');
-        let [version] = field(fields.next()?)?;
-        let (trace, span, [flags]) = (field(fields.next()?)?, field(fields.next()?)?, field(fields.next()?)?);
+        let [version] = parse_hex(fields.next()?)?;
+        let (trace, span, [flags]) =
+            (parse_hex(fields.next()?)?, parse_hex(fields.next()?)?, parse_hex(fields.next()?)?);
         let is_known = version != 0xff && (version > 0 || fields.next().is_none());
         (is_known && trace != [0; 16] && span != [0; 8]).then_some(TraceParent {
             trace,

@@ -28,22 +28,22 @@ impl ExportSettings {
     /// Returns `None` if tracing is off. Reads certificate files.
     pub(super) fn read(variable: &dyn Fn(&str) -> Option<String>) -> Result<Option<ExportSettings>, String> {
         let all = Variables(variable);
-        let name = all.of_exporter("ENDPOINT");
+        let name = all.exporter_variable("ENDPOINT");
         let Some(endpoint) = all.text(&name).filter(|_| !all.is_disabled()) else { return Ok(None) };
-        all.expect(&all.of_exporter("PROTOCOL"), &["http/protobuf"])
+        all.one_of(&all.exporter_variable("PROTOCOL"), &["http/protobuf"])
             .map_err(|why| format!("{why}; collectors serve that on port 4318"))?;
         let mut url = Url::parse(&endpoint)
             .ok_or(format!("{name} must be a URL such as http://collector:4318, without a user"))?;
         if name == "OTEL_EXPORTER_OTLP_ENDPOINT" {
-            url.append("v1/traces");
+            url.append_path("v1/traces");
         }
-        let mut resource = all.pairs("OTEL_RESOURCE_ATTRIBUTES")?;
+        let mut resource = all.key_value_pairs("OTEL_RESOURCE_ATTRIBUTES")?;
         resource.extend(all.text("OTEL_SERVICE_NAME").map(|name| ("service.name".to_owned(), name)));
         let queue_spans = all.number("OTEL_BSP_MAX_QUEUE_SIZE", 2048)? as usize;
         Ok(Some(ExportSettings {
             collector: all.collector(url)?,
             resource,
-            timeout: Duration::from_millis(all.number(&all.of_exporter("TIMEOUT"), 10_000)?),
+            timeout: Duration::from_millis(all.number(&all.exporter_variable("TIMEOUT"), 10_000)?),
             delay: Duration::from_millis(all.number("OTEL_BSP_SCHEDULE_DELAY", 5000)?),
             queue_spans,
             request_spans: queue_spans.min(all.number("OTEL_BSP_MAX_EXPORT_BATCH_SIZE", 512)? as usize),
@@ -53,16 +53,16 @@ impl ExportSettings {
 
 impl Variables<'_> {
     fn is_disabled(&self) -> bool {
-        self.word("OTEL_SDK_DISABLED") == Some("true".into())
-            || self.word("OTEL_TRACES_SAMPLER") == Some("always_off".into())
+        self.lowercase_text("OTEL_SDK_DISABLED") == Some("true".into())
+            || self.lowercase_text("OTEL_TRACES_SAMPLER") == Some("always_off".into())
             || self
-                .word("OTEL_TRACES_EXPORTER")
+                .lowercase_text("OTEL_TRACES_EXPORTER")
                 .is_some_and(|list| list.split(',').all(|it| it.trim() != "otlp"))
     }
 
     fn collector(&self, url: Url) -> Result<Collector, String> {
         let [authority, certificate, key] = ["CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY"]
-            .map(|option| self.text(&self.of_exporter(option)));
+            .map(|option| self.text(&self.exporter_variable(option)));
         if certificate.is_some() != key.is_some() {
             return Err(
                 "OTEL_EXPORTER_OTLP_CLIENT_CERTIFICATE and OTEL_EXPORTER_OTLP_CLIENT_KEY need each other"
@@ -74,9 +74,9 @@ impl Variables<'_> {
             .is_secure
             .then(|| collector::client_config(authority.as_deref(), certificate.zip(key)))
             .transpose()?;
-        let is_gzip = self.expect(&self.of_exporter("COMPRESSION"), &["none", "gzip"])? == "gzip";
-        let variable = self.of_exporter("HEADERS");
-        let headers = self.pairs(&variable)?;
+        let is_gzip = self.one_of(&self.exporter_variable("COMPRESSION"), &["none", "gzip"])? == "gzip";
+        let variable = self.exporter_variable("HEADERS");
+        let headers = self.key_value_pairs(&variable)?;
         if headers.keys().any(|name| hyper::header::HeaderName::try_from(name).is_err()) {
             return Err(format!("{variable} has a name that HTTP does not allow for a header"));
         }
@@ -84,7 +84,7 @@ impl Variables<'_> {
     }
 
     /// The name of the variable that sets an option: the one for traces, or else the one for all signals.
-    fn of_exporter(&self, option: &str) -> String {
+    fn exporter_variable(&self, option: &str) -> String {
         let own = format!("OTEL_EXPORTER_OTLP_TRACES_{option}");
         if self.text(&own).is_some() { own } else { format!("OTEL_EXPORTER_OTLP_{option}") }
     }
@@ -94,13 +94,13 @@ impl Variables<'_> {
         self.0(name).map(|text| text.trim().to_owned()).filter(|text| !text.is_empty())
     }
 
-    fn word(&self, name: &str) -> Option<String> {
+    fn lowercase_text(&self, name: &str) -> Option<String> {
         self.text(name).map(|text| text.to_ascii_lowercase())
     }
 
     /// Returns a value that must be one of `known`; the first is the default.
-    fn expect(&self, name: &str, known: &[&str]) -> Result<String, String> {
-        let word = self.word(name).unwrap_or_else(|| known[0].to_owned());
+    fn one_of(&self, name: &str, known: &[&str]) -> Result<String, String> {
+        let word = self.lowercase_text(name).unwrap_or_else(|| known[0].to_owned());
         match known.contains(&word.as_str()) {
             true => Ok(word),
             false => Err(format!("{name} is {word:?}, but only {} is supported", known.join(" or "))),
@@ -114,7 +114,7 @@ impl Variables<'_> {
             .ok_or(format!("{name} must be a whole number from 1 to {NUMBER_MAX}"))
     }
 
-    fn pairs(&self, name: &str) -> Result<BTreeMap<String, String>, String> {
+    fn key_value_pairs(&self, name: &str) -> Result<BTreeMap<String, String>, String> {
         let pair = |text: &str| {
             let (key, value) = text.split_once('=')?;
             let (key, value) = (key.trim(), percent_decoded(value.trim())?);

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use crate::config::HostPort;
 use crate::net::endpoint::close_code;
 use crate::tls::authority::PublicKey;
-use crate::tls::certificates::administrator;
+use crate::tls::certificates::admin_subject;
 use crate::tls::join_secret::{JoinSecret, Prover};
 use crate::tls::peers::broker_subject;
 use crate::tls::seal;
@@ -32,12 +32,15 @@ pub(crate) trait JoinStore: fmt::Debug + Send + Sync + 'static {
 
     /// Redeems the token with this secret hash, and returns the new broker id. A retry by the same `redeemer`
     /// gets the same id.
-    fn redeem(&self, hash: [u8; 32], redeemer: [u8; 32])
-    -> BoxFuture<'static, Result<BrokerId, RedeemError>>;
+    fn redeem_token(
+        &self,
+        hash: [u8; 32],
+        redeemer: [u8; 32],
+    ) -> BoxFuture<'static, Result<BrokerId, RedeemError>>;
 
     /// Returns the id for a member that has proved the shared secret: that of the broker registered with
     /// `address`, or else a new one. Requests with the same `hash` and `redeemer` get the same id.
-    fn enroll(
+    fn enroll_member(
         &self,
         hash: [u8; 32],
         redeemer: [u8; 32],
@@ -93,7 +96,7 @@ impl RateLimiter {
         RateLimiter { left: limits::JOINS_AT_ONCE, since: now }
     }
 
-    fn take(&mut self, now: Instant) -> bool {
+    fn try_acquire(&mut self, now: Instant) -> bool {
         let intervals = now.duration_since(self.since).as_nanos() / limits::JOIN_INTERVAL.as_nanos();
         let earned = u32::try_from(intervals).unwrap_or(u32::MAX);
         self.left = self.left.saturating_add(earned).min(limits::JOINS_AT_ONCE);
@@ -133,7 +136,7 @@ impl JoinServer {
         let address = connection.remote_address();
         let Ok((mut send, mut recv)) = connection.accept_bi().await else { return };
         let mut proof = Vec::new();
-        let admitted = match read(&mut recv).await {
+        let admitted = match read_request(&mut recv).await {
             Ok(request) => {
                 let is_proved =
                     |secret: &&JoinSecret| secret.verify(Prover::Client, connection, &request.proof);
@@ -142,7 +145,7 @@ impl JoinServer {
                 let is_here = connection.local_ip() == Some(address.ip());
                 self.admit(request, proved, address.ip(), is_here).await
             }
-            Err(why) => Err(refuse(ErrorCode::InvalidRequest, why)),
+            Err(why) => Err(join_refusal(ErrorCode::InvalidRequest, why)),
         };
         match &admitted {
             Ok(admission) => {
@@ -156,7 +159,7 @@ impl JoinServer {
             Ok(admission) => join_response::Result::Admission(admission),
             Err(refusal) => join_response::Result::Refusal(refusal),
         };
-        let _ = send.write_all(&frame(&JoinResponse { result: Some(result), proof })).await;
+        let _ = send.write_all(&encode_frame(&JoinResponse { result: Some(result), proof })).await;
         let _ = send.finish();
     }
 
@@ -170,64 +173,67 @@ impl JoinServer {
         is_here: bool,
     ) -> Result<Admission, Refusal> {
         let budget = if proved.is_some() { &self.members_budget } else { &self.budget };
-        if !budget.lock().unwrap_or_else(PoisonError::into_inner).take(Instant::now()) {
+        if !budget.lock().unwrap_or_else(PoisonError::into_inner).try_acquire(Instant::now()) {
             let message = "too many brokers ask to join; try again in a moment";
-            return Err(refuse(ErrorCode::LimitExceeded, message));
+            return Err(join_refusal(ErrorCode::LimitExceeded, message));
         }
         if request.version_min > PROTOCOL_VERSION || request.version_max < PROTOCOL_VERSION {
             let message = format!(
                 "the cluster speaks protocol version {PROTOCOL_VERSION}, the joining broker {} to {}",
                 request.version_min, request.version_max
             );
-            return Err(refuse(ErrorCode::UnsupportedVersion, message));
+            return Err(join_refusal(ErrorCode::UnsupportedVersion, message));
         }
         if proved.is_none() && !request.proof.is_empty() {
-            return Err(wrong_secret());
+            return Err(wrong_secret_error());
         }
         let seeds = self.store.seeds();
-        if !is_here && !are_reachable(&seeds, from) {
+        if !is_here && !can_reach_seeds(&seeds, from) {
             let message = "the cluster's brokers listen for others on loopback only, which another machine cannot reach; start one \
                            again on its data directory with --peer-listen ADDRESS:PORT, and join at it";
-            return Err(refuse(ErrorCode::NotPossible, message));
+            return Err(join_refusal(ErrorCode::NotPossible, message));
         }
-        let malformed = |what: &str| refuse(ErrorCode::InvalidRequest, what);
+        let malformed = |what: &str| join_refusal(ErrorCode::InvalidRequest, what);
         let key = PublicKey::from_bytes(&request.broker_key).ok_or_else(|| malformed("no key to certify"))?;
         let client =
             PublicKey::from_bytes(&request.client_key).ok_or_else(|| malformed("no key to certify"))?;
-        check_names(&request.names).map_err(|why| refuse(ErrorCode::InvalidRequest, why))?;
+        check_host_names(&request.names).map_err(|why| join_refusal(ErrorCode::InvalidRequest, why))?;
         // Decrypt first: a broker that cannot sign must not use up the token.
-        let unable =
-            |error: UnsealError| refuse(ErrorCode::Unavailable, format!("{error}; join at another broker"));
-        let not_founded = || refuse(ErrorCode::Unavailable, "the cluster is not founded yet; try again");
+        let unable = |error: UnsealError| {
+            join_refusal(ErrorCode::Unavailable, format!("{error}; join at another broker"))
+        };
+        let not_founded =
+            || join_refusal(ErrorCode::Unavailable, "the cluster is not founded yet; try again");
         let sealed = self.store.authority().ok_or_else(not_founded)?;
         let (seal_key, cluster_id) = (self.seal_key.clone(), self.cluster_id.clone());
         let unsealed =
             tokio::task::spawn_blocking(move || seal::unseal(&sealed, seal_key.as_ref(), &cluster_id));
-        let authority = unsealed.await.map_err(|error| refuse(ErrorCode::Internal, error.to_string()))?;
+        let authority =
+            unsealed.await.map_err(|error| join_refusal(ErrorCode::Internal, error.to_string()))?;
         let authority = authority.map_err(unable)?;
 
         let redeemer = *blake3::hash(key.as_bytes()).as_bytes();
         let redeemed = match proved {
             Some(secret) => {
                 let address = request.address.parse().map_err(|_| malformed("no advertised address"))?;
-                self.store.enroll(secret.token_hash(&request.secret), redeemer, address).await
+                self.store.enroll_member(secret.token_hash(&request.secret), redeemer, address).await
             }
-            None => self.store.redeem(token::hash(&request.secret), redeemer).await,
+            None => self.store.redeem_token(token::hash(&request.secret), redeemer).await,
         };
         let broker = redeemed.map_err(|error| {
             let code = match error {
                 RedeemError::Unavailable(_) => ErrorCode::Unavailable,
                 _ => ErrorCode::NotAuthorized,
             };
-            refuse(code, error.to_string())
+            join_refusal(code, error.to_string())
         })?;
-        let failed = |error: rcgen::Error| refuse(ErrorCode::Internal, error.to_string());
+        let failed = |error: rcgen::Error| join_refusal(ErrorCode::Internal, error.to_string());
         let subject = broker_subject(broker, &request.names);
         Ok(Admission {
             cluster_id: self.cluster_id.clone(),
             broker_id: broker.0,
             broker_certificate_pem: authority.sign(&subject, &key).map_err(failed)?,
-            client_certificate_pem: authority.sign(&administrator(), &client).map_err(failed)?,
+            client_certificate_pem: authority.sign(&admin_subject(), &client).map_err(failed)?,
             authority_pem: authority.pem,
             seal_key: match &self.seal_key {
                 Some(SealKey::Held(key)) if request.is_controller => key.to_vec(),
@@ -239,13 +245,13 @@ impl JoinServer {
 }
 
 /// Whether a broker at this address can reach any of the seeds.
-fn are_reachable(seeds: &[Seed], from: IpAddr) -> bool {
+fn can_reach_seeds(seeds: &[Seed], from: IpAddr) -> bool {
     let is_loopback = |seed: &Seed| seed.host.parse::<IpAddr>().is_ok_and(|host| host.is_loopback());
     from.to_canonical().is_loopback() || seeds.is_empty() || !seeds.iter().all(is_loopback)
 }
 
 /// Rejects names that are not valid in a certificate.
-pub(crate) fn check_names(names: &[String]) -> Result<(), String> {
+pub(crate) fn check_host_names(names: &[String]) -> Result<(), String> {
     if names.len() > limits::CERTIFICATE_NAMES_MAX {
         return Err(format!(
             "{} names; at most {} are certified",
@@ -262,19 +268,19 @@ pub(crate) fn check_names(names: &[String]) -> Result<(), String> {
 }
 
 /// Returns the rejection for an invalid proof of the shared secret.
-pub(super) fn wrong_secret() -> Refusal {
-    refuse(
+pub(super) fn wrong_secret_error() -> Refusal {
+    join_refusal(
         ErrorCode::NotAuthorized,
         "the joining broker's secret differs from that of the broker it asked, or that broker has none; start all members \
          with the same secret",
     )
 }
 
-fn refuse(code: ErrorCode, message: impl Into<String>) -> Refusal {
+fn join_refusal(code: ErrorCode, message: impl Into<String>) -> Refusal {
     Refusal { code: code.number().into(), message: message.into() }
 }
 
-async fn read(recv: &mut RecvStream) -> Result<JoinRequest, String> {
+async fn read_request(recv: &mut RecvStream) -> Result<JoinRequest, String> {
     let bytes = read_frame(recv).await?;
     // A name of two bytes decodes to a whole `String`, but the frame limit keeps their number small.
     JoinRequest::decode(&bytes[..]).map_err(|error| format!("the request is malformed: {error}"))
@@ -294,7 +300,7 @@ pub(super) async fn read_frame(recv: &mut RecvStream) -> Result<Vec<u8>, String>
 }
 
 /// Encodes a message with a length prefix.
-pub(super) fn frame(message: &impl Message) -> Vec<u8> {
+pub(super) fn encode_frame(message: &impl Message) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(4 + message.encoded_len());
     bytes.extend_from_slice(&(message.encoded_len() as u32).to_le_bytes());
     message.encode(&mut bytes).expect("a vector grows as needed");
@@ -309,7 +315,7 @@ mod tests {
     fn join_rate_limit_allows_a_burst_then_one_per_interval() {
         let start = Instant::now();
         let mut budget = RateLimiter::new(start);
-        let taken = |budget: &mut RateLimiter, now| (0..100).filter(|_| budget.take(now)).count();
+        let taken = |budget: &mut RateLimiter, now| (0..100).filter(|_| budget.try_acquire(now)).count();
         assert_eq!(taken(&mut budget, start), limits::JOINS_AT_ONCE as usize);
         assert_eq!(taken(&mut budget, start + limits::JOIN_INTERVAL / 2), 0);
         assert_eq!(taken(&mut budget, start + limits::JOIN_INTERVAL), 1);
@@ -323,13 +329,16 @@ mod tests {
         let seed = |host: &str| Seed { broker_id: 1, host: host.to_owned(), port: 9441 };
         let from = |address: &str| address.parse::<IpAddr>().expect("an address");
         let (here, there) = ([seed("127.0.0.1")], [seed("127.0.0.1"), seed("log.example")]);
-        assert!(are_reachable(&here, from("127.0.0.1")) && are_reachable(&here, from("::ffff:127.0.0.1")));
-        assert!(!are_reachable(&here, from("10.0.0.2")) && are_reachable(&there, from("10.0.0.2")));
+        assert!(
+            can_reach_seeds(&here, from("127.0.0.1")) && can_reach_seeds(&here, from("::ffff:127.0.0.1"))
+        );
+        assert!(!can_reach_seeds(&here, from("10.0.0.2")) && can_reach_seeds(&there, from("10.0.0.2")));
     }
 
     #[test]
     fn invalid_certificate_names_are_rejected() {
-        let names = |names: &[&str]| check_names(&names.iter().map(|n| n.to_string()).collect::<Vec<_>>());
+        let names =
+            |names: &[&str]| check_host_names(&names.iter().map(|n| n.to_string()).collect::<Vec<_>>());
         assert_eq!(names(&["localhost", "10.0.0.1", "*.log.example"]), Ok(()));
         assert!(names(&["no spaces"]).is_err());
         assert!(names(&["a"; 65]).is_err());

@@ -17,7 +17,7 @@ use rustls_pki_types::pem::PemObject;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use super::admit::{frame, read_frame};
+use super::admit::{encode_frame, read_frame};
 use crate::config::HostPort;
 use crate::net::endpoint;
 use crate::net::reset::ResetKey;
@@ -95,8 +95,8 @@ pub(crate) struct JoinOptions {
 /// Sends a join request, and validates the response.
 pub(crate) async fn join_with_token(options: JoinOptions) -> Result<Admission, JoinError> {
     let mut last = JoinError::Unreachable { at: options.at.to_string(), why: "it has no address".to_owned() };
-    for address in resolve(&options.at).await? {
-        match ask_at(&options, address).await {
+    for address in resolve_host(&options.at).await? {
+        match join_at(&options, address).await {
             Err(error @ JoinError::Unreachable { .. }) => last = error,
             outcome => return outcome,
         }
@@ -105,14 +105,14 @@ pub(crate) async fn join_with_token(options: JoinOptions) -> Result<Admission, J
 }
 
 /// Resolves a broker's host name to at most four addresses.
-pub(super) async fn resolve(at: &HostPort) -> Result<Vec<SocketAddr>, JoinError> {
+pub(super) async fn resolve_host(at: &HostPort) -> Result<Vec<SocketAddr>, JoinError> {
     match lookup_host((at.host.as_str(), at.port)).await {
         Ok(found) => Ok(found.take(4).collect()),
         Err(error) => Err(JoinError::Unreachable { at: at.to_string(), why: error.to_string() }),
     }
 }
 
-async fn ask_at(options: &JoinOptions, address: SocketAddr) -> Result<Admission, JoinError> {
+async fn join_at(options: &JoinOptions, address: SocketAddr) -> Result<Admission, JoinError> {
     let request = |_: &Connection| JoinRequest {
         version_min: PROTOCOL_VERSION,
         version_max: PROTOCOL_VERSION,
@@ -124,10 +124,11 @@ async fn ask_at(options: &JoinOptions, address: SocketAddr) -> Result<Admission,
         ..JoinRequest::default()
     };
     let (response, _) =
-        call(&options.at, address, Some(options.token.fingerprint), &options.sockets, request).await?;
+        send_join_request(&options.at, address, Some(options.token.fingerprint), &options.sockets, request)
+            .await?;
     match response.result {
         Some(join_response::Result::Admission(admission)) => {
-            check(options, admission).map_err(JoinError::Answer)
+            check_admission(options, admission).map_err(JoinError::Answer)
         }
         Some(join_response::Result::Refusal(refusal)) => {
             let code = u16::try_from(refusal.code).ok().and_then(ErrorCode::from_number);
@@ -142,7 +143,7 @@ async fn ask_at(options: &JoinOptions, address: SocketAddr) -> Result<Admission,
 
 /// Sends one request, and returns the response with the closed connection. Without an `authority` any server is accepted: the request
 /// must then hold nothing secret, and the caller must verify the server's proof.
-pub(super) async fn call(
+pub(super) async fn send_join_request(
     at: &HostPort,
     address: SocketAddr,
     authority: Option<Fingerprint>,
@@ -155,15 +156,15 @@ pub(super) async fn call(
         SocketAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         SocketAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
     };
-    let endpoint = endpoint::open_to_connect(from, ResetKey(random()), sockets)
-        .map_err(|e| unreachable(e.to_string()))?;
+    let endpoint =
+        endpoint::open_client(from, ResetKey(random()), sockets).map_err(|e| unreachable(e.to_string()))?;
     let pinned = Arc::new(PinnedVerifier { expected: authority, found: Mutex::default() });
     let config = client_config(&pinned, address).map_err(JoinError::Answer)?;
     let connecting =
         endpoint.connect_with(config, address, "quire").map_err(|e| unreachable(e.to_string()))?;
     let connection = match timeout(CONNECT_TIME_MAX, connecting).await {
         Ok(Ok(connection)) => connection,
-        Ok(Err(error)) => return Err(pinned.explain(at.clone(), &error)),
+        Ok(Err(error)) => return Err(pinned.to_join_error(at.clone(), &error)),
         Err(_) => return Err(unreachable("it does not answer".to_owned())),
     };
     let response = timeout(limits::JOIN_TIME_MAX, exchange(request(&connection), &connection)).await;
@@ -176,14 +177,14 @@ pub(super) async fn call(
 
 async fn exchange(request: JoinRequest, connection: &Connection) -> Result<JoinResponse, String> {
     let (mut send, mut recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
-    send.write_all(&frame(&request)).await.map_err(|error| error.to_string())?;
+    send.write_all(&encode_frame(&request)).await.map_err(|error| error.to_string())?;
     let _ = send.finish();
     let bytes = read_frame(&mut recv).await?;
     JoinResponse::decode(&bytes[..]).map_err(|error| error.to_string())
 }
 
 /// Checks the admission for mistakes. The cluster itself is already authenticated.
-fn check(options: &JoinOptions, admission: Admission) -> Result<Admission, String> {
+fn check_admission(options: &JoinOptions, admission: Admission) -> Result<Admission, String> {
     if Fingerprint::of_pem(&admission.authority_pem) != Some(options.token.fingerprint) {
         return Err("the authority is not the one that the token names".to_owned());
     }
@@ -213,14 +214,14 @@ fn client_config(pinned: &Arc<PinnedVerifier>, address: SocketAddr) -> Result<Cl
     tls.resumption = rustls::client::Resumption::disabled();
     let tls = QuicClientConfig::try_from(tls).map_err(|error| error.to_string())?;
     let mut config = ClientConfig::new(Arc::new(tls));
-    config.transport_config(Arc::new(endpoint::transport(address)));
+    config.transport_config(Arc::new(endpoint::transport_config(address)));
     Ok(config)
 }
 
 /// Accepts only broker certificates signed by the certificate authority with this fingerprint.
 #[derive(Debug)]
 struct PinnedVerifier {
-    /// `None` accepts every certificate: see [`call`].
+    /// `None` accepts every certificate: see [`send_join_request`].
     expected: Option<Fingerprint>,
     /// The authority that the server presented instead of the expected one.
     found: Mutex<Option<Fingerprint>>,
@@ -228,7 +229,7 @@ struct PinnedVerifier {
 
 impl PinnedVerifier {
     /// Converts a failed handshake into a [`JoinError`].
-    fn explain(&self, at: String, error: &quinn::ConnectionError) -> JoinError {
+    fn to_join_error(&self, at: String, error: &quinn::ConnectionError) -> JoinError {
         let found = *self.found.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((found, expected)) = found.zip(self.expected) {
             return JoinError::OtherCluster { at, found, expected };

@@ -18,9 +18,9 @@ use quire_protocol::rpc::join::{Admission, Empty, JoinRequest, JoinResponse, joi
 use quire_protocol::{BrokerId, limits};
 use tokio::time::{sleep, timeout};
 
-use super::admit::{frame, read_frame, wrong_secret};
-use super::client::{JoinError, call, check_certificate, resolve};
-use crate::cluster::{BootstrapError, WaitLog};
+use super::admit::{encode_frame, read_frame, wrong_secret_error};
+use super::client::{JoinError, check_certificate, resolve_host, send_join_request};
+use crate::cluster::{BootstrapError, WaitLogger};
 use crate::config::{HostPort, Members, Settings};
 use crate::net::endpoint;
 use crate::net::reset::ResetKey;
@@ -34,7 +34,7 @@ use crate::tls::member::JoiningKeys;
 use crate::tls::peers::broker_subject;
 use crate::tls::trust::Trust;
 
-const ROUND_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long to wait for the client port to be released.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The most requests that a waiting broker handles at once.
@@ -67,7 +67,7 @@ struct MemberClient<'a> {
 
 /// Waits until this broker is admitted or may create the cluster. The client port is free again when this
 /// returns.
-pub(crate) async fn wait(
+pub(crate) async fn wait_for_cluster(
     settings: &Settings,
     members: &Members,
     keys: &JoiningKeys,
@@ -80,17 +80,17 @@ pub(crate) async fn wait(
     let asking = MemberClient { members, keys, names, sockets };
     let entry = tokio::select! {
         entry = asking.run() => entry,
-        never = respond_to_all(&listening, &server, members) => match never {},
+        never = serve_while_waiting(&listening, &server, members) => match never {},
     };
     listening.close(VarInt::from_u32(0), b"the broker starts");
     drop(listening);
     // If the port is still in use, the later bind reports it.
-    let _ = timeout(CLOSE_TIME_MAX, socket.released()).await;
+    let _ = timeout(CLOSE_TIME_MAX, socket.wait_until_released()).await;
     Ok(entry)
 }
 
 /// Decides from the responses of the round so far. The error is the reason to keep waiting.
-fn decide(members: &Members, replies: &[(&HostPort, MemberResponse)]) -> Result<JoinDecision, String> {
+fn found_or_join(members: &Members, replies: &[(&HostPort, MemberResponse)]) -> Result<JoinDecision, String> {
     for (_, reply) in replies {
         if let MemberResponse::Admitted(admission) = reply {
             return Ok(JoinDecision::Join(admission.clone()));
@@ -126,68 +126,69 @@ fn decide(members: &Members, replies: &[(&HostPort, MemberResponse)]) -> Result<
 impl MemberClient<'_> {
     async fn run(&self) -> JoinDecision {
         let mut wait_log =
-            WaitLog::new("the data directory is empty, and the broker waits for the other members");
+            WaitLogger::new("the data directory is empty, and the broker waits for the other members");
         wait_log.advice = "it cannot start until the following cause is fixed";
         loop {
-            match self.round().await {
+            match self.query_members().await {
                 Ok(entry) => return entry,
                 Err(why) => wait_log.report(&why),
             }
-            sleep(ROUND_INTERVAL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Queries all members once. The requests share a nonce, so that members that admit this broker
     /// concurrently assign the same id.
-    async fn round(&self) -> Result<JoinDecision, String> {
+    async fn query_members(&self) -> Result<JoinDecision, String> {
         let nonce = &random::<16>();
-        let ask = |member| async move { (member, self.ask(member, nonce).await) };
+        let ask = |member| async move { (member, self.query_member(member, nonce).await) };
         let mut pending: FuturesUnordered<_> = self.members.others.iter().map(ask).collect();
         let mut replies = Vec::new();
-        let mut decided = decide(self.members, &replies);
+        let mut decided = found_or_join(self.members, &replies);
         while decided.is_err()
             && let Some(reply) = pending.next().await
         {
             replies.push(reply);
-            decided = decide(self.members, &replies);
+            decided = found_or_join(self.members, &replies);
         }
         decided
     }
 
-    async fn ask(&self, member: &HostPort, nonce: &[u8]) -> MemberResponse {
-        let addresses = match resolve(member).await {
+    async fn query_member(&self, member: &HostPort, nonce: &[u8]) -> MemberResponse {
+        let addresses = match resolve_host(member).await {
             Ok(addresses) => addresses,
-            Err(error) => return failed(member, error),
+            Err(error) => return error_response(member, error),
         };
         let mut last = MemberResponse::Failed(format!("{member} has no address"));
         for address in addresses {
-            match self.ask_at(member, address, nonce).await {
+            match self.query_address(member, address, nonce).await {
                 Ok(reply) => return reply,
-                Err(error) => last = failed(member, error),
+                Err(error) => last = error_response(member, error),
             }
         }
         last
     }
 
-    async fn ask_at(
+    async fn query_address(
         &self,
         member: &HostPort,
         address: SocketAddr,
         nonce: &[u8],
     ) -> Result<MemberResponse, JoinError> {
         let secret = &self.members.secret;
-        let (response, connection) = call(member, address, None, self.sockets, |connection| JoinRequest {
-            version_min: PROTOCOL_VERSION,
-            version_max: PROTOCOL_VERSION,
-            secret: nonce.to_vec(),
-            broker_key: self.keys.broker.as_bytes().to_vec(),
-            client_key: self.keys.client.as_bytes().to_vec(),
-            names: self.names.to_vec(),
-            is_controller: true,
-            proof: secret.prove(Prover::Client, connection).as_bytes().to_vec(),
-            address: self.members.own.to_string(),
-        })
-        .await?;
+        let (response, connection) =
+            send_join_request(member, address, None, self.sockets, |connection| JoinRequest {
+                version_min: PROTOCOL_VERSION,
+                version_max: PROTOCOL_VERSION,
+                secret: nonce.to_vec(),
+                broker_key: self.keys.broker.as_bytes().to_vec(),
+                client_key: self.keys.client.as_bytes().to_vec(),
+                names: self.names.to_vec(),
+                is_controller: true,
+                proof: secret.prove(Prover::Client, connection).as_bytes().to_vec(),
+                address: self.members.own.to_string(),
+            })
+            .await?;
         Ok(match response.result {
             Some(join_response::Result::Refusal(refusal)) => {
                 MemberResponse::Failed(format!("{member} refuses: {}", refusal.message))
@@ -206,7 +207,7 @@ impl MemberClient<'_> {
     }
 }
 
-fn failed(member: &HostPort, error: JoinError) -> MemberResponse {
+fn error_response(member: &HostPort, error: JoinError) -> MemberResponse {
     MemberResponse::Failed(match error {
         JoinError::Unreachable { why, .. } => format!("{member} cannot be reached over UDP: {why}"),
         error => error.to_string(),
@@ -227,7 +228,7 @@ fn server_config() -> Result<ServerConfig, BootstrapError> {
     Ok(endpoint::server_config(tls))
 }
 
-async fn respond_to_all(
+async fn serve_while_waiting(
     listening: &Endpoint,
     server: &ServerConfig,
     members: &Members,
@@ -246,7 +247,7 @@ async fn respond_to_all(
 
 /// Responds that this broker's directory is empty. `None` if the connection fails; the other member retries.
 async fn respond_empty(incoming: Incoming, server: &ServerConfig, members: &Members) -> Option<()> {
-    let transport = endpoint::transport(incoming.remote_address());
+    let transport = endpoint::transport_config(incoming.remote_address());
     let connection = endpoint::accept(incoming, server, transport)?.await.ok().filter(clients::is_joining)?;
     let (mut send, mut recv) = connection.accept_bi().await.ok()?;
     let request = JoinRequest::decode(&read_frame(&mut recv).await.ok()?[..]).ok()?;
@@ -258,9 +259,11 @@ async fn respond_empty(incoming: Incoming, server: &ServerConfig, members: &Memb
             })),
             proof: members.secret.prove(Prover::Server, &connection).as_bytes().to_vec(),
         },
-        false => JoinResponse { result: Some(join_response::Result::Refusal(wrong_secret())), proof: vec![] },
+        false => {
+            JoinResponse { result: Some(join_response::Result::Refusal(wrong_secret_error())), proof: vec![] }
+        }
     };
-    send.write_all(&frame(&response)).await.ok()?;
+    send.write_all(&encode_frame(&response)).await.ok()?;
     send.finish().ok()?;
     connection.closed().await;
     Some(())
@@ -272,77 +275,86 @@ mod tests {
     use crate::tls::authority::PublicKey;
     use crate::tls::join_secret::JoinSecret;
 
-    fn at(text: &str) -> HostPort {
+    fn host_port(text: &str) -> HostPort {
         text.parse().expect("an address")
     }
 
-    fn members(is_first: bool, secret: char) -> Members {
+    fn test_members(is_first: bool, secret: char) -> Members {
         let secret = JoinSecret::new(&secret.to_string().repeat(32)).expect("long enough");
-        let founder = at(if is_first { "a:1" } else { "b:1" });
-        Members { own: at("a:1"), others: vec![at("b:1"), at("c:1")], founder, secret }
+        let founder = host_port(if is_first { "a:1" } else { "b:1" });
+        Members { own: host_port("a:1"), others: vec![host_port("b:1"), host_port("c:1")], founder, secret }
     }
 
-    fn empty_in_list_of(founder: &str, address: &str) -> MemberResponse {
+    fn empty_response(founder: &str, address: &str) -> MemberResponse {
         MemberResponse::Empty(Empty { address: address.to_owned(), founder: founder.to_owned() })
     }
 
     #[test]
     fn lists_with_different_first_entries_found_no_cluster() {
-        let (b, c) = (at("b:1"), at("c:1"));
-        let replies = [(&b, empty_in_list_of("b:1", "b:1")), (&c, empty_in_list_of("a:1", "c:1"))];
-        let why = decide(&members(true, 's'), &replies).expect_err("b would found another");
+        let (b, c) = (host_port("b:1"), host_port("c:1"));
+        let replies = [(&b, empty_response("b:1", "b:1")), (&c, empty_response("a:1", "c:1"))];
+        let why = found_or_join(&test_members(true, 's'), &replies).expect_err("b would found another");
         assert!(why.starts_with("the list of b:1 starts with b:1"), "{why}");
     }
 
     #[test]
     fn only_the_first_member_founds_and_only_if_every_other_is_empty() {
-        let (b, c) = (at("b:1"), at("c:1"));
-        let empty = |address| empty_in_list_of("a:1", address);
+        let (b, c) = (host_port("b:1"), host_port("c:1"));
+        let empty = |address| empty_response("a:1", address);
         let both = [(&b, empty("b:1")), (&c, empty("c:1"))];
-        assert_eq!(decide(&members(true, 's'), &both), Ok(JoinDecision::Found));
-        let led_by_b = [(&b, empty_in_list_of("b:1", "b:1")), (&c, empty_in_list_of("b:1", "c:1"))];
-        assert!(decide(&members(false, 's'), &led_by_b).is_err_and(|why| why.contains("first member, b:1,")));
-        assert_eq!(decide(&members(true, 's'), &both[..1]), Err("c:1 has not answered".to_owned()));
+        assert_eq!(found_or_join(&test_members(true, 's'), &both), Ok(JoinDecision::Found));
+        let led_by_b = [(&b, empty_response("b:1", "b:1")), (&c, empty_response("b:1", "c:1"))];
+        assert!(
+            found_or_join(&test_members(false, 's'), &led_by_b)
+                .is_err_and(|why| why.contains("first member, b:1,"))
+        );
+        assert_eq!(
+            found_or_join(&test_members(true, 's'), &both[..1]),
+            Err("c:1 has not answered".to_owned())
+        );
         for (reply, why) in [
             (MemberResponse::Failed("silent".to_owned()), "silent"),
             (empty("b:1"), "b:1 answers in place of c:1"),
         ] {
             let replies = [(&b, empty("b:1")), (&c, reply)];
-            assert_eq!(decide(&members(true, 's'), &replies), Err(why.to_owned()));
+            assert_eq!(found_or_join(&test_members(true, 's'), &replies), Err(why.to_owned()));
         }
     }
 
     #[test]
     fn one_admission_is_enough() {
         let admission = Admission { broker_id: 1, ..Admission::default() };
-        let decided =
-            decide(&members(true, 's'), &[(&at("c:1"), MemberResponse::Admitted(admission.clone()))]);
+        let decided = found_or_join(
+            &test_members(true, 's'),
+            &[(&host_port("c:1"), MemberResponse::Admitted(admission.clone()))],
+        );
         assert_eq!(decided, Ok(JoinDecision::Join(admission)));
     }
 
     /// Sends a join request with the secret `s` to a loopback server, which `serve` runs.
-    async fn ask(serve: impl AsyncFnOnce(&Endpoint, &ServerConfig)) -> MemberResponse {
+    async fn query_test_server(serve: impl AsyncFnOnce(&Endpoint, &ServerConfig)) -> MemberResponse {
         let (server, sockets) = (server_config().expect("made"), Sockets::default());
         let address = "127.0.0.1:0".parse().expect("an address");
         let (listening, _) =
             endpoint::open(address, server.clone(), ResetKey(random()), &sockets).expect("a port");
-        let member = at(&listening.local_addr().expect("bound").to_string());
+        let member = host_port(&listening.local_addr().expect("bound").to_string());
         let key = || PublicKey::of(&new_key().expect("a key"));
         let keys = JoiningKeys { broker: key(), client: key() };
         let asking =
-            MemberClient { members: &members(true, 's'), keys: &keys, names: &[], sockets: &sockets };
-        tokio::join!(asking.ask(&member, &[7; 16]), serve(&listening, &server)).0
+            MemberClient { members: &test_members(true, 's'), keys: &keys, names: &[], sockets: &sockets };
+        tokio::join!(asking.query_member(&member, &[7; 16]), serve(&listening, &server)).0
     }
 
     #[tokio::test]
     async fn a_waiting_member_answers_only_those_with_its_secret() {
         let ask_member = async |secret| {
-            ask(async |listening, server| {
-                respond_empty(listening.accept().await.expect("open"), server, &members(false, secret)).await;
+            query_test_server(async |listening, server| {
+                respond_empty(listening.accept().await.expect("open"), server, &test_members(false, secret))
+                    .await;
             })
             .await
         };
-        assert_eq!(ask_member('s').await, empty_in_list_of("b:1", "a:1"));
+        assert_eq!(ask_member('s').await, empty_response("b:1", "a:1"));
         let refused = ask_member('t').await;
         assert!(
             matches!(&refused, MemberResponse::Failed(why) if why.contains("joining broker's secret differs")),
@@ -352,13 +364,13 @@ mod tests {
 
     #[tokio::test]
     async fn response_that_echoes_the_clients_proof_is_rejected() {
-        let reply = ask(async |listening, _| {
+        let reply = query_test_server(async |listening, _| {
             let connection = listening.accept().await.expect("open").await.expect("connected");
             let (mut send, mut recv) = connection.accept_bi().await.expect("a stream");
             let request = JoinRequest::decode(&read_frame(&mut recv).await.expect("sent")[..]);
             let result = Some(join_response::Result::Empty(Empty::default()));
             let response = JoinResponse { result, proof: request.expect("a request").proof };
-            send.write_all(&frame(&response)).await.expect("sent");
+            send.write_all(&encode_frame(&response)).await.expect("sent");
             connection.closed().await;
         })
         .await;

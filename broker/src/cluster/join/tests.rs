@@ -23,24 +23,24 @@ use crate::tls::seal::SealKey;
 use crate::tls::token::{Fingerprint, JoinToken};
 use crate::tls::trust::Trust;
 
-const CLUSTER: &str = "c1";
+const CLUSTER_ID: &str = "c1";
 
 /// An in-memory token store.
 #[derive(Debug)]
 struct MemoryJoinStore {
     sealed: Arc<[u8]>,
-    redeemed: Mutex<BTreeMap<[u8; 32], Option<Redeemed>>>,
+    redeemed: Mutex<BTreeMap<[u8; 32], Option<RedeemedToken>>>,
 }
 
 /// The redeemer and its broker id.
-type Redeemed = ([u8; 32], u32);
+type RedeemedToken = ([u8; 32], u32);
 
 impl JoinStore for MemoryJoinStore {
     fn authority(&self) -> Option<Arc<[u8]>> {
         Some(Arc::clone(&self.sealed))
     }
 
-    fn redeem(
+    fn redeem_token(
         &self,
         hash: [u8; 32],
         redeemer: [u8; 32],
@@ -59,7 +59,7 @@ impl JoinStore for MemoryJoinStore {
         std::future::ready(reply).boxed()
     }
 
-    fn enroll(
+    fn enroll_member(
         &self,
         _: [u8; 32],
         _: [u8; 32],
@@ -85,7 +85,7 @@ impl Cluster {
     /// `held`.
     fn start(sealed_under: &SealKey, held: SealKey) -> Cluster {
         let authority = Authority::create().expect("made");
-        let sealed = seal::seal(&authority, sealed_under, CLUSTER).into();
+        let sealed = seal::seal(&authority, sealed_under, CLUSTER_ID).into();
         let store = Arc::new(MemoryJoinStore { sealed, redeemed: Mutex::default() });
         let key = new_key().expect("a key");
         let certificate_pem = authority.sign(&broker_subject(BrokerId(1), &[]), &key).expect("signed");
@@ -103,7 +103,7 @@ impl Cluster {
         )
         .expect("a port");
         let fingerprint = Fingerprint::of_pem(&authority.pem).expect("a certificate");
-        let gate = JoinServer::new(CLUSTER.to_owned(), Some(held), None, Arc::clone(&store) as _);
+        let gate = JoinServer::new(CLUSTER_ID.to_owned(), Some(held), None, Arc::clone(&store) as _);
         let gate = Arc::new(gate);
         tokio::spawn({
             let endpoint = endpoint.clone();
@@ -123,17 +123,17 @@ impl Cluster {
         Cluster { store, fingerprint, at, _endpoint: endpoint }
     }
 
-    fn plain() -> Cluster {
+    fn start_default() -> Cluster {
         Cluster::start(&SealKey::Held([1; 32]), SealKey::Held([1; 32]))
     }
 
-    fn token(&self) -> JoinToken {
+    fn issue_token(&self) -> JoinToken {
         let token = JoinToken::generate(self.fingerprint);
         self.store.redeemed.lock().expect("the lock is not poisoned").insert(token.hash(), None);
         token
     }
 
-    fn ask(&self, token: &JoinToken, keys: &(PublicKey, PublicKey)) -> JoinOptions {
+    fn join_options(&self, token: &JoinToken, keys: &(PublicKey, PublicKey)) -> JoinOptions {
         JoinOptions {
             at: self.at.clone(),
             token: token.clone(),
@@ -146,12 +146,12 @@ impl Cluster {
     }
 }
 
-fn keys() -> (PublicKey, PublicKey) {
+fn new_public_keys() -> (PublicKey, PublicKey) {
     let key = || PublicKey::of(&new_key().expect("a key"));
     (key(), key())
 }
 
-fn refused(outcome: Result<Admission, JoinError>) -> (ErrorCode, String) {
+fn expect_refusal(outcome: Result<Admission, JoinError>) -> (ErrorCode, String) {
     match outcome {
         Err(JoinError::Refused { code, message }) => (code, message),
         other => panic!("{other:?}"),
@@ -160,41 +160,47 @@ fn refused(outcome: Result<Admission, JoinError>) -> (ErrorCode, String) {
 
 #[tokio::test]
 async fn join_returns_a_complete_admission_and_is_idempotent() {
-    let cluster = Cluster::plain();
-    let (token, keys) = (cluster.token(), keys());
-    let first = join_with_token(cluster.ask(&token, &keys)).await.expect("let in");
-    assert_eq!((first.broker_id, first.cluster_id.as_str()), (2, CLUSTER));
+    let cluster = Cluster::start_default();
+    let (token, keys) = (cluster.issue_token(), new_public_keys());
+    let first = join_with_token(cluster.join_options(&token, &keys)).await.expect("let in");
+    assert_eq!((first.broker_id, first.cluster_id.as_str()), (2, CLUSTER_ID));
     assert_eq!(first.seal_key, [1; 32], "a controller can sign");
     assert_eq!(first.seeds.len(), 1);
-    let again = join_with_token(cluster.ask(&token, &keys)).await.expect("the answer may have been lost");
+    let again =
+        join_with_token(cluster.join_options(&token, &keys)).await.expect("the answer may have been lost");
     assert_eq!((again.broker_id, again.seeds), (2, first.seeds));
-    let no_controller = JoinOptions { is_controller: false, ..cluster.ask(&token, &keys) };
+    let no_controller = JoinOptions { is_controller: false, ..cluster.join_options(&token, &keys) };
     assert!(join_with_token(no_controller).await.expect("let in").seal_key.is_empty());
-    let other = join_with_token(cluster.ask(&cluster.token(), &self::keys())).await.expect("let in");
+    let other = join_with_token(cluster.join_options(&cluster.issue_token(), &new_public_keys()))
+        .await
+        .expect("let in");
     assert_eq!(other.broker_id, 3);
 }
 
 #[tokio::test]
 async fn a_used_or_unknown_token_says_what_to_do() {
-    let cluster = Cluster::plain();
-    let token = cluster.token();
-    join_with_token(cluster.ask(&token, &keys())).await.expect("let in");
-    let (code, message) = refused(join_with_token(cluster.ask(&token, &keys())).await);
+    let cluster = Cluster::start_default();
+    let token = cluster.issue_token();
+    join_with_token(cluster.join_options(&token, &new_public_keys())).await.expect("let in");
+    let (code, message) =
+        expect_refusal(join_with_token(cluster.join_options(&token, &new_public_keys())).await);
     assert_eq!(code, ErrorCode::NotAuthorized);
     assert!(
         message.contains("used by another broker; make a new one with 'quire cluster token'"),
         "{message}"
     );
     let guessed = JoinToken::generate(cluster.fingerprint);
-    let (_, message) = refused(join_with_token(cluster.ask(&guessed, &keys())).await);
+    let (_, message) =
+        expect_refusal(join_with_token(cluster.join_options(&guessed, &new_public_keys())).await);
     assert!(message.contains("knows no such token"), "{message}");
 }
 
 #[tokio::test]
 async fn token_is_not_sent_to_another_cluster() {
-    let (ours, theirs) = (Cluster::plain(), Cluster::plain());
-    let token = theirs.token();
-    let error = join_with_token(ours.ask(&token, &keys())).await.expect_err("another cluster");
+    let (ours, theirs) = (Cluster::start_default(), Cluster::start_default());
+    let token = theirs.issue_token();
+    let error =
+        join_with_token(ours.join_options(&token, &new_public_keys())).await.expect_err("another cluster");
     let expected = JoinError::OtherCluster {
         at: ours.at.to_string(),
         found: ours.fingerprint,
@@ -207,8 +213,9 @@ async fn token_is_not_sent_to_another_cluster() {
 #[tokio::test]
 async fn broker_that_cannot_sign_does_not_use_up_the_token() {
     let cluster = Cluster::start(&SealKey::Passphrase("p".to_owned()), SealKey::Held([1; 32]));
-    let token = cluster.token();
-    let (code, message) = refused(join_with_token(cluster.ask(&token, &keys())).await);
+    let token = cluster.issue_token();
+    let (code, message) =
+        expect_refusal(join_with_token(cluster.join_options(&token, &new_public_keys())).await);
     assert_eq!(code, ErrorCode::Unavailable);
     assert!(message.contains("QUIRE_CA_PASSPHRASE"), "{message}");
     let redeemed = cluster.store.redeemed.lock().expect("the lock is not poisoned");
@@ -217,36 +224,42 @@ async fn broker_that_cannot_sign_does_not_use_up_the_token() {
 
 #[tokio::test]
 async fn join_requests_are_rate_limited() {
-    let cluster = Cluster::plain();
+    let cluster = Cluster::start_default();
     let guessed = JoinToken::generate(cluster.fingerprint);
     for _ in 0..limits::JOINS_AT_ONCE {
         assert_eq!(
-            refused(join_with_token(cluster.ask(&guessed, &keys())).await).0,
+            expect_refusal(join_with_token(cluster.join_options(&guessed, &new_public_keys())).await).0,
             ErrorCode::NotAuthorized
         );
     }
     let mut code = ErrorCode::NotAuthorized;
     while code == ErrorCode::NotAuthorized {
-        code = refused(join_with_token(cluster.ask(&guessed, &keys())).await).0;
+        code = expect_refusal(join_with_token(cluster.join_options(&guessed, &new_public_keys())).await).0;
     }
     assert_eq!(code, ErrorCode::LimitExceeded);
 }
 
 #[tokio::test]
 async fn unreachable_address_and_another_cluster_give_different_errors() {
-    let cluster = Cluster::plain();
+    let cluster = Cluster::start_default();
     let free = std::net::UdpSocket::bind("127.0.0.1:0").expect("a port");
     let at = HostPort { host: "127.0.0.1".to_owned(), port: free.local_addr().expect("bound").port() };
-    let error = join_with_token(JoinOptions { at, ..cluster.ask(&cluster.token(), &keys()) })
-        .await
-        .expect_err("nobody");
+    let error = join_with_token(JoinOptions {
+        at,
+        ..cluster.join_options(&cluster.issue_token(), &new_public_keys())
+    })
+    .await
+    .expect_err("nobody");
     assert!(matches!(error, JoinError::Unreachable { .. }), "{error}");
 
     let dir = tempfile::tempdir().expect("a temporary folder");
     let alone = crate::Broker::builder().data_dir(dir.path()).shards(1).start().await.expect("started");
     let at = HostPort { host: "127.0.0.1".to_owned(), port: alone.address().port() };
-    let error = join_with_token(JoinOptions { at, ..cluster.ask(&cluster.token(), &keys()) })
-        .await
-        .expect_err("another");
+    let error = join_with_token(JoinOptions {
+        at,
+        ..cluster.join_options(&cluster.issue_token(), &new_public_keys())
+    })
+    .await
+    .expect_err("another");
     assert!(matches!(error, JoinError::OtherCluster { .. }), "{error}");
 }

@@ -19,24 +19,24 @@ use crate::net::endpoint::close_code;
 use crate::tls::peers::PeerIdentity;
 
 /// The open incoming connections.
-pub(super) struct Accepted {
+pub(super) struct InboundConnections {
     connections: Mutex<BTreeMap<u64, (PeerIdentity, Connection)>>,
     next: AtomicU64,
 }
 
-/// A guard that removes a connection from [`Accepted`] when dropped.
-struct Entry<'a> {
-    accepted: &'a Accepted,
+/// A guard that removes a connection from [`InboundConnections`] when dropped.
+struct ConnectionGuard<'a> {
+    accepted: &'a InboundConnections,
     number: u64,
 }
 
-impl Accepted {
-    pub(super) fn new() -> Accepted {
-        Accepted { connections: Mutex::default(), next: AtomicU64::new(0) }
+impl InboundConnections {
+    pub(super) fn new() -> InboundConnections {
+        InboundConnections { connections: Mutex::default(), next: AtomicU64::new(0) }
     }
 
     /// Registers a connection; `None` if the limit per broker or the total limit is reached.
-    fn enter(&self, identity: &PeerIdentity, connection: &Connection) -> Option<Entry<'_>> {
+    fn register(&self, identity: &PeerIdentity, connection: &Connection) -> Option<ConnectionGuard<'_>> {
         let mut connections = self.lock();
         let of_one = connections.values().filter(|(other, _)| other.broker == identity.broker).count();
         if of_one >= limits::CONNECTIONS_PER_PEER_MAX || connections.len() >= limits::PEER_CONNECTIONS_MAX {
@@ -44,7 +44,7 @@ impl Accepted {
         }
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         connections.insert(number, (identity.clone(), connection.clone()));
-        Some(Entry { accepted: self, number })
+        Some(ConnectionGuard { accepted: self, number })
     }
 
     pub(super) fn close_where(&self, is_meant: impl Fn(&PeerIdentity) -> bool) {
@@ -63,7 +63,7 @@ impl Accepted {
     }
 }
 
-impl Drop for Entry<'_> {
+impl Drop for ConnectionGuard<'_> {
     fn drop(&mut self) {
         self.accepted.lock().remove(&self.number);
     }
@@ -83,7 +83,7 @@ pub(super) async fn accept_all(shared: Arc<PeersInner>, service: Arc<dyn PeerSer
             let _ = incoming.retry();
             continue;
         }
-        let lane = Lane::of(&incoming.orig_dst_cid());
+        let lane = Lane::from_connection_id(&incoming.orig_dst_cid());
         let runtime = match lane {
             Lane::Control => &shared.control,
             Lane::Data => &shared.data,
@@ -105,13 +105,13 @@ async fn handshake_with(
 ) -> Option<Connection> {
     let address = incoming.remote_address();
     // Allow one stream at first, for the hello exchange.
-    let connecting = super::endpoint::accept(incoming, server, lane.transport(address, 1))?;
+    let connecting = super::endpoint::accept(incoming, server, lane.transport_config(address, 1))?;
     let why = match timeout(limits::PEER_MESSAGE_TIME_MAX, connecting).await {
         Ok(Ok(connection)) => return Some(connection),
         Ok(Err(error)) => error.to_string(),
         Err(_) => "it took too long".to_owned(),
     };
-    if let Some(not_logged) = shared.handshake_log.admit() {
+    if let Some(not_logged) = shared.handshake_log.try_log() {
         tracing::info!(%address, why, not_logged, "a broker's handshake failed");
     }
     None
@@ -131,7 +131,7 @@ async fn serve(shared: &Arc<PeersInner>, service: Arc<dyn PeerService>, lane: La
         );
         return connection.close(close_code(ErrorCode::NotAuthorized), b"I am that broker");
     }
-    let Some(_entry) = shared.accepted.enter(&identity, &connection) else {
+    let Some(_entry) = shared.accepted.register(&identity, &connection) else {
         tracing::warn!(%address, broker = from.0, "refused a broker's connection: it has too many");
         return connection.close(close_code(ErrorCode::LimitExceeded), b"too many connections");
     };
@@ -166,7 +166,7 @@ async fn exchange_hello(shared: &PeersInner, lane: Lane, connection: &Connection
     let Some(request::Body::Hello(hello)) = request.body else {
         return Err("it did not say hello".to_owned());
     };
-    let checked = check(shared, lane, &hello);
+    let checked = check_hello(shared, lane, &hello);
     let body = match &checked {
         Ok(()) => response::Body::Hello(HelloResponse {
             version: PROTOCOL_VERSION,
@@ -185,7 +185,7 @@ async fn exchange_hello(shared: &PeersInner, lane: Lane, connection: &Connection
     Err(failure.message)
 }
 
-fn check(shared: &PeersInner, lane: Lane, hello: &HelloRequest) -> Result<(), Failure> {
+fn check_hello(shared: &PeersInner, lane: Lane, hello: &HelloRequest) -> Result<(), Failure> {
     if hello.cluster_id != *shared.cluster_id {
         let message =
             format!("this is cluster {}, the caller belongs to {}", shared.cluster_id, hello.cluster_id);
@@ -224,7 +224,7 @@ async fn serve_request(
     mut send: SendStream,
     mut recv: RecvStream,
 ) {
-    let received = timeout(limits::PEER_MESSAGE_TIME_MAX, receive(memory, &mut recv)).await;
+    let received = timeout(limits::PEER_MESSAGE_TIME_MAX, read_request(memory, &mut recv)).await;
     let body = match received.unwrap_or_else(|_| Err("the request did not come in time".to_owned())) {
         Ok(request) => tokio::select! {
             body = service.serve(from, request) => body,
@@ -233,7 +233,7 @@ async fn serve_request(
         },
         Err(why) => response::Body::Failure(Failure::new(ErrorCode::InvalidRequest, why)),
     };
-    let bytes = message::encode_response(&bounded(body));
+    let bytes = message::encode_response(&limit_response_size(body));
     match timeout(limits::PEER_MESSAGE_TIME_MAX, send.write_all(&bytes)).await {
         Ok(Ok(())) => drop(send.finish()),
         // Reset the stream, so that a partial response is not mistaken for a complete one.
@@ -241,7 +241,7 @@ async fn serve_request(
     }
 }
 
-async fn receive(memory: &Semaphore, recv: &mut RecvStream) -> Result<request::Body, String> {
+async fn read_request(memory: &Semaphore, recv: &mut RecvStream) -> Result<request::Body, String> {
     expect_kind(recv, StreamKind::Rpc).await?;
     let length = message::read_length(recv, limits::PEER_MESSAGE_BYTES_MAX).await?;
     let _memory = memory.acquire_many(length as u32).await.map_err(|error| error.to_string())?;
@@ -255,7 +255,7 @@ async fn receive(memory: &Semaphore, recv: &mut RecvStream) -> Result<request::B
 }
 
 /// Replaces a response that exceeds the size limit with an error.
-fn bounded(body: response::Body) -> peer::Response {
+fn limit_response_size(body: response::Body) -> peer::Response {
     let response = peer::Response { body: Some(body) };
     match response.encoded_len() {
         length if length <= limits::PEER_MESSAGE_BYTES_MAX => response,
@@ -269,7 +269,7 @@ fn bounded(body: response::Body) -> peer::Response {
 
 async fn serve_stream(service: &dyn PeerService, from: BrokerId, mut send: SendStream, mut recv: RecvStream) {
     match timeout(limits::PEER_MESSAGE_TIME_MAX, read_kind(&mut recv)).await {
-        Ok(Ok(kind)) if kind != StreamKind::Rpc => service.stream(from, kind, send, recv).await,
+        Ok(Ok(kind)) if kind != StreamKind::Rpc => service.serve_stream(from, kind, send, recv).await,
         _ => {
             let _ = recv.stop(close_code(ErrorCode::InvalidRequest));
             let _ = send.reset(close_code(ErrorCode::InvalidRequest));

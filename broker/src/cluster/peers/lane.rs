@@ -33,7 +33,7 @@ impl Lane {
     }
 
     /// Reads the lane from a caller's connection id. Any value other than control means data.
-    pub(super) fn of(first_id: &ConnectionId) -> Lane {
+    pub(super) fn from_connection_id(first_id: &ConnectionId) -> Lane {
         match first_id.first() {
             Some(first) if *first == Lane::Control as u8 => Lane::Control,
             _ => Lane::Data,
@@ -47,8 +47,8 @@ impl Lane {
     }
 
     /// Returns the lane's transport settings. The peer may open `streams` streams.
-    pub(super) fn transport(self, peer: SocketAddr, streams: u32) -> TransportConfig {
-        let mut transport = endpoint::transport(peer);
+    pub(super) fn transport_config(self, peer: SocketAddr, streams: u32) -> TransportConfig {
+        let mut transport = endpoint::transport_config(peer);
         let idle_time = match self {
             Lane::Control => limits::PEER_CONTROL_IDLE_TIME_MAX,
             Lane::Data => limits::PEER_DATA_IDLE_TIME_MAX,
@@ -70,7 +70,7 @@ impl Lane {
 
     pub(super) fn client_config(self, peer: SocketAddr, tls: Arc<QuicClientConfig>) -> ClientConfig {
         let mut config = ClientConfig::new(tls);
-        config.transport_config(Arc::new(self.transport(peer, 0)));
+        config.transport_config(Arc::new(self.transport_config(peer, 0)));
         config.initial_dst_cid_provider(Arc::new(move || self.connection_id()));
         config
     }
@@ -84,7 +84,7 @@ mod tests {
     fn connection_id_encodes_the_lane() {
         for lane in [Lane::Control, Lane::Data] {
             let id = lane.connection_id();
-            assert_eq!((Lane::of(&id), id.len()), (lane, CONNECTION_ID_LEN));
+            assert_eq!((Lane::from_connection_id(&id), id.len()), (lane, CONNECTION_ID_LEN));
             assert_ne!(id, lane.connection_id(), "the rest is drawn");
         }
     }

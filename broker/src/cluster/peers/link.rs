@@ -16,19 +16,19 @@ use super::lane::Lane;
 use super::{PeerError, PeersInner, lookup, message};
 use crate::config::HostPort;
 use crate::random::random;
-use crate::tls::peers::{PeerIdentity, Revoked, broker_name};
+use crate::tls::peers::{PeerIdentity, RevokedSerials, broker_name};
 
 /// A connection that is reestablished on demand.
 pub(super) struct Link {
     broker: BrokerId,
     lane: Lane,
-    phase: watch::Sender<Phase>,
+    phase: watch::Sender<LinkState>,
     /// When and why the last attempt failed, unless it succeeded.
     failure: watch::Sender<Option<(Instant, String)>>,
 }
 
 #[derive(Debug, Clone)]
-enum Phase {
+enum LinkState {
     /// Not used yet, or ready for an immediate retry.
     Idle {
         failures: u32,
@@ -48,7 +48,7 @@ impl Link {
         Link {
             broker,
             lane,
-            phase: watch::Sender::new(Phase::Idle { failures: 0 }),
+            phase: watch::Sender::new(LinkState::Idle { failures: 0 }),
             failure: watch::Sender::new(None),
         }
     }
@@ -61,32 +61,32 @@ impl Link {
     ) -> Result<Connection, PeerError> {
         let mut phases = self.phase.subscribe();
         loop {
-            if let Some(failures) = self.try_start(Instant::now()) {
+            if let Some(failures) = self.try_start_attempt(Instant::now()) {
                 self.spawn_attempt(shared, failures);
             }
             match phases.borrow_and_update().clone() {
-                Phase::Connected(connection) => return Ok(connection),
-                Phase::BackingOff { why, .. } => {
+                LinkState::Connected(connection) => return Ok(connection),
+                LinkState::BackingOff { why, .. } => {
                     return Err(PeerError::Unreachable { broker: self.broker, why: why.to_string() });
                 }
-                Phase::Idle { .. } | Phase::Connecting => {}
+                LinkState::Idle { .. } | LinkState::Connecting => {}
             }
             let _ = phases.changed().await;
         }
     }
 
     /// Decides whether to connect now. If so, returns the number of failures so far.
-    fn try_start(&self, now: Instant) -> Option<u32> {
+    fn try_start_attempt(&self, now: Instant) -> Option<u32> {
         let mut begun = None;
         self.phase.send_if_modified(|phase| {
             begun = match phase {
-                Phase::Connected(connection) => connection.close_reason().map(|_| 0),
-                Phase::Idle { failures } => Some(*failures),
-                Phase::BackingOff { failures, until, .. } => (now >= *until).then_some(*failures),
-                Phase::Connecting => None,
+                LinkState::Connected(connection) => connection.close_reason().map(|_| 0),
+                LinkState::Idle { failures } => Some(*failures),
+                LinkState::BackingOff { failures, until, .. } => (now >= *until).then_some(*failures),
+                LinkState::Connecting => None,
             };
             if begun.is_some() {
-                *phase = Phase::Connecting;
+                *phase = LinkState::Connecting;
             }
             begun.is_some()
         });
@@ -106,7 +106,7 @@ impl Link {
                 Ok(connection) => {
                     tracing::debug!(broker = link.broker.0, lane = ?link.lane, "connected to a broker");
                     link.failure.send_replace(None);
-                    Phase::Connected(connection)
+                    LinkState::Connected(connection)
                 }
                 Err(why) => {
                     // Log only the first of consecutive failures.
@@ -115,7 +115,7 @@ impl Link {
                     }
                     link.failure.send_replace(Some((Instant::now(), why.clone())));
                     let until = Instant::now() + backoff(failures, u64::from_le_bytes(random()));
-                    Phase::BackingOff { failures: failures.saturating_add(1), until, why: why.into() }
+                    LinkState::BackingOff { failures: failures.saturating_add(1), until, why: why.into() }
                 }
             };
             link.phase.send_replace(next);
@@ -167,13 +167,13 @@ impl Link {
         let hello = hello.map_err(|error| error.to_string())?;
         let (mut send, mut recv) = connection.open_bi().await.map_err(|error| error.to_string())?;
         match message::exchange(&mut send, &mut recv, hello).await? {
-            response::Body::Hello(reply) => self.check(shared, &reply),
+            response::Body::Hello(reply) => self.check_hello(shared, &reply),
             response::Body::Failure(failure) => Err(format!("{}: {}", failure.error_code(), failure.message)),
             _ => Err("it did not answer hello".to_owned()),
         }
     }
 
-    fn check(&self, shared: &PeersInner, reply: &HelloResponse) -> Result<(), String> {
+    fn check_hello(&self, shared: &PeersInner, reply: &HelloResponse) -> Result<(), String> {
         if reply.cluster_id != *shared.cluster_id {
             return Err(format!("it belongs to cluster {}", reply.cluster_id));
         }
@@ -188,7 +188,7 @@ impl Link {
 
     pub(super) fn round_trip(&self) -> Option<Duration> {
         match &*self.phase.borrow() {
-            Phase::Connected(connection) if connection.close_reason().is_none() => Some(connection.rtt()),
+            LinkState::Connected(connection) if connection.close_reason().is_none() => Some(connection.rtt()),
             _ => None,
         }
     }
@@ -202,8 +202,8 @@ impl Link {
     /// Cancels the backoff, because the cause of the failures may be gone.
     pub(super) fn retry_now(&self) {
         self.phase.send_if_modified(|phase| match phase {
-            Phase::BackingOff { .. } => {
-                *phase = Phase::Idle { failures: 0 };
+            LinkState::BackingOff { .. } => {
+                *phase = LinkState::Idle { failures: 0 };
                 true
             }
             _ => false,
@@ -211,13 +211,13 @@ impl Link {
     }
 
     pub(super) fn close(&self, code: VarInt, why: &[u8]) {
-        if let Phase::Connected(connection) = &*self.phase.borrow() {
+        if let LinkState::Connected(connection) = &*self.phase.borrow() {
             connection.close(code, why);
         }
     }
 
-    pub(super) fn close_if_revoked(&self, revoked: &Revoked) {
-        let Phase::Connected(connection) = self.phase.borrow().clone() else { return };
+    pub(super) fn close_if_revoked(&self, revoked: &RevokedSerials) {
+        let LinkState::Connected(connection) = self.phase.borrow().clone() else { return };
         let identity = PeerIdentity::of_connection(&connection);
         if identity.is_none_or(|identity| revoked.contains(&identity.serial)) {
             connection.close(VarInt::from_u32(0), b"the certificate is revoked");

@@ -12,7 +12,7 @@ pub(super) async fn resolve(name: &HostPort, own: IpAddr) -> Result<Vec<SocketAd
     let found = lookup_host((name.host.as_str(), name.port)).await;
     let found = found.map_err(|error| format!("cannot resolve {name}: {error}"))?;
     let reachable: Vec<_> =
-        found.filter(|it| reaches(own, it.ip())).take(limits::PEER_ADDRESSES_MAX).collect();
+        found.filter(|it| can_reach(own, it.ip())).take(limits::PEER_ADDRESSES_MAX).collect();
     match reachable.is_empty() {
         true => {
             Err(format!("{name} has no address that {own} can reach; listen on [::] for both IPv4 and IPv6"))
@@ -21,7 +21,7 @@ pub(super) async fn resolve(name: &HostPort, own: IpAddr) -> Result<Vec<SocketAd
     }
 }
 
-fn reaches(own: IpAddr, other: IpAddr) -> bool {
+fn can_reach(own: IpAddr, other: IpAddr) -> bool {
     own == Ipv6Addr::UNSPECIFIED || own.to_canonical().is_ipv4() == other.to_canonical().is_ipv4()
 }
 
@@ -32,7 +32,7 @@ mod tests {
     #[test]
     fn only_the_ipv6_wildcard_reaches_both_families() {
         let ip = |text: &str| text.parse().expect("an address");
-        let reached = |own| ["127.0.0.1", "::1"].map(|other| reaches(ip(own), ip(other)));
+        let reached = |own| ["127.0.0.1", "::1"].map(|other| can_reach(ip(own), ip(other)));
         assert_eq!(["::", "::1", "0.0.0.0"].map(reached), [[true, true], [false, true], [true, false]]);
     }
 }

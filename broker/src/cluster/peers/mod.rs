@@ -42,12 +42,12 @@ use crate::net::endpoint::HeldSocket;
 use crate::net::endpoint::close_code;
 use crate::net::reset::ResetKey;
 use crate::net::sockets::Sockets;
-use crate::replication::Dial;
+use crate::replication::StreamDialer;
 use crate::tls::clients::BrokerCertificate;
 use crate::tls::issuers::TlsError;
-use crate::tls::peers::{PeerTls, Revoked};
+use crate::tls::peers::{PeerTls, RevokedSerials};
 use crate::tls::trust::Trust;
-use accept::Accepted;
+use accept::InboundConnections;
 use lane::Lane;
 use link::Link;
 
@@ -57,7 +57,7 @@ pub(crate) trait PeerService: Send + Sync + 'static {
     fn serve(&self, from: BrokerId, request: request::Body) -> BoxFuture<'static, response::Body>;
 
     /// Serves one stream of a data connection, after its prefix was read. The stream ends with the future.
-    fn stream(
+    fn serve_stream(
         &self,
         from: BrokerId,
         kind: StreamKind,
@@ -75,7 +75,7 @@ pub(crate) struct PeersOptions {
     pub(crate) trust: Arc<Trust>,
     /// This broker's certificate, which may be renewed at any time.
     pub(crate) certificate: Arc<BrokerCertificate>,
-    pub(crate) revoked: Arc<Revoked>,
+    pub(crate) revoked: Arc<RevokedSerials>,
     pub(crate) reset_key: ResetKey,
     pub(crate) sockets: Sockets,
     /// The runtime that drives control connections.
@@ -148,7 +148,7 @@ struct PeersInner {
     held: Mutex<Option<HeldSocket>>,
     tls: PeerTls,
     links: Mutex<Links>,
-    accepted: Accepted,
+    accepted: InboundConnections,
     handshake_log: LogThrottle,
     /// Cleared on close, to break a reference cycle: the service may hold a [`Peers`].
     service: Mutex<Option<Arc<dyn PeerService>>>,
@@ -179,10 +179,10 @@ impl Peers {
                 endpoint::open(options.listen, server, options.reset_key.clone(), &options.sockets)
                     .map_err(listening)?;
             let calls =
-                endpoint::open_to_connect(options.listen.ip(), options.reset_key.clone(), &options.sockets);
+                endpoint::open_client(options.listen.ip(), options.reset_key.clone(), &options.sockets);
             (endpoint, held, calls.map_err(listening)?)
         };
-        let data_calls = endpoint::open_to_connect(options.listen.ip(), options.reset_key, &options.sockets)
+        let data_calls = endpoint::open_client(options.listen.ip(), options.reset_key, &options.sockets)
             .map_err(listening)?;
         let shared = PeersInner {
             broker: options.broker,
@@ -197,7 +197,7 @@ impl Peers {
             held: Mutex::new(Some(held)),
             tls,
             links: Mutex::default(),
-            accepted: Accepted::new(),
+            accepted: InboundConnections::new(),
             handshake_log: LogThrottle::default(),
             service: Mutex::default(),
         };
@@ -218,14 +218,14 @@ impl Peers {
     }
 
     /// Overrides addresses that are out of date in the metadata.
-    pub(crate) fn set_moved(&self, moved: &[(BrokerId, HostPort)]) {
+    pub(crate) fn override_addresses(&self, moved: &[(BrokerId, HostPort)]) {
         let mut links = self.shared.links();
         links.addresses.extend(moved.iter().cloned());
         links.moved.extend(moved.iter().cloned());
     }
 
     /// Sets the addresses to try for a broker that fails at its known address.
-    pub(crate) fn set_candidates(&self, candidates: &[HostPort]) {
+    pub(crate) fn set_fallback_addresses(&self, candidates: &[HostPort]) {
         self.shared.links().candidates = candidates.to_vec();
     }
 
@@ -237,7 +237,7 @@ impl Peers {
     }
 
     /// The brokers that this one currently fails to connect to, each with the reason.
-    pub(crate) fn unreachable(&self) -> BTreeMap<BrokerId, String> {
+    pub(crate) fn unreachable_brokers(&self) -> BTreeMap<BrokerId, String> {
         let links = self.shared.links();
         links
             .links
@@ -258,21 +258,21 @@ impl Peers {
         }
         links.addresses.insert(broker, address);
         // Earlier failures were at the old address.
-        links.of(broker).for_each(|link| link.retry_now());
+        links.to_broker(broker).for_each(|link| link.retry_now());
     }
 
     /// Forgets a broker, and ends all connections with it.
     pub(crate) fn forget(&self, broker: BrokerId) {
         let mut links = self.shared.links();
         links.addresses.remove(&broker);
-        links.of(broker).for_each(|link| link.close(close_code(ErrorCode::NotAuthorized), b"removed"));
+        links.to_broker(broker).for_each(|link| link.close(close_code(ErrorCode::NotAuthorized), b"removed"));
         links.links.retain(|(of, _, _), _| *of != broker);
         drop(links);
         self.shared.accepted.close_where(|identity| identity.broker == broker);
     }
 
     /// Closes the connections whose certificates have been revoked.
-    pub(crate) fn close_revoked(&self, revoked: &Revoked) {
+    pub(crate) fn close_revoked(&self, revoked: &RevokedSerials) {
         self.shared.accepted.close_where(|identity| revoked.contains(&identity.serial));
         for link in self.shared.links().links.values() {
             link.close_if_revoked(revoked);
@@ -402,7 +402,7 @@ impl PeersInner {
 }
 
 impl Links {
-    fn of(&self, broker: BrokerId) -> impl Iterator<Item = &Arc<Link>> {
+    fn to_broker(&self, broker: BrokerId) -> impl Iterator<Item = &Arc<Link>> {
         self.links.iter().filter(move |((of, _, _), _)| *of == broker).map(|(_, link)| link)
     }
 }
@@ -413,7 +413,7 @@ impl fmt::Debug for Peers {
     }
 }
 
-impl Dial for Peers {
+impl StreamDialer for Peers {
     fn dial(
         &self,
         leader: BrokerId,

@@ -15,15 +15,15 @@ use crate::tls::peers::{PeerIdentity, broker_subject};
 use crate::tls::trust::Trust;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const CLUSTER: &str = "c1";
+const CLUSTER_ID: &str = "c1";
 
 /// Responds to heartbeats with the caller's id, and echoes streams.
 #[derive(Default)]
-struct Echo {
+struct EchoService {
     served: AtomicUsize,
 }
 
-impl PeerService for Echo {
+impl PeerService for EchoService {
     fn serve(&self, from: BrokerId, request: request::Body) -> BoxFuture<'static, response::Body> {
         self.served.fetch_add(1, Ordering::Relaxed);
         Box::pin(async move {
@@ -38,7 +38,7 @@ impl PeerService for Echo {
         })
     }
 
-    fn stream(
+    fn serve_stream(
         &self,
         _from: BrokerId,
         kind: StreamKind,
@@ -59,7 +59,7 @@ impl PeerService for Echo {
 
 struct Cluster {
     authority: Authority,
-    revoked: Arc<Revoked>,
+    revoked: Arc<RevokedSerials>,
 }
 
 impl Cluster {
@@ -67,7 +67,7 @@ impl Cluster {
         Cluster { authority: Authority::create().expect("made"), revoked: Arc::default() }
     }
 
-    fn identity(&self, subject: &Subject) -> Identity {
+    fn issue_identity(&self, subject: &Subject) -> Identity {
         let key = new_key().expect("a key");
         let certificate_pem = self.authority.sign(subject, &key).expect("signed");
         Identity { certificate_pem, key_pem: key.serialize_pem() }
@@ -76,7 +76,7 @@ impl Cluster {
     fn options(&self, broker: u32, identity: &Identity) -> PeersOptions {
         PeersOptions {
             broker: BrokerId(broker),
-            cluster_id: CLUSTER.to_owned(),
+            cluster_id: CLUSTER_ID.to_owned(),
             listen: "127.0.0.1:0".parse().expect("an address"),
             trust: Arc::new(Trust::new(&self.authority.pem).expect("usable")),
             certificate: Arc::new(BrokerCertificate::new(identity, &self.authority.pem).expect("usable")),
@@ -87,57 +87,61 @@ impl Cluster {
         }
     }
 
-    fn broker(&self, broker: u32) -> Peers {
-        let identity = self.identity(&broker_subject(BrokerId(broker), &[]));
+    fn open_peers(&self, broker: u32) -> Peers {
+        let identity = self.issue_identity(&broker_subject(BrokerId(broker), &[]));
         Peers::open(self.options(broker, &identity)).expect("it opens")
     }
 
     /// Returns a serving broker, and a caller that knows its address.
-    fn pair(&self) -> (Peers, Peers, Arc<Echo>) {
-        let (called, caller, echo) = (self.broker(1), self.broker(2), Arc::new(Echo::default()));
+    fn server_and_caller(&self) -> (Peers, Peers, Arc<EchoService>) {
+        let (called, caller, echo) =
+            (self.open_peers(1), self.open_peers(2), Arc::new(EchoService::default()));
         called.serve(Arc::clone(&echo) as _);
-        introduce(&caller, &called, 1);
+        set_peer_address(&caller, &called, 1);
         (called, caller, echo)
     }
 }
 
-fn introduce(caller: &Peers, called: &Peers, broker: u32) {
+fn set_peer_address(caller: &Peers, called: &Peers, broker: u32) {
     let address = HostPort { host: called.address().ip().to_string(), port: called.address().port() };
     caller.set_address(BrokerId(broker), address);
 }
 
-fn heartbeat() -> request::Body {
+fn heartbeat_request() -> request::Body {
     request::Body::Heartbeat(HeartbeatRequest::default())
 }
 
-async fn called_as(caller: &Peers) -> Result<u32, PeerError> {
-    match caller.call(BrokerId(1), heartbeat(), TIMEOUT).await? {
+async fn id_seen_by_server(caller: &Peers) -> Result<u32, PeerError> {
+    match caller.call(BrokerId(1), heartbeat_request(), TIMEOUT).await? {
         response::Body::Heartbeat(reply) => Ok(reply.controller_id),
         other => panic!("answered {other:?}"),
     }
 }
 
-async fn refusal(caller: &Peers) -> String {
-    called_as(caller).await.expect_err("it must be refused").to_string()
+async fn expect_refusal(caller: &Peers) -> String {
+    id_seen_by_server(caller).await.expect_err("it must be refused").to_string()
 }
 
 #[tokio::test]
 async fn a_broker_is_known_by_its_certificate_and_reached_in_both_lanes() {
-    let (called, caller, _) = Cluster::new().pair();
-    assert_eq!(called_as(&caller).await, Ok(2));
-    assert_eq!(caller.call(BrokerId(9), heartbeat(), TIMEOUT).await, Err(PeerError::Unknown(BrokerId(9))));
+    let (called, caller, _) = Cluster::new().server_and_caller();
+    assert_eq!(id_seen_by_server(&caller).await, Ok(2));
+    assert_eq!(
+        caller.call(BrokerId(9), heartbeat_request(), TIMEOUT).await,
+        Err(PeerError::Unknown(BrokerId(9)))
+    );
     let (mut send, mut recv) =
         caller.open_stream(BrokerId(1), StreamKind::Replicate, 3).await.expect("opened");
     send.write_all(b"frames").await.expect("written");
     send.finish().expect("open");
     assert_eq!(recv.read_to_end(100).await.expect("read"), b"\x04frames");
-    assert_eq!(called_as(&called).await, Ok(1), "a broker may call itself");
+    assert_eq!(id_seen_by_server(&called).await, Ok(1), "a broker may call itself");
 }
 
 #[tokio::test]
 async fn certificates_of_clients_and_other_clusters_are_rejected() {
     let cluster = Cluster::new();
-    let (called, _, echo) = cluster.pair();
+    let (called, _, echo) = cluster.server_and_caller();
     let of_client = Subject {
         principal: "broker-2".to_owned(),
         names: Vec::new(),
@@ -145,15 +149,15 @@ async fn certificates_of_clients_and_other_clusters_are_rejected() {
         series: Default::default(),
     };
     let without_id = Subject { principal: "broker".to_owned(), ..broker_subject(BrokerId(2), &[]) };
-    let elsewhere = Cluster::new().identity(&broker_subject(BrokerId(2), &[]));
+    let elsewhere = Cluster::new().issue_identity(&broker_subject(BrokerId(2), &[]));
     for (who, identity) in [
-        ("a client whose name reads like a broker's", cluster.identity(&of_client)),
-        ("a certificate of no broker in particular", cluster.identity(&without_id)),
+        ("a client whose name reads like a broker's", cluster.issue_identity(&of_client)),
+        ("a certificate of no broker in particular", cluster.issue_identity(&without_id)),
         ("a broker of another authority", elsewhere),
     ] {
         let caller = Peers::open(cluster.options(2, &identity)).expect("it opens");
-        introduce(&caller, &called, 1);
-        let error = called_as(&caller).await.expect_err(who);
+        set_peer_address(&caller, &called, 1);
+        let error = id_seen_by_server(&caller).await.expect_err(who);
         assert!(matches!(error, PeerError::Unreachable { .. }), "{who}: {error}");
     }
     assert_eq!(echo.served.load(Ordering::Relaxed), 0, "nothing of theirs was looked at");
@@ -164,105 +168,105 @@ async fn server_with_another_brokers_certificate_is_rejected() {
     // A host name that looks like another broker's name must not grant that identity.
     let cluster = Cluster::new();
     let named = broker_subject(BrokerId(2), &["broker-1".to_owned(), "localhost".to_owned()]);
-    let impostor = Peers::open(cluster.options(1, &cluster.identity(&named))).expect("it opens");
-    impostor.serve(Arc::new(Echo::default()));
-    let caller = cluster.broker(3);
-    introduce(&caller, &impostor, 1);
-    let error = refusal(&caller).await;
+    let impostor = Peers::open(cluster.options(1, &cluster.issue_identity(&named))).expect("it opens");
+    impostor.serve(Arc::new(EchoService::default()));
+    let caller = cluster.open_peers(3);
+    set_peer_address(&caller, &impostor, 1);
+    let error = expect_refusal(&caller).await;
     assert!(error.contains("by its certificate it is broker-2"), "{error}");
 }
 
 #[tokio::test]
 async fn caller_identity_comes_from_its_certificate() {
     let cluster = Cluster::new();
-    let (called, _, _) = cluster.pair();
-    let identity = cluster.identity(&broker_subject(BrokerId(2), &[]));
+    let (called, _, _) = cluster.server_and_caller();
+    let identity = cluster.issue_identity(&broker_subject(BrokerId(2), &[]));
     let liar = Peers::open(cluster.options(3, &identity)).expect("it opens");
-    introduce(&liar, &called, 1);
-    assert_eq!(called_as(&liar).await, Ok(2));
+    set_peer_address(&liar, &called, 1);
+    assert_eq!(id_seen_by_server(&liar).await, Ok(2));
 }
 
 #[tokio::test]
 async fn peer_with_the_same_broker_id_is_rejected() {
     let cluster = Cluster::new();
-    let (called, _, _) = cluster.pair();
-    let identity = cluster.identity(&broker_subject(BrokerId(1), &[]));
+    let (called, _, _) = cluster.server_and_caller();
+    let identity = cluster.issue_identity(&broker_subject(BrokerId(1), &[]));
     let copy = Peers::open(cluster.options(4, &identity)).expect("it opens");
-    introduce(&copy, &called, 1);
-    assert!(called_as(&copy).await.is_err());
+    set_peer_address(&copy, &called, 1);
+    assert!(id_seen_by_server(&copy).await.is_err());
 }
 
 #[tokio::test]
 async fn peer_with_another_cluster_id_gets_the_reason() {
     let cluster = Cluster::new();
-    let (called, _, _) = cluster.pair();
-    let identity = cluster.identity(&broker_subject(BrokerId(2), &[]));
+    let (called, _, _) = cluster.server_and_caller();
+    let identity = cluster.issue_identity(&broker_subject(BrokerId(2), &[]));
     let options = PeersOptions { cluster_id: "c2".to_owned(), ..cluster.options(2, &identity) };
     let stranger = Peers::open(options).expect("it opens");
-    introduce(&stranger, &called, 1);
-    let error = refusal(&stranger).await;
+    set_peer_address(&stranger, &called, 1);
+    let error = expect_refusal(&stranger).await;
     assert!(error.contains("this is cluster c1, the caller belongs to c2"), "{error}");
 }
 
 #[tokio::test]
 async fn revocation_closes_connections_and_rejects_new_ones() {
     let cluster = Cluster::new();
-    let called = cluster.broker(1);
-    called.serve(Arc::new(Echo::default()));
-    let identity = cluster.identity(&broker_subject(BrokerId(2), &[]));
+    let called = cluster.open_peers(1);
+    called.serve(Arc::new(EchoService::default()));
+    let identity = cluster.issue_identity(&broker_subject(BrokerId(2), &[]));
     let der = CertificateDer::from_pem_slice(identity.certificate_pem.as_bytes()).expect("PEM");
     let serial = PeerIdentity::of(&der).expect("a broker's").serial;
     // The caller does not have the revocation list yet.
     let options = PeersOptions { revoked: Arc::default(), ..cluster.options(2, &identity) };
     let caller = Peers::open(options).expect("it opens");
-    introduce(&caller, &called, 1);
-    assert_eq!(called_as(&caller).await, Ok(2));
+    set_peer_address(&caller, &called, 1);
+    assert_eq!(id_seen_by_server(&caller).await, Ok(2));
 
     assert!(cluster.revoked.replace(BTreeSet::from([serial])));
     called.close_revoked(&cluster.revoked);
     // A request in flight may be lost; later ones are rejected.
-    let mut error = called_as(&caller).await.expect_err("revoked");
+    let mut error = id_seen_by_server(&caller).await.expect_err("revoked");
     while matches!(error, PeerError::Lost { .. }) {
-        error = called_as(&caller).await.expect_err("revoked");
+        error = id_seen_by_server(&caller).await.expect_err("revoked");
     }
     assert!(matches!(error, PeerError::Unreachable { .. }), "{error}");
-    assert_eq!(called_as(&called).await, Ok(1));
+    assert_eq!(id_seen_by_server(&called).await, Ok(1));
 }
 
 #[tokio::test]
 async fn call_times_out_and_keeps_the_connection() {
-    let (_called, caller, echo) = Cluster::new().pair();
-    assert_eq!(called_as(&caller).await, Ok(2));
+    let (_called, caller, echo) = Cluster::new().server_and_caller();
+    assert_eq!(id_seen_by_server(&caller).await, Ok(2));
     let unanswered = request::Body::Renew(Default::default());
     let error = caller.call(BrokerId(1), unanswered, Duration::from_millis(50)).await.expect_err("no answer");
     assert!(error.is_outcome_unknown(), "{error}");
-    assert_eq!(called_as(&caller).await, Ok(2));
+    assert_eq!(id_seen_by_server(&caller).await, Ok(2));
     assert_eq!(echo.served.load(Ordering::Relaxed), 3);
 }
 
 #[tokio::test]
 async fn restarted_broker_is_reached_at_its_new_address() {
     let cluster = Cluster::new();
-    let (called, caller, _) = cluster.pair();
-    assert_eq!(called_as(&caller).await, Ok(2));
+    let (called, caller, _) = cluster.server_and_caller();
+    assert_eq!(id_seen_by_server(&caller).await, Ok(2));
     called.close().await;
     drop(called);
     let error = loop {
-        match called_as(&caller).await.expect_err("it is gone") {
+        match id_seen_by_server(&caller).await.expect_err("it is gone") {
             PeerError::Lost { .. } => {}
             error => break error,
         }
     };
     assert!(!error.is_outcome_unknown(), "{error}");
-    let back = cluster.broker(1);
-    back.serve(Arc::new(Echo::default()));
-    introduce(&caller, &back, 1);
-    assert_eq!(called_as(&caller).await, Ok(2), "a new address is tried at once");
+    let back = cluster.open_peers(1);
+    back.serve(Arc::new(EchoService::default()));
+    set_peer_address(&caller, &back, 1);
+    assert_eq!(id_seen_by_server(&caller).await, Ok(2), "a new address is tried at once");
 }
 
 #[tokio::test]
 async fn messages_are_as_long_as_the_limit_and_no_longer() {
-    let (_called, caller, _) = Cluster::new().pair();
+    let (_called, caller, _) = Cluster::new().server_and_caller();
     let of = |length: usize| request::Body::Raft(vec![1; length].into());
     let long = limits::PEER_MESSAGE_BYTES_MAX - 16;
     match caller.call(BrokerId(1), of(long), TIMEOUT).await {
@@ -275,7 +279,7 @@ async fn messages_are_as_long_as_the_limit_and_no_longer() {
 
 #[tokio::test]
 async fn oversized_length_prefix_is_rejected_before_allocation() {
-    let (_called, caller, echo) = Cluster::new().pair();
+    let (_called, caller, echo) = Cluster::new().server_and_caller();
     let link = caller.shared.link(BrokerId(1), Lane::Control, 0).expect("known");
     let connection = link.connection(&caller.shared).await.expect("connected");
     let (mut send, mut recv) = connection.open_bi().await.expect("open");
@@ -293,11 +297,11 @@ async fn an_ipv6_socket_reaches_a_broker_on_ipv4() {
     let listen: SocketAddr = "[::ffff:127.0.0.1]:0".parse().expect("an address");
     std::net::UdpSocket::bind("[::1]:0").expect("this test needs IPv6 on loopback");
     let cluster = Cluster::new();
-    let (called, ..) = cluster.pair();
-    let identity = cluster.identity(&broker_subject(BrokerId(3), &[]));
+    let (called, ..) = cluster.server_and_caller();
+    let identity = cluster.issue_identity(&broker_subject(BrokerId(3), &[]));
     let caller = Peers::open(PeersOptions { listen, ..cluster.options(3, &identity) }).expect("it opens");
-    introduce(&caller, &called, 1);
-    assert_eq!(called_as(&caller).await, Ok(3));
+    set_peer_address(&caller, &called, 1);
+    assert_eq!(id_seen_by_server(&caller).await, Ok(3));
 }
 
 #[cfg(target_os = "linux")]
@@ -317,16 +321,17 @@ async fn a_broker_on_the_ipv6_wildcard_reaches_both_families() {
     }
     let cluster = Cluster::new();
     let open = |broker, listen: &str, sockets| {
-        let options = cluster.options(broker, &cluster.identity(&broker_subject(BrokerId(broker), &[])));
+        let options =
+            cluster.options(broker, &cluster.issue_identity(&broker_subject(BrokerId(broker), &[])));
         Peers::open(PeersOptions { listen: listen.parse().expect("an address"), sockets, ..options })
             .expect("it opens")
     };
     let caller = open(9, "[::]:0", sockets);
     for (broker, listen) in [(1, "127.0.0.1:0"), (2, "[::1]:0")] {
         let called = open(broker, listen, Default::default());
-        called.serve(Arc::new(Echo::default()));
-        introduce(&caller, &called, broker);
-        caller.call(BrokerId(broker), heartbeat(), TIMEOUT).await.expect(listen);
+        called.serve(Arc::new(EchoService::default()));
+        set_peer_address(&caller, &called, broker);
+        caller.call(BrokerId(broker), heartbeat_request(), TIMEOUT).await.expect(listen);
         caller.open_stream(BrokerId(broker), StreamKind::Replicate, 0).await.expect(listen);
     }
 }

@@ -62,14 +62,14 @@ pub enum HeartbeatOutcome {
 
 /// The log position of each broker's registration, to check whether a broker has caught up with it.
 #[derive(Debug, Default)]
-pub(super) struct Registrations {
+pub(super) struct RegistrationIndexes {
     /// For each broker: its epoch, and how many entries must be applied to see that registration.
     seen: BTreeMap<BrokerId, (u64, u64)>,
 }
 
-impl Registrations {
+impl RegistrationIndexes {
     /// Records the registrations in the entry with index `applied - 1`.
-    pub(super) fn note(&mut self, records: &[Record], applied: u64) {
+    pub(super) fn record_entry(&mut self, records: &[Record], applied: u64) {
         for record in records {
             if let Record::BrokerRegistered(broker) = record {
                 self.seen.insert(broker.id, (broker.epoch, applied));
@@ -78,11 +78,11 @@ impl Registrations {
     }
 
     /// Resets the positions after a snapshot that covers `applied` entries.
-    pub(super) fn replace(&mut self, image: &Image, applied: u64) {
+    pub(super) fn reset_to_snapshot(&mut self, image: &Image, applied: u64) {
         self.seen = image.brokers().map(|broker| (broker.id, (broker.epoch, applied))).collect();
     }
 
-    pub(super) fn is_known_to(&self, heartbeat: &Heartbeat) -> bool {
+    pub(super) fn is_applied_by(&self, heartbeat: &Heartbeat) -> bool {
         let registered = self.seen.get(&heartbeat.broker);
         registered.is_some_and(|(epoch, applied)| *epoch == heartbeat.epoch && *applied <= heartbeat.applied)
     }
@@ -93,7 +93,7 @@ impl RaftMetadata {
     pub async fn heartbeat(&self, heartbeat: Heartbeat) -> HeartbeatOutcome {
         let node = &self.node;
         // A leader that is cut off from its quorum must accept no heartbeat, not even its own broker's.
-        if node.driver().deciding().is_none() || !self.has_quorum() {
+        if node.lock_driver().active_term().is_none() || !self.has_quorum() {
             let elsewhere = node.leader().filter(|(leader, _)| *leader != node.id);
             return HeartbeatOutcome::NotController(elsewhere.map(|(_, member)| member.broker));
         }
@@ -111,7 +111,7 @@ impl RaftMetadata {
             is_fenced: known.state == BrokerState::Fenced,
             may_stop: heartbeat.wants_drain
                 && known.state != BrokerState::Unfenced
-                && !leads_for_others(&image, heartbeat.broker),
+                && !has_movable_leaderships(&image, heartbeat.broker),
             clock,
         }
     }
@@ -119,7 +119,7 @@ impl RaftMetadata {
 
 /// Whether the broker leads partitions that an unfenced broker could lead, now or once it has caught up. When
 /// a whole cluster stops there is no such broker, so no broker waits.
-fn leads_for_others(image: &Image, broker: BrokerId) -> bool {
+fn has_movable_leaderships(image: &Image, broker: BrokerId) -> bool {
     let led = image.topics().flat_map(|topic| &topic.partitions).filter(|it| it.leader == Some(broker));
     led.flat_map(|partition| &partition.replicas).any(|other| *other != broker && image.is_unfenced(*other))
 }
@@ -136,13 +136,13 @@ pub(super) struct ActiveSettings {
 }
 
 /// Runs the background work whenever this node is the active controller, with fresh state in each term.
-pub(super) async fn watch_brokers(node: Arc<Node>, mut heartbeats: mpsc::Receiver<CheckedHeartbeat>) {
+pub(super) async fn run_when_active(node: Arc<Node>, mut heartbeats: mpsc::Receiver<CheckedHeartbeat>) {
     let settings = node.settings;
-    let mut deciding = node.driver().watch_deciding();
+    let mut deciding = node.lock_driver().watch_active_term();
     loop {
         let leadership = *deciding.borrow_and_update();
         match leadership {
-            Some(leadership) => watch_as_active(&node, leadership, &mut heartbeats, settings).await,
+            Some(leadership) => run_active_term(&node, leadership, &mut heartbeats, settings).await,
             None => {
                 if deciding.changed().await.is_err() {
                     return;
@@ -237,13 +237,13 @@ impl ActiveMachines {
 }
 
 /// Runs the state machines until the term ends.
-async fn watch_as_active(
+async fn run_active_term(
     node: &Arc<Node>,
     leadership: RaftTerm,
     heartbeats: &mut mpsc::Receiver<CheckedHeartbeat>,
     settings: ActiveSettings,
 ) {
-    let mut deciding = node.driver().watch_deciding();
+    let mut deciding = node.lock_driver().watch_active_term();
     let mut image = node.image.clone();
     // Take the value, because this node may lead again with no other leader in between.
     let predecessor = node.last_leader_contact.lock().expect("the lock is not poisoned").take();
@@ -255,7 +255,7 @@ async fn watch_as_active(
         let deadline = watch.deadline().map(|deadline| deadline.since(node.now()));
         let event = tokio::select! {
             heartbeat = heartbeats.recv() => match heartbeat {
-                Some(judged) => Event::Heartbeat(node.judge(judged)),
+                Some(judged) => Event::Heartbeat(node.to_liveness_heartbeat(judged)),
                 None => return,
             },
             changed = image.changed() => match changed {
@@ -269,7 +269,7 @@ async fn watch_as_active(
                 }
                 continue;
             }
-            () = sleep(deadline) => Event::TimePassed,
+            () = sleep_or_forever(deadline) => Event::TimePassed,
         };
         for (source, request) in watch.handle(node.now(), event) {
             asked.push(propose(node.clone(), source, request));
@@ -293,7 +293,7 @@ async fn propose(node: Arc<Node>, source: ProposalSource, request: Request) -> (
         _ => None,
     };
     let deadline = Instant::now() + node.timing.propose;
-    let attempt = node.propose_here(request, deadline).await;
+    let attempt = node.propose_locally(request, deadline).await;
     let is_made = matches!(attempt, Attempt::Committed(..));
     // Log only on success: without a majority this is retried many times per second.
     if let Some(broker) = fenced.filter(|_| is_made) {
@@ -302,7 +302,7 @@ async fn propose(node: Arc<Node>, source: ProposalSource, request: Request) -> (
     (source, is_made)
 }
 
-async fn sleep(time: Option<Duration>) {
+async fn sleep_or_forever(time: Option<Duration>) {
     match time {
         Some(time) => tokio::time::sleep(time).await,
         None => std::future::pending().await,
@@ -316,7 +316,7 @@ impl Node {
 
     /// Compares a broker's wall clock with those received in this term. A broker that sends none passes.
     fn compare_clock(&self, heartbeat: &Heartbeat, image: &Image) -> ClockVerdict {
-        let (leadership, now) = (self.driver().deciding(), self.now());
+        let (leadership, now) = (self.lock_driver().active_term(), self.now());
         let mut current = self.clocks.lock().expect("the lock is not poisoned");
         if current.as_ref().is_none_or(|(term, _)| Some(*term) != leadership) {
             let clocks = Clocks::new(now, self.settings.session, self.settings.clock_offset_max);
@@ -332,11 +332,11 @@ impl Node {
         }
     }
 
-    fn judge(&self, (heartbeat, clock): CheckedHeartbeat) -> liveness::Heartbeat {
+    fn to_liveness_heartbeat(&self, (heartbeat, clock): CheckedHeartbeat) -> liveness::Heartbeat {
         liveness::Heartbeat {
             broker: heartbeat.broker,
             epoch: heartbeat.epoch,
-            is_caught_up: self.driver().registrations().is_known_to(&heartbeat),
+            is_caught_up: self.lock_driver().registrations().is_applied_by(&heartbeat),
             wants_drain: heartbeat.wants_drain,
             cannot_write: heartbeat.cannot_write,
             clock,

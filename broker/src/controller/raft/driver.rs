@@ -11,7 +11,7 @@ use quire_engine::controller::{Conflict, Image, Request, Response};
 use quire_protocol::limits;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::active::Registrations;
+use super::active::RegistrationIndexes;
 use super::types::{LogId, StoredMembership};
 use crate::clock::Clock;
 
@@ -19,7 +19,7 @@ use crate::clock::Clock;
 pub(super) type SharedDriver = Arc<Mutex<Driver>>;
 
 #[derive(Debug)]
-pub(super) struct Completion {
+pub(super) struct ProposalResult {
     pub(super) result: Result<Response, ProposalError>,
     /// How many entries an image must have applied to show the change.
     pub(super) applied: u64,
@@ -30,18 +30,18 @@ pub(super) struct Driver {
     proposals: Proposals,
     random: SplitMix64,
     clock: Arc<dyn Clock>,
-    replies: BTreeMap<ProposalId, oneshot::Sender<Completion>>,
+    replies: BTreeMap<ProposalId, oneshot::Sender<ProposalResult>>,
     next_proposal: u64,
     /// Decisions to submit to Raft.
     appends: mpsc::Sender<Entry>,
     image: watch::Sender<Arc<Image>>,
     /// Responses that wait until the image with their change is published.
-    unpublished: Vec<(oneshot::Sender<Completion>, Completion)>,
+    unpublished: Vec<(oneshot::Sender<ProposalResult>, ProposalResult)>,
     /// The number of entries applied.
     applied: watch::Sender<u64>,
     /// The term in which this node is the active controller, if it is.
     deciding: watch::Sender<Option<RaftTerm>>,
-    registrations: Registrations,
+    registrations: RegistrationIndexes,
     last_applied: Option<LogId>,
     membership: StoredMembership,
 }
@@ -60,7 +60,7 @@ impl Driver {
             next_proposal: 0,
             appends,
             deciding: watch::Sender::new(None),
-            registrations: Registrations::default(),
+            registrations: RegistrationIndexes::default(),
             last_applied: None,
             membership: StoredMembership::default(),
         }
@@ -75,26 +75,26 @@ impl Driver {
     }
 
     /// Returns the contents of a snapshot: last log id, membership, position and image.
-    pub(super) fn state(&self) -> (Option<LogId>, StoredMembership, Position, Arc<Image>) {
+    pub(super) fn snapshot_contents(&self) -> (Option<LogId>, StoredMembership, Position, Arc<Image>) {
         let proposals = &self.proposals;
         (self.last_applied, self.membership.clone(), proposals.applied(), proposals.image().clone())
     }
 
     /// Returns the term in which this node is the active controller, if it is.
-    pub(super) fn deciding(&self) -> Option<RaftTerm> {
+    pub(super) fn active_term(&self) -> Option<RaftTerm> {
         self.proposals.deciding()
     }
 
-    pub(super) fn watch_deciding(&self) -> watch::Receiver<Option<RaftTerm>> {
+    pub(super) fn watch_active_term(&self) -> watch::Receiver<Option<RaftTerm>> {
         self.deciding.subscribe()
     }
 
-    pub(super) fn registrations(&self) -> &Registrations {
+    pub(super) fn registrations(&self) -> &RegistrationIndexes {
         &self.registrations
     }
 
     /// Proposes a request on this node; `None` if too many are already waiting.
-    pub(super) fn propose(&mut self, request: Request) -> Option<oneshot::Receiver<Completion>> {
+    pub(super) fn propose(&mut self, request: Request) -> Option<oneshot::Receiver<ProposalResult>> {
         if self.proposals.waiting() >= limits::METADATA_QUEUE_REQUESTS {
             return None;
         }
@@ -119,16 +119,16 @@ impl Driver {
         self.last_applied = Some(id);
         let applied = id.index + 1;
         if let Some(entry) = &entry {
-            self.registrations.note(&entry.records, applied);
+            self.registrations.record_entry(&entry.records, applied);
         }
-        self.take(Input::Committed { leadership, entry })
+        self.process_input(Input::Committed { leadership, entry })
     }
 
     pub(super) fn set_membership(&mut self, membership: StoredMembership) {
         self.membership = membership;
     }
 
-    pub(super) fn install(
+    pub(super) fn install_snapshot(
         &mut self,
         last: Option<LogId>,
         membership: StoredMembership,
@@ -138,20 +138,20 @@ impl Driver {
         self.last_applied = last;
         self.membership = membership;
         let applied = last.map_or(0, |last| last.index + 1);
-        self.registrations.replace(&image, applied);
+        self.registrations.reset_to_snapshot(&image, applied);
         self.handle_input(Input::Installed { position, image })
             .expect("a snapshot takes the place of everything");
     }
 
     /// Fails all waiting proposals, because the log has stopped.
-    pub(super) fn end(&mut self) {
+    pub(super) fn fail_proposals(&mut self) {
         self.replies.clear();
     }
 
     /// Handles an input and publishes the result. Fails if a committed entry contradicts the image. The node
     /// must then stop.
     pub(super) fn handle_input(&mut self, input: Input) -> Result<(), Conflict> {
-        self.take(input)?;
+        self.process_input(input)?;
         self.publish();
         Ok(())
     }
@@ -170,7 +170,7 @@ impl Driver {
         }
     }
 
-    fn take(&mut self, input: Input) -> Result<(), Conflict> {
+    fn process_input(&mut self, input: Input) -> Result<(), Conflict> {
         let mut inputs = VecDeque::from([input]);
         let mut actions = Vec::new();
         while let Some(input) = inputs.pop_front() {
@@ -197,7 +197,7 @@ impl Driver {
             Action::Respond { proposal, result } => {
                 let applied = self.last_applied.map_or(0, |last| last.index + 1);
                 if let Some(reply) = self.replies.remove(&proposal) {
-                    self.unpublished.push((reply, Completion { result, applied }));
+                    self.unpublished.push((reply, ProposalResult { result, applied }));
                 }
             }
         }

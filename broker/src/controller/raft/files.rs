@@ -25,31 +25,31 @@ use quire_storage::small_file::{self, Format, LoadError};
 use super::types::Vote;
 use super::wire as convert;
 
-pub(super) const JOURNAL: &str = "journal";
-const NODE: &str = "node";
+pub(super) const JOURNAL_DIR: &str = "journal";
+const NODE_FILE: &str = "node";
 const NODE_FORMAT: Format = Format { magic: *b"QRND", version: 1, body_len_max: 1024 };
-const VOTE: &str = "vote";
+const VOTE_FILE: &str = "vote";
 const VOTE_FORMAT: Format = Format { magic: *b"QRVT", version: 1, body_len_max: 1024 };
-const SNAPSHOT: &str = "snapshot";
+const SNAPSHOT_FILE: &str = "snapshot";
 const SNAPSHOT_FORMAT: Format =
     Format { magic: *b"QRSN", version: 1, body_len_max: limits::METADATA_SNAPSHOT_BYTES_MAX };
 
 /// Removes the node id file, durably.
-pub(super) fn remove_node(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    small_file::remove(disk, dir, NODE).map(drop)
+pub(super) fn remove_node_id(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    small_file::remove(disk, dir, NODE_FILE).map(drop)
 }
 
 /// Removes the vote, the snapshot and the journal.
-pub(super) fn remove_rest(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    for name in [VOTE, SNAPSHOT] {
+pub(super) fn remove_raft_state(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    for name in [VOTE_FILE, SNAPSHOT_FILE] {
         small_file::remove(disk, dir, name)?;
     }
-    remove_log(disk, &dir.join(JOURNAL))
+    remove_log(disk, &dir.join(JOURNAL_DIR))
 }
 
 /// Read-only access to the node, vote and snapshot files.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stored<'a> {
+pub(super) struct FileReader<'a> {
     pub(super) disk: &'a dyn Disk,
     pub(super) dir: &'a Path,
 }
@@ -85,37 +85,37 @@ impl Files {
     }
 
     pub(super) fn journal_dir(&self) -> PathBuf {
-        self.dir.join(JOURNAL)
+        self.dir.join(JOURNAL_DIR)
     }
 
-    fn stored(&self) -> Stored<'_> {
-        Stored { disk: &*self.disk, dir: &self.dir }
+    fn reader(&self) -> FileReader<'_> {
+        FileReader { disk: &*self.disk, dir: &self.dir }
     }
 
-    /// See [`Stored::node`].
-    pub(super) fn node(&self) -> Result<Option<u64>, FileError> {
-        self.stored().node()
+    /// See [`FileReader::load_node_id`].
+    pub(super) fn load_node_id(&self) -> Result<Option<u64>, FileError> {
+        self.reader().load_node_id()
     }
 
-    pub(super) fn store_node(&self, id: u64) -> io::Result<()> {
+    pub(super) fn store_node_id(&self, id: u64) -> io::Result<()> {
         let body = wire::Node { id }.encode_to_vec();
-        small_file::replace(&*self.disk, &self.dir, NODE, NODE_FORMAT, &body)
+        small_file::replace(&*self.disk, &self.dir, NODE_FILE, NODE_FORMAT, &body)
     }
 
-    /// See [`Stored::vote`].
-    pub(super) fn vote(&self) -> Result<Option<Vote>, FileError> {
-        self.stored().vote()
+    /// See [`FileReader::load_vote`].
+    pub(super) fn load_vote(&self) -> Result<Option<Vote>, FileError> {
+        self.reader().load_vote()
     }
 
     /// Stores the vote durably.
     pub(super) fn store_vote(&self, vote: Option<&Vote>) -> io::Result<()> {
         let body = vote.map(|vote| convert::from_vote(vote).encode_to_vec()).unwrap_or_default();
-        small_file::replace(&*self.disk, &self.dir, VOTE, VOTE_FORMAT, &body)
+        small_file::replace(&*self.disk, &self.dir, VOTE_FILE, VOTE_FORMAT, &body)
     }
 
-    /// See [`Stored::snapshot`].
-    pub(super) fn snapshot(&self) -> Result<Option<Bytes>, FileError> {
-        self.stored().snapshot()
+    /// See [`FileReader::load_snapshot`].
+    pub(super) fn load_snapshot(&self) -> Result<Option<Bytes>, FileError> {
+        self.reader().load_snapshot()
     }
 
     /// Stores the snapshot durably.
@@ -124,36 +124,36 @@ impl Files {
             let what = format!("a snapshot of {} bytes exceeds the limit", body.len());
             return Err(io::Error::new(io::ErrorKind::FileTooLarge, what));
         }
-        small_file::replace(&*self.disk, &self.dir, SNAPSHOT, SNAPSHOT_FORMAT, body)
+        small_file::replace(&*self.disk, &self.dir, SNAPSHOT_FILE, SNAPSHOT_FORMAT, body)
     }
 }
 
-impl Stored<'_> {
+impl FileReader<'_> {
     /// Loads the node id; `None` if the directory was never completely formatted.
-    pub(super) fn node(self) -> Result<Option<u64>, FileError> {
-        match small_file::load(self.disk, self.dir, NODE, NODE_FORMAT) {
-            Ok(body) => self.decode::<wire::Node>(NODE, &Bytes::from(body)).map(|node| Some(node.id)),
+    pub(super) fn load_node_id(self) -> Result<Option<u64>, FileError> {
+        match small_file::load(self.disk, self.dir, NODE_FILE, NODE_FORMAT) {
+            Ok(body) => self.decode::<wire::Node>(NODE_FILE, &Bytes::from(body)).map(|node| Some(node.id)),
             Err(LoadError::Missing) => Ok(None),
-            Err(source) => Err(self.error(NODE, source)),
+            Err(source) => Err(self.error(NODE_FILE, source)),
         }
     }
 
     /// Loads the vote; `None` if the node has not voted yet.
-    pub(super) fn vote(self) -> Result<Option<Vote>, FileError> {
-        let body = small_file::load(self.disk, self.dir, VOTE, VOTE_FORMAT)
-            .map_err(|source| self.error(VOTE, source))?;
+    pub(super) fn load_vote(self) -> Result<Option<Vote>, FileError> {
+        let body = small_file::load(self.disk, self.dir, VOTE_FILE, VOTE_FORMAT)
+            .map_err(|source| self.error(VOTE_FILE, source))?;
         if body.is_empty() {
             return Ok(None);
         }
-        self.decode(VOTE, &Bytes::from(body)).map(|vote| Some(convert::to_vote(vote)))
+        self.decode(VOTE_FILE, &Bytes::from(body)).map(|vote| Some(convert::to_vote(vote)))
     }
 
     /// Loads the latest snapshot, if there is one.
-    pub(super) fn snapshot(self) -> Result<Option<Bytes>, FileError> {
-        match small_file::load(self.disk, self.dir, SNAPSHOT, SNAPSHOT_FORMAT) {
+    pub(super) fn load_snapshot(self) -> Result<Option<Bytes>, FileError> {
+        match small_file::load(self.disk, self.dir, SNAPSHOT_FILE, SNAPSHOT_FORMAT) {
             Ok(body) => Ok(Some(Bytes::from(body))),
             Err(LoadError::Missing) => Ok(None),
-            Err(source) => Err(self.error(SNAPSHOT, source)),
+            Err(source) => Err(self.error(SNAPSHOT_FILE, source)),
         }
     }
 

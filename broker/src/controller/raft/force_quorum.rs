@@ -34,7 +34,11 @@ pub(crate) enum ForceQuorumError {
 }
 
 /// Returns the new node id if a forced quorum was interrupted after its snapshot.
-pub(super) fn unfinished(membership: &Membership, node: Option<u64>, broker: BrokerId) -> Option<u64> {
+pub(super) fn interrupted_node_id(
+    membership: &Membership,
+    node: Option<u64>,
+    broker: BrokerId,
+) -> Option<u64> {
     let mut voters = membership.voter_ids();
     let voter = voters.next().filter(|_| voters.next().is_none())?;
     let is_ours = membership.get_node(&voter).is_some_and(|member| member.broker == broker);
@@ -42,13 +46,13 @@ pub(super) fn unfinished(membership: &Membership, node: Option<u64>, broker: Bro
 }
 
 impl OfflineNode {
-    /// See [`unfinished`].
-    pub(crate) fn unfinished(&self, broker: BrokerId) -> Option<u64> {
-        unfinished(&self.membership, self.node, broker)
+    /// See [`interrupted_node_id`].
+    pub(crate) fn interrupted_node_id(&self, broker: BrokerId) -> Option<u64> {
+        interrupted_node_id(&self.membership, self.node, broker)
     }
 
     /// Whether this node alone is the quorum.
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn is_only_voter(&self) -> bool {
         self.node.is_some_and(|node| self.membership.voter_ids().eq([node]))
     }
 
@@ -99,5 +103,5 @@ fn finish(files: &Files, is_whole: bool, term: u64, node: u64) -> Result<(), For
         journal::create(files)?;
     }
     files.store_vote(Some(&Vote::new(term, node)))?;
-    Ok(files.store_node(node)?)
+    Ok(files.store_node_id(node)?)
 }

@@ -14,7 +14,7 @@ impl RaftMetadata {
     ///
     /// # Errors
     /// If the log has failed.
-    pub async fn found(&self) -> Result<(), ProposeError> {
+    pub async fn initialize_quorum(&self) -> Result<(), ProposeError> {
         let members = BTreeMap::from([(self.node.id, self.node.member.clone())]);
         match self.node.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -32,7 +32,7 @@ impl RaftMetadata {
                     return;
                 }
             }
-            let mut deciding = self.node.driver().watch_deciding();
+            let mut deciding = self.node.lock_driver().watch_active_term();
             if self.node.is_only_voter() && self.node.raft.trigger().elect(false).await.is_ok() {
                 let _ = deciding.wait_for(Option::is_some).await;
             }

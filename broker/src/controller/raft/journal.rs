@@ -28,19 +28,20 @@ use quire_storage::{
 use tokio::sync::{mpsc, oneshot};
 
 use super::files::Files;
-use super::reserve::Reserve;
+use super::reserve::DiskReserve;
 use super::types::{Entry, LogId, Types, Vote};
 use super::wire as convert;
 use crate::clock::{Clock, Now};
-use crate::findings::RESOLVED;
+use crate::findings::RESOLVED_TARGET;
 use crate::threads;
 
-const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
+const METADATA_PARTITION: TopicPartition =
+    TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The Raft log, as replayed from the journal.
 #[derive(Debug, Default)]
-pub(super) struct Contents {
+pub(super) struct ReplayedLog {
     /// The entries by index, each with its encoded length in bytes.
     pub(super) entries: BTreeMap<u64, (Entry, usize)>,
     pub(super) purged: Option<LogId>,
@@ -67,7 +68,7 @@ pub(super) enum Command {
     /// Append records.
     Write {
         records: Vec<wire::JournalRecord>,
-        done: Done,
+        done: WriteCallback,
     },
     /// Replace the vote.
     Vote {
@@ -80,7 +81,7 @@ pub(super) enum Command {
 }
 
 /// The completion callback of a write.
-pub(super) enum Done {
+pub(super) enum WriteCallback {
     Engine(IOFlushed<Types>),
     Caller(oneshot::Sender<io::Result<()>>),
 }
@@ -94,7 +95,7 @@ pub(super) struct JournalHandle {
 
 impl JournalHandle {
     pub(super) async fn send(&self, command: Command) -> io::Result<()> {
-        self.commands.send(command).await.map_err(|_| gone())
+        self.commands.send(command).await.map_err(|_| stopped_error())
     }
 
     /// Closes the log. Writes that wait for disk space fail.
@@ -108,13 +109,13 @@ impl JournalHandle {
     }
 }
 
-pub(super) fn gone() -> io::Error {
+pub(super) fn stopped_error() -> io::Error {
     io::Error::other("the metadata log is closed")
 }
 
 /// Creates an empty journal, durably.
 pub(super) fn create(files: &Files) -> Result<(), JournalError> {
-    let (log, _) = Log::open(files.disk().clone(), &files.journal_dir(), METADATA, options())?;
+    let (log, _) = Log::open(files.disk().clone(), &files.journal_dir(), METADATA_PARTITION, log_options())?;
     if log.end_offset() > Offset::ZERO {
         let what = "it holds entries of a node whose other files are gone".to_owned();
         return Err(JournalError::Damaged(what));
@@ -123,17 +124,21 @@ pub(super) fn create(files: &Files) -> Result<(), JournalError> {
 }
 
 /// Opens the journal, replays it, and starts its thread. Blocks on the disk.
-pub(super) fn open(files: Files, clock: Arc<dyn Clock>) -> Result<(JournalHandle, Contents), JournalError> {
+pub(super) fn open(
+    files: Files,
+    clock: Arc<dyn Clock>,
+) -> Result<(JournalHandle, ReplayedLog), JournalError> {
     let dir = files.journal_dir();
-    let (mut log, report) = Log::open_existing(files.disk().clone(), &dir, METADATA, options())?;
+    let (mut log, report) =
+        Log::open_existing(files.disk().clone(), &dir, METADATA_PARTITION, log_options())?;
     if let Some(damage) = report.corruption {
         return Err(JournalError::Damaged(damage.to_string()));
     }
     if log.end_offset() > Offset::ZERO {
-        clock.remember(log.last_append_time());
+        clock.check_not_before(log.last_append_time());
     }
     log.set_high_watermark(log.end_offset());
-    let reserve = Reserve::new(files.disk().clone(), files.dir().to_owned());
+    let reserve = DiskReserve::new(files.disk().clone(), files.dir().to_owned());
     let mut journal = Journal {
         log,
         files,
@@ -152,7 +157,7 @@ pub(super) fn open(files: Files, clock: Arc<dyn Clock>) -> Result<(JournalHandle
 
 /// Returns the log options. Segments are small because they are deleted whole. A checkpoint follows each
 /// write, so that damage to acknowledged entries is never mistaken for a torn tail.
-fn options() -> LogOptions {
+fn log_options() -> LogOptions {
     LogOptions {
         segment_bytes: limits::METADATA_SEGMENT_BYTES,
         checkpoint_interval_bytes: 1,
@@ -164,7 +169,7 @@ struct Journal {
     log: Log,
     files: Files,
     clock: Arc<dyn Clock>,
-    reserve: Reserve,
+    reserve: DiskReserve,
     frames: LiveRange,
     failure: Option<String>,
     is_closing: Arc<AtomicBool>,
@@ -182,7 +187,7 @@ struct LiveRange {
 }
 
 impl LiveRange {
-    fn note(&mut self, record: &wire::JournalRecord, bytes: u64) {
+    fn track_record(&mut self, record: &wire::JournalRecord, bytes: u64) {
         use wire::journal_record::Body;
         match &record.body {
             Some(Body::Appended(entry)) => {
@@ -203,7 +208,7 @@ impl LiveRange {
     }
 
     /// Returns how many bytes at the journal's end are needed to replay the Raft log.
-    fn needed(&self) -> u64 {
+    fn live_bytes(&self) -> u64 {
         let first = self.starts.values().next().copied().unwrap_or(self.purge_start);
         self.end - first.min(self.purge_start)
     }
@@ -239,14 +244,14 @@ impl Journal {
         // All handles were dropped without a close. The next start recovers, as after a crash.
     }
 
-    fn write(&mut self, records: Vec<wire::JournalRecord>, waiting: Vec<Done>) {
+    fn write(&mut self, records: Vec<wire::JournalRecord>, waiting: Vec<WriteCallback>) {
         let result = self.write_synced(&records);
         for done in waiting {
             let result = result.as_ref().copied().map_err(|what| io::Error::other(what.clone()));
             match done {
-                Done::Engine(flushed) => flushed.io_completed(result),
+                WriteCallback::Engine(flushed) => flushed.io_completed(result),
                 // The caller may have given up.
-                Done::Caller(reply) => drop(reply.send(result)),
+                WriteCallback::Caller(reply) => drop(reply.send(result)),
             }
         }
     }
@@ -260,7 +265,7 @@ impl Journal {
         }
         let lens = self.write_durably(records).inspect_err(|what| self.fail(what))?;
         for (record, len) in records.iter().zip(lens) {
-            self.frames.note(record, len as u64);
+            self.frames.track_record(record, len as u64);
         }
         self.log.set_high_watermark(self.log.end_offset());
         Ok(())
@@ -311,7 +316,8 @@ impl Journal {
                 path: dir.clone(),
                 source,
             });
-            match room.and_then(|()| Log::open_failed(disk.clone(), &dir, METADATA, options())) {
+            match room.and_then(|()| Log::open_failed(disk.clone(), &dir, METADATA_PARTITION, log_options()))
+            {
                 Err(OpenError::Io { source, .. }) if shortage_of(&source).is_some() => {}
                 Err(error) => return Err(error.to_string()),
                 Ok((log, _)) if log.poisoning_shortage().is_some() => {}
@@ -334,7 +340,7 @@ impl Journal {
         if end < synced_end {
             return Err(format!("it ends at offset {end}, and ended at {synced_end} before a sync failed"));
         }
-        tracing::info!(target: RESOLVED, "the metadata log is written again");
+        tracing::info!(target: RESOLVED_TARGET, "the metadata log is written again");
         log.trust();
         self.log = log;
         Ok(())
@@ -395,9 +401,9 @@ impl Journal {
     /// Writes the checkpoint and deletes obsolete segments, after the callers have their responses.
     fn checkpoint_and_trim(&mut self) {
         if self.failure.is_none() {
-            self.log.retain(self.clock.now().timestamp, None, Some(self.frames.needed()));
+            self.log.retain(self.clock.now().timestamp, None, Some(self.frames.live_bytes()));
             self.log.run_jobs(Want { sync: true });
-            self.reserve.keep();
+            self.reserve.ensure_file();
         }
     }
 
@@ -408,8 +414,8 @@ impl Journal {
         }
     }
 
-    fn replay(&mut self) -> Result<Contents, String> {
-        let mut contents = Contents::default();
+    fn replay(&mut self) -> Result<ReplayedLog, String> {
+        let mut contents = ReplayedLog::default();
         let (reader, end) = (self.log.reader(), self.log.end_offset());
         let mut next = self.log.start_offset();
         while next < end {
@@ -424,7 +430,7 @@ impl Journal {
         Ok(contents)
     }
 
-    fn replay_frames(&mut self, mut rest: Bytes, contents: &mut Contents) -> Result<(), String> {
+    fn replay_frames(&mut self, mut rest: Bytes, contents: &mut ReplayedLog) -> Result<(), String> {
         while !rest.is_empty() {
             let header = FrameHeader::parse(&rest).map_err(|error| error.to_string())?;
             let frame = rest.split_to(header.frame_len().min(rest.len()));
@@ -438,7 +444,7 @@ impl Journal {
                 let value = record.value.clone().unwrap_or_default();
                 let read: wire::JournalRecord =
                     convert::decode(&value).map_err(|error| unreadable(&error))?;
-                self.frames.note(&read, frame.len() as u64);
+                self.frames.track_record(&read, frame.len() as u64);
                 contents.apply(read).map_err(|error| unreadable(&error))?;
             }
         }
@@ -446,7 +452,7 @@ impl Journal {
     }
 }
 
-impl Contents {
+impl ReplayedLog {
     pub(super) fn apply(&mut self, record: wire::JournalRecord) -> Result<(), String> {
         use wire::journal_record::Body;
         if let Some(committed) = record.committed {

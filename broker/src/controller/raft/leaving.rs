@@ -15,26 +15,26 @@ use super::{Attempt, Node, ProposeError, RETRY_INTERVAL};
 
 impl Node {
     /// Makes one attempt to decide a request on this node, after any change to the quorum that it needs.
-    pub(super) async fn decide(&self, request: Request, deadline: Instant) -> Attempt {
-        let is_active = self.driver().deciding().is_some();
+    pub(super) async fn try_propose(&self, request: Request, deadline: Instant) -> Attempt {
+        let is_active = self.lock_driver().active_term().is_some();
         match request {
             Request::RemoveBroker { broker } if is_active => {
-                let removed = timeout_at(deadline, self.remove(broker, deadline)).await;
-                removed.unwrap_or_else(|_| Attempt::unknown("the quorum did not commit it in time"))
+                let removed = timeout_at(deadline, self.remove_broker(broker, deadline)).await;
+                removed.unwrap_or_else(|_| Attempt::unknown_outcome("the quorum did not commit it in time"))
             }
             Request::RemoveBroker { .. } => Attempt::Retry("no controller is active".to_owned()),
             Request::DrainBroker { broker, .. }
-                if broker == self.member.broker && self.successor().is_some() =>
+                if broker == self.member.broker && self.pick_successor().is_some() =>
             {
-                self.hand_over().await
+                self.resign_and_retry().await
             }
-            request => self.propose_here(request, deadline).await,
+            request => self.propose_locally(request, deadline).await,
         }
     }
 
     /// Transfers leadership to another live voter, if this node leads. Waits up to one election timeout.
     pub(super) async fn resign(&self) {
-        let Some(successor) = self.successor() else { return };
+        let Some(successor) = self.pick_successor() else { return };
         tracing::info!(to = successor.broker.0, "handing over the controller's role");
         let mut metrics = self.raft.metrics();
         let handed_over = async {
@@ -47,18 +47,18 @@ impl Node {
         let _ = timeout(self.timing.election_max, handed_over).await;
     }
 
-    async fn remove(&self, broker: BrokerId, deadline: Instant) -> Attempt {
+    async fn remove_broker(&self, broker: BrokerId, deadline: Instant) -> Attempt {
         // Hold the lock until the removal is applied, or the broker would get its vote back.
         let _changing = self.changing_members.lock().await;
         let image = self.image.borrow().clone();
         if image.is_removed(broker) {
-            return self.propose_here(Request::RemoveBroker { broker }, deadline).await;
+            return self.propose_locally(Request::RemoveBroker { broker }, deadline).await;
         }
         if let Err(refusal) = removal::check(&image, broker) {
             return Attempt::Failed(refusal.into());
         }
         match self.step_down(broker).await {
-            Ok(()) => self.propose_here(Request::RemoveBroker { broker }, deadline).await,
+            Ok(()) => self.propose_locally(Request::RemoveBroker { broker }, deadline).await,
             Err(attempt) => attempt,
         }
     }
@@ -75,38 +75,40 @@ impl Node {
             if metrics.state != ServerState::Leader || !is_settled {
                 return Err(Attempt::Retry("the metadata quorum is changing".to_owned()));
             }
-            let nodes = self.nodes(&metrics, &image);
+            let nodes = self.registered_nodes(&metrics, &image);
             if !nodes.iter().any(|node| node.broker == broker && node.role != Role::Learner) {
                 return Ok(());
             }
             match voters::without(&image, &nodes, broker) {
-                Some(_) if broker == self.member.broker => return Err(self.hand_over().await),
+                Some(_) if broker == self.member.broker => return Err(self.resign_and_retry().await),
                 Some(voters) => {
                     return self.change_members(Change::Voters(voters)).await.map_err(Attempt::Retry);
                 }
                 None if Instant::now() < reply_by => sleep(RETRY_INTERVAL).await,
-                None => return Err(Attempt::Failed(needed_for_quorum(broker))),
+                None => return Err(Attempt::Failed(quorum_loss_error(broker))),
             }
         }
     }
 
     /// Resigns, so that the next attempt goes to the new controller.
-    async fn hand_over(&self) -> Attempt {
+    async fn resign_and_retry(&self) -> Attempt {
         self.resign().await;
         Attempt::Retry("no other broker has taken over as controller yet".to_owned())
     }
 
     /// Picks the live voter with the longest log; a drained one only if there is no other.
-    fn successor(&self) -> Option<voters::Node> {
+    fn pick_successor(&self) -> Option<voters::Node> {
         let (metrics, image) = (self.metrics(), self.image.borrow().clone());
         let replication = metrics.replication.as_ref().filter(|_| metrics.state == ServerState::Leader)?;
-        let others =
-            self.nodes(&metrics, &image).into_iter().filter(|it| it.role == Role::Voter && it.is_alive);
+        let others = self
+            .registered_nodes(&metrics, &image)
+            .into_iter()
+            .filter(|it| it.role == Role::Voter && it.is_alive);
         others.max_by_key(|it| (voters::is_available(&image, it), replication.get(&it.id).copied().flatten()))
     }
 }
 
-fn needed_for_quorum(broker: BrokerId) -> ProposeError {
+fn quorum_loss_error(broker: BrokerId) -> ProposeError {
     let sentence = format!(
         "without broker {broker} too few voters are alive for a quorum: first start or remove the brokers that are down"
     );

@@ -14,7 +14,7 @@ use quire_protocol::limits;
 use quire_protocol::rpc::raft as wire;
 use tokio::sync::oneshot;
 
-use super::journal::{Command, Contents, Done, JournalHandle, gone};
+use super::journal::{Command, JournalHandle, ReplayedLog, WriteCallback, stopped_error};
 use super::types::{Entry, Types, Vote};
 use super::wire as convert;
 
@@ -26,29 +26,29 @@ pub(crate) struct LogStore {
 
 #[derive(Debug)]
 struct State {
-    contents: Contents,
+    contents: ReplayedLog,
     vote: Option<Vote>,
 }
 
 impl LogStore {
-    pub(super) fn new(journal: JournalHandle, contents: Contents, vote: Option<Vote>) -> LogStore {
+    pub(super) fn new(journal: JournalHandle, contents: ReplayedLog, vote: Option<Vote>) -> LogStore {
         LogStore { state: Arc::new(Mutex::new(State { contents, vote })), journal }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("the lock is not poisoned")
     }
 
     async fn write(&self, record: wire::JournalRecord) -> io::Result<()> {
         let (done, is_done) = oneshot::channel();
-        let command = Command::Write { records: vec![record], done: Done::Caller(done) };
+        let command = Command::Write { records: vec![record], done: WriteCallback::Caller(done) };
         self.journal.send(command).await?;
-        is_done.await.map_err(|_| gone())?
+        is_done.await.map_err(|_| stopped_error())?
     }
 
     /// Returns the entries of a range, up to `bytes_max` but at least the first one.
     fn entries(&self, range: impl RangeBounds<u64>, bytes_max: usize) -> Vec<Entry> {
-        let state = self.state();
+        let state = self.lock_state();
         let (start, end) = (range.start_bound().cloned(), range.end_bound().cloned());
         let is_empty = match (start, end) {
             (Bound::Included(start), Bound::Excluded(end)) => start >= end,
@@ -79,7 +79,7 @@ impl RaftLogReader<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.state().vote)
+        Ok(self.lock_state().vote)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
@@ -91,7 +91,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = LogStore;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, io::Error> {
-        let state = self.state();
+        let state = self.lock_state();
         let contents = &state.contents;
         Ok(LogState { last_purged_log_id: contents.purged, last_log_id: contents.last() })
     }
@@ -103,19 +103,19 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (done, is_done) = oneshot::channel();
         self.journal.send(Command::Vote { vote: *vote, done }).await?;
-        is_done.await.map_err(|_| gone())??;
-        self.state().vote = Some(*vote);
+        is_done.await.map_err(|_| stopped_error())??;
+        self.lock_state().vote = Some(*vote);
         Ok(())
     }
 
     /// The commit index is written with the next append. After an earlier restart, the leader supplies it.
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
-        self.state().contents.committed = committed;
+        self.lock_state().contents.committed = committed;
         Ok(())
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogIdOf<Types>>, io::Error> {
-        Ok(self.state().contents.committed)
+        Ok(self.lock_state().contents.committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> Result<(), io::Error>
@@ -125,7 +125,7 @@ impl RaftLogStorage<Types> for LogStore {
     {
         let mut records = Vec::new();
         {
-            let mut state = self.state();
+            let mut state = self.lock_state();
             let committed = state.contents.committed.as_ref().map(convert::from_log_id);
             for entry in entries {
                 let stored = convert::from_entry(&entry);
@@ -135,18 +135,18 @@ impl RaftLogStorage<Types> for LogStore {
                 records.push(wire::JournalRecord { body, committed });
             }
         }
-        self.journal.send(Command::Write { records, done: Done::Engine(callback) }).await
+        self.journal.send(Command::Write { records, done: WriteCallback::Engine(callback) }).await
     }
 
     async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> Result<(), io::Error> {
-        self.state().contents.truncate(last.as_ref());
+        self.lock_state().contents.truncate(last.as_ref());
         let cut = wire::Truncated { last: last.as_ref().map(convert::from_log_id) };
         let body = Some(wire::journal_record::Body::Truncated(cut));
         self.write(wire::JournalRecord { body, committed: None }).await
     }
 
     async fn purge(&mut self, last: LogIdOf<Types>) -> Result<(), io::Error> {
-        self.state().contents.purge(last);
+        self.lock_state().contents.purge(last);
         let body = Some(wire::journal_record::Body::Purged(convert::from_log_id(&last)));
         self.write(wire::JournalRecord { body, committed: None }).await
     }

@@ -22,14 +22,14 @@ use super::types::{Decision, LogId, Snapshot, SnapshotMeta, StoredMembership, Ty
 use super::wire::{self as convert, SnapshotContents};
 
 /// The newest snapshot, in memory and on disk.
-type Newest = Arc<Mutex<Option<Snapshot>>>;
+type NewestSnapshot = Arc<Mutex<Option<Snapshot>>>;
 
 /// Adapts the driver to openraft's state machine trait.
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     driver: SharedDriver,
     files: Files,
-    newest: Newest,
+    newest: NewestSnapshot,
 }
 
 impl StateMachine {
@@ -50,7 +50,7 @@ const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Stores a snapshot unless a newer one is stored: a slow local build must not replace one received from the
 /// leader meanwhile. Blocking.
-fn store_if_newer(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
+fn store_if_newer(files: &Files, newest: &NewestSnapshot, snapshot: Snapshot) -> io::Result<()> {
     let mut newest = newest.lock().expect("the lock is not poisoned");
     if newest.as_ref().is_some_and(|kept| kept.meta.last_log_id >= snapshot.meta.last_log_id) {
         return Ok(());
@@ -61,7 +61,7 @@ fn store_if_newer(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Res
 }
 
 /// Stores a snapshot, and waits for space on a full disk, because openraft would stop after an error.
-async fn store_snapshot(files: &Files, newest: &Newest, snapshot: Snapshot) -> io::Result<()> {
+async fn store_snapshot(files: &Files, newest: &NewestSnapshot, snapshot: Snapshot) -> io::Result<()> {
     loop {
         let (files, newest, snapshot) = (files.clone(), Arc::clone(newest), snapshot.clone());
         let kept = tokio::task::spawn_blocking(move || store_if_newer(&files, &newest, snapshot)).await;
@@ -74,10 +74,11 @@ async fn store_snapshot(files: &Files, newest: &Newest, snapshot: Snapshot) -> i
 
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotData = Bytes;
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogIdOf<Types>>, StoredMembership), io::Error> {
-        let (last, membership, ..) = self.driver.lock().expect("the lock is not poisoned").state();
+        let (last, membership, ..) =
+            self.driver.lock().expect("the lock is not poisoned").snapshot_contents();
         Ok((last, membership))
     }
 
@@ -111,12 +112,12 @@ impl RaftStateMachine<Types> for StateMachine {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         let (last, membership, position, image) =
-            self.driver.lock().expect("the lock is not poisoned").state();
+            self.driver.lock().expect("the lock is not poisoned").snapshot_contents();
         let meta = SnapshotMeta { last_log_id: last, last_membership: membership };
         let (files, newest) = (self.files.clone(), Arc::clone(&self.newest));
-        Builder { meta, position, image, files, newest }
+        SnapshotBuilder { meta, position, image, files, newest }
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Bytes) -> Result<(), io::Error> {
@@ -128,7 +129,12 @@ impl RaftStateMachine<Types> for StateMachine {
         let stored = Snapshot { meta: captured.meta, snapshot };
         store_snapshot(&self.files, &self.newest, stored).await?;
         let mut driver = self.driver.lock().expect("the lock is not poisoned");
-        driver.install(meta.last_log_id, meta.last_membership.clone(), captured.position, Arc::new(image));
+        driver.install_snapshot(
+            meta.last_log_id,
+            meta.last_membership.clone(),
+            captured.position,
+            Arc::new(image),
+        );
         Ok(())
     }
 
@@ -139,15 +145,15 @@ impl RaftStateMachine<Types> for StateMachine {
 
 /// Builds a snapshot of the state at the time that it was requested.
 #[derive(Debug)]
-pub(crate) struct Builder {
+pub(crate) struct SnapshotBuilder {
     meta: SnapshotMeta,
     position: quire_engine::controller::proposals::Position,
     image: Arc<Image>,
     files: Files,
-    newest: Newest,
+    newest: NewestSnapshot,
 }
 
-impl RaftSnapshotBuilder<Types> for Builder {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {

@@ -18,7 +18,7 @@ use super::types::{Member, Types};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// A node that lags by at most this many entries counts as caught up.
-const BEHIND_MAX: u64 = 64;
+const LAG_ENTRIES_MAX: u64 = 64;
 /// A learner is removed if its broker has not registered with it within this time.
 const JOIN_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -35,22 +35,22 @@ pub(super) enum Change {
 }
 
 /// The timers that the leader keeps during one term.
-struct Observed {
+struct MembershipTimers {
     voters: Voters,
     /// Since when each learner has waited for its broker's registration.
     joining: BTreeMap<u64, Time>,
 }
 
 /// Maintains the membership whenever this node is the active controller.
-pub(super) async fn keep(node: Arc<Node>) {
+pub(super) async fn maintain_membership(node: Arc<Node>) {
     let mut observed = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        if node.driver().deciding().is_none() {
+        if node.lock_driver().active_term().is_none() {
             observed = None;
             continue;
         }
-        let observed = observed.get_or_insert_with(|| Observed {
+        let observed = observed.get_or_insert_with(|| MembershipTimers {
             voters: Voters::new(node.settings.session * limits::VOTER_ABSENCE_SESSIONS),
             joining: BTreeMap::new(),
         });
@@ -59,7 +59,7 @@ pub(super) async fn keep(node: Arc<Node>) {
         // An earlier version removes brokers that still vote.
         if image.is_removed(node.member.broker) {
             node.resign().await;
-        } else if let Some(change) = observed.due(&node, &metrics, &image)
+        } else if let Some(change) = observed.next_change(&node, &metrics, &image)
             && let Err(error) = node.change_members(change).await
         {
             tracing::debug!(error, "the nodes of the metadata log were not changed");
@@ -89,17 +89,19 @@ impl Node {
     }
 
     /// Returns the nodes of registered brokers, with their liveness. Valid only on the leader.
-    pub(super) fn nodes(&self, metrics: &RaftMetrics<Types>, image: &Image) -> Vec<voters::Node> {
+    pub(super) fn registered_nodes(&self, metrics: &RaftMetrics<Types>, image: &Image) -> Vec<voters::Node> {
         let membership = metrics.membership_config.membership();
         let is_alive = |id: &u64| {
             let acked_at = metrics.heartbeat.as_ref()?.get(id)?.as_ref()?;
             let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?;
             Some(
                 acked_at.elapsed() < self.timing.election_max
-                    && matched.index + BEHIND_MAX >= metrics.last_log_index?,
+                    && matched.index + LAG_ENTRIES_MAX >= metrics.last_log_index?,
             )
         };
-        let registered = membership.nodes().filter(|(id, it)| status(**id, it, image) == Status::Registered);
+        let registered = membership
+            .nodes()
+            .filter(|(id, it)| registration_status(**id, it, image) == RegistrationStatus::Registered);
         let nodes = registered.map(|(id, member)| {
             let role = match membership.voter_ids().any(|voter| voter == *id) {
                 true if *id == self.id => Role::Leader,
@@ -117,9 +119,9 @@ impl Node {
     }
 }
 
-impl Observed {
+impl MembershipTimers {
     /// Returns the next change that the membership needs.
-    fn due(&mut self, leader: &Node, metrics: &RaftMetrics<Types>, image: &Image) -> Option<Change> {
+    fn next_change(&mut self, leader: &Node, metrics: &RaftMetrics<Types>, image: &Image) -> Option<Change> {
         let (membership, now) = (metrics.membership_config.membership(), leader.now());
         if membership.get_joint_config().len() > 1 {
             return Some(Change::Complete);
@@ -127,23 +129,25 @@ impl Observed {
         let voters: BTreeSet<u64> = membership.voter_ids().collect();
         self.joining.retain(|node, _| membership.get_node(node).is_some());
         for (node, member) in membership.nodes().filter(|(node, _)| **node != leader.id) {
-            match status(*node, member, image) {
-                Status::Registered => drop(self.joining.remove(node)),
+            match registration_status(*node, member, image) {
+                RegistrationStatus::Registered => drop(self.joining.remove(node)),
                 // Only registered nodes get a vote, so this one is not about to join.
                 _ if voters.contains(node) => return Some(Change::RemoveVoter(*node)),
-                Status::Removed => return Some(Change::RemoveLearner(*node)),
-                Status::Another => {
+                RegistrationStatus::Removed => return Some(Change::RemoveLearner(*node)),
+                RegistrationStatus::Another => {
                     if now.since(*self.joining.entry(*node).or_insert(now)) > JOIN_TIME_MAX {
                         return Some(Change::RemoveLearner(*node));
                     }
                 }
             }
         }
-        let moved = membership.nodes().find_map(|(node, member)| Some((*node, moved(*node, member, image)?)));
+        let moved = membership
+            .nodes()
+            .find_map(|(node, member)| Some((*node, changed_address(*node, member, image)?)));
         if let Some((node, member)) = moved {
             return Some(Change::Move(node, member));
         }
-        let next = self.voters.next(now, image, &leader.nodes(metrics, image));
+        let next = self.voters.next(now, image, &leader.registered_nodes(metrics, image));
         // A founder leads before its broker is registered.
         next.filter(|voters| voters.contains(&leader.id)).map(Change::Voters)
     }
@@ -151,7 +155,7 @@ impl Observed {
 
 /// Returns the node's registered address if the membership has another one. A starting broker looks for the
 /// others at the addresses in the membership.
-fn moved(node: u64, member: &Member, image: &Image) -> Option<Member> {
+fn changed_address(node: u64, member: &Member, image: &Image) -> Option<Member> {
     let broker = image.broker(member.broker).filter(|broker| broker.node == node && broker.peer_port != 0)?;
     let now = Member { broker: broker.id, host: broker.peer_host.clone(), port: broker.peer_port };
     (now != *member).then_some(now)
@@ -159,7 +163,7 @@ fn moved(node: u64, member: &Member, image: &Image) -> Option<Member> {
 
 /// How a node relates to its broker's registration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Status {
+enum RegistrationStatus {
     /// It is the node that its broker registered with.
     Registered,
     /// Its broker has registered with another node, or not yet. It may be about to join.
@@ -168,10 +172,10 @@ enum Status {
     Removed,
 }
 
-fn status(node: u64, member: &Member, image: &Image) -> Status {
+fn registration_status(node: u64, member: &Member, image: &Image) -> RegistrationStatus {
     match image.broker(member.broker) {
-        Some(broker) if broker.node == node => Status::Registered,
-        None if image.is_removed(member.broker) => Status::Removed,
-        _ => Status::Another,
+        Some(broker) if broker.node == node => RegistrationStatus::Registered,
+        None if image.is_removed(member.broker) => RegistrationStatus::Removed,
+        _ => RegistrationStatus::Another,
     }
 }

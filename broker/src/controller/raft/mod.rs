@@ -209,18 +209,18 @@ pub enum RaftOpenError {
 ///
 /// # Errors
 /// If the directory already belongs to a node, or a disk operation fails.
-pub fn format(disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), FormatError> {
+pub fn format_directory(disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), FormatError> {
     let files = Files::new(disk, dir.to_owned());
     files.disk().create_dir_all(dir)?;
     if let Some(parent) = dir.parent() {
         files.disk().sync_dir(parent)?;
     }
-    if files.node()?.is_some() {
+    if files.load_node_id()?.is_some() {
         return Err(FormatError::Formatted { dir: dir.to_owned() });
     }
     journal::create(&files)?;
     files.store_vote(None)?;
-    files.store_node(node)?;
+    files.store_node_id(node)?;
     Ok(())
 }
 
@@ -228,24 +228,24 @@ pub fn format(disk: Arc<dyn Disk>, dir: &Path, node: u64) -> Result<(), FormatEr
 ///
 /// # Errors
 /// If the node file cannot be read.
-pub fn node_of(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<u64>, FormatError> {
-    Ok(Files::new(disk, dir.to_owned()).node()?)
+pub fn read_node_id(disk: Arc<dyn Disk>, dir: &Path) -> Result<Option<u64>, FormatError> {
+    Ok(Files::new(disk, dir.to_owned()).load_node_id()?)
 }
 
 /// Removes the node id from its directory, so that this node never votes again.
 ///
 /// # Errors
 /// If a disk operation fails.
-pub fn forget_node(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    files::remove_node(disk, dir)
+pub fn delete_node_id(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    files::remove_node_id(disk, dir)
 }
 
-/// Removes the remaining files after [`forget_node`].
+/// Removes the remaining files after [`delete_node_id`].
 ///
 /// # Errors
 /// If a disk operation fails.
 pub fn remove_files(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    files::remove_rest(disk, dir)
+    files::remove_raft_state(disk, dir)
 }
 
 /// A handle to this broker's node of the metadata log. Cheap to clone.
@@ -291,12 +291,12 @@ impl RaftMetadata {
     pub async fn open(options: RaftMetadataOptions) -> Result<RaftMetadata, RaftOpenError> {
         let RaftMetadataOptions { disk, dir, clock, seed, member, transport, timing, .. } = options;
         let RaftMetadataOptions { session, leader_return, clock_offset_max, .. } = options;
-        let config = config(timing)?;
+        let config = raft_config(timing)?;
         let files = Files::new(disk, dir);
         let opened = {
             let (files, clock) = (files.clone(), clock.clone());
             let broker = member.broker;
-            tokio::task::spawn_blocking(move || Opened::read(files, clock, broker)).await
+            tokio::task::spawn_blocking(move || LoadedState::read(files, clock, broker)).await
         };
         let opened = opened.map_err(|error| RaftOpenError::Engine(error.to_string()))??;
 
@@ -333,10 +333,10 @@ impl RaftMetadata {
             tasks: Mutex::new(Vec::new()),
         });
         let tasks = vec![
-            threads::spawn_task("metadata-writer", write(node.clone(), decisions)),
-            threads::spawn_task("metadata-leadership", follow_leadership(node.clone())),
-            threads::spawn_task("metadata-members", members::keep(node.clone())),
-            threads::spawn_task("metadata-sessions", active::watch_brokers(node.clone(), received)),
+            threads::spawn_task("metadata-writer", submit_decisions(node.clone(), decisions)),
+            threads::spawn_task("metadata-leadership", report_leader_changes(node.clone())),
+            threads::spawn_task("metadata-members", members::maintain_membership(node.clone())),
+            threads::spawn_task("metadata-sessions", active::run_when_active(node.clone(), received)),
         ];
         *node.tasks() = tasks;
         Ok(RaftMetadata { node })
@@ -353,7 +353,7 @@ impl RaftMetadata {
     }
 
     /// Waits until the log fails, and returns the cause. Never returns after a clean close.
-    pub async fn failed(&self) -> String {
+    pub async fn wait_for_failure(&self) -> String {
         let mut metrics = self.node.raft.metrics();
         while self.node.failure().is_none() && metrics.changed().await.is_ok() {}
         match self.node.failure().filter(|_| !*self.node.is_stopping.borrow()) {
@@ -375,7 +375,7 @@ impl RaftMetadata {
     /// Whether this node is the active controller.
     #[cfg(test)]
     pub fn is_active(&self) -> bool {
-        self.node.driver().deciding().is_some()
+        self.node.lock_driver().active_term().is_some()
     }
 
     /// Whether this node knows a leader or, as leader, has recently been acknowledged by a majority.
@@ -409,28 +409,28 @@ impl RaftMetadata {
         if tokio::time::timeout(limits::RAFT_ELECTION_TIME_MAX, self.node.raft.shutdown()).await.is_err() {
             tracing::info!("the consensus engine did not stop in time; its log is closed anyway");
         }
-        self.node.driver().end();
+        self.node.lock_driver().fail_proposals();
         self.node.journal.close().await
     }
 }
 
 /// The Raft state loaded from the metadata directory.
-struct Opened {
+struct LoadedState {
     id: u64,
     log: LogStore,
     journal: journal::JournalHandle,
     snapshot: Option<types::Snapshot>,
 }
 
-impl Opened {
-    fn read(files: Files, clock: Arc<dyn Clock>, broker: BrokerId) -> Result<Opened, RaftOpenError> {
+impl LoadedState {
+    fn read(files: Files, clock: Arc<dyn Clock>, broker: BrokerId) -> Result<LoadedState, RaftOpenError> {
         let dir = files.dir().to_owned();
-        let Some(id) = files.node()? else { return Err(RaftOpenError::NotFormatted { dir }) };
-        let vote = files.vote()?;
-        let snapshot = files.snapshot()?.map(machine::read_snapshot).transpose();
+        let Some(id) = files.load_node_id()? else { return Err(RaftOpenError::NotFormatted { dir }) };
+        let vote = files.load_vote()?;
+        let snapshot = files.load_snapshot()?.map(machine::read_snapshot).transpose();
         let snapshot = snapshot.map_err(|error| RaftOpenError::Snapshot(error.to_string()))?;
         let nodes = snapshot.as_ref().map(|snapshot| snapshot.meta.last_membership.membership());
-        if nodes.is_some_and(|nodes| force_quorum::unfinished(nodes, Some(id), broker).is_some()) {
+        if nodes.is_some_and(|nodes| force_quorum::interrupted_node_id(nodes, Some(id), broker).is_some()) {
             return Err(RaftOpenError::Unfinished);
         }
         let (journal, contents) = journal::open(files, clock)?;
@@ -439,11 +439,11 @@ impl Opened {
             return Err(RaftOpenError::Hole { dir });
         }
         let log = LogStore::new(journal.clone(), contents, vote);
-        Ok(Opened { id, log, journal, snapshot })
+        Ok(LoadedState { id, log, journal, snapshot })
     }
 }
 
-fn config(timing: Timing) -> Result<Config, RaftOpenError> {
+fn raft_config(timing: Timing) -> Result<Config, RaftOpenError> {
     let ms = |time: Duration| time.as_millis() as u64;
     let config = Config {
         cluster_name: "quire".to_owned(),
@@ -468,7 +468,7 @@ fn config(timing: Timing) -> Result<Config, RaftOpenError> {
 }
 
 impl Node {
-    fn driver(&self) -> MutexGuard<'_, Driver> {
+    fn lock_driver(&self) -> MutexGuard<'_, Driver> {
         self.driver.lock().expect("the lock is not poisoned")
     }
 
@@ -502,7 +502,7 @@ impl Node {
                 return Err(ProposeError::Failed { what: failure.to_string() });
             }
             let attempt = match self.leader() {
-                Some((node, _)) if node == self.id => self.decide(request.clone(), deadline).await,
+                Some((node, _)) if node == self.id => self.try_propose(request.clone(), deadline).await,
                 Some((node, member)) => self.forward(node, &member, &request, deadline).await,
                 None => Attempt::Retry("no controller is known".to_owned()),
             };
@@ -521,24 +521,24 @@ impl Node {
     }
 
     /// Makes one attempt to decide a request on this node.
-    async fn propose_here(&self, request: Request, deadline: Instant) -> Attempt {
+    async fn propose_locally(&self, request: Request, deadline: Instant) -> Attempt {
         if let Request::RegisterBroker(starting) = &request
             && let Some(refused) = self.reject_duplicate(starting)
         {
             return refused;
         }
-        let Some(decided) = self.driver().propose(request) else {
+        let Some(decided) = self.lock_driver().propose(request) else {
             return Attempt::Retry("too many changes are waiting".to_owned());
         };
         let reply = match tokio::time::timeout_at(deadline, decided).await {
             Ok(Ok(reply)) => reply,
-            Ok(Err(_)) => return Attempt::unknown("the broker is shutting down"),
-            Err(_) => return Attempt::unknown("the quorum did not commit it in time"),
+            Ok(Err(_)) => return Attempt::unknown_outcome("the broker is shutting down"),
+            Err(_) => return Attempt::unknown_outcome("the quorum did not commit it in time"),
         };
         match reply.result {
             Ok(response) => Attempt::Committed(response, reply.applied),
             Err(ProposalError::Refused(refusal)) => Attempt::Failed(ProposeError::Refused(refusal)),
-            Err(ProposalError::Unknown) => Attempt::unknown("the leadership changed"),
+            Err(ProposalError::Unknown) => Attempt::unknown_outcome("the leadership changed"),
             Err(not_made @ (ProposalError::NotActive | ProposalError::NotApplied)) => {
                 Attempt::Retry(not_made.to_string())
             }
@@ -551,11 +551,11 @@ impl Node {
         let body = wire_form::request::Body::Propose(request);
         let time = deadline.saturating_duration_since(Instant::now());
         match self.call(node, member, body, time).await {
-            Ok(wire_form::response::Body::Propose(response)) => service::read_proposed(response),
+            Ok(wire_form::response::Body::Propose(response)) => service::decode_propose_response(response),
             Ok(wire_form::response::Body::Unserved(unserved)) => Attempt::Retry(unserved.why),
-            Ok(_) => Attempt::unknown("an unexpected response"),
+            Ok(_) => Attempt::unknown_outcome("an unexpected response"),
             Err(TransportError::Unreachable(what)) => Attempt::Retry(what),
-            Err(TransportError::Unanswered(what)) => Attempt::unknown(&what),
+            Err(TransportError::Unanswered(what)) => Attempt::unknown_outcome(&what),
         }
     }
 
@@ -593,7 +593,7 @@ enum Attempt {
 }
 
 impl Attempt {
-    fn unknown(what: &str) -> Attempt {
+    fn unknown_outcome(what: &str) -> Attempt {
         Attempt::Failed(ProposeError::Unknown { what: what.to_owned() })
     }
 }
@@ -644,7 +644,7 @@ impl Metadata for RaftMetadata {
 }
 
 /// Submits decisions to Raft in order, and reports rejected or lost ones to the driver.
-async fn write(node: Arc<Node>, mut decisions: mpsc::Receiver<proposals::Entry>) {
+async fn submit_decisions(node: Arc<Node>, mut decisions: mpsc::Receiver<proposals::Entry>) {
     let mut under_way = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -672,7 +672,7 @@ async fn write(node: Arc<Node>, mut decisions: mpsc::Receiver<proposals::Entry>)
 }
 
 /// Reports leadership changes to the driver.
-async fn follow_leadership(node: Arc<Node>) {
+async fn report_leader_changes(node: Arc<Node>) {
     let mut metrics = node.raft.metrics();
     loop {
         let (state, term, failure) = {
@@ -685,7 +685,7 @@ async fn follow_leadership(node: Arc<Node>) {
             if !*node.is_stopping.borrow() {
                 tracing::error!(%failure, "the metadata log failed: this broker applies no changes of the metadata until it is restarted");
             }
-            node.driver().end();
+            node.lock_driver().fail_proposals();
             return;
         }
         if metrics.changed().await.is_err() {
@@ -696,12 +696,12 @@ async fn follow_leadership(node: Arc<Node>) {
 
 fn handle_input(node: &Node, input: Option<Input>) {
     if let Some(input) = input {
-        node.driver().handle_input(input).expect("only a committed entry can contradict the image");
+        node.lock_driver().handle_input(input).expect("only a committed entry can contradict the image");
     }
 }
 
 /// Starts building the tables of openraft's histograms. They take 27 MB and most of the processor time of a start, which waits for
 /// the disk meanwhile.
-pub(crate) fn prepare() {
+pub(crate) fn prebuild_histograms() {
     tokio::task::spawn_blocking(base2histogram::Histogram::<()>::new);
 }

@@ -88,24 +88,24 @@ impl Link {
     ) -> Result<wire::response::Body, CallError> {
         let request = wire::Request { to: self.node, body: Some(body) };
         let called = self.network.transport.call(&self.member, request.encode_to_vec().into(), time).await;
-        let reply = called.map_err(|error| unreachable(&error.to_string()))?;
+        let reply = called.map_err(|error| unreachable_error(&error.to_string()))?;
         let response: wire::Response =
-            convert::decode(&reply).map_err(|error| unreachable(&error.to_string()))?;
+            convert::decode(&reply).map_err(|error| unreachable_error(&error.to_string()))?;
         match response.body {
-            Some(wire::response::Body::Unserved(wire::Unserved { why })) => Err(unreachable(&why)),
+            Some(wire::response::Body::Unserved(wire::Unserved { why })) => Err(unreachable_error(&why)),
             Some(body) => Ok(body),
-            None => Err(unreachable("an empty response")),
+            None => Err(unreachable_error("an empty response")),
         }
     }
 }
 
 /// Wraps any failure as unreachable, so that openraft backs off before it retries.
-fn unreachable(why: &str) -> CallError {
+fn unreachable_error(why: &str) -> CallError {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
-fn unexpected() -> CallError {
-    unreachable("an unexpected response")
+fn unexpected_response() -> CallError {
+    unreachable_error("an unexpected response")
 }
 
 impl RaftNetworkV2<Types> for Link {
@@ -119,7 +119,7 @@ impl RaftNetworkV2<Types> for Link {
         let body = wire::request::Body::Append(convert::from_append(&request));
         match self.call(body, option.soft_ttl().max(self.network.append_time)).await? {
             wire::response::Body::Append(response) => Ok(convert::to_append_response(response)),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -129,7 +129,7 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, CallError> {
         let body = wire::request::Body::Vote(convert::from_vote_request(&request));
-        self.ask_vote(body, option).await
+        self.request_vote(body, option).await
     }
 
     async fn pre_vote(
@@ -138,7 +138,7 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, CallError> {
         let body = wire::request::Body::PreVote(convert::from_vote_request(&request));
-        self.ask_vote(body, option).await
+        self.request_vote(body, option).await
     }
 
     async fn full_snapshot(
@@ -166,7 +166,7 @@ impl RaftNetworkV2<Types> for Link {
                 reply = call => reply?,
             };
             let wire::response::Body::Snapshot(wire::SnapshotResponse { vote: Some(theirs) }) = reply else {
-                return Err(unexpected().into());
+                return Err(unexpected_response().into());
             };
             let theirs = convert::to_vote(theirs);
             if end == bytes.len() || theirs > vote {
@@ -184,22 +184,22 @@ impl RaftNetworkV2<Types> for Link {
         let body = wire::request::Body::Transfer(convert::from_transfer(&request));
         match self.call(body, option.soft_ttl()).await? {
             wire::response::Body::Transfer(response) => Ok(convert::to_transfer_response(response, &request)),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 }
 
 impl Link {
-    async fn ask_vote(
+    async fn request_vote(
         &self,
         body: wire::request::Body,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, CallError> {
         match self.call(body, option.soft_ttl()).await? {
             wire::response::Body::Vote(response) => {
-                convert::to_vote_response(response).map_err(|error| unreachable(&error.to_string()))
+                convert::to_vote_response(response).map_err(|error| unreachable_error(&error.to_string()))
             }
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 }

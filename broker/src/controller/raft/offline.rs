@@ -14,12 +14,13 @@ use quire_storage::disk::Disk;
 use quire_storage::inspect::{InspectError, each_frame};
 
 use super::FileError;
-use super::files::{JOURNAL, Stored};
-use super::journal::Contents;
+use super::files::{FileReader, JOURNAL_DIR};
+use super::journal::ReplayedLog;
 use super::types::{Decision, LogId, Membership, Vote, term_of};
 use super::{machine, wire as convert};
 
-const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
+const METADATA_PARTITION: TopicPartition =
+    TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
 
 /// The metadata of a stopped node.
 #[derive(Debug)]
@@ -48,20 +49,20 @@ pub(crate) enum OfflineError {
 }
 
 /// Whether a metadata directory is that of a cluster's node.
-pub(crate) fn is_node(disk: &dyn Disk, dir: &Path) -> bool {
-    disk.list(dir).is_ok_and(|names| names.iter().any(|name| name == JOURNAL))
+pub(crate) fn is_node_directory(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.list(dir).is_ok_and(|names| names.iter().any(|name| name == JOURNAL_DIR))
 }
 
 /// Reads the metadata directory `dir` of a cluster's node. Fails if a file cannot be read, or a small file is
 /// damaged.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<OfflineNode, OfflineError> {
-    let stored = Stored { disk, dir };
-    let snapshot = stored.snapshot()?;
-    let mut state = State::default();
-    let mut is_understood = snapshot.is_none_or(|snapshot| state.install(snapshot).is_some());
-    let (mut contents, mut changed_at) = (Contents::default(), None);
-    let is_read = each_frame(disk, &dir.join(JOURNAL), METADATA, |header, batch| {
-        is_understood = is_understood && replay(&mut contents, &batch).is_some();
+    let stored = FileReader { disk, dir };
+    let snapshot = stored.load_snapshot()?;
+    let mut state = ReplayState::default();
+    let mut is_understood = snapshot.is_none_or(|snapshot| state.install_snapshot(snapshot).is_some());
+    let (mut contents, mut changed_at) = (ReplayedLog::default(), None);
+    let is_read = each_frame(disk, &dir.join(JOURNAL_DIR), METADATA_PARTITION, |header, batch| {
+        is_understood = is_understood && replay_batch(&mut contents, &batch).is_some();
         changed_at = Some(header.append_time);
     })?;
     is_understood &= !machine::has_gap_before_log(state.last.as_ref(), contents.purged.as_ref());
@@ -70,8 +71,8 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<OfflineNode, OfflineEr
         is_understood = is_understood && state.apply(entry).is_some();
     }
     Ok(OfflineNode {
-        node: stored.node()?,
-        vote: stored.vote()?,
+        node: stored.load_node_id()?,
+        vote: stored.load_vote()?,
         last: state.last,
         membership: state.membership,
         image: state.proposals.image().clone(),
@@ -81,7 +82,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<OfflineNode, OfflineEr
 }
 
 /// Replays one batch of the journal; `None` if its records are invalid.
-fn replay(contents: &mut Contents, batch: &Bytes) -> Option<()> {
+fn replay_batch(contents: &mut ReplayedLog, batch: &Bytes) -> Option<()> {
     let header = BatchHeader::parse(batch).ok()?;
     for record in Records::open(&header, batch).ok()? {
         let value = record.ok()?.value.unwrap_or_default();
@@ -92,14 +93,14 @@ fn replay(contents: &mut Contents, batch: &Bytes) -> Option<()> {
 
 /// The log applied so far, as in a running node.
 #[derive(Default)]
-struct State {
+struct ReplayState {
     proposals: Proposals,
     last: Option<LogId>,
     membership: Membership,
 }
 
-impl State {
-    fn install(&mut self, snapshot: Bytes) -> Option<()> {
+impl ReplayState {
+    fn install_snapshot(&mut self, snapshot: Bytes) -> Option<()> {
         let captured = convert::to_snapshot_contents(&snapshot).ok()?;
         let image = Arc::new(Image::decode_snapshot(&captured.image).ok()?);
         self.last = captured.meta.last_log_id;

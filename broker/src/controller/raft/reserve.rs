@@ -8,40 +8,40 @@ use std::sync::Arc;
 
 use quire_storage::disk::{Disk, OpenMode};
 
-const RESERVE: &str = "reserve";
+const RESERVE_FILE: &str = "reserve";
 /// Enough for a start and a few changes (bytes).
-const BYTES: usize = 256 * 1024;
+const RESERVE_BYTES: usize = 256 * 1024;
 /// The file is created only if the disk has this much free space (bytes).
 const FREE_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
 /// The reserve file in a node's directory.
 #[derive(Debug)]
-pub(super) struct Reserve {
+pub(super) struct DiskReserve {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     is_kept: bool,
 }
 
-impl Reserve {
-    pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Reserve {
-        let is_kept = disk.open(&dir.join(RESERVE), OpenMode::Read).is_ok();
-        Reserve { disk, dir, is_kept }
+impl DiskReserve {
+    pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> DiskReserve {
+        let is_kept = disk.open(&dir.join(RESERVE_FILE), OpenMode::Read).is_ok();
+        DiskReserve { disk, dir, is_kept }
     }
 
     /// Creates the file if it is missing and there is space. A failure matters only once the disk is full.
-    pub(super) fn keep(&mut self) {
+    pub(super) fn ensure_file(&mut self) {
         if !self.is_kept && self.disk.free_bytes(&self.dir).is_ok_and(|free| free >= FREE_BYTES_MIN) {
-            self.is_kept = self.make().is_ok();
+            self.is_kept = self.create_file().is_ok();
         }
     }
 
-    fn make(&self) -> io::Result<()> {
-        let file = self.disk.open(&self.dir.join(RESERVE), OpenMode::CreateNew)?;
-        file.write_at(0, &[IoSlice::new(&vec![0; BYTES])])
+    fn create_file(&self) -> io::Result<()> {
+        let file = self.disk.open(&self.dir.join(RESERVE_FILE), OpenMode::CreateNew)?;
+        file.write_at(0, &[IoSlice::new(&vec![0; RESERVE_BYTES])])
     }
 
     /// Deletes the file, and returns whether that freed any space.
     pub(super) fn release(&mut self) -> bool {
-        std::mem::take(&mut self.is_kept) && self.disk.remove(&self.dir.join(RESERVE)).is_ok()
+        std::mem::take(&mut self.is_kept) && self.disk.remove(&self.dir.join(RESERVE_FILE)).is_ok()
     }
 }

@@ -23,11 +23,11 @@ pub(super) struct IncomingSnapshot {
 }
 
 /// The reason why a request was rejected without effect.
-struct Unserved(String);
+struct RequestRejected(String);
 
-impl<E: std::error::Error> From<E> for Unserved {
-    fn from(error: E) -> Unserved {
-        Unserved(error.to_string())
+impl<E: std::error::Error> From<E> for RequestRejected {
+    fn from(error: E) -> RequestRejected {
+        RequestRejected(error.to_string())
     }
 }
 
@@ -36,21 +36,21 @@ impl RaftMetadata {
     pub async fn serve(&self, request: Bytes) -> Bytes {
         let body = match self.node.serve(request).await {
             Ok(body) => body,
-            Err(Unserved(why)) => form::response::Body::Unserved(form::Unserved { why }),
+            Err(RequestRejected(why)) => form::response::Body::Unserved(form::Unserved { why }),
         };
         form::Response { body: Some(body) }.encode_to_vec().into()
     }
 }
 
 impl Node {
-    async fn serve(&self, request: Bytes) -> Result<form::response::Body, Unserved> {
+    async fn serve(&self, request: Bytes) -> Result<form::response::Body, RequestRejected> {
         use form::request::Body;
         let request: form::Request = convert::decode(&request)?;
         // A joining node knows only the address, not the node id behind it.
         if request.to != self.id && !matches!(request.body, Some(Body::Join(_))) {
-            return Err(Unserved(format!("this is node {}, not {}", self.id, request.to)));
+            return Err(RequestRejected(format!("this is node {}, not {}", self.id, request.to)));
         }
-        let Some(body) = request.body else { return Err(Unserved("an empty request".to_owned())) };
+        let Some(body) = request.body else { return Err(RequestRejected("an empty request".to_owned())) };
         Ok(match body {
             Body::Append(request) => {
                 let response = self.raft.append_entries(convert::to_append(request)?).await?;
@@ -76,7 +76,7 @@ impl Node {
                 form::response::Body::Transfer(convert::from_transfer_response(&response))
             }
             Body::Propose(request) => form::response::Body::Propose(self.decide_forwarded(request).await?),
-            Body::Join(request) => form::response::Body::Join(self.admit(request).await?),
+            Body::Join(request) => form::response::Body::Join(self.add_learner(request).await?),
         })
     }
 
@@ -92,21 +92,22 @@ impl Node {
     async fn decide_forwarded(
         &self,
         request: form::ProposeRequest,
-    ) -> Result<form::ProposeResponse, Unserved> {
+    ) -> Result<form::ProposeResponse, RequestRejected> {
         let request = Request::decode(&request.request)?;
         let deadline = Instant::now() + self.timing.propose;
-        Ok(write_proposed(self.decide(request, deadline).await))
+        Ok(encode_propose_response(self.try_propose(request, deadline).await))
     }
 
     /// Adds a chunk to the new snapshot, and installs it after the last. Returns the vote to respond with.
-    async fn receive_chunk(&self, piece: form::SnapshotPiece) -> Result<Vote, Unserved> {
-        let vote =
-            convert::to_vote(piece.vote.ok_or_else(|| Unserved("a snapshot without a vote".to_owned()))?);
+    async fn receive_chunk(&self, piece: form::SnapshotPiece) -> Result<Vote, RequestRejected> {
+        let vote = convert::to_vote(
+            piece.vote.ok_or_else(|| RequestRejected("a snapshot without a vote".to_owned()))?,
+        );
         let bytes = {
             let mut incoming_snapshot = self.incoming_snapshot.lock().expect("the lock is not poisoned");
             if piece.position == 0 {
                 if piece.total > limits::METADATA_SNAPSHOT_BYTES_MAX as u64 {
-                    return Err(Unserved("the snapshot exceeds the limit".to_owned()));
+                    return Err(RequestRejected("the snapshot exceeds the limit".to_owned()));
                 }
                 let bytes = BytesMut::new();
                 *incoming_snapshot =
@@ -118,7 +119,7 @@ impl Node {
                     && piece.position + piece.bytes.len() as u64 <= piece.total
             });
             let Some(expected) = expected else {
-                return Err(Unserved("a piece of a snapshot that is not expected".to_owned()));
+                return Err(RequestRejected("a piece of a snapshot that is not expected".to_owned()));
             };
             expected.bytes.extend_from_slice(&piece.bytes);
             if (expected.bytes.len() as u64) < expected.total {
@@ -133,8 +134,8 @@ impl Node {
     }
 
     /// Adds another node as a learner if this one leads, and otherwise names the leader.
-    async fn admit(&self, request: form::JoinRequest) -> Result<form::JoinResponse, Unserved> {
-        let member = request.member.ok_or_else(|| Unserved("a node without an address".to_owned()))?;
+    async fn add_learner(&self, request: form::JoinRequest) -> Result<form::JoinResponse, RequestRejected> {
+        let member = request.member.ok_or_else(|| RequestRejected("a node without an address".to_owned()))?;
         let member = convert::to_member(member)?;
         match self.leader() {
             Some((leader, _)) if leader == self.id => {
@@ -147,12 +148,12 @@ impl Node {
                 leader: Some(convert::from_member(&member)),
                 leader_node: leader,
             }),
-            None => Err(Unserved("no controller is known".to_owned())),
+            None => Err(RequestRejected("no controller is known".to_owned())),
         }
     }
 }
 
-fn write_proposed(attempt: Attempt) -> form::ProposeResponse {
+fn encode_propose_response(attempt: Attempt) -> form::ProposeResponse {
     use form::propose_response::Result as Form;
     let (result, applied) = match attempt {
         Attempt::Committed(response, applied) => (Form::Response(response.encode().into()), applied),
@@ -164,21 +165,21 @@ fn write_proposed(attempt: Attempt) -> form::ProposeResponse {
 }
 
 /// Decodes the response to a forwarded proposal.
-pub(super) fn read_proposed(response: form::ProposeResponse) -> Attempt {
+pub(super) fn decode_propose_response(response: form::ProposeResponse) -> Attempt {
     use form::propose_response::Result as Form;
     let applied = response.applied;
     match response.result {
         Some(Form::Response(bytes)) => match Response::decode(&bytes) {
             Ok(response) => Attempt::Committed(response, applied),
-            Err(what) => Attempt::unknown(&format!("the answer cannot be read: {what}")),
+            Err(what) => Attempt::unknown_outcome(&format!("the answer cannot be read: {what}")),
         },
         Some(Form::Refusal(bytes)) => match Refusal::decode(&bytes) {
             Ok(refusal) => Attempt::Failed(ProposeError::Refused(refusal)),
-            Err(what) => Attempt::unknown(&format!("the refusal cannot be read: {what}")),
+            Err(what) => Attempt::unknown_outcome(&format!("the refusal cannot be read: {what}")),
         },
         Some(Form::IsNotMade(_)) => Attempt::Retry("the node asked is not the active controller".to_owned()),
-        Some(Form::Unknown(what)) => Attempt::unknown(&what),
-        None => Attempt::unknown("an empty response"),
+        Some(Form::Unknown(what)) => Attempt::unknown_outcome(&what),
+        None => Attempt::unknown_outcome("an empty response"),
     }
 }
 
@@ -192,8 +193,8 @@ impl RaftMetadata {
         let mut last = "no broker was asked".to_owned();
         while Instant::now() < deadline {
             for seed in seeds {
-                match self.node.ask_to_join(seed).await {
-                    Ok(()) => return self.node.wait_followed(deadline).await,
+                match self.node.request_join(seed).await {
+                    Ok(()) => return self.node.wait_until_joined(deadline).await,
                     Err(what) => last = what,
                 }
             }
@@ -204,7 +205,7 @@ impl RaftMetadata {
 }
 
 impl Node {
-    async fn ask_to_join(&self, seed: &Member) -> Result<(), String> {
+    async fn request_join(&self, seed: &Member) -> Result<(), String> {
         let (mut node, mut target) = (0, seed.clone());
         // Follow redirects to the leader.
         for _ in 0..3 {
@@ -226,7 +227,7 @@ impl Node {
         Err("the nodes asked name each other as leader".to_owned())
     }
 
-    async fn wait_followed(&self, deadline: Instant) -> Result<(), ProposeError> {
+    async fn wait_until_joined(&self, deadline: Instant) -> Result<(), ProposeError> {
         let mut applied = self.applied.clone();
         let followed = tokio::time::timeout_at(deadline, applied.wait_for(|applied| *applied > 0)).await;
         match followed {

@@ -25,7 +25,8 @@ use super::offline::OfflineNode;
 use super::types::{Member, Membership};
 use super::{FormatError, files};
 
-const METADATA: TopicPartition = TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
+const METADATA_PARTITION: TopicPartition =
+    TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) };
 
 /// A standalone broker's metadata cannot be converted. The old log is unchanged.
 #[derive(Debug, thiserror::Error)]
@@ -81,16 +82,18 @@ pub(crate) fn convert(
     member: Member,
 ) -> Result<OldLog, ConversionError> {
     let failed = |source| ConversionError::Io { dir: dir.to_owned(), source };
-    let old = read(&**disk, dir)?;
+    let old = read_old_log(&**disk, dir)?;
     disk.create_dir_all(dir).map_err(failed)?;
     // An interrupted conversion may have left node files behind.
-    files::remove_node(&**disk, dir).and_then(|()| files::remove_rest(&**disk, dir)).map_err(failed)?;
+    files::remove_node_id(&**disk, dir)
+        .and_then(|()| files::remove_raft_state(&**disk, dir))
+        .map_err(failed)?;
     let Some(old) = old else {
         if has_topics(&**disk, topics_dir).map_err(failed)? {
             return Err(ConversionError::Missing { dir: dir.to_owned(), topics_dir: topics_dir.to_owned() });
         }
         // The broker was killed in its first start.
-        super::format(Arc::clone(disk), dir, node).map_err(|error| match error {
+        super::format_directory(Arc::clone(disk), dir, node).map_err(|error| match error {
             FormatError::Io(source) => failed(source),
             other => failed(io::Error::other(other.to_string())),
         })?;
@@ -115,7 +118,7 @@ pub(crate) fn convert(
 /// Deletes the old log, if its files still exist. Blocking. Fails if a disk operation fails.
 pub(crate) fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let names = disk.list(dir)?;
-    let old: Vec<_> = names.iter().filter(|name| is_of_log(name)).collect();
+    let old: Vec<_> = names.iter().filter(|name| is_old_log_file(name)).collect();
     if old.is_empty() {
         return Ok(());
     }
@@ -124,15 +127,18 @@ pub(crate) fn remove_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 /// Whether a file belongs to the old log. No node file matches, because the journal is in a subdirectory.
-fn is_of_log(name: &str) -> bool {
-    const WHOLE: [&str; 7] = ["manifest", "checkpoint", "clean", "epochs", "producers", "suspect", "room"];
-    const SEGMENT: [&str; 3] = [".log", ".index", ".timeindex"];
+fn is_old_log_file(name: &str) -> bool {
+    const FILE_NAMES: [&str; 7] =
+        ["manifest", "checkpoint", "clean", "epochs", "producers", "suspect", "room"];
+    const SEGMENT_SUFFIXES: [&str; 3] = [".log", ".index", ".timeindex"];
     let name = name.strip_suffix(".tmp").unwrap_or(name);
-    WHOLE.contains(&name) || name.starts_with("unwritten-") || SEGMENT.iter().any(|end| name.ends_with(end))
+    FILE_NAMES.contains(&name)
+        || name.starts_with("unwritten-")
+        || SEGMENT_SUFFIXES.iter().any(|end| name.ends_with(end))
 }
 
 /// Replays the old log; `None` if there is none.
-fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<OldLog>, ConversionError> {
+fn read_old_log(disk: &dyn Disk, dir: &Path) -> Result<Option<OldLog>, ConversionError> {
     let failed = |source| ConversionError::Io { dir: dir.to_owned(), source };
     match inspect(disk, dir) {
         Ok(_) => {}
@@ -142,9 +148,9 @@ fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<OldLog>, ConversionError> 
     }
     let mut old = OldLog { image: Image::default(), changed_at: None };
     let mut misunderstood = None;
-    let is_whole = each_frame(disk, dir, METADATA, |header, batch| {
+    let is_whole = each_frame(disk, dir, METADATA_PARTITION, |header, batch| {
         if misunderstood.is_none() {
-            misunderstood = apply(&mut old.image, &batch).err();
+            misunderstood = apply_batch(&mut old.image, &batch).err();
         }
         old.changed_at = Some(header.append_time);
     });
@@ -156,7 +162,7 @@ fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<OldLog>, ConversionError> 
     }
 }
 
-fn apply(image: &mut Image, batch: &Bytes) -> Result<(), String> {
+fn apply_batch(image: &mut Image, batch: &Bytes) -> Result<(), String> {
     let header = BatchHeader::parse(batch).map_err(|error| error.to_string())?;
     for record in Records::open(&header, batch).map_err(|error| error.to_string())? {
         let record = record.map_err(|error| error.to_string())?;

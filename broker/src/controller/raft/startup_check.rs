@@ -21,7 +21,7 @@ impl RaftMetadata {
     /// Looks up a starting broker with peer address `at`. `None` if this node is not the active controller.
     pub fn known_broker(&self, broker: BrokerId, at: (&str, u16)) -> Option<KnownBroker> {
         let node = &self.node;
-        if node.driver().deciding().is_none() || !self.has_quorum() {
+        if node.lock_driver().active_term().is_none() || !self.has_quorum() {
             return None;
         }
         let image = node.image.borrow().clone();
@@ -41,7 +41,7 @@ impl RaftMetadata {
     }
 
     /// Returns the other nodes of the log, and the length of the local log.
-    pub fn others(&self) -> (Vec<Member>, u64) {
+    pub fn other_members(&self) -> (Vec<Member>, u64) {
         let metrics = self.node.metrics();
         let nodes = metrics.membership_config.membership().nodes();
         let others = nodes.filter(|(node, _)| **node != self.node.id).map(|(_, member)| member.clone());

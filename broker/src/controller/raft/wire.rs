@@ -67,7 +67,7 @@ pub(super) fn to_vote(vote: wire::Vote) -> Vote {
     }
 }
 
-fn to_given_vote(vote: Option<wire::Vote>) -> Result<Vote, Malformed> {
+fn to_required_vote(vote: Option<wire::Vote>) -> Result<Vote, Malformed> {
     vote.map(to_vote).ok_or(Malformed::Missing("vote"))
 }
 
@@ -195,7 +195,7 @@ pub(super) fn to_append(request: wire::AppendRequest) -> Result<AppendEntriesReq
         last = Some(entry.log_id);
     }
     Ok(AppendEntriesRequest {
-        vote: to_given_vote(request.vote)?,
+        vote: to_required_vote(request.vote)?,
         prev_log_id: previous,
         entries,
         leader_commit: request.committed.map(to_log_id),
@@ -235,7 +235,7 @@ pub(super) fn from_vote_request(request: &VoteRequest<Types>) -> wire::VoteReque
 }
 
 pub(super) fn to_vote_request(request: wire::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
-    let mut given = VoteRequest::new(to_given_vote(request.vote)?, request.last.map(to_log_id));
+    let mut given = VoteRequest::new(to_required_vote(request.vote)?, request.last.map(to_log_id));
     given.leadership_transfer = request.is_transfer;
     Ok(given)
 }
@@ -249,7 +249,7 @@ pub(super) fn from_vote_response(response: &VoteResponse<Types>) -> wire::VoteRe
 }
 
 pub(super) fn to_vote_response(response: wire::VoteResponse) -> Result<VoteResponse<Types>, Malformed> {
-    let vote = to_given_vote(response.vote)?;
+    let vote = to_required_vote(response.vote)?;
     Ok(VoteResponse::new(vote, response.last.map(to_log_id), response.is_granted))
 }
 
@@ -262,7 +262,7 @@ pub(super) fn from_transfer(request: &TransferLeaderRequest<Types>) -> wire::Tra
 }
 
 pub(super) fn to_transfer(request: wire::TransferRequest) -> Result<TransferLeaderRequest<Types>, Malformed> {
-    let from = to_given_vote(request.from)?;
+    let from = to_required_vote(request.from)?;
     Ok(TransferLeaderRequest::new(from, request.to_node, request.last.map(to_log_id)))
 }
 
@@ -300,13 +300,13 @@ pub(super) fn to_transfer_response(
 mod tests {
     use super::*;
 
-    fn decision(serial: u64) -> Entry {
+    fn test_entry(serial: u64) -> Entry {
         let records = vec![Record::ClusterCreated { cluster_id: "c-1".into() }];
         let entry = proposals::Entry { leadership: RaftTerm(3), serial, after: serial - 1, records };
         Entry::new(log_id(3, serial), EntryPayload::Normal(Decision(Arc::new(entry))))
     }
 
-    fn membership() -> Membership {
+    fn test_membership() -> Membership {
         let member = |number| Member { broker: BrokerId(number), host: "h".into(), port: 9441 };
         let members = BTreeMap::from([(7, member(1)), (8, member(2)), (9, member(3))]);
         Membership::new(vec![[7, 8].into(), [8, 9].into()], members).expect("all are members")
@@ -315,8 +315,8 @@ mod tests {
     #[test]
     fn entries_round_trip() {
         let blank = Entry::new(log_id(4, 5), EntryPayload::Blank);
-        let changed = Entry::new(log_id(4, 6), EntryPayload::Membership(membership()));
-        for entry in [decision(1), blank, changed] {
+        let changed = Entry::new(log_id(4, 6), EntryPayload::Membership(test_membership()));
+        for entry in [test_entry(1), blank, changed] {
             let bytes = Bytes::from(from_entry(&entry).encode_to_vec());
             assert_eq!(to_entry(decode(&bytes).expect("sound")).expect("sound"), entry);
         }
@@ -330,17 +330,17 @@ mod tests {
             entries,
             leader_commit: None,
         };
-        let sound = request(Some(log_id(2, 0)), vec![decision(1), decision(2)]);
+        let sound = request(Some(log_id(2, 0)), vec![test_entry(1), test_entry(2)]);
         let again = to_append(from_append(&sound)).expect("sound");
         assert_eq!(
             (again.vote, again.prev_log_id, &again.entries),
             (sound.vote, sound.prev_log_id, &sound.entries)
         );
         for (previous, entries) in [
-            (None, vec![decision(1)]),
-            (Some(log_id(2, 0)), vec![decision(2)]),
-            (Some(log_id(4, 0)), vec![decision(1)]),
-            (Some(log_id(2, 0)), vec![decision(1), decision(1)]),
+            (None, vec![test_entry(1)]),
+            (Some(log_id(2, 0)), vec![test_entry(2)]),
+            (Some(log_id(4, 0)), vec![test_entry(1)]),
+            (Some(log_id(2, 0)), vec![test_entry(1), test_entry(1)]),
         ] {
             let refused = to_append(from_append(&request(previous, entries)));
             assert_eq!(refused.map(drop), Err(Malformed::Range("order of entries")));
@@ -366,7 +366,7 @@ mod tests {
         let captured = SnapshotContents {
             meta: SnapshotMeta {
                 last_log_id: Some(log_id(3, 4)),
-                last_membership: StoredMembership::new(Some(log_id(2, 1)), membership()),
+                last_membership: StoredMembership::new(Some(log_id(2, 1)), test_membership()),
             },
             position: proposals::Position { leadership: RaftTerm(3), serial: 2 },
             image: Bytes::from_static(b"image"),

@@ -7,7 +7,7 @@ use quire_storage::epochs::Divergence;
 use crate::error::RequestError;
 use crate::handlers::offsets;
 use crate::handlers::reading::readable_end;
-use crate::shard::{PartitionHandle, not_leader};
+use crate::shard::{PartitionHandle, not_leader_error};
 
 /// Returns where the log diverges from the consumer's position. `last_epoch` is the last read record's leader
 /// epoch. Fails if only the leader can tell, or if the leader's high watermark is not confirmed yet.
@@ -23,14 +23,14 @@ pub(super) fn find(
             // Either another broker leads by now, or this one was restored from a backup. The consumer asks
             // other brokers to find out.
             if last > role.leader_epoch {
-                offsets::end_is_known(partition)?;
+                offsets::check_end_known(partition)?;
             }
             reader.epochs().divergence(last, offset, reader.end_offset())
         }
         None if !role.is_leading || offset <= high_watermark => None,
         // A log only grows while one broker leads it: it was truncated before the current leader epoch started.
         None => {
-            offsets::end_is_known(partition)?;
+            offsets::check_end_known(partition)?;
             let latest = reader.epochs().latest();
             latest.map(|latest| {
                 let end = latest.start_offset.min(high_watermark);
@@ -40,7 +40,7 @@ pub(super) fn find(
     };
     match divergence {
         // A follower may simply be behind its leader.
-        Some(_) if !role.is_leading => Err(not_leader(role.leader)),
+        Some(_) if !role.is_leading => Err(not_leader_error(role.leader)),
         Some(Divergence { epoch, epoch_start, end }) => {
             let (leader_epoch, log_start) = (role.leader_epoch, reader.log_start());
             Ok(Some(Diverging { leader_epoch, epoch, epoch_start, end, log_start, high_watermark }))

@@ -8,7 +8,7 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use quire_storage::LogReader;
 use tokio::sync::watch;
 
-use super::access::Permission;
+use super::access::StreamPermission;
 use super::authorized::ReadablePartition;
 use super::caller::Caller;
 use super::context::Context;
@@ -21,7 +21,7 @@ use crate::shutdown::Stopping;
 /// A consumer's position in a partition.
 pub(crate) struct Reader<'a> {
     context: &'a Context,
-    permission: Permission<'a>,
+    permission: StreamPermission<'a>,
     reading: FrameReader<'a>,
     changes: watch::Receiver<Watermarks>,
     stopping: Stopping,
@@ -38,7 +38,7 @@ pub(crate) async fn open(
     start: Start,
 ) -> Result<Result<Reader<'_>, Diverging>, RequestError> {
     let context = &caller.context;
-    let permission = Permission::take(caller, Operation::Consume, id)?;
+    let permission = StreamPermission::acquire(caller, Operation::Consume, id)?;
     // In-sync followers serve reads too, up to their high watermark.
     let partition = ReadablePartition::new(caller, context.partitions.find_replica(id)?);
     partition.check_readable()?;
@@ -47,7 +47,7 @@ pub(crate) async fn open(
     {
         return Ok(Err(diverging));
     }
-    let next = resolve(caller, &partition.handle, start).await?;
+    let next = resolve_start(caller, &partition.handle, start).await?;
     Ok(Ok(Reader {
         context,
         permission,
@@ -66,8 +66,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns the log start and the readable end.
-    pub(crate) fn range(&self) -> (Offset, Offset) {
-        self.reading.partition.range()
+    pub(crate) fn readable_range(&self) -> (Offset, Offset) {
+        self.reading.partition.readable_range()
     }
 
     pub(crate) fn leader_epoch(&self) -> LeaderEpoch {
@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
         }
         self.permission.check()?;
         self.reading.partition.check_readable()?;
-        let (log_start, end) = self.range();
+        let (log_start, end) = self.readable_range();
         if self.next < log_start {
             return Err(RequestError::out_of_range(self.next, log_start, end));
         }
@@ -99,12 +99,12 @@ impl<'a> Reader<'a> {
 
     /// Waits until [`Reader::next`] may return a different result. Cancel-safe. Fails if the permission is
     /// revoked, the partition is closed, or the broker stops.
-    pub(crate) async fn changed(&mut self) -> Result<(), RequestError> {
+    pub(crate) async fn wait_for_change(&mut self) -> Result<(), RequestError> {
         tokio::select! {
-            error = self.permission.revoked() => Err(error),
+            error = self.permission.wait_until_revoked() => Err(error),
             Ok(()) = self.is_alive.changed() => Ok(()),
             changed = self.changes.changed() => changed.map_err(|_| self.closed_error()),
-            () = self.stopping.requested() => Err(RequestError::shutting_down()),
+            () = self.stopping.wait_for_stop() => Err(RequestError::shutting_down()),
         }
     }
 
@@ -112,18 +112,22 @@ impl<'a> Reader<'a> {
         if self.stopping.is_requested() {
             return RequestError::shutting_down();
         }
-        let found = self.context.partitions.find(self.reading.partition.id());
+        let found = self.context.partitions.leader_replica(self.reading.partition.id());
         found.err().unwrap_or_else(|| RequestError::new(ErrorCode::Unavailable, "the partition was closed"))
     }
 }
 
 /// Resolves a start position to an offset.
-async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> Result<Offset, RequestError> {
+async fn resolve_start(
+    caller: &Caller,
+    partition: &PartitionHandle,
+    start: Start,
+) -> Result<Offset, RequestError> {
     let reader = partition.reader();
     match start {
         Start::Beginning => Ok(reader.log_start()),
         Start::End => {
-            offsets::end_is_known(partition)?;
+            offsets::check_end_known(partition)?;
             Ok(readable_end(partition))
         }
         // The consumer may have read further at the leader. This follower's high watermark soon catches up.
@@ -134,13 +138,13 @@ async fn resolve(caller: &Caller, partition: &PartitionHandle, start: Start) -> 
         }
         Start::Offset(offset) | Start::After { offset, .. } => {
             if offset > readable_end(partition) {
-                offsets::end_is_known(partition)?;
+                offsets::check_end_known(partition)?;
             }
-            offsets::in_range(partition, offset)
+            offsets::check_in_range(partition, offset)
         }
         Start::Timestamp(timestamp) => {
-            offsets::end_is_known(partition)?;
-            let found = offsets::at_time(caller, partition, timestamp).await?;
+            offsets::check_end_known(partition)?;
+            let found = offsets::find_by_timestamp(caller, partition, timestamp).await?;
             Ok(found.offset)
         }
     }

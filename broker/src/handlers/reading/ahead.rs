@@ -31,7 +31,7 @@ impl ReadAheadState {
     /// later call does so.
     pub(super) fn advance(&mut self, permits: &Arc<Semaphore>, reader: &LogReader, next: Offset) {
         if let ReadAheadState::InProgress(call) = self {
-            let Some(requested) = outcome(call) else {
+            let Some(requested) = finished_result(call) else {
                 return;
             };
             *self = requested.map_or(ReadAheadState::Off, ReadAheadState::Requested);
@@ -68,7 +68,7 @@ fn spawn_read_ahead(
 }
 
 /// Returns the result of a call that has finished.
-fn outcome(call: &mut JoinHandle<Option<ReadAhead>>) -> Option<Option<ReadAhead>> {
+fn finished_result(call: &mut JoinHandle<Option<ReadAhead>>) -> Option<Option<ReadAhead>> {
     call.now_or_never().map(|joined| joined.ok().flatten())
 }
 
@@ -83,16 +83,16 @@ mod tests {
 
     use super::*;
 
-    fn open(disk: &SimDisk) -> Log {
+    fn open_log(disk: &SimDisk) -> Log {
         let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
         let opened = Log::open(Arc::new(disk.clone()), Path::new("/log"), partition, LogOptions::default());
         opened.expect("a healthy disk").0
     }
 
     /// Returns a reopened log with one record.
-    fn old_log() -> Log {
+    fn reopened_log() -> Log {
         let disk = SimDisk::new(1);
-        let mut log = open(&disk);
+        let mut log = open_log(&disk);
         log.run_jobs(Want { sync: false });
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(&Record::default(), Timestamp(5)).expect("it fits");
@@ -113,7 +113,7 @@ mod tests {
         }
         log.run_jobs(Want { sync: true });
         log.close().expect("a healthy disk");
-        open(&disk)
+        open_log(&disk)
     }
 
     async fn finish_call(ahead: &mut ReadAheadState) {
@@ -124,7 +124,7 @@ mod tests {
 
     #[tokio::test]
     async fn cold_read_starts_read_ahead_until_the_log_end() {
-        let log = old_log();
+        let log = reopened_log();
         let (reader, permits) = (log.reader(), Arc::new(Semaphore::new(1)));
         let mut ahead = ReadAheadState::default();
         ahead.advance(&permits, &reader, Offset(0));
@@ -142,7 +142,7 @@ mod tests {
 
     #[tokio::test]
     async fn read_ahead_is_deferred_without_a_permit() {
-        let log = old_log();
+        let log = reopened_log();
         let (reader, permits) = (log.reader(), Arc::new(Semaphore::new(1)));
         let permit = Arc::clone(&permits).try_acquire_owned().expect("free");
         let mut ahead = ReadAheadState::default();

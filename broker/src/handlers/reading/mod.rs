@@ -15,7 +15,7 @@ pub(crate) use self::ahead::ReadAheadState;
 use super::authorized::ReadablePartition;
 use crate::budget::Reservation;
 use crate::error::RequestError;
-use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader};
+use crate::shard::{PartitionHandle, PartitionState, Watermarks, not_leader_error};
 
 /// Frames read for a consumer.
 pub(crate) struct Read<'a> {
@@ -40,7 +40,7 @@ pub(crate) struct FrameReader<'a> {
 
 impl<'a> FrameReader<'a> {
     pub(crate) fn new(partition: ReadablePartition<'a>) -> FrameReader<'a> {
-        let topic_bytes = partition.caller.context.metrics.topic_consume_bytes.of(&partition.id().topic);
+        let topic_bytes = partition.caller.context.metrics.topic_consume_bytes.for_key(&partition.id().topic);
         FrameReader { topic_bytes, partition, ahead: ReadAheadState::default() }
     }
 
@@ -57,7 +57,7 @@ impl<'a> FrameReader<'a> {
             Ok(slice) => Ok(Read { slice, memory: None }),
             // Boxed, to keep the future of an idle consumer small.
             Err(ReadError::NotResident) => Box::pin(self.read_cold(next, bytes_max, end)).await,
-            Err(error) => Err(Box::pin(self.failed(next, error)).await),
+            Err(error) => Err(Box::pin(self.map_read_error(next, error)).await),
         }?;
         self.topic_bytes.increment(read.slice.bytes as u64);
         Ok(read)
@@ -77,7 +77,7 @@ impl<'a> FrameReader<'a> {
         let permit =
             self.partition.caller.cold_reads.acquire().await.map_err(|_| RequestError::shutting_down())?;
         let memory =
-            ColdRead { _permit: permit, _memory: self.partition.caller.cold_read.take(needed).await };
+            ColdRead { _permit: permit, _memory: self.partition.caller.cold_read.reserve(needed).await };
         self.partition.caller.context.metrics.consume_cold_reads.increment(1);
         let read = move || reader.read(next, bytes_max, end, Residency::Any);
         match tokio::task::spawn_blocking(read).await {
@@ -85,16 +85,16 @@ impl<'a> FrameReader<'a> {
                 self.ahead.start(slice.next_offset);
                 Ok(Read { slice, memory: Some(memory) })
             }
-            Ok(Err(error)) => Err(self.failed(next, error).await),
+            Ok(Err(error)) => Err(self.map_read_error(next, error).await),
             Err(_) => Err(RequestError::new(ErrorCode::Internal, "reading was interrupted")),
         }
     }
 
-    async fn failed(&self, next: Offset, error: ReadError) -> RequestError {
+    async fn map_read_error(&self, next: Offset, error: ReadError) -> RequestError {
         match error {
             // The log's error names the log end, which is beyond the readable end.
             ReadError::OutOfRange { .. } => {
-                let (log_start, end) = self.partition.range();
+                let (log_start, end) = self.partition.readable_range();
                 RequestError::out_of_range(next, log_start, end)
             }
             // The shard logs this error, once.
@@ -113,7 +113,7 @@ impl ReadablePartition<'_> {
     }
 
     /// Returns the log start and the readable end.
-    pub(crate) fn range(&self) -> (Offset, Offset) {
+    pub(crate) fn readable_range(&self) -> (Offset, Offset) {
         // Read in this order: both only grow, so the range is never inverted.
         let log_start = self.log_start();
         (log_start, self.readable_end().max(log_start))
@@ -142,7 +142,7 @@ impl ReadablePartition<'_> {
         if role.is_leading || (role.is_readable && *self.caller.context.is_alive.borrow()) {
             return Ok(());
         }
-        Err(not_leader(role.leader))
+        Err(not_leader_error(role.leader))
     }
 }
 

@@ -67,7 +67,7 @@ impl AdminListener {
             .with_state(admin.clone());
         let (end, mut ending) = StopSignal::new();
         let serving = axum::serve(connections::LimitedListener::new(self.0), router)
-            .with_graceful_shutdown(async move { ending.requested().await });
+            .with_graceful_shutdown(async move { ending.wait_for_stop().await });
         let served = tokio::spawn(async move {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the admin server failed");
@@ -138,9 +138,9 @@ impl IntoResponse for Unavailable {
 async fn metrics(State(admin): State<Admin>) -> Response {
     let mut page = match admin.context.get() {
         Some(context) => scrape::scrape(Arc::clone(context)).await,
-        None => Page::after(String::new()),
+        None => Page::appending_to(String::new()),
     };
-    page.single(
+    page.add_scalar(
         "quire_ready",
         "1 if /readyz answers that the broker is ready.",
         u8::from(admin.readiness().is_ok()),
@@ -159,7 +159,7 @@ async fn readyz(State(admin): State<Admin>, uri: Uri) -> Result<&'static str, Un
     if !asks_in_sync(uri.query().unwrap_or_default()) {
         return Ok("ready\n");
     }
-    admin.context()?.cluster.check_in_sync().await.map_err(Unavailable)?;
+    admin.context()?.cluster.check_safe_to_stop().await.map_err(Unavailable)?;
     Ok("ready and in sync: the next broker may stop\n")
 }
 

@@ -21,11 +21,11 @@ use crate::shard::PartitionState;
 use crate::threads::blocking;
 
 pub(super) async fn scrape(context: Arc<Context>) -> Page {
-    let coordinated = context.coordinators.positions().await;
+    let coordinated = context.coordinators.committed_offsets().await;
     blocking(move || {
         let image = context.metadata.image();
         observe(&context);
-        let mut page = Page::after(context.metrics.render());
+        let mut page = Page::appending_to(context.metrics.render());
         broker(&mut page, &context);
         resources(&mut page, &context);
         traffic(&mut page, &context, &image);
@@ -42,7 +42,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
 
 /// Sets the gauges that are looked up rather than counted.
 fn observe(context: &Context) {
-    let partitions = context.partitions.all();
+    let partitions = context.partitions.open_handles();
     let states = context.partitions.states();
     let count = |is_meant: fn(&PartitionState) -> bool| states.iter().filter(|state| is_meant(state)).count();
     let impaired = count(|state| !matches!(state, PartitionState::Online | PartitionState::Opening));
@@ -54,7 +54,7 @@ fn observe(context: &Context) {
     metrics.partitions_impaired.set(impaired as f64);
     metrics.partitions_corrupt.set(corrupt as f64);
     metrics.log_bytes.set(bytes as f64);
-    metrics.shard_queue_events.set(context.partitions.queued() as f64);
+    metrics.shard_queue_events.set(context.partitions.queued_requests() as f64);
     metrics.streams.set(context.streams.count() as f64);
     metrics.connections.set(context.connections.count() as f64);
     metrics.process_cpu_seconds.set(process::cpu_seconds());
@@ -78,10 +78,10 @@ fn broker(page: &mut Page, context: &Context) {
         1,
     );
     let now = context.clock.now().wall.0 as f64 / 1000.0;
-    page.single("quire_time_seconds", "The broker's wall clock, since 1970.", now);
+    page.add_scalar("quire_time_seconds", "The broker's wall clock, since 1970.", now);
     let help = "1 if this broker is the active controller and has a quorum.";
-    page.single("quire_controller_active", help, u8::from(context.cluster.is_controller()));
-    page.single(
+    page.add_scalar("quire_controller_active", help, u8::from(context.cluster.is_controller()));
+    page.add_scalar(
         "quire_controller_term",
         "The election term of the metadata log.",
         context.metadata.quorum().term,
@@ -91,7 +91,7 @@ fn broker(page: &mut Page, context: &Context) {
         family.add(&[("peer", &peer)], time.as_secs_f64());
     }
     let limit = context.settings.cluster.round_trip_max.as_secs_f64();
-    page.single("quire_peer_round_trip_limit_seconds", "The setting cluster.round_trip_ms_max.", limit);
+    page.add_scalar("quire_peer_round_trip_limit_seconds", "The setting cluster.round_trip_ms_max.", limit);
     let expiry = context.certificates.expiry();
     let mut family = page.family(
         "quire_certificate_expiry_seconds",
@@ -106,19 +106,27 @@ fn broker(page: &mut Page, context: &Context) {
 
 fn resources(page: &mut Page, context: &Context) {
     if let Some(disk) = process::disk_space(&context.settings.broker.data_dir) {
-        page.single("quire_disk_size_bytes", "Size of the data directory's file system.", disk.size_bytes);
-        page.single(
+        page.add_scalar(
+            "quire_disk_size_bytes",
+            "Size of the data directory's file system.",
+            disk.size_bytes,
+        );
+        page.add_scalar(
             "quire_disk_free_bytes",
             "Free space on the data directory's file system.",
             disk.free_bytes,
         );
     }
     if let Some((open, limit)) = process::open_files() {
-        page.single("quire_process_open_files", "File descriptors in use.", open);
-        page.single("quire_process_open_files_limit", "File descriptors that the process may use.", limit);
+        page.add_scalar("quire_process_open_files", "File descriptors in use.", open);
+        page.add_scalar(
+            "quire_process_open_files_limit",
+            "File descriptors that the process may use.",
+            limit,
+        );
     }
     let mut family = page.family("quire_shard_cpu_seconds_total", "Processor time of a shard's thread.");
-    for (shard, seconds) in process::thread_seconds("shard-") {
+    for (shard, seconds) in process::thread_cpu_seconds("shard-") {
         family.add(&[("shard", &shard)], seconds);
     }
     let budgets = [
@@ -183,7 +191,7 @@ fn traffic(page: &mut Page, context: &Context, image: &Image) {
 }
 
 fn replicas(page: &mut Page, context: &Context, image: &Image) {
-    let all = context.partitions.all();
+    let all = context.partitions.open_handles();
     let mut named: Vec<_> = all
         .iter()
         .filter_map(|it| Some((&image.topic(it.id().topic)?.name, it.id().partition, it.reader())))
@@ -201,12 +209,12 @@ fn replicas(page: &mut Page, context: &Context, image: &Image) {
     each("quire_replica_end_offset", "A replica's log end offset.", |log| log.end_offset().0);
     each("quire_replica_bytes", "A replica's size.", LogReader::size_bytes);
     let most = all.iter().map(|replica| replica.reader().segment_count()).max().unwrap_or(0);
-    page.single(
+    page.add_scalar(
         "quire_log_segments_max",
         "The highest number of segments of a replica on this broker.",
         most,
     );
-    page.single(
+    page.add_scalar(
         "quire_log_segments_limit",
         "Segments at which a replica takes no more records.",
         limits::SEGMENTS_MAX,

@@ -11,7 +11,7 @@ use quire_protocol::{BrokerId, TopicPartition};
 use super::client::Client;
 use super::errors;
 use super::metadata::{node, text};
-use crate::config::{FirstStart, HostPort, KafkaListen, Settings, reachable};
+use crate::config::{FirstStart, HostPort, KafkaListen, Settings, local_connect_address};
 
 /// A broker's address as responses list it.
 #[derive(Debug, Clone)]
@@ -81,11 +81,13 @@ pub(super) fn advertised(
     let (name, port, native) = (&listen.name, bound.port(), settings.network.listen.ip());
     let HostPort { host, port } = match (&listen.advertise, &settings.network.advertise) {
         (Some(advertised), _) => advertised.clone(),
-        _ if !bound.ip().is_unspecified() => reachable(bound),
+        _ if !bound.ip().is_unspecified() => local_connect_address(bound),
         (None, Some(native)) => HostPort { host: native.host.clone(), port },
-        _ if !native.is_unspecified() && !native.is_loopback() => reachable(SocketAddr::new(native, port)),
+        _ if !native.is_unspecified() && !native.is_loopback() => {
+            local_connect_address(SocketAddr::new(native, port))
+        }
         _ if settings.cluster.first_start == FirstStart::Alone && !settings.network.expects_peers => {
-            reachable(bound)
+            local_connect_address(bound)
         }
         _ => {
             return Err(format!(

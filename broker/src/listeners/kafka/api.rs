@@ -218,9 +218,10 @@ pub(super) async fn respond(client: &Client, mut request: Request) -> Result<Enc
     // The response is already in memory, so it counts against a second budget while it waits for slow readers
     // to release theirs.
     let is_full = || Close::rejected("too many long answers wait for their clients");
-    let _waiting = client.waiting_responses.try_take(len).ok_or_else(is_full)?;
-    let memory =
-        timeout(limits::KAFKA_RESPONSE_WAIT_MAX, client.responses.take(len)).await.map_err(|_| is_full())?;
+    let _waiting = client.waiting_responses.try_reserve(len).ok_or_else(is_full)?;
+    let memory = timeout(limits::KAFKA_RESPONSE_WAIT_MAX, client.responses.reserve(len))
+        .await
+        .map_err(|_| is_full())?;
     Ok(EncodedResponse { control: Some(memory), ..response })
 }
 

@@ -23,7 +23,7 @@ use quire_protocol::limits;
 use super::client::Client;
 use super::errors;
 use super::metadata::text;
-use crate::handlers::groups::Group;
+use crate::handlers::groups::AuthorizedGroup;
 
 /// The first JoinGroup versions with these features.
 const HAS_REBALANCE_TIMEOUT: i16 = 1;
@@ -228,11 +228,11 @@ pub(super) async fn send_to_group(
     request: Request,
 ) -> Result<Response, GroupError> {
     let authorized =
-        Group::authorize(&client.caller, "join", group).map_err(|_| GroupError::NotAuthorized)?;
+        AuthorizedGroup::authorize(&client.caller, "join", group).map_err(|_| GroupError::NotAuthorized)?;
     client
         .check_coordinator_known(group)
         .map_err(|_| GroupError::Rejected(CoordinatorError::NotCoordinator))?;
-    authorized.forward(request).await.map_err(GroupError::Rejected)
+    authorized.send_raw(request).await.map_err(GroupError::Rejected)
 }
 
 pub(super) fn sender(

@@ -43,7 +43,7 @@ pub(super) struct Listener {
 impl Listener {
     pub(super) fn log_rejection(&self, address: SocketAddr, why: &str) {
         let listener = &self.listen.name;
-        match self.rejections.admit() {
+        match self.rejections.try_log() {
             Some(not_logged) => {
                 tracing::warn!(%address, listener, why, not_logged, "closed a Kafka connection")
             }
@@ -81,9 +81,9 @@ impl Client {
     ) -> Client {
         let caller = Caller::new(context, principal, address.ip());
         Client {
-            requests: listener.requests.account(&caller.principal),
-            responses: listener.responses.account(&caller.principal),
-            waiting_responses: listener.waiting_responses.account(&caller.principal),
+            requests: listener.requests.open_account(&caller.principal),
+            responses: listener.responses.open_account(&caller.principal),
+            waiting_responses: listener.waiting_responses.open_account(&caller.principal),
             caller,
             listener,
             address,

@@ -114,7 +114,7 @@ async fn exchange(
                 can_start(request.api);
                 waiting = Some(request);
             }
-            () = stopping.requested(), if is_idle => {}
+            () = stopping.wait_for_stop(), if is_idle => {}
             () = sleep_until(last + limits::KAFKA_IDLE_TIME_MAX), if is_idle => return Ok(()),
         }
     }
@@ -198,13 +198,13 @@ async fn write_all(
             continue;
         }
         let mut written = if pieces.len() == 1 {
-            pace.watch(accounts, to.write(piece)).await??
+            pace.run_io(accounts, to.write(piece)).await??
         } else {
             let slices: Vec<IoSlice<'_>> =
                 pieces.iter().take(PIECES_MAX).map(|piece| IoSlice::new(piece)).collect();
-            pace.watch(accounts, to.write_vectored(&slices)).await??
+            pace.run_io(accounts, to.write_vectored(&slices)).await??
         };
-        pace.moved(written);
+        pace.record_progress(written);
         if written == 0 {
             return Err(Close::Gone);
         }
@@ -218,5 +218,5 @@ async fn write_all(
             pieces.pop_front();
         }
     }
-    Ok(pace.watch(accounts, to.flush()).await??)
+    Ok(pace.run_io(accounts, to.flush()).await??)
 }

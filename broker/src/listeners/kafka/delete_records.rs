@@ -14,7 +14,7 @@ use super::errors::{self, RequestKind};
 use super::partitions;
 use crate::error::RequestError;
 use crate::handlers::topics;
-use crate::handlers::trim::{self, Trim, TrimPoint};
+use crate::handlers::trim::{self, TrimPoint, TrimRequest};
 
 /// The offset that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
@@ -46,7 +46,7 @@ async fn delete_in(
     name: &str,
     offsets: &BTreeMap<i32, i64>,
 ) -> Result<Vec<Result<Offset, i16>>, i16> {
-    let topic = topics::find_managed(&client.caller, name).map_err(error_code)?;
+    let topic = topics::find_for_admin(&client.caller, name).map_err(error_code)?;
     let topic = topic.ok_or(errors::UNKNOWN_TOPIC_OR_PARTITION)?.id;
     if is_internal_topic(name) {
         return Err(errors::INVALID_TOPIC);
@@ -62,7 +62,7 @@ async fn delete_in(
         };
         (partitions::partition(topic, *index).partition, before)
     });
-    let request = Trim { topic, before: before.collect(), validate_only: false };
+    let request = TrimRequest { topic, before: before.collect(), validate_only: false };
     let starts = trim::trim(&client.caller, request).await.map_err(error_code)?;
     Ok(starts.into_iter().map(|start| start.map_err(error_code)).collect())
 }

@@ -16,7 +16,7 @@ use crate::config::KafkaSecurity;
 use crate::handlers::context::Context;
 use crate::handlers::login::Login;
 use crate::listeners::slots::{EVICTED, Slot};
-use crate::tls::peers::broker_named;
+use crate::tls::peers::parse_broker_name;
 
 /// The first byte of a TLS hello.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -71,7 +71,7 @@ async fn run(
     let authenticating = timeout(limits::HELLO_TIME_MAX, Box::pin(authenticate(socket, listener, context)));
     let authenticated = tokio::select! {
         authenticated = authenticating => authenticated.unwrap_or_else(|_| Err(Close::rejected("the client did not log in in time"))),
-        () = stopping.requested() => return Ok(()),
+        () = stopping.wait_for_stop() => return Ok(()),
     };
     if let Err(Close::Rejected(why)) = &authenticated {
         context.metrics.handshake_failed(address, &format!("Kafka listener {}: {why}", listener.listen.name));
@@ -87,9 +87,9 @@ async fn run(
         Client::new(Arc::clone(context), Arc::clone(listener), login.principal.clone(), address, host);
     let ended = tokio::select! {
         ended = connection::serve(&mut stream, &client, slot) => ended,
-        () = context.cluster.removed() => Ok(()),
+        () = context.cluster.wait_until_removed() => Ok(()),
         () = client.must_close() => Ok(()),
-        why = login.ended(context) => Err(Close::rejected(why)),
+        why = login.wait_until_revoked(context) => Err(Close::rejected(why)),
     };
     // Send TLS's close_notify, if that needs no waiting.
     let _ = stream.shutdown().now_or_never();
@@ -135,7 +135,7 @@ async fn authenticate(
             login.principal
         )));
     }
-    if broker_named(&login.principal).is_some() {
+    if parse_broker_name(&login.principal).is_some() {
         return Err(Close::rejected("a broker's certificate is not that of a user"));
     }
     Ok(Authenticated { stream, login, host })

@@ -30,7 +30,7 @@ impl Client {
             tokio::time::sleep(CLOSE_AFTER).await;
         };
         tokio::select! {
-            () = self.caller.context.cluster.newly_isolated() => {}
+            () = self.caller.context.cluster.wait_for_isolation() => {}
             () = delayed => {}
         }
     }
@@ -41,7 +41,7 @@ impl Client {
         let Some(isolation) = context.cluster.isolation() else { return Ok(()) };
         let image = context.image();
         let known = image.topic(id.topic).zip(image.partition(id));
-        if known.is_some_and(|(topic, partition)| !isolation.may_have_moved(topic, partition)) {
+        if known.is_some_and(|(topic, partition)| !isolation.leader_may_have_moved(topic, partition)) {
             return Ok(());
         }
         self.close_soon.notify_one();

@@ -28,7 +28,7 @@ pub(super) async fn serve(
                 ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
                 continue;
             }
-            () = stopping.requested() => break,
+            () = stopping.wait_for_stop() => break,
         };
         let (stream, address) = match accepted {
             Ok(accepted) => accepted,

@@ -26,7 +26,7 @@ use super::concurrently::concurrently;
 use super::errors::{self, RequestKind};
 use super::{operations, topics};
 use crate::handlers::describe;
-use crate::handlers::topics::find_managed;
+use crate::handlers::topics::find_for_admin;
 
 /// From this version on, requests have `allow_auto_topic_creation`.
 const HAS_AUTO_CREATION_FLAG: i16 = 4;
@@ -50,7 +50,7 @@ pub(super) async fn describe(client: &Client, request: MetadataRequest, version:
         }
         _ => {
             let image = client.caller.image();
-            describe::visible(&client.caller, &image)
+            describe::visible_topics(&client.caller, &image)
                 .map(|topic| describe_known(client, &image, topic))
                 .collect()
         }
@@ -136,7 +136,7 @@ async fn describe_one(
 ) -> MetadataResponseTopic {
     let image = client.caller.image();
     let Some(name) = name_of(&request) else {
-        return match describe::by_id(&client.caller, &image, topic_id(request.topic_id)) {
+        return match describe::topic_by_id(&client.caller, &image, topic_id(request.topic_id)) {
             Some(topic) => describe_known(client, &image, topic),
             None => MetadataResponseTopic::default()
                 .with_error_code(errors::UNKNOWN_TOPIC_ID)
@@ -147,7 +147,7 @@ async fn describe_one(
     let failed = |error_code| {
         MetadataResponseTopic::default().with_error_code(error_code).with_name(Some(name.clone()))
     };
-    match describe::by_name(&client.caller, &image, &name) {
+    match describe::topic_by_name(&client.caller, &image, &name) {
         Err(_) => return failed(errors::TOPIC_AUTHORIZATION_FAILED),
         Ok(Some(topic)) => return describe_known(client, &image, topic),
         Ok(None) => {}
@@ -156,7 +156,7 @@ async fn describe_one(
         return failed(errors::INVALID_TOPIC);
     }
     let is_wanted = may_create && client.caller.context.settings.kafka.auto_create_topics;
-    if !is_wanted || find_managed(&client.caller, &name).is_err() {
+    if !is_wanted || find_for_admin(&client.caller, &name).is_err() {
         return failed(errors::UNKNOWN_TOPIC_OR_PARTITION);
     }
     let create = CreateTopic {

@@ -89,8 +89,8 @@ async fn find(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<Fou
         LATEST => at(partition.readable_end()),
         // There is no tiered storage.
         LATEST_TIERED => Ok(None),
-        OF_MAX_TIMESTAMP => partition.with_max_timestamp().await.map_err(error_code),
+        OF_MAX_TIMESTAMP => partition.max_timestamp_offset().await.map_err(error_code),
         ..0 => Err(errors::UNSUPPORTED_VERSION),
-        time => partition.first_at(time).await.map_err(error_code),
+        time => partition.offset_for_time(time).await.map_err(error_code),
     }
 }

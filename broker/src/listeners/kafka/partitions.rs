@@ -8,11 +8,11 @@ use super::client::Client;
 use super::errors::{self, RequestKind};
 use super::metadata::topic_id;
 use crate::handlers::authorized::{
-    AuthorizedTopic, Purpose, ReadablePartition, ToConsume, TopicDenial, TopicRef,
+    AuthorizedOperation, AuthorizedTopic, ReadablePartition, ToConsume, TopicDenial, TopicRef,
 };
 
 /// Authorizes a topic that a request names by name or, in later versions, by id. Fails with Kafka's error code.
-pub(super) fn authorize<'a, P: Purpose>(
+pub(super) fn authorize<'a, P: AuthorizedOperation>(
     client: &'a Client,
     name: &TopicName,
     id: Uuid,
@@ -48,8 +48,9 @@ pub(super) fn led_partition<'a>(
 ) -> Result<ReadablePartition<'a>, i16> {
     let id = partition(topic.id(), index);
     client.check_leader_known(id).map_err(|_| errors::NOT_LEADER_OR_FOLLOWER)?;
-    let partition =
-        topic.leader(id.partition).map_err(|error| errors::error_code(error.code, RequestKind::Fetch))?;
+    let partition = topic
+        .led_partition(id.partition)
+        .map_err(|error| errors::error_code(error.code, RequestKind::Fetch))?;
     check_epoch(&partition, known_epoch).map(|()| partition)
 }
 

@@ -85,7 +85,7 @@ fn described<T>(
         wanted.entry(name).or_default().extend(indexes);
     }
     let image = client.caller.image();
-    let topics = describe::visible(&client.caller, &image).filter_map(|topic| {
+    let topics = describe::visible_topics(&client.caller, &image).filter_map(|topic| {
         let indexes = if named.is_some() { Some(wanted.get(&*topic.name)?) } else { None };
         let partitions = topic
             .partitions

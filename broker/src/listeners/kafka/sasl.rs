@@ -141,7 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
             return Err(scram::OTHER_USER.into());
         }
         let password = self.password_of(user);
-        let permit = self.listener.plain_checks.account(&self.peer.to_string()).take(1).await;
+        let permit = self.listener.plain_checks.open_account(&self.peer.to_string()).reserve(1).await;
         let (given, known) = (given.to_owned(), Arc::clone(&password));
         let keys = blocking(move || {
             // The check holds the permit, because it continues if the client disconnects.

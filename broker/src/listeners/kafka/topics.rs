@@ -128,8 +128,8 @@ pub(super) async fn create_usable(
     create: CreateTopic,
     chosen: Assignment,
 ) -> Result<Arc<Topic>, RequestError> {
-    let topic = topics::create_on(&client.caller, create, chosen).await?;
-    topics::opened_everywhere(&client.caller.context, topic.id).await;
+    let topic = topics::create_with_replicas(&client.caller, create, chosen).await?;
+    topics::wait_for_isr_open(&client.caller.context, topic.id).await;
     Ok(topic)
 }
 
@@ -176,7 +176,7 @@ async fn grow_one(
     request: CreatePartitionsTopic,
     validate_only: bool,
 ) -> Result<(), Failure> {
-    let known = topics::find_managed(&client.caller, &request.name)?;
+    let known = topics::find_for_admin(&client.caller, &request.name)?;
     let count = request.count.max(0) as u32;
     if known.is_some_and(|topic| topic.partitions.len() == count as usize) {
         return Err(Failure::new(
@@ -187,11 +187,11 @@ async fn grow_one(
     let assignments = request.assignments.filter(|assignments| !assignments.is_empty());
     let chosen: Assignment = assignments.map(|all| all.iter().map(|one| brokers(&one.broker_ids)).collect());
     let is_chosen = chosen.is_some();
-    let topic = topics::grow(&client.caller, &request.name, count, chosen, validate_only)
+    let topic = topics::add_partitions(&client.caller, &request.name, count, chosen, validate_only)
         .await
         .map_err(|error| failure(error, is_chosen))?;
     if !validate_only {
-        topics::opened_everywhere(&client.caller.context, topic.id).await;
+        topics::wait_for_isr_open(&client.caller.context, topic.id).await;
     }
     Ok(())
 }
@@ -229,7 +229,7 @@ async fn delete_one(client: &Client, request: DeleteTopicState) -> Result<(Strin
     let unknown_id = || Failure::new(errors::UNKNOWN_TOPIC_ID, "no topic has this id");
     let name = match (&request.name, request.topic_id.is_nil()) {
         (Some(name), true) => name.to_string(),
-        (None, false) => describe::by_id(&client.caller, &image, topic_id(request.topic_id))
+        (None, false) => describe::topic_by_id(&client.caller, &image, topic_id(request.topic_id))
             .ok_or_else(unknown_id)?
             .name
             .to_string(),

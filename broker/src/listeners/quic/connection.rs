@@ -26,7 +26,7 @@ use crate::budget::{Budget, Reservation};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::login::{Login, REVOKED};
+use crate::handlers::login::{Login, REVOKED_MESSAGE};
 use crate::listeners::slots::{EVICTED, Slot, Slots};
 use crate::net::endpoint::{self, close_code};
 use crate::tls::clients;
@@ -48,7 +48,7 @@ pub(crate) async fn accept_all(endpoint: Endpoint, server: ServerConfig, context
             let _ = incoming.retry();
             continue;
         }
-        match handshakes.account(&incoming.remote_address().ip().to_string()).try_take(1) {
+        match handshakes.open_account(&incoming.remote_address().ip().to_string()).try_reserve(1) {
             Some(handshake) if !context.stopping.is_requested() => {
                 let (server, context, slots) =
                     (Arc::clone(&server), Arc::clone(&context), Arc::clone(&slots));
@@ -102,7 +102,7 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
     let login = match admit(&connection, &context).await {
         Ok(login) => login,
         // The user may be newer than the metadata of an isolated broker.
-        Err(REVOKED) if !*context.is_alive.borrow() => {
+        Err(REVOKED_MESSAGE) if !*context.is_alive.borrow() => {
             return connection.close(
                 close_code(ErrorCode::Unavailable),
                 b"the broker cannot check the certificate: it has no controller",
@@ -123,8 +123,8 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
     let session = Arc::new(Session::new(caller, login.clone(), connection.clone()));
     tokio::select! {
         () = serve_streams(&session, &connection, slot) => {}
-        () = context.cluster.removed() => close_as_removed(&connection, &context),
-        why = login.ended(&context) => {
+        () = context.cluster.wait_until_removed() => close_as_removed(&connection, &context),
+        why = login.wait_until_revoked(&context) => {
             tokio::time::sleep(REVOCATION_GRACE).await;
             connection.close(close_code(ErrorCode::NotAuthorized), why.as_bytes());
         }
@@ -144,7 +144,7 @@ fn close_as_removed(connection: &Connection, context: &Context) {
 /// Authenticates a client.
 async fn admit(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
     // The handshake requires no certificate, because joining brokers have none yet.
-    let chain = clients::chain(connection);
+    let chain = clients::peer_certificates(connection);
     match chain.is_empty() && context.settings.tls.anonymous {
         true => Ok(Login::without_credentials(clients::ANONYMOUS)),
         false => Login::by_certificate(context, &chain).await,
@@ -153,7 +153,7 @@ async fn admit(connection: &Connection, context: &Context) -> Result<Login, &'st
 
 async fn shake_hands(incoming: Incoming, server: &ServerConfig, context: &Context) -> Option<Connection> {
     let address = incoming.remote_address();
-    let (mut transport, budgets) = (endpoint::transport(address), context.memory.budgets);
+    let (mut transport, budgets) = (endpoint::transport_config(address), context.memory.budgets);
     transport
         .receive_window(budgets.connection_window_bytes.into())
         .stream_receive_window(budgets.stream_window_bytes.into());

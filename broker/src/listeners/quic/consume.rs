@@ -30,7 +30,9 @@ pub(super) async fn serve(
         Ok(reader) => {
             let mut credit = Credit::default();
             credit.grant(header.credit)?;
-            ConsumeStream { sent_range: reader.range(), reader, credit, send, caller }.run(recv).await
+            ConsumeStream { sent_range: reader.readable_range(), reader, credit, send, caller }
+                .run(recv)
+                .await
         }
         Err(diverging) => write(send, Answer::Diverging(diverging), Vec::new(), None).await,
     };
@@ -105,12 +107,12 @@ impl ConsumeStream<'_> {
                 tokio::task::coop::consume_budget().await;
                 continue;
             }
-            let range @ (_, high_watermark) = self.reader.range();
+            let range @ (_, high_watermark) = self.reader.readable_range();
             if self.reader.position() >= high_watermark && self.sent_range != range {
                 self.send_frames(Vec::new(), 0, false).await?;
             }
             tokio::select! {
-                changed = self.reader.changed() => changed?,
+                changed = self.reader.wait_for_change() => changed?,
                 received = self.credit.receive(recv) => received?,
                 _ = self.send.stopped() => return Err(StreamEnd::Gone),
             }
@@ -137,7 +139,7 @@ impl ConsumeStream<'_> {
         length: usize,
         is_cold: bool,
     ) -> Result<(), StreamEnd> {
-        self.sent_range = self.reader.range();
+        self.sent_range = self.reader.readable_range();
         let (log_start, high_watermark) = self.sent_range;
         let answer = Answer::Frames(Frames { length: length as u32, high_watermark, log_start });
         write(self.send, answer, frames, is_cold.then_some(&self.caller.cold_read)).await

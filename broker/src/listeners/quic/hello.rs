@@ -19,7 +19,7 @@ pub(super) async fn hello(session: &Session, request: &HelloRequest) -> Result<H
     }
     let mut login = session.login.lock().await;
     let renewed = match request.renews_certificate {
-        true => login.renew(&session.caller.context).await,
+        true => login.renew_certificate(&session.caller.context).await,
         false => Ok(None),
     };
     if login.has_expired() && !session.has_hello() {

@@ -48,9 +48,9 @@ pub(super) async fn write_paced(
 ) -> Result<Result<(), WriteError>, Stalled> {
     let mut pace = StallDetector::new(chunks.iter().map(Bytes::len).sum());
     while !chunks.is_empty() {
-        match pace.watch(accounts, send.write_chunks(chunks)).await? {
+        match pace.run_io(accounts, send.write_chunks(chunks)).await? {
             Ok(written) => {
-                pace.moved(written.bytes);
+                pace.record_progress(written.bytes);
                 chunks = &mut chunks[written.chunks..];
             }
             Err(error) => return Ok(Err(error)),

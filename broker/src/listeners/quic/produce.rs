@@ -24,8 +24,8 @@ use super::message::{self, StreamEnd};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
-use crate::handlers::produce::{self, Appender, Batch, Permission, check, check_len};
-use crate::handlers::validation::{Unvalidated, Validator};
+use crate::handlers::produce::{self, Appender, Batch, StreamPermission, check_batch, check_batch_len};
+use crate::handlers::validation::{UnvalidatedBatch, Validator};
 use crate::shard::ProduceReply;
 use crate::traces::AppendTrace;
 
@@ -43,9 +43,9 @@ pub(super) async fn serve(
     let metrics = &caller.context.metrics;
     let count = |error: &RequestError| {
         metrics.produce_refused.increment(1);
-        metrics.produce_errors.of(&error.code.name()).increment(1);
+        metrics.produce_errors.for_key(&error.code.name()).increment(1);
     };
-    let (appender, permission, opened) = produce::open(caller, &header).inspect_err(count)?;
+    let (appender, permission, opened) = produce::open_stream(caller, &header).inspect_err(count)?;
     let served = match open(opened, send).await {
         Ok(()) => exchange(caller, &appender, permission, &header, send, recv).await,
         Err(end) => Err(end),
@@ -68,7 +68,7 @@ async fn open(opened: Opened, send: &mut SendStream) -> Result<(), StreamEnd> {
 async fn exchange(
     caller: &Caller,
     appender: &Appender<'_>,
-    mut permission: Permission<'_>,
+    mut permission: StreamPermission<'_>,
     header: &ProduceHeader,
     send: &mut SendStream,
     recv: &mut RecvStream,
@@ -82,7 +82,7 @@ async fn exchange(
     let received = async {
         tokio::select! {
             biased;
-            error = permission.revoked() => Err(error.into()),
+            error = permission.wait_until_revoked() => Err(error.into()),
             received = batches.receive_all(recv, reply) => received,
         }
     };
@@ -127,7 +127,7 @@ impl InFlight {
         self.window.add_permits(reply.is_ok().into());
         let (since, trace) = self.since.lock().unwrap_or_else(PoisonError::into_inner).pop_front()?;
         if let Some(trace) = trace {
-            trace.answered(reply);
+            trace.on_reply(reply);
         }
         Some(since)
     }
@@ -151,7 +151,7 @@ impl BatchReceiver<'_> {
         reply: mpsc::Sender<ProduceReply>,
     ) -> Result<(), StreamEnd> {
         let mut stopping = self.context.stopping.clone();
-        let mut stop = pin!(stopping.requested());
+        let mut stop = pin!(stopping.wait_for_stop());
         loop {
             if self.header.acks != Acks::None {
                 self.in_flight.admit().await;
@@ -165,9 +165,9 @@ impl BatchReceiver<'_> {
             let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;
             let batch = received.map_err(|_| message::too_slow("a batch"))??;
             // The native protocol allows records without a key in a compacted topic.
-            for batch in self.validator.validate(vec![Unvalidated { batch, needs_keys: false }]).await? {
+            for batch in self.validator.validate(vec![UnvalidatedBatch { batch, needs_keys: false }]).await? {
                 let batch = batch.map_err(RequestError::from)?;
-                let trace = self.appender.trace(&batch);
+                let trace = self.appender.start_trace(&batch);
                 if self.header.acks != Acks::None {
                     self.in_flight.received(trace);
                 }
@@ -205,12 +205,12 @@ fn batch_len(prefix: &[u8; PREFIX_LEN], message_bytes_max: usize) -> Result<usiz
     let Some(len) = usize::try_from(field).ok().map(|len| len + PREFIX_LEN) else {
         return Err(RequestError::new(ErrorCode::InvalidBatch, BatchError::Length(field.into()).to_string()));
     };
-    check_len(len, message_bytes_max).map(|()| len)
+    check_batch_len(len, message_bytes_max).map(|()| len)
 }
 
-/// As [`check`], and verifies that the batch has the stream's producer id and epoch.
+/// As [`check_batch`], and verifies that the batch has the stream's producer id and epoch.
 fn check_stream_batch(batch: &[u8], producer: Option<ProducerIdentity>) -> Result<BatchHeader, RequestError> {
-    let (header, numbering) = check(batch)?;
+    let (header, numbering) = check_batch(batch)?;
     if numbering.map(|numbering| numbering.producer) != producer {
         let message = "the batch names another producer than its stream";
         return Err(RequestError::new(ErrorCode::InvalidBatch, message));

@@ -33,7 +33,7 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
     let metrics = &session.caller.context.metrics;
     metrics.requests.increment(1);
     let code = outcome.as_ref().map_or_else(|error| error.code.name(), |_| "OK");
-    metrics.responses.of(&(kind, code)).increment(1);
+    metrics.responses.for_key(&(kind, code)).increment(1);
     if outcome.is_err() {
         metrics.requests_failed.increment(1);
     }
@@ -115,7 +115,7 @@ impl<'a> Memory<'a> {
             return None;
         }
         let of_connection = session.rpc_bytes.acquire_many(bytes as u32).await.ok()?;
-        Some(Memory { _of_broker: session.rpc_memory.take(bytes).await, _of_connection: of_connection })
+        Some(Memory { _of_broker: session.rpc_memory.reserve(bytes).await, _of_connection: of_connection })
     }
 }
 

@@ -10,7 +10,7 @@ use super::permits::StreamPermits;
 use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
-use crate::handlers::login::{Login, REVOKED};
+use crate::handlers::login::{Login, REVOKED_MESSAGE};
 
 pub(super) struct Session {
     pub(super) caller: Caller,
@@ -32,7 +32,7 @@ impl Session {
         Session {
             requests: Semaphore::new(limits::RPC_CONNECTION_REQUESTS),
             rpc_bytes: Semaphore::new(limits::RPC_CONNECTION_BYTES),
-            rpc_memory: caller.context.memory.rpc.account(&caller.principal),
+            rpc_memory: caller.context.memory.rpc.open_account(&caller.principal),
             caller,
             login: Mutex::new(login),
             connection,
@@ -45,7 +45,7 @@ impl Session {
     pub(super) async fn check_login(&self) -> Result<(), RequestError> {
         match self.login.lock().await.is_valid(&self.caller.image()) {
             true => Ok(()),
-            false => Err(RequestError::new(ErrorCode::NotAuthorized, REVOKED)),
+            false => Err(RequestError::new(ErrorCode::NotAuthorized, REVOKED_MESSAGE)),
         }
     }
 

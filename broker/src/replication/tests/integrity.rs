@@ -17,14 +17,14 @@ const RECORDS: u64 = 30;
 
 impl Cluster {
     /// Creates a partition with records on all three disks.
-    async fn filled(&self, config: &[(&str, &str)]) -> TopicPartition {
+    async fn create_filled(&self, config: &[(&str, &str)]) -> TopicPartition {
         let config: Vec<_> = config.iter().copied().chain([("min.insync.replicas", "2")]).collect();
-        let id = partition(self.create("flights", 1, &config).await, 0);
-        let handle = self.leading(id).await;
+        let id = partition(self.create_topic("flights", 1, &config).await, 0);
+        let handle = self.wait_for_leader(id).await;
         for number in 0..RECORDS {
             produce(&handle, &format!("record {number} {}", "x".repeat(3_000))).await.expect("acknowledged");
         }
-        self.until_same(id).await;
+        self.wait_for_same_logs(id).await;
         id
     }
 
@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     /// Flips a bit in the middle of a partition's first segment.
-    fn damage(&self, broker: u32, id: TopicPartition) {
+    fn corrupt_segment(&self, broker: u32, id: TopicPartition) {
         let disk = &self.disks[&broker];
         let dir = dir_of(id);
         let names = disk.list(&dir).expect("the partition has a directory");
@@ -51,17 +51,17 @@ impl Cluster {
     }
 
     /// Waits until the replica is back in the ISR, trusted, and identical to its leader.
-    async fn until_fetched_again(&self, broker: u32, id: TopicPartition) {
-        self.until("it is in sync again, and trusted", |cluster| {
+    async fn wait_for_refetch(&self, broker: u32, id: TopicPartition) {
+        self.wait_until("it is in sync again, and trusted", |cluster| {
             let partitions = cluster.brokers[&broker].shards.partitions();
-            cluster.in_sync(id) == 3 && partitions.suspects().is_empty()
+            cluster.isr_size(id) == 3 && partitions.suspects().is_empty()
         })
         .await;
-        self.until_same(id).await;
+        self.wait_for_same_logs(id).await;
         assert_eq!(*self.handle(broker, id).state(), PartitionState::Online);
-        let handle = self.leading(id).await;
+        let handle = self.wait_for_leader(id).await;
         produce(&handle, "afterwards").await.expect("acknowledged");
-        self.until_same(id).await;
+        self.wait_for_same_logs(id).await;
     }
 }
 
@@ -88,13 +88,13 @@ async fn read_all(handle: &PartitionHandle) -> Result<(), ErrorCode> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_log_found_damaged_at_the_start_is_fetched_again_and_trusted() {
     let mut cluster = Cluster::start().await;
-    let id = cluster.filled(&[]).await;
+    let id = cluster.create_filled(&[]).await;
     let broker = cluster.leader(id).expect("there is a leader");
     cluster.crash(broker).await;
-    cluster.damage(broker, id);
+    cluster.corrupt_segment(broker, id);
     cluster.start_broker(broker).await;
     assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
-    cluster.until_fetched_again(broker, id).await;
+    cluster.wait_for_refetch(broker, id).await;
     // The suspicion does not return after a restart.
     cluster.restart_broker(broker).await;
     assert_eq!(cluster.brokers[&broker].shards.partitions().suspects(), []);
@@ -103,28 +103,30 @@ async fn a_log_found_damaged_at_the_start_is_fetched_again_and_trusted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_that_a_reader_finds_takes_a_follower_out_until_it_was_fetched_again() {
     let cluster = Cluster::start().await;
-    let id = cluster.filled(&[]).await;
+    let id = cluster.create_filled(&[]).await;
     let broker = cluster.follower(id);
-    cluster.damage(broker, id);
+    cluster.corrupt_segment(broker, id);
     let before = cluster.metadata.image().partition(id).expect("it exists").partition_epoch;
     assert_eq!(read_all(&cluster.handle(broker, id)).await, Err(ErrorCode::NotLeader));
     let has_left = |cluster: &Cluster| {
         cluster.metadata.image().partition(id).is_some_and(|known| known.partition_epoch > before)
     };
-    cluster.until("it left", has_left).await;
-    cluster.until_fetched_again(broker, id).await;
+    cluster.wait_until("it left", has_left).await;
+    cluster.wait_for_refetch(broker, id).await;
     assert_eq!(read_all(&cluster.handle(broker, id)).await, Ok(()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_log_is_damaged_leads_no_more_and_follows() {
     let cluster = Cluster::start().await;
-    let id = cluster.filled(&[]).await;
+    let id = cluster.create_filled(&[]).await;
     let broker = cluster.leader(id).expect("there is a leader");
-    cluster.damage(broker, id);
+    cluster.corrupt_segment(broker, id);
     assert_eq!(read_all(&cluster.handle(broker, id)).await, Err(ErrorCode::NotLeader));
-    cluster.until("another leads", |cluster| cluster.leader(id).is_some_and(|leader| leader != broker)).await;
-    cluster.until_fetched_again(broker, id).await;
+    cluster
+        .wait_until("another leads", |cluster| cluster.leader(id).is_some_and(|leader| leader != broker))
+        .await;
+    cluster.wait_for_refetch(broker, id).await;
     assert_ne!(cluster.leader(id), Some(broker));
 }
 
@@ -132,7 +134,7 @@ async fn a_leader_whose_log_is_damaged_leads_no_more_and_follows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreadable_log_is_replaced_after_leaving_the_isr() {
     let mut cluster = Cluster::start().await;
-    let id = cluster.filled(&[]).await;
+    let id = cluster.create_filled(&[]).await;
     let broker = cluster.leader(id).expect("there is a leader");
     for is_damaged in [true, false] {
         cluster.crash(broker).await;
@@ -144,19 +146,19 @@ async fn unreadable_log_is_replaced_after_leaving_the_isr() {
         cluster.start_broker(broker).await;
         // A missing log that the controller no longer counts on is treated as new.
         assert_eq!(cluster.registered_suspects[&broker].contains(&id), is_damaged);
-        cluster.until_fetched_again(broker, id).await;
+        cluster.wait_for_refetch(broker, id).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unclean_stop_without_syncs_makes_a_replica_suspect_until_it_caught_up() {
     let mut cluster = Cluster::start().await;
-    let id = cluster.filled(&[("sync", "interval")]).await;
+    let id = cluster.create_filled(&[("sync", "interval")]).await;
     let broker = cluster.leader(id).expect("there is a leader");
     for _ in 0..2 {
         cluster.restart_broker(broker).await;
         assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
-        cluster.until_fetched_again(broker, id).await;
+        cluster.wait_for_refetch(broker, id).await;
     }
 }
 
@@ -164,21 +166,21 @@ async fn an_unclean_stop_without_syncs_makes_a_replica_suspect_until_it_caught_u
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_whose_sync_failed_leads_no_more_and_is_fetched_again() {
     let mut cluster = Cluster::start().await;
-    let id = cluster.filled(&[]).await;
+    let id = cluster.create_filled(&[]).await;
     for broker in [cluster.follower(id), cluster.leader(id).expect("there is a leader")] {
         cluster.disks[&broker].inject(Fault::SyncFails { nth: 1 });
         let before = files_of(&cluster, broker, id);
         // Either the two others commit it, or the failing leader rejects it.
-        let _ = produce(&cluster.leading(id).await, "not on all disks").await;
+        let _ = produce(&cluster.wait_for_leader(id).await, "not on all disks").await;
         let is_elsewhere = |cluster: &Cluster| {
             files_of(cluster, broker, id).is_disjoint(&before) && cluster.is_in_sync(broker, id)
         };
-        cluster.until("it is back with other files", is_elsewhere).await;
+        cluster.wait_until("it is back with other files", is_elsewhere).await;
         assert_ne!(cluster.leader(id), Some(broker));
-        cluster.until_fetched_again(broker, id).await;
+        cluster.wait_for_refetch(broker, id).await;
         cluster.restart_broker(broker).await;
         assert_eq!(cluster.brokers[&broker].shards.partitions().suspects(), []);
-        cluster.until_fetched_again(broker, id).await;
+        cluster.wait_for_refetch(broker, id).await;
     }
 }
 
@@ -191,37 +193,37 @@ fn files_of(cluster: &Cluster, broker: u32, id: TopicPartition) -> BTreeSet<Stri
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_fails_again_is_left_alone_until_the_next_start() {
     let mut cluster = Cluster::start().await;
-    let id = cluster.filled(&[]).await;
+    let id = cluster.create_filled(&[]).await;
     let broker = cluster.follower(id);
     // Fail the record's sync, and one of the many during the refetch.
     let last = cluster.disks[&broker].counters().syncs + 8;
     for nth in [1, 8] {
         cluster.disks[&broker].inject(Fault::SyncFails { nth });
     }
-    let handle = cluster.leading(id).await;
+    let handle = cluster.wait_for_leader(id).await;
     produce(&handle, "not on all disks").await.expect("two suffice");
     let has_failed_for_good = |cluster: &Cluster| {
         let state = cluster.handle(broker, id).state();
         let is_over = cluster.disks[&broker].counters().syncs >= last;
         is_over && matches!(*state, PartitionState::Failed { .. }) && !cluster.is_in_sync(broker, id)
     };
-    cluster.until("it failed", has_failed_for_good).await;
+    cluster.wait_until("it failed", has_failed_for_good).await;
     cluster.restart_broker(broker).await;
     assert!(cluster.registered_suspects[&broker].contains(&id), "it was registered as suspect");
-    cluster.until_fetched_again(broker, id).await;
+    cluster.wait_for_refetch(broker, id).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_found_by_scrubbing_is_refetched() {
-    let cluster = Cluster::scrubbed_every(Duration::from_millis(50)).await;
-    let id = cluster.filled(&[("segment.bytes", "65536")]).await;
+    let cluster = Cluster::start_with_scrubbing(Duration::from_millis(50)).await;
+    let id = cluster.create_filled(&[("segment.bytes", "65536")]).await;
     for broker in [cluster.follower(id), cluster.leader(id).expect("there is a leader")] {
         let epoch =
             |cluster: &Cluster| cluster.metadata.image().partition(id).expect("it exists").partition_epoch;
         let before = epoch(&cluster);
-        cluster.damage(broker, id);
-        cluster.until("it left", |cluster| epoch(cluster) > before).await;
-        cluster.until_fetched_again(broker, id).await;
+        cluster.corrupt_segment(broker, id);
+        cluster.wait_until("it left", |cluster| epoch(cluster) > before).await;
+        cluster.wait_for_refetch(broker, id).await;
         assert_ne!(cluster.leader(id), Some(broker));
         assert_eq!(read_all(&cluster.handle(broker, id)).await, Ok(()));
     }
@@ -231,22 +233,22 @@ async fn damage_found_by_scrubbing_is_refetched() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replica_with_a_different_chain_is_refetched() {
     let mut cluster = Cluster::start().await;
-    let id = cluster.filled(&[]).await;
+    let id = cluster.create_filled(&[]).await;
     let broker = cluster.follower(id);
     let leader_epoch = cluster.metadata.image().partition(id).expect("it exists").leader_epoch;
     cluster.crash(broker).await;
-    write_another_history(&cluster.disks[&broker], id, leader_epoch);
+    write_divergent_log(&cluster.disks[&broker], id, leader_epoch);
     cluster.start_broker(broker).await;
-    cluster.until_same(id).await;
-    cluster.until_fetched_again(broker, id).await;
+    cluster.wait_for_same_logs(id).await;
+    cluster.wait_for_refetch(broker, id).await;
 }
 
-fn write_another_history(disk: &SimDisk, id: TopicPartition, leader_epoch: LeaderEpoch) {
+fn write_divergent_log(disk: &SimDisk, id: TopicPartition, leader_epoch: LeaderEpoch) {
     let dir = dir_of(id);
     quire_storage::remove_log(disk, &dir).expect("it goes");
     let mut log = open_log(disk, id);
-    let text = |number| batch(&format!("another {number} {}", "y".repeat(3_000)));
-    write(&mut log, leader_epoch, (0..RECORDS).map(text));
+    let text = |number| test_batch(&format!("another {number} {}", "y".repeat(3_000)));
+    append_batches(&mut log, leader_epoch, (0..RECORDS).map(text));
     log.close().expect("nothing is under way");
 }
 
@@ -255,12 +257,12 @@ fn write_another_history(disk: &SimDisk, id: TopicPartition, leader_epoch: Leade
 async fn replica_that_compacted_a_divergent_tail_is_refetched() {
     let mut cluster = Cluster::start().await;
     // Otherwise the follower would keep its committed records.
-    let id = cluster.filled(&[("unclean.leader.election.enable", "true")]).await;
+    let id = cluster.create_filled(&[("unclean.leader.election.enable", "true")]).await;
     let broker = cluster.follower(id);
     let leader_epoch = cluster.metadata.image().partition(id).expect("it exists").leader_epoch;
     cluster.crash(broker).await;
     let mut log = open_log(&cluster.disks[&broker], id);
-    write(&mut log, leader_epoch, (0..10).map(|_| keyed_batch("y".repeat(3_000))));
+    append_batches(&mut log, leader_epoch, (0..10).map(|_| keyed_batch("y".repeat(3_000))));
     // By this time the active segment is old enough to be rolled.
     let now = Timestamp(i64::MAX);
     log.retain(now, None, None);
@@ -272,7 +274,7 @@ async fn replica_that_compacted_a_divergent_tail_is_refetched() {
     log.close().expect("nothing is under way");
     let before = files_of(&cluster, broker, id);
     cluster.start_broker(broker).await;
-    cluster.until_fetched_again(broker, id).await;
+    cluster.wait_for_refetch(broker, id).await;
     assert!(files_of(&cluster, broker, id).is_disjoint(&before), "it was cut");
 }
 
@@ -288,7 +290,7 @@ fn open_log(disk: &SimDisk, id: TopicPartition) -> Log {
     opened.expect("nothing is damaged").0
 }
 
-fn write(log: &mut Log, leader_epoch: LeaderEpoch, batches: impl Iterator<Item = Vec<u8>>) {
+fn append_batches(log: &mut Log, leader_epoch: LeaderEpoch, batches: impl Iterator<Item = Vec<u8>>) {
     for bytes in batches {
         let mut batches = vec![NewBatch {
             header: BatchHeader::check(&bytes).expect("just built"),

@@ -38,7 +38,7 @@ use crate::shard::{
 use crate::tls::authority::{Authority, new_key};
 use crate::tls::certificates::Identity;
 use crate::tls::clients::BrokerCertificate;
-use crate::tls::peers::{Revoked, broker_subject};
+use crate::tls::peers::{RevokedSerials, broker_subject};
 use crate::tls::trust::Trust;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,28 +63,29 @@ impl SharedMetadata {
     }
 
     /// Returns the brokers' requests, in order.
-    pub(crate) fn proposed(&self) -> Vec<Request> {
+    pub(crate) fn proposals(&self) -> Vec<Request> {
         self.proposed.lock().expect("not poisoned").clone()
     }
 
     /// Registers and unfences a broker, and returns its epoch.
     pub(crate) fn register(&self, broker: RegisterBroker) -> u64 {
         let id = broker.broker;
-        let Ok(Response::BrokerRegistered { epoch }) = self.ask(Request::RegisterBroker(broker)) else {
+        let Ok(Response::BrokerRegistered { epoch }) = self.apply_request(Request::RegisterBroker(broker))
+        else {
             panic!("it is registered");
         };
-        self.ask(Request::UnfenceBroker { broker: id, epoch }).expect("it is unfenced");
+        self.apply_request(Request::UnfenceBroker { broker: id, epoch }).expect("it is unfenced");
         epoch
     }
 
     pub(crate) fn create_topic(&self, request: CreateTopic) -> TopicId {
-        match self.ask(Request::CreateTopic(request)) {
+        match self.apply_request(Request::CreateTopic(request)) {
             Ok(Response::Topic(topic)) => topic.id,
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn ask(&self, request: Request) -> Result<Response, ProposeError> {
+    pub(crate) fn apply_request(&self, request: Request) -> Result<Response, ProposeError> {
         let mut decider = self.decider.lock().expect("not poisoned");
         let (controller, random) = &mut *decider;
         let decision = controller.decide(Timestamp(1_000), random, request)?;
@@ -99,7 +100,7 @@ impl SharedMetadata {
 impl Metadata for SharedMetadata {
     fn propose(&self, request: Request) -> BoxFuture<'static, Result<Response, ProposeError>> {
         self.proposed.lock().expect("not poisoned").push(request.clone());
-        let result = self.ask(request);
+        let result = self.apply_request(request);
         Box::pin(async move { result })
     }
 
@@ -117,7 +118,7 @@ impl Metadata for SharedMetadata {
 }
 
 /// Returns a broker's registration. Each `incarnation` stands for one process.
-pub(crate) fn broker(id: u32, incarnation: u8) -> RegisterBroker {
+pub(crate) fn test_broker(id: u32, incarnation: u8) -> RegisterBroker {
     RegisterBroker {
         cluster_id: "c".to_owned(),
         broker: BrokerId(id),
@@ -135,7 +136,7 @@ impl PeerService for Service {
         Box::pin(std::future::pending())
     }
 
-    fn stream(
+    fn serve_stream(
         &self,
         from: BrokerId,
         _kind: StreamKind,
@@ -173,14 +174,14 @@ struct Broker {
 impl Cluster {
     async fn start() -> Cluster {
         // Long enough not to happen during a test.
-        Cluster::scrubbed_every(Duration::from_secs(3600)).await
+        Cluster::start_with_scrubbing(Duration::from_secs(3600)).await
     }
 
-    async fn scrubbed_every(scrub_interval: Duration) -> Cluster {
-        Cluster::maintained_every(scrub_interval, ShardsOptions::RETENTION_INTERVAL).await
+    async fn start_with_scrubbing(scrub_interval: Duration) -> Cluster {
+        Cluster::start_with_intervals(scrub_interval, ShardsOptions::RETENTION_INTERVAL).await
     }
 
-    async fn maintained_every(scrub_interval: Duration, retention_interval: Duration) -> Cluster {
+    async fn start_with_intervals(scrub_interval: Duration, retention_interval: Duration) -> Cluster {
         let mut cluster = Cluster {
             metadata: SharedMetadata::new(),
             authority: Authority::create().expect("made"),
@@ -211,7 +212,7 @@ impl Cluster {
             listen: "127.0.0.1:0".parse().expect("an address"),
             trust: Arc::new(Trust::new(&self.authority.pem).expect("usable")),
             certificate: Arc::new(BrokerCertificate::new(&identity, &self.authority.pem).expect("usable")),
-            revoked: Arc::<Revoked>::default(),
+            revoked: Arc::<RevokedSerials>::default(),
             reset_key: ResetKey([id as u8; ResetKey::LEN]),
             sockets: Default::default(),
             control: Handle::current(),
@@ -247,7 +248,7 @@ impl Cluster {
         let shards = Shards::start(options, metadata.clone()).expect("threads start");
         let partitions = shards.partitions();
         peers.serve(Arc::new(Service(partitions.clone())));
-        let replicas = Replicas {
+        let replicas = ReplicationTask {
             broker,
             metadata: metadata.clone(),
             router: partitions.router().clone(),
@@ -255,13 +256,13 @@ impl Cluster {
         };
         let replicas = tokio::spawn(replicas.run(wanted));
         self.starts += 1;
-        partitions.all_opened().await;
+        partitions.wait_all_open().await;
         let suspects = partitions.suspects();
         let registration = RegisterBroker {
             suspects: suspects.clone(),
             host: "127.0.0.1".to_owned(),
             port: 1,
-            ..self::broker(id, self.starts)
+            ..self::test_broker(id, self.starts)
         };
         registered.send_replace(Some(metadata.register(registration)));
         self.registered_suspects.insert(id, suspects);
@@ -283,12 +284,12 @@ impl Cluster {
         self.disks.insert(id, disk);
         let broker = BrokerId(id);
         let epoch = self.metadata.image().broker(broker).expect("it was registered").epoch;
-        self.metadata.ask(Request::FenceBroker { broker, epoch }).expect("it is fenced");
+        self.metadata.apply_request(Request::FenceBroker { broker, epoch }).expect("it is fenced");
         // Let its threads end. They write to the old disk, not to the fork.
         tokio::spawn(shards.close());
     }
 
-    async fn create(&self, name: &str, partitions: u32, config: &[(&str, &str)]) -> TopicId {
+    async fn create_topic(&self, name: &str, partitions: u32, config: &[(&str, &str)]) -> TopicId {
         let config = config.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
         let request = CreateTopic { name: name.into(), partitions, config, ..CreateTopic::default() };
         self.metadata.create_topic(CreateTopic { replicas: Some(3), ..request })
@@ -299,17 +300,17 @@ impl Cluster {
         image.partition(id)?.leader.map(|leader| leader.0)
     }
 
-    fn in_sync(&self, id: TopicPartition) -> usize {
+    fn isr_size(&self, id: TopicPartition) -> usize {
         self.metadata.image().partition(id).map_or(0, |partition| partition.in_sync.len())
     }
 
     /// Waits until the partition's leader leads, and returns its handle.
-    async fn leading(&self, id: TopicPartition) -> PartitionHandle {
+    async fn wait_for_leader(&self, id: TopicPartition) -> PartitionHandle {
         let found = async {
             loop {
                 if let Some(leader) = self.leader(id)
                     && let Some(broker) = self.brokers.get(&leader)
-                    && let Ok(handle) = broker.shards.partitions().find(id)
+                    && let Ok(handle) = broker.shards.partitions().leader_replica(id)
                 {
                     return handle;
                 }
@@ -319,7 +320,7 @@ impl Cluster {
         timeout(TIMEOUT, found).await.expect("there is a leader")
     }
 
-    async fn until(&self, what: &str, mut is_so: impl FnMut(&Cluster) -> bool) {
+    async fn wait_until(&self, what: &str, mut is_so: impl FnMut(&Cluster) -> bool) {
         let waited = async {
             while !is_so(self) {
                 sleep(Duration::from_millis(5)).await;
@@ -329,9 +330,9 @@ impl Cluster {
     }
 
     /// Waits until all replicas have the same committed log.
-    async fn until_same(&self, id: TopicPartition) {
-        self.until("all replicas are the same", |cluster| {
-            let logs: Vec<_> = cluster.brokers.values().map(|broker| log_of(broker, id)).collect();
+    async fn wait_for_same_logs(&self, id: TopicPartition) {
+        self.wait_until("all replicas are the same", |cluster| {
+            let logs: Vec<_> = cluster.brokers.values().map(|broker| committed_chains(broker, id)).collect();
             logs.iter().all(|log| log.is_some() && *log == logs[0])
         })
         .await;
@@ -339,7 +340,7 @@ impl Cluster {
 }
 
 /// Returns the chain hashes of all frames, if all are committed.
-fn log_of(broker: &Broker, id: TopicPartition) -> Option<Vec<Chain>> {
+fn committed_chains(broker: &Broker, id: TopicPartition) -> Option<Vec<Chain>> {
     let handle = broker.shards.partitions().find_replica(id).ok()?;
     let reader = handle.reader();
     let (mut next, end) = (reader.log_start(), reader.high_watermark());
@@ -361,7 +362,7 @@ fn log_of(broker: &Broker, id: TopicPartition) -> Option<Vec<Chain>> {
     Some(chains)
 }
 
-pub(crate) fn batch(text: &str) -> Vec<u8> {
+pub(crate) fn test_batch(text: &str) -> Vec<u8> {
     let mut builder = BatchBuilder::new(Compression::None);
     let record = Record { value: Some(text.to_owned().into()), ..Record::default() };
     builder.push(&record, Timestamp(1)).expect("a small record fits");
@@ -387,7 +388,7 @@ pub(crate) fn produce_request(
 }
 
 async fn send(handle: &PartitionHandle, text: &str, acks: Acks) -> mpsc::Receiver<ProduceReply> {
-    send_batch(handle, batch(text), acks).await
+    send_batch(handle, test_batch(text), acks).await
 }
 
 async fn send_batch(handle: &PartitionHandle, batch: Vec<u8>, acks: Acks) -> mpsc::Receiver<ProduceReply> {
@@ -413,28 +414,28 @@ fn partition(topic: TopicId, index: u32) -> TopicPartition {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn acked_records_are_on_every_replica() {
     let cluster = Cluster::start().await;
-    let topic = cluster.create("flights", 3, &[("min.insync.replicas", "2")]).await;
+    let topic = cluster.create_topic("flights", 3, &[("min.insync.replicas", "2")]).await;
     for index in 0..3 {
         let id = partition(topic, index);
-        let handle = cluster.leading(id).await;
+        let handle = cluster.wait_for_leader(id).await;
         for number in 0..20 {
             let (offset, on_disk) =
                 produce(&handle, &format!("record {number}")).await.expect("acknowledged");
             assert_eq!(offset, Offset(number));
             assert_eq!(on_disk, 3, "three were in sync");
         }
-        cluster.until_same(id).await;
+        cluster.wait_for_same_logs(id).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dead_leader_is_replaced_nothing_is_lost_and_it_comes_back_as_a_follower() {
     let mut cluster = Cluster::start().await;
-    let topic = cluster.create("flights", 1, &[("min.insync.replicas", "2")]).await;
+    let topic = cluster.create_topic("flights", 1, &[("min.insync.replicas", "2")]).await;
     let id = partition(topic, 0);
     let mut sent = 0;
     for round in 0..3 {
-        let handle = cluster.leading(id).await;
+        let handle = cluster.wait_for_leader(id).await;
         for _ in 0..10 {
             let (offset, _) = produce(&handle, "record").await.expect("acknowledged");
             assert_eq!(offset, Offset(sent), "round {round}: nothing acknowledged is lost");
@@ -442,13 +443,13 @@ async fn a_dead_leader_is_replaced_nothing_is_lost_and_it_comes_back_as_a_follow
         }
         let leader = cluster.leader(id).expect("there is a leader");
         cluster.crash(leader).await;
-        let handle = cluster.leading(id).await;
+        let handle = cluster.wait_for_leader(id).await;
         let (offset, on_disk) = produce(&handle, "meanwhile").await.expect("two are in sync");
         assert_eq!((offset, on_disk), (Offset(sent), 2));
         sent += 1;
         cluster.start_broker(leader).await;
-        cluster.until("three are in sync again", |cluster| cluster.in_sync(id) == 3).await;
-        cluster.until_same(id).await;
+        cluster.wait_until("three are in sync again", |cluster| cluster.isr_size(id) == 3).await;
+        cluster.wait_for_same_logs(id).await;
     }
 }
 
@@ -457,9 +458,9 @@ async fn a_dead_leader_is_replaced_nothing_is_lost_and_it_comes_back_as_a_follow
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deposed_leader_truncates_its_uncommitted_records() {
     let cluster = Cluster::start().await;
-    let topic = cluster.create("flights", 1, &[("min.insync.replicas", "2")]).await;
+    let topic = cluster.create_topic("flights", 1, &[("min.insync.replicas", "2")]).await;
     let id = partition(topic, 0);
-    let handle = cluster.leading(id).await;
+    let handle = cluster.wait_for_leader(id).await;
     produce(&handle, "committed").await.expect("acknowledged");
     let old = cluster.leader(id).expect("there is a leader");
     // Disconnect the followers, so that the next record stays on the leader and is not acknowledged.
@@ -468,14 +469,14 @@ async fn deposed_leader_truncates_its_uncommitted_records() {
         cluster.brokers[follower].peers.forget(BrokerId(old));
     }
     let mut lost = send(&handle, "alone", Acks::All).await;
-    cluster.until("the leader has it", |_| handle.reader().end_offset() == Offset(2)).await;
+    cluster.wait_until("the leader has it", |_| handle.reader().end_offset() == Offset(2)).await;
     assert!(lost.try_recv().is_err(), "no follower has it");
     // Fence the leader. Its successor does not have the record.
     let epoch = cluster.metadata.image().broker(BrokerId(old)).expect("registered").epoch;
-    cluster.metadata.ask(Request::FenceBroker { broker: BrokerId(old), epoch }).expect("fenced");
+    cluster.metadata.apply_request(Request::FenceBroker { broker: BrokerId(old), epoch }).expect("fenced");
     let result = timeout(TIMEOUT, lost.recv()).await.expect("in time").expect("answered");
     assert_eq!(result.map(|ack| ack.base_offset).map_err(|error| error.code), Err(ErrorCode::LeadershipLost));
-    let handle = cluster.leading(id).await;
+    let handle = cluster.wait_for_leader(id).await;
     assert_ne!(cluster.leader(id), Some(old));
     let (offset, _) = produce(&handle, "instead").await.expect("acknowledged");
     assert_eq!(offset, Offset(1));
@@ -484,9 +485,12 @@ async fn deposed_leader_truncates_its_uncommitted_records() {
         let address = HostPort { host: "127.0.0.1".to_owned(), port: address.port() };
         cluster.brokers[follower].peers.set_address(BrokerId(old), address);
     }
-    cluster.metadata.ask(Request::UnfenceBroker { broker: BrokerId(old), epoch }).expect("unfenced");
-    cluster.until("all are in sync", |cluster| cluster.in_sync(id) == 3).await;
-    cluster.until_same(id).await;
+    cluster
+        .metadata
+        .apply_request(Request::UnfenceBroker { broker: BrokerId(old), epoch })
+        .expect("unfenced");
+    cluster.wait_until("all are in sync", |cluster| cluster.isr_size(id) == 3).await;
+    cluster.wait_for_same_logs(id).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -496,20 +500,20 @@ async fn lagging_follower_shrinks_the_isr_and_blocks_writes_until_it_returns() {
     for id in 0..3 {
         cluster.restart_broker(id).await;
     }
-    let topic = cluster.create("flights", 1, &[("min.insync.replicas", "3")]).await;
+    let topic = cluster.create_topic("flights", 1, &[("min.insync.replicas", "3")]).await;
     let id = partition(topic, 0);
-    let handle = cluster.leading(id).await;
+    let handle = cluster.wait_for_leader(id).await;
     produce(&handle, "one").await.expect("acknowledged");
     let follower = (0..3).find(|broker| cluster.leader(id) != Some(*broker)).expect("two follow");
     // The controller considers the follower alive, but its streams are dead.
     cluster.brokers[&follower].replicas.abort();
     cluster.brokers[&follower].peers.close().await;
     let mut waiting = send(&handle, "two", Acks::All).await;
-    cluster.until("the laggard left", |cluster| cluster.in_sync(id) == 2).await;
-    cluster.until("the leader publishes it", |_| !handle.role().has_enough_replicas).await;
+    cluster.wait_until("the laggard left", |cluster| cluster.isr_size(id) == 2).await;
+    cluster.wait_until("the leader publishes it", |_| !handle.role().has_enough_replicas).await;
     assert_eq!(produce(&handle, "three").await, Err(ErrorCode::NotEnoughReplicas));
     cluster.restart_broker(follower).await;
     let result = timeout(TIMEOUT, waiting.recv()).await.expect("in time").expect("answered");
     assert_eq!(result.expect("committed in the end").base_offset, Offset(1));
-    cluster.until_same(id).await;
+    cluster.wait_for_same_logs(id).await;
 }

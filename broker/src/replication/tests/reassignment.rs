@@ -9,11 +9,11 @@ use crate::shard::PartitionState;
 
 impl Cluster {
     /// Creates and fills a topic of which each broker holds some partitions but not all.
-    async fn spread(&self) -> TopicId {
+    async fn create_spread_topic(&self) -> TopicId {
         let request = CreateTopic { name: "flights".into(), partitions: 6, ..CreateTopic::default() };
         let topic = self.metadata.create_topic(CreateTopic { replicas: Some(2), ..request });
         for index in 0..6 {
-            let handle = self.leading(partition(topic, index)).await;
+            let handle = self.wait_for_leader(partition(topic, index)).await;
             for number in 0..20 {
                 produce(&handle, &format!("record {number}")).await.expect("acknowledged");
             }
@@ -22,7 +22,7 @@ impl Cluster {
             let image = cluster.metadata.image();
             image.topic(topic).is_some_and(|topic| (0..3).all(|id| topic.is_all_held(BrokerId(id))))
         };
-        self.until("all logs are recorded as on disk", is_held).await;
+        self.wait_until("all logs are recorded as on disk", is_held).await;
         topic
     }
 
@@ -34,14 +34,14 @@ impl Cluster {
     fn reassign(&self, id: TopicPartition, replicas: &[u32]) {
         let replicas = Some(replicas.iter().copied().map(BrokerId).collect());
         self.metadata
-            .ask(Request::Reassign(Reassign { partition: id, replicas }))
+            .apply_request(Request::Reassign(Reassign { partition: id, replicas }))
             .expect("the request is accepted");
     }
 
-    async fn until_replicas(&self, id: TopicPartition, expected: &[u32]) {
+    async fn wait_for_replicas(&self, id: TopicPartition, expected: &[u32]) {
         let is_so =
-            |cluster: &Cluster| cluster.replicas(id) == expected && cluster.in_sync(id) == expected.len();
-        self.until("the reassignment is complete", is_so).await;
+            |cluster: &Cluster| cluster.replicas(id) == expected && cluster.isr_size(id) == expected.len();
+        self.wait_until("the reassignment is complete", is_so).await;
     }
 
     fn directories(&self, broker: u32, topic: TopicId) -> Vec<String> {
@@ -50,24 +50,24 @@ impl Cluster {
 }
 
 /// Returns the broker that has no replica of the partition.
-fn third(replicas: &[u32]) -> u32 {
+fn non_replica(replicas: &[u32]) -> u32 {
     (0..3).find(|id| !replicas.contains(id)).expect("two of three have it")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_moves_to_a_broker_that_has_others_of_the_topic_and_back() {
     let mut cluster = Cluster::start().await;
-    let topic = cluster.spread().await;
+    let topic = cluster.create_spread_topic().await;
     let id = partition(topic, 0);
     let before = cluster.replicas(id);
-    let (stays, goes, comes) = (before[0], before[1], third(&before));
+    let (stays, goes, comes) = (before[0], before[1], non_replica(&before));
     for (from, to) in [(goes, comes), (comes, goes)] {
         let others = cluster.directories(from, topic).len();
         cluster.reassign(id, &[stays, to]);
-        cluster.until_replicas(id, &[stays, to]).await;
+        cluster.wait_for_replicas(id, &[stays, to]).await;
         let is_gone =
             |cluster: &Cluster| !cluster.directories(from, topic).contains(&id.partition.to_string());
-        cluster.until("its files are gone", is_gone).await;
+        cluster.wait_until("its files are gone", is_gone).await;
         assert_eq!(cluster.directories(from, topic).len(), others - 1, "and nothing else");
         let refused = cluster.brokers[&from].shards.partitions().find_replica(id).expect_err("it moved");
         assert_eq!(refused.code, ErrorCode::NotLeader);
@@ -84,24 +84,24 @@ async fn a_replica_moves_to_a_broker_that_has_others_of_the_topic_and_back() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_removal_of_a_moved_replica_is_tried_again() {
-    let cluster = Cluster::maintained_every(Duration::from_secs(3600), Duration::from_millis(100)).await;
-    let topic = cluster.spread().await;
+    let cluster = Cluster::start_with_intervals(Duration::from_secs(3600), Duration::from_millis(100)).await;
+    let topic = cluster.create_spread_topic().await;
     let before = cluster.replicas(partition(topic, 0));
     // A directory in a log cannot be removed as a file.
     let (disk, in_the_way) =
         (&cluster.disks[&before[1]], PathBuf::from(format!("/data/topics/{topic}/0/in-the-way")));
     disk.create_dir_all(&in_the_way).expect("there is room");
     disk.take_trace();
-    cluster.reassign(partition(topic, 0), &[before[0], third(&before)]);
+    cluster.reassign(partition(topic, 0), &[before[0], non_replica(&before)]);
     let removal = Operation::Remove(in_the_way.clone());
     cluster
-        .until("the removal fails", |_| {
+        .wait_until("the removal fails", |_| {
             disk.take_trace().iter().any(|it| it.operation == removal && !it.succeeded)
         })
         .await;
     disk.remove_dir(&in_the_way).expect("it is empty");
     cluster
-        .until("its files are gone", |it| !it.directories(before[1], topic).contains(&"0".to_owned()))
+        .wait_until("its files are gone", |it| !it.directories(before[1], topic).contains(&"0".to_owned()))
         .await;
 }
 
@@ -112,16 +112,16 @@ async fn replica_reassigned_back_in_its_grace_period_keeps_its_log() {
     for id in 0..3 {
         cluster.restart_broker(id).await;
     }
-    let topic = cluster.spread().await;
+    let topic = cluster.create_spread_topic().await;
     let id = partition(topic, 0);
     let before = cluster.replicas(id);
-    let (stays, goes, comes) = (before[0], before[1], third(&before));
+    let (stays, goes, comes) = (before[0], before[1], non_replica(&before));
     cluster.reassign(id, &[stays, comes]);
-    cluster.until_replicas(id, &[stays, comes]).await;
+    cluster.wait_for_replicas(id, &[stays, comes]).await;
     let handle = cluster.brokers[&goes].shards.partitions().find_replica(id).expect("it is there still");
     assert_eq!(handle.reader().end_offset(), Offset(20));
     cluster.reassign(id, &[stays, goes]);
-    cluster.until_replicas(id, &[stays, goes]).await;
+    cluster.wait_for_replicas(id, &[stays, goes]).await;
 
     // The broker that lost the replica removes its files at its next start.
     assert!(cluster.directories(comes, topic).contains(&id.partition.to_string()));
@@ -130,7 +130,7 @@ async fn replica_reassigned_back_in_its_grace_period_keeps_its_log() {
     let held = cluster.directories(comes, topic).len();
     cluster.start_broker(comes).await;
     let is_gone = |cluster: &Cluster| cluster.directories(comes, topic).len() == held - 1;
-    cluster.until("its files are gone", is_gone).await;
+    cluster.wait_until("its files are gone", is_gone).await;
     assert!(!cluster.directories(comes, topic).contains(&id.partition.to_string()));
-    assert_eq!(cluster.in_sync(id), 2);
+    assert_eq!(cluster.isr_size(id), 2);
 }

@@ -5,7 +5,7 @@ use quire_protocol::{Offset, PartitionIndex};
 use super::*;
 
 /// Appends a record, or a tombstone. Returns its offset.
-async fn put(handle: &PartitionHandle, key: &'static str, len: Option<usize>) -> Offset {
+async fn produce_keyed(handle: &PartitionHandle, key: &'static str, len: Option<usize>) -> Offset {
     let mut builder = BatchBuilder::new(Compression::None);
     let record =
         Record { key: Some(key.into()), value: len.map(|len| vec![7; len].into()), ..Record::default() };
@@ -17,7 +17,7 @@ async fn put(handle: &PartitionHandle, key: &'static str, len: Option<usize>) ->
 
 impl Cluster {
     /// Returns on how many running brokers compaction has removed the batch at `offset`.
-    fn dropped(&self, id: TopicPartition, offset: Offset) -> usize {
+    fn count_compacted_away(&self, id: TopicPartition, offset: Offset) -> usize {
         let has_dropped = |broker: &&Broker| {
             let Ok(handle) = broker.shards.partitions().find_replica(id) else { return false };
             let (reader, end) = (handle.reader(), Offset(offset.0 + 1));
@@ -29,8 +29,8 @@ impl Cluster {
     /// Appends until every running broker has dropped the batch at this offset.
     async fn churn_until_dropped(&self, id: TopicPartition, offset: Offset) {
         let churn = async {
-            while self.dropped(id, offset) < self.brokers.len() {
-                put(&self.leading(id).await, "other", Some(20_000)).await;
+            while self.count_compacted_away(id, offset) < self.brokers.len() {
+                produce_keyed(&self.wait_for_leader(id).await, "other", Some(20_000)).await;
                 sleep(Duration::from_millis(5)).await;
             }
         };
@@ -40,19 +40,21 @@ impl Cluster {
 
 #[tokio::test]
 async fn followers_drop_tombstones_once_every_replica_has_them() {
-    let mut cluster = Cluster::maintained_every(Duration::from_secs(3600), Duration::from_millis(20)).await;
+    let mut cluster =
+        Cluster::start_with_intervals(Duration::from_secs(3600), Duration::from_millis(20)).await;
     let config = [("cleanup.policy", "compact"), ("segment.bytes", "65536"), ("delete.retention.ms", "0")];
-    let id = TopicPartition { topic: cluster.create("t", 1, &config).await, partition: PartitionIndex(0) };
-    let handle = cluster.leading(id).await;
-    put(&handle, "deleted", Some(1)).await;
+    let id =
+        TopicPartition { topic: cluster.create_topic("t", 1, &config).await, partition: PartitionIndex(0) };
+    let handle = cluster.wait_for_leader(id).await;
+    produce_keyed(&handle, "deleted", Some(1)).await;
     let away = (cluster.leader(id).expect("it leads") + 1) % 3;
     cluster.crash(away).await;
-    let tombstone = put(&handle, "deleted", None).await;
+    let tombstone = produce_keyed(&handle, "deleted", None).await;
     // The first compaction starts the tombstone's retention time, and the second would drop it.
     for _ in 0..2 {
-        cluster.churn_until_dropped(id, put(&handle, "other", Some(1)).await).await;
+        cluster.churn_until_dropped(id, produce_keyed(&handle, "other", Some(1)).await).await;
     }
-    assert_eq!(cluster.dropped(id, tombstone), 0, "one replica has only the value");
+    assert_eq!(cluster.count_compacted_away(id, tombstone), 0, "one replica has only the value");
 
     cluster.start_broker(away).await;
     cluster.churn_until_dropped(id, tombstone).await;

@@ -7,11 +7,11 @@ use quire_storage::{Log, LogOptions};
 
 use super::*;
 
-fn interval() -> TopicConfig {
+fn interval_sync_config() -> TopicConfig {
     TopicConfig { sync: Sync::Interval, sync_interval: Duration::from_millis(500), ..TopicConfig::default() }
 }
 
-fn syncs(disk: &SimDisk) -> usize {
+fn sync_count(disk: &SimDisk) -> usize {
     let is_sync = |event: &quire_storage::disk::Event| matches!(event.operation, Operation::Sync(_));
     disk.take_trace().iter().filter(|event| is_sync(event)).count()
 }
@@ -20,38 +20,38 @@ fn syncs(disk: &SimDisk) -> usize {
 fn surviving_end(disk: &SimDisk) -> Offset {
     let disk = disk.fork(9);
     disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
-    let dir = store(&disk).partition_dir(PARTITION);
+    let dir = test_store(&disk).partition_dir(PARTITION);
     let (log, _) = Log::open(Arc::new(disk), &dir, PARTITION, LogOptions::default()).expect("it recovers");
     log.end_offset()
 }
 
 #[test]
 fn no_acknowledgement_leaves_before_the_sync_that_covers_it() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
     assert_eq!(rig.job_kinds(), [JobKind::Sync]);
-    assert_eq!(stream.outcomes(), [], "it is in the page cache only");
-    assert_eq!(rig.read(), [0], "and not readable");
+    assert_eq!(stream.take_offsets(), [], "it is in the page cache only");
+    assert_eq!(rig.read_offsets(), [0], "and not readable");
 
     rig.produce(&stream, "two");
     assert_eq!(rig.job_kinds(), [JobKind::Sync], "one sync at a time");
-    rig.run(0);
-    assert_eq!(stream.outcomes(), [Ok(1)], "the sync began before the second was written");
-    assert_eq!(rig.read(), [0, 1]);
+    rig.run_task(0);
+    assert_eq!(stream.take_offsets(), [Ok(1)], "the sync began before the second was written");
+    assert_eq!(rig.read_offsets(), [0, 1]);
 
     assert_eq!(rig.job_kinds(), [JobKind::Sync]);
-    rig.run(0);
-    assert_eq!(stream.outcomes(), [Ok(2)]);
+    rig.run_task(0);
+    assert_eq!(stream.take_offsets(), [Ok(2)]);
     assert_eq!(rig.memory_in_use(), 0);
 }
 
 #[test]
 fn ack_carries_offset_time_and_epoch() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce_and_run(&stream, "one");
-    let answers = stream.answers();
+    let answers = stream.take_replies();
     let [Ok(ack)] = &answers[..] else { panic!("one acknowledgement: {answers:?}") };
     let chain = ack.chain;
     let expected = Ack {
@@ -67,17 +67,17 @@ fn ack_carries_offset_time_and_epoch() {
 
 #[test]
 fn streams_share_one_write_and_one_sync_per_round() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut streams: Vec<Stream> = (0..16).map(|_| Stream::new(Acks::All)).collect();
     rig.disk.take_trace();
-    let requests: Vec<Event> = streams.iter().map(|stream| rig.request(stream, "one each")).collect();
-    rig.round(requests);
+    let requests: Vec<Event> = streams.iter().map(|stream| rig.produce_event(stream, "one each")).collect();
+    rig.run_round(requests);
     rig.run_all();
     let trace = rig.disk.take_trace();
     let operations: Vec<_> = trace.iter().map(|event| &event.operation).collect();
     assert!(matches!(operations[..], [Operation::Write(..), Operation::Sync(_)]), "{operations:?}");
     for (at, stream) in streams.iter_mut().enumerate() {
-        assert_eq!(stream.outcomes(), [Ok(at as u64 + 1)]);
+        assert_eq!(stream.take_offsets(), [Ok(at as u64 + 1)]);
     }
 }
 
@@ -91,79 +91,79 @@ fn batches_that_wait_for_space_are_appended_in_the_order_they_came() {
     rig.produce(&one, "third");
     assert_eq!(rig.job_kinds(), [JobKind::Roll], "nothing overtakes");
     rig.run_all();
-    assert_eq!((one.outcomes(), other.outcomes()), (vec![Ok(0), Ok(2)], vec![Ok(1)]));
+    assert_eq!((one.take_offsets(), other.take_offsets()), (vec![Ok(0), Ok(2)], vec![Ok(1)]));
 }
 
 #[test]
 fn acks_leader_waits_for_the_leaders_disk_and_acks_none_for_nothing() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let (mut leader, mut none) = (Stream::new(Acks::Leader), Stream::new(Acks::None));
     rig.produce(&leader, "for the leader");
     let waiting = rig.memory_in_use();
     rig.produce(&none, "unacknowledged");
     assert_eq!(rig.memory_in_use(), waiting, "acks = none releases its memory at once");
-    assert_eq!(leader.outcomes(), []);
+    assert_eq!(leader.take_offsets(), []);
     rig.run_all();
-    assert_eq!((leader.outcomes(), none.outcomes()), (vec![Ok(1)], vec![]));
-    assert_eq!(rig.read(), [0, 1, 2]);
+    assert_eq!((leader.take_offsets(), none.take_offsets()), (vec![Ok(1)], vec![]));
+    assert_eq!(rig.read_offsets(), [0, 1, 2]);
 }
 
 #[test]
 fn interval_mode_acks_at_once_and_syncs_later() {
-    let mut rig = Rig::warm(interval());
-    rig.pass(Duration::from_millis(500));
+    let mut rig = Rig::with_first_record(interval_sync_config());
+    rig.advance_and_run(Duration::from_millis(500));
     rig.disk.take_trace();
 
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
-    let answers = stream.answers();
+    let answers = stream.take_replies();
     let [Ok(ack)] = &answers[..] else { panic!("one acknowledgement: {answers:?}") };
     assert_eq!((ack.base_offset, ack.replicas_on_disk), (Offset(1), 0));
-    assert_eq!((rig.read(), rig.job_kinds()), (vec![0, 1], vec![]));
+    assert_eq!((rig.read_offsets(), rig.job_kinds()), (vec![0, 1], vec![]));
 
     let due = rig.now.time + Duration::from_millis(500);
     assert_eq!(rig.shard.deadline(), Some(due));
     rig.advance(Duration::from_millis(400));
     rig.produce(&stream, "two");
     assert_eq!(rig.shard.deadline(), Some(due), "the first batch decides");
-    assert_eq!((syncs(&rig.disk), rig.job_kinds()), (0, vec![]));
+    assert_eq!((sync_count(&rig.disk), rig.job_kinds()), (0, vec![]));
 
-    rig.pass(Duration::from_millis(100));
-    assert_eq!((syncs(&rig.disk), surviving_end(&rig.disk)), (1, Offset(3)));
+    rig.advance_and_run(Duration::from_millis(100));
+    assert_eq!((sync_count(&rig.disk), surviving_end(&rig.disk)), (1, Offset(3)));
     assert_eq!(rig.shard.deadline(), Some(Time::ZERO + RETENTION_INTERVAL), "nothing is left to sync");
 }
 
 #[test]
 fn append_during_an_interval_sync_schedules_another() {
-    let mut rig = Rig::warm(interval());
+    let mut rig = Rig::with_first_record(interval_sync_config());
     rig.advance(Duration::from_millis(500));
-    rig.round([]);
+    rig.run_round([]);
     assert_eq!(rig.job_kinds(), [JobKind::Sync]);
     rig.produce(&Stream::new(Acks::All), "during the sync");
     let due = rig.now.time + Duration::from_millis(500);
     rig.run_all();
     assert_eq!(rig.shard.deadline(), Some(due), "the sync under way did not promise to cover it");
     rig.disk.take_trace();
-    rig.pass(Duration::from_millis(500));
-    assert_eq!((syncs(&rig.disk), surviving_end(&rig.disk)), (1, Offset(2)));
+    rig.advance_and_run(Duration::from_millis(500));
+    assert_eq!((sync_count(&rig.disk), surviving_end(&rig.disk)), (1, Offset(2)));
 }
 
 #[test]
 fn changing_the_sync_mode_applies_to_pending_batches() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
-    assert_eq!(stream.outcomes(), []);
-    rig.apply(configure(interval()));
-    assert_eq!(stream.outcomes(), [Ok(1)], "the page cache is enough now");
+    assert_eq!(stream.take_offsets(), []);
+    rig.apply(configure(interval_sync_config()));
+    assert_eq!(stream.take_offsets(), [Ok(1)], "the page cache is enough now");
     rig.run_all();
     rig.produce(&stream, "two");
-    assert_eq!(stream.outcomes(), [Ok(2)]);
+    assert_eq!(stream.take_offsets(), [Ok(2)]);
     rig.apply(configure(TopicConfig::default()));
     rig.produce(&stream, "three");
-    assert_eq!(stream.outcomes(), [], "and now it is not");
+    assert_eq!(stream.take_offsets(), [], "and now it is not");
     rig.run_all();
-    assert_eq!((stream.outcomes(), surviving_end(&rig.disk)), (vec![Ok(3)], Offset(4)));
+    assert_eq!((stream.take_offsets(), surviving_end(&rig.disk)), (vec![Ok(3)], Offset(4)));
 }
 
 /// For any interleaving of producers and flushers, each stream gets its replies in order, and each record is
@@ -185,7 +185,7 @@ fn whatever_the_schedule_an_acknowledged_record_survives() {
                     rig.produce(stream, &text);
                 }
                 _ if rig.tasks.is_empty() => {}
-                _ => rig.run((choice >> 8) as usize % rig.tasks.len()),
+                _ => rig.run_task((choice >> 8) as usize % rig.tasks.len()),
             }
             check_replies(&rig, &mut streams, &mut last);
         }
@@ -206,7 +206,7 @@ fn check_replies(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u64>; 3])
 fn surviving_end_if_any(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u64>; 3]) -> Option<Offset> {
     let mut is_new = false;
     for (stream, last) in streams.iter_mut().zip(last) {
-        for outcome in stream.outcomes() {
+        for outcome in stream.take_offsets() {
             let offset = outcome.expect("nothing fails here");
             assert!(last.is_none_or(|last| last < offset), "a stream is answered in its order");
             *last = Some(offset);
@@ -220,19 +220,19 @@ fn surviving_end_if_any(rig: &Rig, streams: &mut [Stream], last: &mut [Option<u6
 /// would be deleted by retention.
 #[test]
 fn appends_wait_until_the_wall_clock_is_verified() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let (mut stream, end) = (Stream::new(Acks::All), rig.handle().reader().end_offset());
     rig.now.awaits_verdict = true;
     rig.produce(&stream, "first");
     rig.produce_and_run(&stream, "second");
-    assert_eq!((rig.handle().reader().end_offset(), stream.outcomes()), (end, vec![]));
+    assert_eq!((rig.handle().reader().end_offset(), stream.take_offsets()), (end, vec![]));
 
     rig.advance(rig.shard.deadline().expect("it looks again").since(rig.now.time));
     assert!(rig.now.time <= Time::ZERO + Duration::from_millis(100), "soon");
     (rig.now.awaits_verdict, rig.now.timestamp) = (false, Timestamp(9_000_000));
-    rig.round([]);
+    rig.run_round([]);
     rig.run_all();
-    let acks = stream.answers().into_iter().map(|ack| ack.expect("appended"));
+    let acks = stream.take_replies().into_iter().map(|ack| ack.expect("appended"));
     let acks: Vec<_> = acks.map(|ack| (ack.base_offset.0, ack.append_time.0)).collect();
     assert_eq!(acks, [(end.0, 9_000_000), (end.0 + 1, 9_000_000)]);
 }

@@ -3,19 +3,19 @@
 use bytes::Bytes;
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 
-use super::suspects::{OTHER, last_follow, replicated};
+use super::suspects::{OTHER, last_follow, two_replicas};
 use super::*;
 
 const BYTES_PER_SECOND: u64 = 100_000;
 /// The flow control window of one partition.
 const CREDIT: u64 = limits::FETCH_CREDIT_BYTES_MAX as u64;
 
-fn paced() -> TopicConfig {
+fn throttled_config() -> TopicConfig {
     TopicConfig { catch_up_bytes_per_second: Some(BYTES_PER_SECOND), ..TopicConfig::default() }
 }
 
 /// Returns a leader's frames, of about 50 kB each.
-fn frames(count: usize) -> Vec<Bytes> {
+fn leader_frames(count: usize) -> Vec<Bytes> {
     let mut rig = Rig::new(TopicConfig::default());
     let stream = Stream::new(Acks::All);
     for _ in 0..count {
@@ -41,7 +41,7 @@ impl Follower {
     /// Starts an empty follower that its leader has accepted, with no credit granted yet.
     fn start(config: TopicConfig) -> Follower {
         let mut rig = Rig::unopened(SimDisk::new(2), config.clone(), LeaderEpoch(1));
-        rig.shared.configure(Arc::new(replicated(Some(OTHER), 1, false)), Arc::new(config));
+        rig.shared.configure(Arc::new(two_replicas(Some(OTHER), 1, false)), Arc::new(config));
         rig.open();
         let uplink = rig.shard.take_outgoing().into_iter().find_map(|outgoing| match outgoing {
             Outgoing::Connect(uplink) => Some(uplink),
@@ -76,7 +76,7 @@ impl Follower {
     }
 
     /// Returns the credit granted to the leader since the last call.
-    fn granted(&self) -> u64 {
+    fn take_granted_credit(&self) -> u64 {
         let credit = |message| match message {
             FollowerMessage::Progress(vector) => vector.iter().map(|entry| u64::from(entry.credit)).sum(),
             _ => 0,
@@ -85,7 +85,7 @@ impl Follower {
     }
 
     fn configure(&mut self, is_counted: bool, config: TopicConfig) {
-        let assignment = Arc::new(replicated(Some(OTHER), 1, is_counted));
+        let assignment = Arc::new(two_replicas(Some(OTHER), 1, is_counted));
         self.rig.apply(Event::Configure { partition: PARTITION, assignment, config: Arc::new(config) });
         self.rig.run_all();
     }
@@ -93,18 +93,19 @@ impl Follower {
 
 #[test]
 fn catch_up_obeys_the_rate_limit() {
-    let frames = frames(8);
-    let mut follower = Follower::start(paced());
+    let frames = leader_frames(8);
+    let mut follower = Follower::start(throttled_config());
     let began = follower.rig.now.time;
-    let (sent, mut granted, mut rounds) = (CREDIT + follower.fetch(&frames), follower.granted(), 0);
+    let (sent, mut granted, mut rounds) =
+        (CREDIT + follower.fetch(&frames), follower.take_granted_credit(), 0);
     assert_eq!(granted, 0, "nothing is earned yet");
     while granted < sent {
         let due = follower.rig.shard.deadline().expect("it waits to go on");
         assert!(due > follower.rig.now.time, "the shard would spin");
         follower.rig.advance(due.since(follower.rig.now.time));
-        follower.rig.round([]);
+        follower.rig.run_round([]);
         follower.rig.run_all();
-        granted += follower.granted();
+        granted += follower.take_granted_credit();
         rounds += 1;
         let earned = follower.rig.now.time.since(began).as_micros() as u64 * BYTES_PER_SECOND / 1_000_000;
         assert!(granted <= earned + 1, "{granted} bytes where {earned} are earned");
@@ -117,13 +118,13 @@ fn catch_up_obeys_the_rate_limit() {
 
 #[test]
 fn in_sync_or_unlimited_follower_grants_credit_at_once() {
-    let frames = frames(9);
-    for (is_counted, config) in [(true, paced()), (false, TopicConfig::default())] {
-        let mut follower = Follower::start(paced());
+    let frames = leader_frames(9);
+    for (is_counted, config) in [(true, throttled_config()), (false, TopicConfig::default())] {
+        let mut follower = Follower::start(throttled_config());
         let sent = CREDIT + follower.fetch(&frames[..8]);
-        assert_eq!(follower.granted(), 0);
+        assert_eq!(follower.take_granted_credit(), 0);
         follower.configure(is_counted, config);
         let sent = sent + follower.fetch(&frames[8..]);
-        assert_eq!(follower.granted(), sent);
+        assert_eq!(follower.take_granted_credit(), sent);
     }
 }

@@ -11,11 +11,11 @@ use tracing::{Level, Metadata, Subscriber};
 use super::*;
 
 /// Produces until the disk is full. Returns the number of acknowledged batches.
-fn fill(rig: &mut Rig, stream: &mut Stream) -> u64 {
+fn fill_disk(rig: &mut Rig, stream: &mut Stream) -> u64 {
     let text = "x".repeat(60_000);
     for written in 0..1_000 {
         rig.produce_and_run(stream, &text);
-        match stream.outcomes()[..] {
+        match stream.take_offsets()[..] {
             [Ok(_)] => {}
             [Err(ErrorCode::DiskFull)] => return written,
             ref other => panic!("neither written nor refused: {other:?}"),
@@ -24,36 +24,36 @@ fn fill(rig: &mut Rig, stream: &mut Stream) -> u64 {
     panic!("the disk never fills");
 }
 
-fn small_disk() -> Rig {
-    let rig = Rig::warm(TopicConfig::default());
+fn small_disk_rig() -> Rig {
+    let rig = Rig::with_first_record(TopicConfig::default());
     rig.disk.set_capacity(Some(1024 * 1024));
     rig
 }
 
 #[test]
 fn full_disk_rejects_writes_until_there_is_space() {
-    let mut rig = small_disk();
-    let written = fill(&mut rig, &mut Stream::new(Acks::All));
+    let mut rig = small_disk_rig();
+    let written = fill_disk(&mut rig, &mut Stream::new(Acks::All));
     assert_eq!(*rig.handle().state(), PartitionState::DiskFull);
-    assert_eq!(rig.read().len() as u64, written + 1);
+    assert_eq!(rig.read_offsets().len() as u64, written + 1);
     assert_eq!(rig.memory_in_use(), 0);
 
     rig.disk.set_capacity(None);
     let mut refused = Stream::new(Acks::All);
     rig.produce_and_run(&refused, "looks for space");
-    assert_eq!(refused.answers().len(), 1);
+    assert_eq!(refused.take_replies().len(), 1);
     assert!(rig.produce_once("finds it")[0].is_ok());
     assert_eq!(*rig.handle().state(), PartitionState::Online);
 }
 
 #[test]
 fn full_disk_and_its_end_are_logged_once() {
-    let mut rig = small_disk();
+    let mut rig = small_disk_rig();
     let logged = LogRecorder::default();
     // With a single subscriber, a thread without one that logs first disables that call site for all threads.
     let _other = tracing::Dispatch::new(LogRecorder::default());
     let _guard = tracing::subscriber::set_default(logged.clone());
-    fill(&mut rig, &mut Stream::new(Acks::All));
+    fill_disk(&mut rig, &mut Stream::new(Acks::All));
     for _ in 0..5 {
         rig.produce_and_run(&Stream::new(Acks::All), &"x".repeat(60_000));
     }
@@ -68,38 +68,38 @@ fn full_disk_and_its_end_are_logged_once() {
 
 #[test]
 fn stream_appends_nothing_after_an_error() {
-    let (mut rig, mut stream) = (small_disk(), Stream::new(Acks::All));
-    fill(&mut rig, &mut stream);
+    let (mut rig, mut stream) = (small_disk_rig(), Stream::new(Acks::All));
+    fill_disk(&mut rig, &mut stream);
     rig.disk.set_capacity(None);
     let end = rig.handle().reader().end_offset();
     for text in ["sent before the client got the error", "and another"] {
         rig.produce_and_run(&stream, text);
     }
-    assert_eq!(stream.outcomes(), [], "one failure answered them all");
+    assert_eq!(stream.take_offsets(), [], "one failure answered them all");
     assert_eq!((rig.handle().reader().end_offset(), rig.memory_in_use()), (end, 0));
 
     let mut other = Stream::new(Acks::All);
     rig.produce_and_run(&other, "looks for space");
-    other.answers();
+    other.take_replies();
     assert!(rig.produce_once("a new stream")[0].is_ok(), "a stream that was not refused goes on");
 }
 
 #[test]
 fn acks_none_stream_gets_one_error() {
-    let mut rig = small_disk();
-    fill(&mut rig, &mut Stream::new(Acks::All));
+    let mut rig = small_disk_rig();
+    fill_disk(&mut rig, &mut Stream::new(Acks::All));
     let mut stream = Stream::new(Acks::None);
     let text = "x".repeat(60_000);
-    let requests: Vec<Event> = (0..2 * WINDOW).map(|_| rig.request(&stream, &text)).collect();
-    rig.round(requests);
+    let requests: Vec<Event> = (0..2 * IN_FLIGHT_MAX).map(|_| rig.produce_event(&stream, &text)).collect();
+    rig.run_round(requests);
     rig.run_all();
-    assert_eq!(stream.outcomes(), [Err(ErrorCode::DiskFull)]);
+    assert_eq!(stream.take_offsets(), [Err(ErrorCode::DiskFull)]);
     assert_eq!(rig.memory_in_use(), 0);
 }
 
 #[test]
 fn error_is_sent_after_earlier_acks() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.disk.set_capacity(Some(300_000));
     rig.produce(&stream, "fits");
@@ -107,54 +107,54 @@ fn error_is_sent_after_earlier_acks() {
     rig.produce(&stream, &"x".repeat(400_000));
     while rig.job_kinds().len() > 1 {
         let other = rig.job_kinds().iter().position(|kind| *kind != JobKind::Sync).expect("two jobs differ");
-        rig.run(other);
+        rig.run_task(other);
     }
-    assert_eq!(stream.outcomes(), [], "the first is not on disk yet");
+    assert_eq!(stream.take_offsets(), [], "the first is not on disk yet");
     rig.run_all();
-    assert_eq!(stream.outcomes(), [Ok(1), Err(ErrorCode::DiskFull)]);
+    assert_eq!(stream.take_offsets(), [Ok(1), Err(ErrorCode::DiskFull)]);
 }
 
 #[test]
 fn failed_sync_stops_writes_and_acks() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let (mut stream, mut other) = (Stream::new(Acks::All), Stream::new(Acks::Leader));
     rig.produce(&stream, "one");
     rig.produce(&other, "two");
     rig.disk.inject(Fault::SyncFails { nth: 1 });
     rig.run_all();
     let failed = [Err(ErrorCode::StorageFailed)];
-    assert_eq!((stream.outcomes(), other.outcomes()), (failed.to_vec(), failed.to_vec()));
+    assert_eq!((stream.take_offsets(), other.take_offsets()), (failed.to_vec(), failed.to_vec()));
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
 
     rig.disk.take_trace();
     let mut late = Stream::new(Acks::All);
     rig.produce(&late, "three");
-    rig.pass(RETENTION_INTERVAL);
-    assert_eq!(late.outcomes(), failed);
+    rig.advance_and_run(RETENTION_INTERVAL);
+    assert_eq!(late.take_offsets(), failed);
     assert_eq!(rig.disk.take_trace(), [], "the log is not touched again");
-    assert_eq!(rig.read(), [0], "what was committed before can be read");
+    assert_eq!(rig.read_offsets(), [0], "what was committed before can be read");
     assert_eq!(rig.memory_in_use(), 0);
 }
 
 /// A replica that has lost its leadership gets no appends that would find the room.
 #[test]
 fn full_log_finds_space_without_appends() {
-    let mut rig = small_disk();
-    fill(&mut rig, &mut Stream::new(Acks::All));
+    let mut rig = small_disk_rig();
+    fill_disk(&mut rig, &mut Stream::new(Acks::All));
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
-    rig.pass(RETENTION_INTERVAL);
+    rig.advance_and_run(RETENTION_INTERVAL);
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull), "there still is none");
 
     rig.disk.set_capacity(None);
-    rig.pass(RETENTION_INTERVAL);
+    rig.advance_and_run(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
 }
 
 /// Otherwise the broker would give up its leaderships until a restart.
 #[test]
 fn damage_clears_the_write_blocker() {
-    let mut rig = small_disk();
-    fill(&mut rig, &mut Stream::new(Acks::All));
+    let mut rig = small_disk_rig();
+    fill_disk(&mut rig, &mut Stream::new(Acks::All));
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
     rig.apply_and_run(Event::Damaged { partition: PARTITION, what: "a test says so".to_owned() });
     assert_eq!(rig.shard.write_blocker(), None);
@@ -162,7 +162,7 @@ fn damage_clears_the_write_blocker() {
 
 #[test]
 fn descriptor_shortage_is_named_and_recovers() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     rig.disk.inject(Fault::FewDescriptors { count: 0 });
     assert_eq!(rig.produce_once(&"x".repeat(400_000)), [Err(ErrorCode::Unavailable)]);
     let PartitionState::Exhausted { what } = (*rig.handle().state()).clone() else { panic!("it is known") };
@@ -171,28 +171,28 @@ fn descriptor_shortage_is_named_and_recovers() {
     assert!(!rig.shared.is_suspect(), "nothing is lost");
 
     rig.disk.heal();
-    rig.pass(RETENTION_INTERVAL);
+    rig.advance_and_run(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
 }
 
 /// Returns a rig that has recovered from a sync without space, with or without losing the page cache.
-fn healed(is_cache_lost: bool) -> Rig {
-    let mut rig = Rig::warm(TopicConfig::default());
+fn rig_after_full_disk(is_cache_lost: bool) -> Rig {
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
     rig.disk.set_full_when_synced(true);
     rig.run_all();
-    assert_eq!(stream.outcomes(), [Err(ErrorCode::StorageFailed)]);
+    assert_eq!(stream.take_offsets(), [Err(ErrorCode::StorageFailed)]);
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
-    rig.pass(RETENTION_INTERVAL);
+    rig.advance_and_run(RETENTION_INTERVAL);
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull), "there still is none");
-    assert_eq!(rig.read(), [0], "reads continue");
+    assert_eq!(rig.read_offsets(), [0], "reads continue");
 
     rig.disk.set_full_when_synced(false);
     if is_cache_lost {
         rig.disk.drop_caches();
     }
-    rig.pass(RETENTION_INTERVAL);
+    rig.advance_and_run(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
     rig
 }
@@ -201,19 +201,19 @@ fn healed(is_cache_lost: bool) -> Rig {
 #[test]
 fn only_replica_recovers_from_a_sync_without_space() {
     for is_cache_lost in [false, true] {
-        let mut rig = healed(is_cache_lost);
+        let mut rig = rig_after_full_disk(is_cache_lost);
         let mut stream = Stream::new(Acks::All);
         for _ in 0..4 {
             rig.produce_and_run(&stream, &"x".repeat(60_000));
         }
         let acknowledged: Vec<u64> =
-            stream.outcomes().into_iter().map(|outcome| outcome.expect("room")).collect();
+            stream.take_offsets().into_iter().map(|outcome| outcome.expect("room")).collect();
         assert_eq!(acknowledged.len(), 4);
         assert!(!rig.shared.is_suspect(), "it is the only replica");
         rig.disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
-        let rig = Rig::on(rig.disk.fork(2), TopicConfig::default());
+        let rig = Rig::on_disk(rig.disk.fork(2), TopicConfig::default());
         assert!(
-            acknowledged.iter().chain(&[0]).all(|offset| rig.read().contains(offset)),
+            acknowledged.iter().chain(&[0]).all(|offset| rig.read_offsets().contains(offset)),
             "{acknowledged:?}"
         );
     }
@@ -221,29 +221,29 @@ fn only_replica_recovers_from_a_sync_without_space() {
 
 #[test]
 fn log_opened_on_a_full_disk_is_read_only_until_there_is_space() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     for _ in 0..2 {
         rig.produce_and_run(&Stream::new(Acks::All), "committed");
     }
     rig.disk.set_full_when_synced(true);
     rig.produce_and_run(&Stream::new(Acks::All), "one");
     rig.disk.kill();
-    let mut rig = Rig::on(rig.disk.clone(), TopicConfig::default());
+    let mut rig = Rig::on_disk(rig.disk.clone(), TopicConfig::default());
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
     assert_eq!(rig.shard.write_blocker(), Some(WriteBlocker::DiskFull));
-    assert!(!rig.read().is_empty());
+    assert!(!rig.read_offsets().is_empty());
     assert_eq!(rig.produce_once("too early"), [Err(ErrorCode::StorageFailed)]);
 
     rig.disk.set_full_when_synced(false);
-    rig.pass(RETENTION_INTERVAL);
+    rig.advance_and_run(RETENTION_INTERVAL);
     assert_eq!((rig.shard.write_blocker(), &*rig.handle().state()), (None, &PartitionState::Online));
     assert!(rig.produce_once("taken")[0].is_ok());
-    assert!(rig.read().len() > 3);
+    assert!(rig.read_offsets().len() > 3);
 }
 
 #[test]
 fn a_failed_write_fails_its_batches() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     rig.disk.inject(Fault::WriteFails { nth: 1 });
     assert_eq!(rig.produce_once("one"), [Err(ErrorCode::StorageFailed)]);
     assert!(matches!(*rig.handle().state(), PartitionState::Failed { .. }));
@@ -251,7 +251,7 @@ fn a_failed_write_fails_its_batches() {
 
 #[test]
 fn a_failed_partition_closes_but_not_cleanly() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     rig.disk.inject(Fault::SyncFails { nth: 1 });
     rig.produce_and_run(&Stream::new(Acks::All), "one");
     assert_eq!(rig.close(), Closed { partitions: 1, clean: 0 });
@@ -259,24 +259,24 @@ fn a_failed_partition_closes_but_not_cleanly() {
 
 #[test]
 fn damaged_log_serves_intact_records_and_rejects_writes() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let stream = Stream::new(Acks::All);
     for _ in 0..8 {
         rig.produce_and_run(&stream, &"x".repeat(3_000));
     }
-    let path = segment(&rig);
+    let path = segment_path(&rig);
     rig.disk.kill();
     rig.disk.heal();
     rig.disk.flip_bit(&path, 14_000, 3);
 
-    let mut rig = Rig::on(rig.disk.fork(2), TopicConfig::default());
+    let mut rig = Rig::on_disk(rig.disk.fork(2), TopicConfig::default());
     let PartitionState::Corrupt { what } = (*rig.handle().state()).clone() else {
         panic!("the damage lies below what was known to be on disk")
     };
     assert!(what.contains("offsets 5 to"), "{what}");
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
-    assert_eq!(refused.outcomes(), [Err(ErrorCode::CorruptLog)]);
+    assert_eq!(refused.take_offsets(), [Err(ErrorCode::CorruptLog)]);
     let handle = rig.handle();
     let reader = handle.reader();
     let read = |offset| reader.read(Offset(offset), 1, reader.high_watermark(), Residency::Any);
@@ -286,7 +286,7 @@ fn damaged_log_serves_intact_records_and_rejects_writes() {
 
 #[test]
 fn damage_found_by_a_reader_stops_produce_and_the_clean_close() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let early = Stream::new(Acks::All);
     for _ in 0..4 {
         rig.produce_and_run(&early, "intact");
@@ -294,27 +294,27 @@ fn damage_found_by_a_reader_stops_produce_and_the_clean_close() {
     let mut under_way = Stream::new(Acks::All);
     rig.produce(&under_way, "written before the damage is known");
     let damaged = || Event::Damaged { partition: PARTITION, what: "offset 2 cannot be read".to_owned() };
-    rig.round([damaged(), damaged()]);
+    rig.run_round([damaged(), damaged()]);
     rig.run_all();
-    assert_eq!(under_way.outcomes(), [Ok(5)], "what was written is still acknowledged");
+    assert_eq!(under_way.take_offsets(), [Ok(5)], "what was written is still acknowledged");
     let what = "offset 2 cannot be read".to_owned();
     assert_eq!(*rig.handle().state(), PartitionState::Corrupt { what });
 
     assert_eq!(rig.produce_once("one more"), [Err(ErrorCode::CorruptLog)]);
-    assert_eq!((rig.read().len(), rig.memory_in_use()), (6, 0));
+    assert_eq!((rig.read_offsets().len(), rig.memory_in_use()), (6, 0));
 
     assert_eq!(rig.close(), Closed { partitions: 1, clean: 0 });
 }
 
 #[test]
 fn damage_removes_the_clean_marker() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     assert_eq!(rig.close().clean, 1);
-    let mut rig = Rig::on(rig.disk.clone(), TopicConfig::default());
+    let mut rig = Rig::on_disk(rig.disk.clone(), TopicConfig::default());
     rig.apply(Event::Damaged { partition: PARTITION, what: "offset 0 cannot be read".to_owned() });
     assert_eq!(rig.close().clean, 0);
 
-    let dir = store(&rig.disk).partition_dir(PARTITION);
+    let dir = test_store(&rig.disk).partition_dir(PARTITION);
     let options = super::super::core::log_options(&TopicConfig::default());
     let (_, report) = quire_storage::Log::open_existing(Arc::new(rig.disk.clone()), &dir, PARTITION, options)
         .expect("it opens");
@@ -324,7 +324,8 @@ fn damage_removes_the_clean_marker() {
 #[tokio::test]
 async fn handle_reports_damage_to_the_shard_before_the_client() {
     let (queue, mut events) = mpsc::channel(1);
-    let shared = SharedPartition::new(PARTITION, false, queue, alone(LeaderEpoch(1)), Arc::default());
+    let shared =
+        SharedPartition::new(PARTITION, false, queue, single_replica(LeaderEpoch(1)), Arc::default());
     let handle = PartitionHandle::of(Arc::new(shared));
     let error = ReadError::Corrupt {
         offset: Offset(7),
@@ -347,23 +348,23 @@ fn failed_open_is_retried() {
     rig.disk.inject(Fault::FewDescriptors { count: 0 });
     rig.open();
     assert!(matches!(*rig.shared.state(), PartitionState::Failed { .. }), "no descriptor is free");
-    rig.pass(RETENTION_INTERVAL);
+    rig.advance_and_run(RETENTION_INTERVAL);
     assert!(matches!(*rig.shared.state(), PartitionState::Failed { .. }), "there still is none");
 
     rig.disk.heal();
-    rig.pass(RETENTION_INTERVAL);
+    rig.advance_and_run(RETENTION_INTERVAL);
     assert_eq!(*rig.shared.state(), PartitionState::Online);
     assert_eq!(rig.produce_once("one"), [Ok(0)]);
 }
 
 #[test]
 fn damaged_manifest_is_a_non_retriable_error() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     rig.close();
-    let manifest = store(&rig.disk).partition_dir(PARTITION).join("manifest");
+    let manifest = test_store(&rig.disk).partition_dir(PARTITION).join("manifest");
     rig.disk.flip_bit(&manifest, 20, 3);
 
-    let rig = Rig::on(rig.disk.clone(), TopicConfig::default());
+    let rig = Rig::on_disk(rig.disk.clone(), TopicConfig::default());
     let error = rig.shared.state().error().expect("it can not be opened");
     assert_eq!((error.code, error.code.is_retriable()), (ErrorCode::CorruptLog, false));
     assert!(error.message.starts_with("/data/topics/"), "{}", error.message);
@@ -372,28 +373,28 @@ fn damaged_manifest_is_a_non_retriable_error() {
 
 #[test]
 fn outdated_metadata_blocks_writes_but_not_reads() {
-    let rig = Rig::warm(TopicConfig::default());
+    let rig = Rig::with_first_record(TopicConfig::default());
     rig.disk.kill();
     rig.disk.heal();
-    let mut rig = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
+    let mut rig = Rig::with_epoch(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
     let PartitionState::Outdated { what } = (*rig.handle().state()).clone() else {
         panic!("it cannot lead in an epoch that has passed")
     };
     assert!(what.contains("leader epoch 1, but the metadata has only 0"), "{what}");
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
-    assert_eq!(refused.outcomes(), [Err(ErrorCode::StorageFailed)]);
-    assert_eq!(rig.read(), [0]);
+    assert_eq!(refused.take_offsets(), [Err(ErrorCode::StorageFailed)]);
+    assert_eq!(rig.read_offsets(), [0]);
 }
 
 /// A killed broker may restart with metadata that is older than its log, until the quorum sends the rest.
 /// That must neither make the replica suspect nor need another restart.
 #[test]
 fn metadata_that_catches_up_with_the_log_ends_the_wait() {
-    let rig = Rig::warm(TopicConfig::default());
+    let rig = Rig::with_first_record(TopicConfig::default());
     rig.disk.kill();
     rig.disk.heal();
-    let mut rig = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
+    let mut rig = Rig::with_epoch(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(0));
     assert!(matches!(*rig.handle().state(), PartitionState::Outdated { .. }));
     rig.apply(configure(TopicConfig::default()));
     assert_eq!(*rig.handle().state(), PartitionState::Online);
@@ -403,7 +404,7 @@ fn metadata_that_catches_up_with_the_log_ends_the_wait() {
 
 #[test]
 fn outdated_replica_is_not_reported_as_suspect() {
-    let rig = Rig::warm(TopicConfig::default());
+    let rig = Rig::with_first_record(TopicConfig::default());
     rig.disk.kill();
     rig.disk.heal();
     let mut behind = Assignment::alone(BrokerId(0), LeaderEpoch(0));
@@ -424,7 +425,7 @@ fn outdated_replica_is_not_reported_as_suspect() {
     assert_eq!(rig.handle().leader_epoch(), LeaderEpoch(2));
     let mut stream = Stream::new(Acks::Leader);
     rig.produce_and_run(&stream, "one more");
-    assert_eq!(stream.outcomes(), [Ok(1)]);
+    assert_eq!(stream.take_offsets(), [Ok(1)]);
 }
 
 /// Records the levels of the messages logged on its thread.
@@ -461,7 +462,7 @@ impl Subscriber for LogRecorder {
 }
 
 /// Returns the path of the partition's only segment.
-fn segment(rig: &Rig) -> PathBuf {
+fn segment_path(rig: &Rig) -> PathBuf {
     let is_log = |operation: &Operation| match operation {
         Operation::Write(path, _) if path.extension().is_some_and(|extension| extension == "log") => {
             Some(path.clone())
@@ -476,21 +477,21 @@ fn segment(rig: &Rig) -> PathBuf {
 fn a_log_that_can_add_no_segment_names_that_limit() {
     use quire_storage::small_file::{self, Format};
     const MANIFEST: Format = Format { magic: *b"QMAN", version: 1, body_len_max: 1024 };
-    const NEXT_SERIAL: std::ops::Range<usize> = 30..34;
+    const NEXT_SERIAL_POSITION: std::ops::Range<usize> = 30..34;
     let config = TopicConfig { segment_bytes: limits::SEGMENT_BYTES_MIN, ..TopicConfig::default() };
-    let mut rig = Rig::warm(config.clone());
+    let mut rig = Rig::with_first_record(config.clone());
     rig.apply_and_run(Event::Close { done: oneshot::channel().0 });
     // A manifest that has run out of serial numbers is full too, and quicker to create.
-    let dir = store(&rig.disk).partition_dir(PARTITION);
+    let dir = test_store(&rig.disk).partition_dir(PARTITION);
     let mut manifest = small_file::load(&rig.disk, &dir, "manifest", MANIFEST).expect("intact").to_vec();
-    manifest[NEXT_SERIAL].fill(0xff);
+    manifest[NEXT_SERIAL_POSITION].fill(0xff);
     small_file::replace(&rig.disk, &dir, "manifest", MANIFEST, &manifest).expect("there is room");
 
-    let (mut rig, mut stream) = (Rig::on(rig.disk.clone(), config), Stream::new(Acks::All));
+    let (mut rig, mut stream) = (Rig::on_disk(rig.disk.clone(), config), Stream::new(Acks::All));
     for _ in 0..3 {
         rig.produce_and_run(&stream, &"x".repeat(60_000));
     }
-    let error = stream.answers().into_iter().find_map(Result::err).expect("one segment holds no more");
+    let error = stream.take_replies().into_iter().find_map(Result::err).expect("one segment holds no more");
     assert!(error.message.contains("limit of 65536 segments") && error.code.is_retriable(), "{error:?}");
     assert_eq!(rig.shard.write_blocker(), None);
 }

@@ -8,7 +8,7 @@ const RECORDS: usize = 6400;
 const TICK: Duration = Duration::from_micros(10);
 
 /// Producers with one record in flight each. At every tick one idle producer sends its next record.
-struct Load {
+struct ProducerWorkload {
     rig: Rig,
     streams: Vec<Stream>,
     /// The idle producers, longest idle first.
@@ -17,10 +17,10 @@ struct Load {
     acked: usize,
 }
 
-impl Load {
-    fn new(producers: usize) -> Load {
-        Load {
-            rig: Rig::warm(TopicConfig::default()),
+impl ProducerWorkload {
+    fn new(producers: usize) -> ProducerWorkload {
+        ProducerWorkload {
+            rig: Rig::with_first_record(TopicConfig::default()),
             streams: (0..producers).map(|_| Stream::new(Acks::All)).collect(),
             free: (0..producers).collect(),
             sent: 0,
@@ -28,7 +28,7 @@ impl Load {
         }
     }
 
-    fn find(&self, is_meant: impl Fn(JobKind) -> bool) -> Option<usize> {
+    fn find_job(&self, is_meant: impl Fn(JobKind) -> bool) -> Option<usize> {
         self.rig.job_kinds().into_iter().position(is_meant)
     }
 
@@ -44,7 +44,7 @@ impl Load {
 
     fn take_acks(&mut self) {
         for (producer, stream) in self.streams.iter_mut().enumerate() {
-            for outcome in stream.outcomes() {
+            for outcome in stream.take_offsets() {
                 outcome.expect("a healthy disk");
                 self.free.push_back(producer);
                 self.acked += 1;
@@ -57,12 +57,12 @@ impl Load {
         self.rig.disk.take_trace();
         let mut sync_end = None;
         for tick in 0.. {
-            while let Some(at) = self.find(|kind| kind != JobKind::Sync) {
-                self.rig.run(at);
+            while let Some(at) = self.find_job(|kind| kind != JobKind::Sync) {
+                self.rig.run_task(at);
             }
             if sync_end == Some(tick) {
-                let sync = self.find(|kind| kind == JobKind::Sync).expect("it is under way");
-                self.rig.run(sync);
+                let sync = self.find_job(|kind| kind == JobKind::Sync).expect("it is under way");
+                self.rig.run_task(sync);
                 sync_end = None;
             }
             self.take_acks();
@@ -70,7 +70,7 @@ impl Load {
                 break;
             }
             self.send();
-            if sync_end.is_none() && self.find(|kind| kind == JobKind::Sync).is_some() {
+            if sync_end.is_none() && self.find_job(|kind| kind == JobKind::Sync).is_some() {
                 sync_end = Some(tick + sync_ticks);
             }
             self.rig.advance(TICK);
@@ -84,14 +84,14 @@ impl Load {
 
 #[test]
 fn sixty_four_producers_with_one_record_in_flight_each_share_syncs() {
-    let shared = Load::new(64).run(16);
+    let shared = ProducerWorkload::new(64).run(16);
     assert!(shared < 0.1, "{shared} syncs a record where each takes as long as 16 arrivals");
-    let all = Load::new(64).run(64);
+    let all = ProducerWorkload::new(64).run(64);
     assert!(all < 0.04, "{all} syncs a record where all others arrive during each");
 }
 
 #[test]
 fn a_producer_alone_waits_for_a_sync_of_its_own() {
-    let alone = Load::new(1).run(16);
+    let alone = ProducerWorkload::new(1).run(16);
     assert!(alone >= 1.0, "{alone} syncs a record: something was acknowledged without one");
 }

@@ -5,22 +5,22 @@ use quire_protocol::topic_config::Sync;
 
 use super::*;
 
-fn removal() -> (Event, oneshot::Receiver<()>) {
+fn remove_event() -> (Event, oneshot::Receiver<()>) {
     let (done, removed) = oneshot::channel();
     (Event::Remove { partition: PARTITION, done }, removed)
 }
 
 #[test]
 fn close_acks_appended_batches_and_leaves_a_clean_log() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
     let (done, mut closed) = oneshot::channel();
     rig.apply(Event::Close { done });
     rig.produce(&stream, "too late");
-    assert_eq!(stream.outcomes(), [], "the first is still to be answered");
+    assert_eq!(stream.take_offsets(), [], "the first is still to be answered");
     rig.run_all();
-    assert_eq!(stream.outcomes(), [Ok(1), Err(ErrorCode::ShuttingDown)]);
+    assert_eq!(stream.take_offsets(), [Ok(1), Err(ErrorCode::ShuttingDown)]);
     assert_eq!(closed.try_recv(), Ok(Closed { partitions: 1, clean: 1 }));
     assert!(rig.shard.is_closed());
     assert_eq!(*rig.shared.state(), PartitionState::Closed);
@@ -35,8 +35,8 @@ fn close_acks_appended_batches_and_leaves_a_clean_log() {
 
 #[test]
 fn a_shard_without_partitions_closes_at_once() {
-    let now = start_at(Timestamp(0));
-    let mut shard = new_shard(now, store(&SimDisk::new(1)));
+    let now = clock_at(Timestamp(0));
+    let mut shard = new_shard(now, test_store(&SimDisk::new(1)));
     let (done, mut closed) = oneshot::channel();
     shard.apply(now, Event::Close { done }, &mut Vec::new());
     shard.write(now, &mut Vec::new());
@@ -46,12 +46,12 @@ fn a_shard_without_partitions_closes_at_once() {
 
 #[test]
 fn deleted_partition_is_released_after_its_jobs() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
     rig.produce(&stream, "one");
-    let (event, mut removed) = removal();
+    let (event, mut removed) = remove_event();
     rig.apply(event);
-    assert_eq!(stream.outcomes(), [Err(ErrorCode::UnknownTopic)]);
+    assert_eq!(stream.take_offsets(), [Err(ErrorCode::UnknownTopic)]);
     assert!(rig.handle().changes().borrow().is_closed, "readers see the close");
     assert!(removed.try_recv().is_err(), "a sync still uses its files");
     rig.run_all();
@@ -59,15 +59,15 @@ fn deleted_partition_is_released_after_its_jobs() {
 
     let mut late = Stream::new(Acks::All);
     rig.produce(&late, "two");
-    assert_eq!(late.outcomes(), [Err(ErrorCode::UnknownTopic)]);
+    assert_eq!(late.take_offsets(), [Err(ErrorCode::UnknownTopic)]);
 }
 
 /// The topic is deleted while the replica is already being removed because it moved away.
 #[test]
 fn every_removal_request_is_confirmed() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     rig.produce(&Stream::new(Acks::All), "one");
-    let ((moved, mut is_moved), (deleted, mut is_deleted)) = (removal(), removal());
+    let ((moved, mut is_moved), (deleted, mut is_deleted)) = (remove_event(), remove_event());
     rig.apply(moved);
     rig.apply_and_run(deleted);
     assert_eq!((is_moved.try_recv(), is_deleted.try_recv()), (Ok(()), Ok(())));
@@ -75,15 +75,20 @@ fn every_removal_request_is_confirmed() {
 
 #[test]
 fn partition_deleted_while_opening_is_released() {
-    let now = start_at(Timestamp(0));
+    let now = clock_at(Timestamp(0));
     let disk = SimDisk::new(1);
-    let mut shard = new_shard(now, store(&disk));
+    let mut shard = new_shard(now, test_store(&disk));
     let (queue, _events) = mpsc::channel(1);
-    let shared =
-        Arc::new(SharedPartition::new(PARTITION, false, queue, alone(LeaderEpoch(1)), Arc::default()));
+    let shared = Arc::new(SharedPartition::new(
+        PARTITION,
+        false,
+        queue,
+        single_replica(LeaderEpoch(1)),
+        Arc::default(),
+    ));
     let mut tasks = Vec::new();
     shard.apply(now, Event::Open(shared), &mut tasks);
-    let (event, mut removed) = removal();
+    let (event, mut removed) = remove_event();
     shard.apply(now, event, &mut tasks);
     assert!(removed.try_recv().is_err(), "its log is being opened");
     let (id, task) = tasks.pop().expect("the log is being opened");
@@ -96,10 +101,10 @@ fn partition_deleted_while_opening_is_released() {
 #[test]
 fn removing_an_unknown_partition_is_confirmed_at_once() {
     let mut rig = Rig::new(TopicConfig::default());
-    let (event, mut removed) = removal();
+    let (event, mut removed) = remove_event();
     rig.apply_and_run(event);
     assert_eq!(removed.try_recv(), Ok(()));
-    let (event, mut removed) = removal();
+    let (event, mut removed) = remove_event();
     rig.apply(event);
     assert_eq!(removed.try_recv(), Ok(()));
 }
@@ -121,17 +126,17 @@ fn retention_advances_the_log_start_and_keeps_read_slices_valid() {
     let held = handle.reader().read(Offset::ZERO, 1, Offset(9), Residency::Any).expect("all is there");
     changes.mark_unchanged();
 
-    rig.pass(Duration::from_secs(30));
+    rig.advance_and_run(Duration::from_secs(30));
     assert_eq!(handle.reader().log_start(), Offset::ZERO, "nothing is old enough");
     // Deletion needs a checkpoint first, and happens at the next retention check.
     for _ in 0..4 {
-        rig.pass(Duration::from_secs(31));
+        rig.advance_and_run(Duration::from_secs(31));
     }
     let log_start = handle.reader().log_start();
     assert!(log_start > Offset::ZERO, "old segments are gone");
     assert!(changes.has_changed().expect("the partition is open"));
     assert_eq!(changes.borrow_and_update().log_start, log_start);
-    assert_eq!(rig.read(), (log_start.0..9).collect::<Vec<_>>(), "the rest is there");
+    assert_eq!(rig.read_offsets(), (log_start.0..9).collect::<Vec<_>>(), "the rest is there");
     let gone = handle.reader().read(Offset::ZERO, 1, Offset(9), Residency::Any);
     let code = gone.map_err(|error| RequestError::from(error).code).err();
     assert_eq!(code, Some(ErrorCode::OffsetOutOfRange));
@@ -141,18 +146,18 @@ fn retention_advances_the_log_start_and_keeps_read_slices_valid() {
 
 #[test]
 fn idle_log_resumes_at_its_end_offset() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     for _ in 0..3 {
-        rig.pass(RETENTION_INTERVAL);
+        rig.advance_and_run(RETENTION_INTERVAL);
     }
     let mut stream = Stream::new(Acks::All);
     rig.produce_and_run(&stream, "after a rest");
-    assert_eq!((stream.outcomes(), rig.read()), (vec![Ok(1)], vec![0, 1]));
+    assert_eq!((stream.take_offsets(), rig.read_offsets()), (vec![Ok(1)], vec![0, 1]));
 }
 
 #[test]
 fn readers_are_woken_by_the_high_watermark() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut changes = rig.handle().changes();
     rig.produce(&Stream::new(Acks::All), "one");
     assert!(!changes.has_changed().expect("open"), "nothing can be read yet");
@@ -164,9 +169,9 @@ fn readers_are_woken_by_the_high_watermark() {
 
 #[test]
 fn a_partition_that_is_being_removed_does_not_keep_the_shard_from_closing() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     rig.produce(&Stream::new(Acks::All), "keeps a sync under way");
-    let (event, mut removed) = removal();
+    let (event, mut removed) = remove_event();
     rig.apply(event);
     let (done, mut closed) = oneshot::channel();
     rig.apply(Event::Close { done });
@@ -178,15 +183,21 @@ fn a_partition_that_is_being_removed_does_not_keep_the_shard_from_closing() {
 
 #[test]
 fn settings_that_change_while_the_log_is_opened_count() {
-    let now = start_at(Timestamp(0));
-    let mut shard = new_shard(now, store(&SimDisk::new(1)));
+    let now = clock_at(Timestamp(0));
+    let mut shard = new_shard(now, test_store(&SimDisk::new(1)));
     let (queue, _events) = mpsc::channel(1);
-    let shared =
-        Arc::new(SharedPartition::new(PARTITION, false, queue, alone(LeaderEpoch(1)), Arc::default()));
+    let shared = Arc::new(SharedPartition::new(
+        PARTITION,
+        false,
+        queue,
+        single_replica(LeaderEpoch(1)),
+        Arc::default(),
+    ));
     let mut tasks = Vec::new();
     shard.apply(now, Event::Open(shared.clone()), &mut tasks);
     let config = Arc::new(TopicConfig { message_bytes_max: 2048, ..TopicConfig::default() });
-    let changed = Event::Configure { partition: PARTITION, assignment: alone(LeaderEpoch(2)), config };
+    let changed =
+        Event::Configure { partition: PARTITION, assignment: single_replica(LeaderEpoch(2)), config };
     shard.apply(now, changed, &mut tasks);
     let (id, task) = tasks.pop().expect("the log is being opened");
     shard.apply(now, Event::Done(id, task.run()), &mut tasks);
@@ -198,10 +209,10 @@ fn settings_that_change_while_the_log_is_opened_count() {
 #[test]
 fn a_sync_that_ends_while_a_segment_is_rolled_does_not_roll_another() {
     let config = TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() };
-    let mut rig = Rig::warm(config);
+    let mut rig = Rig::with_first_record(config);
     let (mut stream, large) = (Stream::new(Acks::All), "x".repeat(40_000));
     rig.produce_and_run(&stream, &large);
-    assert_eq!(stream.outcomes(), [Ok(1)]);
+    assert_eq!(stream.take_offsets(), [Ok(1)]);
     for number in 1..=5 {
         // One batch with a pending sync, and one that needs the next segment.
         rig.produce(&stream, "small");
@@ -209,9 +220,9 @@ fn a_sync_that_ends_while_a_segment_is_rolled_does_not_roll_another() {
         let kinds = rig.job_kinds();
         let sync = kinds.iter().position(|kind| *kind == JobKind::Sync).expect("the first is being synced");
         assert!(kinds.len() > 1, "the second waits for a segment");
-        rig.run(sync);
+        rig.run_task(sync);
         rig.run_all();
-        assert_eq!(stream.outcomes(), [Ok(2 * number), Ok(2 * number + 1)]);
+        assert_eq!(stream.take_offsets(), [Ok(2 * number), Ok(2 * number + 1)]);
     }
     let names = rig.disk.list(&rig.shard.store.partition_dir(PARTITION)).expect("it is there");
     let segments = names.iter().filter(|name| name.ends_with(".log")).count();
@@ -219,14 +230,14 @@ fn a_sync_that_ends_while_a_segment_is_rolled_does_not_roll_another() {
 }
 
 /// Returns a rig with one sync running and the next interval sync overdue.
-fn overdue() -> Rig {
+fn rig_with_overdue_sync() -> Rig {
     let sync_interval = Duration::from_secs(1);
     let config = TopicConfig { sync: Sync::Interval, sync_interval, ..TopicConfig::default() };
     let mut rig = Rig::new(config);
     rig.produce_and_run(&Stream::new(Acks::All), "one");
     assert_eq!(rig.shard.deadline(), Some(rig.now.time + sync_interval));
     rig.advance(sync_interval);
-    rig.round([]);
+    rig.run_round([]);
     assert_eq!(rig.job_kinds(), [JobKind::Sync]);
     rig.produce(&Stream::new(Acks::All), "two");
     rig.advance(sync_interval);
@@ -235,10 +246,10 @@ fn overdue() -> Rig {
 
 #[test]
 fn a_removed_partition_does_not_wake_the_shard_for_its_sync() {
-    let mut rig = overdue();
-    let (event, mut removed) = removal();
+    let mut rig = rig_with_overdue_sync();
+    let (event, mut removed) = remove_event();
     rig.apply(event);
-    rig.round([]);
+    rig.run_round([]);
     assert!(rig.shard.deadline().expect("retention is due") > rig.now.time, "the shard would spin");
     rig.run_all();
     assert_eq!(removed.try_recv(), Ok(()));
@@ -259,16 +270,16 @@ fn a_partition_that_closes_does_not_wake_the_shard_for_its_followers() {
     let (done, _closed) = oneshot::channel();
     rig.apply(Event::Close { done });
     rig.advance(Limits::default().replica_lag * 2);
-    rig.round([]);
+    rig.run_round([]);
     assert_eq!(rig.shard.deadline(), Some(rig.shard.retention_due), "the shard would spin");
 }
 
 #[test]
 fn failed_partition_has_no_deadline() {
-    let mut rig = overdue();
+    let mut rig = rig_with_overdue_sync();
     rig.disk.inject(quire_storage::disk::Fault::SyncFails { nth: 1 });
     rig.run_all();
     assert!(matches!(*rig.shared.state(), PartitionState::Failed { .. }));
-    rig.round([]);
+    rig.run_round([]);
     assert_eq!(rig.shard.deadline(), Some(rig.shard.retention_due));
 }

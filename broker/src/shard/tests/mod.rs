@@ -34,7 +34,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use super::event::Closed;
 use super::handle::{PartitionHandle, SharedPartition};
 use super::*;
-use crate::replication::tests::{batch, produce_request};
+use crate::replication::tests::{produce_request, test_batch};
 
 const PARTITION: TopicPartition = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
 const CONTEXT: AppendContext = AppendContext {
@@ -46,7 +46,7 @@ const CONTEXT: AppendContext = AppendContext {
 };
 const RETENTION_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum batches in flight on one stream.
-const WINDOW: usize = 64;
+const IN_FLIGHT_MAX: usize = 64;
 
 /// A shard with a simulated disk, clock and flusher pool.
 struct Rig {
@@ -68,16 +68,16 @@ struct Stream {
     replies: mpsc::Receiver<ProduceReply>,
 }
 
-fn store(disk: &SimDisk) -> Store {
+fn test_store(disk: &SimDisk) -> Store {
     Store { disk: Arc::new(disk.clone()), dir: PathBuf::from("/data/topics") }
 }
 
 /// Returns the assignment of a partition with one replica.
-fn alone(leader_epoch: LeaderEpoch) -> Arc<Assignment> {
+fn single_replica(leader_epoch: LeaderEpoch) -> Arc<Assignment> {
     Arc::new(Assignment::alone(BrokerId(0), leader_epoch))
 }
 
-fn start_at(wall: Timestamp) -> Now {
+fn clock_at(wall: Timestamp) -> Now {
     Now {
         time: Time::ZERO,
         timestamp: wall,
@@ -94,53 +94,62 @@ fn new_shard(now: Now, store: Store) -> Shard {
 
 /// Returns the event that changes the settings of a partition with one replica, in leader epoch 1.
 fn configure(config: TopicConfig) -> Event {
-    Event::Configure { partition: PARTITION, assignment: alone(LeaderEpoch(1)), config: Arc::new(config) }
+    Event::Configure {
+        partition: PARTITION,
+        assignment: single_replica(LeaderEpoch(1)),
+        config: Arc::new(config),
+    }
 }
 
 impl Stream {
     fn new(acks: Acks) -> Stream {
-        let (reply, replies) = mpsc::channel(WINDOW + 1);
+        let (reply, replies) = mpsc::channel(IN_FLIGHT_MAX + 1);
         Stream { acks, reply, replies }
     }
 
     /// Takes the replies so far.
-    fn answers(&mut self) -> Vec<ProduceReply> {
+    fn take_replies(&mut self) -> Vec<ProduceReply> {
         std::iter::from_fn(|| self.replies.try_recv().ok()).collect()
     }
 
     /// Takes the replies so far, as base offsets and error codes.
-    fn outcomes(&mut self) -> Vec<Result<u64, ErrorCode>> {
+    fn take_offsets(&mut self) -> Vec<Result<u64, ErrorCode>> {
         let outcome = |answer: ProduceReply| answer.map(|ack| ack.base_offset.0).map_err(|error| error.code);
-        self.answers().into_iter().map(outcome).collect()
+        self.take_replies().into_iter().map(outcome).collect()
     }
 }
 
 impl Rig {
     /// Creates a shard with one open, idle partition.
     fn new(config: TopicConfig) -> Rig {
-        Rig::on(SimDisk::new(1), config)
+        Rig::on_disk(SimDisk::new(1), config)
     }
 
-    fn on(disk: SimDisk, config: TopicConfig) -> Rig {
-        Rig::led(disk, config, LeaderEpoch(1))
+    fn on_disk(disk: SimDisk, config: TopicConfig) -> Rig {
+        Rig::with_epoch(disk, config, LeaderEpoch(1))
     }
 
-    fn led(disk: SimDisk, config: TopicConfig, leader_epoch: LeaderEpoch) -> Rig {
+    fn with_epoch(disk: SimDisk, config: TopicConfig, leader_epoch: LeaderEpoch) -> Rig {
         let mut rig = Rig::unopened(disk, config, leader_epoch);
         rig.open();
         rig
     }
 
     fn unopened(disk: SimDisk, config: TopicConfig, leader_epoch: LeaderEpoch) -> Rig {
-        let store = store(&disk);
+        let store = test_store(&disk);
         disk.create_dir_all(&store.dir).expect("the disk has room");
         for dir in store.dir.ancestors().skip(1) {
             disk.sync_dir(dir).expect("just created");
         }
-        let now = start_at(Timestamp(1_000_000));
+        let now = clock_at(Timestamp(1_000_000));
         let (queue, _queue) = mpsc::channel(1);
-        let shared =
-            Arc::new(SharedPartition::new(PARTITION, false, queue, alone(leader_epoch), Arc::new(config)));
+        let shared = Arc::new(SharedPartition::new(
+            PARTITION,
+            false,
+            queue,
+            single_replica(leader_epoch),
+            Arc::new(config),
+        ));
         Rig {
             shard: new_shard(now, store),
             disk,
@@ -157,7 +166,7 @@ impl Rig {
     }
 
     /// Creates a rig with one record and allocated space, so that an append needs only a sync.
-    fn warm(config: TopicConfig) -> Rig {
+    fn with_first_record(config: TopicConfig) -> Rig {
         let mut rig = Rig::new(config);
         assert_eq!(rig.produce_once("first"), [Ok(0)]);
         rig
@@ -165,7 +174,7 @@ impl Rig {
 
     /// Runs one round with one event.
     fn apply(&mut self, event: Event) {
-        self.round([event]);
+        self.run_round([event]);
     }
 
     fn apply_and_run(&mut self, event: Event) {
@@ -174,7 +183,7 @@ impl Rig {
     }
 
     /// Runs one round with these events.
-    fn round(&mut self, events: impl IntoIterator<Item = Event>) {
+    fn run_round(&mut self, events: impl IntoIterator<Item = Event>) {
         let mut tasks = Vec::new();
         for event in events {
             self.shard.apply(self.now, event, &mut tasks);
@@ -184,15 +193,15 @@ impl Rig {
         self.tasks.extend(tasks);
     }
 
-    fn request(&self, stream: &Stream, text: &str) -> Event {
-        let batch = batch(text);
+    fn produce_event(&self, stream: &Stream, text: &str) -> Event {
+        let batch = test_batch(text);
         let permit = self.budget.clone().try_acquire_many_owned(batch.len() as u32).expect("a large budget");
         let request = produce_request(&self.handle(), &batch, stream.acks, permit, stream.reply.clone());
         Event::Produce(PARTITION, request)
     }
 
     fn produce(&mut self, stream: &Stream, text: &str) {
-        self.apply(self.request(stream, text));
+        self.apply(self.produce_event(stream, text));
     }
 
     fn produce_and_run(&mut self, stream: &Stream, text: &str) {
@@ -204,7 +213,7 @@ impl Rig {
     fn produce_once(&mut self, text: &str) -> Vec<Result<u64, ErrorCode>> {
         let mut stream = Stream::new(Acks::All);
         self.produce_and_run(&stream, text);
-        stream.outcomes()
+        stream.take_offsets()
     }
 
     fn close(&mut self) -> Closed {
@@ -214,14 +223,14 @@ impl Rig {
     }
 
     /// Runs the pending task at index `at`, and feeds its result to the shard.
-    fn run(&mut self, at: usize) {
+    fn run_task(&mut self, at: usize) {
         let (id, task) = self.tasks.remove(at).expect("there is such a task");
         self.apply(Event::Done(id, task.run()));
     }
 
     fn run_all(&mut self) {
         while !self.tasks.is_empty() {
-            self.run(0);
+            self.run_task(0);
         }
     }
 
@@ -239,9 +248,9 @@ impl Rig {
     }
 
     /// Advances the clock, then runs a round and all its tasks.
-    fn pass(&mut self, time: Duration) {
+    fn advance_and_run(&mut self, time: Duration) {
         self.advance(time);
-        self.round([]);
+        self.run_round([]);
         self.run_all();
     }
 
@@ -255,7 +264,7 @@ impl Rig {
     }
 
     /// Returns the base offsets of the batches from the log start to the high watermark.
-    fn read(&self) -> Vec<u64> {
+    fn read_offsets(&self) -> Vec<u64> {
         let handle = self.handle();
         let reader = handle.reader();
         let (mut next, end) = (reader.log_start(), reader.high_watermark());

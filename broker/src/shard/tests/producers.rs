@@ -5,7 +5,7 @@ use quire_protocol::frame::Chain;
 use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::{ProducerEpoch, ProducerId, Sequence};
 
-use super::suspects::{OTHER, last_follow, replicated};
+use super::suspects::{OTHER, last_follow, two_replicas};
 use super::*;
 
 fn producer(epoch: u16) -> ProducerIdentity {
@@ -14,24 +14,26 @@ fn producer(epoch: u16) -> ProducerIdentity {
 
 impl Rig {
     /// Assigns a new leader.
-    fn lead(&mut self, leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) {
-        let assignment = Arc::new(replicated(leader, leader_epoch, is_counted));
+    fn assign_leader(&mut self, leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) {
+        let assignment = Arc::new(two_replicas(leader, leader_epoch, is_counted));
         self.apply_and_run(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
     }
 
     /// Returns a produce event with one record and this sequence number.
-    fn numbered(&self, stream: &Stream, epoch: u16, sequence: u32) -> Event {
-        self.numbered_text(stream, epoch, sequence, "v")
+    fn sequenced_produce(&self, stream: &Stream, epoch: u16, sequence: u32) -> Event {
+        self.sequenced_produce_of(stream, epoch, sequence, "v")
     }
 
     /// Produces these sequence numbers in one round, and runs all tasks.
     fn produce_numbered(&mut self, stream: &Stream, sequences: std::ops::Range<u32>) {
-        self.round(sequences.map(|sequence| self.numbered(stream, 0, sequence)).collect::<Vec<_>>());
+        self.run_round(
+            sequences.map(|sequence| self.sequenced_produce(stream, 0, sequence)).collect::<Vec<_>>(),
+        );
         self.run_all();
     }
 
-    fn numbered_text(&self, stream: &Stream, epoch: u16, sequence: u32, text: &str) -> Event {
-        let Event::Produce(id, mut request) = self.request(stream, text) else { unreachable!() };
+    fn sequenced_produce_of(&self, stream: &Stream, epoch: u16, sequence: u32, text: &str) -> Event {
+        let Event::Produce(id, mut request) = self.produce_event(stream, text) else { unreachable!() };
         batch::number(&mut request.batch, producer(epoch), Sequence(sequence));
         request.header = BatchHeader::check(&request.batch).expect("just numbered");
         Event::Produce(id, request)
@@ -40,74 +42,78 @@ impl Rig {
 
 #[test]
 fn duplicate_gets_the_original_ack() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let (mut first, mut again) = (Stream::new(Acks::All), Stream::new(Acks::All));
-    rig.apply_and_run(rig.numbered(&first, 0, 0));
-    let original = first.answers();
+    rig.apply_and_run(rig.sequenced_produce(&first, 0, 0));
+    let original = first.take_replies();
     rig.advance(Duration::from_secs(1));
-    rig.apply(rig.numbered(&again, 0, 0));
-    assert_eq!(again.answers(), original, "offset, append time and chain: at once, it is committed");
-    assert_eq!(rig.read(), [0, 1], "and it is there once");
+    rig.apply(rig.sequenced_produce(&again, 0, 0));
+    assert_eq!(again.take_replies(), original, "offset, append time and chain: at once, it is committed");
+    assert_eq!(rig.read_offsets(), [0, 1], "and it is there once");
     assert_eq!(rig.memory_in_use(), 0);
 }
 
 /// The duplicate's acknowledgement also promises that the batch is committed.
 #[test]
 fn duplicate_of_an_uncommitted_batch_waits_for_the_commit() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let (mut lost, mut again) = (Stream::new(Acks::All), Stream::new(Acks::All));
-    rig.apply(rig.numbered(&lost, 0, 0));
-    rig.apply(rig.numbered(&again, 0, 0));
-    assert_eq!((lost.outcomes(), again.outcomes()), (vec![], vec![]));
+    rig.apply(rig.sequenced_produce(&lost, 0, 0));
+    rig.apply(rig.sequenced_produce(&again, 0, 0));
+    assert_eq!((lost.take_offsets(), again.take_offsets()), (vec![], vec![]));
     rig.run_all();
-    assert_eq!((lost.outcomes(), again.outcomes()), (vec![Ok(1)], vec![Ok(1)]));
-    assert_eq!(rig.read(), [0, 1]);
+    assert_eq!((lost.take_offsets(), again.take_offsets()), (vec![Ok(1)], vec![Ok(1)]));
+    assert_eq!(rig.read_offsets(), [0, 1]);
 }
 
 /// The connection is lost after a window was sent. The retries and new batches arrive in the same round.
 #[test]
 fn a_window_that_comes_twice_in_one_round_is_appended_once_and_in_order() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let (mut lost, mut again) = (Stream::new(Acks::All), Stream::new(Acks::All));
-    let mut events: Vec<_> = (0..40).map(|sequence| rig.numbered(&lost, 0, sequence)).collect();
-    events.extend((0..64).map(|sequence| rig.numbered(&again, 0, sequence)));
-    rig.round(events);
+    let mut events: Vec<_> = (0..40).map(|sequence| rig.sequenced_produce(&lost, 0, sequence)).collect();
+    events.extend((0..64).map(|sequence| rig.sequenced_produce(&again, 0, sequence)));
+    rig.run_round(events);
     rig.run_all();
-    assert_eq!(lost.outcomes(), (1..=40).map(Ok).collect::<Vec<_>>());
-    assert_eq!(again.outcomes(), (1..=64).map(Ok).collect::<Vec<_>>());
-    assert_eq!(rig.read(), (0..=64).collect::<Vec<_>>());
+    assert_eq!(lost.take_offsets(), (1..=40).map(Ok).collect::<Vec<_>>());
+    assert_eq!(again.take_offsets(), (1..=64).map(Ok).collect::<Vec<_>>());
+    assert_eq!(rig.read_offsets(), (0..=64).collect::<Vec<_>>());
 }
 
 #[test]
 fn sequence_gap_ends_the_stream() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let (mut stream, mut other) = (Stream::new(Acks::All), Stream::new(Acks::All));
     let events = [0, 2, 1]
-        .map(|sequence| rig.numbered(&stream, 0, sequence))
+        .map(|sequence| rig.sequenced_produce(&stream, 0, sequence))
         .into_iter()
-        .chain([rig.request(&other, "not numbered")]);
-    rig.round(events.collect::<Vec<_>>());
+        .chain([rig.produce_event(&other, "not numbered")]);
+    rig.run_round(events.collect::<Vec<_>>());
     rig.run_all();
-    assert_eq!(stream.outcomes(), [Ok(1), Err(ErrorCode::OutOfOrderSequence)], "the third comes too late");
-    assert_eq!(other.outcomes(), [Ok(2)], "others are not concerned");
+    assert_eq!(
+        stream.take_offsets(),
+        [Ok(1), Err(ErrorCode::OutOfOrderSequence)],
+        "the third comes too late"
+    );
+    assert_eq!(other.take_offsets(), [Ok(2)], "others are not concerned");
     let mut again = Stream::new(Acks::All);
     rig.produce_numbered(&again, 1..3);
-    assert_eq!(again.outcomes(), [Ok(3), Ok(4)]);
+    assert_eq!(again.take_offsets(), [Ok(3), Ok(4)]);
     assert_eq!(rig.memory_in_use(), 0);
 }
 
 #[test]
 fn fenced_and_unknown_producers_are_rejected() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let mut stream = Stream::new(Acks::All);
-    rig.apply(rig.numbered(&stream, 0, 5));
-    assert_eq!(stream.outcomes(), [Err(ErrorCode::UnknownProducerId)]);
+    rig.apply(rig.sequenced_produce(&stream, 0, 5));
+    assert_eq!(stream.take_offsets(), [Err(ErrorCode::UnknownProducerId)]);
     let mut stream = Stream::new(Acks::All);
-    rig.apply_and_run(rig.numbered(&stream, 3, 0));
+    rig.apply_and_run(rig.sequenced_produce(&stream, 3, 0));
     let mut zombie = Stream::new(Acks::All);
-    rig.apply(rig.numbered(&zombie, 2, 0));
+    rig.apply(rig.sequenced_produce(&zombie, 2, 0));
     assert_eq!(
-        (stream.outcomes(), zombie.outcomes()),
+        (stream.take_offsets(), zombie.take_offsets()),
         (vec![Ok(1)], vec![Err(ErrorCode::FencedProducerEpoch)])
     );
 }
@@ -115,15 +121,15 @@ fn fenced_and_unknown_producers_are_rejected() {
 /// The broker is killed with acks in flight. Surviving batches are duplicates, and the others can be resent.
 #[test]
 fn restart_rebuilds_producer_state_from_the_log() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let stream = Stream::new(Acks::All);
     rig.produce_numbered(&stream, 0..10);
     let disk = rig.disk.fork(3);
-    let mut rig = Rig::on(disk, TopicConfig::default());
+    let mut rig = Rig::on_disk(disk, TopicConfig::default());
     let mut again = Stream::new(Acks::All);
     rig.produce_numbered(&again, 5..12);
-    assert_eq!(again.outcomes(), (6..=12).map(Ok).collect::<Vec<_>>());
-    assert_eq!(rig.read(), (0..=12).collect::<Vec<_>>());
+    assert_eq!(again.take_offsets(), (6..=12).map(Ok).collect::<Vec<_>>());
+    assert_eq!(rig.read_offsets(), (0..=12).collect::<Vec<_>>());
 }
 
 /// A producer retries after retention has deleted its batches, and again after a restart.
@@ -138,41 +144,41 @@ fn duplicate_of_a_deleted_batch_gets_the_original_ack() {
     let mut lost = Stream::new(Acks::All);
     let text = "x".repeat(20_000);
     for sequence in 0..9 {
-        rig.apply_and_run(rig.numbered_text(&lost, 0, sequence, &text));
+        rig.apply_and_run(rig.sequenced_produce_of(&lost, 0, sequence, &text));
     }
-    let originals = places(&mut lost);
+    let originals = take_acks(&mut lost);
     for _ in 0..6 {
-        rig.pass(Duration::from_secs(61));
+        rig.advance_and_run(Duration::from_secs(61));
     }
-    assert_eq!(rig.read(), [0; 0], "all of it is deleted");
+    assert_eq!(rig.read_offsets(), [0; 0], "all of it is deleted");
     let sent_again = |rig: &mut Rig| {
         let mut again = Stream::new(Acks::All);
-        let events = (0..9).map(|sequence| rig.numbered_text(&again, 0, sequence, &text));
-        rig.round(events.collect::<Vec<_>>());
+        let events = (0..9).map(|sequence| rig.sequenced_produce_of(&again, 0, sequence, &text));
+        rig.run_round(events.collect::<Vec<_>>());
         rig.run_all();
-        places(&mut again)
+        take_acks(&mut again)
     };
     assert_eq!(sent_again(&mut rig), originals);
-    let mut rig = Rig::on(rig.disk.fork(3), config);
+    let mut rig = Rig::on_disk(rig.disk.fork(3), config);
     assert_eq!(sent_again(&mut rig), originals);
     let mut next = Stream::new(Acks::All);
-    rig.apply_and_run(rig.numbered(&next, 0, 9));
-    assert_eq!((next.outcomes(), rig.read()), (vec![Ok(9)], vec![9]));
+    rig.apply_and_run(rig.sequenced_produce(&next, 0, 9));
+    assert_eq!((next.take_offsets(), rig.read_offsets()), (vec![Ok(9)], vec![9]));
 }
 
 /// Takes the replies, as offset, append time and chain hash.
-fn places(stream: &mut Stream) -> Vec<Result<(Offset, Timestamp, Chain), ErrorCode>> {
+fn take_acks(stream: &mut Stream) -> Vec<Result<(Offset, Timestamp, Chain), ErrorCode>> {
     let place = |answer: ProduceReply| match answer {
         Ok(ack) => Ok((ack.base_offset, ack.append_time, ack.chain)),
         Err(error) => Err(error.code),
     };
-    stream.answers().into_iter().map(place).collect()
+    stream.take_replies().into_iter().map(place).collect()
 }
 
 /// A failed append must not make its retry a duplicate.
 #[test]
 fn batch_rejected_by_a_full_disk_can_be_retried() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let large = vec![0u8; 600 * 1024];
     let free = rig.disk.clone();
     free.set_capacity(Some(0));
@@ -180,7 +186,9 @@ fn batch_rejected_by_a_full_disk_can_be_retried() {
     let mut sequence = 0;
     // Produce until the preallocated space is used up.
     let outcome = loop {
-        let Event::Produce(id, mut request) = rig.numbered(&refused, 0, sequence) else { unreachable!() };
+        let Event::Produce(id, mut request) = rig.sequenced_produce(&refused, 0, sequence) else {
+            unreachable!()
+        };
         let mut builder = BatchBuilder::new(Compression::None);
         let record = Record { value: Some(large.clone().into()), ..Record::default() };
         builder.push(&record, Timestamp(1)).expect("it fits");
@@ -188,7 +196,7 @@ fn batch_rejected_by_a_full_disk_can_be_retried() {
         request.header = BatchHeader::check(&built).expect("just built");
         request.batch = built[..].into();
         rig.apply_and_run(Event::Produce(id, request));
-        match refused.outcomes()[..] {
+        match refused.take_offsets()[..] {
             [Ok(_)] => sequence += 1,
             ref other => break other.to_vec(),
         }
@@ -196,30 +204,30 @@ fn batch_rejected_by_a_full_disk_can_be_retried() {
     assert_eq!(outcome, [Err(ErrorCode::DiskFull)]);
     free.set_capacity(None);
     let mut again = Stream::new(Acks::All);
-    rig.apply_and_run(rig.numbered(&again, 0, sequence));
-    rig.apply_and_run(rig.numbered(&again, 0, sequence));
+    rig.apply_and_run(rig.sequenced_produce(&again, 0, sequence));
+    rig.apply_and_run(rig.sequenced_produce(&again, 0, sequence));
     let end = u64::from(sequence) + 1;
-    assert_eq!(again.outcomes(), [Ok(end), Ok(end)]);
+    assert_eq!(again.take_offsets(), [Ok(end), Ok(end)]);
 }
 
 /// The next start loads the snapshot and replays the frames after it.
 #[test]
 fn clean_stop_stores_a_producer_snapshot() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     let stream = Stream::new(Acks::All);
     rig.produce_numbered(&stream, 0..10);
     assert_eq!(rig.close().clean, 1);
-    let dir = store(&rig.disk).partition_dir(PARTITION);
+    let dir = test_store(&rig.disk).partition_dir(PARTITION);
     let (log, _) =
         Log::open(Arc::new(rig.disk.clone()), &dir, PARTITION, quire_storage::LogOptions::default())
             .expect("it was closed");
     let stored = log.reader().producers().expect("it can be read").expect("it was stored");
     assert_eq!(stored.covers, Offset(11));
     drop(log);
-    let mut rig = Rig::on(rig.disk.fork(3), TopicConfig::default());
+    let mut rig = Rig::on_disk(rig.disk.fork(3), TopicConfig::default());
     let mut again = Stream::new(Acks::All);
     rig.produce_numbered(&again, 5..12);
-    assert_eq!(again.outcomes(), (6..=12).map(Ok).collect::<Vec<_>>());
+    assert_eq!(again.take_offsets(), (6..=12).map(Ok).collect::<Vec<_>>());
 }
 
 /// An isolated leader appends batches that no follower gets. It returns as a follower, and stops cleanly
@@ -228,13 +236,17 @@ fn clean_stop_stores_a_producer_snapshot() {
 #[test]
 fn batch_truncated_during_shutdown_is_not_a_duplicate() {
     for is_dropped in [false, true] {
-        let mut rig = Rig::warm(TopicConfig::default());
-        rig.lead(Some(BrokerId(0)), 2, true);
+        let mut rig = Rig::with_first_record(TopicConfig::default());
+        rig.assign_leader(Some(BrokerId(0)), 2, true);
         let mut pending = Stream::new(Acks::All);
         rig.produce_numbered(&pending, 0..3);
-        assert_eq!((pending.outcomes(), rig.read()), (vec![], vec![0]), "the other does not follow");
+        assert_eq!(
+            (pending.take_offsets(), rig.read_offsets()),
+            (vec![], vec![0]),
+            "the other does not follow"
+        );
         rig.shard.take_outgoing();
-        rig.lead(Some(OTHER), 3, !is_dropped);
+        rig.assign_leader(Some(OTHER), 3, !is_dropped);
         let Some(Outgoing::Connect(uplink)) = rig.shard.take_outgoing().pop() else { panic!("it follows") };
         rig.apply(Event::LinkUp { leader: OTHER });
         let slot = last_follow(&uplink).expect("it asks with what it has").slot;
@@ -252,28 +264,31 @@ fn batch_truncated_during_shutdown_is_not_a_duplicate() {
                     let message = LeaderMessage::Accepted { slot, from, high_watermark, log_start };
                     rig.apply(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() });
                 }
-                None => rig.run(0),
+                None => rig.run_task(0),
             }
         }
         assert_eq!(rig.close().clean, 1);
         if is_dropped {
             // As the only replica, it recovers the records and producer state that the reset set aside.
-            let mut alone = Rig::led(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(4));
+            let mut alone = Rig::with_epoch(rig.disk.fork(2), TopicConfig::default(), LeaderEpoch(4));
             let mut again = Stream::new(Acks::All);
             alone.produce_numbered(&again, 0..3);
-            assert_eq!((again.outcomes(), alone.read()), (vec![Ok(1), Ok(2), Ok(3)], vec![0, 1, 2, 3]));
+            assert_eq!(
+                (again.take_offsets(), alone.read_offsets()),
+                (vec![Ok(1), Ok(2), Ok(3)], vec![0, 1, 2, 3])
+            );
 
             let dir = rig.shard.store.partition_dir(PARTITION);
             for name in rig.disk.list(&dir).expect("the log").iter().filter(|name| name.ends_with(".aside")) {
                 rig.disk.remove(&dir.join(name)).expect("it was listed");
             }
         }
-        let mut rig = Rig::led(rig.disk.fork(3), TopicConfig::default(), LeaderEpoch(4));
+        let mut rig = Rig::with_epoch(rig.disk.fork(3), TopicConfig::default(), LeaderEpoch(4));
         let end = rig.handle().reader().end_offset().0;
         assert_eq!(end, if is_dropped { 0 } else { 1 });
         let mut again = Stream::new(Acks::All);
         rig.produce_numbered(&again, 0..3);
-        assert_eq!(again.outcomes(), (end..end + 3).map(Ok).collect::<Vec<_>>());
-        assert_eq!(rig.read(), (0..end + 3).collect::<Vec<_>>(), "what was acknowledged is there");
+        assert_eq!(again.take_offsets(), (end..end + 3).map(Ok).collect::<Vec<_>>());
+        assert_eq!(rig.read_offsets(), (0..end + 3).collect::<Vec<_>>(), "what was acknowledged is there");
     }
 }

@@ -18,7 +18,7 @@ impl Rig {
     fn scrub_round(&mut self) -> Duration {
         let began = self.now.time;
         while self.scrub_step() {
-            let due = self.shard.scrubbing.as_ref().and_then(|scrubbing| scrubbing.due());
+            let due = self.shard.scrubbing.as_ref().and_then(|scrubbing| scrubbing.next_step_time());
             let due = due.expect("none is under way");
             self.advance(due.since(self.now.time));
         }
@@ -26,20 +26,20 @@ impl Rig {
     }
 }
 
-fn filled() -> Rig {
+fn filled_rig() -> Rig {
     let config = TopicConfig { segment_bytes: 64 * 1024, ..TopicConfig::default() };
-    let mut rig = Rig::warm(config);
+    let mut rig = Rig::with_first_record(config);
     let mut stream = Stream::new(Acks::All);
     for number in 1..=200 {
         rig.produce_and_run(&stream, &"x".repeat(3_000));
-        assert_eq!(stream.outcomes(), [Ok(number)]);
+        assert_eq!(stream.take_offsets(), [Ok(number)]);
     }
     rig
 }
 
 #[test]
 fn scrubbing_is_off_unless_enabled() {
-    let mut rig = filled();
+    let mut rig = filled_rig();
     assert!(!rig.scrub_step());
     rig.shard.scrub(rig.now, ScrubOptions { bytes_per_second: 0, ..OPTIONS });
     assert!(!rig.scrub_step());
@@ -47,7 +47,7 @@ fn scrubbing_is_off_unless_enabled() {
 
 #[test]
 fn scrubbing_obeys_its_rate_and_interval() {
-    let mut rig = filled();
+    let mut rig = filled_rig();
     rig.shard.scrub(rig.now, OPTIONS);
     let bytes = rig.handle().reader().size_bytes() as f64;
     let took = rig.scrub_round();
@@ -63,8 +63,8 @@ fn scrubbing_obeys_its_rate_and_interval() {
 
 #[test]
 fn damage_found_by_scrubbing_blocks_writes() {
-    let mut rig = filled();
-    let dir = store(&rig.disk).partition_dir(PARTITION);
+    let mut rig = filled_rig();
+    let dir = test_store(&rig.disk).partition_dir(PARTITION);
     let names = rig.disk.list(&dir).expect("there");
     let segment = names.iter().filter(|name| name.ends_with(".log")).nth(2).expect("many segments");
     rig.disk.flip_bit(&dir.join(segment), 30_000, 1);
@@ -74,7 +74,7 @@ fn damage_found_by_scrubbing_blocks_writes() {
     assert!(what.starts_with("found by reading it again: ") && what.contains(segment), "{what}");
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
-    assert_eq!(refused.outcomes(), [Err(ErrorCode::CorruptLog)]);
+    assert_eq!(refused.take_offsets(), [Err(ErrorCode::CorruptLog)]);
     // A log that is known to be damaged is not scrubbed again.
     rig.advance(OPTIONS.interval);
     assert!(!rig.scrub_step());
@@ -82,19 +82,19 @@ fn damage_found_by_scrubbing_blocks_writes() {
 
 #[test]
 fn read_error_is_damage_only_if_replicated() {
-    let mut rig = filled();
+    let mut rig = filled_rig();
     rig.shard.scrub(rig.now, OPTIONS);
     rig.disk.inject(quire_storage::disk::Fault::FewDescriptors { count: 0 });
     assert!(rig.scrub_step());
     rig.disk.heal();
-    let dir = store(&rig.disk).partition_dir(PARTITION);
+    let dir = test_store(&rig.disk).partition_dir(PARTITION);
     let names = rig.disk.list(&dir).expect("there");
     let path = dir.join(names.iter().find(|name| name.ends_with(".log")).expect("many segments"));
     rig.disk.inject(quire_storage::disk::Fault::ReadFails { path, range: 4_096..8_192 });
     for is_replicated in [false, true] {
         assert_eq!(*rig.handle().state(), PartitionState::Online);
         if is_replicated {
-            let mut assignment = Assignment::clone(&alone(LeaderEpoch(1)));
+            let mut assignment = Assignment::clone(&single_replica(LeaderEpoch(1)));
             let other = quire_engine::replication::Replica { broker_epoch: 1, is_eligible: true };
             assignment.membership.replicas.insert(BrokerId(1), other);
             let (assignment, config) = (Arc::new(assignment), rig.handle().config());
@@ -110,5 +110,5 @@ fn read_error_is_damage_only_if_replicated() {
     assert!(matches!(rig.shard.take_outgoing()[..], [Outgoing::ReportSuspect { partition: PARTITION }]));
     let mut refused = Stream::new(Acks::All);
     rig.produce(&refused, "one more");
-    assert_eq!(refused.outcomes(), [Err(ErrorCode::NotLeader)], "another may take it");
+    assert_eq!(refused.take_offsets(), [Err(ErrorCode::NotLeader)], "another may take it");
 }

@@ -10,7 +10,7 @@ use super::*;
 pub(super) const OTHER: BrokerId = BrokerId(1);
 
 /// Returns an assignment with two replicas. This broker is in the ISR if `is_counted`.
-pub(super) fn replicated(leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) -> Assignment {
+pub(super) fn two_replicas(leader: Option<BrokerId>, leader_epoch: u32, is_counted: bool) -> Assignment {
     let mut assignment = Assignment::alone(BrokerId(0), LeaderEpoch(leader_epoch));
     let other = Replica { broker_epoch: 1, is_eligible: true };
     assignment.membership.replicas.insert(OTHER, other);
@@ -23,7 +23,7 @@ pub(super) fn replicated(leader: Option<BrokerId>, leader_epoch: u32, is_counted
     assignment
 }
 
-fn interval() -> TopicConfig {
+fn interval_sync_config() -> TopicConfig {
     TopicConfig { sync: Sync::Interval, ..TopicConfig::default() }
 }
 
@@ -38,23 +38,23 @@ pub(super) fn last_follow(uplink: &Uplink) -> Option<Follow> {
 impl Rig {
     /// Opens an unsynced log after a power loss, in a broker that has not registered yet.
     fn after_power_loss() -> Rig {
-        Rig::warm(interval()).after_power_loss_of(Survival::Random)
+        Rig::with_first_record(interval_sync_config()).after_power_loss_of(Survival::Random)
     }
 
     /// Restarts after a power loss in which `survival` decides what is kept.
     fn after_power_loss_of(self, survival: Survival) -> Rig {
         let rig = self;
         rig.disk.crash(&CrashOptions { data: survival, names: survival });
-        let mut unknown = replicated(None, 1, true);
+        let mut unknown = two_replicas(None, 1, true);
         unknown.is_current = false;
-        let mut rig = Rig::unopened(rig.disk.fork(2), interval(), LeaderEpoch(1));
-        rig.shared.configure(Arc::new(unknown), Arc::new(interval()));
+        let mut rig = Rig::unopened(rig.disk.fork(2), interval_sync_config(), LeaderEpoch(1));
+        rig.shared.configure(Arc::new(unknown), Arc::new(interval_sync_config()));
         rig.open();
         rig
     }
 
     fn configure(&mut self, assignment: Assignment) {
-        let config = Arc::new(interval());
+        let config = Arc::new(interval_sync_config());
         self.apply(Event::Configure { partition: PARTITION, assignment: Arc::new(assignment), config });
         self.run_all();
     }
@@ -82,32 +82,32 @@ impl Rig {
 fn unreported_suspect_does_not_lead() {
     let mut rig = Rig::after_power_loss();
     assert!(rig.shared.is_suspect());
-    rig.configure(replicated(Some(BrokerId(0)), 2, true));
+    rig.configure(two_replicas(Some(BrokerId(0)), 2, true));
     assert!(!rig.handle().role().is_leading && rig.reports_suspect());
     // The controller has the report now, so its next election counts. There may be no other replica.
-    rig.configure(replicated(None, 3, false));
-    rig.configure(replicated(Some(BrokerId(0)), 4, true));
+    rig.configure(two_replicas(None, 3, false));
+    rig.configure(two_replicas(Some(BrokerId(0)), 4, true));
     assert!(rig.handle().role().is_leading && !rig.reports_suspect());
 }
 
 #[test]
 fn reported_suspect_leads_when_elected() {
     let mut rig = Rig::after_power_loss();
-    rig.configure(replicated(Some(OTHER), 2, false));
+    rig.configure(two_replicas(Some(OTHER), 2, false));
     assert!(!rig.reports_suspect(), "the controller does not count on it");
-    rig.configure(replicated(Some(BrokerId(0)), 3, true));
+    rig.configure(two_replicas(Some(BrokerId(0)), 3, true));
     assert!(rig.handle().role().is_leading && !rig.reports_suspect());
 }
 
 /// The target is not the replica's own earlier log end, which it may never reach again after a truncation.
 #[test]
 fn suspect_catches_up_to_the_leaders_high_watermark() {
-    let mut rig = Rig::warm(interval());
+    let mut rig = Rig::with_first_record(interval_sync_config());
     rig.produce_and_run(&Stream::new(Acks::All), "no follower has this");
     let mut rig = rig.after_power_loss_of(Survival::Everything);
     assert!(rig.shared.is_suspect());
     assert_eq!(rig.handle().reader().end_offset(), Offset(2), "all of it is there");
-    rig.configure(replicated(Some(OTHER), 2, true));
+    rig.configure(two_replicas(Some(OTHER), 2, true));
     let outgoing = rig.shard.take_outgoing();
     assert!(
         outgoing.iter().any(|outgoing| matches!(outgoing, Outgoing::ReportSuspect { .. })),
@@ -124,7 +124,7 @@ fn suspect_catches_up_to_the_leaders_high_watermark() {
     rig.apply_and_run(Event::FromLeader { leader: OTHER, message, frames: FetchedFrames::default() });
     assert_eq!(rig.handle().reader().end_offset(), Offset(1));
     assert_eq!(rig.follow_to_the_end(&uplink), 1);
-    rig.configure(replicated(Some(BrokerId(0)), 3, true));
+    rig.configure(two_replicas(Some(BrokerId(0)), 3, true));
     assert!(rig.handle().role().is_leading && !rig.reports_suspect());
 }
 
@@ -132,14 +132,14 @@ fn suspect_catches_up_to_the_leaders_high_watermark() {
 #[test]
 fn reset_empty_log_is_trusted_once_in_sync() {
     let mut rig = Rig::unopened(SimDisk::new(1), TopicConfig::default(), LeaderEpoch(1));
-    rig.shared.configure(Arc::new(replicated(Some(OTHER), 1, false)), Arc::default());
+    rig.shared.configure(Arc::new(two_replicas(Some(OTHER), 1, false)), Arc::default());
     rig.open();
     let Some(Outgoing::Connect(uplink)) = rig.shard.take_outgoing().pop() else { panic!("it follows") };
     rig.apply(Event::LinkUp { leader: OTHER });
     rig.apply(Event::Damaged { partition: PARTITION, what: "a test says so".to_owned() });
     assert_eq!(rig.follow_to_the_end(&uplink), 2, "it is asked for what it has, and again with nothing");
     assert!(rig.shared.is_suspect(), "it is not in the ISR yet");
-    let mut in_sync = replicated(Some(OTHER), 1, true);
+    let mut in_sync = two_replicas(Some(OTHER), 1, true);
     in_sync.membership.partition_epoch += 1;
     rig.configure(in_sync);
     assert!(!rig.shared.is_suspect());
@@ -148,9 +148,9 @@ fn reset_empty_log_is_trusted_once_in_sync() {
 /// Otherwise the partition would show as online, although its replica never follows the next leader.
 #[test]
 fn log_failure_without_a_leader_is_reported() {
-    let mut rig = Rig::warm(TopicConfig::default());
+    let mut rig = Rig::with_first_record(TopicConfig::default());
     rig.produce(&Stream::new(Acks::All), "its sync fails");
-    let assignment = Arc::new(replicated(None, 2, true));
+    let assignment = Arc::new(two_replicas(None, 2, true));
     rig.apply(Event::Configure { partition: PARTITION, assignment, config: Arc::default() });
     assert!(!rig.reports_suspect());
     rig.disk.inject(Fault::SyncFails { nth: 1 });

@@ -28,7 +28,7 @@ use crate::replication::tests::SharedMetadata;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Gives the broker a new incarnation at each start.
-static STARTS: AtomicU8 = AtomicU8::new(1);
+static NEXT_INCARNATION: AtomicU8 = AtomicU8::new(1);
 
 /// The transport of a cluster of one.
 #[derive(Debug)]
@@ -48,8 +48,8 @@ impl Transport for NoPeers {
 /// Opens the metadata log of a cluster of one.
 async fn open_metadata(disk: &SimDisk, clock: Arc<SystemClock>) -> Arc<RaftMetadata> {
     let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(disk.clone()), PathBuf::from("/data/metadata"));
-    if raft::node_of(disk.clone(), &dir).expect("readable").is_none() {
-        raft::format(disk.clone(), &dir, 1).expect("there is room");
+    if raft::read_node_id(disk.clone(), &dir).expect("readable").is_none() {
+        raft::format_directory(disk.clone(), &dir, 1).expect("there is room");
     }
     let metadata = RaftMetadata::open(RaftMetadataOptions {
         disk,
@@ -64,7 +64,7 @@ async fn open_metadata(disk: &SimDisk, clock: Arc<SystemClock>) -> Arc<RaftMetad
         clock_offset_max: limits::CLOCK_OFFSET_MAX_DEFAULT,
     });
     let metadata = metadata.await.expect("a sound log");
-    metadata.found().await.expect("it is new, or was founded before");
+    metadata.initialize_quorum().await.expect("it is new, or was founded before");
     metadata.lead_if_only_voter(TIMEOUT).await;
     Arc::new(metadata)
 }
@@ -76,11 +76,11 @@ struct Broker {
 
 impl Broker {
     async fn start(disk: &SimDisk) -> Broker {
-        Broker::retaining_every(disk, RETENTION_INTERVAL).await
+        Broker::start_with_retention(disk, RETENTION_INTERVAL).await
     }
 
     /// `retention_interval` is also how often a failed open is retried.
-    async fn retaining_every(disk: &SimDisk, retention_interval: Duration) -> Broker {
+    async fn start_with_retention(disk: &SimDisk, retention_interval: Duration) -> Broker {
         let clock = Arc::new(SystemClock::new());
         let metadata = open_metadata(disk, clock.clone()).await;
         let registration = RegisterBroker {
@@ -88,7 +88,7 @@ impl Broker {
             broker: BrokerId(0),
             host: "127.0.0.1".into(),
             port: 9440,
-            incarnation: [STARTS.fetch_add(1, Ordering::Relaxed); 16],
+            incarnation: [NEXT_INCARNATION.fetch_add(1, Ordering::Relaxed); 16],
             is_alone: true,
             ..RegisterBroker::default()
         };
@@ -110,7 +110,7 @@ impl Broker {
             metrics: ShardMetrics::none(),
         };
         let shards = Shards::start(options, metadata.clone()).expect("threads start");
-        shards.partitions().all_opened().await;
+        shards.partitions().wait_all_open().await;
         Broker { metadata, shards }
     }
 
@@ -120,27 +120,27 @@ impl Broker {
         closed
     }
 
-    async fn create(&self, name: &str, partitions: u32) -> TopicId {
+    async fn create_topic(&self, name: &str, partitions: u32) -> TopicId {
         let request = CreateTopic { name: name.into(), partitions, ..CreateTopic::default() };
         let response = self.metadata.propose(Request::CreateTopic(request)).await;
         let Ok(Response::Topic(topic)) = response else { panic!("the topic is made: {response:?}") };
-        self.shards.partitions().opened_and_held(topic.id).await;
+        self.shards.partitions().wait_topic_recorded(topic.id).await;
         topic.id
     }
 
-    fn find(&self, topic: TopicId, partition: u32) -> Result<PartitionHandle, ErrorCode> {
+    fn find_partition(&self, topic: TopicId, partition: u32) -> Result<PartitionHandle, ErrorCode> {
         let id = TopicPartition { topic, partition: PartitionIndex(partition) };
-        self.shards.partitions().find(id).map_err(|error| error.code)
+        self.shards.partitions().leader_replica(id).map_err(|error| error.code)
     }
 }
 
 /// Produces `count` batches one at a time, and returns their offsets.
 async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
     let budget = Arc::new(Semaphore::new(1 << 20));
-    let (reply, mut replies) = mpsc::channel(WINDOW + 1);
+    let (reply, mut replies) = mpsc::channel(IN_FLIGHT_MAX + 1);
     let mut offsets = Vec::new();
     for _ in 0..count {
-        let batch = batch("one");
+        let batch = test_batch("one");
         let permit = budget.clone().acquire_many_owned(batch.len() as u32).await.expect("never closed");
         let request = produce_request(handle, &batch, Acks::All, permit, reply.clone());
         handle.produce(request).await.expect("the shard runs");
@@ -154,9 +154,9 @@ async fn produce(handle: &PartitionHandle, count: usize) -> Vec<u64> {
 async fn topics_survive_a_restart_with_a_new_leader_epoch() {
     let disk = SimDisk::new(5);
     let broker = Broker::start(&disk).await;
-    let topic = broker.create("flights", 3).await;
+    let topic = broker.create_topic("flights", 3).await;
     let handles: Vec<_> =
-        (0..3).map(|partition| broker.find(topic, partition).expect("it is open")).collect();
+        (0..3).map(|partition| broker.find_partition(topic, partition).expect("it is open")).collect();
     let producers: Vec<_> = (0..12)
         .map(|number| {
             let handle = handles[number % 3].clone();
@@ -176,7 +176,7 @@ async fn topics_survive_a_restart_with_a_new_leader_epoch() {
     assert_eq!(broker.stop().await, Closed { partitions: 3, clean: 3 });
 
     let broker = Broker::start(&disk).await;
-    let handle = broker.find(topic, 1).expect("it is open again");
+    let handle = broker.find_partition(topic, 1).expect("it is open again");
     assert_eq!(handle.leader_epoch(), LeaderEpoch(2), "no broker leads twice in one epoch");
     assert_eq!(handle.reader().high_watermark(), Offset(80));
     assert_eq!(produce(&handle, 1).await, [80]);
@@ -186,9 +186,9 @@ async fn topics_survive_a_restart_with_a_new_leader_epoch() {
 #[tokio::test]
 async fn a_topic_can_grow_and_change_while_it_is_used() {
     let broker = Broker::start(&SimDisk::new(5)).await;
-    let topic = broker.create("flights", 1).await;
-    let handle = broker.find(topic, 0).expect("it is open");
-    assert_eq!(broker.find(topic, 1).map(|_| ()), Err(ErrorCode::UnknownPartition));
+    let topic = broker.create_topic("flights", 1).await;
+    let handle = broker.find_partition(topic, 0).expect("it is open");
+    assert_eq!(broker.find_partition(topic, 1).map(|_| ()), Err(ErrorCode::UnknownPartition));
     let request = AlterTopic {
         name: "flights".into(),
         partitions: Some(2),
@@ -196,8 +196,8 @@ async fn a_topic_can_grow_and_change_while_it_is_used() {
         unset_config: Vec::new(),
     };
     broker.metadata.propose(Request::AlterTopic(request)).await.expect("it can be changed");
-    broker.shards.partitions().opened(topic).await;
-    assert_eq!(produce(&broker.find(topic, 1).expect("it is open"), 1).await, [0]);
+    broker.shards.partitions().wait_topic_open(topic).await;
+    assert_eq!(produce(&broker.find_partition(topic, 1).expect("it is open"), 1).await, [0]);
     // Once the change is visible, the shard has applied it.
     while handle.config().message_bytes_max != 2048 {
         tokio::task::yield_now().await;
@@ -210,8 +210,8 @@ async fn a_topic_can_grow_and_change_while_it_is_used() {
 async fn a_deleted_topic_is_removed_from_the_disk_and_its_name_is_free() {
     let disk = SimDisk::new(5);
     let broker = Broker::start(&disk).await;
-    let topic = broker.create("flights", 2).await;
-    produce(&broker.find(topic, 0).expect("it is open"), 3).await;
+    let topic = broker.create_topic("flights", 2).await;
+    produce(&broker.find_partition(topic, 0).expect("it is open"), 3).await;
     let topics = PathBuf::from("/data/topics");
     assert_eq!(disk.list(&topics).expect("it is there"), [topic.to_string()]);
 
@@ -220,19 +220,19 @@ async fn a_deleted_topic_is_removed_from_the_disk_and_its_name_is_free() {
     let mut images = broker.metadata.changes();
     images.wait_for(|image| image.deleted_topics().len() == 0).await.expect("the removal is confirmed");
     assert_eq!(disk.list(&topics).expect("it is there"), Vec::<String>::new());
-    assert_eq!(broker.find(topic, 0).map(|_| ()), Err(ErrorCode::UnknownTopic));
+    assert_eq!(broker.find_partition(topic, 0).map(|_| ()), Err(ErrorCode::UnknownTopic));
 
-    let again = broker.create("flights", 1).await;
+    let again = broker.create_topic("flights", 1).await;
     assert_ne!(again, topic);
-    assert_eq!(produce(&broker.find(again, 0).expect("it is open"), 1).await, [0]);
+    assert_eq!(produce(&broker.find_partition(again, 0).expect("it is open"), 1).await, [0]);
     broker.stop().await;
 }
 
 #[tokio::test]
 async fn a_removal_that_failed_is_tried_again() {
     let disk = SimDisk::new(5);
-    let broker = Broker::retaining_every(&disk, Duration::from_millis(20)).await;
-    let topic = broker.create("flights", 1).await;
+    let broker = Broker::start_with_retention(&disk, Duration::from_millis(20)).await;
+    let topic = broker.create_topic("flights", 1).await;
     // A directory in a log cannot be removed as a file.
     let in_the_way = PathBuf::from(format!("/data/topics/{topic}/0/in-the-way"));
     disk.create_dir_all(&in_the_way).expect("there is room");
@@ -259,8 +259,8 @@ async fn a_removal_that_failed_is_tried_again() {
 async fn missing_log_is_an_error_and_is_not_recreated() {
     let disk = SimDisk::new(5);
     let broker = Broker::start(&disk).await;
-    let topic = broker.create("flights", 2).await;
-    produce(&broker.find(topic, 0).expect("it is open"), 3).await;
+    let topic = broker.create_topic("flights", 2).await;
+    produce(&broker.find_partition(topic, 0).expect("it is open"), 3).await;
     broker.stop().await;
     for partition in ["0", "1"] {
         let dir = PathBuf::from("/data/topics").join(topic.to_string()).join(partition);
@@ -269,24 +269,24 @@ async fn missing_log_is_an_error_and_is_not_recreated() {
 
     let broker = Broker::start(&disk).await;
     for partition in [0, 1] {
-        let lost = broker.find(topic, partition).map(|_| ());
+        let lost = broker.find_partition(topic, partition).map(|_| ());
         assert_eq!(lost, Err(ErrorCode::CorruptLog), "partition {partition}, written or not");
     }
-    let other = broker.create("orders", 1).await;
-    assert_eq!(produce(&broker.find(other, 0).expect("it is open"), 1).await, [0]);
+    let other = broker.create_topic("orders", 1).await;
+    assert_eq!(produce(&broker.find_partition(other, 0).expect("it is open"), 1).await, [0]);
     broker.stop().await;
 }
 
 #[tokio::test]
 async fn produce_after_close_gets_shutting_down() {
     let broker = Broker::start(&SimDisk::new(5)).await;
-    let topic = broker.create("flights", 1).await;
-    let handle = broker.find(topic, 0).expect("it is open");
+    let topic = broker.create_topic("flights", 1).await;
+    let handle = broker.find_partition(topic, 0).expect("it is open");
     let mut changes = handle.changes();
     broker.stop().await;
     assert!(changes.borrow_and_update().is_closed);
     let permit = Arc::new(Semaphore::new(1 << 20)).try_acquire_many_owned(1).expect("free");
-    let request = produce_request(&handle, &batch("late"), Acks::All, permit, mpsc::channel(1).0);
+    let request = produce_request(&handle, &test_batch("late"), Acks::All, permit, mpsc::channel(1).0);
     let refused = handle.produce(request).await.expect_err("the shard has ended");
     assert_eq!(refused.0.code, ErrorCode::ShuttingDown);
 }
@@ -295,8 +295,8 @@ async fn produce_after_close_gets_shutting_down() {
 #[tokio::test]
 async fn unopenable_log_does_not_delay_recording_the_others() {
     let disk = SimDisk::new(5);
-    let broker = Broker::retaining_every(&disk, Duration::from_millis(20)).await;
-    let topic = broker.create("flights", 1).await;
+    let broker = Broker::start_with_retention(&disk, Duration::from_millis(20)).await;
+    let topic = broker.create_topic("flights", 1).await;
     // A file in the way keeps the directory from being created.
     let in_the_way = PathBuf::from(format!("/data/topics/{topic}/1"));
     drop(disk.open(&in_the_way, OpenMode::CreateNew).expect("nothing is there yet"));
@@ -308,7 +308,7 @@ async fn unopenable_log_does_not_delay_recording_the_others() {
     let mut changes = broker.metadata.changes();
     let third = timeout(TIMEOUT, changes.wait_for(|image| is_held(image, 2))).await.expect("in time");
     assert!(!is_held(&third.expect("it goes on"), 1), "it is not there");
-    assert_eq!(broker.find(topic, 1).err(), Some(ErrorCode::StorageFailed));
+    assert_eq!(broker.find_partition(topic, 1).err(), Some(ErrorCode::StorageFailed));
 
     disk.remove(&in_the_way).expect("it is a file");
     timeout(TIMEOUT, changes.wait_for(|image| is_held(image, 1)))
@@ -340,7 +340,7 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
 
     let options = quire_storage::LogOptions::default();
     let (mut log, _) = Log::open(Arc::new(disk), &dir.join("1"), PARTITION, options).expect("a new log");
-    let bytes = batch("needs a segment");
+    let bytes = test_batch("needs a segment");
     let header = BatchHeader::check(&bytes).expect("just built");
     let batches = vec![NewBatch { header, bytes: bytes[..].into() }];
     log.append(batches, CONTEXT).expect_err("there is no segment yet");

@@ -8,36 +8,37 @@ use quire_protocol::BrokerId;
 use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
 use quire_storage::inspect;
 
-use super::mesh::{Cluster, Host, create, create_with_retries, register, timing};
-use super::{dir, disk};
+use super::mesh::{Cluster, Host, create_request, create_with_retries, register_request, test_timing};
+use super::{empty_disk, metadata_dir};
 use crate::clock::SystemClock;
 use crate::controller::raft::files::Files;
-use crate::controller::raft::{Opened, RaftOpenError, force_quorum::ForceQuorumError, offline};
+use crate::controller::raft::{LoadedState, RaftOpenError, force_quorum::ForceQuorumError, offline};
 use crate::metadata_log::Metadata;
 
-const LEFT: BrokerId = BrokerId(3);
-const NODE: u64 = 777;
+const SURVIVOR: BrokerId = BrokerId(3);
+const NEW_NODE_ID: u64 = 777;
 
 /// Recovers the metadata as `quire cluster recover` does.
 fn recover(disk: &SimDisk, host: &Host) -> Result<(), ForceQuorumError> {
     let shared = Arc::new(disk.clone());
-    let left = offline::read(disk, &dir()).map_err(|error| std::io::Error::other(error.to_string()))?;
-    match left.unfinished(LEFT) {
-        Some(node) => left.finish(shared, &dir(), node),
+    let left =
+        offline::read(disk, &metadata_dir()).map_err(|error| std::io::Error::other(error.to_string()))?;
+    match left.interrupted_node_id(SURVIVOR) {
+        Some(node) => left.finish(shared, &metadata_dir(), node),
         None => {
-            let recovered = recovery::recover(&left.image, LEFT).expect("it was registered");
-            left.force_quorum(shared, &dir(), NODE, host.member(), &recovered.image)
+            let recovered = recovery::recover(&left.image, SURVIVOR).expect("it was registered");
+            left.force_quorum(shared, &metadata_dir(), NEW_NODE_ID, host.member(), &recovered.image)
         }
     }
 }
 
 /// Three nodes with a few topics, all killed.
-async fn killed(seed: u64) -> Cluster {
-    let cluster = Cluster::start(seed, timing()).await;
+async fn killed_cluster(seed: u64) -> Cluster {
+    let cluster = Cluster::start(seed, test_timing()).await;
     for name in ["a", "b", "c"] {
         create_with_retries(&cluster.nodes[0], name).await;
     }
-    cluster.agree().await;
+    cluster.wait_for_same_image().await;
     for host in &cluster.hosts {
         host.kill(&cluster.mesh).await;
     }
@@ -46,38 +47,42 @@ async fn killed(seed: u64) -> Cluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_quorum_works_and_ignores_the_old_nodes() {
-    let mut cluster = killed(21).await;
+    let mut cluster = killed_cluster(21).await;
     recover(&cluster.hosts[2].disk, &cluster.hosts[2]).expect("the disk is sound");
     cluster.reopen(2).await;
-    cluster.active(&[2]).await;
+    cluster.wait_for_controller(&[2]).await;
     create_with_retries(&cluster.nodes[2], "after").await;
-    assert_eq!(cluster.names(2), ["a", "after", "b", "c"]);
+    assert_eq!(cluster.topic_names(2), ["a", "after", "b", "c"]);
 
     // The two old nodes still form a quorum of the old log, and continue separately.
     cluster.reopen(0).await;
     cluster.reopen(1).await;
-    cluster.active(&[0, 1]).await;
+    cluster.wait_for_controller(&[0, 1]).await;
     create_with_retries(&cluster.nodes[1], "old").await;
     create_with_retries(&cluster.nodes[2], "later").await;
-    assert_eq!(cluster.names(2), ["a", "after", "b", "c", "later"]);
-    assert_eq!(cluster.nodes[2].quorum().voters.into_keys().collect::<Vec<_>>(), [NODE]);
+    assert_eq!(cluster.topic_names(2), ["a", "after", "b", "c", "later"]);
+    assert_eq!(cluster.nodes[2].quorum().voters.into_keys().collect::<Vec<_>>(), [NEW_NODE_ID]);
 
     // New nodes can join it and catch up.
     let new = Host::with_node(20, 120);
-    let node = new.open(&cluster.mesh, timing()).await.expect("a formatted directory");
+    let node = new.open(&cluster.mesh, test_timing()).await.expect("a formatted directory");
     node.join(&[cluster.hosts[2].member()], Duration::from_secs(10)).await.expect("it decides");
-    node.propose(register(20)).await.expect("it decides");
+    node.propose(register_request(20)).await.expect("it decides");
     let names = || node.image().topics().map(|topic| topic.name.to_string()).collect::<Vec<_>>();
-    cluster.until("it follows", || names() == ["a", "after", "b", "c", "later"]).await;
+    cluster.wait_until("it follows", || names() == ["a", "after", "b", "c", "later"]).await;
 }
 
 /// Recovery can be rerun after a kill at any point, and the broker does not start until it is finished.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forcing_a_quorum_survives_an_interruption_at_any_point() {
-    let cluster = killed(22).await;
+    let cluster = killed_cluster(22).await;
     let host = &cluster.hosts[2];
     let read = |disk: &SimDisk| {
-        Opened::read(Files::new(Arc::new(disk.clone()), dir()), Arc::new(SystemClock::new()), LEFT)
+        LoadedState::read(
+            Files::new(Arc::new(disk.clone()), metadata_dir()),
+            Arc::new(SystemClock::new()),
+            SURVIVOR,
+        )
     };
     let (mut unfinished, mut operations) = (0, 0);
     loop {
@@ -91,15 +96,17 @@ async fn forcing_a_quorum_survives_an_interruption_at_any_point() {
         disk.crash(&options);
         disk.heal();
         match read(&disk.fork(1)) {
-            Ok(opened) => assert!(opened.id == NODE || opened.id == 103, "it is the old one or the new one"),
+            Ok(opened) => {
+                assert!(opened.id == NEW_NODE_ID || opened.id == 103, "it is the old one or the new one")
+            }
             Err(RaftOpenError::Unfinished) => unfinished += 1,
             Err(error) => panic!("after {operations} operations: {error}"),
         }
         recover(&disk, host).expect("the disk is sound");
-        let left = offline::read(&disk, &dir()).expect("it can be read");
-        assert!(left.is_alone() && left.is_whole, "after {operations} operations");
+        let left = offline::read(&disk, &metadata_dir()).expect("it can be read");
+        assert!(left.is_only_voter() && left.is_whole, "after {operations} operations");
         assert_eq!(left.image.topics().map(|topic| &*topic.name).collect::<Vec<_>>(), ["a", "b", "c"]);
-        assert_eq!(read(&disk).expect("it is finished").id, NODE);
+        assert_eq!(read(&disk).expect("it is finished").id, NEW_NODE_ID);
         if done {
             break;
         }
@@ -111,24 +118,25 @@ async fn forcing_a_quorum_survives_an_interruption_at_any_point() {
 /// A node with a damaged log stays out of its quorum. Where no other copy is left, the entries before the damage are used.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_log_is_replaced() {
-    let mut cluster = killed(23).await;
+    let mut cluster = killed_cluster(23).await;
     let host = &cluster.hosts[2];
-    let log = dir().join("journal/00000000000000000000-00000000.log");
-    let read = inspect::verify(&host.disk, &dir().join("journal"), None).expect("it can be read");
+    let log = metadata_dir().join("journal/00000000000000000000-00000000.log");
+    let read = inspect::verify(&host.disk, &metadata_dir().join("journal"), None).expect("it can be read");
     host.disk.flip_bit(&log, read.segments[0].bytes * 3 / 4, 1);
-    let left = offline::read(&host.disk, &dir()).expect("it can be read");
-    assert!(!left.is_whole && left.image.broker(LEFT).is_some());
+    let left = offline::read(&host.disk, &metadata_dir()).expect("it can be read");
+    assert!(!left.is_whole && left.image.broker(SURVIVOR).is_some());
     recover(&host.disk, host).expect("the disk is sound");
     cluster.reopen(2).await;
-    cluster.active(&[2]).await;
-    cluster.nodes[2].propose(create("after")).await.expect("it decides alone");
+    cluster.wait_for_controller(&[2]).await;
+    cluster.nodes[2].propose(create_request("after")).await.expect("it decides alone");
 }
 
 #[test]
 fn fresh_directory_has_no_brokers_and_no_quorum() {
-    let disk = disk(1);
-    crate::controller::raft::format(Arc::new(disk.clone()), &dir(), 5).expect("a new directory");
-    let left = offline::read(&disk, &dir()).expect("it can be read");
+    let disk = empty_disk(1);
+    crate::controller::raft::format_directory(Arc::new(disk.clone()), &metadata_dir(), 5)
+        .expect("a new directory");
+    let left = offline::read(&disk, &metadata_dir()).expect("it can be read");
     assert_eq!(left.image.brokers().count(), 0);
-    assert!(!left.is_alone());
+    assert!(!left.is_only_voter());
 }

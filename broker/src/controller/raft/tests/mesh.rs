@@ -13,7 +13,8 @@ use quire_storage::disk::{CrashOptions, SimDisk, Survival};
 
 use crate::clock::SystemClock;
 use crate::controller::raft::{
-    Member, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, Transport, TransportError, format,
+    Member, RaftMetadata, RaftMetadataOptions, RaftOpenError, Timing, Transport, TransportError,
+    format_directory,
 };
 use crate::metadata_log::{Metadata, ProposeError};
 
@@ -34,7 +35,7 @@ struct State {
 }
 
 #[derive(Debug)]
-struct Port {
+struct MeshTransport {
     broker: u32,
     mesh: Mesh,
 }
@@ -46,36 +47,36 @@ impl Mesh {
         Mesh { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("the lock is not poisoned")
     }
 
     pub(super) fn set_loss(&self, percent: u64) {
-        self.state().loss = percent;
+        self.lock_state().loss = percent;
     }
 
     /// Cuts this broker off from all others.
     pub(super) fn isolate(&self, broker: u32) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         for other in (1..=5).filter(|other| *other != broker) {
             state.cut.extend([(broker, other), (other, broker)]);
         }
     }
 
     pub(super) fn heal(&self) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         state.cut.clear();
         state.loss = 0;
     }
 
     fn is_lost(&self, from: u32, to: u32) -> bool {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let loss = state.loss;
         state.cut.contains(&(from, to)) || state.random.next_u64() % 100 < loss
     }
 }
 
-impl Transport for Port {
+impl Transport for MeshTransport {
     fn call(
         &self,
         to: &Member,
@@ -91,7 +92,7 @@ impl Transport for Port {
             if mesh.is_lost(from, to) {
                 return time_out().await;
             }
-            let Some(node) = mesh.state().nodes.get(&to).cloned() else {
+            let Some(node) = mesh.lock_state().nodes.get(&to).cloned() else {
                 return Err(TransportError::Unreachable("the node is down".to_owned()));
             };
             // The request is processed even if the caller gives up.
@@ -119,8 +120,8 @@ impl Host {
     }
 
     pub(super) fn with_node(broker: u32, node: u64) -> Host {
-        let disk = super::disk(broker.into());
-        format(Arc::new(disk.clone()), &super::dir(), node).expect("a new directory");
+        let disk = super::empty_disk(broker.into());
+        format_directory(Arc::new(disk.clone()), &super::metadata_dir(), node).expect("a new directory");
         Host { broker, disk }
     }
 
@@ -144,10 +145,10 @@ impl Host {
         timing: Timing,
         session: Duration,
     ) -> Result<RaftMetadata, RaftOpenError> {
-        let port = Port { broker: self.broker, mesh: mesh.clone() };
+        let port = MeshTransport { broker: self.broker, mesh: mesh.clone() };
         let opened = RaftMetadata::open(RaftMetadataOptions {
             disk: Arc::new(self.disk.clone()),
-            dir: super::dir(),
+            dir: super::metadata_dir(),
             clock: Arc::new(SystemClock::new()),
             seed: self.broker.into(),
             member: self.member(),
@@ -158,20 +159,20 @@ impl Host {
             clock_offset_max: limits::CLOCK_OFFSET_MAX_DEFAULT,
         });
         let metadata = opened.await?;
-        mesh.state().nodes.insert(self.broker, metadata.clone());
+        mesh.lock_state().nodes.insert(self.broker, metadata.clone());
         Ok(metadata)
     }
 
     /// Kills the node without a clean close.
     pub(super) async fn kill(&self, mesh: &Mesh) {
-        let node = mesh.state().nodes.remove(&self.broker).expect("it runs");
+        let node = mesh.lock_state().nodes.remove(&self.broker).expect("it runs");
         self.disk.kill();
         // Stop its remaining tasks in this process.
         let _ = node.close().await;
     }
 }
 
-pub(super) fn timing() -> Timing {
+pub(super) fn test_timing() -> Timing {
     Timing {
         heartbeat: Duration::from_millis(30),
         election_min: Duration::from_millis(150),
@@ -203,13 +204,13 @@ impl Cluster {
             let node = host.open_with_session(&mesh, timing, session).await;
             nodes.push(node.expect("a formatted directory"));
         }
-        nodes[0].found().await.expect("it is new");
+        nodes[0].initialize_quorum().await.expect("it is new");
         let seeds = [hosts[0].member()];
         for (node, broker) in nodes.iter().zip(1..) {
             if broker > 1 {
                 node.join(&seeds, Duration::from_secs(10)).await.expect("the founder leads");
             }
-            node.propose(register(broker)).await.expect("the founder leads");
+            node.propose(register_request(broker)).await.expect("the founder leads");
         }
         let cluster = Cluster { mesh, timing, hosts, nodes };
         // Wait out the joint consensus, which also needs a majority of the old voters: both of two.
@@ -218,11 +219,11 @@ impl Cluster {
             let membership = metrics.membership_config.membership();
             membership.get_joint_config().len() == 1 && membership.voter_ids().count() == 3
         };
-        cluster.until("all vote", || cluster.nodes.iter().all(is_whole)).await;
+        cluster.wait_until("all vote", || cluster.nodes.iter().all(is_whole)).await;
         cluster
     }
 
-    pub(super) async fn until(&self, what: &str, mut is_so: impl FnMut() -> bool) {
+    pub(super) async fn wait_until(&self, what: &str, mut is_so: impl FnMut() -> bool) {
         let end = Instant::now() + Duration::from_secs(20);
         while !is_so() {
             if Instant::now() > end {
@@ -234,16 +235,16 @@ impl Cluster {
     }
 
     /// Waits until one of these nodes is the active controller, and returns its position.
-    pub(super) async fn active(&self, among: &[usize]) -> usize {
+    pub(super) async fn wait_for_controller(&self, among: &[usize]) -> usize {
         let is_active = |position: &&usize| self.nodes[**position].is_active();
-        self.until("one decides", || among.iter().any(|position| is_active(&position))).await;
+        self.wait_until("one decides", || among.iter().any(|position| is_active(&position))).await;
         *among.iter().find(is_active).expect("just seen")
     }
 
     /// Waits until all nodes have applied the same entries and have the same image.
-    pub(super) async fn agree(&self) {
+    pub(super) async fn wait_for_same_image(&self) {
         let furthest = || self.nodes.iter().map(|node| *node.applied().borrow()).max().unwrap_or(0);
-        self.until("the images agree", || {
+        self.wait_until("the images agree", || {
             let most = furthest();
             let image = self.nodes[0].image();
             self.nodes.iter().all(|node| *node.applied().borrow() == most && *node.image() == *image)
@@ -256,12 +257,12 @@ impl Cluster {
             self.hosts[position].open(&self.mesh, self.timing).await.expect("nothing is lost");
     }
 
-    pub(super) fn names(&self, position: usize) -> Vec<String> {
+    pub(super) fn topic_names(&self, position: usize) -> Vec<String> {
         self.nodes[position].image().topics().map(|topic| topic.name.to_string()).collect()
     }
 }
 
-pub(super) fn register(broker: u32) -> Request {
+pub(super) fn register_request(broker: u32) -> Request {
     Request::RegisterBroker(registration(broker))
 }
 
@@ -278,7 +279,7 @@ pub(super) fn registration(broker: u32) -> RegisterBroker {
     }
 }
 
-pub(super) fn create(name: &str) -> Request {
+pub(super) fn create_request(name: &str) -> Request {
     let name = name.into();
     Request::CreateTopic(CreateTopic { name, partitions: 2, replicas: Some(1), ..CreateTopic::default() })
 }
@@ -286,7 +287,7 @@ pub(super) fn create(name: &str) -> Request {
 /// Retries the creation of a topic until it exists.
 pub(super) async fn create_with_retries(node: &RaftMetadata, name: &str) {
     for _ in 0..20 {
-        match node.propose(create(name)).await {
+        match node.propose(create_request(name)).await {
             Ok(_) => return,
             Err(ProposeError::Refused(_)) if node.image().topic_named(name).is_some() => return,
             Err(_) => {}

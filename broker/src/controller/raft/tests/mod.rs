@@ -13,13 +13,13 @@ use quire_storage::disk::{Disk, SimDisk};
 const DIR: &str = "/data/metadata";
 
 /// Returns a disk with an empty data directory.
-fn disk(seed: u64) -> SimDisk {
+fn empty_disk(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     disk.create_dir_all(Path::new("/data")).expect("the disk has room");
     disk.sync_dir(Path::new("/")).expect("it is there");
     disk
 }
 
-fn dir() -> PathBuf {
+fn metadata_dir() -> PathBuf {
     PathBuf::from(DIR)
 }

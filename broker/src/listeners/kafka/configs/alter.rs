@@ -86,7 +86,7 @@ async fn alter(
         BROKER => return changes.first().map_or(Ok(()), |first| Err(brokers::rejection(&first.name))),
         _ => return Err(entry::no_settings()),
     }
-    let topic = topics::find_managed(&client.caller, name)?.ok_or_else(entry::no_topic)?;
+    let topic = topics::find_for_admin(&client.caller, name)?.ok_or_else(entry::no_topic)?;
     let (image, entries) = (client.caller.image(), entry::of_topic(&topic));
     let mut alter = AlterTopic { name: name.to_owned(), ..AlterTopic::default() };
     let mut deleted = BTreeSet::new();
@@ -115,7 +115,7 @@ async fn alter(
         .map(|(key, value)| kafka::to_request(key, value, topic.replicas))
         .collect();
     match mode.validate_only {
-        true => topics::preview(&client.caller, alter)?,
+        true => topics::preview_alter(&client.caller, alter)?,
         false => topics::alter(&client.caller, alter).await?,
     };
     Ok(())

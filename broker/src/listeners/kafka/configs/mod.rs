@@ -50,7 +50,7 @@ pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> Desc
 fn entries(client: &Client, resource: &DescribeConfigsResource) -> Result<Vec<Entry>, Failure> {
     let (image, name) = (client.caller.image(), resource.resource_name.as_str());
     match resource.resource_type {
-        TOPIC => match describe::by_name(&client.caller, &image, name) {
+        TOPIC => match describe::topic_by_name(&client.caller, &image, name) {
             Err(_) => Err(Failure::new(errors::TOPIC_AUTHORIZATION_FAILED, "no permission on this topic")),
             Ok(_) if check_topic_name(name).is_err() => {
                 Err(Failure::new(errors::INVALID_TOPIC, "no topic can have this name"))

@@ -100,8 +100,8 @@ async fn poll<'a>(
             () = sleep_until(due) => return,
             () = fetch.client.fetch_interrupt.requested() => return,
             // Other requests are waiting for this one's memory.
-            () = pace.stalled(&memory), if memory[0].held() > 0 => return,
-            () = stopping.requested() => return,
+            () = pace.wait_for_stall(&memory), if memory[0].held() > 0 => return,
+            () = stopping.wait_for_stop() => return,
             _ = access.changed() => return,
         };
         for part in parts.iter_mut().flatten() {

@@ -112,9 +112,9 @@ impl<'a> PartitionRead<'a> {
         id: TopicPartition,
     ) -> Result<ReadablePartition<'a>, i16> {
         fetch.client.check_leader_known(id).map_err(error_code)?;
-        let partition = topic.replica(id.partition).map_err(error_code)?;
+        let partition = topic.local_replica(id.partition).map_err(error_code)?;
         fetch.state.watch(&partition);
-        let (is_leading, (log_start, end)) = (partition.is_leader(), partition.range());
+        let (is_leading, (log_start, end)) = (partition.is_leader(), partition.readable_range());
         (self.log_start, self.readable_end) = (log_start.0 as i64, end.0 as i64);
         // Only a client with a rack is ever directed to a follower. Any other has missed a leader change.
         if (!is_leading && fetch.rack.is_empty()) || partition.is_closed() {

@@ -30,7 +30,7 @@ use super::partitions;
 use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ToProduce};
 use crate::handlers::produce::{self, Appender, Batch};
-use crate::handlers::validation::Unvalidated;
+use crate::handlers::validation::UnvalidatedBatch;
 use crate::shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
 use first_batches::FirstBatches;
 use rejection::Rejection;
@@ -89,8 +89,10 @@ pub(super) async fn start<'a>(
     // Validate all batches before sending the first, so that a shard wakes once and syncs them in one round.
     let passed = validate(client, checker.passed, &mut topics).await?;
     let (collected, slots) = ReplyCollector::new(passed.len());
-    let traces =
-        passed.iter().enumerate().filter_map(|(at, (appender, batch))| Some((at, appender.trace(batch)?)));
+    let traces = passed
+        .iter()
+        .enumerate()
+        .filter_map(|(at, (appender, batch))| Some((at, appender.start_trace(batch)?)));
     let traces: Vec<_> = traces.collect();
     send(passed, slots).await;
     // The client's timeout limits only the wait for other replicas.
@@ -98,11 +100,11 @@ pub(super) async fn start<'a>(
     let wait =
         if acks == Some(Acks::All) && !wait.is_zero() { wait } else { wait.max(limits::MESSAGE_TIME_MAX) };
     Ok(async move {
-        let _ = timeout_at(received + wait, collected.complete()).await;
+        let _ = timeout_at(received + wait, collected.wait_for_all()).await;
         let replies = collected.take();
         for (at, trace) in traces {
             if let Some(reply) = &replies[at] {
-                trace.answered(reply);
+                trace.on_reply(reply);
             }
         }
         let metrics = &client.caller.context.metrics;
@@ -120,7 +122,7 @@ pub(super) async fn start<'a>(
 /// Validates the records of the batches that are not rejected yet. Returns those that pass.
 async fn validate<'a>(
     client: &Client,
-    batches: Vec<(Appender<'a>, Unvalidated)>,
+    batches: Vec<(Appender<'a>, UnvalidatedBatch)>,
     topics: &mut [(Target, Vec<PartitionWrite>)],
 ) -> Result<Vec<(Appender<'a>, Batch)>, Close> {
     let (appenders, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
@@ -158,7 +160,7 @@ struct BatchChecker<'a, 'b> {
     /// The request's memory permit. Its batches share it.
     memory: Permit,
     first_batches: &'b mut FirstBatches,
-    passed: Vec<(Appender<'a>, Unvalidated)>,
+    passed: Vec<(Appender<'a>, UnvalidatedBatch)>,
 }
 
 impl<'a> BatchChecker<'a, '_> {
@@ -189,14 +191,14 @@ impl<'a> BatchChecker<'a, '_> {
     ) -> Result<MessageTimestampType, Rejection> {
         let acks = self.acks.ok_or(INVALID_REQUIRED_ACKS)?;
         drop_partial_batch(&mut bytes);
-        produce::check_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
+        produce::check_batch_len(bytes.len(), limits::BATCH_BYTES_MAX)?;
         // Producers may send any values in these fields.
         batch::stamp(&mut bytes, Offset::ZERO, LeaderEpoch::default());
         batch::clear_ignored_fields(&mut bytes);
         let found = topic.map_err(Rejection::from).and_then(|topic| {
             let id = partitions::partition(topic.id(), to.1);
             self.client.check_leader_known(id)?;
-            Ok(topic.leader(id.partition)?)
+            Ok(topic.led_partition(id.partition)?)
         });
         if found.is_err()
             && let Ok(Some(numbering)) = BatchHeader::parse(&bytes).and_then(|header| header.numbering())
@@ -205,9 +207,9 @@ impl<'a> BatchChecker<'a, '_> {
         }
         let partition = found?;
         let config = partition.config();
-        produce::check_len(bytes.len(), config.message_bytes_max)?;
-        let (header, numbering) =
-            produce::check(&bytes).map_err(|error| Rejection::of_header(error, partition.log_start()))?;
+        produce::check_batch_len(bytes.len(), config.message_bytes_max)?;
+        let (header, numbering) = produce::check_batch(&bytes)
+            .map_err(|error| Rejection::of_header(error, partition.log_start()))?;
         if header.compression == Compression::Zstd && self.version < ALLOWS_ZSTD {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
@@ -219,8 +221,10 @@ impl<'a> BatchChecker<'a, '_> {
             .into());
         }
         let permit = self.memory.clone();
-        let batch =
-            Unvalidated { batch: Batch { header, bytes, permit }, needs_keys: config.cleanup.compacts() };
+        let batch = UnvalidatedBatch {
+            batch: Batch { header, bytes, permit },
+            needs_keys: config.cleanup.compacts(),
+        };
         // Kafka's clients treat it as fatal when the state of an idle producer has expired.
         self.passed.push((Appender::new(partition, acks, UnknownProducerPolicy::Append), batch));
         Ok(config.timestamp_type)

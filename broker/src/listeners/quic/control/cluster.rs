@@ -83,7 +83,7 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, Req
 }
 
 pub(super) async fn check_in_sync(caller: &Caller) -> Result<control::CheckInSyncResponse, RequestError> {
-    let (waiting_for, warnings) = status::check_in_sync(caller).await?;
+    let (waiting_for, warnings) = status::check_safe_to_stop(caller).await?;
     Ok(control::CheckInSyncResponse { waiting_for, warnings })
 }
 
@@ -111,14 +111,15 @@ pub(super) async fn remove(
     caller: &Caller,
     request: RemoveBrokerRequest,
 ) -> Result<RemoveBrokerResponse, RequestError> {
-    cluster::remove(caller, BrokerId(request.broker_id)).await.map(|()| RemoveBrokerResponse {})
+    cluster::remove_broker(caller, BrokerId(request.broker_id)).await.map(|()| RemoveBrokerResponse {})
 }
 
 pub(super) async fn plan(
     caller: &Caller,
     request: &PlanRebalanceRequest,
 ) -> Result<PlanRebalanceResponse, RequestError> {
-    let planned = cluster::plan(caller, request.without.iter().copied().map(BrokerId).collect()).await?;
+    let planned =
+        cluster::plan_rebalance(caller, request.without.iter().copied().map(BrokerId).collect()).await?;
     let image = caller.image();
     let moves = planned.moves.into_iter().filter_map(|planned| {
         Some(PartitionMove {

@@ -18,7 +18,7 @@ use quire_protocol::{
 };
 
 use super::values::read_topic;
-use crate::coordinator::{Departure, Rewind};
+use crate::coordinator::{MemberTimeout, OffsetRewind};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -111,7 +111,7 @@ pub(super) async fn describe(
     request: control::DescribeGroupRequest,
 ) -> Result<control::DescribeGroupResponse, RequestError> {
     let (group, description) = groups::describe(caller, &request.group).await?;
-    Ok(write_description(&caller.context, &caller.image(), &description, group.history()))
+    Ok(write_description(&caller.context, &caller.image(), &description, group.recent_events()))
 }
 
 pub(super) async fn reset(
@@ -261,7 +261,7 @@ fn write_description(
     context: &Context,
     image: &Image,
     group: &GroupDescription,
-    (departures, rewinds): (Vec<Departure>, Vec<Rewind>),
+    (departures, rewinds): (Vec<MemberTimeout>, Vec<OffsetRewind>),
 ) -> control::DescribeGroupResponse {
     let now = crate::clock::Clock::now(&crate::clock::SystemClock::new()).timestamp;
     let empty_for = group.empty_since.map(|since| now.0.saturating_sub(since.0).max(0) as u64);
@@ -288,7 +288,7 @@ fn write_description(
     }
 }
 
-fn write_rewind(image: &Image, rewind: &Rewind) -> control::RewoundOffset {
+fn write_rewind(image: &Image, rewind: &OffsetRewind) -> control::RewoundOffset {
     control::RewoundOffset {
         topic: name_of(image, rewind.partition.topic),
         partition: rewind.partition.partition.0,
@@ -298,7 +298,7 @@ fn write_rewind(image: &Image, rewind: &Rewind) -> control::RewoundOffset {
     }
 }
 
-fn write_departure(departure: &Departure) -> control::RemovedMember {
+fn write_departure(departure: &MemberTimeout) -> control::RemovedMember {
     control::RemovedMember {
         member: departure.member.to_string(),
         ago_ms: departure.at.elapsed().as_millis() as u64,

@@ -10,8 +10,8 @@ use quire_protocol::{Offset, PartitionIndex, Timestamp};
 use super::values::read_topic;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
-use crate::handlers::offsets::{ListedOffset, OffsetFinder, Position};
-use crate::handlers::trim::{self, Trim};
+use crate::handlers::offsets::{ListedOffset, OffsetFinder, OffsetSpec};
+use crate::handlers::trim::{self, TrimRequest};
 
 /// A partition that fails does not fail the others.
 pub(super) async fn list(
@@ -29,7 +29,7 @@ pub(super) async fn list(
         };
         let age_ms = match at {
             // A deleted record gets the age of the oldest remaining one.
-            Some(Position::Offset(offset)) if request.with_ages => {
+            Some(OffsetSpec::Offset(offset)) if request.with_ages => {
                 finder.age_ms(index, offset.max(log_start)).await
             }
             _ => None,
@@ -55,7 +55,7 @@ pub(super) async fn trim(
         .partitions
         .iter()
         .map(|request| (PartitionIndex(request.partition), trim::TrimPoint::Offset(Offset(request.before))));
-    let wanted = Trim {
+    let wanted = TrimRequest {
         topic: read_topic(&request.topic_id)?,
         before: before.collect(),
         validate_only: request.validate_only,
@@ -66,13 +66,13 @@ pub(super) async fn trim(
     Ok(TrimTopicResponse { partitions: partitions.collect() })
 }
 
-fn read_position(at: At) -> Position {
+fn read_position(at: At) -> OffsetSpec {
     match at {
-        At::Beginning(_) => Position::Beginning,
-        At::End(_) => Position::End,
-        At::Offset(offset) => Position::Offset(Offset(offset)),
-        At::BeforeEnd(records) => Position::BeforeEnd(records),
-        At::Timestamp(timestamp) => Position::Timestamp(Timestamp(timestamp)),
+        At::Beginning(_) => OffsetSpec::Beginning,
+        At::End(_) => OffsetSpec::End,
+        At::Offset(offset) => OffsetSpec::Offset(Offset(offset)),
+        At::BeforeEnd(records) => OffsetSpec::BeforeEnd(records),
+        At::Timestamp(timestamp) => OffsetSpec::Timestamp(Timestamp(timestamp)),
     }
 }
 

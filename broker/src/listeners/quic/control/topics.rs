@@ -16,7 +16,7 @@ use crate::handlers::describe::{self, TopicLookupError};
 use crate::handlers::{defaults, topics};
 
 pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
-    ListTopicsResponse { topics: describe::list(caller).iter().map(|topic| summary(topic)).collect() }
+    ListTopicsResponse { topics: describe::list_topics(caller).iter().map(|topic| summary(topic)).collect() }
 }
 
 pub(super) fn describe(
@@ -24,7 +24,7 @@ pub(super) fn describe(
     request: DescribeTopicsRequest,
 ) -> Result<DescribeTopicsResponse, RequestError> {
     let logs = request.with_log_state.then_some(&*caller.context);
-    let found = describe::find(caller, &request.names)?;
+    let found = describe::find_topics(caller, &request.names)?;
     let topics = found.into_iter().zip(request.names).map(|(found, name)| match found {
         Ok(topic) => write(&topic, logs),
         Err(TopicLookupError { error, suggestion }) => control::Topic {
@@ -72,12 +72,12 @@ pub(super) async fn defaults(
     request: TopicDefaultsRequest,
 ) -> Result<TopicDefaultsResponse, RequestError> {
     if !request.set.is_empty() || !request.unset.is_empty() {
-        defaults::change(caller, request.set, request.unset).await?;
+        defaults::alter_topic_defaults(caller, request.set, request.unset).await?;
     }
     let image = caller.image();
     Ok(TopicDefaultsResponse {
         overrides: image.topic_defaults().0.clone(),
-        values: defaults::in_effect(&image),
+        values: defaults::topic_defaults(&image),
     })
 }
 

@@ -6,7 +6,7 @@ use quire_protocol::rpc::control::{
     ChangeUserResponse, ListUsersResponse, RotationStep,
 };
 
-use crate::cluster::certificates::Signed;
+use crate::cluster::certificates::SignedCert;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::{authority, users};
@@ -18,7 +18,7 @@ pub(super) async fn certify(
 ) -> Result<Certificate, RequestError> {
     let signed = match request.is_new {
         true => users::create(caller, &request.name, &request.public_key).await?,
-        false => users::certify(caller, &request.name, &request.public_key).await?,
+        false => users::certify_key(caller, &request.name, &request.public_key).await?,
     };
     Ok(signed.into())
 }
@@ -65,8 +65,8 @@ pub(super) async fn authority(
     })
 }
 
-impl From<Signed> for Certificate {
-    fn from(signed: Signed) -> Certificate {
+impl From<SignedCert> for Certificate {
+    fn from(signed: SignedCert) -> Certificate {
         Certificate { certificate_pem: signed.certificate_pem, authority_pem: signed.authority_pem }
     }
 }
