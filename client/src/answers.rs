@@ -1,6 +1,6 @@
 //! Reads a broker's messages from a produce or consume stream.
 //!
-//! [`Inbox`] buffers chunks of any size, and yields whole messages and the frames that follow them.
+//! [`ReceiveBuffer`] buffers chunks of any size, and yields whole messages and the frames that follow them.
 
 use std::collections::VecDeque;
 
@@ -12,18 +12,18 @@ use crate::connection::Connection;
 use crate::error::Error;
 
 /// Chunks read from a stream at once; each is at most one datagram.
-const PIECES: usize = 32;
+const CHUNKS_PER_READ: usize = 32;
 
 /// A receive stream and its unread bytes.
 #[derive(Debug)]
-pub(crate) struct AnswerStream {
+pub(crate) struct ResponseStream {
     receive: RecvStream,
-    pub(crate) inbox: Inbox,
+    pub(crate) inbox: ReceiveBuffer,
 }
 
-impl AnswerStream {
-    pub(crate) fn new(receive: RecvStream) -> AnswerStream {
-        AnswerStream { receive, inbox: Inbox::default() }
+impl ResponseStream {
+    pub(crate) fn new(receive: RecvStream) -> ResponseStream {
+        ResponseStream { receive, inbox: ReceiveBuffer::default() }
     }
 
     /// Waits for more bytes; `false` at the stream's end. Cancel-safe.
@@ -33,9 +33,9 @@ impl AnswerStream {
         Ok(true)
     }
 
-    /// As [`AnswerStream::fill`], for a stream that carries frames: takes many pieces at once, in a future of a kilobyte.
+    /// As [`ResponseStream::fill`], for a stream that carries frames: takes many pieces at once, in a future of a kilobyte.
     pub(crate) async fn fill_with_frames(&mut self) -> Result<bool, ReadError> {
-        let mut pieces = [const { Bytes::new() }; PIECES];
+        let mut pieces = [const { Bytes::new() }; CHUNKS_PER_READ];
         let Some(count) = self.receive.read_chunks(&mut pieces).await? else { return Ok(false) };
         self.inbox.extend(pieces.into_iter().take(count));
         Ok(true)
@@ -62,42 +62,42 @@ pub(crate) enum Refused {
 pub(crate) async fn open(
     connection: &Connection,
     header: &[u8],
-) -> Result<Result<(SendStream, AnswerStream, Opened), Refused>, Error> {
+) -> Result<Result<(SendStream, ResponseStream, Opened), Refused>, Error> {
     let (mut send, receive) = connection.open().await?;
-    let mut answers = AnswerStream::new(receive);
+    let mut answers = ResponseStream::new(receive);
     match send.write_all(header).await {
         // A broker that rejects the stream may stop it first; its response has the reason.
         Ok(()) | Err(WriteError::Stopped(_)) => {}
-        Err(error) => return Err(connection.stream_lost(error)),
+        Err(error) => return Err(connection.stream_lost_error(error)),
     }
     loop {
-        match answers.inbox.answer().map_err(|error| connection.protocol(error))? {
+        match answers.inbox.next_message().map_err(|error| connection.protocol_error(error))? {
             Some(Answer::Opened(opened)) => return Ok(Ok((send, answers, opened))),
             Some(Answer::Failure(failure)) => return Ok(Err(Refused::Failure(failure))),
             Some(Answer::Diverging(diverging)) => return Ok(Err(Refused::Diverging(diverging))),
-            Some(_) => return Err(connection.protocol("it answered before it opened the stream")),
+            Some(_) => return Err(connection.protocol_error("it answered before it opened the stream")),
             None => {}
         }
         match answers.fill().await {
             Ok(true) => {}
-            Ok(false) => return Err(connection.stream_lost("the broker ended the stream")),
-            Err(error) => return Err(connection.stream_lost(error)),
+            Ok(false) => return Err(connection.stream_lost_error("the broker ended the stream")),
+            Err(error) => return Err(connection.stream_lost_error(error)),
         }
     }
 }
 
-pub(crate) fn failure_error(failure: Failure) -> Error {
+pub(crate) fn failure_to_error(failure: Failure) -> Error {
     Error::broker(failure.code, failure.message)
 }
 
 /// Received bytes that were not read yet.
 #[derive(Debug, Default)]
-pub(crate) struct Inbox {
+pub(crate) struct ReceiveBuffer {
     pieces: VecDeque<Bytes>,
     length: usize,
 }
 
-impl Inbox {
+impl ReceiveBuffer {
     pub(crate) fn extend(&mut self, pieces: impl Iterator<Item = Bytes>) {
         for piece in pieces.filter(|piece| !piece.is_empty()) {
             self.length += piece.len();
@@ -109,7 +109,7 @@ impl Inbox {
     ///
     /// # Errors
     /// If the buffered bytes are not a valid message.
-    pub(crate) fn answer(&mut self) -> Result<Option<Answer>, StreamError> {
+    pub(crate) fn next_message(&mut self) -> Result<Option<Answer>, StreamError> {
         let Some(tag) = self.pieces.front().and_then(|piece| piece.first()).copied() else { return Ok(None) };
         let body_len = Answer::body_len(tag)?;
         let mut head = [0; 1 + Answer::BODY_LEN_MAX];
@@ -175,11 +175,11 @@ mod tests {
     use quire_protocol::stream::Frames;
     use quire_protocol::{ErrorCode, Offset};
 
-    fn frames(length: u32) -> Answer {
+    fn frames_message(length: u32) -> Answer {
         Answer::Frames(Frames { length, high_watermark: Offset(9), log_start: Offset(1) })
     }
 
-    fn failure() -> Answer {
+    fn failure_message() -> Answer {
         Answer::Failure(Failure {
             code: ErrorCode::DiskFull,
             log_start: Offset(0),
@@ -192,16 +192,16 @@ mod tests {
         #[test]
         fn messages_come_out_whole_however_they_were_cut(cut in 1usize..40) {
             let mut bytes = Vec::new();
-            frames(5).encode(&mut bytes);
+            frames_message(5).encode(&mut bytes);
             bytes.extend_from_slice(b"frame");
-            failure().encode(&mut bytes);
+            failure_message().encode(&mut bytes);
 
-            let (mut inbox, mut answers, mut payload, mut missing) = (Inbox::default(), vec![], BytesMut::new(), 0);
+            let (mut inbox, mut answers, mut payload, mut missing) = (ReceiveBuffer::default(), vec![], BytesMut::new(), 0);
             for piece in bytes.chunks(cut) {
                 inbox.extend(std::iter::once(Bytes::copy_from_slice(piece)));
                 loop {
                     missing -= inbox.take(missing, &mut payload);
-                    let next = if missing == 0 { inbox.answer().expect("valid") } else { None };
+                    let next = if missing == 0 { inbox.next_message().expect("valid") } else { None };
                     let Some(answer) = next else { break };
                     if let Answer::Frames(frames) = &answer {
                         missing = frames.length as usize;
@@ -209,7 +209,7 @@ mod tests {
                     answers.push(answer);
                 }
             }
-            prop_assert_eq!(answers, vec![frames(5), failure()]);
+            prop_assert_eq!(answers, vec![frames_message(5), failure_message()]);
             prop_assert_eq!(payload.as_ref(), b"frame");
             prop_assert_eq!(inbox.length, 0);
         }
@@ -217,9 +217,9 @@ mod tests {
 
     #[test]
     fn invalid_tag_is_rejected_at_once() {
-        let mut inbox = Inbox::default();
-        assert_eq!(inbox.answer(), Ok(None));
+        let mut inbox = ReceiveBuffer::default();
+        assert_eq!(inbox.next_message(), Ok(None));
         inbox.extend(std::iter::once(Bytes::from_static(&[200])));
-        assert!(inbox.answer().is_err());
+        assert!(inbox.next_message().is_err());
     }
 }

@@ -9,10 +9,10 @@ use crate::retry::Backoff;
 use crate::sockets::Sockets;
 
 /// Closed streams that a broker may not have credited yet: QUIC raises the limit in steps of an eighth.
-const UNANNOUNCED_MAX: u32 = limits::STREAMS_MAX / 8;
+const UNCREDITED_STREAMS_MAX: u32 = limits::STREAMS_MAX / 8;
 /// Streams that are always available to partitions, after the reserve for requests.
 pub(crate) const PARTITION_STREAMS_MAX: usize =
-    (limits::STREAMS_MAX - UNANNOUNCED_MAX - limits::STREAMS_FOR_REQUESTS) as usize;
+    (limits::STREAMS_MAX - UNCREDITED_STREAMS_MAX - limits::STREAMS_FOR_REQUESTS) as usize;
 
 /// A client's timeouts, backoff and limits. The defaults suit a LAN and a WAN.
 #[derive(Debug, Clone)]
@@ -130,7 +130,7 @@ impl Address {
 }
 
 /// Most brokers that a profile names.
-const BOOTSTRAP_MAX: usize = 64;
+const BOOTSTRAP_BROKERS_MAX: usize = 64;
 
 impl Address {
     /// Parses `quire://HOST:PORT,HOST:PORT`; each address may have the scheme. The brokers are tried in this
@@ -145,7 +145,7 @@ impl Address {
             if !addresses.contains(&address) {
                 addresses.push(address);
             }
-            if addresses.len() > BOOTSTRAP_MAX {
+            if addresses.len() > BOOTSTRAP_BROKERS_MAX {
                 let given = text.chars().take(256).collect();
                 return Err(Error::Address { given, why: "it names more than 64 brokers" });
             }

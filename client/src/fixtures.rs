@@ -6,15 +6,15 @@ use quire_protocol::batch::{BatchBuilder, BatchHeader};
 use quire_protocol::frame::{Chain, Digest, FrameHeader, FrameSeed, Placement};
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
-use crate::consumer::{Addition, ConsumedRecord};
+use crate::consumer::{ConsumedRecord, PartitionToRead};
 use crate::metadata::TopicMetadata;
 
-pub(crate) fn id(partition: u32) -> TopicPartition {
+pub(crate) fn test_partition(partition: u32) -> TopicPartition {
     TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) }
 }
 
 /// Returns a record of topic `t` without key, value or headers.
-pub(crate) fn record(partition: u32, offset: u64) -> ConsumedRecord {
+pub(crate) fn test_record(partition: u32, offset: u64) -> ConsumedRecord {
     ConsumedRecord {
         topic: "t".into(),
         partition: PartitionIndex(partition),
@@ -27,8 +27,8 @@ pub(crate) fn record(partition: u32, offset: u64) -> ConsumedRecord {
 }
 
 /// Returns a partition that is resumed at `offset`, with high watermark 9.
-pub(crate) fn addition(topic: &Arc<TopicMetadata>, partition: u32, offset: u64) -> Addition {
-    Addition {
+pub(crate) fn partition_to_read(topic: &Arc<TopicMetadata>, partition: u32, offset: u64) -> PartitionToRead {
+    PartitionToRead {
         topic: Arc::clone(topic),
         partition: PartitionIndex(partition),
         reached: Offset(offset).into(),
@@ -38,7 +38,12 @@ pub(crate) fn addition(topic: &Arc<TopicMetadata>, partition: u32, offset: u64) 
 }
 
 /// Seals a batch as a leader in epoch 0 does. Returns the frame and its chain hash.
-pub(crate) fn sealed(partition: u32, offset: u64, chain: &Chain, builder: BatchBuilder) -> (Vec<u8>, Chain) {
+pub(crate) fn seal_frame(
+    partition: u32,
+    offset: u64,
+    chain: &Chain,
+    builder: BatchBuilder,
+) -> (Vec<u8>, Chain) {
     let mut batch = builder.finish().expect("it compresses").to_vec();
     let header = BatchHeader::check(&batch).expect("just built");
     let placement = Placement {
@@ -48,6 +53,7 @@ pub(crate) fn sealed(partition: u32, offset: u64, chain: &Chain, builder: BatchB
         durable_floor: Offset(0),
         digest: Digest::Crc32c,
     };
-    let frame = FrameHeader::seal(FrameSeed::new(id(partition)), chain, placement, &header, &mut batch);
+    let frame =
+        FrameHeader::seal(FrameSeed::new(test_partition(partition)), chain, placement, &header, &mut batch);
     ([frame.encode().as_slice(), &batch].concat(), frame.chain)
 }

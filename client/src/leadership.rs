@@ -10,7 +10,7 @@ use crate::client::Client;
 use crate::metadata::TopicMetadata;
 
 /// After this long without a response, other brokers are asked for the leader.
-const FIRST_CHECK_AFTER: Duration = Duration::from_millis(500);
+const FIRST_CHECK_DELAY: Duration = Duration::from_millis(500);
 /// The interval of further checks, short so that a new leader is found soon after its election.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Checks at that interval. An election takes no longer, so after them the pauses double.
@@ -19,31 +19,31 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// A stream's activity, shared with the task that watches its leader.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct StreamActivity {
     /// Grows whenever data arrives from the broker.
     pub received: AtomicU64,
     /// Whether a response is outstanding.
     pub is_waiting: AtomicBool,
 }
 
-impl Progress {
-    pub(crate) fn waiting() -> Progress {
-        Progress { is_waiting: AtomicBool::new(true), ..Progress::default() }
+impl StreamActivity {
+    pub(crate) fn waiting() -> StreamActivity {
+        StreamActivity { is_waiting: AtomicBool::new(true), ..StreamActivity::default() }
     }
 }
 
 /// Polls the metadata while a response is outstanding. Returns whether the leader has changed.
-pub(crate) async fn has_moved(
+pub(crate) async fn watch_leader_change(
     client: Client,
     mut known: Arc<TopicMetadata>,
     partition: PartitionIndex,
-    progress: Arc<Progress>,
+    progress: Arc<StreamActivity>,
 ) -> bool {
     let led = known.leadership(partition);
     let mut checks = 0;
     loop {
         let before = progress.received.load(Ordering::Relaxed);
-        tokio::time::sleep(pause_before(checks)).await;
+        tokio::time::sleep(delay_before_check(checks)).await;
         if !progress.is_waiting.load(Ordering::Relaxed) {
             return false;
         }
@@ -62,7 +62,7 @@ pub(crate) async fn has_moved(
 }
 
 /// Returns once the leader of these partitions leads none of them. While it leads some, it can respond.
-pub(crate) async fn all_have_moved(
+pub(crate) async fn wait_until_all_moved(
     client: Client,
     mut known: Arc<TopicMetadata>,
     partitions: &[PartitionIndex],
@@ -70,24 +70,24 @@ pub(crate) async fn all_have_moved(
     let asked = Arc::clone(&known);
     let Some(led) = partitions.first().map(|first| asked.leadership(*first)) else { return };
     for checks in 0.. {
-        tokio::time::sleep(pause_before(checks)).await;
+        tokio::time::sleep(delay_before_check(checks)).await;
         let Ok(now) = client.metadata().refresh_from_others(&known, led).await else { continue };
-        if have_all_moved(&asked, &now, partitions) {
+        if have_all_leaders_moved(&asked, &now, partitions) {
             return;
         }
         known = now;
     }
 }
 
-fn have_all_moved(asked: &TopicMetadata, now: &TopicMetadata, partitions: &[PartitionIndex]) -> bool {
+fn have_all_leaders_moved(asked: &TopicMetadata, now: &TopicMetadata, partitions: &[PartitionIndex]) -> bool {
     let has_moved = |partition: &PartitionIndex| asked.leadership(*partition) != now.leadership(*partition);
     asked.id != now.id || partitions.iter().all(has_moved)
 }
 
 /// Returns the pause before the next check, after `checks` checks.
-fn pause_before(checks: u32) -> Duration {
+fn delay_before_check(checks: u32) -> Duration {
     match checks {
-        0 => FIRST_CHECK_AFTER,
+        0 => FIRST_CHECK_DELAY,
         1..FAST_CHECKS_MAX => CHECK_INTERVAL,
         _ => (CHECK_INTERVAL * 2u32.pow((checks - FAST_CHECKS_MAX + 1).min(8))).min(CHECK_INTERVAL_MAX),
     }
@@ -111,16 +111,16 @@ mod tests {
             (led_by(7, &[two, None]), true),
             (led_by(8, &[one, one]), true),
         ] {
-            assert_eq!(have_all_moved(&asked, &now, &partitions), has_moved, "{now:?}");
+            assert_eq!(have_all_leaders_moved(&asked, &now, &partitions), has_moved, "{now:?}");
         }
     }
 
     #[test]
     fn leader_checks_start_fast_and_back_off() {
-        let begun = |checks: u32| (0..=checks).map(pause_before).sum::<Duration>();
-        assert_eq!(pause_before(0), FIRST_CHECK_AFTER);
+        let begun = |checks: u32| (0..=checks).map(delay_before_check).sum::<Duration>();
+        assert_eq!(delay_before_check(0), FIRST_CHECK_DELAY);
         assert!(begun(40) <= Duration::from_secs(5));
-        assert_eq!(pause_before(60), CHECK_INTERVAL_MAX);
+        assert_eq!(delay_before_check(60), CHECK_INTERVAL_MAX);
         let looks_in_a_minute = (0..).take_while(|checks| begun(*checks) < Duration::from_secs(60)).count();
         assert!(looks_in_a_minute < 120, "{looks_in_a_minute}");
     }

@@ -8,7 +8,7 @@ use quire_protocol::Timestamp;
 /// The last millisecond of the year 9999, which is the last that RFC 3339 can write.
 pub const TIMESTAMP_MAX: Timestamp = Timestamp(253_402_300_799_999);
 /// Digits mean a time only between 1990 and 2100.
-const PLAUSIBLE: std::ops::Range<i64> = 631_152_000_000..4_102_444_800_000;
+const PLAUSIBLE_TIME_RANGE: std::ops::Range<i64> = 631_152_000_000..4_102_444_800_000;
 
 /// Reads a time: `2013-06-13` (its midnight), `2013-06-13T08:00`, with `Z`, `UTC`, `+02:00` or `[Europe/Berlin]` behind it.
 /// Without one of them it is UTC. `None` for anything else, and for a zone that this machine does not know.
@@ -29,13 +29,13 @@ pub fn parse_time(text: &str) -> Option<Timestamp> {
     }
     let utc =
         text.strip_suffix("UTC").or_else(|| text.strip_suffix("GMT")).map_or(text.as_str(), str::trim_end);
-    at_utc(utc.parse().ok()?)
+    utc_timestamp(utc.parse().ok()?)
 }
 
 /// Midnight, UTC, this many days before the day of `now`.
 pub(crate) fn midnight(now: Timestamp, days_before: i64) -> Option<Timestamp> {
     let day = jiff::Timestamp::from_millisecond(now.0).ok()?.to_zoned(TimeZone::UTC).date();
-    at_utc(day.checked_sub(SignedDuration::from_hours(24 * days_before)).ok()?.at(0, 0, 0, 0))
+    utc_timestamp(day.checked_sub(SignedDuration::from_hours(24 * days_before)).ok()?.at(0, 0, 0, 0))
 }
 
 /// Formats a time as RFC 3339 in UTC, or as plain milliseconds if it is out of range.
@@ -67,22 +67,22 @@ pub fn meant_by(number: u64) -> Option<Timestamp> {
         return None;
     }
     let in_calendar = match digits.len() {
-        8 | 10 | 12 | 14 => at_digits(&digits),
+        8 | 10 | 12 | 14 => parse_compact_date(&digits),
         _ => None,
     };
     let epoch = since_epoch(number).filter(|_| digits.len() >= 9);
-    [in_calendar, epoch].into_iter().flatten().find(|time| PLAUSIBLE.contains(&time.0))
+    [in_calendar, epoch].into_iter().flatten().find(|time| PLAUSIBLE_TIME_RANGE.contains(&time.0))
 }
 
 /// `20130613`, and hours, minutes and seconds where there are more digits.
-fn at_digits(digits: &str) -> Option<Timestamp> {
+fn parse_compact_date(digits: &str) -> Option<Timestamp> {
     let part =
         |at: usize, length: usize| digits.get(at..at + length).map_or(Some(0), |part| part.parse().ok());
     let (year, month, day) = (digits.get(..4)?.parse().ok()?, part(4, 2)?, part(6, 2)?);
-    at_utc(DateTime::new(year, month, day, part(8, 2)?, part(10, 2)?, part(12, 2)?, 0).ok()?)
+    utc_timestamp(DateTime::new(year, month, day, part(8, 2)?, part(10, 2)?, part(12, 2)?, 0).ok()?)
 }
 
-fn at_utc(civil: DateTime) -> Option<Timestamp> {
+fn utc_timestamp(civil: DateTime) -> Option<Timestamp> {
     let zoned = civil.to_zoned(TimeZone::UTC).ok()?;
     Some(Timestamp(zoned.timestamp().as_millisecond()))
 }

@@ -51,7 +51,7 @@ impl OffsetError {
     }
 
     /// Whether the topic may have changed since it was looked up.
-    fn is_outdated(&self) -> bool {
+    fn is_metadata_stale(&self) -> bool {
         use ErrorCode::{FencedLeaderEpoch, NotLeader, UnknownPartition, UnknownTopic};
         let codes = [UnknownTopic, UnknownPartition, NotLeader, FencedLeaderEpoch];
         match self {
@@ -85,22 +85,22 @@ impl OffsetError {
 }
 
 /// The topic's metadata, and one independent result for each position, in the order given.
-pub(crate) type Listed = (Arc<TopicMetadata>, Vec<Answer>);
+pub(crate) type ListedOffsets = (Arc<TopicMetadata>, Vec<OffsetResult>);
 
-type Answer = Result<PartitionOffset, OffsetError>;
+type OffsetResult = Result<PartitionOffset, OffsetError>;
 
 /// Resolves the positions at their leaders, and retries once if the metadata was stale.
 ///
 /// # Errors
 /// If the topic does not exist, or no broker is reachable.
-pub(crate) async fn list_of(
+pub(crate) async fn list_by_topic_name(
     client: &Client,
     topic: &str,
     positions: &[(PartitionIndex, Position)],
-) -> Result<Listed, Error> {
+) -> Result<ListedOffsets, Error> {
     let known = client.metadata().topic(topic).await?;
-    let mut answers = list(client, &known, positions).await;
-    if !answers.iter().any(|answer| answer.as_ref().is_err_and(OffsetError::is_outdated)) {
+    let mut answers = list_at_leaders(client, &known, positions).await;
+    if !answers.iter().any(|answer| answer.as_ref().is_err_and(OffsetError::is_metadata_stale)) {
         return Ok((known, answers));
     }
     let refreshed = match client.metadata().refresh(&known).await {
@@ -109,10 +109,11 @@ pub(crate) async fn list_of(
         refreshed => refreshed?,
     };
     let is_another = refreshed.id != known.id;
-    let is_open = |answer: &Answer| is_another || answer.as_ref().is_err_and(OffsetError::is_outdated);
+    let is_open =
+        |answer: &OffsetResult| is_another || answer.as_ref().is_err_and(OffsetError::is_metadata_stale);
     let open: Vec<_> = (0..answers.len()).filter(|index| is_open(&answers[*index])).collect();
     let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
-    for (index, answer) in open.into_iter().zip(list(client, &refreshed, &asked).await) {
+    for (index, answer) in open.into_iter().zip(list_at_leaders(client, &refreshed, &asked).await) {
         answers[index] = answer;
     }
     Ok((refreshed, answers))
@@ -126,17 +127,17 @@ pub(crate) struct RetryLimits {
     pub partial_after: Option<Duration>,
 }
 
-/// As [`list_of`], but retries retriable errors, such as during an election, and logs what it waits for.
+/// As [`list_by_topic_name`], but retries retriable errors, such as during an election, and logs what it waits for.
 /// Stops at the first final error.
 ///
 /// # Errors
-/// As [`list_of`].
-pub(crate) async fn list_within(
+/// As [`list_by_topic_name`].
+pub(crate) async fn list_with_warnings(
     waiting: RetryLimits,
     client: &Client,
     topic: &str,
     positions: &[(PartitionIndex, Position)],
-) -> Result<Listed, Error> {
+) -> Result<ListedOffsets, Error> {
     let last_error = LastError::default();
     let what = format!("\"{topic}\" cannot be read yet; retrying for up to {:.0?}", waiting.time_max);
     let listed = list_with_retries(waiting, client, topic, positions, &last_error);
@@ -149,17 +150,17 @@ async fn list_with_retries(
     topic: &str,
     positions: &[(PartitionIndex, Position)],
     last_error: &LastError,
-) -> Result<Listed, Error> {
+) -> Result<ListedOffsets, Error> {
     let begun = Instant::now();
     let mut retry = Retry::new(client.brokers().config().backoff, Jitter::from_entropy());
-    let mut listed: Option<Listed> = None;
+    let mut listed: Option<ListedOffsets> = None;
     loop {
-        let open = unresolved(listed.as_ref(), positions.len());
+        let open = unresolved_indexes(listed.as_ref(), positions.len());
         let asked: Vec<_> = open.iter().map(|index| positions[*index]).collect();
-        let failure = match list_of(client, topic, &asked).await {
+        let failure = match list_by_topic_name(client, topic, &asked).await {
             Ok(more) => {
-                let all = merged(listed.take(), more, &open, positions.len());
-                let Some(error) = obstacle(&all.1) else { return Ok(all) };
+                let all = merge_results(listed.take(), more, &open, positions.len());
+                let Some(error) = retriable_error(&all.1) else { return Ok(all) };
                 let error = error.clone();
                 let has_any = all.1.iter().any(Result::is_ok);
                 if has_any && waiting.partial_after.is_some_and(|time| begun.elapsed() >= time) {
@@ -182,14 +183,19 @@ async fn list_with_retries(
 }
 
 /// Returns the indexes of the positions that are still unresolved.
-fn unresolved(listed: Option<&Listed>, count: usize) -> Vec<usize> {
+fn unresolved_indexes(listed: Option<&ListedOffsets>, count: usize) -> Vec<usize> {
     let is_open = |index: &usize| listed.is_none_or(|(_, answers)| answers[*index].is_err());
     (0..count).filter(is_open).collect()
 }
 
 /// Merges the results for the indexes `open` into the earlier ones, which a re-created topic discards.
-fn merged(earlier: Option<Listed>, (topic, more): Listed, open: &[usize], count: usize) -> Listed {
-    let changed = || Err(OffsetError::Other(changed(&topic)));
+fn merge_results(
+    earlier: Option<ListedOffsets>,
+    (topic, more): ListedOffsets,
+    open: &[usize],
+    count: usize,
+) -> ListedOffsets {
+    let changed = || Err(OffsetError::Other(topic_changed_error(&topic)));
     let mut answers = match earlier {
         Some((known, answers)) if known.id == topic.id => answers,
         _ => std::iter::repeat_with(changed).take(count).collect(),
@@ -201,7 +207,7 @@ fn merged(earlier: Option<Listed>, (topic, more): Listed, open: &[usize], count:
 }
 
 /// Returns a retriable error to wait for; `None` if there is none, or any error is final.
-fn obstacle(answers: &[Answer]) -> Option<&Error> {
+fn retriable_error(answers: &[OffsetResult]) -> Option<&Error> {
     if answers.iter().any(|answer| answer.as_ref().is_err_and(OffsetError::is_final)) {
         return None;
     }
@@ -211,19 +217,19 @@ fn obstacle(answers: &[Answer]) -> Option<&Error> {
     })
 }
 
-fn changed(topic: &TopicMetadata) -> Error {
+fn topic_changed_error(topic: &TopicMetadata) -> Error {
     let message = format!("\"{}\" was created again meanwhile", topic.name);
     Error::broker(ErrorCode::Unavailable, message)
 }
 
 /// Queries the leaders concurrently. Returns one result for each position, in the order given.
-async fn list(
+async fn list_at_leaders(
     client: &Client,
     topic: &Arc<TopicMetadata>,
     positions: &[(PartitionIndex, Position)],
-) -> Vec<Answer> {
+) -> Vec<OffsetResult> {
     let mut by_leader: BTreeMap<Option<BrokerId>, Vec<usize>> = BTreeMap::new();
-    let mut answers: Vec<Answer> =
+    let mut answers: Vec<OffsetResult> =
         positions.iter().map(|(partition, _)| Err(OffsetError::UnknownPartition(*partition))).collect();
     for (index, (partition, _)) in positions.iter().enumerate() {
         if let Some(leadership) = topic.leadership(*partition) {
@@ -233,7 +239,7 @@ async fn list(
     let chunks = by_leader.values().flat_map(|indexes| indexes.chunks(PARTITIONS_PER_REQUEST));
     let asked = join_all(chunks.map(async |chunk| {
         let asked: Vec<_> = chunk.iter().map(|index| positions[*index]).collect();
-        (chunk, ask(client, topic, &asked).await)
+        (chunk, request_while_leader(client, topic, &asked).await)
     }));
     for (chunk, answered) in asked.await {
         chunk.iter().zip(answered).for_each(|(index, answer)| answers[*index] = answer);
@@ -242,33 +248,33 @@ async fn list(
 }
 
 /// Sends one request to the leader of `asked`, and gives up if it loses all those leaderships.
-async fn ask(
+async fn request_while_leader(
     client: &Client,
     topic: &Arc<TopicMetadata>,
     asked: &[(PartitionIndex, Position)],
-) -> Vec<Answer> {
+) -> Vec<OffsetResult> {
     let partitions: Vec<_> = asked.iter().map(|(partition, _)| *partition).collect();
     let Some(first) = partitions.first() else { return Vec::new() };
     let failure = tokio::select! {
-        answered = ask_leader(client, topic, *first, asked) => match answered {
+        answered = request_offsets(client, topic, *first, asked) => match answered {
             Ok(answers) => return answers,
             Err(error) => error,
         },
-        () = leadership::all_have_moved(client.clone(), Arc::clone(topic), &partitions) => no_leader(topic, *first),
+        () = leadership::wait_until_all_moved(client.clone(), Arc::clone(topic), &partitions) => no_leader_error(topic, *first),
     };
     let failed = |partition: &PartitionIndex| match &failure {
-        Error::NoLeader { .. } => Err(OffsetError::Other(no_leader(topic, *partition))),
+        Error::NoLeader { .. } => Err(OffsetError::Other(no_leader_error(topic, *partition))),
         other => Err(OffsetError::Other(other.clone())),
     };
     partitions.iter().map(failed).collect()
 }
 
-fn no_leader(topic: &TopicMetadata, partition: PartitionIndex) -> Error {
+fn no_leader_error(topic: &TopicMetadata, partition: PartitionIndex) -> Error {
     let leader = topic.leadership(partition).and_then(|leadership| leadership.leader);
     Error::NoLeader { topic: topic.name.to_string(), partition, leader }
 }
 
-async fn ask_leader(
+async fn request_offsets(
     client: &Client,
     topic: &TopicMetadata,
     first: PartitionIndex,
@@ -285,7 +291,7 @@ async fn ask_leader(
         with_ages: false,
     });
     let response::Body::ListOffsets(answer) = connection.rpc("list offsets", body).await? else {
-        return Err(connection.protocol("unexpected response to list offsets"));
+        return Err(connection.protocol_error("unexpected response to list offsets"));
     };
     let matches = answer.partitions.len() == asked.len()
         && answer
@@ -294,17 +300,20 @@ async fn ask_leader(
             .zip(asked)
             .all(|(answer, (partition, _))| answer.partition == partition.0);
     if !matches {
-        return Err(connection.protocol("its response names other partitions than the request"));
+        return Err(connection.protocol_error("its response names other partitions than the request"));
     }
     Ok(answer
         .partitions
         .into_iter()
         .zip(asked)
-        .map(|(answer, (_, position))| parse(answer, *position))
+        .map(|(answer, (_, position))| decode_offset(answer, *position))
         .collect())
 }
 
-fn parse(answer: control::PartitionOffset, position: Position) -> Result<PartitionOffset, OffsetError> {
+fn decode_offset(
+    answer: control::PartitionOffset,
+    position: Position,
+) -> Result<PartitionOffset, OffsetError> {
     let partition = PartitionIndex(answer.partition);
     let (log_start, high_watermark) = (Offset(answer.log_start_offset), Offset(answer.high_watermark));
     if let Some(error) = answer.error.filter(|error| error.code != 0) {
@@ -325,45 +334,55 @@ mod tests {
     use super::*;
     use crate::metadata::tests::led_by;
 
-    fn answer(partition: u32) -> Answer {
+    fn resolved_offset(partition: u32) -> OffsetResult {
         let (offset, log_start, high_watermark) = (Offset(1), Offset(0), Offset(1));
         let partition = PartitionIndex(partition);
         Ok(PartitionOffset { partition, offset, timestamp: None, log_start, high_watermark })
     }
 
-    fn waits(partition: u32) -> Answer {
-        Err(OffsetError::Other(no_leader(&led_by(7, &[None]), PartitionIndex(partition))))
+    fn retriable_failure(partition: u32) -> OffsetResult {
+        Err(OffsetError::Other(no_leader_error(&led_by(7, &[None]), PartitionIndex(partition))))
     }
 
     #[test]
     fn final_error_ends_the_retries() {
         let unknown = || Err(OffsetError::UnknownPartition(PartitionIndex(9)));
-        assert!(obstacle(&[answer(0), waits(1)]).is_some());
-        assert!(obstacle(&[answer(0)]).is_none());
-        assert!(obstacle(&[waits(1), unknown()]).is_none());
+        assert!(retriable_error(&[resolved_offset(0), retriable_failure(1)]).is_some());
+        assert!(retriable_error(&[resolved_offset(0)]).is_none());
+        assert!(retriable_error(&[retriable_failure(1), unknown()]).is_none());
         let refused = Error::broker(ErrorCode::NotAuthorized, "no");
-        assert!(obstacle(&[waits(1), Err(OffsetError::Other(refused))]).is_none());
+        assert!(retriable_error(&[retriable_failure(1), Err(OffsetError::Other(refused))]).is_none());
     }
 
     /// Otherwise a consumer would retry a dead leader until its timeout.
     #[test]
     fn unreachable_leader_triggers_a_refresh() {
         let (address, why) = ("a:1".to_owned(), "nothing listens there".to_owned());
-        assert!(OffsetError::Other(Error::Unreachable { address, why }).is_outdated());
+        assert!(OffsetError::Other(Error::Unreachable { address, why }).is_metadata_stale());
         let full = Error::broker(ErrorCode::MemoryFull, "no");
-        assert!(!OffsetError::Other(full).is_outdated(), "it leads, and says so");
+        assert!(!OffsetError::Other(full).is_metadata_stale(), "it leads, and says so");
     }
 
     #[test]
     fn only_failed_lookups_are_retried() {
         let topic = |id| Arc::new(led_by(id, &[None, None, None]));
-        assert_eq!(unresolved(None, 3), [0, 1, 2]);
-        let first = merged(None, (topic(7), vec![answer(0), waits(1), waits(2)]), &[0, 1, 2], 3);
-        assert_eq!(unresolved(Some(&first), 3), [1, 2]);
-        let second = merged(Some(first), (topic(7), vec![waits(1), answer(2)]), &[1, 2], 3);
-        assert_eq!(unresolved(Some(&second), 3), [1]);
-        let another = merged(Some(second), (topic(8), vec![answer(1)]), &[1], 3);
-        assert_eq!(unresolved(Some(&another), 3), [0, 2], "another topic has other offsets");
-        assert!(obstacle(&another.1).is_some_and(Error::is_retriable));
+        assert_eq!(unresolved_indexes(None, 3), [0, 1, 2]);
+        let first = merge_results(
+            None,
+            (topic(7), vec![resolved_offset(0), retriable_failure(1), retriable_failure(2)]),
+            &[0, 1, 2],
+            3,
+        );
+        assert_eq!(unresolved_indexes(Some(&first), 3), [1, 2]);
+        let second = merge_results(
+            Some(first),
+            (topic(7), vec![retriable_failure(1), resolved_offset(2)]),
+            &[1, 2],
+            3,
+        );
+        assert_eq!(unresolved_indexes(Some(&second), 3), [1]);
+        let another = merge_results(Some(second), (topic(8), vec![resolved_offset(1)]), &[1], 3);
+        assert_eq!(unresolved_indexes(Some(&another), 3), [0, 2], "another topic has other offsets");
+        assert!(retriable_error(&another.1).is_some_and(Error::is_retriable));
     }
 }

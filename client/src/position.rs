@@ -39,10 +39,10 @@ impl Position {
     /// If the text is none of these.
     pub fn parse(text: &str, now: Timestamp) -> Result<Position, InvalidPosition> {
         let text = text.trim();
-        Position::read(text, now).ok_or_else(|| InvalidPosition(text.chars().take(64).collect()))
+        Position::try_parse(text, now).ok_or_else(|| InvalidPosition(text.chars().take(64).collect()))
     }
 
-    fn read(text: &str, now: Timestamp) -> Option<Position> {
+    fn try_parse(text: &str, now: Timestamp) -> Option<Position> {
         let time = |time: Option<Timestamp>| time.map(Position::Timestamp);
         match text.to_ascii_lowercase().as_str() {
             "" => return None,

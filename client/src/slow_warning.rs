@@ -8,7 +8,7 @@ use crate::connection::lock;
 use crate::error::Error;
 
 /// The delay before the first warning, and between warnings.
-const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
+const WARNING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The error of the latest attempt.
 #[derive(Debug, Default)]
@@ -32,16 +32,16 @@ impl LastError {
 pub(crate) async fn with_warnings<T>(what: &str, last_error: &LastError, work: impl Future<Output = T>) -> T {
     tokio::select! {
         done = work => done,
-        never = warn(what, last_error, SILENT_TIME_MAX) => match never {},
+        never = warn_every(what, last_error, WARNING_INTERVAL) => match never {},
     }
 }
 
 /// Logs the warnings of [`with_warnings`] for as long as it is polled.
-pub(crate) async fn warnings(what: String, last_error: Arc<LastError>) -> Infallible {
-    warn(&what, &last_error, SILENT_TIME_MAX).await
+pub(crate) async fn warn_forever(what: String, last_error: Arc<LastError>) -> Infallible {
+    warn_every(&what, &last_error, WARNING_INTERVAL).await
 }
 
-async fn warn(what: &str, last_error: &LastError, every: Duration) -> Infallible {
+async fn warn_every(what: &str, last_error: &LastError, every: Duration) -> Infallible {
     let mut logged = String::new();
     loop {
         tokio::time::sleep(every).await;
@@ -65,20 +65,20 @@ mod tests {
 
     /// Collects every warning.
     #[derive(Default)]
-    struct Log {
+    struct WarningLog {
         lines: Mutex<Vec<String>>,
         changed: Notify,
     }
 
-    struct Line(String);
+    struct LogLine(String);
 
-    impl Visit for Line {
+    impl Visit for LogLine {
         fn record_debug(&mut self, _: &Field, value: &dyn std::fmt::Debug) {
             write!(self.0, "{value:?}").expect("a string takes everything");
         }
     }
 
-    struct Subscriber(Arc<Log>);
+    struct Subscriber(Arc<WarningLog>);
 
     impl tracing::Subscriber for Subscriber {
         fn enabled(&self, metadata: &tracing::Metadata<'_>) -> bool {
@@ -94,7 +94,7 @@ mod tests {
         fn record_follows_from(&self, _: &span::Id, _: &span::Id) {}
 
         fn event(&self, event: &tracing::Event<'_>) {
-            let mut line = Line(String::new());
+            let mut line = LogLine(String::new());
             event.record(&mut line);
             lock(&self.0.lines).push(line.0);
             self.0.changed.notify_one();
@@ -107,7 +107,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_cause_is_logged_once() {
-        let log = Arc::new(Log::default());
+        let log = Arc::new(WarningLog::default());
         let _logging = tracing::subscriber::set_default(Subscriber(Arc::clone(&log)));
         let last_error = LastError::default();
         let gone = |address: &str| Error::Unreachable { address: address.into(), why: "gone".into() };
@@ -123,7 +123,7 @@ mod tests {
         };
         tokio::select! {
             () = work => {}
-            never = warn("not yet", &last_error, Duration::from_millis(5)) => match never {},
+            never = warn_every("not yet", &last_error, Duration::from_millis(5)) => match never {},
         }
         let lines = lock(&log.lines);
         assert_eq!(lines.len(), 3, "{lines:?}");

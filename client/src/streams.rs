@@ -11,12 +11,12 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, TryAcquireError};
 use crate::config::{ClientConfig, PARTITION_STREAMS_MAX};
 
 /// Streams that consumers leave to producers, who can share them; at most half of all.
-const LEFT_TO_PRODUCERS: usize = 96;
+const PRODUCER_RESERVED_STREAMS: usize = 96;
 
 /// Partitions that a client with these settings may consume at once from one broker.
-pub(crate) fn consume_max(config: &ClientConfig) -> usize {
+pub(crate) fn consume_streams_max(config: &ClientConfig) -> usize {
     let all = config.partition_streams.clamp(2, PARTITION_STREAMS_MAX);
-    all - LEFT_TO_PRODUCERS.min(all / 2)
+    all - PRODUCER_RESERVED_STREAMS.min(all / 2)
 }
 
 /// One connection's streams for partitions.
@@ -47,7 +47,7 @@ pub(crate) struct PendingRelease(Arc<StreamPool>);
 impl StreamPool {
     pub(crate) fn new(config: &ClientConfig) -> Arc<StreamPool> {
         let all = config.partition_streams.clamp(2, PARTITION_STREAMS_MAX);
-        let consume_max = consume_max(config);
+        let consume_max = consume_streams_max(config);
         Arc::new(StreamPool {
             all: Arc::new(Semaphore::new(all)),
             consume: Arc::new(Semaphore::new(consume_max)),
@@ -59,7 +59,7 @@ impl StreamPool {
     }
 
     /// Waits for a stream to produce on.
-    pub(crate) async fn for_producing(&self) -> StreamPermit {
+    pub(crate) async fn acquire_for_produce(&self) -> StreamPermit {
         StreamPermit { _all: self.acquire().await, _consume: None }
     }
 
@@ -67,7 +67,7 @@ impl StreamPool {
     ///
     /// # Errors
     /// Returns the limit if consumers have reached it.
-    pub(crate) async fn for_consuming(&self) -> Result<StreamPermit, usize> {
+    pub(crate) async fn acquire_for_consume(&self) -> Result<StreamPermit, usize> {
         let consume = Arc::clone(&self.consume).try_acquire_owned().map_err(|_| self.consume_max)?;
         Ok(StreamPermit { _all: self.acquire().await, _consume: Some(consume) })
     }
@@ -76,7 +76,7 @@ impl StreamPool {
     pub(crate) async fn release_requested(self: &Arc<Self>) -> PendingRelease {
         loop {
             let wanted = self.wanted.notified();
-            if let Some(promise) = self.promise() {
+            if let Some(promise) = self.promise_release() {
                 return promise;
             }
             wanted.await;
@@ -89,12 +89,12 @@ impl StreamPool {
             Err(TryAcquireError::NoPermits) => {}
             Err(TryAcquireError::Closed) => unreachable!("the semaphore is never closed"),
         }
-        let _waiting = Waiting::new(self);
+        let _waiting = WaiterGuard::new(self);
         Arc::clone(&self.all).acquire_owned().await.expect("the semaphore is never closed")
     }
 
     /// Commits at most one stream per waiting caller.
-    fn promise(self: &Arc<Self>) -> Option<PendingRelease> {
+    fn promise_release(self: &Arc<Self>) -> Option<PendingRelease> {
         let waiting = self.waiting.load(Ordering::Acquire);
         let one_more = |promised| (promised < waiting).then_some(promised + 1);
         self.promised.fetch_update(Ordering::AcqRel, Ordering::Acquire, one_more).ok()?;
@@ -113,17 +113,17 @@ impl Drop for PendingRelease {
 }
 
 /// Counts a waiting caller until it is dropped.
-struct Waiting<'a>(&'a StreamPool);
+struct WaiterGuard<'a>(&'a StreamPool);
 
-impl Waiting<'_> {
-    fn new(pool: &StreamPool) -> Waiting<'_> {
+impl WaiterGuard<'_> {
+    fn new(pool: &StreamPool) -> WaiterGuard<'_> {
         pool.waiting.fetch_add(1, Ordering::AcqRel);
         pool.wanted.notify_one();
-        Waiting(pool)
+        WaiterGuard(pool)
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Ordering::AcqRel);
     }
@@ -134,24 +134,27 @@ mod tests {
     use super::*;
     use futures_util::FutureExt;
 
-    fn pool(partition_streams: usize) -> Arc<StreamPool> {
+    fn test_pool(partition_streams: usize) -> Arc<StreamPool> {
         StreamPool::new(&ClientConfig { partition_streams, ..ClientConfig::default() })
     }
 
     /// Brokers assume this for members of groups that do not report what they can read.
     #[test]
     fn a_client_can_consume_so_many_partitions_by_default() {
-        assert_eq!(consume_max(&ClientConfig::default()), quire_protocol::limits::GROUP_MEMBER_READS_DEFAULT);
+        assert_eq!(
+            consume_streams_max(&ClientConfig::default()),
+            quire_protocol::limits::GROUP_MEMBER_READS_DEFAULT
+        );
     }
 
     #[tokio::test]
     async fn waiter_gets_a_released_stream() {
-        let pool = pool(2);
-        let (first, _second) = (pool.for_producing().await, pool.for_producing().await);
+        let pool = test_pool(2);
+        let (first, _second) = (pool.acquire_for_produce().await, pool.acquire_for_produce().await);
         let (mut one, mut other) = (Box::pin(pool.release_requested()), Box::pin(pool.release_requested()));
         assert!((&mut one).now_or_never().is_none(), "no caller waits");
         assert!((&mut other).now_or_never().is_none());
-        let mut third = Box::pin(pool.for_producing());
+        let mut third = Box::pin(pool.acquire_for_produce());
         assert!((&mut third).now_or_never().is_none());
         let promise = (&mut one).now_or_never().expect("one is asked for");
         assert!((&mut other).now_or_never().is_none(), "and one only");
@@ -163,16 +166,16 @@ mod tests {
 
     #[tokio::test]
     async fn release_is_requested_again_for_a_later_waiter() {
-        let pool = pool(2);
-        let (first, _second) = (pool.for_producing().await, pool.for_producing().await);
+        let pool = test_pool(2);
+        let (first, _second) = (pool.acquire_for_produce().await, pool.acquire_for_produce().await);
         let mut idle = Box::pin(pool.release_requested());
         assert!((&mut idle).now_or_never().is_none());
-        let mut third = Box::pin(pool.for_producing());
+        let mut third = Box::pin(pool.acquire_for_produce());
         assert!((&mut third).now_or_never().is_none());
         let promise = pool.release_requested().now_or_never().expect("one is asked for");
         drop(first);
         let _third = (&mut third).now_or_never().expect("given up for it");
-        let mut fourth = Box::pin(pool.for_producing());
+        let mut fourth = Box::pin(pool.acquire_for_produce());
         assert!((&mut fourth).now_or_never().is_none());
         assert!((&mut idle).now_or_never().is_none(), "a promise is still under way");
         drop(promise);
@@ -181,9 +184,9 @@ mod tests {
 
     #[tokio::test]
     async fn cancelled_waiter_requests_no_release() {
-        let pool = pool(2);
-        let _held = [pool.for_producing().await, pool.for_producing().await];
-        let mut waiting = Box::pin(pool.for_producing());
+        let pool = test_pool(2);
+        let _held = [pool.acquire_for_produce().await, pool.acquire_for_produce().await];
+        let mut waiting = Box::pin(pool.acquire_for_produce());
         assert!((&mut waiting).now_or_never().is_none());
         drop(waiting);
         assert!(pool.release_requested().now_or_never().is_none());
@@ -191,14 +194,14 @@ mod tests {
 
     #[tokio::test]
     async fn consumer_waits_for_producers_but_fails_at_its_limit() {
-        let pool = pool(3);
-        let produce = [pool.for_producing().await, pool.for_producing().await];
-        let _consume = pool.for_consuming().await.expect("one is free");
-        let mut another = Box::pin(pool.for_consuming());
+        let pool = test_pool(3);
+        let produce = [pool.acquire_for_produce().await, pool.acquire_for_produce().await];
+        let _consume = pool.acquire_for_consume().await.expect("one is free");
+        let mut another = Box::pin(pool.acquire_for_consume());
         assert!((&mut another).now_or_never().is_none(), "a producer has it");
         drop(produce);
         let _another = another.await.expect("consumers may have two");
-        assert_eq!(pool.for_consuming().now_or_never().expect("at once").expect_err("a third"), 2);
-        assert!(pool.for_producing().now_or_never().is_some(), "producers keep theirs");
+        assert_eq!(pool.acquire_for_consume().now_or_never().expect("at once").expect_err("a third"), 2);
+        assert!(pool.acquire_for_produce().now_or_never().is_some(), "producers keep theirs");
     }
 }

@@ -72,6 +72,6 @@ pub(crate) fn record_offset(span: &Span, partition: PartitionIndex, offset: Offs
     span.record("messaging.quire.offset", (offset < Offset::MAX).then_some(offset.0 as i64));
 }
 
-pub(crate) fn note_error(span: &Span, error: &dyn fmt::Display) {
+pub(crate) fn record_error(span: &Span, error: &dyn fmt::Display) {
     span.record("otel.status_description", error.to_string());
 }

@@ -35,7 +35,7 @@ pub(crate) struct Transport {
 impl Transport {
     pub(crate) fn new(profile: &Profile, config: &ClientConfig) -> Result<Transport, Error> {
         Ok(Transport {
-            settings: ArcSwap::from_pointee((profile.clone(), settings(profile, config)?)),
+            settings: ArcSwap::from_pointee((profile.clone(), client_config(profile, config)?)),
             idle_timeout: config.idle_timeout,
             server_name: profile.expected_server_name().map(str::to_owned),
             sockets: config.sockets.clone(),
@@ -51,7 +51,7 @@ impl Transport {
 
     /// Connects with this profile's certificates from now on.
     pub(crate) fn replace(&self, profile: &Profile, config: &ClientConfig) -> Result<(), Error> {
-        self.settings.store(Arc::new((profile.clone(), settings(profile, config)?)));
+        self.settings.store(Arc::new((profile.clone(), client_config(profile, config)?)));
         Ok(())
     }
 
@@ -70,7 +70,7 @@ impl Transport {
             .map_err(|error| ConnectError::Invalid(error.to_string()))?;
         tokio::select! {
             connected = connecting => connected.map_err(ConnectError::Handshake),
-            () = refused_by_host(remote), if !self.sockets.are_given() => Err(ConnectError::NothingListens),
+            () = wait_for_port_closed(remote), if !self.sockets.are_given() => Err(ConnectError::NothingListens),
         }
     }
 
@@ -98,7 +98,7 @@ impl Transport {
 }
 
 /// How often a host is probed for a closed port.
-const PROBE_INTERVAL: Duration = Duration::from_millis(250);
+const PORT_PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(crate) enum ConnectError {
@@ -125,7 +125,7 @@ fn default_server_name(address: &Address) -> String {
 
 /// Resolves when the host reports the port as closed (ICMP), which QUIC itself ignores, so that a dead broker
 /// is detected without a timeout. Otherwise pends forever.
-async fn refused_by_host(remote: SocketAddr) {
+async fn wait_for_port_closed(remote: SocketAddr) {
     let probe = async {
         let socket = tokio::net::UdpSocket::bind(local_address_for(remote)).await?;
         socket.connect(remote).await?;
@@ -133,7 +133,7 @@ async fn refused_by_host(remote: SocketAddr) {
             // One byte is no QUIC packet: a broker drops it.
             socket.send(&[0]).await?;
             // Repeats the probe, because a stopping broker keeps its socket a little longer.
-            match timeout(PROBE_INTERVAL, socket.recv(&mut [0])).await {
+            match timeout(PORT_PROBE_INTERVAL, socket.recv(&mut [0])).await {
                 Ok(answered) => return answered,
                 Err(_) => continue,
             }
@@ -170,7 +170,7 @@ fn system_socket(local: SocketAddr) -> std::io::Result<Socket> {
     Ok(socket)
 }
 
-fn settings(profile: &Profile, config: &ClientConfig) -> Result<quinn::ClientConfig, Error> {
+fn client_config(profile: &Profile, config: &ClientConfig) -> Result<quinn::ClientConfig, Error> {
     Ok(quinn::ClientConfig::new(Arc::new(quic_config(tls_config(profile, config.cipher)?)?)))
 }
 
@@ -184,7 +184,7 @@ fn transport_config(remote: SocketAddr, idle_timeout: Duration) -> TransportConf
 }
 
 /// The provider is passed explicitly: a library must not depend on, nor set, the process's default.
-fn provider(cipher: Option<Cipher>) -> CryptoProvider {
+fn crypto_provider(cipher: Option<Cipher>) -> CryptoProvider {
     let only = cipher.map(|cipher| match cipher {
         Cipher::Aes128Gcm => CipherSuite::TLS13_AES_128_GCM_SHA256,
         Cipher::Aes256Gcm => CipherSuite::TLS13_AES_256_GCM_SHA384,
@@ -207,9 +207,11 @@ fn quic_config(tls: rustls::ClientConfig) -> Result<QuicClientConfig, Error> {
 fn tls_config(profile: &Profile, cipher: Option<Cipher>) -> Result<rustls::ClientConfig, Error> {
     let mut roots = RootCertStore::empty();
     for certificate in profile.authority()? {
-        roots.add(certificate).map_err(|e| profile.invalid("authority", &format!("is not usable: {e}")))?;
+        roots
+            .add(certificate)
+            .map_err(|e| profile.field_error("authority", &format!("is not usable: {e}")))?;
     }
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(provider(cipher)))
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(crypto_provider(cipher)))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|e| Error::System { what: "setting up TLS", why: e.to_string() })?
         .with_root_certificates(roots);
@@ -218,7 +220,7 @@ fn tls_config(profile: &Profile, cipher: Option<Cipher>) -> Result<rustls::Clien
         None => builder.with_no_client_auth(),
         Some(identity) => builder
             .with_client_auth_cert(identity.chain, identity.key)
-            .map_err(|e| profile.invalid("key", &format!("is not usable with the certificate: {e}")))?,
+            .map_err(|e| profile.field_error("key", &format!("is not usable with the certificate: {e}")))?,
     };
     config.alpn_protocols = vec![stream::ALPN_CLIENT.to_vec()];
     config.enable_early_data = false;
@@ -257,9 +259,9 @@ mod tests {
         let key = rcgen::KeyPair::generate().expect("a key");
         let certificate = rcgen::CertificateParams::default().self_signed(&key).expect("self-signed").pem();
         let profile = Profile::new("localhost").authority_pem(&certificate);
-        assert_eq!(provider(None).cipher_suites.len(), 3);
+        assert_eq!(crypto_provider(None).cipher_suites.len(), 3);
         for cipher in [Cipher::Aes128Gcm, Cipher::Aes256Gcm, Cipher::ChaCha20Poly1305] {
-            assert_eq!(provider(Some(cipher)).cipher_suites.len(), 1, "{cipher:?}");
+            assert_eq!(crypto_provider(Some(cipher)).cipher_suites.len(), 1, "{cipher:?}");
             let tls = tls_config(&profile, Some(cipher)).expect("a usable profile");
             assert!(quic_config(tls).is_ok(), "{cipher:?}");
         }

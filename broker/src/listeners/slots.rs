@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The reason given for closing an evicted connection.
-pub(super) const EVICTED: &str = "the listener is full, and this connection made room for a new one";
+pub(super) const EVICTED_REASON: &str = "the listener is full, and this connection made room for a new one";
 
 /// One listener's connections.
 pub(super) struct Slots {
@@ -27,42 +27,42 @@ pub(super) struct Slots {
     max: usize,
     /// Unauthenticated connections may use the free slots, plus this many.
     spare: usize,
-    table: Mutex<Table>,
+    table: Mutex<SlotTable>,
 }
 
 /// One connection's slot, released on drop.
 pub(super) struct Slot {
     slots: Arc<Slots>,
     id: u64,
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
 }
 
 /// Marks a connection as busy while a request or stream is in progress.
-pub(super) struct BusyGuard(Arc<Activity>);
+pub(super) struct BusyGuard(Arc<ConnectionActivity>);
 
 #[derive(Default)]
-struct Table {
-    entries: BTreeMap<u64, Entry>,
+struct SlotTable {
+    entries: BTreeMap<u64, SlotEntry>,
     admitted: u64,
     logged_in: usize,
 }
 
-struct Entry {
+struct SlotEntry {
     user: Option<Arc<str>>,
     address: IpAddr,
     opened: Instant,
-    activity: Arc<Activity>,
+    activity: Arc<ConnectionActivity>,
 }
 
 #[derive(Default)]
-struct Activity {
-    usage: Mutex<Usage>,
+struct ConnectionActivity {
+    usage: Mutex<ActivityRank>,
     evicted: Notify,
 }
 
 /// Ordered from the least active to the most active.
 #[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Usage {
+struct ActivityRank {
     in_progress: usize,
     last_work: Option<Instant>,
 }
@@ -79,8 +79,10 @@ impl Slots {
             return None;
         }
         table.admitted += 1;
-        let (id, activity) = (table.admitted, Arc::<Activity>::default());
-        table.entries.insert(id, Entry { user: None, address, opened: now, activity: Arc::clone(&activity) });
+        let (id, activity) = (table.admitted, Arc::<ConnectionActivity>::default());
+        table
+            .entries
+            .insert(id, SlotEntry { user: None, address, opened: now, activity: Arc::clone(&activity) });
         Some(Slot { slots: Arc::clone(self), id, activity })
     }
 }
@@ -99,13 +101,13 @@ impl Slot {
     }
 
     /// The connection is busy until the result is dropped.
-    pub(super) fn work(&self) -> BusyGuard {
+    pub(super) fn mark_busy(&self) -> BusyGuard {
         lock(&self.activity.usage).in_progress += 1;
         BusyGuard(Arc::clone(&self.activity))
     }
 
     /// Returns once the connection must be closed.
-    pub(super) async fn evicted(&self) {
+    pub(super) async fn wait_for_eviction(&self) {
         self.activity.evicted.notified().await;
     }
 }
@@ -119,12 +121,12 @@ impl Drop for Slot {
 impl Drop for BusyGuard {
     fn drop(&mut self) {
         let mut usage = lock(&self.0.usage);
-        *usage = Usage { in_progress: usage.in_progress - 1, last_work: Some(Instant::now()) };
+        *usage = ActivityRank { in_progress: usage.in_progress - 1, last_work: Some(Instant::now()) };
     }
 }
 
-impl Table {
-    fn remove(&mut self, id: u64) -> Option<Entry> {
+impl SlotTable {
+    fn remove(&mut self, id: u64) -> Option<SlotEntry> {
         let entry = self.entries.remove(&id)?;
         self.logged_in -= usize::from(entry.user.is_some());
         Some(entry)
@@ -132,41 +134,42 @@ impl Table {
 
     /// Returns whether a connection was evicted.
     fn evict_for(&mut self, user: Option<&str>, address: IpAddr, now: Instant) -> bool {
-        let evicted = self.victim(user, address, now).and_then(|id| self.remove(id));
+        let evicted = self.pick_victim(user, address, now).and_then(|id| self.remove(id));
         evicted.inspect(|entry| entry.activity.evicted.notify_one()).is_some()
     }
 
-    fn victim(&self, user: Option<&str>, address: IpAddr, now: Instant) -> Option<u64> {
+    fn pick_victim(&self, user: Option<&str>, address: IpAddr, now: Instant) -> Option<u64> {
         let rivals = || self.entries.iter().filter(|(_, entry)| entry.user.is_some() == user.is_some());
-        let least_active = |is_candidate: &dyn Fn(&Entry) -> bool| {
+        let least_active = |is_candidate: &dyn Fn(&SlotEntry) -> bool| {
             let candidates = rivals().filter(|(_, entry)| is_candidate(entry));
             candidates.min_by_key(|(_, entry)| *lock(&entry.activity.usage)).map(|(id, _)| *id)
         };
-        let users = count(rivals().map(|(_, entry)| entry.user.as_deref()));
+        let users = count_by_key(rivals().map(|(_, entry)| entry.user.as_deref()));
         let own_count = users.get(&user).copied().unwrap_or(0);
-        if let Some(larger) = largest_above(&users, own_count) {
+        if let Some(larger) = heaviest_key_above(&users, own_count) {
             return least_active(&|entry| entry.user.as_deref() == larger);
         }
-        let is_own = |entry: &Entry| entry.user.as_deref() == user;
-        let addresses = count(rivals().filter(|(_, entry)| is_own(entry)).map(|(_, entry)| entry.address));
-        if let Some(larger) = largest_above(&addresses, addresses.get(&address).copied().unwrap_or(0)) {
+        let is_own = |entry: &SlotEntry| entry.user.as_deref() == user;
+        let addresses =
+            count_by_key(rivals().filter(|(_, entry)| is_own(entry)).map(|(_, entry)| entry.address));
+        if let Some(larger) = heaviest_key_above(&addresses, addresses.get(&address).copied().unwrap_or(0)) {
             return least_active(&|entry| is_own(entry) && entry.address == larger);
         }
         least_active(&|entry| entry.is_idle(now) && users[&entry.user.as_deref()] >= own_count)
     }
 }
 
-impl Entry {
+impl SlotEntry {
     fn is_idle(&self, now: Instant) -> bool {
         match *lock(&self.activity.usage) {
-            Usage { in_progress: 1.., .. } => false,
-            Usage { last_work: Some(at), .. } => now >= at + limits::CONNECTION_IDLE_TIME,
-            Usage { last_work: None, .. } => now >= self.opened + limits::CONNECTION_UNUSED_TIME,
+            ActivityRank { in_progress: 1.., .. } => false,
+            ActivityRank { last_work: Some(at), .. } => now >= at + limits::CONNECTION_IDLE_TIME,
+            ActivityRank { last_work: None, .. } => now >= self.opened + limits::CONNECTION_UNUSED_TIME,
         }
     }
 }
 
-fn count<K: Eq + Hash>(keys: impl Iterator<Item = K>) -> HashMap<K, usize> {
+fn count_by_key<K: Eq + Hash>(keys: impl Iterator<Item = K>) -> HashMap<K, usize> {
     let mut counts = HashMap::new();
     keys.for_each(|key| *counts.entry(key).or_default() += 1);
     counts
@@ -174,7 +177,7 @@ fn count<K: Eq + Hash>(keys: impl Iterator<Item = K>) -> HashMap<K, usize> {
 
 /// Returns the key with the highest count, if it still has as many as the newcomer after losing one. So two
 /// parties never take turns evicting each other.
-fn largest_above<K: Copy>(counts: &HashMap<K, usize>, own: usize) -> Option<K> {
+fn heaviest_key_above<K: Copy>(counts: &HashMap<K, usize>, own: usize) -> Option<K> {
     counts.iter().filter(|(_, count)| **count > own + 1).max_by_key(|(_, count)| **count).map(|(key, _)| *key)
 }
 
@@ -188,33 +191,35 @@ mod tests {
 
     use super::*;
 
-    fn host(number: u8) -> IpAddr {
+    fn test_ip(number: u8) -> IpAddr {
         [127, 0, 0, number].into()
     }
 
     fn connect(slots: &Arc<Slots>, user: &str, address: u8, now: Instant) -> Option<Slot> {
-        slots.admit(host(address), now).filter(|slot| slot.log_in(user, now))
+        slots.admit(test_ip(address), now).filter(|slot| slot.log_in(user, now))
     }
 
     /// Connects until a connection is rejected. Each connection stays busy.
-    fn fill(slots: &Arc<Slots>, user: &str, address: u8) -> Vec<(BusyGuard, Slot)> {
-        std::iter::from_fn(|| connect(slots, user, address, Instant::now()).map(|slot| (slot.work(), slot)))
-            .collect()
+    fn fill_slots(slots: &Arc<Slots>, user: &str, address: u8) -> Vec<(BusyGuard, Slot)> {
+        std::iter::from_fn(|| {
+            connect(slots, user, address, Instant::now()).map(|slot| (slot.mark_busy(), slot))
+        })
+        .collect()
     }
 
     fn is_evicted(slot: &Slot) -> bool {
-        slot.evicted().now_or_never().is_some()
+        slot.wait_for_eviction().now_or_never().is_some()
     }
 
     #[test]
     fn users_and_the_addresses_of_one_user_get_equal_shares() {
         for (user, address) in [("b", 1), ("a", 2)] {
             let slots = Slots::new(10, 2);
-            let first = fill(&slots, "a", 1);
-            let second = fill(&slots, user, address);
+            let first = fill_slots(&slots, "a", 1);
+            let second = fill_slots(&slots, user, address);
             let evicted = first.iter().filter(|(_, slot)| is_evicted(slot)).count();
             assert_eq!((first.len(), second.len(), evicted), (10, 5, 5));
-            assert!(fill(&slots, "a", 1).is_empty());
+            assert!(fill_slots(&slots, "a", 1).is_empty());
         }
     }
 
@@ -223,9 +228,9 @@ mod tests {
         let (slots, started_at) = (Slots::new(3, 2), Instant::now());
         let [busy, idle, unused] =
             [0; 3].map(|_| connect(&slots, "a", 1, started_at).expect("there is room"));
-        let _work = busy.work();
-        drop(idle.work());
-        let next = |now| connect(&slots, "a", 1, now).map(|slot| (slot.work(), slot));
+        let _work = busy.mark_busy();
+        drop(idle.mark_busy());
+        let next = |now| connect(&slots, "a", 1, now).map(|slot| (slot.mark_busy(), slot));
         assert!(next(started_at).is_none(), "a new connection has time for its first request");
         let soon = started_at + limits::CONNECTION_UNUSED_TIME;
         let first = next(soon);
@@ -239,9 +244,9 @@ mod tests {
     fn unauthenticated_connections_neither_evict_nor_block_users() {
         let (slots, started_at) = (Slots::new(4, 2), Instant::now());
         let user = connect(&slots, "a", 1, started_at).expect("there is room");
-        let strangers: Vec<_> = std::iter::from_fn(|| slots.admit(host(2), started_at)).collect();
+        let strangers: Vec<_> = std::iter::from_fn(|| slots.admit(test_ip(2), started_at)).collect();
         assert_eq!(strangers.len(), 5);
-        let later = slots.admit(host(2), started_at + limits::CONNECTION_IDLE_TIME);
+        let later = slots.admit(test_ip(2), started_at + limits::CONNECTION_IDLE_TIME);
         assert!(later.is_some() && is_evicted(&strangers[0]) && !is_evicted(&user));
         assert!(connect(&slots, "b", 3, started_at).is_some() && is_evicted(&strangers[1]));
     }

@@ -9,7 +9,7 @@ use quire_protocol::rpc::control::{
 };
 use quire_protocol::stream::{Answer, Start};
 
-use crate::support::{RawClient, code, failure};
+use crate::support::{RawClient, error_code, expect_failure};
 
 /// Starts a broker that allows anonymous clients, and connects an administrator and an anonymous client.
 pub async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
@@ -26,7 +26,7 @@ pub async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawCli
     Ok((broker, dir, admin, anonymous))
 }
 
-fn change(operation: AclOperation, prefix: &str, remove: bool) -> request::Body {
+fn change_acl_request(operation: AclOperation, prefix: &str, remove: bool) -> request::Body {
     let acl = control::Acl {
         principal: "anonymous".into(),
         operation: operation.into(),
@@ -36,7 +36,7 @@ fn change(operation: AclOperation, prefix: &str, remove: bool) -> request::Body 
     request::Body::ChangeAcl(control::ChangeAclRequest { acl: Some(acl), remove })
 }
 
-fn create(name: &str) -> request::Body {
+fn create_topic_request(name: &str) -> request::Body {
     request::Body::CreateTopic(CreateTopicRequest {
         name: name.into(),
         partitions: 1,
@@ -44,7 +44,7 @@ fn create(name: &str) -> request::Body {
     })
 }
 
-async fn names(client: &RawClient) -> Result<Vec<String>> {
+async fn list_topic_names(client: &RawClient) -> Result<Vec<String>> {
     match client.rpc(request::Body::ListTopics(ListTopicsRequest {})).await? {
         response::Body::ListTopics(listed) => Ok(listed.topics.into_iter().map(|t| t.name).collect()),
         other => bail!("unexpected response {other:?}"),
@@ -57,7 +57,7 @@ async fn every_request_is_rejected_without_permission() -> Result<()> {
     let flights = admin.create_topic("flights", &[]).await?;
 
     for body in [
-        create("mine"),
+        create_topic_request("mine"),
         request::Body::DeleteTopic(control::DeleteTopicRequest { name: "flights".into() }),
         request::Body::AlterTopic(control::AlterTopicRequest {
             name: "flights".into(),
@@ -70,21 +70,25 @@ async fn every_request_is_rejected_without_permission() -> Result<()> {
         request::Body::Reassign(control::ReassignRequest { topic: "flights".into(), ..Default::default() }),
         request::Body::ElectLeaders(control::ElectLeadersRequest::default()),
         request::Body::ListAcls(control::ListAclsRequest {}),
-        change(AclOperation::Administer, "", false),
+        change_acl_request(AclOperation::Administer, "", false),
         request::Body::ListOffsets(control::ListOffsetsRequest {
             with_ages: false,
             topic_id: flights.topic.as_bytes().to_vec(),
             partitions: Vec::new(),
         }),
     ] {
-        assert_eq!(code(anonymous.rpc(body.clone()).await?)?, ErrorCode::NotAuthorized, "{body:?}");
+        assert_eq!(error_code(anonymous.rpc(body.clone()).await?)?, ErrorCode::NotAuthorized, "{body:?}");
     }
     let (_stream, rejected) = anonymous.produce(flights).await?;
-    assert_eq!(failure(rejected)?.code, ErrorCode::NotAuthorized);
+    assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
     let (_stream, rejected) = anonymous.consume(flights, Start::Beginning, 1024).await?;
-    assert_eq!(failure(rejected)?.code, ErrorCode::NotAuthorized);
+    assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
 
-    assert_eq!(names(&anonymous).await?, Vec::<String>::new(), "topics without a permission are hidden");
+    assert_eq!(
+        list_topic_names(&anonymous).await?,
+        Vec::<String>::new(),
+        "topics without a permission are hidden"
+    );
     let request =
         DescribeTopicsRequest { names: vec!["flights".into(), "flight".into()], with_log_state: true };
     let response::Body::DescribeTopics(described) =
@@ -105,26 +109,29 @@ async fn permission_covers_its_operation_and_prefix_until_revoked() -> Result<()
     let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     let (flights, secret) =
         (admin.create_topic("flights", &[]).await?, admin.create_topic("secret", &[]).await?);
-    admin.rpc(change(AclOperation::Consume, "fl", false)).await?;
-    assert_eq!(names(&anonymous).await?, ["flights"]);
+    admin.rpc(change_acl_request(AclOperation::Consume, "fl", false)).await?;
+    assert_eq!(list_topic_names(&anonymous).await?, ["flights"]);
     let (_stream, opened) = anonymous.consume(flights, Start::Beginning, 1024).await?;
     assert!(matches!(opened, Answer::Opened(_)), "{opened:?}");
     let (_stream, rejected) = anonymous.consume(secret, Start::Beginning, 1024).await?;
-    assert_eq!(failure(rejected)?.code, ErrorCode::NotAuthorized);
+    assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
     let (_stream, rejected) = anonymous.produce(flights).await?;
-    let rejected = failure(rejected)?;
+    let rejected = expect_failure(rejected)?;
     assert_eq!(
         rejected.message,
         "\"anonymous\" may not produce to topic \"flights\"; an administrator grants the permission with: \
          quire acl add anonymous produce --prefix flights"
     );
-    admin.rpc(change(AclOperation::Manage, "own.", false)).await?;
+    admin.rpc(change_acl_request(AclOperation::Manage, "own.", false)).await?;
     anonymous.create_topic("own.things", &[]).await?;
-    assert_eq!(code(anonymous.rpc(create("others")).await?)?, ErrorCode::NotAuthorized);
+    assert_eq!(error_code(anonymous.rpc(create_topic_request("others")).await?)?, ErrorCode::NotAuthorized);
 
-    admin.rpc(change(AclOperation::Consume, "fl", true)).await?;
+    admin.rpc(change_acl_request(AclOperation::Consume, "fl", true)).await?;
     let (_stream, rejected) = anonymous.consume(flights, Start::Beginning, 1024).await?;
-    assert_eq!(failure(rejected)?.code, ErrorCode::NotAuthorized);
-    assert_eq!(code(admin.rpc(change(AclOperation::Consume, "fl", true)).await?)?, ErrorCode::InvalidRequest);
+    assert_eq!(expect_failure(rejected)?.code, ErrorCode::NotAuthorized);
+    assert_eq!(
+        error_code(admin.rpc(change_acl_request(AclOperation::Consume, "fl", true)).await?)?,
+        ErrorCode::InvalidRequest
+    );
     Ok(())
 }

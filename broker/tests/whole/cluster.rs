@@ -13,22 +13,22 @@ use quire_broker::{Broker, JoinToken, Sockets, StartError};
 use quire_protocol::rpc::control::{DescribeClusterRequest, request, response};
 use quire_storage::disk::{Disk, OsDisk};
 
-use crate::embedded::Embedded;
-use crate::support::{DiskHooks, HookedDisk, RawClient, until};
+use crate::embedded::EmbeddedCluster;
+use crate::support::{DiskHooks, HookedDisk, RawClient, poll_until};
 
-const TOKEN_AGE: Duration = Duration::from_secs(3600);
+const JOIN_TOKEN_TTL: Duration = Duration::from_secs(3600);
 
 async fn start(dir: &Path, first_start: FirstStart) -> Result<Broker, StartError> {
     Broker::builder().data_dir(dir).shards(1).first_start(first_start).start().await
 }
 
-fn join(at: &Broker, token: &JoinToken) -> FirstStart {
+fn join_settings(at: &Broker, token: &JoinToken) -> FirstStart {
     let at = HostPort { host: at.address().ip().to_string(), port: at.address().port() };
     FirstStart::Join { at, token: token.clone() }
 }
 
 /// Returns the broker ids that a client of this broker sees.
-async fn brokers(broker: &Broker) -> Result<Vec<u32>> {
+async fn visible_broker_ids(broker: &Broker) -> Result<Vec<u32>> {
     let client = RawClient::connect(broker).await?;
     match client.rpc(request::Body::DescribeCluster(DescribeClusterRequest {})).await? {
         response::Body::DescribeCluster(cluster) => Ok(cluster.brokers.iter().map(|b| b.id).collect()),
@@ -38,16 +38,19 @@ async fn brokers(broker: &Broker) -> Result<Vec<u32>> {
 
 /// Waits until a client of the broker sees these broker ids.
 async fn wait_for_brokers(broker: &Broker, expected: &[u32]) -> Result<()> {
-    until("the brokers are listed", async || Ok((brokers(broker).await? == expected).then_some(()))).await
+    poll_until("the brokers are listed", async || {
+        Ok((visible_broker_ids(broker).await? == expected).then_some(()))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn three_brokers_form_one_cluster() -> Result<()> {
-    let Embedded { mut dirs, mut brokers } = Embedded::start(2, |_, builder| builder).await?;
+    let EmbeddedCluster { mut dirs, mut brokers } = EmbeddedCluster::start(2, |_, builder| builder).await?;
     // Any broker of the cluster admits new ones.
     dirs.push(tempfile::tempdir()?);
-    let token = brokers[0].join_token(TOKEN_AGE).await?;
-    brokers.push(start(dirs[2].path(), join(&brokers[1], &token)).await?);
+    let token = brokers[0].join_token(JOIN_TOKEN_TTL).await?;
+    brokers.push(start(dirs[2].path(), join_settings(&brokers[1], &token)).await?);
     ensure!(brokers.iter().map(Broker::id).map(|id| id.0).eq([1, 2, 3]));
     ensure!(brokers.iter().all(|broker| broker.cluster_id() == brokers[0].cluster_id()));
     for broker in &brokers {
@@ -65,7 +68,7 @@ async fn three_brokers_form_one_cluster() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_recovers_after_a_full_stop() -> Result<()> {
-    let Embedded { dirs, brokers } = Embedded::start(3, |_, builder| builder).await?;
+    let EmbeddedCluster { dirs, brokers } = EmbeddedCluster::start(3, |_, builder| builder).await?;
     let cluster = brokers[0].cluster_id().to_owned();
     let mut places = Vec::new();
     for broker in brokers {
@@ -89,16 +92,16 @@ async fn cluster_recovers_after_a_full_stop() -> Result<()> {
 }
 
 /// A socket that the broker bound, with its address.
-type Bound = (SocketAddr, Weak<dyn AsyncUdpSocket>);
+type BoundSocket = (SocketAddr, Weak<dyn AsyncUdpSocket>);
 
 /// Wraps real sockets and files, and records which sockets were open when the data directory was unlocked.
 #[derive(Debug, Clone, Default)]
 struct SocketWatcher {
-    bound: Arc<Mutex<Vec<Bound>>>,
+    bound: Arc<Mutex<Vec<BoundSocket>>>,
     taken_at_unlock: Arc<Mutex<Option<Vec<SocketAddr>>>>,
 }
 
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_mutex<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -108,7 +111,7 @@ impl SocketWatcher {
         socket.set_nonblocking(true)?;
         let address = socket.local_addr()?;
         let socket = TokioRuntime.wrap_udp_socket(socket)?;
-        locked(&self.bound).push((address, Arc::downgrade(&socket)));
+        lock_mutex(&self.bound).push((address, Arc::downgrade(&socket)));
         Ok(socket)
     }
 }
@@ -120,9 +123,9 @@ struct WatchedLock {
 
 impl Drop for WatchedLock {
     fn drop(&mut self) {
-        let bound = locked(&self.watched.bound);
+        let bound = lock_mutex(&self.watched.bound);
         let taken = bound.iter().filter(|(_, socket)| socket.strong_count() > 0).map(|(address, _)| *address);
-        *locked(&self.watched.taken_at_unlock) = Some(taken.collect());
+        *lock_mutex(&self.watched.taken_at_unlock) = Some(taken.collect());
         self.lock.take();
     }
 }
@@ -147,10 +150,12 @@ async fn stopping_broker_closes_sockets_before_unlocking_its_directory() -> Resu
     let broker = builder.sockets(sockets).disk(Arc::new(HookedDisk(watched.clone()))).start().await?;
     wait_for_brokers(&broker, &[1]).await?;
     let addresses = [broker.address(), broker.peer_address().context("it is in a cluster")?];
-    ensure!(addresses.iter().all(|address| locked(&watched.bound).iter().any(|(bound, _)| bound == address)));
-    ensure!(locked(&watched.taken_at_unlock).is_none(), "it has its directory");
+    ensure!(
+        addresses.iter().all(|address| lock_mutex(&watched.bound).iter().any(|(bound, _)| bound == address))
+    );
+    ensure!(lock_mutex(&watched.taken_at_unlock).is_none(), "it has its directory");
     broker.shutdown().await;
-    let taken = locked(&watched.taken_at_unlock).take().context("the directory is unlocked")?;
+    let taken = lock_mutex(&watched.taken_at_unlock).take().context("the directory is unlocked")?;
     ensure!(addresses.iter().all(|address| !taken.contains(address)), "{taken:?} of {addresses:?}");
     Ok(())
 }
@@ -159,13 +164,13 @@ async fn stopping_broker_closes_sockets_before_unlocking_its_directory() -> Resu
 async fn join_token_admits_only_one_broker() -> Result<()> {
     let dirs: Vec<_> = (0..3).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
     let founder = start(dirs[0].path(), FirstStart::Found).await?;
-    let token = founder.join_token(TOKEN_AGE).await?;
-    let _second = start(dirs[1].path(), join(&founder, &token)).await?;
-    let error = start(dirs[2].path(), join(&founder, &token)).await.expect_err("it was used");
+    let token = founder.join_token(JOIN_TOKEN_TTL).await?;
+    let _second = start(dirs[1].path(), join_settings(&founder, &token)).await?;
+    let error = start(dirs[2].path(), join_settings(&founder, &token)).await.expect_err("it was used");
     ensure!(error.to_string().contains("used by another broker"), "{error}");
     // The directory is still unused, so a new token is enough.
-    let token = founder.join_token(TOKEN_AGE).await?;
-    let third = start(dirs[2].path(), join(&founder, &token)).await?;
+    let token = founder.join_token(JOIN_TOKEN_TTL).await?;
+    let third = start(dirs[2].path(), join_settings(&founder, &token)).await?;
     wait_for_brokers(&third, &[1, 2, 3]).await
 }
 
@@ -175,7 +180,7 @@ async fn expired_join_token_has_its_own_error() -> Result<()> {
     let founder = start(dirs[0].path(), FirstStart::Found).await?;
     let token = founder.join_token(Duration::from_millis(100)).await?;
     tokio::time::sleep(Duration::from_millis(150)).await;
-    let error = start(dirs[1].path(), join(&founder, &token)).await.expect_err("it expired");
+    let error = start(dirs[1].path(), join_settings(&founder, &token)).await.expect_err("it expired");
     ensure!(error.to_string().contains("has expired; make a new one with 'quire cluster token'"), "{error}");
     Ok(())
 }
@@ -195,13 +200,13 @@ async fn brokers_can_join_a_standalone_broker() -> Result<()> {
     // `FirstStart` is ignored once the broker has a cluster.
     let first = start(dirs[0].path(), FirstStart::Found).await?;
     ensure!(first.cluster_id() == cluster);
-    let token = first.join_token(TOKEN_AGE).await?;
-    let second = start(dirs[1].path(), join(&first, &token)).await?;
-    let token = first.join_token(TOKEN_AGE).await?;
-    let third = start(dirs[2].path(), join(&second, &token)).await?;
+    let token = first.join_token(JOIN_TOKEN_TTL).await?;
+    let second = start(dirs[1].path(), join_settings(&first, &token)).await?;
+    let token = first.join_token(JOIN_TOKEN_TTL).await?;
+    let third = start(dirs[2].path(), join_settings(&second, &token)).await?;
     wait_for_brokers(&third, &[1, 2, 3]).await?;
     first.shutdown().await;
-    let error = start(dirs[0].path(), join(&second, &token)).await.expect_err("it has a cluster");
+    let error = start(dirs[0].path(), join_settings(&second, &token)).await.expect_err("it has a cluster");
     ensure!(error.to_string().contains("cannot join another"), "{error}");
     let first = start(dirs[0].path(), FirstStart::Alone).await?;
     wait_for_brokers(&first, &[1, 2, 3]).await

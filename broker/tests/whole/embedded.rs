@@ -12,20 +12,20 @@ use quire_broker::{Broker, Builder, StartError};
 use tempfile::TempDir;
 
 /// A broker that takes longer to start has failed.
-const START_TIME_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Running brokers in this process. The broker at index 0 has id 1, and created the cluster.
-pub struct Embedded {
+pub struct EmbeddedCluster {
     /// The brokers, in the order they were started.
     pub brokers: Vec<Broker>,
     /// Their data directories, which are removed when they are dropped.
     pub dirs: Vec<TempDir>,
 }
 
-impl Embedded {
+impl EmbeddedCluster {
     /// Starts brokers with one shard each, on loopback. `adjust` gets each one's index and builder.
-    pub async fn start(count: usize, adjust: impl Fn(usize, Builder) -> Builder) -> Result<Embedded> {
-        Embedded::start_by(count, |index, dir, first_start| {
+    pub async fn start(count: usize, adjust: impl Fn(usize, Builder) -> Builder) -> Result<EmbeddedCluster> {
+        EmbeddedCluster::start_by(count, |index, dir, first_start| {
             adjust(index, Broker::builder().data_dir(dir).shards(1).first_start(first_start)).start()
         })
         .await
@@ -35,8 +35,8 @@ impl Embedded {
     pub async fn start_by<F: Future<Output = Result<Broker, StartError>>>(
         count: usize,
         start: impl Fn(usize, &Path, FirstStart) -> F,
-    ) -> Result<Embedded> {
-        let mut cluster = Embedded { brokers: Vec::new(), dirs: Vec::new() };
+    ) -> Result<EmbeddedCluster> {
+        let mut cluster = EmbeddedCluster { brokers: Vec::new(), dirs: Vec::new() };
         for index in 0..count {
             let first_start = match cluster.brokers.first() {
                 None => FirstStart::Found,
@@ -46,7 +46,7 @@ impl Embedded {
                 },
             };
             let dir = tempfile::tempdir()?;
-            let started = tokio::time::timeout(START_TIME_MAX, start(index, dir.path(), first_start)).await;
+            let started = tokio::time::timeout(START_TIMEOUT, start(index, dir.path(), first_start)).await;
             cluster.brokers.push(started.with_context(|| format!("broker {} does not start", index + 1))??);
             cluster.dirs.push(dir);
         }

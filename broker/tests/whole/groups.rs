@@ -9,8 +9,8 @@ use quire_protocol::rpc::control::{
 use quire_protocol::{ErrorCode, OFFSETS_TOPIC, TopicId};
 
 use crate::access;
-use crate::embedded::Embedded;
-use crate::support::{RawClient, code, start_connected, until};
+use crate::embedded::EmbeddedCluster;
+use crate::support::{RawClient, error_code, poll_until, start_connected};
 
 const GROUP: &str = "billing";
 const TOPIC: &str = "flights";
@@ -24,12 +24,12 @@ struct Cluster {
 impl Cluster {
     /// Three brokers that all hold the topic.
     async fn start() -> Result<Cluster> {
-        let Embedded { dirs, brokers } = Embedded::start(3, |_, builder| builder).await?;
+        let EmbeddedCluster { dirs, brokers } = EmbeddedCluster::start(3, |_, builder| builder).await?;
         let mut clients = Vec::new();
         for broker in &brokers {
             clients.push(RawClient::connect(broker).await?);
         }
-        until("all of them take partitions", async || {
+        poll_until("all of them take partitions", async || {
             let create =
                 CreateTopicRequest { name: TOPIC.into(), partitions: 2, replicas: 3, ..Default::default() };
             let created = clients[0].rpc(request::Body::CreateTopic(create)).await?;
@@ -40,8 +40,8 @@ impl Cluster {
     }
 
     /// Returns the group's coordinator and partition, according to one broker.
-    async fn coordinator(&self, at: usize) -> Result<Option<(u32, u32)>> {
-        Ok(match self.clients[at].rpc(find_request(GROUP)).await? {
+    async fn find_coordinator(&self, at: usize) -> Result<Option<(u32, u32)>> {
+        Ok(match self.clients[at].rpc(find_coordinator_request(GROUP)).await? {
             response::Body::FindCoordinator(found) => Some((found.broker_id, found.partition)),
             _ => None,
         })
@@ -53,7 +53,7 @@ impl Cluster {
     }
 }
 
-fn join(member: &str, topics: &[&str]) -> GroupHeartbeatRequest {
+fn join_heartbeat(member: &str, topics: &[&str]) -> GroupHeartbeatRequest {
     GroupHeartbeatRequest {
         group: GROUP.into(),
         member: member.into(),
@@ -64,7 +64,7 @@ fn join(member: &str, topics: &[&str]) -> GroupHeartbeatRequest {
     }
 }
 
-fn beat(member: &str, epoch: i32) -> GroupHeartbeatRequest {
+fn member_heartbeat(member: &str, epoch: i32) -> GroupHeartbeatRequest {
     GroupHeartbeatRequest {
         group: GROUP.into(),
         member: member.into(),
@@ -91,16 +91,18 @@ async fn until_accepted(
     client: &RawClient,
     heartbeat: GroupHeartbeatRequest,
 ) -> Result<GroupHeartbeatResponse> {
-    until(what, async || Ok(send_heartbeat(client, heartbeat.clone()).await?.ok())).await
+    poll_until(what, async || Ok(send_heartbeat(client, heartbeat.clone()).await?.ok())).await
 }
 
 /// Regression: a coordinator that lost its partition while all brokers were up reported loading forever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     let cluster = Cluster::start().await?;
-    let (first, partition) = until("there is a coordinator", async || cluster.coordinator(0).await).await?;
+    let (first, partition) =
+        poll_until("there is a coordinator", async || cluster.find_coordinator(0).await).await?;
     let joined =
-        until_accepted("the member has joined", cluster.client_of(first)?, join("m1", &[TOPIC])).await?;
+        until_accepted("the member has joined", cluster.client_of(first)?, join_heartbeat("m1", &[TOPIC]))
+            .await?;
 
     let mut replicas: Vec<u32> = cluster.brokers.iter().map(|broker| broker.id().0).collect();
     replicas.sort_by_key(|id| *id == first);
@@ -108,16 +110,17 @@ async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     let reassign = ReassignRequest { topic: OFFSETS_TOPIC.into(), partition, replicas, give_up: false };
     let reassigned = cluster.clients[0].rpc(request::Body::Reassign(reassign)).await?;
     ensure!(matches!(reassigned, response::Body::Reassign(_)), "unexpected response {reassigned:?}");
-    until("another leads", async || {
+    poll_until("another leads", async || {
         let elect = ElectLeadersRequest { topic: OFFSETS_TOPIC.into(), ..ElectLeadersRequest::default() };
         cluster.clients[0].rpc(request::Body::ElectLeaders(elect)).await?;
-        Ok((cluster.coordinator(0).await? == Some((preferred, partition))).then_some(()))
+        Ok((cluster.find_coordinator(0).await? == Some((preferred, partition))).then_some(()))
     })
     .await?;
 
     // The old coordinator may stop before its broker has the metadata that names the new one.
-    until("the old coordinator names the new one", async || {
-        let answer = send_heartbeat(cluster.client_of(first)?, beat("m1", joined.member_epoch)).await?;
+    poll_until("the old coordinator names the new one", async || {
+        let answer =
+            send_heartbeat(cluster.client_of(first)?, member_heartbeat("m1", joined.member_epoch)).await?;
         let rejected = answer.err().filter(|error| error.error_code() == ErrorCode::NotCoordinator);
         Ok(rejected.filter(|error| error.message.contains(&preferred.to_string())))
     })
@@ -125,7 +128,7 @@ async fn member_continues_after_the_coordinator_moves() -> Result<()> {
     let answer = until_accepted(
         "the new coordinator responds",
         cluster.client_of(preferred)?,
-        beat("m1", joined.member_epoch),
+        member_heartbeat("m1", joined.member_epoch),
     )
     .await?;
     ensure!(answer.member_epoch == joined.member_epoch, "the member epoch is unchanged: {answer:?}");
@@ -136,20 +139,20 @@ async fn member_continues_after_the_coordinator_moves() -> Result<()> {
 /// Like [`access::start_with_anonymous`], but also waits for a group coordinator.
 async fn start_with_anonymous() -> Result<(Broker, tempfile::TempDir, RawClient, RawClient)> {
     let (broker, dir, admin, anonymous) = access::start_with_anonymous().await?;
-    until("there is a coordinator", async || {
-        let found = admin.rpc(find_request(GROUP)).await?;
+    poll_until("there is a coordinator", async || {
+        let found = admin.rpc(find_coordinator_request(GROUP)).await?;
         Ok(matches!(found, response::Body::FindCoordinator(_)).then_some(()))
     })
     .await?;
     Ok((broker, dir, admin, anonymous))
 }
 
-fn find_request(group: &str) -> request::Body {
+fn find_coordinator_request(group: &str) -> request::Body {
     request::Body::FindCoordinator(FindCoordinatorRequest { group: group.into() })
 }
 
 /// Grants the anonymous client a permission on a prefix, or revokes it.
-async fn change(admin: &RawClient, operation: AclOperation, prefix: &str, remove: bool) -> Result<()> {
+async fn change_acl(admin: &RawClient, operation: AclOperation, prefix: &str, remove: bool) -> Result<()> {
     let is_of_groups = operation == AclOperation::Join;
     let (topic_prefix, group_prefix) = if is_of_groups { ("", prefix) } else { (prefix, "") };
     let acl = control::Acl {
@@ -169,9 +172,9 @@ async fn only_the_joining_principal_acts_for_a_member() -> Result<()> {
     let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     let topic = admin.create_topic(TOPIC, &[]).await?.topic;
     for (operation, prefix) in [(AclOperation::Join, GROUP), (AclOperation::Consume, TOPIC)] {
-        change(&admin, operation, prefix, false).await?;
+        change_acl(&admin, operation, prefix, false).await?;
     }
-    let joined = until_accepted("the member has joined", &admin, join("m1", &[TOPIC])).await?;
+    let joined = until_accepted("the member has joined", &admin, join_heartbeat("m1", &[TOPIC])).await?;
 
     let rejected = async |heartbeat: GroupHeartbeatRequest| {
         let answer = send_heartbeat(&anonymous, heartbeat.clone()).await?;
@@ -179,25 +182,34 @@ async fn only_the_joining_principal_acts_for_a_member() -> Result<()> {
         anyhow::Ok(error.error_code())
     };
     for epoch in [joined.member_epoch, 0, -1, -2] {
-        let auth_message = GroupHeartbeatRequest { member_epoch: epoch, ..join("m1", &[TOPIC]) };
+        let auth_message = GroupHeartbeatRequest { member_epoch: epoch, ..join_heartbeat("m1", &[TOPIC]) };
         ensure!(rejected(auth_message).await? == ErrorCode::NotAuthorized, "in epoch {epoch}");
     }
     let commit = commit_request(topic, "m1", joined.member_epoch);
-    ensure!(code(anonymous.rpc(commit.clone()).await?)? == ErrorCode::NotAuthorized, "in the member's name");
-    let unnamed = send_heartbeat(&admin, join("", &[TOPIC]))
+    ensure!(
+        error_code(anonymous.rpc(commit.clone()).await?)? == ErrorCode::NotAuthorized,
+        "in the member's name"
+    );
+    let unnamed = send_heartbeat(&admin, join_heartbeat("", &[TOPIC]))
         .await?
         .err()
         .context("a joining member must choose an id")?;
     ensure!(unnamed.error_code() == ErrorCode::InvalidRequest, "{}", unnamed.message);
     ensure!(
-        rejected(join("m2", &[])).await? == ErrorCode::InvalidRequest,
+        rejected(join_heartbeat("m2", &[])).await? == ErrorCode::InvalidRequest,
         "a joining member must name topics"
     );
-    ensure!(rejected(join("m2", &["secret"])).await? == ErrorCode::NotAuthorized, "that it may consume");
-    ensure!(send_heartbeat(&admin, beat("m1", joined.member_epoch)).await?.is_ok(), "the member is there");
+    ensure!(
+        rejected(join_heartbeat("m2", &["secret"])).await? == ErrorCode::NotAuthorized,
+        "that it may consume"
+    );
+    ensure!(
+        send_heartbeat(&admin, member_heartbeat("m1", joined.member_epoch)).await?.is_ok(),
+        "the member is there"
+    );
     let committed = admin.rpc(commit).await?;
     ensure!(is_committed(&committed), "by the member's principal: {committed:?}");
-    ensure!(send_heartbeat(&admin, beat("m1", -1)).await?.is_ok(), "it leaves");
+    ensure!(send_heartbeat(&admin, member_heartbeat("m1", -1)).await?.is_ok(), "it leaves");
     Ok(())
 }
 
@@ -222,7 +234,7 @@ fn describe_request() -> request::Body {
 }
 
 /// Lists the visible groups, each with its visible topics.
-async fn listed(client: &RawClient) -> Result<Vec<(String, Vec<String>)>> {
+async fn list_groups(client: &RawClient) -> Result<Vec<(String, Vec<String>)>> {
     match client.rpc(request::Body::ListGroups(control::ListGroupsRequest {})).await? {
         response::Body::ListGroups(listed) => {
             Ok(listed.groups.into_iter().map(|group| (group.group, group.topics)).collect())
@@ -236,9 +248,9 @@ async fn listed(client: &RawClient) -> Result<Vec<(String, Vec<String>)>> {
 async fn every_group_request_needs_join_permission() -> Result<()> {
     let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     let topic = admin.create_topic(TOPIC, &[]).await?.topic;
-    change(&admin, AclOperation::Consume, "", false).await?;
-    change(&admin, AclOperation::Join, "bills", false).await?;
-    let joined = until_accepted("the member has joined", &admin, join("m1", &[TOPIC])).await?;
+    change_acl(&admin, AclOperation::Consume, "", false).await?;
+    change_acl(&admin, AclOperation::Join, "bills", false).await?;
+    let joined = until_accepted("the member has joined", &admin, join_heartbeat("m1", &[TOPIC])).await?;
     ensure!(is_committed(&admin.rpc(commit_request(topic, "m1", joined.member_epoch)).await?));
 
     let simple = || commit_request(topic, "", 0);
@@ -248,9 +260,9 @@ async fn every_group_request_needs_join_permission() -> Result<()> {
     let reset = request::Body::ResetOffsets(reset);
     let delete = request::Body::DeleteGroup(control::DeleteGroupRequest { group: GROUP.into() });
     for (body, what) in [
-        (find_request(GROUP), "join"),
-        (request::Body::GroupHeartbeat(join("m2", &[TOPIC])), "join"),
-        (request::Body::GroupHeartbeat(beat("m1", joined.member_epoch)), "join"),
+        (find_coordinator_request(GROUP), "join"),
+        (request::Body::GroupHeartbeat(join_heartbeat("m2", &[TOPIC])), "join"),
+        (request::Body::GroupHeartbeat(member_heartbeat("m1", joined.member_epoch)), "join"),
         (simple(), "commit offsets of"),
         (commit_request(topic, "m1", joined.member_epoch), "commit offsets of"),
         (fetch.clone(), "look at"),
@@ -270,18 +282,18 @@ async fn every_group_request_needs_join_permission() -> Result<()> {
     }
     let unknown = request::Body::DescribeGroup(control::DescribeGroupRequest { group: "unknown".into() });
     ensure!(
-        code(anonymous.rpc(unknown).await?)? == ErrorCode::NotAuthorized,
+        error_code(anonymous.rpc(unknown).await?)? == ErrorCode::NotAuthorized,
         "alike whether there is one or not"
     );
-    ensure!(listed(&anonymous).await?.is_empty(), "groups without a permission are hidden");
-    ensure!(listed(&admin).await? == [(GROUP.to_owned(), vec![TOPIC.to_owned()])]);
+    ensure!(list_groups(&anonymous).await?.is_empty(), "groups without a permission are hidden");
+    ensure!(list_groups(&admin).await? == [(GROUP.to_owned(), vec![TOPIC.to_owned()])]);
     let response::Body::DescribeGroup(group) = admin.rpc(describe_request()).await? else {
         bail!("it is there")
     };
     ensure!((group.members.len(), group.offsets.len()) == (1, 1), "nothing of it happened: {group:?}");
 
-    ensure!(send_heartbeat(&admin, beat("m1", -1)).await?.is_ok(), "it leaves");
-    change(&admin, AclOperation::Join, "billing", false).await?;
+    ensure!(send_heartbeat(&admin, member_heartbeat("m1", -1)).await?.is_ok(), "it leaves");
+    change_acl(&admin, AclOperation::Join, "billing", false).await?;
     ensure!(is_committed(&anonymous.rpc(simple()).await?), "a standalone consumer needs the same permission");
     ensure!(
         matches!(anonymous.rpc(fetch).await?, response::Body::FetchOffsets(reported) if reported.offsets.len() == 1)
@@ -297,9 +309,11 @@ async fn every_group_request_needs_join_permission() -> Result<()> {
 async fn joining_needs_group_and_topic_permissions() -> Result<()> {
     let (_broker, _dir, admin, anonymous) = start_with_anonymous().await?;
     let topic = admin.create_topic(TOPIC, &[]).await?.topic;
-    change(&admin, AclOperation::Join, "bill", false).await?;
-    let rejected =
-        send_heartbeat(&anonymous, join("m1", &[TOPIC])).await?.err().context("it may not consume")?;
+    change_acl(&admin, AclOperation::Join, "bill", false).await?;
+    let rejected = send_heartbeat(&anonymous, join_heartbeat("m1", &[TOPIC]))
+        .await?
+        .err()
+        .context("it may not consume")?;
     ensure!(
         rejected.message
             == "\"anonymous\" may not consume topic \"flights\"; an administrator grants the permission with: \
@@ -308,29 +322,32 @@ async fn joining_needs_group_and_topic_permissions() -> Result<()> {
         rejected.message
     );
     ensure!(
-        code(anonymous.rpc(commit_request(topic, "", 0)).await?)? == ErrorCode::NotAuthorized,
+        error_code(anonymous.rpc(commit_request(topic, "", 0)).await?)? == ErrorCode::NotAuthorized,
         "nor by itself"
     );
-    change(&admin, AclOperation::Consume, TOPIC, false).await?;
-    let joined = until_accepted("the member has joined", &anonymous, join("m1", &[TOPIC])).await?;
+    change_acl(&admin, AclOperation::Consume, TOPIC, false).await?;
+    let joined = until_accepted("the member has joined", &anonymous, join_heartbeat("m1", &[TOPIC])).await?;
     let committed = anonymous.rpc(commit_request(topic, "m1", joined.member_epoch)).await?;
     ensure!(is_committed(&committed), "{committed:?}");
     ensure!(matches!(anonymous.rpc(describe_request()).await?, response::Body::DescribeGroup(_)));
-    ensure!(listed(&anonymous).await? == [(GROUP.to_owned(), vec![TOPIC.to_owned()])]);
+    ensure!(list_groups(&anonymous).await? == [(GROUP.to_owned(), vec![TOPIC.to_owned()])]);
 
-    change(&admin, AclOperation::Consume, TOPIC, true).await?;
+    change_acl(&admin, AclOperation::Consume, TOPIC, true).await?;
     ensure!(
-        listed(&anonymous).await? == [(GROUP.to_owned(), Vec::new())],
+        list_groups(&anonymous).await? == [(GROUP.to_owned(), Vec::new())],
         "listing a topic needs a permission on it"
     );
-    ensure!(code(anonymous.rpc(describe_request()).await?)? == ErrorCode::NotAuthorized);
-    change(&admin, AclOperation::Join, "bill", true).await?;
-    let rejected = send_heartbeat(&anonymous, beat("m1", joined.member_epoch))
+    ensure!(error_code(anonymous.rpc(describe_request()).await?)? == ErrorCode::NotAuthorized);
+    change_acl(&admin, AclOperation::Join, "bill", true).await?;
+    let rejected = send_heartbeat(&anonymous, member_heartbeat("m1", joined.member_epoch))
         .await?
         .err()
         .context("its permission is revoked")?;
     ensure!(rejected.error_code() == ErrorCode::NotAuthorized, "{}", rejected.message);
-    ensure!(send_heartbeat(&anonymous, beat("m1", -1)).await?.is_ok(), "leaving needs no permission");
+    ensure!(
+        send_heartbeat(&anonymous, member_heartbeat("m1", -1)).await?.is_ok(),
+        "leaving needs no permission"
+    );
     let response::Body::DescribeGroup(group) = admin.rpc(describe_request()).await? else {
         bail!("it is there")
     };
@@ -341,7 +358,7 @@ async fn joining_needs_group_and_topic_permissions() -> Result<()> {
 #[tokio::test]
 async fn acl_has_either_a_topic_or_a_group_prefix() -> Result<()> {
     let (_broker, _dir, admin, _anonymous) = start_with_anonymous().await?;
-    change(&admin, AclOperation::Join, "bill", false).await?;
+    change_acl(&admin, AclOperation::Join, "bill", false).await?;
     let response::Body::ListAcls(reported) =
         admin.rpc(request::Body::ListAcls(control::ListAclsRequest {})).await?
     else {
@@ -364,7 +381,7 @@ async fn acl_has_either_a_topic_or_a_group_prefix() -> Result<()> {
             ..given.clone()
         };
         let change = control::ChangeAclRequest { acl: Some(acl), remove: false };
-        ensure!(code(admin.rpc(request::Body::ChangeAcl(change)).await?)? == ErrorCode::InvalidRequest);
+        ensure!(error_code(admin.rpc(request::Body::ChangeAcl(change)).await?)? == ErrorCode::InvalidRequest);
     }
     Ok(())
 }
@@ -374,11 +391,11 @@ async fn names_with_control_characters_are_rejected() -> Result<()> {
     let (_broker, _dir, admin, _anonymous) = start_with_anonymous().await?;
     admin.create_topic(TOPIC, &[]).await?;
     for joins in [
-        GroupHeartbeatRequest { group: "two\nlines".into(), ..join("m1", &[TOPIC]) },
-        join("bell\u{7}", &[TOPIC]),
-        GroupHeartbeatRequest { client_name: "\u{1b}[2J".into(), ..join("m1", &[TOPIC]) },
+        GroupHeartbeatRequest { group: "two\nlines".into(), ..join_heartbeat("m1", &[TOPIC]) },
+        join_heartbeat("bell\u{7}", &[TOPIC]),
+        GroupHeartbeatRequest { client_name: "\u{1b}[2J".into(), ..join_heartbeat("m1", &[TOPIC]) },
     ] {
-        let rejected = until("it is decided", async || {
+        let rejected = poll_until("it is decided", async || {
             let answer = send_heartbeat(&admin, joins.clone()).await?;
             let error = answer.err().context("it joins")?;
             Ok((error.error_code() != ErrorCode::CoordinatorLoading).then_some(error))
@@ -387,7 +404,7 @@ async fn names_with_control_characters_are_rejected() -> Result<()> {
         ensure!(rejected.error_code() == ErrorCode::InvalidRequest, "{}", rejected.message);
         ensure!(rejected.message.ends_with("all characters are allowed but control characters"));
     }
-    ensure!(listed(&admin).await?.is_empty());
+    ensure!(list_groups(&admin).await?.is_empty());
     Ok(())
 }
 
@@ -395,9 +412,11 @@ async fn names_with_control_characters_are_rejected() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
     let mut cluster = Cluster::start().await?;
-    let (leader, _) = until("there is a coordinator", async || cluster.coordinator(0).await).await?;
+    let (leader, _) =
+        poll_until("there is a coordinator", async || cluster.find_coordinator(0).await).await?;
     let joined =
-        until_accepted("the member has joined", cluster.client_of(leader)?, join("m1", &[TOPIC])).await?;
+        until_accepted("the member has joined", cluster.client_of(leader)?, join_heartbeat("m1", &[TOPIC]))
+            .await?;
     let needs = async |cluster: &Cluster, replicas: &str| {
         let alter = control::AlterTopicRequest {
             name: OFFSETS_TOPIC.into(),
@@ -413,8 +432,9 @@ async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
         cluster.brokers.iter().position(|broker| broker.id().0 != leader).context("there are others")?;
     cluster.clients.remove(away);
     cluster.brokers.remove(away).shutdown().await;
-    until("the heartbeat fails", async || {
-        let answer = send_heartbeat(cluster.client_of(leader)?, beat("m1", joined.member_epoch)).await?;
+    poll_until("the heartbeat fails", async || {
+        let answer =
+            send_heartbeat(cluster.client_of(leader)?, member_heartbeat("m1", joined.member_epoch)).await?;
         Ok(answer.err().filter(|error| error.error_code() == ErrorCode::NotEnoughReplicas))
     })
     .await?;
@@ -424,7 +444,8 @@ async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
     ensure!(!listed.loading.is_empty(), "the list reports loading partitions: {listed:?}");
     needs(&cluster, "2").await?;
     let answer =
-        until_accepted("it goes on", cluster.client_of(leader)?, beat("m1", joined.member_epoch)).await?;
+        until_accepted("it goes on", cluster.client_of(leader)?, member_heartbeat("m1", joined.member_epoch))
+            .await?;
     ensure!(answer.member_epoch == joined.member_epoch && !answer.has_assignment, "as it was: {answer:?}");
     Ok(())
 }
@@ -432,8 +453,8 @@ async fn heartbeat_fails_while_too_few_replicas_are_in_sync() -> Result<()> {
 #[tokio::test]
 async fn unsafe_settings_of_the_offsets_topic_are_rejected() -> Result<()> {
     let (_started, client) = start_connected().await?;
-    until("the topic is there", async || {
-        let found = client.rpc(find_request(GROUP)).await?;
+    poll_until("the topic is there", async || {
+        let found = client.rpc(find_coordinator_request(GROUP)).await?;
         Ok(matches!(found, response::Body::FindCoordinator(_)).then_some(()))
     })
     .await?;
@@ -453,8 +474,14 @@ async fn unsafe_settings_of_the_offsets_topic_are_rejected() -> Result<()> {
         ("sync", "interval"),
         ("unclean.leader.election.enable", "true"),
     ] {
-        ensure!(code(client.rpc(alter(&[setting], &[])).await?)? == ErrorCode::NotPossible, "{setting:?}");
-        ensure!(code(client.rpc(alter(&[], &[setting.0])).await?)? == ErrorCode::NotPossible, "{setting:?}");
+        ensure!(
+            error_code(client.rpc(alter(&[setting], &[])).await?)? == ErrorCode::NotPossible,
+            "{setting:?}"
+        );
+        ensure!(
+            error_code(client.rpc(alter(&[], &[setting.0])).await?)? == ErrorCode::NotPossible,
+            "{setting:?}"
+        );
     }
     let harmless = client.rpc(alter(&[("segment.bytes", "1048576")], &[])).await?;
     ensure!(matches!(harmless, response::Body::AlterTopic(_)), "unexpected response {harmless:?}");

@@ -10,14 +10,14 @@ use quire_protocol::{ErrorCode, Offset, limits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::support::{RawClient, TIMEOUT, batch, failure, start, start_with_topic};
+use crate::support::{RawClient, TIMEOUT, batch, expect_failure, start, start_with_topic};
 
 #[tokio::test]
 async fn acknowledged_records_survive_a_restart() -> Result<()> {
     let (started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["kept"])?).await?;
-    producer.ack().await?;
+    producer.read_ack().await?;
     let (cluster_id, credentials) = (started.broker.cluster_id().to_owned(), started.broker.credentials());
     ensure!(started.broker.shutdown().await.clean, "a clean shutdown");
 
@@ -29,7 +29,7 @@ async fn acknowledged_records_survive_a_restart() -> Result<()> {
     let Answer::Opened(opened) = opened else { bail!("unexpected response {opened:?}") };
     assert_eq!(opened.high_watermark, Offset(1));
     let Answer::Frames(announced) = consumer.answer().await? else { bail!("no frames") };
-    assert_eq!(consumer.frames(partition, announced).await?.len(), 1);
+    assert_eq!(consumer.read_frames(partition, announced).await?.len(), 1);
     Ok(())
 }
 
@@ -38,13 +38,13 @@ async fn shutdown_acknowledges_every_appended_batch() -> Result<()> {
     let (started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["in flight"])?.repeat(limits::PRODUCE_WINDOW_BATCHES as usize)).await?;
-    let first = producer.ack().await?;
+    let first = producer.read_ack().await?;
     let shutdown = tokio::spawn(started.broker.shutdown());
     let mut acknowledged = first.0 + 1;
     let failure = loop {
         match producer.answer().await? {
             Answer::Ack(ack) => acknowledged = ack.base_offset.0 + 1,
-            answer => break failure(answer)?,
+            answer => break expect_failure(answer)?,
         }
     };
     assert_eq!(failure.code, ErrorCode::ShuttingDown);
@@ -99,9 +99,9 @@ async fn admin_server_serves_health_metrics_and_topics() -> Result<()> {
     let partition = client.create_topic("flights", &[]).await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["a", "b"])?).await?;
-    producer.ack().await?;
+    producer.read_ack().await?;
     drop(producer);
-    let get = |path| get(address, path);
+    let get = |path| http_get(address, path);
     for path in ["/healthz", "/readyz"] {
         ensure!(get(path).await?.starts_with("HTTP/1.1 200"), "{path}");
     }
@@ -140,12 +140,12 @@ async fn readyz_reports_stopping_during_shutdown() -> Result<()> {
     // An idle stream keeps the broker in its stopping phase.
     let (mut send, recv) = client.connection.open_bi().await?;
     send.write_all(&[0]).await?;
-    while !get(address, "/metrics").await?.contains("\nquire_streams 1\n") {
+    while !http_get(address, "/metrics").await?.contains("\nquire_streams 1\n") {
         tokio::task::yield_now().await;
     }
     let shutdown = tokio::spawn(broker.shutdown());
     loop {
-        let answer = get(address, "/readyz").await?;
+        let answer = http_get(address, "/readyz").await?;
         if answer.starts_with("HTTP/1.1 503") && answer.ends_with("stopping\n") {
             break;
         }
@@ -157,7 +157,7 @@ async fn readyz_reports_stopping_during_shutdown() -> Result<()> {
     Ok(())
 }
 
-async fn get(address: SocketAddr, path: &str) -> Result<String> {
+async fn http_get(address: SocketAddr, path: &str) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;

@@ -17,7 +17,7 @@ use crate::support::{RawClient, TIMEOUT, batch};
 
 const SECRET: &str = "0123456789abcdef0123456789abcdef";
 /// Longer than a discovery round in which one member does not respond.
-const ROUND_TIME: Duration = Duration::from_secs(7);
+const DISCOVERY_ROUND_TIME: Duration = Duration::from_secs(7);
 
 /// The addresses and directories of three members.
 struct Members {
@@ -33,14 +33,14 @@ impl Members {
         Ok(Members { dir: tempfile::tempdir()?, addresses: free.as_chunks().0.to_vec() })
     }
 
-    fn data(&self, member: usize) -> PathBuf {
+    fn data_dir(&self, member: usize) -> PathBuf {
         self.dir.path().join(member.to_string())
     }
 
     async fn start(&self, member: usize, secret: &str) -> Result<Broker> {
         let list = self.addresses.iter().map(|[listen, _]| listen.to_string().parse());
         let list: Vec<HostPort> = list.collect::<Result<_, _>>()?;
-        let mut config = Config::new(self.data(member));
+        let mut config = Config::new(self.data_dir(member));
         [config.network.listen, config.cluster.peer_listen] = self.addresses[member];
         config.network.advertise = Some(list[member].clone());
         (config.shards, config.admin_listen) = (1, None);
@@ -56,7 +56,7 @@ impl Members {
 }
 
 /// Waits until all three vote, so that the cluster survives the loss of one.
-async fn all_vote(broker: &Broker) -> Result<()> {
+async fn wait_for_three_voters(broker: &Broker) -> Result<()> {
     let client = RawClient::connect(broker).await?;
     let voting = async {
         while !matches!(
@@ -78,7 +78,7 @@ async fn append(brokers: &[Broker], partition: TopicPartition) -> Result<Offset>
                 let client = RawClient::connect(broker).await?;
                 if let (mut stream, Answer::Opened(_)) = client.produce(partition).await? {
                     stream.send.write_all(&batch(&["kept"])?).await?;
-                    return stream.ack().await;
+                    return stream.read_ack().await;
                 }
             }
         }
@@ -90,7 +90,7 @@ async fn append(brokers: &[Broker], partition: TopicPartition) -> Result<Offset>
 async fn a_standalone_directory_is_refused_unless_it_is_the_first_member() -> Result<()> {
     let members = Members::new()?;
     for member in [0, 1] {
-        Broker::builder().data_dir(members.data(member)).shards(1).start().await?.shutdown().await;
+        Broker::builder().data_dir(members.data_dir(member)).shards(1).start().await?.shutdown().await;
     }
     let rejected = members.start(1, SECRET).await.err().context("it serves a second cluster")?;
     ensure!(format!("{rejected:#}").contains("a cluster of its own"), "{rejected:#}");
@@ -106,7 +106,7 @@ async fn members_form_one_cluster_and_keep_their_ids_and_records_when_disks_are_
     let mut ids: Vec<_> = brokers.iter().map(|broker| broker.id().0).collect();
     ids[1..].sort_unstable();
     ensure!(ids == [1, 2, 3] && brokers.iter().all(|broker| broker.cluster_id() == cluster), "{ids:?}");
-    all_vote(&brokers[0]).await?;
+    wait_for_three_voters(&brokers[0]).await?;
     let partition = RawClient::connect(&brokers[0]).await?.create_topic("orders", &[]).await?;
     ensure!(append(&brokers, partition).await? == Offset(0));
     // The second loss leaves a quorum only if the first member has its vote back.
@@ -114,11 +114,11 @@ async fn members_form_one_cluster_and_keep_their_ids_and_records_when_disks_are_
         let lost = brokers.remove(member);
         let id = lost.id();
         lost.shutdown_without_handover().await;
-        std::fs::remove_dir_all(members.data(member))?;
+        std::fs::remove_dir_all(members.data_dir(member))?;
         let returned = timeout(TIMEOUT, members.start(member, SECRET)).await??;
         ensure!((returned.id(), returned.cluster_id()) == (id, cluster.as_str()));
         brokers.insert(member, returned);
-        all_vote(&brokers[2]).await?;
+        wait_for_three_voters(&brokers[2]).await?;
         ensure!(append(&brokers, partition).await? == Offset(member as u64 + 1), "records were lost");
     }
     Ok(())
@@ -130,15 +130,18 @@ async fn a_first_member_without_its_disk_founds_no_second_cluster() -> Result<()
     let members = Members::new()?;
     let [first, second, third] = members.start_all().await?;
     let cluster = first.cluster_id().to_owned();
-    all_vote(&first).await?;
+    wait_for_three_voters(&first).await?;
     first.shutdown().await;
-    std::fs::remove_dir_all(members.data(0))?;
-    let guessed = timeout(ROUND_TIME, members.start(0, &SECRET.replace('0', "1"))).await;
+    std::fs::remove_dir_all(members.data_dir(0))?;
+    let guessed = timeout(DISCOVERY_ROUND_TIME, members.start(0, &SECRET.replace('0', "1"))).await;
     ensure!(guessed.is_err(), "it started with another secret: {guessed:?}");
 
     tokio::join!(second.shutdown_without_handover(), third.shutdown_without_handover());
     let mut first = Box::pin(members.start(0, SECRET));
-    ensure!(timeout(ROUND_TIME, &mut first).await.is_err(), "it started while the others were down");
+    ensure!(
+        timeout(DISCOVERY_ROUND_TIME, &mut first).await.is_err(),
+        "it started while the others were down"
+    );
     let all = async {
         tokio::try_join!(first, Box::pin(members.start(1, SECRET)), Box::pin(members.start(2, SECRET)))
     };

@@ -15,21 +15,21 @@ use quire_protocol::stream::{Answer, Opened, Start};
 use quire_protocol::{ErrorCode, Offset, PartitionIndex, TopicId, TopicPartition, limits};
 use quire_storage::disk::{Disk, DiskFile, Mapping, OpenMode, OsDisk};
 
-use crate::embedded::Embedded;
-use crate::support::{DiskHooks, HookedDisk, RawClient, Stream, TIMEOUT, batch, failure, until};
+use crate::embedded::EmbeddedCluster;
+use crate::support::{DiskHooks, HookedDisk, RawClient, Stream, TIMEOUT, batch, expect_failure, poll_until};
 
 /// The real disk, with a gate that can block syncs of partition logs.
 #[derive(Debug, Clone, Default)]
-struct GatedDisk(Arc<Gate>);
+struct GatedDisk(Arc<SyncGate>);
 
 #[derive(Debug, Default)]
-struct Gate {
+struct SyncGate {
     is_shut: Mutex<bool>,
     opened: Condvar,
 }
 
 impl GatedDisk {
-    fn shut(&self, is_shut: bool) {
+    fn block_syncs(&self, is_shut: bool) {
         *self.0.is_shut.lock().unwrap_or_else(PoisonError::into_inner) = is_shut;
         self.0.opened.notify_all();
     }
@@ -37,7 +37,7 @@ impl GatedDisk {
 
 impl Drop for GateGuard<'_> {
     fn drop(&mut self) {
-        self.0.shut(false);
+        self.0.block_syncs(false);
     }
 }
 
@@ -57,7 +57,7 @@ impl DiskHooks for GatedDisk {
 #[derive(Debug)]
 struct GatedFile {
     file: Arc<dyn DiskFile>,
-    gate: Option<Arc<Gate>>,
+    gate: Option<Arc<SyncGate>>,
 }
 
 impl DiskFile for GatedFile {
@@ -95,7 +95,7 @@ impl DiskFile for GatedFile {
 }
 
 /// Brokers 1, 2 and 3 in racks a, b and c, and a topic that all of them hold.
-struct Racks {
+struct RackCluster {
     brokers: Vec<Broker>,
     disks: Vec<GatedDisk>,
     partition: TopicPartition,
@@ -103,21 +103,21 @@ struct Racks {
     _dirs: Vec<tempfile::TempDir>,
 }
 
-impl Racks {
-    async fn start() -> Result<Racks> {
+impl RackCluster {
+    async fn start() -> Result<RackCluster> {
         let disks: Vec<_> = (0..3).map(|_| GatedDisk::default()).collect();
-        let starting = Embedded::start(3, |at, builder| {
+        let starting = EmbeddedCluster::start(3, |at, builder| {
             builder.rack(["a", "b", "c"][at]).disk(Arc::new(HookedDisk(disks[at].clone())))
         });
-        let Embedded { dirs, brokers } = starting.await?;
-        let (partition, leader) = create(&brokers[0]).await?;
+        let EmbeddedCluster { dirs, brokers } = starting.await?;
+        let (partition, leader) = create_topic(&brokers[0]).await?;
         let leader =
             brokers.iter().position(|broker| broker.id().0 == leader).context("it is one of them")?;
         for broker in &brokers {
             let client = RawClient::connect(broker).await?;
-            wait_for(&client, "its log is open", |partition| partition.error.is_none()).await?;
+            wait_for_partition(&client, "its log is open", |partition| partition.error.is_none()).await?;
         }
-        Ok(Racks { brokers, disks, partition, leader, _dirs: dirs })
+        Ok(RackCluster { brokers, disks, partition, leader, _dirs: dirs })
     }
 
     fn followers(&self) -> impl Iterator<Item = usize> {
@@ -126,11 +126,11 @@ impl Racks {
     }
 }
 
-async fn create(broker: &Broker) -> Result<(TopicPartition, u32)> {
+async fn create_topic(broker: &Broker) -> Result<(TopicPartition, u32)> {
     let client = RawClient::connect(broker).await?;
     let create =
         CreateTopicRequest { name: "flights".into(), partitions: 1, replicas: 3, ..Default::default() };
-    let topic = until("all brokers are unfenced", async || {
+    let topic = poll_until("all brokers are unfenced", async || {
         match client.rpc(request::Body::CreateTopic(create.clone())).await? {
             response::Body::CreateTopic(created) => created.topic.context("a topic").map(Some),
             _ => Ok(None),
@@ -143,13 +143,13 @@ async fn create(broker: &Broker) -> Result<(TopicPartition, u32)> {
 }
 
 /// Polls this broker's description of the partition until the condition holds.
-async fn wait_for(
+async fn wait_for_partition(
     client: &RawClient,
     what: &str,
     condition: impl Fn(&Partition) -> bool,
 ) -> Result<Partition> {
     let describe = DescribeTopicsRequest { names: vec!["flights".into()], with_log_state: true };
-    until(what, async || {
+    poll_until(what, async || {
         let response = client.rpc(request::Body::DescribeTopics(describe.clone())).await?;
         let response::Body::DescribeTopics(described) = response else { bail!("topics are described") };
         Ok(described.topics.first().context("a topic")?.partitions.first().cloned().filter(&condition))
@@ -157,7 +157,11 @@ async fn wait_for(
     .await
 }
 
-async fn opened(client: &RawClient, partition: TopicPartition, start: Start) -> Result<(Stream, Opened)> {
+async fn open_consume_stream(
+    client: &RawClient,
+    partition: TopicPartition,
+    start: Start,
+) -> Result<(Stream, Opened)> {
     match client.consume(partition, start, 1 << 20).await? {
         (stream, Answer::Opened(opened)) => Ok((stream, opened)),
         (_, other) => bail!("unexpected response {other:?}"),
@@ -165,11 +169,11 @@ async fn opened(client: &RawClient, partition: TopicPartition, start: Start) -> 
 }
 
 /// Reads from `from` to `to`, and checks that no frame is beyond the announced high watermark.
-async fn read_to(stream: &mut Stream, partition: TopicPartition, from: u64, to: u64) -> Result<()> {
+async fn read_range(stream: &mut Stream, partition: TopicPartition, from: u64, to: u64) -> Result<()> {
     let mut next = Offset(from);
     while next < Offset(to) {
         let Answer::Frames(announced) = stream.answer().await? else { bail!("no frames") };
-        for header in stream.frames(partition, announced).await? {
+        for header in stream.read_frames(partition, announced).await? {
             ensure!(header.base_offset == next, "{header:?} where {next} comes next");
             next = header.next_offset();
         }
@@ -181,7 +185,7 @@ async fn read_to(stream: &mut Stream, partition: TopicPartition, from: u64, to: 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn in_sync_follower_serves_only_committed_records() -> Result<()> {
-    let racks = Racks::start().await?;
+    let racks = RackCluster::start().await?;
     let partition = racks.partition;
     let leader = RawClient::connect(&racks.brokers[racks.leader]).await?;
     let near = racks.followers().next().context("there are two")?;
@@ -190,25 +194,25 @@ async fn in_sync_follower_serves_only_committed_records() -> Result<()> {
     let (mut producer, answer) = leader.produce(partition).await?;
     ensure!(matches!(answer, Answer::Opened(_)), "{answer:?}");
     producer.send.write_all(&batch(&["a", "b"])?).await?;
-    ensure!(producer.ack().await? == Offset(0));
-    wait_for(&follower, "the follower knows what is committed", |p| p.high_watermark == 2).await?;
+    ensure!(producer.read_ack().await? == Offset(0));
+    wait_for_partition(&follower, "the follower knows what is committed", |p| p.high_watermark == 2).await?;
 
     // From here on the leader cannot sync, so nothing more is committed.
     let gate = GateGuard(&racks.disks[racks.leader]);
-    gate.0.shut(true);
+    gate.0.block_syncs(true);
     producer.send.write_all(&batch(&["c", "d"])?).await?;
-    let state = wait_for(&follower, "the follower has it", |p| p.log_end_offset == 4).await?;
+    let state = wait_for_partition(&follower, "the follower has it", |p| p.log_end_offset == 4).await?;
     ensure!(state.high_watermark == 2 && state.error.is_none(), "{state:?}");
 
-    let (mut consumer, start) = opened(&follower, partition, Start::Beginning).await?;
+    let (mut consumer, start) = open_consume_stream(&follower, partition, Start::Beginning).await?;
     ensure!((start.next_offset, start.high_watermark) == (Offset(0), Offset(2)), "{start:?}");
-    read_to(&mut consumer, partition, 0, 2).await?;
+    read_range(&mut consumer, partition, 0, 2).await?;
     // A consumer that read beyond the follower's high watermark at the leader can continue here.
-    let (mut ahead, start) = opened(&follower, partition, Start::Offset(Offset(4))).await?;
+    let (mut ahead, start) = open_consume_stream(&follower, partition, Start::Offset(Offset(4))).await?;
     ensure!((start.next_offset, start.high_watermark) == (Offset(4), Offset(2)), "{start:?}");
     // Only the leader can resolve the end, or an offset beyond the follower's log end.
     for start in [Start::Offset(Offset(5)), Start::End] {
-        let rejected = failure(follower.consume(partition, start, 1024).await?.1)?;
+        let rejected = expect_failure(follower.consume(partition, start, 1024).await?.1)?;
         ensure!(
             rejected.code == ErrorCode::NotLeader && rejected.code.is_retriable(),
             "{start:?}: {rejected:?}"
@@ -216,15 +220,15 @@ async fn in_sync_follower_serves_only_committed_records() -> Result<()> {
     }
 
     drop(gate);
-    ensure!(producer.ack().await? == Offset(2));
-    read_to(&mut consumer, partition, 2, 4).await?;
+    ensure!(producer.read_ack().await? == Offset(2));
+    read_range(&mut consumer, partition, 2, 4).await?;
     producer.send.write_all(&batch(&["e"])?).await?;
-    read_to(&mut ahead, partition, 4, 5).await
+    read_range(&mut ahead, partition, 4, 5).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_redirects_consumers_after_leaving_the_isr() -> Result<()> {
-    let racks = Racks::start().await?;
+    let racks = RackCluster::start().await?;
     let partition = racks.partition;
     let leader = RawClient::connect(&racks.brokers[racks.leader]).await?;
     let near = racks.followers().next().context("there are two")?;
@@ -232,43 +236,43 @@ async fn follower_redirects_consumers_after_leaving_the_isr() -> Result<()> {
     let (mut producer, answer) = leader.produce(partition).await?;
     ensure!(matches!(answer, Answer::Opened(_)), "{answer:?}");
     producer.send.write_all(&batch(&["a"])?).await?;
-    ensure!(producer.ack().await? == Offset(0));
-    let (mut consumer, _) = opened(&follower, partition, Start::Beginning).await?;
-    read_to(&mut consumer, partition, 0, 1).await?;
+    ensure!(producer.read_ack().await? == Offset(0));
+    let (mut consumer, _) = open_consume_stream(&follower, partition, Start::Beginning).await?;
+    read_range(&mut consumer, partition, 0, 1).await?;
 
     // Too large for an inline sync: the shard keeps running while its flusher threads block.
     let gate = GateGuard(&racks.disks[near]);
-    gate.0.shut(true);
+    gate.0.block_syncs(true);
     let large = "x".repeat(2 * limits::LONE_SYNC_BYTES_MAX as usize);
     producer.send.write_all(&batch(&[&large])?).await?;
-    ensure!(producer.ack().await? == Offset(1), "committed without it");
+    ensure!(producer.read_ack().await? == Offset(1), "committed without it");
     let sent_away = async {
         loop {
             match consumer.answer().await? {
                 Answer::Failure(failure) => return Ok::<_, anyhow::Error>(failure),
                 // Committed records can be read until the follower learns that it left the ISR.
-                Answer::Frames(announced) => drop(consumer.frames(partition, announced).await?),
+                Answer::Frames(announced) => drop(consumer.read_frames(partition, announced).await?),
                 other => bail!("unexpected response {other:?}"),
             }
         }
     };
     let rejected = tokio::time::timeout(TIMEOUT, sent_away).await.context("its readers wait")??;
     ensure!(rejected.code == ErrorCode::NotLeader && rejected.code.is_retriable(), "{rejected:?}");
-    let rejected = failure(follower.consume(partition, Start::Offset(Offset(1)), 1024).await?.1)?;
+    let rejected = expect_failure(follower.consume(partition, Start::Offset(Offset(1)), 1024).await?.1)?;
     ensure!(rejected.code == ErrorCode::NotLeader, "{rejected:?}");
 
     drop(gate);
-    let mut consumer = until("it is in sync again", async || {
+    let mut consumer = poll_until("it is in sync again", async || {
         let (stream, answer) = follower.consume(partition, Start::Offset(Offset(1)), 1 << 20).await?;
         Ok(matches!(answer, Answer::Opened(_)).then_some(stream))
     })
     .await?;
-    read_to(&mut consumer, partition, 1, 2).await
+    read_range(&mut consumer, partition, 1, 2).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_redirects_consumers_after_losing_the_controller() -> Result<()> {
-    let mut racks = Racks::start().await?;
+    let mut racks = RackCluster::start().await?;
     let partition = racks.partition;
     // Pick a follower that is not the controller.
     let client = RawClient::connect(&racks.brokers[racks.leader]).await?;
@@ -280,7 +284,7 @@ async fn follower_redirects_consumers_after_losing_the_controller() -> Result<()
     let is_not_controller = |at: &usize| racks.brokers[*at].id().0 != cluster.controller_id;
     let near = racks.followers().find(is_not_controller).context("one of two is no controller")?;
     let follower = RawClient::connect(&racks.brokers[near]).await?;
-    let (mut consumer, _) = opened(&follower, partition, Start::Beginning).await?;
+    let (mut consumer, _) = open_consume_stream(&follower, partition, Start::Beginning).await?;
 
     // No broker is left to report that it has left the ISR, or that the leader has changed.
     let alone = racks.brokers.swap_remove(near);
@@ -296,7 +300,7 @@ async fn follower_redirects_consumers_after_losing_the_controller() -> Result<()
     };
     let rejected = tokio::time::timeout(TIMEOUT, sent_away).await.context("its readers wait")??;
     ensure!(rejected.code == ErrorCode::NotLeader && rejected.code.is_retriable(), "{rejected:?}");
-    let rejected = failure(follower.consume(partition, Start::Beginning, 1024).await?.1)?;
+    let rejected = expect_failure(follower.consume(partition, Start::Beginning, 1024).await?.1)?;
     ensure!(rejected.code == ErrorCode::NotLeader, "{rejected:?}");
     drop(alone);
     Ok(())

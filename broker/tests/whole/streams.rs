@@ -11,7 +11,9 @@ use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
 
-use crate::support::{RawClient, TIMEOUT, batch, code, failure, start, start_connected, start_with_topic};
+use crate::support::{
+    RawClient, TIMEOUT, batch, error_code, expect_failure, start, start_connected, start_with_topic,
+};
 
 #[tokio::test]
 async fn acknowledged_batches_are_consumed_with_their_offsets() -> Result<()> {
@@ -27,13 +29,13 @@ async fn acknowledged_batches_are_consumed_with_their_offsets() -> Result<()> {
         producer.send.write_all(&batch(&["a", "b"])?).await?;
     }
     for expected in 0..limits::PRODUCE_WINDOW_BATCHES {
-        assert_eq!(producer.ack().await?, Offset(u64::from(expected) * 2));
+        assert_eq!(producer.read_ack().await?, Offset(u64::from(expected) * 2));
     }
 
     let mut next = Offset::ZERO;
     while next < Offset(u64::from(limits::PRODUCE_WINDOW_BATCHES) * 2) {
         let Answer::Frames(announced) = consumer.answer().await? else { bail!("no frames") };
-        for header in consumer.frames(partition, announced).await? {
+        for header in consumer.read_frames(partition, announced).await? {
             assert_eq!(header.base_offset, next);
             next = header.next_offset();
         }
@@ -50,7 +52,7 @@ async fn batches_beyond_the_window_are_acknowledged_in_order() -> Result<()> {
     producer.send.write_all(&sent).await?;
     producer.send.finish()?;
     for expected in 0..4 * u64::from(limits::PRODUCE_WINDOW_BATCHES) {
-        assert_eq!(producer.ack().await?, Offset(expected));
+        assert_eq!(producer.read_ack().await?, Offset(expected));
     }
     assert!(producer.answer().await.is_err(), "the stream ends when all is answered");
     Ok(())
@@ -67,8 +69,8 @@ async fn oversized_batch_is_rejected_by_its_length_field() -> Result<()> {
     prefix[8..12].copy_from_slice(&5000i32.to_be_bytes());
     producer.send.write_all(&good).await?;
     producer.send.write_all(&prefix).await?;
-    assert_eq!(producer.ack().await?, Offset::ZERO, "what came before is answered first");
-    let failure = producer.failure().await?;
+    assert_eq!(producer.read_ack().await?, Offset::ZERO, "what came before is answered first");
+    let failure = producer.read_failure().await?;
     assert_eq!(failure.code, ErrorCode::RecordTooLarge);
     assert!(failure.message.contains("1024"), "{}", failure.message);
     Ok(())
@@ -85,7 +87,7 @@ async fn batches_keep_their_order_however_long_their_check_takes() -> Result<()>
     (0..3).try_for_each(|_| large.push(&record, Timestamp(1)))?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&[large.finish()?.to_vec(), batch(&["small"])?].concat()).await?;
-    assert_eq!([producer.ack().await?, producer.ack().await?], [Offset(0), Offset(3)]);
+    assert_eq!([producer.read_ack().await?, producer.read_ack().await?], [Offset(0), Offset(3)]);
     Ok(())
 }
 
@@ -115,7 +117,7 @@ async fn damaged_and_impossible_batches_end_their_stream_with_their_code() -> Re
     for (bytes, expected) in cases {
         let (mut producer, _) = client.produce(partition).await?;
         producer.send.write_all(&bytes).await?;
-        assert_eq!(producer.failure().await?.code, expected);
+        assert_eq!(producer.read_failure().await?.code, expected);
     }
     Ok(())
 }
@@ -133,16 +135,16 @@ async fn garbage_ends_its_stream_and_never_the_connection() -> Result<()> {
         ([&StreamKind::Consume.prefix()[..], &[0xff; 37]].concat(), ErrorCode::InvalidRequest),
     ] {
         let (_, answer) = client.open(&bytes).await?;
-        assert_eq!(failure(answer)?.code, expected, "{bytes:?}");
+        assert_eq!(expect_failure(answer)?.code, expected, "{bytes:?}");
     }
     let too_long = [&StreamKind::Rpc.prefix()[..], &u32::MAX.to_le_bytes()].concat();
-    assert_eq!(code(client.rpc_bytes(&too_long).await?)?, ErrorCode::InvalidRequest);
+    assert_eq!(error_code(client.rpc_bytes(&too_long).await?)?, ErrorCode::InvalidRequest);
     let no_protobuf = [&StreamKind::Rpc.prefix()[..], &4u32.to_le_bytes(), &[0xff; 4]].concat();
-    assert_eq!(code(client.rpc_bytes(&no_protobuf).await?)?, ErrorCode::InvalidRequest);
+    assert_eq!(error_code(client.rpc_bytes(&no_protobuf).await?)?, ErrorCode::InvalidRequest);
 
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["still served"])?).await?;
-    assert_eq!(producer.ack().await?, Offset::ZERO);
+    assert_eq!(producer.read_ack().await?, Offset::ZERO);
     Ok(())
 }
 
@@ -153,9 +155,9 @@ async fn nothing_is_served_before_hello() -> Result<()> {
     let client = RawClient::connect_without_hello(started.broker.address(), &credentials).await?;
     let partition = TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) };
     let (_, answer) = client.consume(partition, Start::Beginning, 0).await?;
-    assert_eq!(failure(answer)?.code, ErrorCode::InvalidRequest);
+    assert_eq!(expect_failure(answer)?.code, ErrorCode::InvalidRequest);
     let describe = request::Body::DescribeTopics(DescribeTopicsRequest::default());
-    assert_eq!(code(client.rpc(describe).await?)?, ErrorCode::InvalidRequest);
+    assert_eq!(error_code(client.rpc(describe).await?)?, ErrorCode::InvalidRequest);
     Ok(())
 }
 
@@ -178,9 +180,9 @@ async fn unknown_topic_partition_and_leader_epoch_have_distinct_errors() -> Resu
     let elsewhere = TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(0) };
     let beyond = TopicPartition { partition: PartitionIndex(1), ..partition };
     let (_, answer) = client.consume(elsewhere, Start::Beginning, 0).await?;
-    assert_eq!(failure(answer)?.code, ErrorCode::UnknownTopic);
+    assert_eq!(expect_failure(answer)?.code, ErrorCode::UnknownTopic);
     let (_, answer) = client.consume(beyond, Start::Beginning, 0).await?;
-    assert_eq!(failure(answer)?.code, ErrorCode::UnknownPartition);
+    assert_eq!(expect_failure(answer)?.code, ErrorCode::UnknownPartition);
 
     let mut bytes = StreamKind::Produce.prefix().to_vec();
     let header = ProduceHeader {
@@ -191,7 +193,11 @@ async fn unknown_topic_partition_and_leader_epoch_have_distinct_errors() -> Resu
     };
     header.encode(&mut bytes);
     let (_, answer) = client.open(&bytes).await?;
-    assert_eq!(failure(answer)?.code, ErrorCode::NotLeader, "the leader epoch is newer than the broker's");
+    assert_eq!(
+        expect_failure(answer)?.code,
+        ErrorCode::NotLeader,
+        "the leader epoch is newer than the broker's"
+    );
     Ok(())
 }
 
@@ -200,9 +206,9 @@ async fn an_offset_out_of_range_names_the_range() -> Result<()> {
     let (_started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["a", "b", "c"])?).await?;
-    producer.ack().await?;
+    producer.read_ack().await?;
     let (_, answer) = client.consume(partition, Start::Offset(Offset(4)), 0).await?;
-    let failure = failure(answer)?;
+    let failure = expect_failure(answer)?;
     assert_eq!(failure.code, ErrorCode::OffsetOutOfRange);
     assert_eq!((failure.log_start, failure.high_watermark), (Offset(0), Offset(3)));
     let (_, answer) = client.consume(partition, Start::Offset(Offset(3)), 0).await?;
@@ -216,13 +222,13 @@ async fn frames_stop_where_credit_does() -> Result<()> {
     let (mut producer, _) = client.produce(partition).await?;
     for _ in 0..3 {
         producer.send.write_all(&batch(&["a"])?).await?;
-        producer.ack().await?;
+        producer.read_ack().await?;
     }
     // Credit for one byte is overdrawn by one whole frame, and by no more.
     let (mut consumer, _) = client.consume(partition, Start::Beginning, 1).await?;
     for expected in 0..3 {
         let Answer::Frames(announced) = consumer.answer().await? else { bail!("no frames") };
-        let headers = consumer.frames(partition, announced).await?;
+        let headers = consumer.read_frames(partition, announced).await?;
         assert_eq!(headers.len(), 1);
         assert_eq!(headers[0].base_offset, Offset(expected));
         consumer.send.write_all(&u64::from(announced.length).to_le_bytes()).await?;
@@ -234,10 +240,10 @@ async fn frames_stop_where_credit_does() -> Result<()> {
 async fn too_much_credit_is_rejected() -> Result<()> {
     let (_started, client, partition) = start_with_topic().await?;
     let (_, answer) = client.consume(partition, Start::Beginning, u64::MAX).await?;
-    assert_eq!(failure(answer)?.code, ErrorCode::InvalidRequest);
+    assert_eq!(expect_failure(answer)?.code, ErrorCode::InvalidRequest);
     let (mut consumer, _) = client.consume(partition, Start::End, limits::CONSUME_CREDIT_BYTES_MAX).await?;
     consumer.send.write_all(&1u64.to_le_bytes()).await?;
-    assert_eq!(consumer.failure().await?.code, ErrorCode::InvalidRequest);
+    assert_eq!(consumer.read_failure().await?.code, ErrorCode::InvalidRequest);
     Ok(())
 }
 
@@ -246,7 +252,7 @@ async fn every_kind_of_position_is_found() -> Result<()> {
     let (_started, client, partition) = start_with_topic().await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["a", "b", "c", "d"])?).await?;
-    producer.ack().await?;
+    producer.read_ack().await?;
     let request = [
         At::Beginning(true),
         At::End(true),
@@ -308,13 +314,13 @@ async fn shutdown_ends_every_stream_with_shutting_down() -> Result<()> {
     let (mut producer, _) = client.produce(partition).await?;
     let (mut consumer, _) = client.consume(partition, Start::End, 1 << 20).await?;
     producer.send.write_all(&batch(&["last"])?).await?;
-    assert_eq!(producer.ack().await?, Offset::ZERO);
+    assert_eq!(producer.read_ack().await?, Offset::ZERO);
     let Answer::Frames(announced) = consumer.answer().await? else { bail!("no frames") };
-    consumer.frames(partition, announced).await?;
+    consumer.read_frames(partition, announced).await?;
 
     let shutdown = tokio::spawn(started.broker.shutdown());
-    assert_eq!(producer.failure().await?.code, ErrorCode::ShuttingDown);
-    assert_eq!(consumer.failure().await?.code, ErrorCode::ShuttingDown);
+    assert_eq!(producer.read_failure().await?.code, ErrorCode::ShuttingDown);
+    assert_eq!(consumer.read_failure().await?.code, ErrorCode::ShuttingDown);
     let closed = tokio::time::timeout(TIMEOUT, client.connection.closed()).await?;
     let quinn::ConnectionError::ApplicationClosed(close) = closed else { bail!("closed by {closed}") };
     assert_eq!(close.error_code.into_inner(), u64::from(ErrorCode::ShuttingDown.number()));
@@ -366,13 +372,14 @@ async fn stalled_batches_do_not_block_other_producers() -> Result<()> {
     }
     // One stream gets the connection's share of memory, the other does not.
     let (first, second) = stalled.split_at_mut(1);
-    let rejected = tokio::select! { one = first[0].failure() => one?, other = second[0].failure() => other? };
+    let rejected =
+        tokio::select! { one = first[0].read_failure() => one?, other = second[0].read_failure() => other? };
     assert_eq!(rejected.code, ErrorCode::MemoryFull);
 
     let client = RawClient::connect(&broker).await?;
     let (mut producer, _) = client.produce(partition).await?;
     producer.send.write_all(&batch(&["x"])?).await?;
-    assert_eq!(producer.ack().await?, Offset::ZERO);
+    assert_eq!(producer.read_ack().await?, Offset::ZERO);
     Ok(())
 }
 
@@ -383,7 +390,7 @@ async fn lagging_consumer_of_a_deleted_topic_gets_unknown_topic() -> Result<()> 
     let large = batch(&[&"x".repeat(1_000_000)])?;
     for _ in 0..6 {
         producer.send.write_all(&large).await?;
-        producer.ack().await?;
+        producer.read_ack().await?;
     }
     // More data than the buffers to a client that does not read can hold.
     let (mut consumer, _) = client.consume(partition, Start::Beginning, 64 << 20).await?;
@@ -393,8 +400,8 @@ async fn lagging_consumer_of_a_deleted_topic_gets_unknown_topic() -> Result<()> 
     let mut frames = 0;
     let failure = loop {
         match consumer.answer().await? {
-            Answer::Frames(announced) => frames += consumer.frames(partition, announced).await?.len(),
-            other => break failure(other)?,
+            Answer::Frames(announced) => frames += consumer.read_frames(partition, announced).await?.len(),
+            other => break expect_failure(other)?,
         }
     };
     assert_eq!(failure.code, ErrorCode::UnknownTopic);

@@ -9,9 +9,9 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex};
 use tokio::time::timeout;
 
-use super::each_broker::{EACH_BROKER_TIME, in_time};
+use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
 use super::reports::{BrokerDetails, BrokerLoad, FeatureLevel, Finding, InSyncCheck, RebalancePlan};
-use super::{Admin, Broker, PartitionDescription, describe_broker, describe_partition, unexpected_response};
+use super::{Admin, Broker, PartitionDescription, decode_broker, decode_partition, unexpected_response};
 use crate::connection::Connection;
 use crate::error::Error;
 
@@ -215,18 +215,19 @@ impl Admin {
         let mut asked = vec![answers[0].0.answered_by];
         // A broker that is cut off may not know all of the others.
         loop {
-            let known = newest(&answers).brokers.iter().filter_map(|status| Some(status.broker.as_ref()?.id));
+            let known =
+                newest_status(&answers).brokers.iter().filter_map(|status| Some(status.broker.as_ref()?.id));
             let others: Vec<_> = known.filter(|id| !asked.contains(id)).collect();
             if others.is_empty() {
                 break;
             }
-            let answered = join_all(others.iter().map(|id| self.status_at(BrokerId(*id)))).await;
+            let answered = join_all(others.iter().map(|id| self.fetch_status_from(BrokerId(*id)))).await;
             answers.extend(answered.into_iter().flatten());
             asked.extend(others);
         }
-        let mut report = ClusterReport::from(cluster_of(&connection, newest(&answers))?);
+        let mut report = ClusterReport::from(decode_cluster_status(&connection, newest_status(&answers))?);
         // During an upgrade, the broker with the newest metadata may report no level.
-        let levels = once(newest(&answers)).chain(answers.iter().map(|(answer, _)| answer));
+        let levels = once(newest_status(&answers)).chain(answers.iter().map(|(answer, _)| answer));
         report.feature_level = levels.filter_map(|it| it.feature_level.clone()).map(FeatureLevel::new).next();
         let has_answered = |id: &BrokerId| answers.iter().any(|(answer, _)| answer.answered_by == id.0);
         let brokers = report.status.brokers.iter().map(|status| status.broker.id);
@@ -238,7 +239,7 @@ impl Admin {
     }
 
     /// Returns `None` if the broker does not respond.
-    async fn status_at(&self, broker: BrokerId) -> Option<StatusAnswer> {
+    async fn fetch_status_from(&self, broker: BrokerId) -> Option<TimedStatus> {
         let answer = async {
             let connection = self.client.metadata().broker(broker).await.ok()?;
             let body = request::Body::ClusterStatus(control::ClusterStatusRequest {});
@@ -250,7 +251,7 @@ impl Admin {
                 _ => None,
             }
         };
-        in_time(self.client.metadata(), broker, answer).await.ok()?
+        with_broker_timeout(self.client.metadata(), broker, answer).await.ok()?
     }
 
     /// Whether the next broker of a rolling restart may stop: every replica is in sync, and every voter follows the controller.
@@ -267,7 +268,7 @@ impl Admin {
                 _ => Err(unexpected_response(&connection, "check in sync")),
             }
         };
-        match ask(self.client.brokers().any().await?).await {
+        match ask(self.client.brokers().any_connection().await?).await {
             Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {}
             answered => return answered,
         }
@@ -275,7 +276,8 @@ impl Admin {
         let metadata = self.client.metadata();
         let mut is_complete = true;
         for broker in metadata.describe_cluster().await?.brokers.iter().map(|broker| BrokerId(broker.id)) {
-            let Ok(Ok(connection)) = in_time(metadata, broker, metadata.broker(broker)).await else {
+            let Ok(Ok(connection)) = with_broker_timeout(metadata, broker, metadata.broker(broker)).await
+            else {
                 is_complete = false;
                 continue;
             };
@@ -318,7 +320,7 @@ impl Admin {
     /// If the principal is not an administrator, the broker holds replicas, there is no such broker, or the request fails.
     pub async fn remove_broker(&self, broker: BrokerId) -> Result<(), Error> {
         let body = request::Body::RemoveBroker(control::RemoveBrokerRequest { broker_id: broker.0 });
-        let connection = self.other_than(broker).await?;
+        let connection = self.connect_to_other_broker(broker).await?;
         let response::Body::RemoveBroker(_) = connection.rpc("remove broker", body).await? else {
             return Err(unexpected_response(&connection, "remove broker"));
         };
@@ -328,16 +330,16 @@ impl Admin {
                 removed.closed().await;
             }
         };
-        let _ = timeout(EACH_BROKER_TIME, sent_away).await;
+        let _ = timeout(PER_BROKER_TIMEOUT, sent_away).await;
         Ok(())
     }
 
     /// Connects to another broker: a broker cannot remove itself, because it is disconnected before it gets
     /// the response. Falls back to any broker, which then reports the error.
-    async fn other_than(&self, broker: BrokerId) -> Result<Arc<Connection>, Error> {
+    async fn connect_to_other_broker(&self, broker: BrokerId) -> Result<Arc<Connection>, Error> {
         let (cluster, first) =
             ask!(self, "describe cluster", DescribeCluster, control::DescribeClusterRequest {});
-        self.client.brokers().learn(&cluster.brokers);
+        self.client.brokers().update_addresses(&cluster.brokers);
         let others = cluster
             .brokers
             .iter()
@@ -399,8 +401,8 @@ impl Admin {
         };
         let (answer, connection) = ask!(self, "reassign", Reassign, request);
         let partition =
-            answer.partition.ok_or_else(|| connection.protocol("its answer lacks the partition"))?;
-        Ok(describe_partition(partition))
+            answer.partition.ok_or_else(|| connection.protocol_error("its answer lacks the partition"))?;
+        Ok(decode_partition(partition))
     }
 
     /// Grants a permission.
@@ -438,7 +440,7 @@ impl Admin {
     pub async fn list_acls(&self) -> Result<Vec<Acl>, Error> {
         let (answer, _) = ask!(self, "list permissions", ListAcls, control::ListAclsRequest {});
         // Skips operations that this version does not know.
-        Ok(answer.acls.into_iter().filter_map(known_acl).collect())
+        Ok(answer.acls.into_iter().filter_map(decode_acl).collect())
     }
 }
 
@@ -467,10 +469,10 @@ impl ClusterReport {
 }
 
 /// A broker's response, and when it arrived.
-type StatusAnswer = (control::ClusterStatusResponse, SystemTime);
+type TimedStatus = (control::ClusterStatusResponse, SystemTime);
 
 /// Returns the response with the most recent metadata; the first of equals.
-fn newest(answers: &[StatusAnswer]) -> &control::ClusterStatusResponse {
+fn newest_status(answers: &[TimedStatus]) -> &control::ClusterStatusResponse {
     let rank = |it: &&control::ClusterStatusResponse| {
         (!it.has_lost_controller, it.controller_term, it.controller_id == Some(it.answered_by))
     };
@@ -478,12 +480,12 @@ fn newest(answers: &[StatusAnswer]) -> &control::ClusterStatusResponse {
 }
 
 /// Returns the part of a response that comes from the metadata.
-fn cluster_of(
+fn decode_cluster_status(
     connection: &Connection,
     answer: &control::ClusterStatusResponse,
 ) -> Result<ClusterStatus, Error> {
     let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId).collect();
-    let brokers = answer.brokers.iter().map(|broker| status_of(connection, broker.clone()));
+    let brokers = answer.brokers.iter().map(|broker| decode_broker_status(connection, broker.clone()));
     Ok(ClusterStatus {
         cluster_id: answer.cluster_id.clone(),
         controller: answer.controller_id.map(BrokerId),
@@ -501,15 +503,18 @@ fn cluster_of(
     })
 }
 
-fn status_of(connection: &Connection, status: control::BrokerStatus) -> Result<BrokerStatus, Error> {
+fn decode_broker_status(
+    connection: &Connection,
+    status: control::BrokerStatus,
+) -> Result<BrokerStatus, Error> {
     let state = match status.state() {
         control::BrokerState::Unfenced => BrokerState::Unfenced,
         control::BrokerState::Draining => BrokerState::Draining,
         control::BrokerState::Fenced => BrokerState::Fenced,
     };
-    let broker = status.broker.ok_or_else(|| connection.protocol("its answer lacks a broker"))?;
+    let broker = status.broker.ok_or_else(|| connection.protocol_error("its answer lacks a broker"))?;
     Ok(BrokerStatus {
-        broker: describe_broker(broker),
+        broker: decode_broker(broker),
         epoch: status.epoch,
         state,
         leads: status.leads,
@@ -536,7 +541,7 @@ impl From<Acl> for control::Acl {
     }
 }
 
-fn known_acl(acl: control::Acl) -> Option<Acl> {
+fn decode_acl(acl: control::Acl) -> Option<Acl> {
     let operation = match acl.operation() {
         control::AclOperation::Produce => AclOperation::Produce,
         control::AclOperation::Consume => AclOperation::Consume,

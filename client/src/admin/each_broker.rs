@@ -5,19 +5,19 @@ use std::time::Duration;
 use quire_protocol::BrokerId;
 use tokio::time::timeout;
 
-use crate::metadata::{FENCED_BROKER_TIME, Metadata};
+use crate::metadata::{FENCED_BROKER_WAIT, Metadata};
 
-pub(super) const EACH_BROKER_TIME: Duration = Duration::from_secs(2);
+pub(super) const PER_BROKER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the broker's response, or the time limit that it missed.
-pub(super) async fn in_time<T>(
+pub(super) async fn with_broker_timeout<T>(
     metadata: &Metadata,
     broker: BrokerId,
     answer: impl Future<Output = T>,
 ) -> Result<T, Duration> {
     tokio::select! {
         biased;
-        answer = timeout(EACH_BROKER_TIME, answer) => answer.map_err(|_| EACH_BROKER_TIME),
-        () = metadata.fenced(broker) => Err(FENCED_BROKER_TIME),
+        answer = timeout(PER_BROKER_TIMEOUT, answer) => answer.map_err(|_| PER_BROKER_TIMEOUT),
+        () = metadata.wait_until_fenced(broker) => Err(FENCED_BROKER_WAIT),
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 
-use super::trim::UNKNOWN_REQUEST;
+use super::trim::UNKNOWN_REQUEST_TEXT;
 use super::{Admin, unexpected_response};
 use crate::error::Error;
 
 /// The pause before brokers that still read their logs are asked again.
-const PLAN_INTERVAL: Duration = Duration::from_millis(200);
+const PLAN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The outcome that an unclean election of one partition would have.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,9 +69,9 @@ impl Admin {
         partition: PartitionIndex,
     ) -> Result<Option<ElectionPlan>, Error> {
         loop {
-            let answer = match self.ask_for_plan(topic, partition).await {
+            let answer = match self.request_plan(topic, partition).await {
                 Err(Error::Broker { code: ErrorCode::InvalidRequest, message, .. })
-                    if message.contains(UNKNOWN_REQUEST) =>
+                    if message.contains(UNKNOWN_REQUEST_TEXT) =>
                 {
                     return Ok(None);
                 }
@@ -82,11 +82,11 @@ impl Admin {
                     topic: topic.to_owned(),
                     partition,
                     leader: BrokerId(leader),
-                    lost: ranges(answer.lost),
-                    replicas: answer.replicas.into_iter().map(candidate).collect(),
+                    lost: decode_ranges(answer.lost),
+                    replicas: answer.replicas.into_iter().map(decode_candidate).collect(),
                 }));
             }
-            tokio::time::sleep(PLAN_INTERVAL).await;
+            tokio::time::sleep(PLAN_RETRY_INTERVAL).await;
         }
     }
 
@@ -116,7 +116,7 @@ impl Admin {
         self.elect_unclean(topic, partition, None).await
     }
 
-    async fn ask_for_plan(
+    async fn request_plan(
         &self,
         topic: &str,
         partition: PartitionIndex,
@@ -141,15 +141,15 @@ impl Admin {
     }
 }
 
-fn candidate(sent: control::ElectionCandidate) -> ElectionCandidate {
+fn decode_candidate(sent: control::ElectionCandidate) -> ElectionCandidate {
     ElectionCandidate {
         broker: BrokerId(sent.broker_id),
-        intact: ranges(sent.intact),
+        intact: decode_ranges(sent.intact),
         is_damaged: sent.is_damaged,
         error: Some(sent.error).filter(|error| !error.is_empty()),
     }
 }
 
-fn ranges(sent: Vec<control::OffsetRange>) -> Vec<Range<Offset>> {
+fn decode_ranges(sent: Vec<control::OffsetRange>) -> Vec<Range<Offset>> {
     sent.into_iter().map(|range| Offset(range.from)..Offset(range.to)).collect()
 }

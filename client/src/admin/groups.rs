@@ -13,15 +13,15 @@ use quire_protocol::{
 };
 use tokio::time::timeout;
 
-use super::each_broker::{EACH_BROKER_TIME, in_time};
+use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
 use super::{Admin, unexpected_response};
 use crate::error::Error;
-use crate::group::coordinator::{Coordinator, unexpected};
-use crate::group::{committed_offset, membership};
+use crate::group::coordinator::{Coordinator, wrong_response_error};
+use crate::group::{encode_offset, membership};
 use crate::metadata::TopicMetadata;
 
 /// How long a request is retried while the coordinator moves or is unreachable.
-const COORDINATOR_TIME: Duration = Duration::from_secs(10);
+const COORDINATOR_RETRY_TIME: Duration = Duration::from_secs(10);
 
 /// The state of a consumer group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -222,17 +222,17 @@ impl Admin {
     /// If no broker is reachable.
     pub async fn list_groups(&self) -> Result<Groups, Error> {
         let mut groups = Groups::default();
-        let coordinators = self.coordinators(&mut groups.unknown).await?;
+        let coordinators = self.list_coordinators(&mut groups.unknown).await?;
         let mut asked: FuturesUnordered<_> = (coordinators.into_iter())
             .map(|id| async move {
-                let answer = in_time(self.client.metadata(), id, self.groups_of(id)).await;
-                (id, answer.unwrap_or_else(|after| Err(no_answer(id, after))))
+                let answer = with_broker_timeout(self.client.metadata(), id, self.list_groups_at(id)).await;
+                (id, answer.unwrap_or_else(|after| Err(no_response_error(id, after))))
             })
             .collect();
         while let Some((broker, answer)) = asked.next().await {
             match answer {
                 Ok(answer) => {
-                    groups.groups.extend(answer.groups.into_iter().map(summary));
+                    groups.groups.extend(answer.groups.into_iter().map(decode_summary));
                     if !answer.loading.is_empty() {
                         let why = "some of its groups are still being read, or wait for replicas";
                         groups.unknown.push(format!("broker {broker}: {why}"));
@@ -247,7 +247,7 @@ impl Admin {
     }
 
     /// Returns the leaders of the offsets topic, and notes leaderless partitions in `unknown`.
-    async fn coordinators(&self, unknown: &mut Vec<String>) -> Result<BTreeSet<BrokerId>, Error> {
+    async fn list_coordinators(&self, unknown: &mut Vec<String>) -> Result<BTreeSet<BrokerId>, Error> {
         let topic = match self.describe_topic_metadata(OFFSETS_TOPIC).await {
             Ok(topic) => topic,
             // The topic is missing or not authorized, so any broker may be a coordinator. A fenced broker
@@ -270,7 +270,7 @@ impl Admin {
         Ok(topic.partitions.iter().filter_map(|partition| partition.leader).collect())
     }
 
-    async fn groups_of(&self, broker: BrokerId) -> Result<control::ListGroupsResponse, Error> {
+    async fn list_groups_at(&self, broker: BrokerId) -> Result<control::ListGroupsResponse, Error> {
         let connection = self.client.metadata().broker(broker).await?;
         match connection.rpc("list groups", request::Body::ListGroups(control::ListGroupsRequest {})).await? {
             response::Body::ListGroups(answer) => Ok(answer),
@@ -292,9 +292,9 @@ impl Admin {
     /// As [`Admin::describe_group`].
     pub async fn group_report(&self, name: &str) -> Result<GroupReport, Error> {
         let body = request::Body::DescribeGroup(control::DescribeGroupRequest { group: name.to_owned() });
-        match self.coordinator(name, "describe group", body).await? {
-            response::Body::DescribeGroup(answer) => report(answer),
-            _ => Err(unexpected("describe group")),
+        match self.call_coordinator(name, "describe group", body).await? {
+            response::Body::DescribeGroup(answer) => decode_report(answer),
+            _ => Err(wrong_response_error("describe group")),
         }
     }
 
@@ -305,14 +305,16 @@ impl Admin {
     pub async fn group_progress(&self, group: &GroupDescription) -> Result<Vec<GroupProgress>, Error> {
         let mut progress: BTreeMap<TopicPartition, GroupProgress> = BTreeMap::new();
         for offset in &group.offsets {
-            let known = progress.entry(offset.id).or_insert_with(|| unknown(&offset.topic, offset.id));
+            let known =
+                progress.entry(offset.id).or_insert_with(|| unknown_progress(&offset.topic, offset.id));
             known.committed = Some(offset.offset);
             known.committed_at = Some(offset.committed_at);
         }
         for (index, member) in group.members.iter().enumerate() {
             for assigned in &member.assigned {
-                let known =
-                    progress.entry(assigned.id).or_insert_with(|| unknown(&assigned.topic, assigned.id));
+                let known = progress
+                    .entry(assigned.id)
+                    .or_insert_with(|| unknown_progress(&assigned.topic, assigned.id));
                 known.member = Some(index);
             }
         }
@@ -327,12 +329,12 @@ impl Admin {
             {
                 let all = (0..known.partitions()).map(|index| known.partition(PartitionIndex(index)));
                 for id in all.filter(|id| !ids.contains(id)).collect::<Vec<_>>() {
-                    progress.insert(id, unknown(&name, id));
+                    progress.insert(id, unknown_progress(&name, id));
                     ids.push(id);
                 }
             }
             let asked: Vec<_> = ids.iter().map(|id| (*id, progress[id].committed)).collect();
-            for (id, log) in self.logs_of(topic, &name, &asked).await {
+            for (id, log) in self.topic_progress(topic, &name, &asked).await {
                 if let Some(known) = progress.get_mut(&id) {
                     known.log = log;
                 }
@@ -356,12 +358,12 @@ impl Admin {
         group_name::check(name).map_err(|error| Error::InvalidRequest(error.to_string()))?;
         let body = request::Body::ResetOffsets(control::ResetOffsetsRequest {
             group: name.to_owned(),
-            offsets: offsets.iter().map(|(id, offset)| committed_offset(*id, (*offset).into())).collect(),
-            forget: membership::write(forget.iter().copied()),
+            offsets: offsets.iter().map(|(id, offset)| encode_offset(*id, (*offset).into())).collect(),
+            forget: membership::encode_partitions(forget.iter().copied()),
         });
-        match self.coordinator(name, "reset offsets", body).await? {
+        match self.call_coordinator(name, "reset offsets", body).await? {
             response::Body::ResetOffsets(_) => Ok(()),
-            _ => Err(unexpected("reset offsets")),
+            _ => Err(wrong_response_error("reset offsets")),
         }
     }
 
@@ -371,24 +373,24 @@ impl Admin {
     /// If there is no such group, it has members, or its coordinator is unreachable.
     pub async fn delete_group(&self, name: &str) -> Result<(), Error> {
         let body = request::Body::DeleteGroup(control::DeleteGroupRequest { group: name.to_owned() });
-        match self.coordinator(name, "delete group", body).await? {
+        match self.call_coordinator(name, "delete group", body).await? {
             response::Body::DeleteGroup(_) => Ok(()),
-            _ => Err(unexpected("delete group")),
+            _ => Err(wrong_response_error("delete group")),
         }
     }
 
-    async fn coordinator(
+    async fn call_coordinator(
         &self,
         group: &str,
         what: &'static str,
         body: request::Body,
     ) -> Result<response::Body, Error> {
         let coordinator = Coordinator::new(self.client.clone(), group.to_owned());
-        coordinator.send_with_retries(COORDINATOR_TIME, what, body).await
+        coordinator.send_with_retries(COORDINATOR_RETRY_TIME, what, body).await
     }
 
     /// Returns the lag of these partitions of one topic, given their committed offsets.
-    async fn logs_of(
+    async fn topic_progress(
         &self,
         topic: TopicId,
         name: &str,
@@ -402,10 +404,10 @@ impl Admin {
         };
         let known = match known.await {
             Ok(known) if known.id == topic => known,
-            Ok(_) => return failed(deleted(name)),
+            Ok(_) => return failed(topic_deleted_error(name)),
             Err(error) => return failed(error),
         };
-        let retention = self.retention_of(name).await;
+        let retention = self.topic_retention(name).await;
         let mut by_leader: BTreeMap<Option<BrokerId>, Vec<_>> = BTreeMap::new();
         for (id, committed) in asked {
             let leader = known.leadership(id.partition).and_then(|leadership| leadership.leader);
@@ -415,12 +417,14 @@ impl Admin {
             .into_values()
             .map(|asked| (Arc::clone(&known), asked))
             .map(|(known, asked)| async move {
-                let answer = timeout(EACH_BROKER_TIME, self.ask_logs(&known, &asked, retention)).await;
-                match answer.unwrap_or_else(|_| Err(no_log())) {
+                let answer =
+                    timeout(PER_BROKER_TIMEOUT, self.fetch_progress(&known, &asked, retention)).await;
+                match answer.unwrap_or_else(|_| Err(no_log_error())) {
                     Ok(logs) => logs,
-                    Err(error) => {
-                        asked.iter().map(|(id, _)| (*id, Err(for_partition(&error, id.partition)))).collect()
-                    }
+                    Err(error) => asked
+                        .iter()
+                        .map(|(id, _)| (*id, Err(error_for_partition(&error, id.partition))))
+                        .collect(),
                 }
             })
             .collect();
@@ -431,7 +435,7 @@ impl Admin {
         logs
     }
 
-    async fn ask_logs(
+    async fn fetch_progress(
         &self,
         topic: &Arc<TopicMetadata>,
         asked: &[(TopicPartition, Option<Offset>)],
@@ -455,11 +459,13 @@ impl Admin {
             return Err(unexpected_response(&connection, "list offsets"));
         };
         let logs = answer.partitions.iter().zip(asked);
-        Ok(logs.map(|(answer, (id, committed))| (*id, log_of(answer, *committed, retention))).collect())
+        Ok(logs
+            .map(|(answer, (id, committed))| (*id, decode_progress_log(answer, *committed, retention)))
+            .collect())
     }
 
     /// Returns the topic's `retention.ms`; `None` if it has none, or the lookup fails.
-    async fn retention_of(&self, name: &str) -> Option<Duration> {
+    async fn topic_retention(&self, name: &str) -> Option<Duration> {
         let topic = self.describe_topic_metadata(name).await.ok()?;
         let deletes = topic.config.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
         let retention = topic.config.get("retention.ms").filter(|_| deletes)?;
@@ -467,7 +473,7 @@ impl Admin {
     }
 }
 
-fn log_of(
+fn decode_progress_log(
     answer: &control::PartitionOffset,
     committed: Option<Offset>,
     retention: Option<Duration>,
@@ -497,43 +503,43 @@ fn log_of(
     })
 }
 
-fn unknown(topic: &str, id: TopicPartition) -> GroupProgress {
+fn unknown_progress(topic: &str, id: TopicPartition) -> GroupProgress {
     GroupProgress {
         topic: topic.to_owned(),
         id,
         member: None,
         committed: None,
         committed_at: None,
-        log: Err(no_log()),
+        log: Err(no_log_error()),
     }
 }
 
 /// Returns the error of a request about several partitions, as that of one of them.
-fn for_partition(error: &Error, partition: PartitionIndex) -> Error {
+fn error_for_partition(error: &Error, partition: PartitionIndex) -> Error {
     match error.clone() {
         Error::NoLeader { topic, leader, .. } => Error::NoLeader { topic, partition, leader },
         other => other,
     }
 }
 
-fn no_log() -> Error {
+fn no_log_error() -> Error {
     Error::TimedOut {
         address: "the partition's leader".into(),
         what: "list offsets",
-        after: EACH_BROKER_TIME,
+        after: PER_BROKER_TIMEOUT,
     }
 }
 
-fn no_answer(broker: BrokerId, after: Duration) -> Error {
+fn no_response_error(broker: BrokerId, after: Duration) -> Error {
     Error::TimedOut { address: format!("broker {broker}"), what: "list groups", after }
 }
 
-fn deleted(name: &str) -> Error {
+fn topic_deleted_error(name: &str) -> Error {
     let message = format!("topic \"{name}\" was deleted, and another one has its name");
     Error::broker(quire_protocol::ErrorCode::UnknownTopic, message)
 }
 
-fn summary(group: control::GroupSummary) -> GroupSummary {
+fn decode_summary(group: control::GroupSummary) -> GroupSummary {
     GroupSummary {
         state: match group.state() {
             control::GroupState::Empty => GroupState::Empty,
@@ -547,31 +553,31 @@ fn summary(group: control::GroupSummary) -> GroupSummary {
     }
 }
 
-fn report(answer: control::DescribeGroupResponse) -> Result<GroupReport, Error> {
-    let group = answer.group.ok_or_else(|| unexpected("describe group"))?;
+fn decode_report(answer: control::DescribeGroupResponse) -> Result<GroupReport, Error> {
+    let group = answer.group.ok_or_else(|| wrong_response_error("describe group"))?;
     let description = GroupDescription {
-        summary: summary(group),
+        summary: decode_summary(group),
         coordinator: BrokerId(answer.broker_id),
         assignor: answer.assignor,
         protocol: answer.protocol,
-        members: answer.members.into_iter().map(member).collect::<Result<_, Error>>()?,
-        offsets: answer.offsets.into_iter().filter_map(offset).collect(),
+        members: answer.members.into_iter().map(decode_member).collect::<Result<_, Error>>()?,
+        offsets: answer.offsets.into_iter().filter_map(decode_offset).collect(),
         since: answer.since_ms.map(Duration::from_millis),
     };
     Ok(GroupReport {
         description,
-        unassigned: partitions(&answer.unassigned)?,
+        unassigned: decode_partitions(&answer.unassigned)?,
         offsets_retention: match answer.offsets_retention_ms {
             Some(0) => None,
             Some(millis) => Some(Duration::from_millis(millis)),
             None => Some(OFFSETS_RETENTION_DEFAULT),
         },
-        removed: answer.removed.into_iter().map(removed).collect(),
-        rewound: answer.rewound.into_iter().map(rewound).collect(),
+        removed: answer.removed.into_iter().map(decode_removed_member).collect(),
+        rewound: answer.rewound.into_iter().map(decode_rewound_offset).collect(),
     })
 }
 
-fn rewound(offset: control::RewoundOffset) -> RewoundOffset {
+fn decode_rewound_offset(offset: control::RewoundOffset) -> RewoundOffset {
     RewoundOffset {
         topic: offset.topic,
         partition: PartitionIndex(offset.partition),
@@ -581,7 +587,7 @@ fn rewound(offset: control::RewoundOffset) -> RewoundOffset {
     }
 }
 
-fn removed(member: control::RemovedMember) -> RemovedMember {
+fn decode_removed_member(member: control::RemovedMember) -> RemovedMember {
     RemovedMember {
         id: member.member,
         ago: Duration::from_millis(member.ago_ms),
@@ -589,9 +595,9 @@ fn removed(member: control::RemovedMember) -> RemovedMember {
     }
 }
 
-fn member(member: control::GroupMember) -> Result<GroupMember, Error> {
+fn decode_member(member: control::GroupMember) -> Result<GroupMember, Error> {
     let text = |text: String| Some(text).filter(|text| !text.is_empty());
-    let assigned = partitions(&member.assigned)?;
+    let assigned = decode_partitions(&member.assigned)?;
     let awaited = member.awaited.into_iter().filter_map(|awaited| {
         let topic = TopicId::from_slice(&awaited.topic_id)?;
         let id = TopicPartition { topic, partition: PartitionIndex(awaited.partition) };
@@ -606,9 +612,9 @@ fn member(member: control::GroupMember) -> Result<GroupMember, Error> {
         epoch: member.member_epoch,
         topics: member.topics,
         assigned,
-        target: partitions(&member.target)?,
+        target: decode_partitions(&member.target)?,
         awaited: awaited.collect(),
-        revoking: partitions(&member.revoking)?,
+        revoking: decode_partitions(&member.revoking)?,
         revoking_for: member.revoking_for_ms.map(Duration::from_millis),
         silent_for: member.silent_for_ms.map(Duration::from_millis),
         is_away: member.is_away,
@@ -617,12 +623,12 @@ fn member(member: control::GroupMember) -> Result<GroupMember, Error> {
     })
 }
 
-fn partitions(sent: &[control::TopicPartitions]) -> Result<Vec<MemberPartition>, Error> {
-    let sent = membership::read(sent)?;
+fn decode_partitions(sent: &[control::TopicPartitions]) -> Result<Vec<MemberPartition>, Error> {
+    let sent = membership::decode_partitions(sent)?;
     Ok(sent.into_iter().map(|(id, topic)| MemberPartition { topic: topic.to_string(), id }).collect())
 }
 
-fn offset(committed: control::CommittedOffset) -> Option<GroupOffset> {
+fn decode_offset(committed: control::CommittedOffset) -> Option<GroupOffset> {
     let topic = TopicId::from_slice(&committed.topic_id)?;
     Some(GroupOffset {
         topic: committed.topic,

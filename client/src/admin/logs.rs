@@ -8,13 +8,13 @@ use futures_util::stream::FuturesUnordered;
 use quire_protocol::BrokerId;
 use quire_protocol::rpc::control;
 
-use super::each_broker::{EACH_BROKER_TIME, in_time};
-use super::{PartitionDescription, ReplicaLog, TopicDescription, describe_partition};
+use super::each_broker::{PER_BROKER_TIMEOUT, with_broker_timeout};
+use super::{PartitionDescription, ReplicaLog, TopicDescription, decode_partition};
 use crate::error::Error;
 use crate::metadata::Metadata;
 
 /// Queries the brokers that `asked` selects for each partition concurrently, and merges the results.
-pub(super) async fn fetch_state(
+pub(super) async fn fetch_log_states(
     metadata: &Metadata,
     topic: &mut TopicDescription,
     asked: fn(&PartitionDescription) -> &[BrokerId],
@@ -26,8 +26,8 @@ pub(super) async fn fetch_state(
     let mut asked: FuturesUnordered<_> = brokers
         .into_iter()
         .map(|broker| async move {
-            let answer = in_time(metadata, broker, metadata.describe_at(broker, name)).await;
-            (broker, answer.unwrap_or_else(|after| Err(no_answer(broker, after))))
+            let answer = with_broker_timeout(metadata, broker, metadata.describe_at(broker, name)).await;
+            (broker, answer.unwrap_or_else(|after| Err(no_response_error(broker, after))))
         })
         .collect();
     let mut answers = BTreeMap::new();
@@ -36,27 +36,27 @@ pub(super) async fn fetch_state(
         let is_it = |other: &control::Topic| other.id == topic.id.as_bytes();
         answers.insert(
             broker,
-            answer.map(|other| if is_it(&other) { by_index(other) } else { BTreeMap::new() }),
+            answer.map(|other| if is_it(&other) { partitions_by_index(other) } else { BTreeMap::new() }),
         );
     }
     drop(asked);
     for partition in &mut topic.partitions {
-        merge_logs(partition, &answers);
+        merge_log_states(partition, &answers);
     }
 }
 
-type Answers = BTreeMap<BrokerId, Result<BTreeMap<u32, control::Partition>, Error>>;
+type BrokerResponses = BTreeMap<BrokerId, Result<BTreeMap<u32, control::Partition>, Error>>;
 
-fn by_index(topic: control::Topic) -> BTreeMap<u32, control::Partition> {
+fn partitions_by_index(topic: control::Topic) -> BTreeMap<u32, control::Partition> {
     topic.partitions.into_iter().map(|partition| (partition.index, partition)).collect()
 }
 
 /// Takes the partition's state from its leader, and each replica's from its own broker.
-fn merge_logs(partition: &mut PartitionDescription, answers: &Answers) {
+fn merge_log_states(partition: &mut PartitionDescription, answers: &BrokerResponses) {
     for broker in &partition.replicas {
         let Some(Ok(logs)) = answers.get(broker) else { continue };
         let Some(log) = logs.get(&partition.partition.0) else { continue };
-        let log = describe_partition(log.clone());
+        let log = decode_partition(log.clone());
         partition.logs.push(ReplicaLog {
             broker: *broker,
             log_start: log.log_start,
@@ -77,12 +77,12 @@ fn merge_logs(partition: &mut PartitionDescription, answers: &Answers) {
         }
         None => {
             let failure = answers.get(&leader).and_then(|answer| answer.as_ref().err().cloned());
-            partition.error = Some(failure.unwrap_or_else(|| no_answer(leader, EACH_BROKER_TIME)));
+            partition.error = Some(failure.unwrap_or_else(|| no_response_error(leader, PER_BROKER_TIMEOUT)));
         }
     }
 }
 
-fn no_answer(broker: BrokerId, after: Duration) -> Error {
+fn no_response_error(broker: BrokerId, after: Duration) -> Error {
     Error::TimedOut { address: format!("broker {broker}"), what: "describe topics", after }
 }
 
@@ -90,7 +90,7 @@ fn no_answer(broker: BrokerId, after: Duration) -> Error {
 mod tests {
     use super::*;
 
-    fn state(end: u64) -> control::Partition {
+    fn test_log_state(end: u64) -> control::Partition {
         control::Partition {
             index: 0,
             log_end_offset: end,
@@ -99,27 +99,27 @@ mod tests {
         }
     }
 
-    fn partition(leader: Option<u32>) -> PartitionDescription {
-        describe_partition(control::Partition {
+    fn test_partition(leader: Option<u32>) -> PartitionDescription {
+        decode_partition(control::Partition {
             leader,
             replicas: vec![1, 2, 3],
             ..control::Partition::default()
         })
     }
 
-    fn answers() -> Answers {
-        let answered = |end| Ok(BTreeMap::from([(0, state(end))]));
+    fn test_responses() -> BrokerResponses {
+        let answered = |end| Ok(BTreeMap::from([(0, test_log_state(end))]));
         BTreeMap::from([
             (BrokerId(1), answered(40)),
             (BrokerId(2), answered(52)),
-            (BrokerId(3), Err(no_answer(BrokerId(3), EACH_BROKER_TIME))),
+            (BrokerId(3), Err(no_response_error(BrokerId(3), PER_BROKER_TIMEOUT))),
         ])
     }
 
     #[test]
     fn partition_state_comes_from_the_leader() {
-        let mut led = partition(Some(2));
-        merge_logs(&mut led, &answers());
+        let mut led = test_partition(Some(2));
+        merge_log_states(&mut led, &test_responses());
         assert_eq!((led.log_end.0, &led.error), (52, &None));
         let behind: Vec<_> = [1, 2, 3].map(|id| led.behind(BrokerId(id))).into();
         assert_eq!(behind, [Some(12), Some(0), None]);
@@ -127,11 +127,11 @@ mod tests {
 
     #[test]
     fn a_leader_that_does_not_answer_is_the_partitions_error() {
-        let mut led = partition(Some(3));
-        merge_logs(&mut led, &answers());
+        let mut led = test_partition(Some(3));
+        merge_log_states(&mut led, &test_responses());
         assert!(led.error.is_some_and(|error| error.to_string().contains("broker 3")));
-        let mut unled = partition(None);
-        merge_logs(&mut unled, &answers());
+        let mut unled = test_partition(None);
+        merge_log_states(&mut unled, &test_responses());
         assert_eq!((unled.error, unled.logs.len()), (None, 2));
     }
 }

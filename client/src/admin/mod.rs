@@ -3,7 +3,7 @@
 /// Sends a request to any broker, and unwraps the matching response.
 macro_rules! ask {
     ($admin:expr, $what:literal, $kind:ident, $request:expr) => {{
-        let connection = $admin.client.brokers().any().await?;
+        let connection = $admin.client.brokers().any_connection().await?;
         match connection.rpc($what, request::Body::$kind($request)).await? {
             response::Body::$kind(answer) => (answer, connection),
             _ => return Err(unexpected_response(&connection, $what)),
@@ -286,7 +286,7 @@ impl Admin {
         };
         let (answer, connection) = ask!(self, "create topic", CreateTopic, request);
         self.client.metadata().forget(&name);
-        describe(&connection, answer.topic)
+        decode_topic(&connection, answer.topic)
     }
 
     /// Lists all topics, ordered by name.
@@ -300,7 +300,7 @@ impl Admin {
             .into_iter()
             .map(|topic| {
                 Ok(TopicSummary {
-                    id: topic_id(&connection, &topic.id)?,
+                    id: decode_topic_id(&connection, &topic.id)?,
                     name: topic.name,
                     partitions: topic.partitions,
                     replicas: topic.replicas,
@@ -318,8 +318,9 @@ impl Admin {
     /// If there is no such topic, with the nearest name there is, or the request fails.
     pub async fn describe_topic(&self, name: &str) -> Result<TopicDescription, Error> {
         let (topic, connection) = self.client.metadata().describe(name).await?;
-        let mut description = describe(&connection, Some(topic))?;
-        logs::fetch_state(self.client.metadata(), &mut description, |partition| &partition.replicas).await;
+        let mut description = decode_topic(&connection, Some(topic))?;
+        logs::fetch_log_states(self.client.metadata(), &mut description, |partition| &partition.replicas)
+            .await;
         Ok(description)
     }
 
@@ -329,8 +330,10 @@ impl Admin {
     /// As [`Admin::describe_topic`].
     pub async fn describe_topic_at_leaders(&self, name: &str) -> Result<TopicDescription, Error> {
         let mut description = self.describe_topic_metadata(name).await?;
-        logs::fetch_state(self.client.metadata(), &mut description, |partition| partition.leader.as_slice())
-            .await;
+        logs::fetch_log_states(self.client.metadata(), &mut description, |partition| {
+            partition.leader.as_slice()
+        })
+        .await;
         Ok(description)
     }
 
@@ -340,7 +343,7 @@ impl Admin {
     /// As [`Admin::describe_topic`].
     pub async fn describe_topic_metadata(&self, name: &str) -> Result<TopicDescription, Error> {
         let (topic, connection) = self.client.metadata().describe(name).await?;
-        describe(&connection, Some(topic))
+        decode_topic(&connection, Some(topic))
     }
 
     /// Creates a token that lets one broker join the cluster within `age`.
@@ -367,7 +370,7 @@ impl Admin {
         };
         let (answer, connection) = ask!(self, "alter topic", AlterTopic, request);
         self.client.metadata().forget(&name);
-        describe(&connection, answer.topic)
+        decode_topic(&connection, answer.topic)
     }
 
     /// Deletes a topic with all its records.
@@ -390,7 +393,7 @@ impl Admin {
         positions: impl IntoIterator<Item = (PartitionIndex, Position)>,
     ) -> Result<Vec<PartitionOffset>, Error> {
         let positions: Vec<_> = positions.into_iter().collect();
-        let (topic, answers) = offsets::list_of(&self.client, topic, &positions).await?;
+        let (topic, answers) = offsets::list_by_topic_name(&self.client, topic, &positions).await?;
         answers.into_iter().map(|answer| answer.map_err(|refused| refused.into_error(&topic))).collect()
     }
 
@@ -400,26 +403,26 @@ impl Admin {
     /// If no broker is reachable, or the broker rejects the request.
     pub async fn describe_cluster(&self) -> Result<ClusterDescription, Error> {
         let cluster = self.client.metadata().describe_cluster().await?;
-        let brokers: Vec<_> = cluster.brokers.into_iter().map(describe_broker).collect();
+        let brokers: Vec<_> = cluster.brokers.into_iter().map(decode_broker).collect();
         // An id that matches no broker means that there is no controller.
         let controller = brokers.iter().map(|broker| broker.id).find(|id| id.0 == cluster.controller_id);
         Ok(ClusterDescription { cluster_id: cluster.cluster_id, controller, brokers })
     }
 }
 
-fn describe(connection: &Connection, topic: Option<control::Topic>) -> Result<TopicDescription, Error> {
-    let topic = topic.ok_or_else(|| connection.protocol("its answer lacks the topic"))?;
+fn decode_topic(connection: &Connection, topic: Option<control::Topic>) -> Result<TopicDescription, Error> {
+    let topic = topic.ok_or_else(|| connection.protocol_error("its answer lacks the topic"))?;
     Ok(TopicDescription {
-        id: topic_id(connection, &topic.id)?,
+        id: decode_topic_id(connection, &topic.id)?,
         name: topic.name,
         replicas: topic.replicas,
-        partitions: topic.partitions.into_iter().map(describe_partition).collect(),
+        partitions: topic.partitions.into_iter().map(decode_partition).collect(),
         overrides: topic.overrides.into_iter().collect(),
         config: topic.config.into_iter().collect(),
     })
 }
 
-fn describe_broker(broker: control::Broker) -> Broker {
+fn decode_broker(broker: control::Broker) -> Broker {
     Broker {
         id: BrokerId(broker.id),
         host: broker.host,
@@ -429,7 +432,7 @@ fn describe_broker(broker: control::Broker) -> Broker {
     }
 }
 
-fn describe_partition(partition: control::Partition) -> PartitionDescription {
+fn decode_partition(partition: control::Partition) -> PartitionDescription {
     let brokers = |ids: Vec<u32>| ids.into_iter().map(BrokerId).collect();
     PartitionDescription {
         partition: PartitionIndex(partition.index),
@@ -451,10 +454,10 @@ fn describe_partition(partition: control::Partition) -> PartitionDescription {
     }
 }
 
-fn topic_id(connection: &Connection, bytes: &[u8]) -> Result<TopicId, Error> {
-    TopicId::from_slice(bytes).ok_or_else(|| connection.protocol("a topic id does not have 16 bytes"))
+fn decode_topic_id(connection: &Connection, bytes: &[u8]) -> Result<TopicId, Error> {
+    TopicId::from_slice(bytes).ok_or_else(|| connection.protocol_error("a topic id does not have 16 bytes"))
 }
 
 fn unexpected_response(connection: &Connection, what: &str) -> Error {
-    connection.protocol(format!("unexpected response to {what}"))
+    connection.protocol_error(format!("unexpected response to {what}"))
 }

@@ -15,17 +15,17 @@ use crate::error::Error;
 use crate::metadata::TopicMetadata;
 
 /// Part of the error message of older brokers for an unknown request.
-pub(super) const UNKNOWN_REQUEST: &str = "asks for nothing this broker knows";
+pub(super) const UNKNOWN_REQUEST_TEXT: &str = "asks for nothing this broker knows";
 
 /// How long to wait for in-sync followers to delete the records too.
-const FOLLOW_TIME_MAX: Duration = Duration::from_secs(10);
+const FOLLOWER_TRIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the followers' logs are polled meanwhile.
-const FOLLOW_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-type Answer = Result<Offset, Error>;
+type TrimResult = Result<Offset, Error>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum TrimMode {
     Delete,
     /// Nothing is deleted.
     Plan,
@@ -46,9 +46,9 @@ impl Admin {
         name: &str,
         before: impl IntoIterator<Item = (PartitionIndex, Offset)>,
     ) -> Result<BTreeMap<PartitionIndex, Offset>, Error> {
-        let trimmed = self.trim_all(name, before.into_iter().collect(), Mode::Delete).await?;
+        let trimmed = self.trim_all(name, before.into_iter().collect(), TrimMode::Delete).await?;
         // The records are gone from the leaders. Whether replicas follow in time changes nothing about that.
-        let _ = timeout(FOLLOW_TIME_MAX, self.followers_trimmed(name, &trimmed)).await;
+        let _ = timeout(FOLLOWER_TRIM_TIMEOUT, self.wait_for_follower_trim(name, &trimmed)).await;
         Ok(trimmed)
     }
 
@@ -61,20 +61,20 @@ impl Admin {
         name: &str,
         before: impl IntoIterator<Item = (PartitionIndex, Offset)>,
     ) -> Result<BTreeMap<PartitionIndex, Offset>, Error> {
-        self.trim_all(name, before.into_iter().collect(), Mode::Plan).await
+        self.trim_all(name, before.into_iter().collect(), TrimMode::Plan).await
     }
 
     async fn trim_all(
         &self,
         name: &str,
         before: BTreeMap<PartitionIndex, Offset>,
-        mode: Mode,
+        mode: TrimMode,
     ) -> Result<BTreeMap<PartitionIndex, Offset>, Error> {
         let topic = self.client.metadata().topic(name).await?;
         let mut trimmed = self.trim(&topic, &before, mode).await;
         let moved: BTreeMap<_, _> = before
             .iter()
-            .filter(|(partition, _)| trimmed.get(*partition).is_some_and(is_outdated))
+            .filter(|(partition, _)| trimmed.get(*partition).is_some_and(is_stale_leader_error))
             .map(|(partition, offset)| (*partition, *offset))
             .collect();
         if !moved.is_empty() {
@@ -88,7 +88,7 @@ impl Admin {
     }
 
     /// Returns once the logs of all in-sync replicas start at these offsets, or later.
-    async fn followers_trimmed(&self, name: &str, starts: &BTreeMap<PartitionIndex, Offset>) {
+    async fn wait_for_follower_trim(&self, name: &str, starts: &BTreeMap<PartitionIndex, Offset>) {
         loop {
             let described = self.describe_topic(name).await;
             let is_trimmed = |partition: &PartitionDescription| {
@@ -101,7 +101,7 @@ impl Admin {
             if described.is_ok_and(|topic| topic.partitions.iter().all(is_trimmed)) {
                 return;
             }
-            sleep(FOLLOW_POLL_INTERVAL).await;
+            sleep(FOLLOWER_POLL_INTERVAL).await;
         }
     }
 
@@ -109,27 +109,28 @@ impl Admin {
         &self,
         topic: &Arc<TopicMetadata>,
         before: &BTreeMap<PartitionIndex, Offset>,
-        mode: Mode,
-    ) -> BTreeMap<PartitionIndex, Answer> {
+        mode: TrimMode,
+    ) -> BTreeMap<PartitionIndex, TrimResult> {
         let mut by_leader: BTreeMap<Option<BrokerId>, Vec<(PartitionIndex, Offset)>> = BTreeMap::new();
         for (partition, offset) in before {
             let leader = topic.leadership(*partition).and_then(|leadership| leadership.leader);
             by_leader.entry(leader).or_default().push((*partition, *offset));
         }
-        let asked = by_leader.into_values().map(async |asked| match self.ask(topic, &asked, mode).await {
-            Ok(answers) => answers,
-            Err(error) => asked.iter().map(|(partition, _)| (*partition, Err(error.clone()))).collect(),
-        });
+        let asked =
+            by_leader.into_values().map(async |asked| match self.request_trim(topic, &asked, mode).await {
+                Ok(answers) => answers,
+                Err(error) => asked.iter().map(|(partition, _)| (*partition, Err(error.clone()))).collect(),
+            });
         join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Sends one request to the broker that leads all of `asked`.
-    async fn ask(
+    async fn request_trim(
         &self,
         topic: &TopicMetadata,
         asked: &[(PartitionIndex, Offset)],
-        mode: Mode,
-    ) -> Result<Vec<(PartitionIndex, Answer)>, Error> {
+        mode: TrimMode,
+    ) -> Result<Vec<(PartitionIndex, TrimResult)>, Error> {
         let Some((first, _)) = asked.first() else { return Ok(Vec::new()) };
         let connection = self.client.metadata().leader(topic, *first).await?;
         let partitions = asked
@@ -138,7 +139,7 @@ impl Admin {
         let body = request::Body::TrimTopic(control::TrimTopicRequest {
             topic_id: topic.id.as_bytes().to_vec(),
             partitions: partitions.collect(),
-            validate_only: mode == Mode::Plan,
+            validate_only: mode == TrimMode::Plan,
         });
         let answer = match connection.rpc("trim topic", body).await.map_err(explain_unsupported)? {
             response::Body::TrimTopic(answer) => answer,
@@ -154,7 +155,7 @@ impl Admin {
 }
 
 /// Whether another broker may lead the partition by now.
-fn is_outdated(answer: &Answer) -> bool {
+fn is_stale_leader_error(answer: &TrimResult) -> bool {
     answer.as_ref().is_err_and(|error| {
         matches!(error, Error::NoLeader { .. }) || error.code() == Some(ErrorCode::NotLeader)
     })
@@ -164,7 +165,7 @@ fn is_outdated(answer: &Answer) -> bool {
 fn explain_unsupported(error: Error) -> Error {
     match error {
         Error::Broker { code: ErrorCode::InvalidRequest, message, .. }
-            if message.contains(UNKNOWN_REQUEST) =>
+            if message.contains(UNKNOWN_REQUEST_TEXT) =>
         {
             Error::broker(
                 ErrorCode::UnsupportedVersion,

@@ -45,7 +45,7 @@ impl Admin {
     /// # Errors
     /// If the name is taken or invalid, or the request fails.
     pub async fn create_user(&self, name: &str) -> Result<Profile, Error> {
-        self.certify(name, true).await
+        self.issue_profile(name, true).await
     }
 
     /// Returns a new profile with a new key for a user. Its other profiles stay valid.
@@ -53,7 +53,7 @@ impl Admin {
     /// # Errors
     /// If there is no such user, or the request fails.
     pub async fn renew_user(&self, name: &str) -> Result<Profile, Error> {
-        self.certify(name, false).await
+        self.issue_profile(name, false).await
     }
 
     /// Sets the password with which Kafka's clients log in. Connections that used the one before end.
@@ -86,7 +86,7 @@ impl Admin {
     /// If this client is not an administrator, or the request fails.
     pub async fn list_users(&self) -> Result<Vec<User>, Error> {
         let body = request::Body::ListUsers(control::ListUsersRequest {});
-        let (answer, connection) = self.client.brokers().ask("list users", body).await?;
+        let (answer, connection) = self.client.brokers().request_any("list users", body).await?;
         let response::Body::ListUsers(answer) = answer else {
             return Err(unexpected_response(&connection, "list users"));
         };
@@ -104,7 +104,7 @@ impl Admin {
     /// # Errors
     /// If this client is not an administrator, or the request fails.
     pub async fn describe_authority(&self) -> Result<Authority, Error> {
-        self.authority(RotationStep::None).await
+        self.request_authority(RotationStep::None).await
     }
 
     /// Creates the next certificate authority. Both are trusted, and clients switch as they connect.
@@ -112,7 +112,7 @@ impl Admin {
     /// # Errors
     /// If a rotation is under way, or the request fails.
     pub async fn begin_rotation(&self) -> Result<Authority, Error> {
-        self.authority(RotationStep::Begin).await
+        self.request_authority(RotationStep::Begin).await
     }
 
     /// Stops trusting the old authority. Profiles that were not used since the rotation began become invalid.
@@ -120,10 +120,10 @@ impl Admin {
     /// # Errors
     /// If no rotation is under way, a broker is down, or the request fails.
     pub async fn finish_rotation(&self) -> Result<Authority, Error> {
-        self.authority(RotationStep::Finish).await
+        self.request_authority(RotationStep::Finish).await
     }
 
-    async fn certify(&self, name: &str, is_new: bool) -> Result<Profile, Error> {
+    async fn issue_profile(&self, name: &str, is_new: bool) -> Result<Profile, Error> {
         let failed = |error: aws_lc_rs::error::Unspecified| Error::System {
             what: "making a key",
             why: error.to_string(),
@@ -132,7 +132,7 @@ impl Admin {
         let (key, public_key) = (pair.to_pkcs8v1().map_err(failed)?, pair.public_key().as_ref().to_vec());
         let request = control::CertifyUserRequest { name: name.to_owned(), public_key, is_new };
         let (signed, _) = ask!(self, "certify user", CertifyUser, request);
-        Ok(self.client.brokers().profile().of_user(&signed, key.as_ref()))
+        Ok(self.client.brokers().profile().with_user_identity(&signed, key.as_ref()))
     }
 
     async fn change_user(&self, name: &str, change: Change) -> Result<(), Error> {
@@ -141,7 +141,7 @@ impl Admin {
         Ok(())
     }
 
-    async fn authority(&self, step: RotationStep) -> Result<Authority, Error> {
+    async fn request_authority(&self, step: RotationStep) -> Result<Authority, Error> {
         let (answer, _) = ask!(self, "authority", Authority, control::AuthorityRequest { step: step.into() });
         Ok(Authority {
             name: answer.name,

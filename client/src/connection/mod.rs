@@ -1,6 +1,6 @@
 //! One connection to each broker, opened on demand and reopened when it is lost.
 //!
-//! Each [`Link`] has a circuit breaker: during the backoff after a failed attempt, callers get the last error
+//! Each [`BrokerLink`] has a circuit breaker: during the backoff after a failed attempt, callers get the last error
 //! at once.
 
 mod renewal;
@@ -28,7 +28,7 @@ use crate::streams::{StreamPermit, StreamPool};
 use crate::transport::{ConnectError, Transport};
 
 /// How long a new client looks for another broker if the first one has lost the controller.
-const BETTER_BROKER_TIME_MAX: Duration = Duration::from_millis(500);
+const HEALTHY_BROKER_SEARCH_TIME: Duration = Duration::from_millis(500);
 
 /// An established connection whose hello exchange is done.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Connection {
     /// Sends a request and waits for the response. `what` names the request in errors.
     pub(crate) async fn rpc(&self, what: &'static str, body: request::Body) -> Result<response::Body, Error> {
         let after = self.config.request_timeout;
-        match timeout(after, exchange(&self.quic, &self.address, body)).await {
+        match timeout(after, send_request(&self.quic, &self.address, body)).await {
             Ok(answer) => answer,
             Err(_) => Err(Error::TimedOut { address: self.address.to_string(), what, after }),
         }
@@ -57,29 +57,29 @@ impl Connection {
     ///
     /// # Errors
     /// If this connection's consumers have as many as they may.
-    pub(crate) async fn stream_for_consuming(&self) -> Result<StreamPermit, Error> {
-        let permit = self.streams.for_consuming().await;
+    pub(crate) async fn acquire_consume_permit(&self) -> Result<StreamPermit, Error> {
+        let permit = self.streams.acquire_for_consume().await;
         permit.map_err(|limit| Error::TooManyPartitions { address: self.address.to_string(), limit })
     }
 
     /// Opens a stream. The caller writes the stream kind.
     pub(crate) async fn open(&self) -> Result<(SendStream, RecvStream), Error> {
-        self.quic.open_bi().await.map_err(|error| self.lost(&error))
+        self.quic.open_bi().await.map_err(|error| self.lost_error(&error))
     }
 
-    pub(crate) fn lost(&self, error: &ConnectionError) -> Error {
+    pub(crate) fn lost_error(&self, error: &ConnectionError) -> Error {
         connection_error(&self.address, error)
     }
 
     /// Returns the error for a response that violates the protocol.
-    pub(crate) fn protocol(&self, why: impl ToString) -> Error {
+    pub(crate) fn protocol_error(&self, why: impl ToString) -> Error {
         Error::Protocol { address: self.address.to_string(), why: why.to_string() }
     }
 
     /// Returns the error for a stream that ended without its last message.
-    pub(crate) fn stream_lost(&self, why: impl ToString) -> Error {
+    pub(crate) fn stream_lost_error(&self, why: impl ToString) -> Error {
         match self.quic.close_reason() {
-            Some(reason) => self.lost(&reason),
+            Some(reason) => self.lost_error(&reason),
             None => Error::ConnectionLost { address: self.address.to_string(), why: why.to_string() },
         }
     }
@@ -100,29 +100,29 @@ impl Connection {
 
 /// The connection to one broker address, and its circuit breaker.
 #[derive(Debug)]
-pub(crate) struct Link {
+pub(crate) struct BrokerLink {
     address: Address,
     transport: Arc<Transport>,
     config: Arc<ClientConfig>,
     current: Mutex<Option<Arc<Connection>>>,
-    circuit: tokio::sync::Mutex<Circuit>,
+    circuit: tokio::sync::Mutex<CircuitBreaker>,
 }
 
 #[derive(Debug)]
-struct Circuit {
+struct CircuitBreaker {
     retry: Retry,
     last_failure: Option<Error>,
 }
 
-impl Link {
-    fn new(address: Address, transport: Arc<Transport>, config: Arc<ClientConfig>) -> Link {
+impl BrokerLink {
+    fn new(address: Address, transport: Arc<Transport>, config: Arc<ClientConfig>) -> BrokerLink {
         let retry = Retry::new(config.backoff, Jitter::from_entropy());
-        let circuit = tokio::sync::Mutex::new(Circuit { retry, last_failure: None });
-        Link { address, transport, config, current: Mutex::new(None), circuit }
+        let circuit = tokio::sync::Mutex::new(CircuitBreaker { retry, last_failure: None });
+        BrokerLink { address, transport, config, current: Mutex::new(None), circuit }
     }
 
     /// Whether the last connection of this link reached `broker`.
-    fn leads_to(&self, broker: BrokerId) -> bool {
+    fn is_to_broker(&self, broker: BrokerId) -> bool {
         lock(&self.current).as_ref().is_some_and(|current| current.broker_id() == broker)
     }
 
@@ -150,7 +150,7 @@ impl Link {
                 *lock(&self.current) = Some(Arc::clone(&connection));
                 // A program's callback may use this link.
                 drop(circuit);
-                renewal::start(&connection, &self.transport).await;
+                renewal::start_renewal(&connection, &self.transport).await;
                 Ok(connection)
             }
             Err(error) => {
@@ -183,7 +183,7 @@ impl Link {
             established.unwrap_or_else(|_| Err(unreachable(format!("no answer within {after:?}"))))
         });
         // A broker that rejects the client does so at each of its addresses.
-        let first = staggered::first(attempts.collect(), |error| !error.is_unreachable()).await;
+        let first = staggered::first_success(attempts.collect(), |error| !error.is_unreachable()).await;
         first.unwrap_or_else(|| Err(unreachable("the name has no address".into())))
     }
 
@@ -193,7 +193,7 @@ impl Link {
         let quic = connected.map_err(|error| connect_error(&address, error))?;
         // The broker verifies the client certificate after the client has finished the handshake, so a
         // rejection arrives here.
-        let greeting = match exchange(&quic, &address, renewal::hello(&self.config)).await? {
+        let greeting = match send_request(&quic, &address, renewal::hello_request(&self.config)).await? {
             response::Body::Hello(greeting) => greeting,
             _ => {
                 return Err(Error::Protocol {
@@ -216,7 +216,7 @@ impl Link {
 
 /// Which brokers get a request that any broker can serve.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Target<'a> {
+pub(crate) enum BrokerChoice<'a> {
     /// Any broker; these only if no other responds soon.
     OthersFirst(&'a [BrokerId]),
     /// Any broker but this one.
@@ -229,11 +229,11 @@ pub(crate) struct Brokers {
     transport: Arc<Transport>,
     config: Arc<ClientConfig>,
     /// The brokers of the profile; never empty.
-    bootstrap: Vec<Arc<Link>>,
-    links: Mutex<HashMap<Address, Arc<Link>>>,
+    bootstrap: Vec<Arc<BrokerLink>>,
+    links: Mutex<HashMap<Address, Arc<BrokerLink>>>,
     addresses: Mutex<HashMap<BrokerId, Address>>,
     /// The link that last served a request for any broker.
-    answered: Mutex<Option<Arc<Link>>>,
+    answered: Mutex<Option<Arc<BrokerLink>>>,
 }
 
 impl Brokers {
@@ -243,7 +243,7 @@ impl Brokers {
         assert!(!bootstrap.is_empty(), "a profile names a broker");
         let (transport, config) = (Arc::new(transport), Arc::new(config));
         let link = |address: &Address| {
-            Arc::new(Link::new(address.clone(), Arc::clone(&transport), Arc::clone(&config)))
+            Arc::new(BrokerLink::new(address.clone(), Arc::clone(&transport), Arc::clone(&config)))
         };
         let links: Vec<_> = bootstrap.iter().map(link).collect();
         let by_address = bootstrap.into_iter().zip(links.iter().cloned()).collect();
@@ -269,7 +269,7 @@ impl Brokers {
     /// The first connection of a client. A broker that has lost the controller is the last choice, because it may be cut off.
     pub(crate) async fn connect(&self) -> Result<Arc<Connection>, Error> {
         let attempts = self.bootstrap.iter().map(|link| link.connection()).collect();
-        let first = staggered::first(attempts, |_| false).await.expect("a profile names a broker")?;
+        let first = staggered::first_success(attempts, |_| false).await.expect("a profile names a broker")?;
         if !first.greeting.has_lost_controller {
             return Ok(first);
         }
@@ -278,7 +278,7 @@ impl Brokers {
                 link.connection().await.ok().filter(|it| !it.greeting.has_lost_controller).ok_or(())
             })
         });
-        match timeout(BETTER_BROKER_TIME_MAX, select_ok(with_controller)).await {
+        match timeout(HEALTHY_BROKER_SEARCH_TIME, select_ok(with_controller)).await {
             Ok(Ok((better, _))) => Ok(better),
             _ => Ok(first),
         }
@@ -286,60 +286,64 @@ impl Brokers {
 
     /// Returns a connection for a request that must not be sent twice. An open connection may lead to a dead
     /// broker, so with several brokers this probes first.
-    pub(crate) async fn any(&self) -> Result<Arc<Connection>, Error> {
-        let has_no_choice = self.bootstrap.len() == 1 && self.known() <= 1;
+    pub(crate) async fn any_connection(&self) -> Result<Arc<Connection>, Error> {
+        let has_no_choice = self.bootstrap.len() == 1 && self.known_count() <= 1;
         if has_no_choice && let Some(open) = self.candidates().iter().find_map(|link| link.open_connection())
         {
             return Ok(open);
         }
         let body = request::Body::DescribeCluster(control::DescribeClusterRequest {});
-        Ok(self.ask("describe cluster", body).await?.1)
+        Ok(self.request_any("describe cluster", body).await?.1)
     }
 
     /// Sends an idempotent request to any broker, and to the next if that one is slow or unreachable. Returns
     /// the first response.
-    pub(crate) async fn ask(
+    pub(crate) async fn request_any(
         &self,
         what: &'static str,
         body: request::Body,
     ) -> Result<(response::Body, Arc<Connection>), Error> {
-        self.ask_of(Target::OthersFirst(&[]), what, body).await
+        self.request_among(BrokerChoice::OthersFirst(&[]), what, body).await
     }
 
-    /// As [`Brokers::ask`], for a choice of brokers.
-    pub(crate) async fn ask_of(
+    /// As [`Brokers::request_any`], for a choice of brokers.
+    pub(crate) async fn request_among(
         &self,
-        target: Target<'_>,
+        target: BrokerChoice<'_>,
         what: &'static str,
         body: request::Body,
     ) -> Result<(response::Body, Arc<Connection>), Error> {
         let body = &body;
-        let attempts = self.candidates_of(target).into_iter().map(|link| async move {
+        let attempts = self.candidates_among(target).into_iter().map(|link| async move {
             let connection = link.connection().await?;
             let answer = connection.rpc(what, body.clone()).await?;
             Ok((answer, connection, link))
         });
-        let first = staggered::first_answer(attempts.collect()).await;
-        let (answer, connection, link) = first.ok_or_else(no_other_broker)??;
+        let first = staggered::first_response(attempts.collect()).await;
+        let (answer, connection, link) = first.ok_or_else(no_other_broker_error)??;
         *lock(&self.answered) = Some(link);
         Ok((answer, connection))
     }
 
-    fn candidates_of(&self, target: Target<'_>) -> Vec<Arc<Link>> {
+    fn candidates_among(&self, target: BrokerChoice<'_>) -> Vec<Arc<BrokerLink>> {
         let mut candidates = self.candidates();
         let addresses = lock(&self.addresses);
-        let is = |link: &Link, id: &BrokerId| link.leads_to(*id) || addresses.get(id) == Some(&link.address);
+        let is = |link: &BrokerLink, id: &BrokerId| {
+            link.is_to_broker(*id) || addresses.get(id) == Some(&link.address)
+        };
         match target {
             // The sort is stable.
-            Target::OthersFirst(last) => candidates.sort_by_key(|link| last.iter().any(|id| is(link, id))),
-            Target::Others(id) => candidates.retain(|link| !is(link, &id)),
+            BrokerChoice::OthersFirst(last) => {
+                candidates.sort_by_key(|link| last.iter().any(|id| is(link, id)))
+            }
+            BrokerChoice::Others(id) => candidates.retain(|link| !is(link, &id)),
         }
         candidates
     }
 
     /// Returns all known brokers, those most likely to respond first.
-    fn candidates(&self) -> Vec<Arc<Link>> {
-        let mut candidates: Vec<Arc<Link>> = lock(&self.answered).clone().into_iter().collect();
+    fn candidates(&self) -> Vec<Arc<BrokerLink>> {
+        let mut candidates: Vec<Arc<BrokerLink>> = lock(&self.answered).clone().into_iter().collect();
         candidates.extend(self.bootstrap.iter().cloned());
         let known: Vec<_> = lock(&self.addresses).values().cloned().collect();
         candidates.extend(known.into_iter().map(|address| self.link(address)));
@@ -357,16 +361,16 @@ impl Brokers {
         candidates
     }
 
-    fn link(&self, address: Address) -> Arc<Link> {
+    fn link(&self, address: Address) -> Arc<BrokerLink> {
         let new = |address: Address| {
-            Arc::new(Link::new(address, Arc::clone(&self.transport), Arc::clone(&self.config)))
+            Arc::new(BrokerLink::new(address, Arc::clone(&self.transport), Arc::clone(&self.config)))
         };
         Arc::clone(lock(&self.links).entry(address.clone()).or_insert_with(|| new(address)))
     }
 
     /// Returns a connection to this broker; `None` if its address is not known.
     pub(crate) async fn broker(&self, id: BrokerId) -> Option<Result<Arc<Connection>, Error>> {
-        let is_it = |link: &&Arc<Link>| link.leads_to(id);
+        let is_it = |link: &&Arc<BrokerLink>| link.is_to_broker(id);
         // Prefers the profile's address: the advertised one may be unreachable from here.
         if let Some(link) = self.bootstrap.iter().find(is_it) {
             return Some(link.connection().await);
@@ -376,12 +380,12 @@ impl Brokers {
     }
 
     /// Returns the number of brokers whose address the cluster has advertised.
-    pub(crate) fn known(&self) -> usize {
+    pub(crate) fn known_count(&self) -> usize {
         lock(&self.addresses).len()
     }
 
     /// Replaces the known broker addresses.
-    pub(crate) fn learn(&self, brokers: &[control::Broker]) {
+    pub(crate) fn update_addresses(&self, brokers: &[control::Broker]) {
         let mut addresses = lock(&self.addresses);
         addresses.clear();
         for broker in brokers {
@@ -396,7 +400,7 @@ impl Brokers {
     }
 }
 
-fn no_other_broker() -> Error {
+fn no_other_broker_error() -> Error {
     Error::Unreachable { address: "any other address".into(), why: "none is known".into() }
 }
 
@@ -406,7 +410,7 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// One request and its response on a stream of their own.
-async fn exchange(
+async fn send_request(
     quic: &quinn::Connection,
     address: &str,
     body: request::Body,
@@ -466,11 +470,11 @@ fn connect_error(address: &str, error: ConnectError) -> Error {
 }
 
 /// TLS alerts travel as QUIC error codes from 0x100 on.
-const TLS_ALERTS: std::ops::RangeInclusive<u64> = 0x100..=0x1ff;
+const TLS_ALERT_CODES: std::ops::RangeInclusive<u64> = 0x100..=0x1ff;
 /// The alert of a peer that speaks another protocol: its ALPN has nothing in common with ours.
 const ALERT_NO_APPLICATION_PROTOCOL: u64 = 0x100 + 120;
 /// The start of rustls's message for a valid certificate with the wrong name.
-const WRONG_NAME: &str = "certificate not valid for name ";
+const WRONG_NAME_MESSAGE: &str = "certificate not valid for name ";
 /// QUIC's code for a server that accepts no connections.
 const CONNECTION_REFUSED: u64 = 0x2;
 
@@ -481,7 +485,7 @@ fn connection_error(address: &str, error: &ConnectionError) -> Error {
         ConnectionError::ConnectionClosed(close) => {
             (u64::from(close.error_code), String::from_utf8_lossy(&close.reason).into_owned(), true)
         }
-        ConnectionError::ApplicationClosed(close) => return closed_by_broker(address, close),
+        ConnectionError::ApplicationClosed(close) => return broker_close_error(address, close),
         ConnectionError::VersionMismatch => {
             return Error::Protocol { address, why: "it speaks another version of QUIC".into() };
         }
@@ -492,14 +496,14 @@ fn connection_error(address: &str, error: &ConnectionError) -> Error {
     };
     match code {
         ALERT_NO_APPLICATION_PROTOCOL => Error::Protocol { address, why: "it does not speak quire/1".into() },
-        code if TLS_ALERTS.contains(&code) => {
-            let alert = alert_meaning((code - TLS_ALERTS.start()) as u8);
+        code if TLS_ALERT_CODES.contains(&code) => {
+            let alert = alert_meaning((code - TLS_ALERT_CODES.start()) as u8);
             let who = match by_broker {
                 true => "the broker refused this client's certificate",
                 false => "the broker's certificate is not one the profile trusts",
             };
             let reason = if reason.is_empty() { alert.to_owned() } else { reason };
-            if !by_broker && let Some(why) = reason.split_once(WRONG_NAME).map(|(_, names)| names) {
+            if !by_broker && let Some(why) = reason.split_once(WRONG_NAME_MESSAGE).map(|(_, names)| names) {
                 return Error::CertificateName { address, why: why.to_owned() };
             }
             Error::CertificateRefused { address, why: format!("{who}: {reason}") }
@@ -510,7 +514,7 @@ fn connection_error(address: &str, error: &ConnectionError) -> Error {
 }
 
 /// Maps the broker's close code, which is an [`ErrorCode`] number, to an error.
-fn closed_by_broker(address: String, close: &quinn::ApplicationClose) -> Error {
+fn broker_close_error(address: String, close: &quinn::ApplicationClose) -> Error {
     let reason = String::from_utf8_lossy(&close.reason).into_owned();
     let code = u16::try_from(close.error_code.into_inner()).ok().and_then(ErrorCode::from_number);
     match code {
@@ -558,7 +562,7 @@ mod tests {
             port: 9440,
             ..Default::default()
         });
-        brokers.learn(&known.collect::<Vec<_>>());
+        brokers.update_addresses(&known.collect::<Vec<_>>());
         brokers
     }
 
@@ -566,19 +570,19 @@ mod tests {
     fn target_orders_or_excludes_brokers() {
         let brokers = three_brokers();
         let asked = |target| -> Vec<u32> {
-            let candidates = brokers.candidates_of(target);
-            let number = |link: &Arc<Link>| link.address.host.strip_prefix("broker-")?.parse().ok();
+            let candidates = brokers.candidates_among(target);
+            let number = |link: &Arc<BrokerLink>| link.address.host.strip_prefix("broker-")?.parse().ok();
             candidates.iter().filter_map(number).collect()
         };
-        assert_eq!(asked(Target::OthersFirst(&[]))[0], 1, "the profile's");
-        assert_eq!(asked(Target::OthersFirst(&[BrokerId(1)]))[2], 1);
-        assert_eq!(asked(Target::OthersFirst(&[BrokerId(1), BrokerId(3)]))[0], 2);
-        let mut others = asked(Target::Others(BrokerId(1)));
+        assert_eq!(asked(BrokerChoice::OthersFirst(&[]))[0], 1, "the profile's");
+        assert_eq!(asked(BrokerChoice::OthersFirst(&[BrokerId(1)]))[2], 1);
+        assert_eq!(asked(BrokerChoice::OthersFirst(&[BrokerId(1), BrokerId(3)]))[0], 2);
+        let mut others = asked(BrokerChoice::Others(BrokerId(1)));
         others.sort_unstable();
         assert_eq!(others, [2, 3]);
     }
 
-    fn closed(code: u64) -> Error {
+    fn error_for_close_code(code: u64) -> Error {
         let close = quinn::ConnectionClose {
             error_code: quinn::TransportErrorCode::crypto((code & 0xff) as u8),
             frame_type: None,
@@ -589,10 +593,10 @@ mod tests {
 
     #[test]
     fn certificate_protocol_and_timeout_errors_differ() {
-        let refused = closed(0x100 + 48);
+        let refused = error_for_close_code(0x100 + 48);
         assert!(matches!(refused, Error::CertificateRefused { .. }), "{refused}");
         assert!(refused.to_string().contains("unknown authority") && !refused.is_retriable(), "{refused}");
-        assert!(matches!(closed(0x100 + 120), Error::Protocol { .. }));
+        assert!(matches!(error_for_close_code(0x100 + 120), Error::Protocol { .. }));
         let gone = connection_error("a:1", &ConnectionError::TimedOut);
         assert!(gone.is_unreachable() && gone.is_retriable(), "{gone}");
     }

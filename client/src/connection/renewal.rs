@@ -14,12 +14,12 @@ use crate::config::ClientConfig;
 use crate::transport::Transport;
 
 /// Short, because an operator who rotates the authority waits for it.
-const INTERVAL: Duration = Duration::from_secs(60);
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The first repetition comes soon, because a broker renews nothing while a rotation is spreading.
-const FIRST_INTERVAL: Duration = Duration::from_secs(10);
+const FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 const DAY_MS: i64 = 86_400_000;
 
-pub(super) fn hello(config: &ClientConfig) -> request::Body {
+pub(super) fn hello_request(config: &ClientConfig) -> request::Body {
     request::Body::Hello(control::HelloRequest {
         version_min: PROTOCOL_VERSION,
         version_max: PROTOCOL_VERSION,
@@ -30,40 +30,40 @@ pub(super) fn hello(config: &ClientConfig) -> request::Body {
 }
 
 /// Applies a renewal in the first hello response, and repeats the hello while the connection is open.
-pub(super) async fn start(connection: &Arc<Connection>, transport: &Arc<Transport>) {
+pub(super) async fn start_renewal(connection: &Arc<Connection>, transport: &Arc<Transport>) {
     if connection.greeting.certificate_expires_at.is_some() {
-        let mut renewal = Renewal { transport: Arc::downgrade(transport), warned_days_left: None };
-        renewal.take(connection, &connection.greeting).await;
-        tokio::spawn(renewal.repeat(Arc::downgrade(connection)));
+        let mut renewal = CertificateRenewer { transport: Arc::downgrade(transport), warned_days_left: None };
+        renewal.apply_renewal(connection, &connection.greeting).await;
+        tokio::spawn(renewal.repeat_hello(Arc::downgrade(connection)));
     }
 }
 
 /// Holds only weak references, so that a dropped client is freed.
-struct Renewal {
+struct CertificateRenewer {
     transport: Weak<Transport>,
     warned_days_left: Option<i64>,
 }
 
-impl Renewal {
-    async fn repeat(mut self, connection: Weak<Connection>) {
-        for interval in std::iter::once(FIRST_INTERVAL).chain(std::iter::repeat(INTERVAL)) {
+impl CertificateRenewer {
+    async fn repeat_hello(mut self, connection: Weak<Connection>) {
+        for interval in std::iter::once(FIRST_CHECK_DELAY).chain(std::iter::repeat(RENEWAL_CHECK_INTERVAL)) {
             tokio::time::sleep(interval).await;
             let Some(connection) = connection.upgrade().filter(|connection| connection.is_open()) else {
                 return;
             };
             if let Ok(response::Body::Hello(greeting)) =
-                connection.rpc("hello", hello(&connection.config)).await
+                connection.rpc("hello", hello_request(&connection.config)).await
             {
-                self.take(&connection, &greeting).await;
+                self.apply_renewal(&connection, &greeting).await;
             }
         }
     }
 
-    async fn take(&mut self, connection: &Connection, greeting: &HelloResponse) {
+    async fn apply_renewal(&mut self, connection: &Connection, greeting: &HelloResponse) {
         if let Some((signed, transport)) = greeting.renewed.clone().zip(self.transport.upgrade()) {
-            let profile = transport.profile().renewed(&signed);
+            let profile = transport.profile().with_certificate(&signed);
             match transport.replace(&profile, &connection.config) {
-                Ok(()) => drop(tokio::task::spawn_blocking(move || profile.keep(&signed)).await),
+                Ok(()) => drop(tokio::task::spawn_blocking(move || profile.store_renewal(&signed)).await),
                 Err(error) => tracing::warn!(%error, "the renewed certificate cannot be used"),
             }
         }

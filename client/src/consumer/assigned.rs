@@ -13,11 +13,11 @@ use crate::client::Client;
 use crate::metadata::TopicMetadata;
 
 use super::buffer::FetchBuffers;
-use super::cursor::{Bound, Cursor};
+use super::cursor::{Cursor, StopBound};
 use super::fetcher::Fetcher;
-use super::history::Reached;
+use super::history::ReadPosition;
 use super::near::ReplicaSelector;
-use super::{ConsumeError, ConsumedRecord, Consumer, Order};
+use super::{ConsumeError, ConsumedRecord, Consumer, PartitionOrder};
 
 #[derive(Debug, Clone)]
 pub(crate) struct ReadOptions {
@@ -29,32 +29,32 @@ pub(crate) struct ReadOptions {
 
 /// Partitions of any topics, each with its own position.
 #[derive(Debug)]
-pub(crate) struct Assigned {
+pub(crate) struct AssignedPartitions {
     reading: ReadOptions,
     consumer: Consumer,
-    partitions: BTreeMap<TopicPartition, Slot>,
+    partitions: BTreeMap<TopicPartition, PartitionSlot>,
     by_slot: BTreeMap<usize, TopicPartition>,
     /// Unused slot indexes.
     free: Vec<usize>,
 }
 
 #[derive(Debug)]
-struct Slot {
+struct PartitionSlot {
     index: usize,
     topic: Arc<TopicMetadata>,
     fetcher: AbortHandle,
     /// Most bytes that its fetcher may hold.
     share: u64,
     is_paused: bool,
-    /// The position that [`Assigned::passed`] reported last, or where reading started.
+    /// The position that [`AssignedPartitions::take_advanced_positions`] reported last, or where reading started.
     passed: Offset,
     /// The offset that the application chose last. No record before it was read, so there is no history to compare.
     chosen: Option<Offset>,
 }
 
-impl Slot {
+impl PartitionSlot {
     /// Returns where its fetcher continues.
-    fn start(&self, reached: Reached) -> Start {
+    fn start(&self, reached: ReadPosition) -> Start {
         match reached.last_epoch {
             None if self.chosen == Some(reached.offset) => Start::Offset(reached.offset),
             _ => reached.start(),
@@ -64,17 +64,17 @@ impl Slot {
 
 /// A partition to be read.
 #[derive(Debug, Clone)]
-pub(crate) struct Addition {
+pub(crate) struct PartitionToRead {
     pub topic: Arc<TopicMetadata>,
     pub partition: PartitionIndex,
     /// The position up to which it was read.
-    pub reached: Reached,
+    pub reached: ReadPosition,
     pub high_watermark: Offset,
     /// Whether the group has no committed offset of it.
     pub is_new: bool,
 }
 
-impl Addition {
+impl PartitionToRead {
     pub(crate) fn id(&self) -> TopicPartition {
         self.topic.partition(self.partition)
     }
@@ -91,20 +91,20 @@ pub(crate) struct PartitionProgress {
     pub is_paused: bool,
 }
 
-impl Assigned {
-    pub(crate) fn new(client: Client, reading: ReadOptions) -> Assigned {
+impl AssignedPartitions {
+    pub(crate) fn new(client: Client, reading: ReadOptions) -> AssignedPartitions {
         let consumer = Consumer {
             client,
             topic: "".into(),
             retry_timeout: reading.retry_timeout,
             cursors: Vec::new(),
             buffers: Arc::new(FetchBuffers::new([])),
-            order: Order::Turns(None),
+            order: PartitionOrder::Turns(None),
             failures: std::collections::VecDeque::new(),
             unfinished: 0,
             _fetchers: JoinSet::new(),
         };
-        Assigned {
+        AssignedPartitions {
             reading,
             consumer,
             partitions: BTreeMap::new(),
@@ -114,10 +114,10 @@ impl Assigned {
     }
 
     /// Reads these partitions as well.
-    pub(crate) fn add(&mut self, additions: &[Addition]) {
+    pub(crate) fn add(&mut self, additions: &[PartitionToRead]) {
         let new: Vec<_> =
             additions.iter().filter(|addition| !self.partitions.contains_key(&addition.id())).collect();
-        let share = self.share_of(self.partitions.len() + new.len());
+        let share = self.memory_share(self.partitions.len() + new.len());
         // All partitions share the memory. Fetchers with more than the new share start again with less.
         let larger: Vec<_> = self.partitions.values().filter(|slot| slot.share > share).collect();
         for (index, is_paused) in larger.iter().map(|slot| (slot.index, slot.is_paused)).collect::<Vec<_>>() {
@@ -133,7 +133,7 @@ impl Assigned {
                 self.consumer.finish(index);
             }
             let topic = Arc::clone(&slot.topic);
-            let fetcher = self.fetcher(&topic, id.partition, index, share);
+            let fetcher = self.new_fetcher(&topic, id.partition, index, share);
             let fetcher = self.consumer._fetchers.spawn(fetcher.run());
             self.partitions.get_mut(&id).expect("just seen").fetcher = fetcher;
         }
@@ -142,10 +142,11 @@ impl Assigned {
         }
     }
 
-    fn add_one(&mut self, addition: &Addition, share: u64) {
-        let Addition { topic, partition, reached, high_watermark, .. } = addition;
+    fn add_one(&mut self, addition: &PartitionToRead, share: u64) {
+        let PartitionToRead { topic, partition, reached, high_watermark, .. } = addition;
         let start = reached.start();
-        let mut cursor = Cursor::new(Arc::clone(&topic.name), *partition, reached.offset, Bound::default());
+        let mut cursor =
+            Cursor::new(Arc::clone(&topic.name), *partition, reached.offset, StopBound::default());
         let consumer = &mut self.consumer;
         let index = match self.free.pop() {
             Some(index) => {
@@ -162,10 +163,10 @@ impl Assigned {
             }
         };
         consumer.unfinished += 1;
-        let fetcher = self.fetcher(topic, *partition, index, share);
+        let fetcher = self.new_fetcher(topic, *partition, index, share);
         let fetcher = self.consumer._fetchers.spawn(fetcher.run());
         let id = addition.id();
-        let slot = Slot {
+        let slot = PartitionSlot {
             index,
             topic: Arc::clone(topic),
             fetcher,
@@ -178,7 +179,7 @@ impl Assigned {
         self.by_slot.insert(index, id);
     }
 
-    fn fetcher(
+    fn new_fetcher(
         &self,
         topic: &Arc<TopicMetadata>,
         partition: PartitionIndex,
@@ -200,7 +201,7 @@ impl Assigned {
         }
     }
 
-    fn share_of(&self, partitions: usize) -> u64 {
+    fn memory_share(&self, partitions: usize) -> u64 {
         let share = (self.reading.memory_bytes / partitions.max(1)) as u64;
         share.clamp(limits::CONSUMER_CREDIT_BYTES_MIN, limits::CONSUME_CREDIT_BYTES_MAX)
     }
@@ -217,7 +218,7 @@ impl Assigned {
         } else {
             consumer.finish(slot.index);
         }
-        consumer.leave_turn(slot.index);
+        consumer.end_turn(slot.index);
         // Removes the ended tasks from the set.
         while consumer._fetchers.try_join_next().is_some() {}
     }
@@ -255,7 +256,7 @@ impl Assigned {
         true
     }
 
-    /// As [`Assigned::seek`], for an offset that the application chose: [`Assigned::passed`] does not report
+    /// As [`AssignedPartitions::seek`], for an offset that the application chose: [`AssignedPartitions::take_advanced_positions`] does not report
     /// it.
     pub(crate) fn jump(&mut self, id: TopicPartition, offset: Offset) -> bool {
         if let Some(slot) = self.partitions.get_mut(&id) {
@@ -265,7 +266,7 @@ impl Assigned {
     }
 
     /// Rewinds to where the log diverges from the records read. `false` if the partition is not read.
-    pub(crate) fn go_back(&mut self, id: TopicPartition, reached: Reached) -> bool {
+    pub(crate) fn rewind_to_divergence(&mut self, id: TopicPartition, reached: ReadPosition) -> bool {
         let Some(slot) = self.partitions.get_mut(&id) else { return false };
         slot.passed = reached.offset;
         let start = (!slot.is_paused).then_some(reached.start());
@@ -274,7 +275,10 @@ impl Assigned {
     }
 
     /// Positions that have advanced since the last call, without those of one partition.
-    pub(crate) fn passed(&mut self, but: Option<TopicPartition>) -> Vec<(TopicPartition, Reached)> {
+    pub(crate) fn take_advanced_positions(
+        &mut self,
+        but: Option<TopicPartition>,
+    ) -> Vec<(TopicPartition, ReadPosition)> {
         let mut passed = Vec::new();
         for (id, slot) in self.partitions.iter_mut().filter(|(id, _)| Some(**id) != but) {
             let reached = self.consumer.cursors[slot.index].reached();
@@ -291,8 +295,8 @@ impl Assigned {
     pub(crate) fn poll_next(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(TopicPartition, Reached, ConsumedRecord), ConsumeError>> {
-        match self.consumer.poll_turns(context) {
+    ) -> Poll<Result<(TopicPartition, ReadPosition, ConsumedRecord), ConsumeError>> {
+        match self.consumer.poll_round_robin(context) {
             Poll::Ready(Some((slot, Ok(record)))) => {
                 let reached = self.consumer.cursors[slot].reached();
                 Poll::Ready(Ok((self.by_slot[&slot], reached, record)))
@@ -315,9 +319,10 @@ impl Assigned {
     }
 
     /// Returns the partition with this name.
-    pub(crate) fn id_of(&self, topic: &str, partition: PartitionIndex) -> Option<TopicPartition> {
-        let is_it =
-            |(id, slot): &(&TopicPartition, &Slot)| id.partition == partition && &*slot.topic.name == topic;
+    pub(crate) fn find_partition(&self, topic: &str, partition: PartitionIndex) -> Option<TopicPartition> {
+        let is_it = |(id, slot): &(&TopicPartition, &PartitionSlot)| {
+            id.partition == partition && &*slot.topic.name == topic
+        };
         self.partitions.iter().find(is_it).map(|(id, _)| *id)
     }
 
@@ -326,7 +331,7 @@ impl Assigned {
     }
 
     pub(crate) fn partition_progress(&self) -> Vec<PartitionProgress> {
-        let progress = |(id, slot): (&TopicPartition, &Slot)| PartitionProgress {
+        let progress = |(id, slot): (&TopicPartition, &PartitionSlot)| PartitionProgress {
             id: *id,
             topic: Arc::clone(&slot.topic.name),
             position: self.consumer.cursors[slot.index].position(),
@@ -339,8 +344,8 @@ impl Assigned {
 
 impl Consumer {
     /// Ends this partition's turn.
-    fn leave_turn(&mut self, slot: usize) {
-        if let Order::Turns(current) = &mut self.order {
+    fn end_turn(&mut self, slot: usize) {
+        if let PartitionOrder::Turns(current) = &mut self.order {
             *current = current.filter(|current| *current != slot);
         }
     }
@@ -353,95 +358,98 @@ mod tests {
     use quire_protocol::batch::Compression;
 
     use super::*;
-    use crate::consumer::buffer::Status;
-    use crate::consumer::cursor::tests::{compacted, slice};
+    use crate::consumer::buffer::FetchStatus;
+    use crate::consumer::cursor::tests::{compact_slice, test_slice};
     use crate::error::Error;
-    use crate::fixtures::{addition, id};
+    use crate::fixtures::{partition_to_read, test_partition};
     use crate::metadata::tests::led_by;
 
     const MEMORY_BYTES: usize = 4 << 20;
 
     /// Reads this many partitions; their fetchers are never polled.
-    fn reading(partitions: u32) -> Assigned {
+    fn with_partitions(partitions: u32) -> AssignedPartitions {
         let reading =
             ReadOptions { memory_bytes: MEMORY_BYTES, retry_timeout: Duration::from_secs(60), rack: None };
-        let mut assigned = Assigned::new(Client::unconnected(), reading);
-        add(&mut assigned, 0..partitions);
+        let mut assigned = AssignedPartitions::new(Client::unconnected(), reading);
+        add_partitions(&mut assigned, 0..partitions);
         assigned
     }
 
-    fn add(assigned: &mut Assigned, partitions: std::ops::Range<u32>) {
+    fn add_partitions(assigned: &mut AssignedPartitions, partitions: std::ops::Range<u32>) {
         let topic = Arc::new(led_by(7, &[None; 8]));
-        assigned.add(&partitions.map(|partition| addition(&topic, partition, 3)).collect::<Vec<_>>());
+        assigned
+            .add(&partitions.map(|partition| partition_to_read(&topic, partition, 3)).collect::<Vec<_>>());
     }
 
-    impl Assigned {
+    impl AssignedPartitions {
         /// Acts as the fetcher: buffers frames of three records each, compacted by `is_kept`.
         pub(crate) fn receive(&self, id: TopicPartition, base: u64, frames: u64, is_kept: fn(u32) -> bool) {
             let slot = self.partitions[&id].index;
-            let slice = compacted(slice(base, frames, Compression::None), is_kept);
+            let slice = compact_slice(test_slice(base, frames, Compression::None), is_kept);
             assert!(self.consumer.buffers.put(slot, self.consumer.cursors[slot].generation(), slice));
         }
 
         /// Acts as a fetcher that fails.
         fn fail(&mut self, partition: u32, error: Error) {
-            let slot = self.partitions[&id(partition)].index;
+            let slot = self.partitions[&test_partition(partition)].index;
             let generation = self.consumer.cursors[slot].generation();
-            assert!(self.consumer.buffers.set_status(slot, generation, Status::Failed(error.into())));
+            assert!(self.consumer.buffers.set_status(slot, generation, FetchStatus::Failed(error.into())));
         }
 
-        fn poll(&mut self) -> Poll<Result<(TopicPartition, Reached, ConsumedRecord), ConsumeError>> {
+        fn poll(&mut self) -> Poll<Result<(TopicPartition, ReadPosition, ConsumedRecord), ConsumeError>> {
             self.poll_next(&mut Context::from_waker(Waker::noop()))
         }
 
         fn is_read(&self, partition: u32) -> bool {
-            let slot = self.partitions[&id(partition)].index;
-            let starts = [Reached::from(Offset(3)).start(), Start::Offset(Offset(3))];
+            let slot = self.partitions[&test_partition(partition)].index;
+            let starts = [ReadPosition::from(Offset(3)).start(), Start::Offset(Offset(3))];
             self.consumer.buffers.request(slot).start.is_some_and(|start| starts.contains(&start))
         }
     }
 
-    fn no_leader() -> Error {
+    fn no_leader_error() -> Error {
         Error::NoLeader { topic: "t".into(), partition: PartitionIndex(0), leader: None }
     }
 
-    fn damaged() -> Error {
+    fn corruption_error() -> Error {
         Error::Protocol { address: "a:1".into(), why: "it is damaged".into() }
     }
 
     /// Otherwise a minute without a leader would stop the partition until it is reassigned.
     #[tokio::test]
     async fn partition_continues_after_retriable_error() {
-        let mut assigned = reading(2);
+        let mut assigned = with_partitions(2);
         for _ in 0..3 {
-            assigned.fail(0, no_leader());
+            assigned.fail(0, no_leader_error());
             assert!(matches!(assigned.poll(), Poll::Ready(Err(error)) if error.is_retriable()));
             assert!(assigned.is_read(0) && assigned.poll().is_pending());
         }
-        assigned.fail(0, damaged());
+        assigned.fail(0, corruption_error());
         assert!(matches!(assigned.poll(), Poll::Ready(Err(_))));
         assert!(!assigned.is_read(0) && assigned.is_read(1));
-        assert!(assigned.seek(id(0), Offset(3)) && assigned.is_read(0));
+        assert!(assigned.seek(test_partition(0), Offset(3)) && assigned.is_read(0));
     }
 
     /// A failed partition must not be counted as unfinished again.
     #[tokio::test]
     async fn a_failed_partition_can_be_paused_moved_and_removed() {
         for change in 0..4 {
-            let mut assigned = reading(1);
-            assigned.fail(0, damaged());
+            let mut assigned = with_partitions(1);
+            assigned.fail(0, corruption_error());
             assert!(matches!(assigned.poll(), Poll::Ready(Err(_))));
             assert_eq!(assigned.consumer.unfinished, 0);
             match change {
-                0 => assert!(assigned.pause(id(0))),
-                1 => assert!(assigned.pause(id(0)) && assigned.seek(id(0), Offset(5))),
-                2 => assert!(assigned.pause(id(0)) && assigned.resume(id(0))),
-                _ => add(&mut assigned, 1..8),
+                0 => assert!(assigned.pause(test_partition(0))),
+                1 => {
+                    assert!(assigned.pause(test_partition(0)) && assigned.seek(test_partition(0), Offset(5)))
+                }
+                2 => assert!(assigned.pause(test_partition(0)) && assigned.resume(test_partition(0))),
+                _ => add_partitions(&mut assigned, 1..8),
             }
             assert!(change != 3 || !assigned.is_read(0), "it has failed, whatever the others do");
             assert!(assigned.poll().is_pending());
             for partition in 0..8 {
-                assigned.remove(id(partition));
+                assigned.remove(test_partition(partition));
             }
             assert_eq!(
                 (assigned.consumer.unfinished, assigned.free.len()),

@@ -23,7 +23,7 @@ pub(super) type Generation = u64;
 pub(super) struct FetchBuffers {
     state: Mutex<State>,
     /// Only ever grows.
-    requests: RwLock<Vec<Arc<RequestBox>>>,
+    requests: RwLock<Vec<Arc<RequestMailbox>>>,
 }
 
 #[derive(Debug)]
@@ -38,7 +38,7 @@ struct State {
 struct FetchBuffer {
     generation: Generation,
     slices: VecDeque<Slice>,
-    status: Status,
+    status: FetchStatus,
     high_watermark: Offset,
     /// The broker that it is read from.
     source: Option<BrokerId>,
@@ -47,7 +47,7 @@ struct FetchBuffer {
 
 /// The state of a partition after its buffered slices.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Status {
+pub(super) enum FetchStatus {
     /// More slices will follow.
     Reading,
     /// Everything up to the high watermark was fetched.
@@ -58,21 +58,21 @@ pub(super) enum Status {
 }
 
 #[derive(Debug)]
-pub(super) enum Taken {
+pub(super) enum TakeResult {
     Slice(Slice),
     /// The buffer is empty.
-    Nothing(Status),
+    Nothing(FetchStatus),
 }
 
 #[derive(Debug)]
-struct RequestBox {
-    request: Mutex<Request>,
+struct RequestMailbox {
+    request: Mutex<FetchCommand>,
     changed: Notify,
 }
 
 /// The consumer's instruction to a fetcher.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Request {
+pub(super) struct FetchCommand {
     pub generation: Generation,
     /// Where to read from; `None` stops reading.
     pub start: Option<Start>,
@@ -93,34 +93,34 @@ impl FetchBuffers {
 
     /// Adds a buffer, and returns its index.
     pub(super) fn add(&self, start: Option<Start>, high_watermark: Offset) -> usize {
-        let request = Mutex::new(Request { generation: 0, start, released: 0 });
+        let request = Mutex::new(FetchCommand { generation: 0, start, released: 0 });
         let buffer = FetchBuffer {
             generation: 0,
             slices: VecDeque::new(),
-            status: if start.is_some() { Status::Reading } else { Status::Ended },
+            status: if start.is_some() { FetchStatus::Reading } else { FetchStatus::Ended },
             high_watermark,
             source: None,
             is_listed: false,
         };
         let mut requests = self.requests.write().unwrap_or_else(PoisonError::into_inner);
-        requests.push(Arc::new(RequestBox { request, changed: Notify::new() }));
+        requests.push(Arc::new(RequestMailbox { request, changed: Notify::new() }));
         lock(&self.state).buffers.push(buffer);
         requests.len() - 1
     }
 
-    fn box_of(&self, slot: usize) -> Arc<RequestBox> {
+    fn mailbox(&self, slot: usize) -> Arc<RequestMailbox> {
         Arc::clone(&self.requests.read().unwrap_or_else(PoisonError::into_inner)[slot])
     }
 
     // The fetchers' side.
 
-    pub(super) fn request(&self, slot: usize) -> Request {
-        *lock(&self.box_of(slot).request)
+    pub(super) fn request(&self, slot: usize) -> FetchCommand {
+        *lock(&self.mailbox(slot).request)
     }
 
     /// Waits until the request may have changed.
-    pub(super) async fn request_changed(&self, slot: usize) {
-        self.box_of(slot).changed.notified().await;
+    pub(super) async fn wait_for_request(&self, slot: usize) {
+        self.mailbox(slot).changed.notified().await;
     }
 
     /// Buffers a slice; `false` if its generation is stale.
@@ -129,7 +129,7 @@ impl FetchBuffers {
     }
 
     /// Sets the status; `false` if the generation is stale.
-    pub(super) fn set_status(&self, slot: usize, generation: Generation, status: Status) -> bool {
+    pub(super) fn set_status(&self, slot: usize, generation: Generation, status: FetchStatus) -> bool {
         self.update(slot, generation, |buffer| buffer.status = status)
     }
 
@@ -153,7 +153,7 @@ impl FetchBuffers {
             return false;
         }
         change(buffer);
-        state.list(slot);
+        state.mark_changed(slot);
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
@@ -182,23 +182,23 @@ impl FetchBuffers {
     }
 
     /// Takes the oldest slice. If more remain, the buffer is queued again behind all others.
-    pub(super) fn take(&self, slot: usize) -> Taken {
+    pub(super) fn take(&self, slot: usize) -> TakeResult {
         let mut state = lock(&self.state);
         let buffer = &mut state.buffers[slot];
         match buffer.slices.pop_front() {
             Some(slice) => {
-                if !buffer.slices.is_empty() || buffer.status != Status::Reading {
-                    state.list(slot);
+                if !buffer.slices.is_empty() || buffer.status != FetchStatus::Reading {
+                    state.mark_changed(slot);
                 }
-                Taken::Slice(slice)
+                TakeResult::Slice(slice)
             }
-            None => Taken::Nothing(buffer.status.clone()),
+            None => TakeResult::Nothing(buffer.status.clone()),
         }
     }
 
     /// Returns the memory of a slice.
     pub(super) fn release(&self, slot: usize, generation: Generation, bytes: usize) {
-        let request = self.box_of(slot);
+        let request = self.mailbox(slot);
         let mut current = lock(&request.request);
         if current.generation == generation {
             current.released += bytes as u64;
@@ -208,14 +208,14 @@ impl FetchBuffers {
 
     /// Drops the buffered slices, and restarts the fetcher at `start`; `None` stops it.
     pub(super) fn restart(&self, slot: usize, start: Option<Start>) -> Generation {
-        let request = self.box_of(slot);
+        let request = self.mailbox(slot);
         let mut state = lock(&self.state);
         let buffer = &mut state.buffers[slot];
         buffer.generation += 1;
         buffer.slices.clear();
-        buffer.status = if start.is_some() { Status::Reading } else { Status::Ended };
+        buffer.status = if start.is_some() { FetchStatus::Reading } else { FetchStatus::Ended };
         let generation = buffer.generation;
-        *lock(&request.request) = Request { generation, start, released: 0 };
+        *lock(&request.request) = FetchCommand { generation, start, released: 0 };
         request.changed.notify_one();
         generation
     }
@@ -232,7 +232,7 @@ impl FetchBuffers {
 }
 
 impl State {
-    fn list(&mut self, slot: usize) {
+    fn mark_changed(&mut self, slot: usize) {
         if !std::mem::replace(&mut self.buffers[slot].is_listed, true) {
             self.changed.push_back(slot);
         }
@@ -244,55 +244,55 @@ mod tests {
     use super::*;
     use quire_protocol::frame::Chain;
 
-    fn slice(bytes: usize) -> Slice {
+    fn test_slice(bytes: usize) -> Slice {
         Slice { frames: vec![0; bytes].into(), next_offset: Offset(1), chain: Chain::START, links: 0 }
     }
 
-    fn buffers(count: usize) -> FetchBuffers {
+    fn test_buffers(count: usize) -> FetchBuffers {
         FetchBuffers::new((0..count).map(|_| (Some(Start::Beginning), Offset(0))))
     }
 
-    fn next(buffers: &FetchBuffers) -> Option<usize> {
+    fn next_changed_slot(buffers: &FetchBuffers) -> Option<usize> {
         buffers.next_changed(Waker::noop())
     }
 
     #[test]
     fn buffers_are_drained_round_robin() {
-        let buffers = buffers(2);
+        let buffers = test_buffers(2);
         for slot in [0, 0, 1, 0] {
-            assert!(buffers.put(slot, 0, slice(10)));
+            assert!(buffers.put(slot, 0, test_slice(10)));
         }
         let mut turns = Vec::new();
-        while let Some(slot) = next(&buffers) {
-            assert!(matches!(buffers.take(slot), Taken::Slice(_)));
+        while let Some(slot) = next_changed_slot(&buffers) {
+            assert!(matches!(buffers.take(slot), TakeResult::Slice(_)));
             turns.push(slot);
         }
         assert_eq!(turns, [0, 1, 0, 0]);
-        assert!(matches!(buffers.take(0), Taken::Nothing(Status::Reading)));
+        assert!(matches!(buffers.take(0), TakeResult::Nothing(FetchStatus::Reading)));
     }
 
     #[test]
     fn end_is_reported_after_the_last_slice() {
-        let buffers = buffers(1);
-        buffers.put(0, 0, slice(10));
-        buffers.set_status(0, 0, Status::Ended);
-        assert_eq!(next(&buffers), Some(0));
-        assert!(matches!(buffers.take(0), Taken::Slice(_)));
-        assert_eq!(next(&buffers), Some(0), "there is still its end to be seen");
-        assert!(matches!(buffers.take(0), Taken::Nothing(Status::Ended)));
-        assert_eq!(next(&buffers), None);
+        let buffers = test_buffers(1);
+        buffers.put(0, 0, test_slice(10));
+        buffers.set_status(0, 0, FetchStatus::Ended);
+        assert_eq!(next_changed_slot(&buffers), Some(0));
+        assert!(matches!(buffers.take(0), TakeResult::Slice(_)));
+        assert_eq!(next_changed_slot(&buffers), Some(0), "there is still its end to be seen");
+        assert!(matches!(buffers.take(0), TakeResult::Nothing(FetchStatus::Ended)));
+        assert_eq!(next_changed_slot(&buffers), None);
     }
 
     #[test]
     fn restart_drops_slices_of_older_generations() {
-        let buffers = buffers(1);
-        buffers.put(0, 0, slice(10));
+        let buffers = test_buffers(1);
+        buffers.put(0, 0, test_slice(10));
         let generation = buffers.restart(0, Some(Start::End));
         assert_eq!(buffers.bytes(), 0);
-        assert!(!buffers.put(0, 0, slice(10)), "an older generation's slice");
+        assert!(!buffers.put(0, 0, test_slice(10)), "an older generation's slice");
         buffers.release(0, 0, 10);
         assert_eq!(buffers.request(0).released, 0, "credit of an older generation");
-        assert!(buffers.put(0, generation, slice(10)));
+        assert!(buffers.put(0, generation, test_slice(10)));
         buffers.release(0, generation, 10);
         assert_eq!(buffers.request(0).released, 10);
     }

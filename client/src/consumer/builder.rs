@@ -16,14 +16,14 @@ use crate::position::Position;
 use crate::streams;
 
 use super::buffer::FetchBuffers;
-use super::cursor::{Bound, Cursor};
+use super::cursor::{Cursor, StopBound};
 use super::fetcher::Fetcher;
-use super::merge::{Front, Merge};
+use super::merge::{NextRecordState, TimestampMerge};
 use super::near::ReplicaSelector;
-use super::{ConsumeError, Consumer, Order};
+use super::{ConsumeError, Consumer, PartitionOrder};
 
 /// How long a partition without a leader holds back others that have one: about as long as an election takes.
-const LEADER_TIME_MAX: Duration = Duration::from_secs(2);
+const LEADER_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A consumer's settings.
 #[derive(Debug, Clone)]
@@ -150,12 +150,14 @@ impl ConsumerBuilder {
         let ConsumerBuilder { client, options } = self;
         let begun = Instant::now();
         let partitions = options.chosen_partitions(&client).await?;
-        let lookups: Vec<_> = partitions.iter().flat_map(|partition| options.lookups(*partition)).collect();
+        let lookups: Vec<_> =
+            partitions.iter().flat_map(|partition| options.positions_to_resolve(*partition)).collect();
         let waiting = RetryLimits {
             time_max: options.retry_timeout.saturating_sub(begun.elapsed()),
-            partial_after: options.can_skip_lookup().then_some(LEADER_TIME_MAX),
+            partial_after: options.can_skip_lookup().then_some(LEADER_WAIT_MAX),
         };
-        let (topic, mut answers) = offsets::list_within(waiting, &client, &options.topic, &lookups).await?;
+        let (topic, mut answers) =
+            offsets::list_with_warnings(waiting, &client, &options.topic, &lookups).await?;
         // Reports final errors before retriable ones.
         let is_final = |answer: &Result<_, OffsetError>| answer.as_ref().is_err_and(OffsetError::is_final);
         if let Some(at) = answers.iter().position(is_final)
@@ -166,24 +168,24 @@ impl ConsumerBuilder {
         let mut answers = answers.into_iter();
         let plans = partitions
             .iter()
-            .map(|partition| options.plan(*partition, &mut answers))
+            .map(|partition| options.plan_partition(*partition, &mut answers))
             .collect::<Result<Vec<_>, OffsetError>>()
             .map_err(|refused| ConsumeError::of_position(refused, &topic))?;
-        match options.time_as_offset(&plans) {
+        match options.reject_time_as_offset(&plans) {
             Some(refused) => Err(ConsumeError::of_position(refused, &topic)),
-            None => Ok(start(client, &options, &topic, &plans)),
+            None => Ok(start_consumer(client, &options, &topic, &plans)),
         }
     }
 }
 
 /// Where one partition is read.
 #[derive(Debug)]
-struct Plan {
+struct ReadPlan {
     partition: PartitionIndex,
     /// How its stream starts; `None` if there is nothing to read.
     start: Option<Start>,
     position: Offset,
-    bound: Bound,
+    bound: StopBound,
     log_start: Offset,
     high_watermark: Offset,
 }
@@ -203,14 +205,14 @@ impl ConsumerOptions {
             }
             None => {
                 let waiting = RetryLimits { time_max: self.retry_timeout, partial_after: None };
-                let (topic, _) = offsets::list_within(waiting, client, &self.topic, &[]).await?;
+                let (topic, _) = offsets::list_with_warnings(waiting, client, &self.topic, &[]).await?;
                 (0..topic.partitions()).map(PartitionIndex).collect()
             }
         };
         if partitions.is_empty() {
             return Err(ConsumeError::InvalidSettings("no partition was given".into()));
         }
-        let limit = streams::consume_max(client.brokers().config());
+        let limit = streams::consume_streams_max(client.brokers().config());
         if partitions.len() > limit {
             return Err(ConsumeError::TooManyPartitions { partitions: partitions.len(), limit });
         }
@@ -233,22 +235,25 @@ impl ConsumerOptions {
     }
 
     /// Returns the positions to resolve: the start, and the end if it is a timestamp.
-    fn lookups(&self, partition: PartitionIndex) -> impl Iterator<Item = (PartitionIndex, Position)> {
+    fn positions_to_resolve(
+        &self,
+        partition: PartitionIndex,
+    ) -> impl Iterator<Item = (PartitionIndex, Position)> {
         let until = self.until.filter(|until| matches!(until, Position::Timestamp(_)));
         std::iter::once(self.from).chain(until).map(move |position| (partition, position))
     }
 
-    fn plan(
+    fn plan_partition(
         &self,
         partition: PartitionIndex,
         answers: &mut impl Iterator<Item = Result<PartitionOffset, OffsetError>>,
-    ) -> Result<Plan, OffsetError> {
+    ) -> Result<ReadPlan, OffsetError> {
         let missing = || OffsetError::UnknownPartition(partition);
         let from = match (answers.next().ok_or_else(missing)?, self.start_without_lookup()) {
             (Err(_), Some((start, position))) => {
-                let (start, bound) = (Some(start), Bound::default());
+                let (start, bound) = (Some(start), StopBound::default());
                 let (log_start, high_watermark) = (Offset::ZERO, Offset::ZERO);
-                return Ok(Plan { partition, start, position, bound, log_start, high_watermark });
+                return Ok(ReadPlan { partition, start, position, bound, log_start, high_watermark });
             }
             (from, _) => from?,
         };
@@ -256,14 +261,14 @@ impl ConsumerOptions {
             Some(Position::Timestamp(_)) => Some(answers.next().ok_or_else(missing)??),
             _ => None,
         };
-        let bound = self.bound(&from, until.as_ref());
+        let bound = self.stop_bound(&from, until.as_ref());
         let is_empty = bound.end.is_some_and(|end| from.offset >= end);
         let start = match self.from {
             // Retention may have moved the log start since the lookup.
             Position::Beginning => Start::Beginning,
             _ => Start::Offset(from.offset),
         };
-        Ok(Plan {
+        Ok(ReadPlan {
             partition,
             start: (!is_empty).then_some(start),
             position: from.offset,
@@ -275,7 +280,7 @@ impl ConsumerOptions {
 
     /// Rejects an end offset that looks like a time and that no partition reaches. Otherwise the whole topic
     /// would be consumed.
-    fn time_as_offset(&self, plans: &[Plan]) -> Option<OffsetError> {
+    fn reject_time_as_offset(&self, plans: &[ReadPlan]) -> Option<OffsetError> {
         let Some(Position::Offset(offset)) = self.until else { return None };
         moment::meant_by(offset.0)?;
         let longest = plans.iter().max_by_key(|plan| plan.high_watermark)?;
@@ -287,10 +292,10 @@ impl ConsumerOptions {
         })
     }
 
-    fn bound(&self, from: &PartitionOffset, until: Option<&PartitionOffset>) -> Bound {
+    fn stop_bound(&self, from: &PartitionOffset, until: Option<&PartitionOffset>) -> StopBound {
         let now_end = (!self.follow).then_some(from.high_watermark);
         let end = match self.until {
-            None => return Bound { end: now_end, time: None },
+            None => return StopBound { end: now_end, time: None },
             Some(Position::Beginning) => from.log_start,
             Some(Position::End) => from.high_watermark,
             Some(Position::Offset(offset)) => offset,
@@ -300,14 +305,19 @@ impl ConsumerOptions {
             Some(Position::Timestamp(time)) => match until {
                 Some(found) if found.timestamp.is_some() => found.offset,
                 // No such record yet; a following consumer stops when it arrives.
-                _ => return Bound { end: now_end, time: self.follow.then_some(time) },
+                _ => return StopBound { end: now_end, time: self.follow.then_some(time) },
             },
         };
-        Bound { end: Some(now_end.map_or(end, |now_end| end.min(now_end))), time: None }
+        StopBound { end: Some(now_end.map_or(end, |now_end| end.min(now_end))), time: None }
     }
 }
 
-fn start(client: Client, options: &ConsumerOptions, topic: &Arc<TopicMetadata>, plans: &[Plan]) -> Consumer {
+fn start_consumer(
+    client: Client,
+    options: &ConsumerOptions,
+    topic: &Arc<TopicMetadata>,
+    plans: &[ReadPlan],
+) -> Consumer {
     let share = (options.memory_bytes / plans.len()) as u64;
     let share = share.clamp(limits::CONSUMER_CREDIT_BYTES_MIN, limits::CONSUME_CREDIT_BYTES_MAX);
     let buffers = Arc::new(FetchBuffers::new(plans.iter().map(|plan| (plan.start, plan.high_watermark))));
@@ -334,13 +344,17 @@ fn start(client: Client, options: &ConsumerOptions, topic: &Arc<TopicMetadata>, 
         .collect();
     let unfinished = cursors.iter().filter(|cursor| !cursor.is_finished()).count();
     let order = match options.merge_by_time {
-        false => Order::Turns(None),
+        false => PartitionOrder::Turns(None),
         true => {
-            let mut merge = Merge::new(plans.len());
+            let mut merge = TimestampMerge::new(plans.len());
             for (slot, _) in cursors.iter().enumerate().filter(|(_, cursor)| cursor.is_finished()) {
-                merge.set(slot, Front::None);
+                merge.set(slot, NextRecordState::None);
             }
-            Order::ByTime { merge, fronts: plans.iter().map(|_| None).collect(), follow: options.follow }
+            PartitionOrder::ByTime {
+                merge,
+                fronts: plans.iter().map(|_| None).collect(),
+                follow: options.follow,
+            }
         }
     };
     Consumer {
@@ -361,7 +375,7 @@ mod tests {
     use super::*;
     use quire_protocol::Timestamp;
 
-    fn options(until: Option<Position>, follow: bool) -> ConsumerOptions {
+    fn test_options(until: Option<Position>, follow: bool) -> ConsumerOptions {
         ConsumerOptions {
             topic: "t".into(),
             partitions: None,
@@ -375,7 +389,7 @@ mod tests {
         }
     }
 
-    fn answer(offset: u64, timestamp: Option<i64>) -> PartitionOffset {
+    fn test_offset(offset: u64, timestamp: Option<i64>) -> PartitionOffset {
         PartitionOffset {
             partition: PartitionIndex(0),
             offset: Offset(offset),
@@ -399,7 +413,7 @@ mod tests {
             (Some(Position::BeforeEnd(1000)), false, Some(10)),
         ];
         for (until, follow, expected) in cases {
-            let bound = options(until, follow).bound(&answer(10, None), None);
+            let bound = test_options(until, follow).stop_bound(&test_offset(10, None), None);
             assert_eq!(bound.end, expected.map(Offset), "{until:?} follow {follow}");
             assert_eq!(bound.time, None);
         }
@@ -408,11 +422,12 @@ mod tests {
     #[test]
     fn until_time_resolves_to_an_offset_or_is_awaited() {
         let until = Some(Position::Timestamp(Timestamp(7)));
-        let bound =
-            |follow, found: &PartitionOffset| options(until, follow).bound(&answer(10, None), Some(found));
-        let found = answer(42, Some(8));
+        let bound = |follow, found: &PartitionOffset| {
+            test_options(until, follow).stop_bound(&test_offset(10, None), Some(found))
+        };
+        let found = test_offset(42, Some(8));
         assert_eq!(bound(true, &found).end, Some(Offset(42)));
-        let none = answer(100, None);
+        let none = test_offset(100, None);
         assert_eq!((bound(false, &none).end, bound(false, &none).time), (Some(Offset(100)), None));
         assert_eq!((bound(true, &none).end, bound(true, &none).time), (None, Some(Timestamp(7))));
     }
@@ -420,10 +435,11 @@ mod tests {
     #[test]
     fn unreached_end_offset_that_looks_like_a_time_is_rejected() {
         let refused = |offset: u64, until_end: u64| {
-            let options = options(Some(Position::Offset(Offset(offset))), false);
-            let answer = PartitionOffset { high_watermark: Offset(until_end), ..answer(10, None) };
-            let plan = options.plan(PartitionIndex(0), &mut [Ok(answer)].into_iter()).expect("answered");
-            options.time_as_offset(&[plan]).is_some()
+            let options = test_options(Some(Position::Offset(Offset(offset))), false);
+            let answer = PartitionOffset { high_watermark: Offset(until_end), ..test_offset(10, None) };
+            let plan =
+                options.plan_partition(PartitionIndex(0), &mut [Ok(answer)].into_iter()).expect("answered");
+            options.reject_time_as_offset(&[plan]).is_some()
         };
         assert!(refused(1_371_081_600_000, 100));
         assert!(refused(20_130_613, 100));
@@ -438,22 +454,22 @@ mod tests {
             let error = crate::Error::NoLeader { topic: "t".into(), partition, leader: None };
             [Err(OffsetError::Other(error))].into_iter()
         };
-        let plan = |options: ConsumerOptions| options.plan(PartitionIndex(0), &mut silent()).ok();
-        let from_beginning = plan(options(None, true)).expect("it may begin");
+        let plan = |options: ConsumerOptions| options.plan_partition(PartitionIndex(0), &mut silent()).ok();
+        let from_beginning = plan(test_options(None, true)).expect("it may begin");
         assert_eq!((from_beginning.start, from_beginning.position), (Some(Start::Beginning), Offset(0)));
         let from = Position::Offset(Offset(7));
-        let from_offset = plan(ConsumerOptions { from, ..options(None, true) }).expect("it may begin");
+        let from_offset = plan(ConsumerOptions { from, ..test_options(None, true) }).expect("it may begin");
         assert_eq!((from_offset.start, from_offset.position), (Some(Start::Offset(Offset(7))), Offset(7)));
-        assert!(plan(options(None, false)).is_none(), "its end needs a lookup");
-        assert!(plan(ConsumerOptions { from: Position::End, ..options(None, true) }).is_none());
-        assert!(plan(options(Some(Position::End), true)).is_none());
+        assert!(plan(test_options(None, false)).is_none(), "its end needs a lookup");
+        assert!(plan(ConsumerOptions { from: Position::End, ..test_options(None, true) }).is_none());
+        assert!(plan(test_options(Some(Position::End), true)).is_none());
     }
 
     #[test]
     fn a_partition_that_starts_at_its_end_opens_no_stream() {
-        let mut answers = [Ok(answer(100, None))].into_iter();
-        let from_end = ConsumerOptions { from: Position::End, ..options(None, false) };
-        let plan = from_end.plan(PartitionIndex(0), &mut answers).expect("answered");
+        let mut answers = [Ok(test_offset(100, None))].into_iter();
+        let from_end = ConsumerOptions { from: Position::End, ..test_options(None, false) };
+        let plan = from_end.plan_partition(PartitionIndex(0), &mut answers).expect("answered");
         assert_eq!(plan.start, None);
     }
 }

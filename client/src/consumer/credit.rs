@@ -17,7 +17,7 @@ impl Credit {
     }
 
     /// Returns the initial credit of a new stream.
-    pub(super) fn open(&mut self) -> u64 {
+    pub(super) fn initial_credit(&mut self) -> u64 {
         self.at_broker = (self.share - self.held).max(0);
         self.at_broker as u64
     }
@@ -32,7 +32,7 @@ impl Credit {
     }
 
     /// Returns credit to grant, once it reaches half the share, or an eighth if the buffer is empty.
-    pub(super) fn grant(&mut self) -> Option<u64> {
+    pub(super) fn take_grant(&mut self) -> Option<u64> {
         let room = self.share - self.held - self.at_broker;
         let worthwhile = if self.held == 0 { self.share / 8 } else { self.share / 2 };
         if room > 0 && room >= worthwhile {
@@ -51,34 +51,34 @@ mod tests {
     #[test]
     fn an_overdrawn_credit_is_paid_back_before_more_comes() {
         let mut credit = Credit::new(100);
-        assert_eq!(credit.open(), 100);
+        assert_eq!(credit.initial_credit(), 100);
         credit.received(250);
-        assert_eq!(credit.grant(), None);
+        assert_eq!(credit.take_grant(), None);
         credit.released(250);
-        assert_eq!(credit.grant(), Some(250), "the broker stands at -150 and then at 100 again");
-        assert_eq!(credit.grant(), None);
+        assert_eq!(credit.take_grant(), Some(250), "the broker stands at -150 and then at 100 again");
+        assert_eq!(credit.take_grant(), None);
     }
 
     #[test]
     fn a_stream_that_is_opened_again_gets_only_what_is_free() {
         let mut credit = Credit::new(100);
-        credit.open();
+        credit.initial_credit();
         credit.received(70);
-        assert_eq!(credit.open(), 30);
+        assert_eq!(credit.initial_credit(), 30);
         credit.received(40);
-        assert_eq!(credit.open(), 0);
+        assert_eq!(credit.initial_credit(), 0);
         credit.released(110);
-        assert_eq!(credit.grant(), Some(100));
+        assert_eq!(credit.take_grant(), Some(100));
     }
 
     #[test]
     fn a_consumer_that_keeps_up_grants_once_for_an_eighth_of_its_share() {
         let mut credit = Credit::new(800);
-        credit.open();
+        credit.initial_credit();
         let mut use_frame = |_| {
             credit.received(10);
             credit.released(10);
-            credit.grant()
+            credit.take_grant()
         };
         assert_eq!((0..80).filter_map(&mut use_frame).collect::<Vec<_>>(), [100; 8]);
     }
@@ -86,18 +86,18 @@ mod tests {
     /// The broker sends what its credit allows, and the grants arrive together.
     #[test]
     fn a_consumer_that_keeps_up_gets_most_of_its_share_in_each_round_trip() {
-        const SHARE: i64 = 1000;
-        for frame in 1..SHARE {
-            let mut credit = Credit::new(SHARE as u64);
-            let mut at_broker = credit.open() as i64;
+        const SHARE_BYTES: i64 = 1000;
+        for frame in 1..SHARE_BYTES {
+            let mut credit = Credit::new(SHARE_BYTES as u64);
+            let mut at_broker = credit.initial_credit() as i64;
             for _ in 0..10 {
-                assert!(at_broker > SHARE * 7 / 8, "{at_broker} with frames of {frame}");
+                assert!(at_broker > SHARE_BYTES * 7 / 8, "{at_broker} with frames of {frame}");
                 let mut granted = 0;
                 while at_broker > 0 {
                     at_broker -= frame;
                     credit.received(frame as usize);
                     credit.released(frame as u64);
-                    granted += credit.grant().unwrap_or(0) as i64;
+                    granted += credit.take_grant().unwrap_or(0) as i64;
                 }
                 at_broker += granted;
             }
@@ -111,7 +111,7 @@ mod tests {
             share in 1u64..10_000, frames in proptest::collection::vec((1usize..3000, any::<bool>()), 1..200),
         ) {
             let mut credit = Credit::new(share);
-            let mut at_broker = credit.open() as i64;
+            let mut at_broker = credit.initial_credit() as i64;
             let mut held = std::collections::VecDeque::new();
             for (frame, uses_up) in frames {
                 if at_broker > 0 {
@@ -126,7 +126,7 @@ mod tests {
                     let used = held.pop_front().unwrap_or(0);
                     credit.released(used as u64);
                 }
-                at_broker += credit.grant().unwrap_or(0) as i64;
+                at_broker += credit.take_grant().unwrap_or(0) as i64;
             }
         }
     }

@@ -10,19 +10,19 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 
 use super::buffer::Generation;
 use super::frames::Slice;
-use super::history::Reached;
+use super::history::ReadPosition;
 use super::{ConsumeError, ConsumedRecord, PartitionChain};
 
 /// Where to stop in a partition.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Bound {
+pub(super) struct StopBound {
     /// Before this offset.
     pub end: Option<Offset>,
     /// Before the first record with this timestamp or a later one.
     pub time: Option<Timestamp>,
 }
 
-impl Bound {
+impl StopBound {
     /// Whether reading stops before this record.
     fn excludes(&self, offset: Offset, timestamp: Timestamp) -> bool {
         self.end.is_some_and(|end| offset >= end) || self.time.is_some_and(|time| timestamp >= time)
@@ -40,7 +40,7 @@ pub(super) struct Cursor {
     last_epoch: Option<LeaderEpoch>,
     /// The leader epoch of the frame that was opened last.
     frame_epoch: LeaderEpoch,
-    bound: Bound,
+    bound: StopBound,
     is_finished: bool,
     /// Frames that are not opened yet.
     frames: Bytes,
@@ -54,7 +54,7 @@ pub(super) struct Cursor {
 
 /// The result of [`Cursor::next`].
 #[derive(Debug)]
-pub(super) enum Next {
+pub(super) enum CursorStep {
     Record(ConsumedRecord),
     /// Another slice is needed. The previous one took this much memory (bytes).
     SliceNeeded {
@@ -69,7 +69,12 @@ pub(super) enum Next {
 }
 
 impl Cursor {
-    pub(super) fn new(topic: Arc<str>, partition: PartitionIndex, position: Offset, bound: Bound) -> Cursor {
+    pub(super) fn new(
+        topic: Arc<str>,
+        partition: PartitionIndex,
+        position: Offset,
+        bound: StopBound,
+    ) -> Cursor {
         Cursor {
             topic,
             partition,
@@ -101,8 +106,8 @@ impl Cursor {
     }
 
     /// Returns the position up to which its records were returned.
-    pub(super) fn reached(&self) -> Reached {
-        Reached { offset: self.position, last_epoch: self.last_epoch }
+    pub(super) fn reached(&self) -> ReadPosition {
+        ReadPosition { offset: self.position, last_epoch: self.last_epoch }
     }
 
     pub(super) fn is_finished(&self) -> bool {
@@ -115,7 +120,7 @@ impl Cursor {
     }
 
     /// Whether this offset is at or after its end.
-    pub(super) fn is_end(&self, offset: Offset) -> bool {
+    pub(super) fn is_at_or_past_end(&self, offset: Offset) -> bool {
         self.bound.end.is_some_and(|end| offset >= end)
     }
 
@@ -138,11 +143,11 @@ impl Cursor {
     }
 
     /// Continues at this position, with the slices of this request.
-    pub(super) fn restart(&mut self, reached: Reached, generation: Generation) {
+    pub(super) fn restart(&mut self, reached: ReadPosition, generation: Generation) {
         let position = reached.offset;
         self.generation = generation;
         (self.position, self.last_epoch) = (position, reached.last_epoch);
-        self.is_finished = self.is_end(position);
+        self.is_finished = self.is_at_or_past_end(position);
         self.frames = Bytes::new();
         self.slice_len = 0;
         self.records = None;
@@ -150,7 +155,7 @@ impl Cursor {
     }
 
     /// Loads the next slice.
-    pub(super) fn load(&mut self, slice: Slice) {
+    pub(super) fn load_slice(&mut self, slice: Slice) {
         self.slice_len = slice.frames.len();
         self.chain.next_offset = slice.next_offset;
         self.chain.chain = Some(slice.chain);
@@ -160,24 +165,24 @@ impl Cursor {
 
     /// The record that [`Cursor::next`] would return, if it is the next one of the open frame. Inlined as [`Records::next_if`] is.
     #[inline(always)]
-    pub(super) fn next_of_frame(&mut self) -> Option<ConsumedRecord> {
+    pub(super) fn next_in_frame(&mut self) -> Option<ConsumedRecord> {
         let (records, _) = self.records.as_mut().filter(|_| !self.is_finished)?;
         let (position, bound) = (self.position, &self.bound);
         let record =
             records.next_if(|offset, timestamp| offset >= position && !bound.excludes(offset, timestamp))?;
-        self.passed(Offset(record.offset.0 + 1));
-        Some(self.consumed(record))
+        self.advance_to(Offset(record.offset.0 + 1));
+        Some(self.to_consumed_record(record))
     }
 
-    pub(super) fn next(&mut self) -> Next {
+    pub(super) fn next(&mut self) -> CursorStep {
         while !self.is_finished {
             let Some((records, offsets)) = &mut self.records else {
-                if self.is_end(self.position) {
+                if self.is_at_or_past_end(self.position) {
                     self.is_finished = true;
                     break;
                 }
                 if self.frames.is_empty() {
-                    return Next::SliceNeeded { used: std::mem::take(&mut self.slice_len) };
+                    return CursorStep::SliceNeeded { used: std::mem::take(&mut self.slice_len) };
                 }
                 match self.open_frame() {
                     Ok(None) => continue,
@@ -192,30 +197,30 @@ impl Cursor {
                         self.is_finished = true;
                         break;
                     }
-                    self.passed(Offset(record.offset.0 + 1));
-                    return Next::Record(self.consumed(record));
+                    self.advance_to(Offset(record.offset.0 + 1));
+                    return CursorStep::Record(self.to_consumed_record(record));
                 }
                 Some(Err(error)) => {
                     let offsets = offsets.clone();
-                    return self.skip(offsets, &error);
+                    return self.skip_unreadable(offsets, &error);
                 }
                 None => {
                     let end = self.position.max(offsets.end);
-                    self.passed(end);
+                    self.advance_to(end);
                     self.records = None;
                 }
             }
         }
-        Next::Finished
+        CursorStep::Finished
     }
 
     /// Advances the position within the open frame.
-    fn passed(&mut self, position: Offset) {
+    fn advance_to(&mut self, position: Offset) {
         (self.position, self.last_epoch) = (position, Some(self.frame_epoch));
     }
 
     /// Opens the next frame. Returns `Some` if its records are unreadable.
-    fn open_frame(&mut self) -> Result<Option<Next>, String> {
+    fn open_frame(&mut self) -> Result<Option<CursorStep>, String> {
         let frame = FrameHeader::parse(&self.frames).map_err(|error| error.to_string())?;
         self.frames.advance(HEADER_LEN);
         let batch = self.frames.split_to(frame.batch_len as usize);
@@ -226,27 +231,27 @@ impl Cursor {
         let header = BatchHeader::parse(&batch).map_err(|error| error.to_string())?;
         // Skips transaction markers.
         if header.is_control {
-            self.passed(frame.next_offset());
+            self.advance_to(frame.next_offset());
             return Ok(None);
         }
         let offsets = frame.base_offset..frame.next_offset();
         match Records::open(&header, &batch) {
             Ok(records) => self.records = Some((records, offsets)),
-            Err(error) => return Ok(Some(self.skip(offsets, &error))),
+            Err(error) => return Ok(Some(self.skip_unreadable(offsets, &error))),
         }
         Ok(None)
     }
 
     /// Skips the unreadable rest of a batch, unless the bound lies before it.
-    fn skip(&mut self, offsets: Range<Offset>, error: &RecordsError) -> Next {
+    fn skip_unreadable(&mut self, offsets: Range<Offset>, error: &RecordsError) -> CursorStep {
         self.records = None;
         let unread = self.position.max(offsets.start);
-        if unread < offsets.end && self.is_end(unread) {
+        if unread < offsets.end && self.is_at_or_past_end(unread) {
             self.is_finished = true;
-            return Next::Finished;
+            return CursorStep::Finished;
         }
-        self.passed(offsets.end);
-        Next::Unreadable(ConsumeError::UnreadableBatch {
+        self.advance_to(offsets.end);
+        CursorStep::Unreadable(ConsumeError::UnreadableBatch {
             topic: Arc::clone(&self.topic),
             partition: self.partition,
             base_offset: offsets.start,
@@ -255,9 +260,9 @@ impl Cursor {
         })
     }
 
-    fn fail(&mut self, why: String) -> Next {
+    fn fail(&mut self, why: String) -> CursorStep {
         self.is_finished = true;
-        Next::Failed(ConsumeError::CorruptFrame {
+        CursorStep::Failed(ConsumeError::CorruptFrame {
             topic: Arc::clone(&self.topic),
             partition: self.partition,
             offset: self.position,
@@ -266,7 +271,7 @@ impl Cursor {
     }
 
     #[inline(always)]
-    fn consumed(&self, record: RecordView) -> ConsumedRecord {
+    fn to_consumed_record(&self, record: RecordView) -> ConsumedRecord {
         ConsumedRecord {
             topic: Arc::clone(&self.topic),
             partition: self.partition,
@@ -282,12 +287,12 @@ impl Cursor {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::fixtures::{id, sealed};
+    use crate::fixtures::{seal_frame, test_partition};
     use quire_protocol::batch::{BatchBuilder, Compactable, Compression, Record};
     use quire_protocol::frame::{Chain, FrameSeed};
 
     /// One slice of frames of three records each, from `base` on, whose timestamps are their offsets.
-    pub(in crate::consumer) fn slice(base: u64, frames: u64, compression: Compression) -> Slice {
+    pub(in crate::consumer) fn test_slice(base: u64, frames: u64, compression: Compression) -> Slice {
         let mut bytes = Vec::new();
         for number in 0..frames {
             let mut builder = BatchBuilder::new(compression);
@@ -300,7 +305,7 @@ pub(super) mod tests {
                 };
                 builder.push(&record, Timestamp(0)).expect("it fits");
             }
-            bytes.extend(sealed(0, first, &Chain::START, builder).0);
+            bytes.extend(seal_frame(0, first, &Chain::START, builder).0);
         }
         Slice {
             frames: bytes.into(),
@@ -310,16 +315,16 @@ pub(super) mod tests {
         }
     }
 
-    fn cursor(position: u64, bound: Bound) -> Cursor {
+    fn test_cursor(position: u64, bound: StopBound) -> Cursor {
         Cursor::new("t".into(), PartitionIndex(0), Offset(position), bound)
     }
 
     /// Returns the offsets of all available records, and the result that followed them.
-    fn drain(cursor: &mut Cursor) -> (Vec<u64>, Next) {
+    fn drain_offsets(cursor: &mut Cursor) -> (Vec<u64>, CursorStep) {
         let mut offsets = Vec::new();
         loop {
-            match cursor.next_of_frame().map_or_else(|| cursor.next(), Next::Record) {
-                Next::Record(record) => {
+            match cursor.next_in_frame().map_or_else(|| cursor.next(), CursorStep::Record) {
+                CursorStep::Record(record) => {
                     assert_eq!(record.value.as_deref(), Some(record.offset.to_string().as_bytes()));
                     offsets.push(record.offset.0);
                 }
@@ -331,22 +336,22 @@ pub(super) mod tests {
     #[test]
     fn records_before_the_start_are_skipped() {
         for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {
-            let mut cursor = cursor(4, Bound::default());
-            assert!(matches!(cursor.next(), Next::SliceNeeded { used: 0 }));
-            let slice = slice(0, 3, compression);
+            let mut cursor = test_cursor(4, StopBound::default());
+            assert!(matches!(cursor.next(), CursorStep::SliceNeeded { used: 0 }));
+            let slice = test_slice(0, 3, compression);
             let length = slice.frames.len();
-            cursor.load(slice);
-            let (offsets, then) = drain(&mut cursor);
+            cursor.load_slice(slice);
+            let (offsets, then) = drain_offsets(&mut cursor);
             assert_eq!(offsets, [4, 5, 6, 7, 8]);
-            assert!(matches!(then, Next::SliceNeeded { used } if used == length));
-            assert!(matches!(cursor.next(), Next::SliceNeeded { used: 0 }), "memory is returned once");
+            assert!(matches!(then, CursorStep::SliceNeeded { used } if used == length));
+            assert!(matches!(cursor.next(), CursorStep::SliceNeeded { used: 0 }), "memory is returned once");
             assert_eq!(cursor.position(), Offset(9));
         }
     }
 
     /// Compacts each frame of the slice to the records that `is_kept` selects.
-    pub(in crate::consumer) fn compacted(slice: Slice, is_kept: impl Fn(u32) -> bool) -> Slice {
-        let seed = FrameSeed::new(id(0));
+    pub(in crate::consumer) fn compact_slice(slice: Slice, is_kept: impl Fn(u32) -> bool) -> Slice {
+        let seed = FrameSeed::new(test_partition(0));
         let (mut rest, mut frames) = (slice.frames.clone(), Vec::new());
         while !rest.is_empty() {
             let frame = FrameHeader::parse(&rest).expect("whole frames");
@@ -364,50 +369,53 @@ pub(super) mod tests {
     #[test]
     fn records_that_compaction_left_keep_their_offsets() {
         for compression in [Compression::None, Compression::Lz4, Compression::Zstd] {
-            let mut cursor = cursor(1, Bound::default());
-            cursor.load(compacted(slice(0, 3, compression), |delta| delta == 1));
-            assert_eq!(drain(&mut cursor).0, [1, 4, 7]);
+            let mut cursor = test_cursor(1, StopBound::default());
+            cursor.load_slice(compact_slice(test_slice(0, 3, compression), |delta| delta == 1));
+            assert_eq!(drain_offsets(&mut cursor).0, [1, 4, 7]);
             assert_eq!(cursor.position(), Offset(9));
-            cursor.load(compacted(slice(9, 2, compression), |_| false));
-            assert_eq!(drain(&mut cursor).0, Vec::<u64>::new());
+            cursor.load_slice(compact_slice(test_slice(9, 2, compression), |_| false));
+            assert_eq!(drain_offsets(&mut cursor).0, Vec::<u64>::new());
             assert_eq!(cursor.position(), Offset(15), "what is gone is passed");
         }
-        let mut cursor = cursor(0, Bound { end: Some(Offset(5)), time: None });
-        cursor.load(compacted(slice(0, 3, Compression::None), |delta| delta == 0));
-        let (offsets, then) = drain(&mut cursor);
+        let mut cursor = test_cursor(0, StopBound { end: Some(Offset(5)), time: None });
+        cursor.load_slice(compact_slice(test_slice(0, 3, Compression::None), |delta| delta == 0));
+        let (offsets, then) = drain_offsets(&mut cursor);
         assert_eq!(offsets, [0, 3]);
-        assert!(matches!(then, Next::Finished), "5 is gone, and what comes behind it is not asked for");
+        assert!(matches!(then, CursorStep::Finished), "5 is gone, and what comes behind it is not asked for");
     }
 
     #[test]
     fn it_stops_before_its_end_and_before_its_time() {
         let bounds = [
-            (Bound { end: Some(Offset(5)), time: None }, 5),
-            (Bound { end: None, time: Some(Timestamp(7)) }, 7),
-            (Bound { end: Some(Offset(6)), time: Some(Timestamp(100)) }, 6),
+            (StopBound { end: Some(Offset(5)), time: None }, 5),
+            (StopBound { end: None, time: Some(Timestamp(7)) }, 7),
+            (StopBound { end: Some(Offset(6)), time: Some(Timestamp(100)) }, 6),
         ];
         for (bound, stop) in bounds {
-            let mut cursor = cursor(0, bound);
-            cursor.load(slice(0, 3, Compression::None));
-            let (offsets, then) = drain(&mut cursor);
+            let mut cursor = test_cursor(0, bound);
+            cursor.load_slice(test_slice(0, 3, Compression::None));
+            let (offsets, then) = drain_offsets(&mut cursor);
             assert_eq!(offsets, (0..stop).collect::<Vec<_>>());
-            assert!(matches!(then, Next::Finished) && cursor.is_finished(), "{bound:?}");
+            assert!(matches!(then, CursorStep::Finished) && cursor.is_finished(), "{bound:?}");
         }
     }
 
     #[test]
     fn cursor_at_its_end_is_finished() {
-        assert!(matches!(cursor(5, Bound { end: Some(Offset(5)), time: None }).next(), Next::Finished));
+        assert!(matches!(
+            test_cursor(5, StopBound { end: Some(Offset(5)), time: None }).next(),
+            CursorStep::Finished
+        ));
     }
 
     #[test]
     fn a_restart_forgets_what_was_loaded() {
-        let mut cursor = cursor(0, Bound::default());
-        cursor.load(slice(0, 3, Compression::None));
+        let mut cursor = test_cursor(0, StopBound::default());
+        cursor.load_slice(test_slice(0, 3, Compression::None));
         cursor.next();
         cursor.restart(Offset(7).into(), 1);
-        assert!(matches!(cursor.next(), Next::SliceNeeded { used: 0 }));
-        cursor.load(slice(6, 1, Compression::None));
-        assert_eq!(drain(&mut cursor).0, [7, 8]);
+        assert!(matches!(cursor.next(), CursorStep::SliceNeeded { used: 0 }));
+        cursor.load_slice(test_slice(6, 1, Compression::None));
+        assert_eq!(drain_offsets(&mut cursor).0, [7, 8]);
     }
 }

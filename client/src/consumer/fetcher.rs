@@ -11,7 +11,7 @@ use quire_protocol::stream::{Answer, ConsumeHeader, Diverging, Failure, Opened, 
 use quire_protocol::{BrokerId, ErrorCode, Offset, PartitionIndex};
 use tokio::time::{sleep_until, timeout};
 
-use crate::answers::{self, AnswerStream, Refused};
+use crate::answers::{self, Refused, ResponseStream};
 use crate::client::Client;
 use crate::connection::Connection;
 use crate::error::Error;
@@ -21,10 +21,10 @@ use crate::retry::{Jitter, Retry};
 use crate::streams::StreamPermit;
 
 use super::ConsumeError;
-use super::buffer::{FetchBuffers, Generation, Status};
+use super::buffer::{FetchBuffers, FetchStatus, Generation};
 use super::credit::Credit;
 use super::frames::FrameReader;
-use super::history::Reached;
+use super::history::ReadPosition;
 use super::leader_check::{CheckEvent, CheckPolicy, CheckResult, LeaderCheck};
 use super::near::{self, ReplicaSelector, Replicas};
 
@@ -33,12 +33,12 @@ const CREDIT_BYTES_WAITING_MAX: usize = 4096;
 
 /// If the log ends before the reader's position, either the leader is stale or committed records were lost.
 /// The reader assumes a stale leader for this long, while no other broker confirms the leader.
-const BEYOND_END_TIME_MAX: Duration = Duration::from_secs(15);
+const PAST_LOG_END_WAIT_MAX: Duration = Duration::from_secs(15);
 /// The same limit once another broker confirms the leader: many times the metadata's propagation delay.
-const BEYOND_END_TIME_MIN: Duration = Duration::from_secs(1);
+const PAST_LOG_END_WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// Rewinds without backoff after a divergence. A few find the common offset, unless a broker is faulty.
-const STEPS_BACK_AT_ONCE: u32 = 4;
+const REWINDS_WITHOUT_BACKOFF: u32 = 4;
 
 pub(super) struct Fetcher {
     pub client: Client,
@@ -62,7 +62,7 @@ pub(super) struct Fetcher {
 }
 
 /// The progress of one request.
-struct Progress {
+struct FetchProgress {
     generation: Generation,
     start: Start,
     reader: Option<FrameReader>,
@@ -79,7 +79,7 @@ struct Progress {
 }
 
 /// Why reading stopped.
-enum Stop {
+enum StopReason {
     /// Another request arrived.
     Superseded,
     /// Everything up to the end was read.
@@ -101,7 +101,7 @@ enum Stop {
 struct ConsumeStream {
     connection: Arc<Connection>,
     send: SendStream,
-    answers: AnswerStream,
+    answers: ResponseStream,
     /// Credit messages that wait to be written.
     outgoing: Vec<u8>,
     _permit: StreamPermit,
@@ -114,15 +114,15 @@ impl Fetcher {
             let request = self.buffers.request(self.slot);
             match request.start {
                 Some(start) => self.serve(request.generation, start).await,
-                None => self.buffers.request_changed(self.slot).await,
+                None => self.buffers.wait_for_request(self.slot).await,
             }
         }
     }
 
     /// Reads for one request, until the next one arrives.
     async fn serve(&mut self, generation: Generation, start: Start) {
-        let mut progress = Progress::new(generation, start, self.share);
-        progress.resume(self.seed());
+        let mut progress = FetchProgress::new(generation, start, self.share);
+        progress.resume(self.frame_seed());
         let backoff = self.client.brokers().config().backoff;
         let mut retry = Retry::new(backoff, Jitter::from_entropy());
         let (mut lost_since, mut beyond_since): (Option<Instant>, Option<Instant>) = (None, None);
@@ -135,9 +135,9 @@ impl Fetcher {
                 reader.restart();
             }
             let stop = match stop {
-                Stop::Failed(error) | Stop::BeyondEnd(error) if self.is_near => {
+                StopReason::Failed(error) | StopReason::BeyondEnd(error) if self.is_near => {
                     tracing::info!(topic = %self.topic.name, partition = %self.partition, %error, "the replica in this rack failed");
-                    Stop::Lost(Error::ConnectionLost {
+                    StopReason::Lost(Error::ConnectionLost {
                         address: "the near replica".into(),
                         why: error.to_string(),
                     })
@@ -148,25 +148,25 @@ impl Fetcher {
             // slow.
             let lasted = progress.opened_at.take().map_or(Duration::ZERO, |at| at.elapsed());
             if let Some(near) = self.near.as_mut().filter(|_| self.is_near) {
-                near.served(lasted);
+                near.reset_backoff_if_stable(lasted);
             }
             let lasted = lasted >= backoff.longest;
             if lasted || progress.position() != before {
                 (lost_since, beyond_since) = (None, None);
-                if !matches!(stop, Stop::Diverged(_)) {
+                if !matches!(stop, StopReason::Diverged(_)) {
                     retry.succeeded();
                 }
             }
             let lost_for = |since: &mut Option<Instant>| since.get_or_insert_with(Instant::now).elapsed();
             let (error, may_wait) = match stop {
-                Stop::Superseded => return,
-                Stop::Moved => continue,
-                Stop::Diverged(_) if steps_back < STEPS_BACK_AT_ONCE => {
+                StopReason::Superseded => return,
+                StopReason::Moved => continue,
+                StopReason::Diverged(_) if steps_back < REWINDS_WITHOUT_BACKOFF => {
                     steps_back += 1;
                     continue;
                 }
-                Stop::Diverged(error) => (error, true),
-                Stop::NoFreeStream(error) => {
+                StopReason::Diverged(error) => (error, true),
+                StopReason::NoFreeStream(error) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         let (topic, partition) = (&self.topic.name, self.partition);
                         tracing::warn!(%topic, %partition, %error, "a partition waits for a stream to its broker");
@@ -174,51 +174,51 @@ impl Fetcher {
                     (error.into(), true)
                 }
                 // The leader is tried at once.
-                Stop::Lost(_) if self.is_near => {
+                StopReason::Lost(_) if self.is_near => {
                     lost_for(&mut lost_since);
-                    self.near_failed();
+                    self.on_follower_failed();
                     continue;
                 }
-                Stop::Ended => {
-                    self.finish(Status::Ended, generation).await;
+                StopReason::Ended => {
+                    self.finish(FetchStatus::Ended, generation).await;
                     return;
                 }
-                Stop::Failed(error) => (error, false),
-                Stop::Lost(error) => (error.into(), lost_for(&mut lost_since) < self.retry_timeout),
-                Stop::BeyondEnd(error) => {
+                StopReason::Failed(error) => (error, false),
+                StopReason::Lost(error) => (error.into(), lost_for(&mut lost_since) < self.retry_timeout),
+                StopReason::BeyondEnd(error) => {
                     // Other brokers are asked for the leader before each attempt.
                     lost_for(&mut lost_since);
-                    let time_max = match self.topic.is_leader_named_by_another(self.partition) {
-                        true => BEYOND_END_TIME_MIN,
-                        false => BEYOND_END_TIME_MAX,
+                    let time_max = match self.topic.is_leader_confirmed(self.partition) {
+                        true => PAST_LOG_END_WAIT_MIN,
+                        false => PAST_LOG_END_WAIT_MAX,
                     };
                     (error, lost_for(&mut beyond_since) < time_max.min(self.retry_timeout))
                 }
             };
             if !may_wait {
-                self.finish(Status::Failed(error), generation).await;
+                self.finish(FetchStatus::Failed(error), generation).await;
                 return;
             }
             tracing::debug!(topic = %self.topic.name, partition = %self.partition, %error, "reading again");
-            if !self.pause(retry.failed(Instant::now()), generation).await {
+            if !self.back_off_until(retry.failed(Instant::now()), generation).await {
                 return;
             }
         }
     }
 
     /// Reports how reading ended, and waits for the next request.
-    async fn finish(&self, status: Status, generation: Generation) {
+    async fn finish(&self, status: FetchStatus, generation: Generation) {
         self.buffers.set_status(self.slot, generation, status);
         while self.buffers.request(self.slot).generation == generation {
-            self.buffers.request_changed(self.slot).await;
+            self.buffers.wait_for_request(self.slot).await;
         }
     }
 
     /// Waits. Returns whether the request is still current.
-    async fn pause(&self, until: Instant, generation: Generation) -> bool {
+    async fn back_off_until(&self, until: Instant, generation: Generation) -> bool {
         let superseded = async {
             while self.buffers.request(self.slot).generation == generation {
-                self.buffers.request_changed(self.slot).await;
+                self.buffers.wait_for_request(self.slot).await;
             }
         };
         tokio::select! {
@@ -228,52 +228,56 @@ impl Fetcher {
     }
 
     /// Opens a stream, and reads it to its end.
-    async fn read(&mut self, progress: &mut Progress, is_stale: bool) -> Stop {
+    async fn read(&mut self, progress: &mut FetchProgress, is_stale: bool) -> StopReason {
         self.note_released(progress);
         let after = self.client.brokers().config().request_timeout;
         let opened = match timeout(after, self.open(progress, is_stale)).await {
             Ok(opened) => opened,
             Err(_) => {
                 let address = format!("the leader of \"{}\", partition {}", self.topic.name, self.partition);
-                return Stop::Lost(Error::TimedOut { address, what: "opening a consume stream", after });
+                return StopReason::Lost(Error::TimedOut {
+                    address,
+                    what: "opening a consume stream",
+                    after,
+                });
             }
         };
         let (mut stream, opened) = match opened {
             Ok(Ok(opened)) => opened,
-            Ok(Err(Refused::Failure(failure))) => return self.failed(progress, failure),
+            Ok(Err(Refused::Failure(failure))) => return self.on_failure(progress, failure),
             Ok(Err(Refused::Diverging(diverging))) => return self.on_diverging(progress, &diverging),
-            Err(error) if error.is_retriable() => return Stop::Lost(error),
+            Err(error) if error.is_retriable() => return StopReason::Lost(error),
             Err(error @ Error::TooManyPartitions { .. }) if self.waits_for_stream => {
-                return Stop::NoFreeStream(error);
+                return StopReason::NoFreeStream(error);
             }
-            Err(error) => return Stop::Failed(error.into()),
+            Err(error) => return StopReason::Failed(error.into()),
         };
         if let Some((from, reader)) = progress.diverged_from.zip(progress.reader.as_ref()) {
             stream.answers.stop();
-            return Stop::Failed(self.truncated(from, reader.reached()));
+            return StopReason::Failed(self.truncated_error(from, reader.reached()));
         }
-        if self.opened(progress, &opened) {
+        if self.on_opened(progress, &opened) {
             stream.answers.stop();
-            return Stop::Ended;
+            return StopReason::Ended;
         }
         self.buffers.set_source(self.slot, Some(stream.broker()));
         let mut leader_check = LeaderCheck::new(Instant::now(), self.check_policy());
         loop {
-            if let Some(stop) = self.apply(progress, &mut stream) {
+            if let Some(stop) = self.process_received(progress, &mut stream) {
                 stream.answers.stop();
                 return stop;
             }
             tokio::select! {
-                exchanged = stream.exchange(&self.buffers, self.slot) => match exchanged {
-                    Err(error) => return Stop::Lost(error),
-                    Ok(Woken::Received) => leader_check.received(),
-                    Ok(Woken::Otherwise) => {}
+                exchanged = stream.wait_for_input(&self.buffers, self.slot) => match exchanged {
+                    Err(error) => return StopReason::Lost(error),
+                    Ok(WakeReason::Received) => leader_check.received(),
+                    Ok(WakeReason::Otherwise) => {}
                 },
                 event = leader_check.next() => match event {
-                    CheckEvent::Due => leader_check.check(after, self.check()),
-                    CheckEvent::Done(Some(seen)) if self.is_elsewhere(&seen, stream.broker()) => {
+                    CheckEvent::Due => leader_check.check(after, self.check_leader()),
+                    CheckEvent::Done(Some(seen)) if self.prefers_other_replica(&seen, stream.broker()) => {
                         stream.answers.stop();
-                        return Stop::Moved;
+                        return StopReason::Moved;
                     }
                     CheckEvent::Done(_) => {}
                 },
@@ -290,13 +294,13 @@ impl Fetcher {
     }
 
     /// Asks other brokers for the topic, and for the racks of the brokers if they matter.
-    fn check(&self) -> impl Future<Output = Result<CheckResult, Error>> + Send + 'static {
+    fn check_leader(&self) -> impl Future<Output = Result<CheckResult, Error>> + Send + 'static {
         let (client, known, partition) = (self.client.clone(), Arc::clone(&self.topic), self.partition);
         let wants_racks = self.near.is_some();
         async move {
-            let topic = refreshed(&client, &known, partition).await?;
+            let topic = refresh_topic(&client, &known, partition).await?;
             let racks = match wants_racks {
-                true => Some(client.metadata().racks(near::CHECK_INTERVAL).await?),
+                true => Some(client.metadata().racks(near::RESELECT_INTERVAL).await?),
                 false => None,
             };
             Ok(CheckResult { topic, racks })
@@ -304,15 +308,15 @@ impl Fetcher {
     }
 
     /// Whether another replica is preferred to the one of this broker.
-    fn is_elsewhere(&mut self, seen: &CheckResult, reads_from: BrokerId) -> bool {
+    fn prefers_other_replica(&mut self, seen: &CheckResult, reads_from: BrokerId) -> bool {
         self.topic = Arc::clone(&seen.topic);
-        let near = seen.racks.as_ref().and_then(|racks| self.choose(racks));
+        let near = seen.racks.as_ref().and_then(|racks| self.choose_replica(racks));
         let leader = self.topic.leadership(self.partition).and_then(|leadership| leadership.leader);
         near.or(leader).is_some_and(|broker| broker != reads_from)
     }
 
     /// Returns the replica in the same rack to read from; `None`: the leader.
-    fn choose(&self, racks: &Racks) -> Option<BrokerId> {
+    fn choose_replica(&self, racks: &Racks) -> Option<BrokerId> {
         let replicas = Replicas {
             partition: self.partition,
             leader: self.topic.leadership(self.partition).and_then(|leadership| leadership.leader),
@@ -322,7 +326,7 @@ impl Fetcher {
         self.near.as_ref().and_then(|near| near.choose(Instant::now(), &replicas))
     }
 
-    fn near_failed(&mut self) {
+    fn on_follower_failed(&mut self) {
         if let Some(near) = &mut self.near {
             near.failed(Instant::now());
         }
@@ -330,15 +334,15 @@ impl Fetcher {
 
     async fn open(
         &mut self,
-        progress: &mut Progress,
+        progress: &mut FetchProgress,
         is_stale: bool,
     ) -> Result<Result<(ConsumeStream, Opened), Refused>, Error> {
         self.is_near = false;
         if is_stale {
-            self.refresh().await?;
+            self.refresh_metadata().await?;
         }
         let near = match self.near {
-            Some(_) => self.choose(&*self.client.metadata().racks(near::CHECK_INTERVAL).await?),
+            Some(_) => self.choose_replica(&*self.client.metadata().racks(near::RESELECT_INTERVAL).await?),
             None => None,
         };
         self.is_near = near.is_some();
@@ -350,20 +354,20 @@ impl Fetcher {
             self.open_at(progress, connection).await
         };
         // Uses a short timeout, so that there is time left to try the leader.
-        let after = near::OPENING_TIME_MAX;
+        let after = near::FOLLOWER_OPEN_TIMEOUT;
         let (address, what) = (format!("broker {broker}"), "opening a consume stream");
         timeout(after, opening).await.unwrap_or(Err(Error::TimedOut { address, what, after }))
     }
 
     async fn open_at_leader(
         &mut self,
-        progress: &mut Progress,
+        progress: &mut FetchProgress,
     ) -> Result<Result<(ConsumeStream, Opened), Refused>, Error> {
         loop {
             // A leader that was killed does not respond, and another broker may lead meanwhile.
             let (client, topic) = (self.client.clone(), Arc::clone(&self.topic));
-            let waiting = Arc::new(leadership::Progress::waiting());
-            let moved = leadership::has_moved(client, topic, self.partition, waiting);
+            let waiting = Arc::new(leadership::StreamActivity::waiting());
+            let moved = leadership::watch_leader_change(client, topic, self.partition, waiting);
             let opening = async {
                 let connection = self.client.metadata().leader(&self.topic, self.partition).await?;
                 self.open_at(progress, connection).await
@@ -372,16 +376,16 @@ impl Fetcher {
                 opened = opening => return opened,
                 _ = moved => {}
             }
-            self.refresh().await?;
+            self.refresh_metadata().await?;
         }
     }
 
     async fn open_at(
         &self,
-        progress: &mut Progress,
+        progress: &mut FetchProgress,
         connection: Arc<Connection>,
     ) -> Result<Result<(ConsumeStream, Opened), Refused>, Error> {
-        let permit = connection.stream_for_consuming().await?;
+        let permit = connection.acquire_consume_permit().await?;
         let start = progress.reader.as_ref().map_or(progress.start, |reader| reader.reached().start());
         loop {
             let start = match start {
@@ -391,7 +395,7 @@ impl Fetcher {
                 start => start,
             };
             let partition = self.topic.partition(self.partition);
-            let header = ConsumeHeader { partition, start, credit: progress.credit.open() };
+            let header = ConsumeHeader { partition, start, credit: progress.credit.initial_credit() };
             let mut bytes = header.prefix().to_vec();
             header.encode(&mut bytes);
             let opened = answers::open(&connection, &bytes).await?;
@@ -407,19 +411,19 @@ impl Fetcher {
         }
     }
 
-    async fn refresh(&mut self) -> Result<(), Error> {
-        self.topic = refreshed(&self.client, &self.topic, self.partition).await?;
+    async fn refresh_metadata(&mut self) -> Result<(), Error> {
+        self.topic = refresh_topic(&self.client, &self.topic, self.partition).await?;
         Ok(())
     }
 
-    fn seed(&self) -> FrameSeed {
+    fn frame_seed(&self) -> FrameSeed {
         FrameSeed::new(self.topic.partition(self.partition))
     }
 
     /// Returns whether there is nothing to read before the end.
-    fn opened(&self, progress: &mut Progress, opened: &Opened) -> bool {
+    fn on_opened(&self, progress: &mut FetchProgress, opened: &Opened) -> bool {
         self.note_high_watermark(opened.high_watermark);
-        if progress.opened(self.seed(), opened, self.end) {
+        if progress.on_opened(self.frame_seed(), opened, self.end) {
             return true;
         }
         self.note_position(progress);
@@ -427,26 +431,30 @@ impl Fetcher {
     }
 
     /// Handles what was received, and grants credit for what was used.
-    fn apply(&self, progress: &mut Progress, stream: &mut ConsumeStream) -> Option<Stop> {
+    fn process_received(
+        &self,
+        progress: &mut FetchProgress,
+        stream: &mut ConsumeStream,
+    ) -> Option<StopReason> {
         if self.buffers.request(self.slot).generation != progress.generation {
-            return Some(Stop::Superseded);
+            return Some(StopReason::Superseded);
         }
         if let Some(stop) = self.take_frames(progress, stream) {
             return Some(stop);
         }
         self.note_released(progress);
-        if let Some(grant) = progress.credit.grant() {
+        if let Some(grant) = progress.credit.take_grant() {
             stream.outgoing.extend_from_slice(&grant.to_le_bytes());
         }
         if stream.outgoing.len() > CREDIT_BYTES_WAITING_MAX {
-            return Some(Stop::Lost(
-                stream.connection.stream_lost("the broker does not read flow-control credit"),
+            return Some(StopReason::Lost(
+                stream.connection.stream_lost_error("the broker does not read flow-control credit"),
             ));
         }
         None
     }
 
-    fn take_frames(&self, progress: &mut Progress, stream: &mut ConsumeStream) -> Option<Stop> {
+    fn take_frames(&self, progress: &mut FetchProgress, stream: &mut ConsumeStream) -> Option<StopReason> {
         loop {
             if let Some(stop) = self.take_slices(progress, stream) {
                 return Some(stop);
@@ -454,42 +462,44 @@ impl Fetcher {
             if progress.reader.as_ref().is_some_and(|reader| !reader.is_drained()) {
                 return None;
             }
-            match stream.answers.inbox.answer() {
+            match stream.answers.inbox.next_message() {
                 Ok(None) => return None,
                 Ok(Some(Answer::Frames(frames))) => {
                     self.note_high_watermark(frames.high_watermark);
-                    let announced = progress.reader.as_mut().map(|r| r.announce(frames.length as usize));
+                    let announced = progress.reader.as_mut().map(|r| r.expect_bytes(frames.length as usize));
                     if let Some(Err(why)) = announced {
-                        return Some(Stop::Failed(stream.connection.protocol(why).into()));
+                        return Some(StopReason::Failed(stream.connection.protocol_error(why).into()));
                     }
                     progress.high_watermark = frames.high_watermark;
                     self.note_position(progress);
                 }
-                Ok(Some(Answer::Failure(failure))) => return Some(self.failed(progress, failure)),
+                Ok(Some(Answer::Failure(failure))) => return Some(self.on_failure(progress, failure)),
                 Ok(Some(_)) => {
-                    let error = stream.connection.protocol("it sent an unexpected message");
-                    return Some(Stop::Failed(error.into()));
+                    let error = stream.connection.protocol_error("it sent an unexpected message");
+                    return Some(StopReason::Failed(error.into()));
                 }
-                Err(error) => return Some(Stop::Failed(stream.connection.protocol(error).into())),
+                Err(error) => {
+                    return Some(StopReason::Failed(stream.connection.protocol_error(error).into()));
+                }
             }
         }
     }
 
-    fn take_slices(&self, progress: &mut Progress, stream: &mut ConsumeStream) -> Option<Stop> {
+    fn take_slices(&self, progress: &mut FetchProgress, stream: &mut ConsumeStream) -> Option<StopReason> {
         loop {
             let reader = progress.reader.as_mut()?;
             let slice = match reader.receive(&mut stream.answers.inbox) {
                 Ok(Some(slice)) => slice,
                 Ok(None) => return None,
-                Err(why) => return Some(Stop::Failed(self.corrupt(reader.next_offset(), why))),
+                Err(why) => return Some(StopReason::Failed(self.corrupt_error(reader.next_offset(), why))),
             };
             progress.credit.received(slice.frames.len());
             let is_end = self.end.is_some_and(|end| slice.next_offset >= end);
             if !self.buffers.put(self.slot, progress.generation, slice) {
-                return Some(Stop::Superseded);
+                return Some(StopReason::Superseded);
             }
             if is_end {
-                return Some(Stop::Ended);
+                return Some(StopReason::Ended);
             }
             self.note_position(progress);
         }
@@ -502,16 +512,16 @@ impl Fetcher {
     }
 
     /// Reports to the consumer whether everything up to the high watermark has been read.
-    fn note_position(&self, progress: &mut Progress) {
+    fn note_position(&self, progress: &mut FetchProgress) {
         let is_caught_up = progress.position().is_some_and(|position| position >= progress.high_watermark);
         if is_caught_up != progress.is_caught_up {
             progress.is_caught_up = is_caught_up;
-            let status = if is_caught_up { Status::CaughtUp } else { Status::Reading };
+            let status = if is_caught_up { FetchStatus::CaughtUp } else { FetchStatus::Reading };
             self.buffers.set_status(self.slot, progress.generation, status);
         }
     }
 
-    fn note_released(&self, progress: &mut Progress) {
+    fn note_released(&self, progress: &mut FetchProgress) {
         let request = self.buffers.request(self.slot);
         if request.generation == progress.generation {
             progress.credit.released(request.released - progress.released);
@@ -519,7 +529,7 @@ impl Fetcher {
         }
     }
 
-    fn failed(&self, progress: &Progress, failure: Failure) -> Stop {
+    fn on_failure(&self, progress: &FetchProgress, failure: Failure) -> StopReason {
         let (code, log_start, high_watermark) = (failure.code, failure.log_start, failure.high_watermark);
         match code {
             ErrorCode::OffsetOutOfRange => {
@@ -533,24 +543,24 @@ impl Fetcher {
                 // The position was committed once, so this leader may be stale and another may have more
                 // records.
                 match offset > high_watermark && self.topic.has_followers(partition) {
-                    true => Stop::BeyondEnd(error),
-                    false => Stop::Failed(error),
+                    true => StopReason::BeyondEnd(error),
+                    false => StopReason::Failed(error),
                 }
             }
             // The next metadata refresh shows whether the topic was deleted.
             ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
-                Stop::Lost(answers::failure_error(failure))
+                StopReason::Lost(answers::failure_to_error(failure))
             }
-            code if code.is_retriable() => Stop::Lost(answers::failure_error(failure)),
-            _ => Stop::Failed(answers::failure_error(failure).into()),
+            code if code.is_retriable() => StopReason::Lost(answers::failure_to_error(failure)),
+            _ => StopReason::Failed(answers::failure_to_error(failure).into()),
         }
     }
 
     /// Rewinds the reader after the broker reported a divergence.
-    fn on_diverging(&self, progress: &mut Progress, diverging: &Diverging) -> Stop {
+    fn on_diverging(&self, progress: &mut FetchProgress, diverging: &Diverging) -> StopReason {
         let wrong = |why: &str| {
             let address = format!("the leader of \"{}\", partition {}", self.topic.name, self.partition);
-            Stop::Failed(Error::Protocol { address, why: why.into() }.into())
+            StopReason::Failed(Error::Protocol { address, why: why.into() }.into())
         };
         let Some(reader) = &mut progress.reader else {
             return wrong("it reported a difference from records that were not read");
@@ -558,33 +568,37 @@ impl Fetcher {
         let reached = reader.reached();
         if reader.is_ahead_of(diverging) {
             // The leader may be stale. If other brokers confirm it, its log was restored or truncated.
-            let error = self.truncated(reached.offset, reader.diverges_at(diverging));
+            let error = self.truncated_error(reached.offset, reader.divergence_point(diverging));
             return match self.topic.has_followers(self.partition) {
-                true => Stop::BeyondEnd(error),
-                false => Stop::Failed(error),
+                true => StopReason::BeyondEnd(error),
+                false => StopReason::Failed(error),
             };
         }
         if !reader.rewind(diverging) {
             return wrong("it reported a difference after the last record that was read");
         }
         let from = *progress.diverged_from.get_or_insert(reached.offset);
-        Stop::Diverged(self.truncated(from, reader.reached()))
+        StopReason::Diverged(self.truncated_error(from, reader.reached()))
     }
 
-    fn truncated(&self, offset: Offset, Reached { offset: end, last_epoch }: Reached) -> ConsumeError {
+    fn truncated_error(
+        &self,
+        offset: Offset,
+        ReadPosition { offset: end, last_epoch }: ReadPosition,
+    ) -> ConsumeError {
         let (topic, partition) = (Arc::clone(&self.topic.name), self.partition);
         ConsumeError::Truncated { topic, partition, offset, end, leader_epoch: last_epoch }
     }
 
-    fn corrupt(&self, offset: Offset, why: String) -> ConsumeError {
+    fn corrupt_error(&self, offset: Offset, why: String) -> ConsumeError {
         let topic = Arc::clone(&self.topic.name);
         ConsumeError::CorruptFrame { topic, partition: self.partition, offset, why }
     }
 }
 
-impl Progress {
-    fn new(generation: Generation, start: Start, share: u64) -> Progress {
-        Progress {
+impl FetchProgress {
+    fn new(generation: Generation, start: Start, share: u64) -> FetchProgress {
+        FetchProgress {
             generation,
             start,
             reader: None,
@@ -600,13 +614,13 @@ impl Progress {
     /// Prepares the reader of a request that continues at a known position.
     fn resume(&mut self, seed: FrameSeed) {
         if let Start::After { offset, last_epoch } = self.start {
-            self.reader = Some(FrameReader::after(seed, Reached { offset, last_epoch }));
+            self.reader = Some(FrameReader::after(seed, ReadPosition { offset, last_epoch }));
         }
     }
 
     /// A stream starts at the offset that the broker reports. Returns whether that is at or after `end`: retention may have
     /// removed all records before it.
-    fn opened(&mut self, seed: FrameSeed, opened: &Opened, end: Option<Offset>) -> bool {
+    fn on_opened(&mut self, seed: FrameSeed, opened: &Opened, end: Option<Offset>) -> bool {
         let reader = self.reader.get_or_insert_with(|| FrameReader::new(seed, opened.next_offset));
         let next_offset = reader.next_offset();
         self.opened_at = Some(Instant::now());
@@ -621,7 +635,7 @@ impl Progress {
 }
 
 /// Asks other brokers before the leader. A new topic of the same name is an error: its offsets mean other records.
-async fn refreshed(
+async fn refresh_topic(
     client: &Client,
     known: &TopicMetadata,
     partition: PartitionIndex,
@@ -635,7 +649,7 @@ async fn refreshed(
 }
 
 /// Why a wait ended.
-enum Woken {
+enum WakeReason {
     /// Something was received.
     Received,
     /// Something was written, or the request changed.
@@ -648,7 +662,7 @@ impl ConsumeStream {
     }
 
     /// Waits until something was received or the request changed, and writes credit meanwhile. Cancel-safe.
-    async fn exchange(&mut self, buffers: &FetchBuffers, slot: usize) -> Result<Woken, Error> {
+    async fn wait_for_input(&mut self, buffers: &FetchBuffers, slot: usize) -> Result<WakeReason, Error> {
         let ConsumeStream { connection, send, answers, outgoing, .. } = self;
         let write = async {
             match outgoing.is_empty() {
@@ -658,23 +672,23 @@ impl ConsumeStream {
         };
         tokio::select! {
             received = answers.fill_with_frames() => match received {
-                Ok(true) => Ok(Woken::Received),
-                Ok(false) => Err(connection.stream_lost("the broker ended the stream")),
-                Err(error) => Err(connection.stream_lost(error)),
+                Ok(true) => Ok(WakeReason::Received),
+                Ok(false) => Err(connection.stream_lost_error("the broker ended the stream")),
+                Err(error) => Err(connection.stream_lost_error(error)),
             },
             written = write => match written {
                 Ok(count) => {
                     outgoing.drain(..count);
-                    Ok(Woken::Otherwise)
+                    Ok(WakeReason::Otherwise)
                 }
                 // The broker reports the reason on its side of the stream.
                 Err(quinn::WriteError::Stopped(_)) => {
                     outgoing.clear();
-                    Ok(Woken::Otherwise)
+                    Ok(WakeReason::Otherwise)
                 }
-                Err(error) => Err(connection.stream_lost(error)),
+                Err(error) => Err(connection.stream_lost_error(error)),
             },
-            () = buffers.request_changed(slot) => Ok(Woken::Otherwise),
+            () = buffers.wait_for_request(slot) => Ok(WakeReason::Otherwise),
         }
     }
 }
@@ -700,10 +714,13 @@ mod tests {
         let seed = FrameSeed::new(TopicPartition { topic: TopicId::METADATA, partition: PartitionIndex(0) });
         let end = Some(Offset(100));
         for (next_offset, is_read) in [(99, false), (100, true), (150, true)] {
-            let mut progress = Progress::new(0, Start::Beginning, 1);
-            assert_eq!(progress.opened(seed, &opened_at(next_offset), end), is_read, "from {next_offset}");
+            let mut progress = FetchProgress::new(0, Start::Beginning, 1);
+            assert_eq!(progress.on_opened(seed, &opened_at(next_offset), end), is_read, "from {next_offset}");
             assert_eq!(progress.position(), Some(Offset(next_offset)));
         }
-        assert!(!Progress::new(0, Start::Beginning, 1).opened(seed, &opened_at(150), None), "it follows");
+        assert!(
+            !FetchProgress::new(0, Start::Beginning, 1).on_opened(seed, &opened_at(150), None),
+            "it follows"
+        );
     }
 }

@@ -5,14 +5,14 @@ use quire_protocol::frame::{Chain, FrameHeader, FrameSeed, HEADER_LEN};
 use quire_protocol::stream::Diverging;
 use quire_protocol::{Offset, limits};
 
-use crate::answers::Inbox;
+use crate::answers::ReceiveBuffer;
 
-use super::history::{History, Reached};
+use super::history::{EpochHistory, ReadPosition};
 
 /// Frames are returned in slices of at least this many bytes, unless there are no more. Each slice has its own memory.
 const SLICE_BYTES: usize = 64 * 1024;
 /// Room for a slice of small frames, whose last one exceeds [`SLICE_BYTES`].
-const SLICE_ROOM_BYTES: usize = SLICE_BYTES + SLICE_BYTES / 8;
+const SLICE_CAPACITY_BYTES: usize = SLICE_BYTES + SLICE_BYTES / 8;
 /// Most bytes that may be announced at once: one read of the broker, and a frame that exceeds it.
 const ANNOUNCED_BYTES_MAX: usize = limits::READ_BYTES_MAX + quire_protocol::frame::LEN_MAX;
 
@@ -47,7 +47,7 @@ pub(super) struct FrameReader {
     links: u64,
     /// `next_offset` and `chain` at the end of the last returned slice.
     last_slice_end: (Offset, Option<Chain>),
-    history: History,
+    history: EpochHistory,
 }
 
 impl FrameReader {
@@ -62,33 +62,33 @@ impl FrameReader {
             verified: 0,
             links: 0,
             last_slice_end: (next_offset, None),
-            history: History::default(),
+            history: EpochHistory::default(),
         }
     }
 
     /// Creates a reader that resumes at this position.
-    pub(super) fn after(seed: FrameSeed, reached: Reached) -> FrameReader {
-        FrameReader { history: History::of(reached), ..FrameReader::new(seed, reached.offset) }
+    pub(super) fn after(seed: FrameSeed, reached: ReadPosition) -> FrameReader {
+        FrameReader { history: EpochHistory::of(reached), ..FrameReader::new(seed, reached.offset) }
     }
 
     /// Returns the position up to which it has read.
-    pub(super) fn reached(&self) -> Reached {
-        self.history.reached(self.next_offset)
+    pub(super) fn reached(&self) -> ReadPosition {
+        self.history.position_at(self.next_offset)
     }
 
-    /// As [`History::is_ahead_of`].
+    /// As [`EpochHistory::is_ahead_of`].
     pub(super) fn is_ahead_of(&self, diverging: &Diverging) -> bool {
         self.history.is_ahead_of(diverging)
     }
 
     /// Returns the position where the broker's log diverges from what was read.
-    pub(super) fn diverges_at(&self, diverging: &Diverging) -> Reached {
-        self.history.reached(self.history.diverges_at(diverging))
+    pub(super) fn divergence_point(&self, diverging: &Diverging) -> ReadPosition {
+        self.history.position_at(self.history.divergence_point(diverging))
     }
 
     /// Goes back to where the broker's log diverges from what was read. Returns whether that is before the current position.
     pub(super) fn rewind(&mut self, diverging: &Diverging) -> bool {
-        let end = self.history.diverges_at(diverging);
+        let end = self.history.divergence_point(diverging);
         let was_beyond = end < self.next_offset;
         self.last_slice_end = (end.min(self.next_offset), None);
         self.restart();
@@ -108,7 +108,7 @@ impl FrameReader {
     /// Starts again after a lost stream, at the end of the last slice. The next stream is still verified against the chain.
     pub(super) fn restart(&mut self) {
         (self.next_offset, self.chain) = self.last_slice_end;
-        self.history.cut(self.next_offset);
+        self.history.truncate_at(self.next_offset);
         self.is_first = true;
         self.announced = 0;
         self.buffer.clear();
@@ -117,7 +117,7 @@ impl FrameReader {
     }
 
     /// Expects `length` more bytes of whole frames.
-    pub(super) fn announce(&mut self, length: usize) -> Result<(), String> {
+    pub(super) fn expect_bytes(&mut self, length: usize) -> Result<(), String> {
         if length > ANNOUNCED_BYTES_MAX {
             return Err(format!(
                 "{length} bytes were announced at once, at most {ANNOUNCED_BYTES_MAX} are allowed"
@@ -131,9 +131,9 @@ impl FrameReader {
     ///
     /// # Errors
     /// If a frame is damaged, belongs to another partition, or does not follow the previous one.
-    pub(super) fn receive(&mut self, inbox: &mut Inbox) -> Result<Option<Slice>, String> {
+    pub(super) fn receive(&mut self, inbox: &mut ReceiveBuffer) -> Result<Option<Slice>, String> {
         while self.announced > 0 || self.buffer.len() > self.verified {
-            let missing = self.missing()?;
+            let missing = self.missing_bytes()?;
             self.make_room(missing);
             let taken = inbox.take(missing, &mut self.buffer);
             self.announced -= taken;
@@ -143,7 +143,7 @@ impl FrameReader {
             if missing == 0 {
                 self.verify_frame()?;
                 if self.verified >= SLICE_BYTES || self.announced == 0 {
-                    return Ok(Some(self.cut()));
+                    return Ok(Some(self.split_slice()));
                 }
             }
         }
@@ -151,7 +151,7 @@ impl FrameReader {
     }
 
     /// Bytes that are missing of the current frame's header, or else of the frame.
-    fn missing(&self) -> Result<usize, String> {
+    fn missing_bytes(&self) -> Result<usize, String> {
         let have = self.buffer.len() - self.verified;
         let need = match have >= HEADER_LEN {
             true => {
@@ -174,7 +174,7 @@ impl FrameReader {
         if needed <= self.buffer.capacity() {
             return;
         }
-        let of_small_frames = (self.buffer.len() + self.announced).min(SLICE_ROOM_BYTES);
+        let of_small_frames = (self.buffer.len() + self.announced).min(SLICE_CAPACITY_BYTES);
         let mut larger = BytesMut::with_capacity(needed.max(of_small_frames));
         larger.extend_from_slice(&self.buffer);
         self.buffer = larger;
@@ -205,7 +205,7 @@ impl FrameReader {
             return Err("its history is not the one that was read before (the chain does not link)".into());
         }
         self.links += u64::from(previous.is_some());
-        self.history.read(frame.leader_epoch, frame.base_offset);
+        self.history.record_epoch(frame.leader_epoch, frame.base_offset);
         self.chain = Some(frame.chain);
         self.next_offset = frame.next_offset();
         self.is_first = false;
@@ -214,7 +214,7 @@ impl FrameReader {
     }
 
     /// Splits off the verified frames as a slice, and copies the rest to a new buffer.
-    fn cut(&mut self) -> Slice {
+    fn split_slice(&mut self) -> Slice {
         let rest = BytesMut::from(&self.buffer[self.verified..]);
         let mut frames = std::mem::replace(&mut self.buffer, rest);
         frames.truncate(self.verified);
@@ -232,17 +232,17 @@ impl FrameReader {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{id, sealed};
+    use crate::fixtures::{seal_frame, test_partition};
     use proptest::prelude::*;
     use quire_protocol::Timestamp;
     use quire_protocol::batch::{BatchBuilder, BatchHeader, Compactable, Compression, Record};
 
-    fn seed(partition: u32) -> FrameSeed {
-        FrameSeed::new(id(partition))
+    fn test_seed(partition: u32) -> FrameSeed {
+        FrameSeed::new(test_partition(partition))
     }
 
     /// Frames of `records` records each, from offset 0 on.
-    fn frames(count: usize, records: usize, value_len: usize) -> Vec<Vec<u8>> {
+    fn test_frames(count: usize, records: usize, value_len: usize) -> Vec<Vec<u8>> {
         let (mut chain, mut offset, mut frames) = (Chain::START, 0, Vec::new());
         for _ in 0..count {
             let mut builder = BatchBuilder::new(Compression::None);
@@ -250,17 +250,17 @@ mod tests {
                 let record = Record { value: Some(vec![1; value_len].into()), ..Record::default() };
                 builder.push(&record, Timestamp(5)).expect("it fits");
             }
-            let (frame, next) = sealed(0, offset, &chain, builder);
+            let (frame, next) = seal_frame(0, offset, &chain, builder);
             (chain, offset) = (next, offset + records as u64);
             frames.push(frame);
         }
         frames
     }
 
-    fn read(reader: &mut FrameReader, bytes: &[u8], cut: usize) -> Result<Vec<Slice>, String> {
+    fn read_in_chunks(reader: &mut FrameReader, bytes: &[u8], cut: usize) -> Result<Vec<Slice>, String> {
         let mut slices = Vec::new();
-        let mut inbox = Inbox::default();
-        reader.announce(bytes.len())?;
+        let mut inbox = ReceiveBuffer::default();
+        reader.expect_bytes(bytes.len())?;
         for piece in bytes.chunks(cut) {
             inbox.extend(std::iter::once(Bytes::copy_from_slice(piece)));
             while let Some(slice) = reader.receive(&mut inbox)? {
@@ -275,13 +275,13 @@ mod tests {
         fn slices_are_whole_frames_however_the_bytes_were_cut(
             count in 1usize..6, value_len in 0usize..40_000, cut in 1usize..100_000,
         ) {
-            let frames = frames(count, 2, value_len);
-            let mut reader = FrameReader::new(seed(0), Offset(0));
+            let frames = test_frames(count, 2, value_len);
+            let mut reader = FrameReader::new(test_seed(0), Offset(0));
             // Sent in two parts.
             let (first, second) = frames.split_at(count / 2);
             let mut slices = Vec::new();
             for part in [first, second] {
-                slices.extend(read(&mut reader, &part.concat(), cut.max(value_len / 50 + 1)).expect("intact"));
+                slices.extend(read_in_chunks(&mut reader, &part.concat(), cut.max(value_len / 50 + 1)).expect("intact"));
                 prop_assert!(reader.is_drained());
             }
             prop_assert_eq!(slices.iter().flat_map(|slice| slice.frames.to_vec()).collect::<Vec<_>>(), frames.concat());
@@ -289,7 +289,7 @@ mod tests {
             let links = slices.iter().map(|slice| slice.links).sum::<u64>();
             prop_assert_eq!(links, count as u64 - 1, "the first frame links to nothing that was read");
             for slice in slices {
-                prop_assert!(FrameHeader::check(seed(0), &slice.frames).is_ok(), "a slice starts with a frame");
+                prop_assert!(FrameHeader::check(test_seed(0), &slice.frames).is_ok(), "a slice starts with a frame");
             }
         }
     }
@@ -298,109 +298,118 @@ mod tests {
     #[test]
     fn a_slice_holds_little_more_memory_than_its_frames() {
         for (count, value_len) in [(1, 256 * 1024), (3, 700_000), (400, 1000), (2, 60_000), (1, 10)] {
-            let bytes = frames(count, 1, value_len).concat();
-            let slices = read(&mut FrameReader::new(seed(0), Offset(0)), &bytes, 6000).expect("intact");
+            let bytes = test_frames(count, 1, value_len).concat();
+            let slices =
+                read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &bytes, 6000).expect("intact");
             for slice in slices {
                 let length = slice.frames.len();
                 let memory = slice.frames.try_into_mut().expect("it is not shared").capacity();
-                assert!(memory <= length.max(SLICE_ROOM_BYTES), "{memory} bytes for {length}");
+                assert!(memory <= length.max(SLICE_CAPACITY_BYTES), "{memory} bytes for {length}");
             }
         }
     }
 
     #[test]
     fn damage_and_another_partitions_frames_are_found() {
-        let whole = frames(1, 1, 100).concat();
+        let whole = test_frames(1, 1, 100).concat();
         for at in (0..whole.len()).step_by(7) {
             let mut damaged = whole.clone();
             damaged[at] ^= 4;
-            let result = read(&mut FrameReader::new(seed(0), Offset(0)), &damaged, 64);
+            let result = read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &damaged, 64);
             assert!(result.is_err(), "byte {at}");
         }
-        assert!(read(&mut FrameReader::new(seed(1), Offset(0)), &whole, 64).is_err());
+        assert!(read_in_chunks(&mut FrameReader::new(test_seed(1), Offset(0)), &whole, 64).is_err());
     }
 
     #[test]
     fn a_first_frame_may_begin_before_the_offset_asked_for_but_not_after_it() {
-        let frames = frames(2, 3, 10);
-        let mut reader = FrameReader::new(seed(0), Offset(4));
-        assert_eq!(read(&mut reader, &frames[1], 64).expect("it holds offset 4").len(), 1);
-        let mut reader = FrameReader::new(seed(0), Offset(2));
-        assert!(read(&mut reader, &frames[1], 64).expect_err("2 is skipped").contains("where 2 was due"));
+        let frames = test_frames(2, 3, 10);
+        let mut reader = FrameReader::new(test_seed(0), Offset(4));
+        assert_eq!(read_in_chunks(&mut reader, &frames[1], 64).expect("it holds offset 4").len(), 1);
+        let mut reader = FrameReader::new(test_seed(0), Offset(2));
+        assert!(
+            read_in_chunks(&mut reader, &frames[1], 64)
+                .expect_err("2 is skipped")
+                .contains("where 2 was due")
+        );
     }
 
     #[test]
     fn a_skipped_or_repeated_frame_and_a_broken_chain_are_found() {
-        let frames = frames(3, 1, 10);
+        let frames = test_frames(3, 1, 10);
         let skipped = [frames[0].clone(), frames[2].clone()].concat();
-        assert!(read(&mut FrameReader::new(seed(0), Offset(0)), &skipped, 64).is_err());
+        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &skipped, 64).is_err());
         let repeated = [frames[0].clone(), frames[0].clone()].concat();
-        assert!(read(&mut FrameReader::new(seed(0), Offset(0)), &repeated, 64).is_err());
+        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &repeated, 64).is_err());
         // Another history: the same offsets, other records.
-        let other = self::frames(3, 1, 11);
+        let other = test_frames(3, 1, 11);
         let mixed = [frames[0].clone(), other[1].clone()].concat();
-        let error =
-            read(&mut FrameReader::new(seed(0), Offset(0)), &mixed, 64).expect_err("not the same history");
+        let error = read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &mixed, 64)
+            .expect_err("not the same history");
         assert!(error.contains("chain"), "{error}");
     }
 
     /// Compacts the frame to the records that `is_kept` selects.
-    fn compacted(frame: &[u8], is_kept: impl Fn(u32) -> bool) -> Vec<u8> {
-        let original = FrameHeader::check(seed(0), frame).expect("intact");
+    fn compact_frame(frame: &[u8], is_kept: impl Fn(u32) -> bool) -> Vec<u8> {
+        let original = FrameHeader::check(test_seed(0), frame).expect("intact");
         let batch = &frame[HEADER_LEN..];
         let header = BatchHeader::check(batch).expect("intact");
         let opened = Compactable::open(&header, batch).expect("well formed");
         let left = opened.retain(None, |record| is_kept(record.offset_delta)).expect("small");
         let header = BatchHeader::check_stored(&left).expect("just made");
-        [original.compacted(seed(0), &header, &left).encode().as_slice(), &left].concat()
+        [original.compacted(test_seed(0), &header, &left).encode().as_slice(), &left].concat()
     }
 
     /// Only a compacted frame may follow a gap or lack records. The frame after it must link again.
     #[test]
     fn gaps_are_valid_only_before_compacted_frames() {
-        let mut frames = frames(5, 2, 10);
-        frames[2] = compacted(&frames[2], |delta| delta == 1);
+        let mut frames = test_frames(5, 2, 10);
+        frames[2] = compact_frame(&frames[2], |delta| delta == 1);
         let of =
             |numbers: &[usize]| numbers.iter().map(|at| frames[*at].clone()).collect::<Vec<_>>().concat();
-        let slices = read(&mut FrameReader::new(seed(0), Offset(0)), &of(&[0, 2, 3]), 64).expect("legal");
+        let slices = read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &of(&[0, 2, 3]), 64)
+            .expect("legal");
         assert_eq!(slices.last().map(|slice| slice.next_offset), Some(Offset(8)));
         assert_eq!(slices.iter().map(|slice| slice.links).sum::<u64>(), 1, "the last one, to the one before");
         // A stream may also start in a gap.
-        assert!(read(&mut FrameReader::new(seed(0), Offset(3)), &of(&[2, 3]), 64).is_ok());
-        assert!(read(&mut FrameReader::new(seed(0), Offset(0)), &of(&[0, 2, 4]), 64).is_err());
-        assert!(read(&mut FrameReader::new(seed(0), Offset(0)), &of(&[0, 2, 2]), 64).is_err());
-        let other = self::frames(5, 2, 11);
+        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(3)), &of(&[2, 3]), 64).is_ok());
+        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &of(&[0, 2, 4]), 64).is_err());
+        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &of(&[0, 2, 2]), 64).is_err());
+        let other = test_frames(5, 2, 11);
         let mixed = [of(&[0, 2]), other[3].clone()].concat();
-        assert!(read(&mut FrameReader::new(seed(0), Offset(0)), &mixed, 64).is_err(), "another history");
+        assert!(
+            read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &mixed, 64).is_err(),
+            "another history"
+        );
     }
 
     #[test]
     fn chain_is_verified_across_a_reconnect() {
-        let (frames, other) = (frames(2, 1, 10), frames(2, 1, 11));
-        let mut reader = FrameReader::new(seed(0), Offset(0));
-        read(&mut reader, &frames[0], 64).expect("intact");
+        let (frames, other) = (test_frames(2, 1, 10), test_frames(2, 1, 11));
+        let mut reader = FrameReader::new(test_seed(0), Offset(0));
+        read_in_chunks(&mut reader, &frames[0], 64).expect("intact");
         reader.restart();
-        assert!(read(&mut reader, &other[1], 64).is_err());
-        let mut reader = FrameReader::new(seed(0), Offset(0));
-        read(&mut reader, &frames[0], 64).expect("intact");
+        assert!(read_in_chunks(&mut reader, &other[1], 64).is_err());
+        let mut reader = FrameReader::new(test_seed(0), Offset(0));
+        read_in_chunks(&mut reader, &frames[0], 64).expect("intact");
         reader.restart();
-        read(&mut reader, &frames[1], 64).expect("the same history");
+        read_in_chunks(&mut reader, &frames[1], 64).expect("the same history");
     }
 
     /// Frames that were verified but not yet returned when the stream was lost must not be skipped.
     #[test]
     fn unreturned_frames_are_refetched_after_a_lost_stream() {
-        let frames = frames(4, 2, 10);
-        let mut reader = FrameReader::new(seed(0), Offset(0));
-        read(&mut reader, &frames[0], 64).expect("intact");
-        let mut inbox = Inbox::default();
+        let frames = test_frames(4, 2, 10);
+        let mut reader = FrameReader::new(test_seed(0), Offset(0));
+        read_in_chunks(&mut reader, &frames[0], 64).expect("intact");
+        let mut inbox = ReceiveBuffer::default();
         inbox.extend(frames[1..3].iter().cloned().map(Bytes::from));
-        reader.announce(frames[1..].concat().len()).expect("plausible");
+        reader.expect_bytes(frames[1..].concat().len()).expect("plausible");
         assert_eq!(reader.receive(&mut inbox), Ok(None), "the last one is still to come");
         assert_eq!(reader.next_offset(), Offset(6));
         reader.restart();
         assert_eq!(reader.next_offset(), Offset(2));
-        let slices = read(&mut reader, &frames[1..].concat(), 64).expect("the same history");
+        let slices = read_in_chunks(&mut reader, &frames[1..].concat(), 64).expect("the same history");
         assert_eq!(
             slices.iter().flat_map(|slice| slice.frames.to_vec()).collect::<Vec<_>>(),
             frames[1..].concat()
@@ -410,12 +419,12 @@ mod tests {
 
     #[test]
     fn wrong_announced_length_is_rejected() {
-        let mut reader = FrameReader::new(seed(0), Offset(0));
-        assert!(reader.announce(ANNOUNCED_BYTES_MAX + 1).is_err());
-        let frame = frames(1, 1, 100).concat();
-        let mut inbox = Inbox::default();
+        let mut reader = FrameReader::new(test_seed(0), Offset(0));
+        assert!(reader.expect_bytes(ANNOUNCED_BYTES_MAX + 1).is_err());
+        let frame = test_frames(1, 1, 100).concat();
+        let mut inbox = ReceiveBuffer::default();
         inbox.extend(std::iter::once(Bytes::from(frame.clone())));
-        reader.announce(frame.len() - 1).expect("plausible so far");
+        reader.expect_bytes(frame.len() - 1).expect("plausible so far");
         assert!(reader.receive(&mut inbox).is_err());
     }
 }

@@ -17,7 +17,7 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(1);
 /// The partition may just be idle, so the interval doubles up to this.
 const IDLE_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The timeout of one check.
-const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The metadata that a check returned.
 #[derive(Debug)]
@@ -39,13 +39,13 @@ type CheckFuture = Pin<Box<dyn Future<Output = Option<CheckResult>> + Send>>;
 
 /// The leader checks of one stream.
 pub(super) struct LeaderCheck {
-    schedule: Schedule,
+    schedule: CheckSchedule,
     running: Option<CheckFuture>,
 }
 
 impl LeaderCheck {
     pub(super) fn new(now: Instant, policy: CheckPolicy) -> LeaderCheck {
-        LeaderCheck { schedule: Schedule::new(now, policy), running: None }
+        LeaderCheck { schedule: CheckSchedule::new(now, policy), running: None }
     }
 
     /// Notes that data arrived from the broker.
@@ -59,7 +59,7 @@ impl LeaderCheck {
             (Some(running), _) => {
                 let seen = running.await;
                 self.running = None;
-                self.schedule.finished(Instant::now());
+                self.schedule.on_check_finished(Instant::now());
                 CheckEvent::Done(seen)
             }
             (None, Some(due)) => {
@@ -77,7 +77,7 @@ impl LeaderCheck {
         check: impl Future<Output = Result<CheckResult, Error>> + Send + 'static,
     ) {
         if self.schedule.is_needed(Instant::now()) {
-            let time_max = time_max.min(CHECK_TIME_MAX);
+            let time_max = time_max.min(CHECK_TIMEOUT);
             // A failed check changes nothing.
             self.running =
                 Some(Box::pin(async move { timeout(time_max, check).await.ok().and_then(Result::ok) }));
@@ -97,7 +97,7 @@ pub(super) enum CheckPolicy {
 }
 
 #[derive(Debug)]
-struct Schedule {
+struct CheckSchedule {
     policy: CheckPolicy,
     due: Option<Instant>,
     pause: Duration,
@@ -105,14 +105,14 @@ struct Schedule {
     has_received: bool,
 }
 
-impl Schedule {
-    fn new(now: Instant, policy: CheckPolicy) -> Schedule {
+impl CheckSchedule {
+    fn new(now: Instant, policy: CheckPolicy) -> CheckSchedule {
         let pause = match policy {
-            CheckPolicy::Always => near::CHECK_INTERVAL,
+            CheckPolicy::Always => near::RESELECT_INTERVAL,
             CheckPolicy::WhenIdle | CheckPolicy::Never => IDLE_TIME_MAX,
         };
         let due = (policy != CheckPolicy::Never).then(|| now + pause);
-        Schedule { policy, due, pause, has_received: false }
+        CheckSchedule { policy, due, pause, has_received: false }
     }
 
     /// Returns whether the due check is needed, and postpones it if data arrived meanwhile.
@@ -126,7 +126,7 @@ impl Schedule {
         false
     }
 
-    fn finished(&mut self, now: Instant) {
+    fn on_check_finished(&mut self, now: Instant) {
         if self.policy == CheckPolicy::WhenIdle {
             self.pause = (self.pause * 2).min(IDLE_CHECK_INTERVAL_MAX);
         }
@@ -141,7 +141,7 @@ mod tests {
     #[test]
     fn idle_checks_back_off_and_busy_partitions_skip_them() {
         let mut now = Instant::now();
-        let mut schedule = Schedule::new(now, CheckPolicy::WhenIdle);
+        let mut schedule = CheckSchedule::new(now, CheckPolicy::WhenIdle);
         let mut pauses = Vec::new();
         for has_received in [true, false, false, false, false, false, false, true, false] {
             schedule.has_received = has_received;
@@ -150,20 +150,20 @@ mod tests {
             now = due;
             assert_eq!(schedule.is_needed(now), !has_received);
             if !has_received {
-                schedule.finished(now);
+                schedule.on_check_finished(now);
             }
         }
         assert_eq!(pauses, [1, 1, 2, 4, 8, 10, 10, 10, 1]);
-        assert_eq!(Schedule::new(now, CheckPolicy::Never).due, None);
+        assert_eq!(CheckSchedule::new(now, CheckPolicy::Never).due, None);
     }
 
     #[test]
     fn rack_check_runs_even_while_data_arrives() {
         let now = Instant::now();
-        let mut schedule = Schedule::new(now, CheckPolicy::Always);
+        let mut schedule = CheckSchedule::new(now, CheckPolicy::Always);
         schedule.has_received = true;
         assert!(schedule.is_needed(now));
-        schedule.finished(now);
-        assert_eq!(schedule.due, Some(now + near::CHECK_INTERVAL));
+        schedule.on_check_finished(now);
+        assert_eq!(schedule.due, Some(now + near::RESELECT_INTERVAL));
     }
 }

@@ -10,7 +10,7 @@ use quire_protocol::Timestamp;
 
 /// The state of a partition's next record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Front {
+pub(super) enum NextRecordState {
     /// Not fetched yet; blocks the merge.
     Awaited,
     /// Ready, with this timestamp.
@@ -20,42 +20,46 @@ pub(super) enum Front {
 }
 
 #[derive(Debug)]
-pub(super) struct Merge {
-    fronts: Vec<Front>,
+pub(super) struct TimestampMerge {
+    fronts: Vec<NextRecordState>,
     awaited: usize,
     /// A min-heap of the ready records, by timestamp and partition index.
     records: BinaryHeap<Reverse<(Timestamp, usize)>>,
 }
 
-impl Merge {
-    pub(super) fn new(partitions: usize) -> Merge {
-        Merge { fronts: vec![Front::Awaited; partitions], awaited: partitions, records: BinaryHeap::new() }
+impl TimestampMerge {
+    pub(super) fn new(partitions: usize) -> TimestampMerge {
+        TimestampMerge {
+            fronts: vec![NextRecordState::Awaited; partitions],
+            awaited: partitions,
+            records: BinaryHeap::new(),
+        }
     }
 
-    pub(super) fn front(&self, slot: usize) -> Front {
+    pub(super) fn front(&self, slot: usize) -> NextRecordState {
         self.fronts[slot]
     }
 
-    pub(super) fn set(&mut self, slot: usize, front: Front) {
+    pub(super) fn set(&mut self, slot: usize, front: NextRecordState) {
         match std::mem::replace(&mut self.fronts[slot], front) {
-            Front::Awaited => self.awaited -= 1,
-            Front::Record(_) => self.records.retain(|Reverse((_, other))| *other != slot),
-            Front::None => {}
+            NextRecordState::Awaited => self.awaited -= 1,
+            NextRecordState::Record(_) => self.records.retain(|Reverse((_, other))| *other != slot),
+            NextRecordState::None => {}
         }
         match front {
-            Front::Awaited => self.awaited += 1,
-            Front::Record(timestamp) => self.records.push(Reverse((timestamp, slot))),
-            Front::None => {}
+            NextRecordState::Awaited => self.awaited += 1,
+            NextRecordState::Record(timestamp) => self.records.push(Reverse((timestamp, slot))),
+            NextRecordState::None => {}
         }
     }
 
     /// Returns the partition with the oldest record, and marks it as awaited.
-    pub(super) fn pop(&mut self) -> Option<usize> {
+    pub(super) fn pop_oldest(&mut self) -> Option<usize> {
         if self.awaited > 0 {
             return None;
         }
         let Reverse((_, slot)) = self.records.pop()?;
-        self.fronts[slot] = Front::Awaited;
+        self.fronts[slot] = NextRecordState::Awaited;
         self.awaited += 1;
         Some(slot)
     }
@@ -68,35 +72,35 @@ mod tests {
 
     #[test]
     fn awaited_partition_blocks_the_merge() {
-        let mut merge = Merge::new(2);
-        merge.set(0, Front::Record(Timestamp(5)));
-        assert_eq!(merge.pop(), None);
-        merge.set(1, Front::Record(Timestamp(3)));
-        assert_eq!(merge.pop(), Some(1));
-        assert_eq!(merge.front(1), Front::Awaited);
-        assert_eq!(merge.pop(), None, "its next one may be older than 5");
-        merge.set(1, Front::None);
-        assert_eq!(merge.pop(), Some(0));
+        let mut merge = TimestampMerge::new(2);
+        merge.set(0, NextRecordState::Record(Timestamp(5)));
+        assert_eq!(merge.pop_oldest(), None);
+        merge.set(1, NextRecordState::Record(Timestamp(3)));
+        assert_eq!(merge.pop_oldest(), Some(1));
+        assert_eq!(merge.front(1), NextRecordState::Awaited);
+        assert_eq!(merge.pop_oldest(), None, "its next one may be older than 5");
+        merge.set(1, NextRecordState::None);
+        assert_eq!(merge.pop_oldest(), Some(0));
     }
 
     #[test]
     fn idle_partition_does_not_block_the_merge() {
-        let mut merge = Merge::new(3);
+        let mut merge = TimestampMerge::new(3);
         for slot in 0..3 {
-            merge.set(slot, Front::None);
+            merge.set(slot, NextRecordState::None);
         }
-        assert_eq!(merge.pop(), None);
-        merge.set(1, Front::Record(Timestamp(9)));
-        assert_eq!(merge.pop(), Some(1));
+        assert_eq!(merge.pop_oldest(), None);
+        merge.set(1, NextRecordState::Record(Timestamp(9)));
+        assert_eq!(merge.pop_oldest(), Some(1));
     }
 
     #[test]
     fn a_front_that_is_replaced_does_not_come_back() {
-        let mut merge = Merge::new(2);
-        merge.set(0, Front::Record(Timestamp(1)));
-        merge.set(1, Front::Record(Timestamp(2)));
-        merge.set(0, Front::Record(Timestamp(7)));
-        assert_eq!(merge.pop(), Some(1));
+        let mut merge = TimestampMerge::new(2);
+        merge.set(0, NextRecordState::Record(Timestamp(1)));
+        merge.set(1, NextRecordState::Record(Timestamp(2)));
+        merge.set(0, NextRecordState::Record(Timestamp(7)));
+        assert_eq!(merge.pop_oldest(), Some(1));
     }
 
     proptest! {
@@ -105,16 +109,16 @@ mod tests {
         fn the_order_is_that_of_the_oldest_front(
             partitions in proptest::collection::vec(proptest::collection::vec(0i64..50, 0..30), 1..8),
         ) {
-            let mut merge = Merge::new(partitions.len());
+            let mut merge = TimestampMerge::new(partitions.len());
             let mut next = vec![0; partitions.len()];
             let mut out = Vec::new();
             let front = |slot: usize, at: usize| {
-                partitions[slot].get(at).map_or(Front::None, |time| Front::Record(Timestamp(*time)))
+                partitions[slot].get(at).map_or(NextRecordState::None, |time| NextRecordState::Record(Timestamp(*time)))
             };
             for slot in 0..partitions.len() {
                 merge.set(slot, front(slot, 0));
             }
-            while let Some(slot) = merge.pop() {
+            while let Some(slot) = merge.pop_oldest() {
                 out.push((slot, partitions[slot][next[slot]]));
                 next[slot] += 1;
                 merge.set(slot, front(slot, next[slot]));

@@ -24,11 +24,11 @@ mod old_broker_tests;
 #[cfg(test)]
 mod slow_partition_tests;
 
-pub(crate) use assigned::{Addition, Assigned, ReadOptions};
+pub(crate) use assigned::{AssignedPartitions, PartitionToRead, ReadOptions};
 pub use builder::ConsumerBuilder;
 pub(crate) use builder::ConsumerOptions;
 pub use error::ConsumeError;
-pub(crate) use history::Reached;
+pub(crate) use history::ReadPosition;
 
 use std::collections::{HashMap, VecDeque};
 use std::ops::Range;
@@ -51,9 +51,9 @@ use crate::offsets::{self, RetryLimits};
 use crate::position::Position;
 use crate::traces;
 
-use buffer::{FetchBuffers, Status, Taken};
-use cursor::{Cursor, Next};
-use merge::{Front, Merge};
+use buffer::{FetchBuffers, FetchStatus, TakeResult};
+use cursor::{Cursor, CursorStep};
+use merge::{NextRecordState, TimestampMerge};
 
 /// A record as it was read, sharing the memory it was received into.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,7 +128,7 @@ pub struct Consumer {
     retry_timeout: Duration,
     cursors: Vec<Cursor>,
     buffers: Arc<FetchBuffers>,
-    order: Order,
+    order: PartitionOrder,
     /// Errors not yet returned, each with its partition's index.
     failures: VecDeque<(usize, ConsumeError)>,
     /// Partitions that may yet give records.
@@ -138,11 +138,11 @@ pub struct Consumer {
 }
 
 #[derive(Debug)]
-enum Order {
+enum PartitionOrder {
     /// Round robin by slice. Holds the index of the cursor in use.
     Turns(Option<usize>),
     /// By timestamp. Holds each cursor's next record; with `follow`, idle partitions are not waited for.
-    ByTime { merge: Merge, fronts: Vec<Option<ConsumedRecord>>, follow: bool },
+    ByTime { merge: TimestampMerge, fronts: Vec<Option<ConsumedRecord>>, follow: bool },
 }
 
 impl Consumer {
@@ -177,7 +177,8 @@ impl Consumer {
         })?;
         let asked = [(partition, position)];
         let waiting = RetryLimits { time_max: self.retry_timeout, partial_after: None };
-        let (topic, answers) = offsets::list_within(waiting, &self.client, &self.topic, &asked).await?;
+        let (topic, answers) =
+            offsets::list_with_warnings(waiting, &self.client, &self.topic, &asked).await?;
         let answer = answers.into_iter().next().ok_or_else(|| {
             ConsumeError::InvalidSettings("the broker returned no offset for the position".into())
         })?;
@@ -189,8 +190,8 @@ impl Consumer {
     /// Returns the offset of the next record to be returned, for each partition.
     pub fn positions(&self) -> Vec<(PartitionIndex, Offset)> {
         let fronts = match &self.order {
-            Order::ByTime { fronts, .. } => fronts.as_slice(),
-            Order::Turns(_) => &[],
+            PartitionOrder::ByTime { fronts, .. } => fronts.as_slice(),
+            PartitionOrder::Turns(_) => &[],
         };
         let position = |(slot, cursor): (usize, &Cursor)| {
             let front = fronts.get(slot).and_then(Option::as_ref).map(|record| record.offset);
@@ -242,58 +243,61 @@ impl Consumer {
     }
 
     fn jump(&mut self, slot: usize, offset: Offset) {
-        let start = (!self.cursors[slot].is_end(offset)).then_some(Start::Offset(offset));
+        let start = (!self.cursors[slot].is_at_or_past_end(offset)).then_some(Start::Offset(offset));
         self.restart(slot, offset.into(), start);
     }
 
     /// Continues at this position, also after the end or an error. The fetcher starts at `start`, or waits if that is `None`.
-    fn restart(&mut self, slot: usize, reached: Reached, start: Option<Start>) {
+    fn restart(&mut self, slot: usize, reached: ReadPosition, start: Option<Start>) {
         let cursor = &mut self.cursors[slot];
         let was_finished = cursor.is_finished();
         cursor.restart(reached, self.buffers.restart(slot, start));
         self.unfinished += usize::from(was_finished);
         self.unfinished -= usize::from(cursor.is_finished());
         match &mut self.order {
-            Order::Turns(current) => *current = current.filter(|current| *current != slot),
-            Order::ByTime { merge, fronts, .. } => {
+            PartitionOrder::Turns(current) => *current = current.filter(|current| *current != slot),
+            PartitionOrder::ByTime { merge, fronts, .. } => {
                 fronts[slot] = None;
-                merge.set(slot, if cursor.is_finished() { Front::None } else { Front::Awaited });
+                merge.set(
+                    slot,
+                    if cursor.is_finished() { NextRecordState::None } else { NextRecordState::Awaited },
+                );
             }
         }
     }
 
     /// Returns the partition's next record, and loads another slice if `may_take_slice`.
-    fn advance(&mut self, slot: usize, may_take_slice: bool) -> Advance {
+    fn advance(&mut self, slot: usize, may_take_slice: bool) -> AdvanceResult {
         loop {
             let cursor = &mut self.cursors[slot];
             if cursor.is_finished() {
-                return Advance::Nothing(Status::Ended);
+                return AdvanceResult::Nothing(FetchStatus::Ended);
             }
             match cursor.next() {
-                Next::Record(record) => return Advance::Record(record),
-                Next::Unreadable(error) => return Advance::Unreadable(error),
-                Next::Finished => {
+                CursorStep::Record(record) => return AdvanceResult::Record(record),
+                CursorStep::Unreadable(error) => return AdvanceResult::Unreadable(error),
+                CursorStep::Finished => {
                     self.finish(slot);
-                    return Advance::Nothing(Status::Ended);
+                    return AdvanceResult::Nothing(FetchStatus::Ended);
                 }
-                Next::Failed(error) => {
+                CursorStep::Failed(error) => {
                     self.finish(slot);
-                    return Advance::Nothing(Status::Failed(error));
+                    return AdvanceResult::Nothing(FetchStatus::Failed(error));
                 }
-                Next::SliceNeeded { used } => {
+                CursorStep::SliceNeeded { used } => {
                     if used > 0 {
                         self.buffers.release(slot, cursor.generation(), used);
                     }
                     if !may_take_slice {
-                        return Advance::Nothing(Status::Reading);
+                        return AdvanceResult::Nothing(FetchStatus::Reading);
                     }
                     match self.buffers.take(slot) {
-                        Taken::Slice(slice) => cursor.load(slice),
-                        Taken::Nothing(status) => {
-                            if matches!(status, Status::Ended | Status::Failed(_)) {
+                        TakeResult::Slice(slice) => cursor.load_slice(slice),
+                        TakeResult::Nothing(status) => {
+                            if matches!(status, FetchStatus::Ended | FetchStatus::Failed(_)) {
                                 self.finish(slot);
                             }
-                            return Advance::Nothing(status);
+                            return AdvanceResult::Nothing(status);
                         }
                     }
                 }
@@ -308,13 +312,13 @@ impl Consumer {
     }
 
     /// Polls the partitions round robin, one slice each. Returns each result with its partition's index.
-    fn poll_turns(
+    fn poll_round_robin(
         &mut self,
         context: &Context<'_>,
     ) -> Poll<Option<(usize, Result<ConsumedRecord, ConsumeError>)>> {
         loop {
             let (slot, may_take_slice) = match self.order {
-                Order::Turns(Some(slot)) => (slot, false),
+                PartitionOrder::Turns(Some(slot)) => (slot, false),
                 _ => match self.buffers.next_changed(context.waker()) {
                     Some(slot) => (slot, true),
                     None if self.unfinished == 0 => return Poll::Ready(None),
@@ -322,17 +326,17 @@ impl Consumer {
                 },
             };
             match self.advance(slot, may_take_slice) {
-                Advance::Record(record) => {
-                    self.order = Order::Turns(Some(slot));
+                AdvanceResult::Record(record) => {
+                    self.order = PartitionOrder::Turns(Some(slot));
                     return Poll::Ready(Some((slot, Ok(record))));
                 }
-                Advance::Unreadable(error) => {
-                    self.order = Order::Turns(Some(slot));
+                AdvanceResult::Unreadable(error) => {
+                    self.order = PartitionOrder::Turns(Some(slot));
                     return Poll::Ready(Some((slot, Err(error))));
                 }
-                Advance::Nothing(status) => {
-                    self.order = Order::Turns(None);
-                    if let Status::Failed(error) = status {
+                AdvanceResult::Nothing(status) => {
+                    self.order = PartitionOrder::Turns(None);
+                    if let FetchStatus::Failed(error) = status {
                         return Poll::Ready(Some((slot, Err(error))));
                     }
                 }
@@ -344,17 +348,17 @@ impl Consumer {
     fn poll_by_time(&mut self, context: &Context<'_>) -> Poll<Option<Result<ConsumedRecord, ConsumeError>>> {
         // A partition that had no record may have one now, which may be the oldest.
         while let Some(slot) = self.buffers.next_changed(context.waker()) {
-            self.load_front(slot);
+            self.decode_next_record(slot);
         }
         if let Some((slot, error)) = self.failures.pop_front() {
             // After an unreadable batch the partition continues.
-            self.load_front(slot);
+            self.decode_next_record(slot);
             return Poll::Ready(Some(Err(error)));
         }
-        let Order::ByTime { merge, fronts, .. } = &mut self.order else { return Poll::Pending };
-        match merge.pop().and_then(|slot| fronts[slot].take().map(|record| (slot, record))) {
+        let PartitionOrder::ByTime { merge, fronts, .. } = &mut self.order else { return Poll::Pending };
+        match merge.pop_oldest().and_then(|slot| fronts[slot].take().map(|record| (slot, record))) {
             Some((slot, record)) => {
-                self.load_front(slot);
+                self.decode_next_record(slot);
                 Poll::Ready(Some(Ok(record)))
             }
             None if self.unfinished == 0 => Poll::Ready(None),
@@ -363,30 +367,31 @@ impl Consumer {
     }
 
     /// Decodes the record at the front of this partition, unless it is there already.
-    fn load_front(&mut self, slot: usize) {
+    fn decode_next_record(&mut self, slot: usize) {
         match &self.order {
-            Order::ByTime { merge, .. } if !matches!(merge.front(slot), Front::Record(_)) => {}
+            PartitionOrder::ByTime { merge, .. }
+                if !matches!(merge.front(slot), NextRecordState::Record(_)) => {}
             _ => return,
         }
         let advanced = self.advance(slot, true);
-        let Order::ByTime { merge, fronts, follow } = &mut self.order else { return };
+        let PartitionOrder::ByTime { merge, fronts, follow } = &mut self.order else { return };
         let front = match advanced {
-            Advance::Record(record) => {
+            AdvanceResult::Record(record) => {
                 let timestamp = record.timestamp;
                 fronts[slot] = Some(record);
-                Front::Record(timestamp)
+                NextRecordState::Record(timestamp)
             }
-            Advance::Unreadable(error) => {
+            AdvanceResult::Unreadable(error) => {
                 self.failures.push_back((slot, error));
-                Front::Awaited
+                NextRecordState::Awaited
             }
-            Advance::Nothing(Status::Reading) => Front::Awaited,
-            Advance::Nothing(Status::CaughtUp) if *follow => Front::None,
-            Advance::Nothing(Status::CaughtUp) => Front::Awaited,
-            Advance::Nothing(Status::Ended) => Front::None,
-            Advance::Nothing(Status::Failed(error)) => {
+            AdvanceResult::Nothing(FetchStatus::Reading) => NextRecordState::Awaited,
+            AdvanceResult::Nothing(FetchStatus::CaughtUp) if *follow => NextRecordState::None,
+            AdvanceResult::Nothing(FetchStatus::CaughtUp) => NextRecordState::Awaited,
+            AdvanceResult::Nothing(FetchStatus::Ended) => NextRecordState::None,
+            AdvanceResult::Nothing(FetchStatus::Failed(error)) => {
                 self.failures.push_back((slot, error));
-                Front::None
+                NextRecordState::None
             }
         };
         merge.set(slot, front);
@@ -394,10 +399,10 @@ impl Consumer {
 }
 
 /// The result of advancing a partition.
-enum Advance {
+enum AdvanceResult {
     Record(ConsumedRecord),
     Unreadable(ConsumeError),
-    Nothing(Status),
+    Nothing(FetchStatus),
 }
 
 impl Stream for Consumer {
@@ -405,14 +410,16 @@ impl Stream for Consumer {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let consumer = self.get_mut();
-        if let Order::Turns(Some(slot)) = consumer.order
-            && let Some(record) = consumer.cursors[slot].next_of_frame()
+        if let PartitionOrder::Turns(Some(slot)) = consumer.order
+            && let Some(record) = consumer.cursors[slot].next_in_frame()
         {
             return Poll::Ready(Some(Ok(record)));
         }
         match consumer.order {
-            Order::Turns(_) => consumer.poll_turns(context).map(|next| next.map(|(_, next)| next)),
-            Order::ByTime { .. } => consumer.poll_by_time(context),
+            PartitionOrder::Turns(_) => {
+                consumer.poll_round_robin(context).map(|next| next.map(|(_, next)| next))
+            }
+            PartitionOrder::ByTime { .. } => consumer.poll_by_time(context),
         }
     }
 }

@@ -9,9 +9,9 @@ use quire_protocol::{BrokerId, PartitionIndex};
 use crate::metadata::Racks;
 
 /// How often the choice is checked. An isolated replica can stall its reader for this long.
-pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const RESELECT_INTERVAL: Duration = Duration::from_secs(5);
 /// The timeout for opening a stream at a follower.
-pub(super) const OPENING_TIME_MAX: Duration = Duration::from_secs(2);
+pub(super) const FOLLOWER_OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
@@ -57,7 +57,7 @@ impl ReplicaSelector {
     }
 
     /// Resets the backoff if the follower served for long enough.
-    pub(super) fn served(&mut self, time: Duration) {
+    pub(super) fn reset_backoff_if_stable(&mut self, time: Duration) {
         if time >= BACKOFF_MIN {
             self.backoff = BACKOFF_MIN;
         }
@@ -68,9 +68,9 @@ impl ReplicaSelector {
 mod tests {
     use super::*;
 
-    const ONE: BrokerId = BrokerId(1);
-    const TWO: BrokerId = BrokerId(2);
-    const THREE: BrokerId = BrokerId(3);
+    const BROKER_1: BrokerId = BrokerId(1);
+    const BROKER_2: BrokerId = BrokerId(2);
+    const BROKER_3: BrokerId = BrokerId(3);
 
     fn choose(
         near: &ReplicaSelector,
@@ -79,7 +79,7 @@ mod tests {
         in_sync: &[BrokerId],
         at: u32,
     ) -> Option<BrokerId> {
-        let racks = [(ONE, "a"), (TWO, "b"), (THREE, "b")];
+        let racks = [(BROKER_1, "a"), (BROKER_2, "b"), (BROKER_3, "b")];
         let racks = racks.map(|(id, rack)| (id, rack.to_owned())).into();
         let partition = PartitionIndex(at);
         near.choose(now, &Replicas { partition, leader: Some(leader), in_sync, racks: &racks })
@@ -88,34 +88,41 @@ mod tests {
     #[test]
     fn only_in_sync_followers_in_the_rack_are_chosen() {
         let (near, now) = (ReplicaSelector::new("b".into()), Instant::now());
-        assert_eq!(choose(&near, now, ONE, &[ONE, TWO], 0), Some(TWO));
-        assert_eq!(choose(&near, now, ONE, &[ONE], 0), None, "none is in sync there");
-        assert_eq!(choose(&near, now, THREE, &[ONE, TWO, THREE], 0), None, "the leader is in the rack");
+        assert_eq!(choose(&near, now, BROKER_1, &[BROKER_1, BROKER_2], 0), Some(BROKER_2));
+        assert_eq!(choose(&near, now, BROKER_1, &[BROKER_1], 0), None, "none is in sync there");
         assert_eq!(
-            choose(&ReplicaSelector::new("c".into()), now, ONE, &[ONE, TWO], 0),
+            choose(&near, now, BROKER_3, &[BROKER_1, BROKER_2, BROKER_3], 0),
+            None,
+            "the leader is in the rack"
+        );
+        assert_eq!(
+            choose(&ReplicaSelector::new("c".into()), now, BROKER_1, &[BROKER_1, BROKER_2], 0),
             None,
             "no broker is there"
         );
-        let shared: Vec<_> = (0..4).map(|at| choose(&near, now, ONE, &[ONE, TWO, THREE], at)).collect();
-        assert_eq!(shared, [Some(TWO), Some(THREE), Some(TWO), Some(THREE)]);
+        let shared: Vec<_> =
+            (0..4).map(|at| choose(&near, now, BROKER_1, &[BROKER_1, BROKER_2, BROKER_3], at)).collect();
+        assert_eq!(shared, [Some(BROKER_2), Some(BROKER_3), Some(BROKER_2), Some(BROKER_3)]);
     }
 
     #[test]
     fn failed_follower_backs_off_exponentially() {
         let (mut near, now) = (ReplicaSelector::new("b".into()), Instant::now());
-        let chosen = |near: &ReplicaSelector, after: Duration| choose(near, now + after, ONE, &[ONE, TWO], 0);
+        let chosen = |near: &ReplicaSelector, after: Duration| {
+            choose(near, now + after, BROKER_1, &[BROKER_1, BROKER_2], 0)
+        };
         near.failed(now);
         assert_eq!(chosen(&near, BACKOFF_MIN - Duration::from_millis(1)), None);
-        assert_eq!(chosen(&near, BACKOFF_MIN), Some(TWO));
+        assert_eq!(chosen(&near, BACKOFF_MIN), Some(BROKER_2));
         near.failed(now);
         assert_eq!(chosen(&near, BACKOFF_MIN), None);
-        assert_eq!(chosen(&near, BACKOFF_MIN * 2), Some(TWO));
+        assert_eq!(chosen(&near, BACKOFF_MIN * 2), Some(BROKER_2));
         for _ in 0..10 {
             near.failed(now);
         }
-        assert_eq!(chosen(&near, BACKOFF_MAX), Some(TWO), "it is tried again some time");
-        near.served(BACKOFF_MIN);
+        assert_eq!(chosen(&near, BACKOFF_MAX), Some(BROKER_2), "it is tried again some time");
+        near.reset_backoff_if_stable(BACKOFF_MIN);
         near.failed(now);
-        assert_eq!(chosen(&near, BACKOFF_MIN), Some(TWO));
+        assert_eq!(chosen(&near, BACKOFF_MIN), Some(BROKER_2));
     }
 }

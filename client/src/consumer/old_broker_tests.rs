@@ -15,14 +15,14 @@ async fn old_broker_is_read_without_epoch_check() {
     let topic = client.metadata().topic("t").await.expect("it is there");
     let id = topic.partition(PartitionIndex(0));
     let reading = ReadOptions { memory_bytes: 1 << 20, retry_timeout: Duration::from_secs(60), rack: None };
-    let mut assigned = Assigned::new(client, reading);
-    let reached = Reached { offset: Offset(5), last_epoch: Some(LeaderEpoch(3)) };
+    let mut assigned = AssignedPartitions::new(client, reading);
+    let reached = ReadPosition { offset: Offset(5), last_epoch: Some(LeaderEpoch(3)) };
     let (partition, high_watermark) = (PartitionIndex(0), Offset(5));
-    assigned.add(&[Addition { topic, partition, reached, high_watermark, is_new: false }]);
-    assert_eq!(brokers.consumed().await, reached.start());
-    assert_eq!(brokers.consumed().await, Start::Offset(Offset(5)));
+    assigned.add(&[PartitionToRead { topic, partition, reached, high_watermark, is_new: false }]);
+    assert_eq!(brokers.next_consume_start().await, reached.start());
+    assert_eq!(brokers.next_consume_start().await, Start::Offset(Offset(5)));
     // The connection remembers it.
     assert!(assigned.pause(id) && assigned.resume(id));
-    assert_eq!(brokers.consumed().await, Start::Offset(Offset(5)));
+    assert_eq!(brokers.next_consume_start().await, Start::Offset(Offset(5)));
     assert!(assigned.poll_next(&mut Context::from_waker(Waker::noop())).is_pending(), "nothing failed");
 }

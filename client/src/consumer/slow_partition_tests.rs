@@ -6,10 +6,10 @@ use futures_util::FutureExt;
 use quire_protocol::batch::{BatchBuilder, Compression, Record};
 
 use super::credit::Credit;
-use super::cursor::Bound;
+use super::cursor::StopBound;
 use super::frames::Slice;
 use super::*;
-use crate::fixtures::sealed;
+use crate::fixtures::seal_frame;
 
 const PARTITIONS: u32 = 100;
 const VALUE_BYTES: usize = 700;
@@ -17,17 +17,17 @@ const VALUE_BYTES: usize = 700;
 const FRAME_BYTES_MAX: usize = VALUE_BYTES + 200;
 
 /// Returns a frame of one record.
-fn frame(partition: PartitionIndex, offset: u64, timestamp: i64) -> Slice {
+fn one_record_frame(partition: PartitionIndex, offset: u64, timestamp: i64) -> Slice {
     let mut builder = BatchBuilder::new(Compression::None);
     let value = Some(vec![7; VALUE_BYTES].into());
     let record = Record { value, timestamp: Some(Timestamp(timestamp)), ..Record::default() };
     builder.push(&record, Timestamp(0)).expect("it fits");
-    let frames = sealed(partition.0, offset, &Chain::START, builder).0.into();
+    let frames = seal_frame(partition.0, offset, &Chain::START, builder).0.into();
     Slice { frames, next_offset: Offset(offset + 1), chain: Chain::START, links: 0 }
 }
 
 /// A mock broker and fetcher for one partition: sends a frame every few rounds while it has credit.
-struct Sender {
+struct MockFetcher {
     slot: usize,
     frames: VecDeque<Slice>,
     rounds_a_frame: u64,
@@ -37,19 +37,20 @@ struct Sender {
     released: u64,
 }
 
-impl Sender {
-    fn new(slot: usize, timestamps: &[i64], rounds_a_frame: u64, share: u64) -> Sender {
+impl MockFetcher {
+    fn new(slot: usize, timestamps: &[i64], rounds_a_frame: u64, share: u64) -> MockFetcher {
         let partition = PartitionIndex(slot as u32);
-        let frames = (0..).zip(timestamps).map(|(offset, timestamp)| frame(partition, offset, *timestamp));
+        let frames =
+            (0..).zip(timestamps).map(|(offset, timestamp)| one_record_frame(partition, offset, *timestamp));
         let mut credit = Credit::new(share);
-        let at_broker = credit.open() as i64;
-        Sender { slot, frames: frames.collect(), rounds_a_frame, credit, at_broker, released: 0 }
+        let at_broker = credit.initial_credit() as i64;
+        MockFetcher { slot, frames: frames.collect(), rounds_a_frame, credit, at_broker, released: 0 }
     }
 
     fn take_turn(&mut self, round: u64, buffers: &FetchBuffers) {
         let released = buffers.request(self.slot).released;
         self.credit.released(released - std::mem::replace(&mut self.released, released));
-        self.at_broker += self.credit.grant().unwrap_or(0) as i64;
+        self.at_broker += self.credit.take_grant().unwrap_or(0) as i64;
         if self.at_broker <= 0 || !round.is_multiple_of(self.rounds_a_frame) {
             return;
         }
@@ -58,16 +59,16 @@ impl Sender {
         self.credit.received(slice.frames.len());
         assert!(buffers.put(self.slot, 0, slice));
         if self.frames.is_empty() {
-            buffers.set_status(self.slot, 0, Status::Ended);
+            buffers.set_status(self.slot, 0, FetchStatus::Ended);
         }
     }
 }
 
 /// Creates a consumer that merges by time and has no fetchers.
-fn consumer(records: &[usize]) -> Consumer {
+fn merging_consumer(records: &[usize]) -> Consumer {
     let starts = records.iter().map(|count| (Some(Start::Beginning), Offset(*count as u64)));
     let cursor = |(partition, count): (u32, &usize)| {
-        let bound = Bound { end: Some(Offset(*count as u64)), time: None };
+        let bound = StopBound { end: Some(Offset(*count as u64)), time: None };
         Cursor::new("t".into(), PartitionIndex(partition), Offset(0), bound)
     };
     let fronts = records.iter().map(|_| None).collect();
@@ -77,7 +78,7 @@ fn consumer(records: &[usize]) -> Consumer {
         retry_timeout: Duration::ZERO,
         cursors: (0..).zip(records).map(cursor).collect(),
         buffers: Arc::new(FetchBuffers::new(starts)),
-        order: Order::ByTime { merge: Merge::new(records.len()), fronts, follow: false },
+        order: PartitionOrder::ByTime { merge: TimestampMerge::new(records.len()), fronts, follow: false },
         failures: VecDeque::new(),
         unfinished: records.len(),
         _fetchers: JoinSet::new(),
@@ -102,10 +103,10 @@ fn a_hundred_partitions_merge_within_their_memory_though_one_is_idle_and_one_slo
         };
         let all: Vec<_> = (0..PARTITIONS).map(timestamps).collect();
         let sender = |(slot, timestamps): (u32, &Vec<i64>)| {
-            Sender::new(slot as usize, timestamps, rounds_a_frame(slot), share)
+            MockFetcher::new(slot as usize, timestamps, rounds_a_frame(slot), share)
         };
         let mut senders: Vec<_> = (0..).zip(&all).map(sender).collect();
-        let mut consumer = consumer(&all.iter().map(Vec::len).collect::<Vec<_>>());
+        let mut consumer = merging_consumer(&all.iter().map(Vec::len).collect::<Vec<_>>());
         let (mut read, mut held_max) = (Vec::new(), 0);
         let mut rounds = 1..;
         let ended = loop {

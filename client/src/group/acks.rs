@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quire_protocol::{Offset, PartitionIndex, TopicPartition};
 
-use crate::consumer::{ConsumedRecord, Reached};
+use crate::consumer::{ConsumedRecord, ReadPosition};
 
 use super::commits::Offsets;
 
@@ -33,24 +33,24 @@ use super::commits::Offsets;
 /// ```
 #[derive(Debug, Clone, Default)]
 pub struct RecordAcks {
-    windows: Arc<Mutex<Windows>>,
+    windows: Arc<Mutex<AckWindows>>,
 }
 
-type Windows = BTreeMap<(Arc<str>, PartitionIndex), Window>;
+type AckWindows = BTreeMap<(Arc<str>, PartitionIndex), AckWindow>;
 
 /// One partition's delivered records that cannot be committed yet.
 #[derive(Debug)]
-struct Window {
+struct AckWindow {
     id: TopicPartition,
     /// Consecutive acknowledged records share one entry, at the offset of the first, so memory grows only
     /// with unacknowledged ones.
-    records: BTreeMap<Offset, Delivered>,
+    records: BTreeMap<Offset, DeliveredRecord>,
 }
 
 #[derive(Debug)]
-struct Delivered {
+struct DeliveredRecord {
     /// The position to commit once this record and all earlier ones are acknowledged.
-    reached: Reached,
+    reached: ReadPosition,
     is_acked: bool,
 }
 
@@ -72,22 +72,22 @@ impl RecordAcks {
 
     /// Returns how many delivered records are not acknowledged.
     pub fn outstanding(&self) -> usize {
-        let is_open = |delivered: &&Delivered| !delivered.is_acked;
+        let is_open = |delivered: &&DeliveredRecord| !delivered.is_acked;
         self.lock().values().map(|window| window.records.values().filter(is_open).count()).sum()
     }
 
     /// Registers a delivered record, and the position after it.
-    pub(super) fn deliver(&self, id: TopicPartition, reached: Reached, record: &ConsumedRecord) {
+    pub(super) fn track_delivery(&self, id: TopicPartition, reached: ReadPosition, record: &ConsumedRecord) {
         let mut windows = self.lock();
         let window = windows
             .entry((Arc::clone(&record.topic), record.partition))
-            .or_insert_with(|| Window { id, records: BTreeMap::new() });
+            .or_insert_with(|| AckWindow { id, records: BTreeMap::new() });
         window.id = id;
-        window.records.insert(record.offset, Delivered { reached, is_acked: false });
+        window.records.insert(record.offset, DeliveredRecord { reached, is_acked: false });
     }
 
     /// Extends the last pending record over a gap in the log. Returns `false` if no record is pending.
-    pub(super) fn pass(&self, id: TopicPartition, reached: Reached) -> bool {
+    pub(super) fn extend_over_gap(&self, id: TopicPartition, reached: ReadPosition) -> bool {
         let mut windows = self.lock();
         let window = windows.values_mut().find(|window| window.id == id);
         match window.and_then(|window| window.records.last_entry()) {
@@ -107,17 +107,17 @@ impl RecordAcks {
     }
 
     /// Drops a partition's pending records, because they are delivered again or skipped.
-    pub(super) fn forget(&self, id: TopicPartition) {
+    pub(super) fn forget_partition(&self, id: TopicPartition) {
         self.lock().retain(|_, window| window.id != id);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Windows> {
+    fn lock(&self) -> MutexGuard<'_, AckWindows> {
         // No holder of the lock can panic and leave the state inconsistent.
         self.windows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Window {
+impl AckWindow {
     fn ack(&mut self, offset: Offset) {
         let Some(mut reached) = self.records.get(&offset).map(|delivered| delivered.reached) else { return };
         let next = self.records.range((Bound::Excluded(offset), Bound::Unbounded)).next();
@@ -130,11 +130,11 @@ impl Window {
                 before.reached = reached;
                 self.records.remove(&offset);
             }
-            _ => _ = self.records.insert(offset, Delivered { reached, is_acked: true }),
+            _ => _ = self.records.insert(offset, DeliveredRecord { reached, is_acked: true }),
         }
     }
 
-    fn take(&mut self) -> Option<Reached> {
+    fn take(&mut self) -> Option<ReadPosition> {
         let mut reached = None;
         while let Some(first) = self.records.first_entry().filter(|first| first.get().is_acked) {
             reached = Some(first.remove().reached);
@@ -146,31 +146,35 @@ impl Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::{id, record};
+    use crate::fixtures::{test_partition, test_record};
 
-    fn delivered(acks: &RecordAcks, partition: u32, offsets: &[u64]) {
+    fn deliver_offsets(acks: &RecordAcks, partition: u32, offsets: &[u64]) {
         for offset in offsets {
-            acks.deliver(id(partition), Offset(offset + 1).into(), &record(partition, *offset));
+            acks.track_delivery(
+                test_partition(partition),
+                Offset(offset + 1).into(),
+                &test_record(partition, *offset),
+            );
         }
     }
 
-    fn taken(acks: &RecordAcks) -> Vec<(u32, u64)> {
+    fn take_committable_offsets(acks: &RecordAcks) -> Vec<(u32, u64)> {
         acks.take(|_| true).into_iter().map(|(id, reached)| (id.partition.0, reached.offset.0)).collect()
     }
 
     #[test]
     fn a_partition_is_processed_up_to_its_first_record_that_is_not_acknowledged() {
         let acks = RecordAcks::new();
-        delivered(&acks, 0, &[3, 4, 7]);
-        delivered(&acks, 1, &[0]);
-        acks.ack(&record(0, 4));
-        assert_eq!((taken(&acks), acks.outstanding()), (vec![], 3));
-        acks.ack(&record(0, 3));
-        assert_eq!(taken(&acks), [(0, 5)]);
-        acks.ack(&record(1, 0));
-        acks.ack(&record(0, 7));
-        assert_eq!(taken(&acks), [(0, 8), (1, 1)]);
-        assert_eq!((taken(&acks), acks.outstanding()), (vec![], 0));
+        deliver_offsets(&acks, 0, &[3, 4, 7]);
+        deliver_offsets(&acks, 1, &[0]);
+        acks.ack(&test_record(0, 4));
+        assert_eq!((take_committable_offsets(&acks), acks.outstanding()), (vec![], 3));
+        acks.ack(&test_record(0, 3));
+        assert_eq!(take_committable_offsets(&acks), [(0, 5)]);
+        acks.ack(&test_record(1, 0));
+        acks.ack(&test_record(0, 7));
+        assert_eq!(take_committable_offsets(&acks), [(0, 8), (1, 1)]);
+        assert_eq!((take_committable_offsets(&acks), acks.outstanding()), (vec![], 0));
     }
 
     /// Acknowledged records behind it must not be stored one by one.
@@ -178,33 +182,33 @@ mod tests {
     fn unacknowledged_record_does_not_make_memory_grow() {
         let acks = RecordAcks::new();
         let all: Vec<u64> = (0..100).collect();
-        delivered(&acks, 0, &all);
+        deliver_offsets(&acks, 0, &all);
         let in_any_order = (1..100).map(|at| at * 37 % 101 % 100).chain(1..100);
-        in_any_order.filter(|offset| *offset != 0).for_each(|offset| acks.ack(&record(0, offset)));
+        in_any_order.filter(|offset| *offset != 0).for_each(|offset| acks.ack(&test_record(0, offset)));
         let entries = || acks.lock().values().map(|window| window.records.len()).sum::<usize>();
-        assert_eq!((entries(), acks.outstanding(), taken(&acks)), (2, 1, vec![]));
-        delivered(&acks, 0, &[100]);
-        acks.ack(&record(0, 0));
-        assert_eq!((taken(&acks), acks.outstanding()), (vec![(0, 100)], 1));
+        assert_eq!((entries(), acks.outstanding(), take_committable_offsets(&acks)), (2, 1, vec![]));
+        deliver_offsets(&acks, 0, &[100]);
+        acks.ack(&test_record(0, 0));
+        assert_eq!((take_committable_offsets(&acks), acks.outstanding()), (vec![(0, 100)], 1));
     }
 
     #[test]
     fn offsets_without_a_record_wait_for_the_record_before_them() {
         let acks = RecordAcks::new();
-        assert!(!acks.pass(id(0), Offset(3).into()), "nothing is before them");
-        delivered(&acks, 0, &[3]);
-        assert!(acks.pass(id(0), Offset(9).into()));
-        assert_eq!(taken(&acks), []);
-        acks.ack(&record(0, 3));
-        assert_eq!(taken(&acks), [(0, 9)]);
+        assert!(!acks.extend_over_gap(test_partition(0), Offset(3).into()), "nothing is before them");
+        deliver_offsets(&acks, 0, &[3]);
+        assert!(acks.extend_over_gap(test_partition(0), Offset(9).into()));
+        assert_eq!(take_committable_offsets(&acks), []);
+        acks.ack(&test_record(0, 3));
+        assert_eq!(take_committable_offsets(&acks), [(0, 9)]);
     }
 
     #[test]
     fn ack_after_revocation_is_ignored() {
         let acks = RecordAcks::new();
-        delivered(&acks, 0, &[3]);
-        acks.forget(id(0));
-        acks.ack(&record(0, 3));
-        assert_eq!((taken(&acks), acks.outstanding()), (vec![], 0));
+        deliver_offsets(&acks, 0, &[3]);
+        acks.forget_partition(test_partition(0));
+        acks.ack(&test_record(0, 3));
+        assert_eq!((take_committable_offsets(&acks), acks.outstanding()), (vec![], 0));
     }
 }

@@ -10,10 +10,10 @@ use quire_protocol::limits;
 use tokio::sync::mpsc;
 
 use crate::client::Client;
-use crate::consumer::{Assigned, ConsumeError, ConsumerBuilder, ConsumerOptions, ReadOptions};
+use crate::consumer::{AssignedPartitions, ConsumeError, ConsumerBuilder, ConsumerOptions, ReadOptions};
 use crate::position::Position;
 use crate::retry::Jitter;
-use crate::streams::consume_max;
+use crate::streams::consume_streams_max;
 
 use super::coordinator::Coordinator;
 use super::membership::{Membership, Settings};
@@ -54,7 +54,7 @@ impl Assignor {
 }
 
 /// Called with the partitions that were assigned or taken away.
-pub(super) type Listener = Arc<dyn Fn(&[GroupPartition]) + Send + Sync>;
+pub(super) type RebalanceListener = Arc<dyn Fn(&[GroupPartition]) + Send + Sync>;
 
 /// A group consumer's settings. Created by [`crate::ConsumerBuilder::group`].
 #[derive(Clone)]
@@ -65,8 +65,8 @@ pub struct GroupConsumerBuilder {
     reading: ReadOptions,
     commit_interval: Option<Duration>,
     acks: Option<RecordAcks>,
-    on_assigned: Option<Listener>,
-    on_revoked: Option<Listener>,
+    on_assigned: Option<RebalanceListener>,
+    on_revoked: Option<RebalanceListener>,
 }
 
 impl fmt::Debug for GroupConsumerBuilder {
@@ -100,7 +100,7 @@ impl ConsumerBuilder {
 impl GroupConsumerBuilder {
     pub(crate) fn new(client: Client, group: String) -> GroupConsumerBuilder {
         let retry_timeout = Duration::from_secs(60);
-        let reads_max = consume_max(client.brokers().config());
+        let reads_max = consume_streams_max(client.brokers().config());
         GroupConsumerBuilder {
             client,
             settings: Settings {
@@ -301,7 +301,7 @@ impl GroupConsumerBuilder {
         if let Err(error) = group_name::check(&settings.group) {
             return invalid(&error.to_string());
         }
-        for (what, text) in settings.texts() {
+        for (what, text) in settings.named_strings() {
             if let Some(control) = control_character(text) {
                 let rule = "all characters are allowed but control characters";
                 return invalid(&format!("the {what} has {control:?}; {rule}"));
@@ -328,7 +328,7 @@ impl GroupConsumerBuilder {
         let poll_timer = Interval::new((options.poll_interval / 3).max(Duration::from_millis(1)));
         let now = Instant::now();
         let coordinator = Arc::new(Coordinator::new(client.clone(), settings.group.clone()));
-        let membership = Membership::new(now, settings, member_id());
+        let membership = Membership::new(now, settings, random_member_id());
         let member: Arc<str> = membership.member().into();
         let polls = Arc::new(PollTracker::new(now));
         let (events, event_receiver) = mpsc::unbounded_channel();
@@ -345,7 +345,7 @@ impl GroupConsumerBuilder {
         Ok(GroupConsumer {
             member,
             coordinator,
-            assigned: Assigned::new(client, reading),
+            assigned: AssignedPartitions::new(client, reading),
             events: event_receiver,
             commands: Some(commands),
             polls,
@@ -363,11 +363,11 @@ impl GroupConsumerBuilder {
 }
 
 /// Returns 16 random bytes in hexadecimal.
-fn member_id() -> String {
+fn random_member_id() -> String {
     let mut random = Jitter::from_entropy();
     format!("{:016x}{:016x}", random.next_u64(), Jitter::from_entropy().next_u64())
 }
 
-pub(super) fn listed(id: TopicPartition, topic: &Arc<str>, is_lost: bool) -> GroupPartition {
+pub(super) fn group_partition(id: TopicPartition, topic: &Arc<str>, is_lost: bool) -> GroupPartition {
     GroupPartition { topic: Arc::clone(topic), id, is_lost }
 }

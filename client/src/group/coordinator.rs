@@ -84,9 +84,9 @@ impl Coordinator {
     async fn find(&self) -> Result<BrokerId, Error> {
         let body =
             request::Body::FindCoordinator(control::FindCoordinatorRequest { group: self.group.clone() });
-        let (response, connection) = self.client.brokers().ask("find coordinator", body).await?;
+        let (response, connection) = self.client.brokers().request_any("find coordinator", body).await?;
         let response::Body::FindCoordinator(found) = response else {
-            return Err(connection.protocol("unexpected response to find coordinator"));
+            return Err(connection.protocol_error("unexpected response to find coordinator"));
         };
         let broker = BrokerId(found.broker_id);
         *lock(&self.known) = Some(broker);
@@ -95,6 +95,6 @@ impl Coordinator {
 }
 
 /// Returns the error for a response of the wrong type.
-pub(crate) fn unexpected(what: &str) -> Error {
+pub(crate) fn wrong_response_error(what: &str) -> Error {
     Error::Protocol { address: "the coordinator".into(), why: format!("unexpected response to {what}") }
 }

@@ -18,7 +18,7 @@ mod task;
 
 pub use acks::RecordAcks;
 pub use builder::{Assignor, GroupConsumerBuilder};
-pub(crate) use task::committed_offset;
+pub(crate) use task::encode_offset;
 
 use std::collections::BTreeSet;
 use std::pin::Pin;
@@ -31,10 +31,10 @@ use quire_protocol::{Offset, PartitionIndex, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Sleep;
 
-use crate::consumer::{Assigned, ConsumeError, ConsumedRecord, Reached};
+use crate::consumer::{AssignedPartitions, ConsumeError, ConsumedRecord, ReadPosition};
 use crate::error::Error;
 
-use builder::{Listener, listed};
+use builder::{RebalanceListener, group_partition};
 use commits::Offsets;
 use coordinator::Coordinator;
 use polls::PollTracker;
@@ -99,7 +99,7 @@ pub struct GroupLag {
 pub struct GroupConsumer {
     member: Arc<str>,
     coordinator: Arc<Coordinator>,
-    assigned: Assigned,
+    assigned: AssignedPartitions,
     events: mpsc::UnboundedReceiver<Event>,
     /// `None` once it has left.
     commands: Option<mpsc::UnboundedSender<Command>>,
@@ -113,11 +113,11 @@ pub struct GroupConsumer {
     /// Processed records whose commit is not requested yet.
     processed: Offsets,
     /// The partition of the record that was returned last, and the position after that record.
-    current: Option<(TopicPartition, Reached)>,
+    current: Option<(TopicPartition, ReadPosition)>,
     /// If set, records count as processed when they are acknowledged, not when the next one is requested.
     acks: Option<RecordAcks>,
-    on_assigned: Option<Listener>,
-    on_revoked: Option<Listener>,
+    on_assigned: Option<RebalanceListener>,
+    on_revoked: Option<RebalanceListener>,
     failure: Option<Error>,
 }
 
@@ -163,7 +163,7 @@ impl GroupConsumer {
 
     /// Returns the partitions that this member reads.
     pub fn assignment(&self) -> Vec<GroupPartition> {
-        let of = |id| self.assigned.topic_of(id).map(|topic| listed(id, &topic.name, false));
+        let of = |id| self.assigned.topic_of(id).map(|topic| group_partition(id, &topic.name, false));
         self.assigned.ids().filter_map(of).collect()
     }
 
@@ -185,7 +185,7 @@ impl GroupConsumer {
     /// Commits all records returned so far, including the current one, without waiting for the result.
     pub fn commit(&mut self) {
         let offsets = self.take_processed();
-        self.command(Command::Commit(offsets, None));
+        self.send_command(Command::Commit(offsets, None));
     }
 
     /// Like [`GroupConsumer::commit`], but waits until the offsets are committed. They are as durable as
@@ -197,20 +197,20 @@ impl GroupConsumer {
     pub async fn commit_sync(&mut self) -> Result<(), Error> {
         let offsets = self.take_processed();
         let (reply, replied) = oneshot::channel();
-        self.command(Command::Commit(offsets, Some(reply)));
-        replied.await.unwrap_or_else(|_| Err(self.failure.clone().unwrap_or_else(has_left)))
+        self.send_command(Command::Commit(offsets, Some(reply)));
+        replied.await.unwrap_or_else(|_| Err(self.failure.clone().unwrap_or_else(left_group_error)))
     }
 
     /// Stops returning records of this partition until it is resumed. The partition stays assigned. Returns
     /// `false` if it is not assigned to this member.
     pub fn pause(&mut self, topic: &str, partition: PartitionIndex) -> bool {
-        self.assigned.id_of(topic, partition).is_some_and(|id| self.assigned.pause(id))
+        self.assigned.find_partition(topic, partition).is_some_and(|id| self.assigned.pause(id))
     }
 
     /// Continues after [`GroupConsumer::pause`]. Returns `false` if the partition is not assigned to this
     /// member.
     pub fn resume(&mut self, topic: &str, partition: PartitionIndex) -> bool {
-        self.assigned.id_of(topic, partition).is_some_and(|id| self.assigned.resume(id))
+        self.assigned.find_partition(topic, partition).is_some_and(|id| self.assigned.resume(id))
     }
 
     /// Continues at this offset. `false` if the partition is not assigned to this member. If the current record is from this
@@ -219,7 +219,7 @@ impl GroupConsumer {
     /// A commit never sets the committed offset back. After a seek backwards, commits have an effect again from the committed offset
     /// on. `quire group reset` sets a group back. Only an offset that a Kafka client committed is replaced by any commit.
     pub fn seek(&mut self, topic: &str, partition: PartitionIndex, offset: Offset) -> bool {
-        let Some(id) = self.assigned.id_of(topic, partition) else { return false };
+        let Some(id) = self.assigned.find_partition(topic, partition) else { return false };
         // The current record is read again or skipped, and was not reported as processed.
         self.current.take_if(|(current, _)| *current == id);
         self.forget_acks(id);
@@ -235,16 +235,16 @@ impl GroupConsumer {
     pub async fn leave(mut self) -> Result<(), Error> {
         let offsets = self.take_auto_commit();
         let (reply, replied) = oneshot::channel();
-        self.command(Command::Leave(offsets, reply));
+        self.send_command(Command::Leave(offsets, reply));
         self.commands = None;
         replied.await.unwrap_or(Ok(()))
     }
 
     /// Polls for a record, and handles the task's events and the timers.
     fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
-        self.settle();
+        self.mark_processed();
         let polled = self.poll_assigned(context);
-        self.polls.polled(Instant::now());
+        self.polls.record_poll(Instant::now());
         if polled.is_pending() {
             self.poll_timer.poll(context);
         }
@@ -253,7 +253,7 @@ impl GroupConsumer {
 
     fn poll_assigned(&mut self, context: &mut Context<'_>) -> Poll<Result<ConsumedRecord, ConsumeError>> {
         while let Poll::Ready(Some(event)) = self.events.poll_recv(context) {
-            self.follow(event);
+            self.on_event(event);
         }
         if let Some(failure) = &self.failure {
             return Poll::Ready(Err(failure.clone().into()));
@@ -263,12 +263,12 @@ impl GroupConsumer {
             return match self.assigned.poll_next(context) {
                 Poll::Ready(Ok((id, reached, record))) => {
                     match &self.acks {
-                        Some(acks) => acks.deliver(id, reached, &record),
+                        Some(acks) => acks.track_delivery(id, reached, &record),
                         None => self.current = Some((id, reached)),
                     }
                     Poll::Ready(Ok(record))
                 }
-                Poll::Ready(Err(error)) if self.go_back(&error) => continue,
+                Poll::Ready(Err(error)) if self.rewind_to_divergence(&error) => continue,
                 Poll::Ready(Err(error)) => {
                     self.reset_out_of_range(&error);
                     Poll::Ready(Err(error))
@@ -279,7 +279,7 @@ impl GroupConsumer {
     }
 
     /// Marks the current record as processed.
-    fn settle(&mut self) {
+    fn mark_processed(&mut self) {
         if let Some((id, reached)) = self.current.take() {
             self.processed.insert(id, reached);
         }
@@ -287,7 +287,7 @@ impl GroupConsumer {
 
     /// Takes the offsets for an explicit commit, which includes the current record.
     fn take_processed(&mut self) -> Offsets {
-        self.settle();
+        self.mark_processed();
         let mut offsets = self.skip_gaps();
         self.take_acked(&BTreeSet::new());
         offsets.append(&mut self.processed);
@@ -311,8 +311,8 @@ impl GroupConsumer {
     fn skip_gaps(&mut self) -> Offsets {
         let current = self.current.map(|(id, _)| id);
         let mut gaps = Offsets::new();
-        for (id, reached) in self.assigned.passed(current) {
-            if self.acks.as_ref().is_some_and(|acks| acks.pass(id, reached)) {
+        for (id, reached) in self.assigned.take_advanced_positions(current) {
+            if self.acks.as_ref().is_some_and(|acks| acks.extend_over_gap(id, reached)) {
                 continue;
             }
             match self.processed.get_mut(&id) {
@@ -333,7 +333,7 @@ impl GroupConsumer {
 
     fn forget_acks(&self, id: TopicPartition) {
         if let Some(acks) = &self.acks {
-            acks.forget(id);
+            acks.forget_partition(id);
         }
     }
 
@@ -341,12 +341,12 @@ impl GroupConsumer {
         if self.commit_timer.poll(context) {
             let offsets = self.take_auto_commit();
             if !offsets.is_empty() {
-                self.command(Command::Commit(offsets, None));
+                self.send_command(Command::Commit(offsets, None));
             }
         }
     }
 
-    fn follow(&mut self, event: Event) {
+    fn on_event(&mut self, event: Event) {
         match event {
             Event::Release(incarnation, ids) => {
                 let mut offsets = self.skip_gaps();
@@ -359,16 +359,16 @@ impl GroupConsumer {
                     true => processed.for_each(drop),
                     false => offsets.extend(processed),
                 }
-                self.command(Command::Released(incarnation, ids, offsets));
+                self.send_command(Command::Released(incarnation, ids, offsets));
             }
             Event::Take(incarnation, additions) => {
-                let ids = additions.iter().map(crate::consumer::Addition::id).collect();
+                let ids = additions.iter().map(crate::consumer::PartitionToRead::id).collect();
                 self.assigned.add(&additions);
                 if let Some(listener) = &self.on_assigned {
-                    let taken = additions.iter().map(|new| listed(new.id(), &new.topic.name, false));
+                    let taken = additions.iter().map(|new| group_partition(new.id(), &new.topic.name, false));
                     listener(&taken.collect::<Vec<_>>());
                 }
-                self.command(Command::Taken(incarnation, ids));
+                self.send_command(Command::Taken(incarnation, ids));
             }
             Event::Lose(ids) => {
                 self.processed.retain(|id, _| !ids.contains(id));
@@ -380,8 +380,9 @@ impl GroupConsumer {
     }
 
     fn revoke(&mut self, ids: &BTreeSet<TopicPartition>, is_lost: bool) {
-        let of =
-            |id: &TopicPartition| self.assigned.topic_of(*id).map(|topic| listed(*id, &topic.name, is_lost));
+        let of = |id: &TopicPartition| {
+            self.assigned.topic_of(*id).map(|topic| group_partition(*id, &topic.name, is_lost))
+        };
         let revoked: Vec<_> = ids.iter().filter_map(of).collect();
         for id in ids {
             self.assigned.remove(*id);
@@ -393,11 +394,11 @@ impl GroupConsumer {
 
     /// Continues at the offset where the log diverges from the records read. Returns whether the error was a
     /// truncation.
-    fn go_back(&mut self, error: &ConsumeError) -> bool {
+    fn rewind_to_divergence(&mut self, error: &ConsumeError) -> bool {
         let ConsumeError::Truncated { topic, partition, offset, end, leader_epoch } = error else {
             return false;
         };
-        let Some(id) = self.assigned.id_of(topic, *partition) else { return false };
+        let Some(id) = self.assigned.find_partition(topic, *partition) else { return false };
         tracing::warn!(
             group = self.group(), %topic, %partition,
             "the log was truncated, or an unclean election took place: it differs from offset {end} on from the records that \
@@ -406,25 +407,25 @@ impl GroupConsumer {
         // The processed records are no longer in the log.
         self.processed.remove(&id);
         self.forget_acks(id);
-        let reached = Reached { offset: *end, last_epoch: *leader_epoch };
-        self.command(Command::Rewind(id, reached));
-        self.assigned.go_back(id, reached)
+        let reached = ReadPosition { offset: *end, last_epoch: *leader_epoch };
+        self.send_command(Command::Rewind(id, reached));
+        self.assigned.rewind_to_divergence(id, reached)
     }
 
     /// Handles an offset that is out of range: continues at the log start or the log end. The application
     /// still gets the error.
     fn reset_out_of_range(&mut self, error: &ConsumeError) {
         if let ConsumeError::OffsetOutOfRange { topic, partition, offset, log_start, high_watermark } = error
-            && let Some(id) = self.assigned.id_of(topic, *partition)
+            && let Some(id) = self.assigned.find_partition(topic, *partition)
         {
             self.assigned.seek(id, if offset < log_start { *log_start } else { *high_watermark });
             if offset > high_watermark {
-                self.command(Command::Rewind(id, (*high_watermark).into()));
+                self.send_command(Command::Rewind(id, (*high_watermark).into()));
             }
         }
     }
 
-    fn command(&mut self, command: Command) {
+    fn send_command(&mut self, command: Command) {
         if let Some(commands) = &self.commands {
             // The task ends only after this side closed the channel, or after a failure.
             let _ = commands.send(command);
@@ -437,7 +438,7 @@ impl Drop for GroupConsumer {
     fn drop(&mut self) {
         let offsets = self.take_auto_commit();
         let (reply, _) = oneshot::channel();
-        self.command(Command::Leave(offsets, reply));
+        self.send_command(Command::Leave(offsets, reply));
     }
 }
 
@@ -471,7 +472,7 @@ impl Interval {
     }
 }
 
-fn has_left() -> Error {
+fn left_group_error() -> Error {
     Error::InvalidRequest("this consumer has left its group".to_owned())
 }
 

@@ -25,7 +25,7 @@ impl PollTracker {
     }
 
     /// Records a poll.
-    pub(super) fn polled(&self, now: Instant) {
+    pub(super) fn record_poll(&self, now: Instant) {
         let at = now.saturating_duration_since(self.origin).as_millis() as u64;
         self.polled_at.store(at, Ordering::SeqCst);
         if self.is_awaited.load(Ordering::SeqCst) {
@@ -38,7 +38,7 @@ impl PollTracker {
     }
 
     /// Waits for a poll after `last`. Cancel-safe.
-    pub(super) async fn polled_after(&self, last: Instant) {
+    pub(super) async fn wait_for_poll_after(&self, last: Instant) {
         self.is_awaited.store(true, Ordering::SeqCst);
         while self.polled_at() <= last {
             self.polled.notified().await;
@@ -59,14 +59,14 @@ mod tests {
         let polls = PollTracker::new(started);
         let second = Duration::from_secs(1);
         assert_eq!(polls.polled_at(), started);
-        assert!(polls.polled_after(started).now_or_never().is_none());
-        polls.polled(started + second);
+        assert!(polls.wait_for_poll_after(started).now_or_never().is_none());
+        polls.record_poll(started + second);
         assert_eq!(polls.polled_at(), started + second);
-        polls.polled_after(started).await;
-        let wait = polls.polled_after(started + second);
+        polls.wait_for_poll_after(started).await;
+        let wait = polls.wait_for_poll_after(started + second);
         tokio::pin!(wait);
         assert!(wait.as_mut().now_or_never().is_none());
-        polls.polled(started + 2 * second);
+        polls.record_poll(started + 2 * second);
         wait.await;
     }
 }

@@ -12,14 +12,14 @@ use quire_protocol::rpc::control::{self, request, response};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 use crate::client::Client;
-use crate::consumer::{Addition, Reached};
+use crate::consumer::{PartitionToRead, ReadPosition};
 use crate::error::Error;
 use crate::metadata::TopicMetadata;
 use crate::moment;
 use crate::offsets::{self, OffsetError, PartitionOffset, RetryLimits};
 use crate::position::Position;
 
-use super::coordinator::{Coordinator, unexpected};
+use super::coordinator::{Coordinator, wrong_response_error};
 use super::membership::{self, Incarnation, Partitions};
 
 /// How long partitions wait for unavailable partitions of the same topic.
@@ -27,10 +27,10 @@ const UNAVAILABLE_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The start offsets of assigned partitions. Partitions that are missing from `found` cannot be read yet.
 #[derive(Debug)]
-pub(super) struct Prepared {
+pub(super) struct StartOffsets {
     pub incarnation: Incarnation,
     pub partitions: Partitions,
-    pub found: Result<Vec<Addition>, LookupError>,
+    pub found: Result<Vec<PartitionToRead>, LookupError>,
 }
 
 /// Why a start offset could not be determined.
@@ -50,7 +50,7 @@ impl From<Error> for LookupError {
 
 /// The parameters of a lookup of start offsets.
 #[derive(Debug, Clone)]
-pub(super) struct Preparation {
+pub(super) struct StartOffsetLookup {
     pub client: Client,
     pub coordinator: Arc<Coordinator>,
     /// Where the group starts in partitions without a committed offset.
@@ -59,12 +59,12 @@ pub(super) struct Preparation {
     pub time_max: Duration,
 }
 
-type Committed = BTreeMap<TopicPartition, CommittedOffset>;
+type CommittedOffsets = BTreeMap<TopicPartition, CommittedOffset>;
 
 /// A committed offset.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct CommittedOffset {
-    pub reached: Reached,
+    pub reached: ReadPosition,
     pub committed_at: Timestamp,
     /// Kafka's tools commit any number, also one that was copied from another cluster.
     pub is_by_kafka_client: bool,
@@ -78,7 +78,7 @@ impl CommittedOffset {
     }
 }
 
-impl Preparation {
+impl StartOffsetLookup {
     /// Starts the lookup after `pause`. Each topic yields its own result, so that a topic without leaders
     /// delays no other.
     pub(super) fn start(
@@ -86,10 +86,10 @@ impl Preparation {
         pause: Duration,
         incarnation: Incarnation,
         partitions: Partitions,
-    ) -> BoxStream<'static, Prepared> {
+    ) -> BoxStream<'static, StartOffsets> {
         let found = async move {
             tokio::time::sleep(pause).await;
-            match self.committed(&partitions).await {
+            match self.committed_offsets(&partitions).await {
                 Ok(committed) => {
                     let committed = Arc::new(committed);
                     let find = |topic, of_it: &Partitions| -> BoxFuture<'static, _> {
@@ -97,16 +97,18 @@ impl Preparation {
                             (self.clone(), Arc::clone(&committed), of_it.clone());
                         Box::pin(async move { preparation.find(topic, of_it, committed).await })
                     };
-                    each_topic(incarnation, partitions, find).left_stream()
+                    look_up_per_topic(incarnation, partitions, find).left_stream()
                 }
-                Err(error) => stream::iter([Prepared { incarnation, partitions, found: Err(error.into()) }])
-                    .right_stream(),
+                Err(error) => {
+                    stream::iter([StartOffsets { incarnation, partitions, found: Err(error.into()) }])
+                        .right_stream()
+                }
             }
         };
         stream::once(found).flatten().boxed()
     }
 
-    async fn committed(&self, partitions: &Partitions) -> Result<Committed, Error> {
+    async fn committed_offsets(&self, partitions: &Partitions) -> Result<CommittedOffsets, Error> {
         fetch_committed(&self.coordinator, self.time_max, partitions.keys().copied().collect()).await
     }
 
@@ -115,8 +117,8 @@ impl Preparation {
         self,
         topic: TopicId,
         partitions: Partitions,
-        committed: Arc<Committed>,
-    ) -> Result<Vec<Addition>, LookupError> {
+        committed: Arc<CommittedOffsets>,
+    ) -> Result<Vec<PartitionToRead>, LookupError> {
         let Some(name) = partitions.values().next() else { return Ok(Vec::new()) };
         let position = |id: &TopicPartition| {
             (id.partition, committed.get(id).map_or(self.from, CommittedOffset::position_to_list))
@@ -124,7 +126,7 @@ impl Preparation {
         let asked: Vec<_> = partitions.keys().map(position).collect();
         // A partition without a leader delays no other.
         let waiting = RetryLimits { time_max: self.time_max, partial_after: Some(UNAVAILABLE_WAIT_MAX) };
-        let (known, answers) = offsets::list_within(waiting, &self.client, name, &asked).await?;
+        let (known, answers) = offsets::list_with_warnings(waiting, &self.client, name, &asked).await?;
         if known.id != topic {
             let message = format!("\"{name}\" was deleted and created again; a new assignment follows");
             return Err(LookupError::Retriable(Error::broker(ErrorCode::UnknownTopic, message)));
@@ -136,13 +138,16 @@ impl Preparation {
         {
             let ends: Vec<_> =
                 (0..known.partitions()).map(|index| (PartitionIndex(index), Position::End)).collect();
-            let (_, ends) = offsets::list_within(waiting, &self.client, name, &ends).await?;
-            if !may_have(from, &ends) {
-                return Err(LookupError::Fatal(time_as_offset(name, from, time)));
+            let (_, ends) = offsets::list_with_warnings(waiting, &self.client, name, &ends).await?;
+            if !may_contain_offset(from, &ends) {
+                return Err(LookupError::Fatal(time_as_offset_error(name, from, time)));
             }
         }
         let group = self.coordinator.group();
-        Ok(answers.into_iter().filter_map(|response| addition(group, &known, response, &committed)).collect())
+        Ok(answers
+            .into_iter()
+            .filter_map(|response| resolve_start(group, &known, response, &committed))
+            .collect())
     }
 }
 
@@ -151,22 +156,24 @@ pub(super) async fn fetch_committed(
     coordinator: &Coordinator,
     time_max: Duration,
     partitions: Vec<TopicPartition>,
-) -> Result<Committed, Error> {
+) -> Result<CommittedOffsets, Error> {
     let body = request::Body::FetchOffsets(control::FetchOffsetsRequest {
         group: coordinator.group().to_owned(),
-        partitions: membership::write(partitions),
+        partitions: membership::encode_partitions(partitions),
     });
     let response = coordinator.send_with_retries(time_max, "fetch offsets", body).await?;
-    let response::Body::FetchOffsets(response) = response else { return Err(unexpected("fetch offsets")) };
-    Ok(response.offsets.iter().filter_map(id_and_stored).collect())
+    let response::Body::FetchOffsets(response) = response else {
+        return Err(wrong_response_error("fetch offsets"));
+    };
+    Ok(response.offsets.iter().filter_map(decode_committed).collect())
 }
 
 /// Returns whether some partition has reached this offset, or may have because its leader did not respond.
-fn may_have(offset: Offset, ends: &[Result<PartitionOffset, OffsetError>]) -> bool {
+fn may_contain_offset(offset: Offset, ends: &[Result<PartitionOffset, OffsetError>]) -> bool {
     ends.iter().any(|end| !matches!(end, Ok(end) if end.high_watermark < offset))
 }
 
-fn time_as_offset(topic: &str, offset: Offset, time: Timestamp) -> Error {
+fn time_as_offset_error(topic: &str, offset: Offset, time: Timestamp) -> Error {
     let message = format!(
         "no partition of \"{topic}\" has an offset {offset}; if it is a time, write it as one: {}",
         moment::show(time)
@@ -175,29 +182,29 @@ fn time_as_offset(topic: &str, offset: Offset, time: Timestamp) -> Error {
 }
 
 /// Runs `find` concurrently for the partitions of each topic.
-fn each_topic(
+fn look_up_per_topic(
     incarnation: Incarnation,
     partitions: Partitions,
-    find: impl Fn(TopicId, &Partitions) -> BoxFuture<'static, Result<Vec<Addition>, LookupError>>,
-) -> FuturesUnordered<BoxFuture<'static, Prepared>> {
+    find: impl Fn(TopicId, &Partitions) -> BoxFuture<'static, Result<Vec<PartitionToRead>, LookupError>>,
+) -> FuturesUnordered<BoxFuture<'static, StartOffsets>> {
     let mut by_topic: BTreeMap<TopicId, Partitions> = BTreeMap::new();
     for (id, name) in partitions {
         by_topic.entry(id.topic).or_default().insert(id, name);
     }
-    let prepared = |(topic, partitions)| -> BoxFuture<'static, Prepared> {
+    let prepared = |(topic, partitions)| -> BoxFuture<'static, StartOffsets> {
         let finding = find(topic, &partitions);
-        Box::pin(async move { Prepared { incarnation, partitions, found: finding.await } })
+        Box::pin(async move { StartOffsets { incarnation, partitions, found: finding.await } })
     };
     by_topic.into_iter().map(prepared).collect()
 }
 
 /// Returns a partition's start offset, or the nearest one in range; `None` if it is not known yet.
-fn addition(
+fn resolve_start(
     group: &str,
     topic: &Arc<TopicMetadata>,
     response: Result<PartitionOffset, OffsetError>,
-    committed: &Committed,
-) -> Option<Addition> {
+    committed: &CommittedOffsets,
+) -> Option<PartitionToRead> {
     let (partition, mut offset, log_start, high_watermark) = match response {
         Ok(response) => (response.partition, response.offset, response.log_start, response.high_watermark),
         Err(OffsetError::OutOfRange { partition, offset, log_start, high_watermark }) => {
@@ -227,7 +234,7 @@ fn addition(
              offset {offset}", stored.reached.offset
         );
     }
-    Some(Addition {
+    Some(PartitionToRead {
         topic: Arc::clone(topic),
         partition,
         reached: committed.map_or(offset.into(), |stored| stored.reached),
@@ -236,12 +243,12 @@ fn addition(
     })
 }
 
-fn id_and_stored(committed: &control::CommittedOffset) -> Option<(TopicPartition, CommittedOffset)> {
+fn decode_committed(committed: &control::CommittedOffset) -> Option<(TopicPartition, CommittedOffset)> {
     let topic = TopicId::from_slice(&committed.topic_id)?;
     let partition = PartitionIndex(committed.partition);
     let last_epoch = committed.leader_epoch.map(LeaderEpoch);
     let stored = CommittedOffset {
-        reached: Reached { offset: Offset(committed.offset), last_epoch },
+        reached: ReadPosition { offset: Offset(committed.offset), last_epoch },
         committed_at: Timestamp(committed.committed_at),
         is_by_kafka_client: committed.is_by_kafka_client,
     };
@@ -260,28 +267,28 @@ mod tests {
         CommittedOffset { reached, committed_at: Timestamp(0), is_by_kafka_client: true }
     }
 
-    fn id(topic: u8) -> TopicPartition {
+    fn test_partition(topic: u8) -> TopicPartition {
         TopicPartition { topic: TopicId([topic; 16]), partition: PartitionIndex(0) }
     }
 
     /// The leaders of the first topic may be unavailable for a minute.
     #[test]
     fn leaderless_topic_delays_no_other() {
-        let partitions: Partitions = [1, 2, 3].map(|topic| (id(topic), "t".into())).into();
-        let find = |topic, _: &Partitions| -> BoxFuture<'static, Result<Vec<Addition>, LookupError>> {
+        let partitions: Partitions = [1, 2, 3].map(|topic| (test_partition(topic), "t".into())).into();
+        let find = |topic, _: &Partitions| -> BoxFuture<'static, Result<Vec<PartitionToRead>, LookupError>> {
             match topic == TopicId([1; 16]) {
                 true => Box::pin(std::future::pending()),
                 false => Box::pin(std::future::ready(Ok(Vec::new()))),
             }
         };
-        let mut preparing = each_topic(4, partitions, find);
+        let mut preparing = look_up_per_topic(4, partitions, find);
         let mut came = Vec::new();
         while let Some(Some(prepared)) = preparing.next().now_or_never() {
             assert!(prepared.incarnation == 4 && prepared.found.is_ok());
             came.extend(prepared.partitions.into_keys());
         }
         came.sort();
-        assert_eq!((came, preparing.len()), (vec![id(2), id(3)], 1));
+        assert_eq!((came, preparing.len()), (vec![test_partition(2), test_partition(3)], 1));
     }
 
     #[test]
@@ -292,10 +299,10 @@ mod tests {
             Ok(PartitionOffset { partition, offset, timestamp: None, log_start, high_watermark: offset })
         };
         let time = Offset(20_130_613);
-        assert!(!may_have(time, &[end(7), end(100)]));
-        assert!(may_have(time, &[end(7), end(30_000_000)]));
+        assert!(!may_contain_offset(time, &[end(7), end(100)]));
+        assert!(may_contain_offset(time, &[end(7), end(30_000_000)]));
         assert!(
-            may_have(time, &[end(7), Err(OffsetError::UnknownPartition(partition))]),
+            may_contain_offset(time, &[end(7), Err(OffsetError::UnknownPartition(partition))]),
             "the end is unknown"
         );
     }
@@ -315,7 +322,7 @@ mod tests {
                 _ => (end, end),
             };
             let response = PartitionOffset { partition, offset, timestamp: None, log_start, high_watermark };
-            addition("g", &topic, Ok(response), &[(id(7), stored)].into())
+            resolve_start("g", &topic, Ok(response), &[(test_partition(7), stored)].into())
                 .map(|new| (new.reached.offset.0, new.is_new))
         };
         assert_eq!([15, 20, 21].map(start), [Some((15, false)), Some((20, false)), Some((10, true))]);
@@ -329,19 +336,19 @@ mod tests {
         let started = |offset, committed: &BTreeMap<_, _>| {
             let refused =
                 OffsetError::OutOfRange { partition, offset: Offset(offset), log_start, high_watermark };
-            addition("g", &topic, Err(refused), committed)
+            resolve_start("g", &topic, Err(refused), committed)
                 .map(|started| (started.reached.offset.0, started.high_watermark.0, started.is_new))
         };
         assert_eq!(started(3, &BTreeMap::new()), Some((10, 20, true)));
         assert_eq!(started(70, &BTreeMap::new()), Some((20, 20, true)));
         let unknown = Err(OffsetError::UnknownPartition(partition));
-        assert!(addition("g", &topic, unknown, &BTreeMap::new()).is_none(), "it may come");
+        assert!(resolve_start("g", &topic, unknown, &BTreeMap::new()).is_none(), "it may come");
         // A committed offset takes precedence.
         let response =
             PartitionOffset { partition, offset: log_start, timestamp: None, log_start, high_watermark };
         let stored = by_kafka_client(15);
-        let committed = BTreeMap::from([(id(7), stored)]);
-        let started = addition("g", &topic, Ok(response), &committed).expect("it can be read");
+        let committed = BTreeMap::from([(test_partition(7), stored)]);
+        let started = resolve_start("g", &topic, Ok(response), &committed).expect("it can be read");
         assert_eq!((started.reached, started.is_new), (Offset(15).into(), false));
     }
 }

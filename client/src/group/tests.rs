@@ -5,24 +5,24 @@ use quire_protocol::LeaderEpoch;
 use super::*;
 use crate::client::Client;
 use crate::consumer::ReadOptions;
-use crate::fixtures::{addition, id};
+use crate::fixtures::{partition_to_read, test_partition};
 use crate::metadata::tests::led_by;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Returns positions in leader epoch 0, which all records here have.
-fn offsets(of: &[(u32, u64)]) -> Offsets {
-    let reached = |offset| Reached { offset: Offset(offset), last_epoch: Some(LeaderEpoch(0)) };
-    of.iter().map(|(partition, offset)| (id(*partition), reached(*offset))).collect()
+fn test_offsets(of: &[(u32, u64)]) -> Offsets {
+    let reached = |offset| ReadPosition { offset: Offset(offset), last_epoch: Some(LeaderEpoch(0)) };
+    of.iter().map(|(partition, offset)| (test_partition(*partition), reached(*offset))).collect()
 }
 
 /// Returns a consumer that reads partitions 0 and 1 from the start. The test plays its task and its fetchers.
-fn reading(is_manual: bool) -> GroupConsumer {
+fn test_consumer(is_manual: bool) -> GroupConsumer {
     let client = Client::unconnected();
     let reading = ReadOptions { memory_bytes: 4 << 20, retry_timeout: HOUR, rack: None };
-    let mut assigned = Assigned::new(client.clone(), reading);
+    let mut assigned = AssignedPartitions::new(client.clone(), reading);
     let topic = Arc::new(led_by(7, &[None, None]));
-    assigned.add(&[0, 1].map(|partition| addition(&topic, partition, 0)));
+    assigned.add(&[0, 1].map(|partition| partition_to_read(&topic, partition, 0)));
     GroupConsumer {
         member: "m".into(),
         coordinator: Arc::new(Coordinator::new(client, "g".into())),
@@ -56,18 +56,18 @@ impl GroupConsumer {
 /// Otherwise a group would lag forever after compaction has removed the last records of a partition.
 #[tokio::test]
 async fn offsets_without_a_record_are_committed() {
-    let mut consumer = reading(false);
-    consumer.assigned.receive(id(0), 0, 2, |delta| delta == 0);
+    let mut consumer = test_consumer(false);
+    consumer.assigned.receive(test_partition(0), 0, 2, |delta| delta == 0);
     assert_eq!(consumer.drain(), [0, 3]);
-    assert_eq!(consumer.take_auto_commit(), offsets(&[(0, 6)]));
+    assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 6)]));
     assert_eq!(consumer.take_auto_commit(), Offsets::new(), "once");
     // Also if the group receives no record at all.
-    consumer.assigned.receive(id(0), 6, 1, |_| false);
-    consumer.assigned.receive(id(1), 0, 3, |_| false);
+    consumer.assigned.receive(test_partition(0), 6, 1, |_| false);
+    consumer.assigned.receive(test_partition(1), 0, 3, |_| false);
     assert_eq!(consumer.drain(), Vec::<u64>::new());
-    assert_eq!(consumer.take_auto_commit(), offsets(&[(0, 9), (1, 9)]));
+    assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 9), (1, 9)]));
     // Neither the current record nor the records that a seek skipped are committed.
-    consumer.assigned.receive(id(0), 9, 1, |_| true);
+    consumer.assigned.receive(test_partition(0), 9, 1, |_| true);
     assert!(consumer.poll_record(&mut Context::from_waker(Waker::noop())).is_ready());
     assert!(consumer.seek("t", PartitionIndex(1), Offset(20)));
     assert_eq!(consumer.take_auto_commit(), Offsets::new());
@@ -75,13 +75,13 @@ async fn offsets_without_a_record_are_committed() {
 
 #[tokio::test]
 async fn manual_mode_commits_no_gap_after_uncommitted_records() {
-    let mut consumer = reading(true);
-    consumer.assigned.receive(id(0), 0, 2, |delta| delta == 0);
-    consumer.assigned.receive(id(1), 0, 2, |_| false);
+    let mut consumer = test_consumer(true);
+    consumer.assigned.receive(test_partition(0), 0, 2, |delta| delta == 0);
+    consumer.assigned.receive(test_partition(1), 0, 2, |_| false);
     assert_eq!(consumer.drain(), [0, 3]);
-    assert_eq!(consumer.take_auto_commit(), offsets(&[(1, 6)]));
-    assert_eq!(consumer.take_processed(), offsets(&[(0, 6)]));
-    consumer.assigned.receive(id(0), 6, 1, |_| false);
+    assert_eq!(consumer.take_auto_commit(), test_offsets(&[(1, 6)]));
+    assert_eq!(consumer.take_processed(), test_offsets(&[(0, 6)]));
+    consumer.assigned.receive(test_partition(0), 6, 1, |_| false);
     assert_eq!(consumer.drain(), Vec::<u64>::new());
-    assert_eq!(consumer.take_auto_commit(), offsets(&[(0, 9)]));
+    assert_eq!(consumer.take_auto_commit(), test_offsets(&[(0, 9)]));
 }

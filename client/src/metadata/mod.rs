@@ -9,13 +9,13 @@ use quire_protocol::topic_config::{MessageTimestampType, TopicConfig};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicPartition, limits};
 use tokio::time::{sleep, timeout};
 
-use crate::connection::{Brokers, Connection, Target, broker_error};
+use crate::connection::{BrokerChoice, Brokers, Connection, broker_error};
 use crate::error::Error;
 
 /// How long a second broker may take to confirm that a topic was deleted or re-created.
-const CONFIRMATION_TIME_MAX: Duration = Duration::from_secs(2);
+const DELETION_CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a fenced broker is waited for. It is still tried, because it may be starting or cut off from the others.
-pub(crate) const FENCED_BROKER_TIME: Duration = Duration::from_millis(400);
+pub(crate) const FENCED_BROKER_WAIT: Duration = Duration::from_millis(400);
 
 /// A snapshot of a topic's metadata.
 #[derive(Debug)]
@@ -65,7 +65,7 @@ impl TopicMetadata {
     }
 
     /// Whether a broker other than the leader reported the leader.
-    pub(crate) fn is_leader_named_by_another(&self, partition: PartitionIndex) -> bool {
+    pub(crate) fn is_leader_confirmed(&self, partition: PartitionIndex) -> bool {
         let leader = self.leadership(partition).and_then(|leadership| leadership.leader);
         leader.is_some_and(|leader| leader != self.reported_by)
     }
@@ -151,12 +151,12 @@ impl Metadata {
 
     /// Returns the topic of this name, from the cache unless that is too old.
     pub(crate) async fn topic(&self, name: &str) -> Result<Arc<TopicMetadata>, Error> {
-        match self.cached(name) {
+        match self.cached_topic(name) {
             Some(topic) if topic.asked_at.elapsed() < self.age_max => Ok(topic),
             Some(old) => self.refresh(&old).await,
             None => {
                 let _asking = self.asking.lock().await;
-                match self.cached(name) {
+                match self.cached_topic(name) {
                     Some(topic) => Ok(topic),
                     None => self.look_up(name, None, &[]).await,
                 }
@@ -179,21 +179,21 @@ impl Metadata {
         known: &TopicMetadata,
         led: Option<Leadership>,
     ) -> Result<Arc<TopicMetadata>, Error> {
-        self.find_others().await;
+        self.discover_brokers().await;
         let leader = led.and_then(|leadership| leadership.leader);
         self.look_up_again(known, leader.as_slice()).await
     }
 
     /// Looks up the topic that replaced the deleted topic `left`. Its source and its leader are queried last,
     /// because they may be stale.
-    pub(crate) async fn successor_of(
+    pub(crate) async fn look_up_recreated(
         &self,
         left: &TopicMetadata,
         partition: PartitionIndex,
     ) -> Result<Arc<TopicMetadata>, Error> {
-        self.find_others().await;
+        self.discover_brokers().await;
         let _asking = self.asking.lock().await;
-        if let Some(topic) = self.cached(&left.name).filter(|topic| topic.id != left.id) {
+        if let Some(topic) = self.cached_topic(&left.name).filter(|topic| topic.id != left.id) {
             return Ok(topic);
         }
         self.forget(&left.name);
@@ -203,8 +203,8 @@ impl Metadata {
     }
 
     /// Fetches the broker list, unless several brokers are known.
-    async fn find_others(&self) {
-        if self.brokers.known() < 2 {
+    async fn discover_brokers(&self) {
+        if self.brokers.known_count() < 2 {
             let _ = self.describe_cluster().await;
         }
     }
@@ -253,18 +253,18 @@ impl Metadata {
         tokio::select! {
             biased;
             connected = self.brokers.broker(id) => connected,
-            () = self.fenced(id) => {
+            () = self.wait_until_fenced(id) => {
                 let why = "it does not answer, and the controller has fenced it".to_owned();
                 Some(Err(Error::Unreachable { address: format!("broker {id}"), why }))
             }
         }
     }
 
-    /// Returns once the cluster reports this broker as fenced. Asks every [`FENCED_BROKER_TIME`], and not at once.
-    pub(crate) async fn fenced(&self, id: BrokerId) {
+    /// Returns once the cluster reports this broker as fenced. Asks every [`FENCED_BROKER_WAIT`], and not at once.
+    pub(crate) async fn wait_until_fenced(&self, id: BrokerId) {
         let is_it = |it: &control::Broker| it.id == id.0 && it.state() == control::BrokerState::Fenced;
         loop {
-            sleep(FENCED_BROKER_TIME).await;
+            sleep(FENCED_BROKER_WAIT).await;
             if self.describe_cluster().await.is_ok_and(|cluster| cluster.brokers.iter().any(is_it)) {
                 return;
             }
@@ -274,10 +274,10 @@ impl Metadata {
     /// Describes the cluster, and caches the brokers' addresses and racks.
     pub(crate) async fn describe_cluster(&self) -> Result<control::DescribeClusterResponse, Error> {
         let request = request::Body::DescribeCluster(control::DescribeClusterRequest {});
-        let (answer, connection) = self.brokers.ask("describe cluster", request).await?;
+        let (answer, connection) = self.brokers.request_any("describe cluster", request).await?;
         match answer {
             response::Body::DescribeCluster(cluster) => {
-                self.brokers.learn(&cluster.brokers);
+                self.brokers.update_addresses(&cluster.brokers);
                 let is_there = |broker: &&control::Broker| broker.state() != control::BrokerState::Fenced;
                 let racks = cluster.brokers.iter().filter(is_there).filter(|broker| !broker.rack.is_empty());
                 let racks = racks.map(|broker| (BrokerId(broker.id), broker.rack.clone())).collect();
@@ -286,7 +286,7 @@ impl Metadata {
                 drop(known);
                 Ok(cluster)
             }
-            _ => Err(connection.protocol("unexpected response to describe cluster")),
+            _ => Err(connection.protocol_error("unexpected response to describe cluster")),
         }
     }
 
@@ -313,7 +313,7 @@ impl Metadata {
     /// Describes the topic at any broker, without log state.
     pub(crate) async fn describe(&self, name: &str) -> Result<(control::Topic, Arc<Connection>), Error> {
         let request = describe_request(name, false);
-        let (answer, connection) = self.brokers.ask("describe topics", request).await?;
+        let (answer, connection) = self.brokers.request_any("describe topics", request).await?;
         Ok((described(&connection, answer)?, connection))
     }
 
@@ -329,7 +329,7 @@ impl Metadata {
         self.topics.write().unwrap_or_else(PoisonError::into_inner).remove(name);
     }
 
-    fn cached(&self, name: &str) -> Option<Arc<TopicMetadata>> {
+    fn cached_topic(&self, name: &str) -> Option<Arc<TopicMetadata>> {
         self.topics.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
@@ -340,7 +340,7 @@ impl Metadata {
     ) -> Result<Arc<TopicMetadata>, Error> {
         let _asking = self.asking.lock().await;
         let is_later = |topic: &Arc<TopicMetadata>| topic.id == known.id && topic.asked_at > known.asked_at;
-        match self.cached(&known.name).filter(is_later) {
+        match self.cached_topic(&known.name).filter(is_later) {
             Some(topic) => Ok(topic),
             None => self.look_up(&known.name, Some(known), last).await,
         }
@@ -353,42 +353,43 @@ impl Metadata {
         known: Option<&TopicMetadata>,
         last: &[BrokerId],
     ) -> Result<Arc<TopicMetadata>, Error> {
-        let first = self.ask(Target::OthersFirst(last), name).await?;
-        let cached = self.cached(name);
+        let first = self.request_topic(BrokerChoice::OthersFirst(last), name).await?;
+        let cached = self.cached_topic(name);
         let known_ids = known.map(|topic| topic.id).into_iter().chain(cached.map(|topic| topic.id));
         if !first.contradicts(known_ids) {
-            return self.remember(name, first);
+            return self.update_cache(name, first);
         }
-        self.find_others().await;
-        if self.brokers.known() == 1 {
+        self.discover_brokers().await;
+        if self.brokers.known_count() == 1 {
             // A standalone broker cannot be stale.
-            return self.remember(name, first);
+            return self.update_cache(name, first);
         }
-        let asked = timeout(CONFIRMATION_TIME_MAX, self.ask(Target::Others(first.by), name)).await;
+        let asked =
+            timeout(DELETION_CONFIRM_TIMEOUT, self.request_topic(BrokerChoice::Others(first.by), name)).await;
         match asked {
-            Ok(Ok(second)) if second.confirms(&first) => self.remember(name, second),
-            Ok(Ok(second)) if known.is_some_and(|known| second.is_about(known.id)) => {
+            Ok(Ok(second)) if second.confirms(&first) => self.update_cache(name, second),
+            Ok(Ok(second)) if known.is_some_and(|known| second.has_topic_id(known.id)) => {
                 second.topic.map(Arc::new)
             }
-            _ => Err(first.unconfirmed(name)),
+            _ => Err(first.unconfirmed_error(name)),
         }
     }
 
-    async fn ask(&self, target: Target<'_>, name: &str) -> Result<TopicReply, Error> {
+    async fn request_topic(&self, target: BrokerChoice<'_>, name: &str) -> Result<TopicReply, Error> {
         let request = describe_request(name, false);
-        let (answer, connection) = self.brokers.ask_of(target, "describe topics", request).await?;
+        let (answer, connection) = self.brokers.request_among(target, "describe topics", request).await?;
         let by = connection.broker_id();
-        let parse = |topic| TopicMetadata::parse(topic, by).map_err(|why| connection.protocol(why));
+        let parse = |topic| TopicMetadata::parse(topic, by).map_err(|why| connection.protocol_error(why));
         Ok(TopicReply { by, topic: described(&connection, answer).and_then(parse) })
     }
 
     /// Updates the cache from a response.
-    fn remember(&self, name: &str, reply: TopicReply) -> Result<Arc<TopicMetadata>, Error> {
+    fn update_cache(&self, name: &str, reply: TopicReply) -> Result<Arc<TopicMetadata>, Error> {
         if reply.topic.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic)) {
             self.forget(name);
         }
         let mut topic = reply.topic?;
-        if let Some(known) = self.cached(name) {
+        if let Some(known) = self.cached_topic(name) {
             topic.keep_later_leaders(&known);
         }
         let topic = Arc::new(topic);
@@ -406,7 +407,7 @@ struct TopicReply {
 }
 
 impl TopicReply {
-    fn is_about(&self, id: TopicId) -> bool {
+    fn has_topic_id(&self, id: TopicId) -> bool {
         self.topic.as_ref().is_ok_and(|topic| topic.id == id)
     }
 
@@ -428,7 +429,7 @@ impl TopicReply {
         is_same && self.by != first.by
     }
 
-    fn unconfirmed(&self, name: &str) -> Error {
+    fn unconfirmed_error(&self, name: &str) -> Error {
         let reply = match &self.topic {
             Ok(_) => "was deleted and created again".to_owned(),
             Err(error) => format!("is missing ({error})"),
@@ -446,10 +447,10 @@ fn describe_request(name: &str, with_log_state: bool) -> request::Body {
 
 fn described(connection: &Connection, answer: response::Body) -> Result<control::Topic, Error> {
     let response::Body::DescribeTopics(answer) = answer else {
-        return Err(connection.protocol("unexpected response to describe topics"));
+        return Err(connection.protocol_error("unexpected response to describe topics"));
     };
     let topic = answer.topics.into_iter().next();
-    let topic = topic.ok_or_else(|| connection.protocol("it left out the topic asked for"))?;
+    let topic = topic.ok_or_else(|| connection.protocol_error("it left out the topic asked for"))?;
     match &topic.error {
         Some(error) if error.code != 0 => Err(broker_error(error, &topic.suggestion)),
         _ => Ok(topic),
@@ -551,7 +552,7 @@ pub(crate) mod tests {
             assert!(reply(2, first).confirms(&reply(1, first)));
             assert!(!reply(1, first).confirms(&reply(1, first)), "it is behind still");
             assert!(!reply(2, Some(7)).confirms(&reply(1, first)));
-            assert!(reply(1, first).unconfirmed("t").is_retriable());
+            assert!(reply(1, first).unconfirmed_error("t").is_retriable());
         }
     }
 

@@ -21,10 +21,10 @@ use crate::profile::Profile;
 use crate::transport::Transport;
 
 /// Each broker's response: a topic id, `Some(None)` for an unknown topic, or `None` for no response.
-type Script = Arc<Mutex<Vec<Option<Option<u8>>>>>;
+type ScriptedResponses = Arc<Mutex<Vec<Option<Option<u8>>>>>;
 
 pub(crate) struct MockCluster {
-    script: Script,
+    script: ScriptedResponses,
     brokers: Arc<Brokers>,
     metadata: Metadata,
     /// The brokers that received a describe request, in order.
@@ -38,7 +38,8 @@ impl MockCluster {
         let key = rcgen::KeyPair::generate().expect("a key");
         let params = rcgen::CertificateParams::new(["localhost".to_owned()]).expect("a name");
         let certificate = params.self_signed(&key).expect("self-signed").pem();
-        let endpoints: Vec<_> = script.iter().map(|_| endpoint(&certificate, &key.serialize_pem())).collect();
+        let endpoints: Vec<_> =
+            script.iter().map(|_| server_endpoint(&certificate, &key.serialize_pem())).collect();
         let ports: Vec<_> = endpoints.iter().map(|e| e.local_addr().expect("bound").port()).collect();
         let (script, asked) = (Arc::new(Mutex::new(script.to_vec())), Arc::default());
         let (consumes, consumed) = mpsc::unbounded_channel();
@@ -66,7 +67,7 @@ impl MockCluster {
     }
 
     /// Returns the start of the next consume stream that a broker receives.
-    pub(crate) async fn consumed(&mut self) -> Start {
+    pub(crate) async fn next_consume_start(&mut self) -> Start {
         self.consumed.recv().await.expect("the brokers run")
     }
 
@@ -75,12 +76,12 @@ impl MockCluster {
     }
 
     /// Returns the brokers that were queried since the last call.
-    fn asked(&self) -> Vec<u32> {
+    fn take_queried_brokers(&self) -> Vec<u32> {
         std::mem::take(&mut *lock(&self.asked))
     }
 }
 
-fn endpoint(certificate: &str, key: &str) -> quinn::Endpoint {
+fn server_endpoint(certificate: &str, key: &str) -> quinn::Endpoint {
     let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).expect("just made")];
     let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("just made");
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
@@ -100,7 +101,7 @@ fn endpoint(certificate: &str, key: &str) -> quinn::Endpoint {
 struct MockBroker {
     id: u32,
     ports: Vec<u16>,
-    script: Script,
+    script: ScriptedResponses,
     asked: Arc<Mutex<Vec<u32>>>,
     consumes: mpsc::UnboundedSender<Start>,
 }
@@ -126,7 +127,7 @@ impl MockBroker {
                     let request = receive.read_to_end(limits::RPC_BYTES_MAX).await.expect("a request");
                     // After the length.
                     let request = control::Request::decode(&request[4..]).expect("a request");
-                    let Some(answer) = broker.answer(request.body.expect("a request")) else {
+                    let Some(answer) = broker.respond(request.body.expect("a request")) else {
                         unanswered.push((send, receive));
                         continue;
                     };
@@ -169,7 +170,7 @@ impl MockBroker {
         })
     }
 
-    fn answer(&self, request: request::Body) -> Option<response::Body> {
+    fn respond(&self, request: request::Body) -> Option<response::Body> {
         Some(match request {
             request::Body::Hello(_) => response::Body::Hello(control::HelloResponse {
                 version: PROTOCOL_VERSION,
@@ -214,49 +215,51 @@ impl MockBroker {
     }
 }
 
-const OLD: Option<Option<u8>> = Some(Some(1));
-const NEW: Option<Option<u8>> = Some(Some(2));
-const GONE: Option<Option<u8>> = Some(None);
-const SILENT: Option<Option<u8>> = None;
+const OLD_TOPIC: Option<Option<u8>> = Some(Some(1));
+const NEW_TOPIC: Option<Option<u8>> = Some(Some(2));
+const UNKNOWN_TOPIC: Option<Option<u8>> = Some(None);
+const NO_RESPONSE: Option<Option<u8>> = None;
 
-fn id_of(topic: &TopicMetadata) -> u8 {
+fn topic_id_byte(topic: &TopicMetadata) -> u8 {
     topic.id.as_bytes()[0]
 }
 
 /// One broker with stale metadata must not make producers and consumers fail permanently.
 #[tokio::test]
 async fn topic_deletion_needs_a_second_broker() {
-    for behind in [OLD, GONE] {
-        let cluster = MockCluster::new(&[NEW, NEW, NEW]);
+    for behind in [OLD_TOPIC, UNKNOWN_TOPIC] {
+        let cluster = MockCluster::new(&[NEW_TOPIC, NEW_TOPIC, NEW_TOPIC]);
         let known = cluster.metadata.topic("t").await.expect("it is there");
-        cluster.set_script(&[behind, NEW, NEW]);
+        cluster.set_script(&[behind, NEW_TOPIC, NEW_TOPIC]);
         let again = cluster.metadata.refresh(&known).await.expect("the others know it");
-        assert_eq!((id_of(&known), id_of(&again)), (2, 2));
+        assert_eq!((topic_id_byte(&known), topic_id_byte(&again)), (2, 2));
         assert_eq!(
-            id_of(&cluster.metadata.topic("t").await.expect("it is known")),
+            topic_id_byte(&cluster.metadata.topic("t").await.expect("it is known")),
             2,
             "nothing was forgotten"
         );
 
-        cluster.set_script(&[behind, SILENT, SILENT]);
+        cluster.set_script(&[behind, NO_RESPONSE, NO_RESPONSE]);
         let unconfirmed = cluster.metadata.refresh(&again).await;
         assert!(unconfirmed.as_ref().is_err_and(Error::is_retriable), "{unconfirmed:?}");
-        assert_eq!(id_of(&cluster.metadata.topic("t").await.expect("it is known")), 2);
+        assert_eq!(topic_id_byte(&cluster.metadata.topic("t").await.expect("it is known")), 2);
 
-        cluster.set_script(&[behind, behind, NEW]);
+        cluster.set_script(&[behind, behind, NEW_TOPIC]);
         let confirmed = cluster.metadata.refresh(&again).await;
         match behind {
-            GONE => assert!(confirmed.is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic))),
-            _ => assert_eq!(id_of(&confirmed.expect("two brokers agree")), 1),
+            UNKNOWN_TOPIC => {
+                assert!(confirmed.is_err_and(|error| error.code() == Some(ErrorCode::UnknownTopic)))
+            }
+            _ => assert_eq!(topic_id_byte(&confirmed.expect("two brokers agree")), 1),
         }
     }
 }
 
 #[tokio::test]
 async fn standalone_broker_needs_no_confirmation() {
-    let cluster = MockCluster::new(&[OLD]);
+    let cluster = MockCluster::new(&[OLD_TOPIC]);
     let known = cluster.metadata.topic("t").await.expect("it is there");
-    cluster.set_script(&[GONE]);
+    cluster.set_script(&[UNKNOWN_TOPIC]);
     let gone = cluster.metadata.refresh(&known).await.expect_err("it was deleted");
     assert_eq!(gone.code(), Some(ErrorCode::UnknownTopic));
 }
@@ -264,28 +267,29 @@ async fn standalone_broker_needs_no_confirmation() {
 /// Otherwise a producer would keep querying the broker that still reports the deleted topic.
 #[tokio::test]
 async fn source_of_a_deleted_topic_is_queried_last() {
-    let cluster = MockCluster::new(&[OLD, OLD, OLD]);
+    let cluster = MockCluster::new(&[OLD_TOPIC, OLD_TOPIC, OLD_TOPIC]);
     let left = cluster.metadata.topic("t").await.expect("it is there");
-    assert_eq!(cluster.asked(), [1]);
-    cluster.set_script(&[OLD, NEW, NEW]);
-    let instead = cluster.metadata.successor_of(&left, PartitionIndex(0)).await.expect("others know better");
-    assert_eq!(id_of(&instead), 2);
-    assert_eq!(cluster.asked(), [2]);
-    let again = cluster.metadata.successor_of(&left, PartitionIndex(0)).await.expect("it is known");
-    assert_eq!((id_of(&again), cluster.asked()), (2, vec![]));
+    assert_eq!(cluster.take_queried_brokers(), [1]);
+    cluster.set_script(&[OLD_TOPIC, NEW_TOPIC, NEW_TOPIC]);
+    let instead =
+        cluster.metadata.look_up_recreated(&left, PartitionIndex(0)).await.expect("others know better");
+    assert_eq!(topic_id_byte(&instead), 2);
+    assert_eq!(cluster.take_queried_brokers(), [2]);
+    let again = cluster.metadata.look_up_recreated(&left, PartitionIndex(0)).await.expect("it is known");
+    assert_eq!((topic_id_byte(&again), cluster.take_queried_brokers()), (2, vec![]));
 }
 
 /// Every idle partition checks its leader, so without sharing, idle consumers would flood the brokers.
 #[tokio::test]
 async fn concurrent_refreshes_share_one_request() {
-    let cluster = MockCluster::new(&[NEW, NEW]);
+    let cluster = MockCluster::new(&[NEW_TOPIC, NEW_TOPIC]);
     let known = cluster.metadata.topic("t").await.expect("it is there");
-    cluster.asked();
+    cluster.take_queried_brokers();
     let led = known.leadership(PartitionIndex(0));
     for _ in 0..3 {
         cluster.metadata.refresh_from_others(&known, led).await.expect("it is there");
     }
     let looks = (0..10).map(|_| cluster.metadata.refresh_from_others(&known, led));
     futures_util::future::join_all(looks).await;
-    assert_eq!(cluster.asked(), [2], "and not the leader");
+    assert_eq!(cluster.take_queried_brokers(), [2], "and not the leader");
 }

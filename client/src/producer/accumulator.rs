@@ -15,7 +15,7 @@ use quire_protocol::topic_config::MessageTimestampType;
 use quire_protocol::{PartitionIndex, Timestamp, limits};
 
 use super::SendError;
-use super::delivery::{Completer, Completion, Delivery};
+use super::delivery::{BatchCompletion, Completer, Delivery};
 
 /// The size limit and linger time of batches.
 #[derive(Debug, Clone, Copy)]
@@ -51,7 +51,7 @@ pub(super) enum OpenBatch {
 }
 
 #[derive(Debug)]
-pub(super) struct Appended {
+pub(super) struct AppendResult {
     pub delivery: Delivery,
     /// Whether the worker must be woken.
     pub wake: bool,
@@ -65,7 +65,7 @@ pub(super) struct Accumulator {
     policy: BatchPolicy,
     open: Option<SealedBatch>,
     sealed: VecDeque<SealedBatch>,
-    newest: Option<Arc<Completion>>,
+    newest: Option<Arc<BatchCompletion>>,
     /// The size of the previous batch, as an estimate for the next (bytes).
     usual_bytes: usize,
     /// If set, every append fails with this error.
@@ -92,7 +92,7 @@ impl Accumulator {
     }
 
     /// Returns whether a record of at most `memory` bytes fits the open batch.
-    pub(super) fn open_for(&self, memory: usize) -> OpenBatch {
+    pub(super) fn batch_state_for(&self, memory: usize) -> OpenBatch {
         match &self.open {
             None => OpenBatch::None,
             Some(batch) if self.is_full_for(batch, memory) => OpenBatch::Full,
@@ -101,7 +101,7 @@ impl Accumulator {
     }
 
     /// Batches that are full and not yet taken.
-    pub(super) fn sealed(&self) -> usize {
+    pub(super) fn sealed_count(&self) -> usize {
         self.sealed.len()
     }
 
@@ -117,7 +117,7 @@ impl Accumulator {
         memory: usize,
         timestamp: Timestamp,
         now: impl FnOnce() -> Instant,
-    ) -> Result<Appended, SendError> {
+    ) -> Result<AppendResult, SendError> {
         if let Some(refusal) = &self.refusal {
             return Err(refusal.clone());
         }
@@ -148,7 +148,7 @@ impl Accumulator {
             self.seal();
             wake = true;
         }
-        Ok(Appended { delivery, wake })
+        Ok(AppendResult { delivery, wake })
     }
 
     /// Takes the next batch to send: a sealed one, or the open one once its linger has ended. Without linger,
@@ -161,11 +161,11 @@ impl Accumulator {
             Some(end) => now >= end,
             None => is_idle,
         };
-        if may_leave { self.close_open() } else { None }
+        if may_leave { self.take_open_batch() } else { None }
     }
 
     /// Seals the open batch, and returns the completion of the newest batch, which completes last.
-    pub(super) fn flush(&mut self) -> Option<Arc<Completion>> {
+    pub(super) fn flush(&mut self) -> Option<Arc<BatchCompletion>> {
         self.seal();
         self.newest.clone()
     }
@@ -177,15 +177,15 @@ impl Accumulator {
     }
 
     /// Returns when the oldest record was accepted.
-    pub(super) fn oldest(&self) -> Option<Instant> {
+    pub(super) fn oldest_record_time(&self) -> Option<Instant> {
         self.sealed.front().or(self.open.as_ref()).map(|batch| batch.created_at)
     }
 
     /// Takes every batch created at or before `time`.
     pub(super) fn take_created_until(&mut self, time: Instant) -> Vec<SealedBatch> {
         let mut taken = Vec::new();
-        while self.oldest().is_some_and(|created_at| created_at <= time) {
-            taken.extend(self.sealed.pop_front().or_else(|| self.close_open()));
+        while self.oldest_record_time().is_some_and(|created_at| created_at <= time) {
+            taken.extend(self.sealed.pop_front().or_else(|| self.take_open_batch()));
         }
         taken
     }
@@ -196,18 +196,18 @@ impl Accumulator {
     }
 
     /// Whether every record has its outcome.
-    pub(super) fn is_settled(&self) -> bool {
+    pub(super) fn is_all_completed(&self) -> bool {
         self.newest.as_ref().is_none_or(|newest| newest.is_done())
     }
 
     /// Rejects further records. The first reason stays.
-    pub(super) fn refuse_with(&mut self, why: &SendError) {
+    pub(super) fn reject_new_records(&mut self, why: &SendError) {
         self.refusal.get_or_insert_with(|| why.clone());
     }
 
     /// Takes out every batch, and rejects further records.
     pub(super) fn close(&mut self) -> Vec<SealedBatch> {
-        self.refuse_with(&SendError::Closed);
+        self.reject_new_records(&SendError::Closed);
         self.drain()
     }
 
@@ -218,25 +218,26 @@ impl Accumulator {
 
     /// Closes the open batch as if it were full.
     pub(super) fn seal(&mut self) {
-        let closed = self.close_open();
+        let closed = self.take_open_batch();
         self.sealed.extend(closed);
     }
 
-    fn close_open(&mut self) -> Option<SealedBatch> {
+    fn take_open_batch(&mut self) -> Option<SealedBatch> {
         let batch = self.open.take()?;
         self.usual_bytes = batch.builder.encoded_len();
         Some(batch)
     }
 
     /// Returns the next batch's capacity: small for slow partitions, and without reallocation for busy ones.
-    fn room(&self) -> usize {
+    fn next_batch_capacity(&self) -> usize {
         self.usual_bytes.next_power_of_two().min(self.policy.full_bytes)
     }
 
     fn new_batch(&self, now: Instant) -> SealedBatch {
-        let completion = Completion::new(Arc::clone(&self.topic), self.partition, self.policy.timestamp_type);
+        let completion =
+            BatchCompletion::new(Arc::clone(&self.topic), self.partition, self.policy.timestamp_type);
         SealedBatch {
-            builder: BatchBuilder::with_capacity(self.policy.compression, self.room()),
+            builder: BatchBuilder::with_capacity(self.policy.compression, self.next_batch_capacity()),
             completer: Completer::new(completion),
             memory: 0,
             created_at: now,
@@ -245,7 +246,7 @@ impl Accumulator {
 }
 
 /// Returns an upper bound for the encoded size of `record`.
-pub(super) fn record_bytes(record: &Record) -> usize {
+pub(super) fn record_bytes_max(record: &Record) -> usize {
     BatchBuilder::record_len_max(record)
 }
 
@@ -257,7 +258,7 @@ mod tests {
     use quire_protocol::stream::Ack;
     use quire_protocol::{Offset, batch::BatchHeader};
 
-    fn accumulator(full_bytes: usize, linger: Duration) -> Accumulator {
+    fn test_accumulator(full_bytes: usize, linger: Duration) -> Accumulator {
         let policy = BatchPolicy {
             linger,
             full_bytes,
@@ -267,15 +268,15 @@ mod tests {
         Accumulator::new("t".into(), PartitionIndex(0), policy)
     }
 
-    fn append(accumulator: &mut Accumulator, length: usize, now: Instant) -> Appended {
+    fn append(accumulator: &mut Accumulator, length: usize, now: Instant) -> AppendResult {
         let record = Record { value: Some(vec![0; length].into()), ..Record::default() };
-        accumulator.append(&record, record_bytes(&record), Timestamp(1), || now).expect("it fits")
+        accumulator.append(&record, record_bytes_max(&record), Timestamp(1), || now).expect("it fits")
     }
 
     #[test]
     fn without_linger_a_batch_is_sent_when_idle() {
         let now = Instant::now();
-        let mut accumulator = accumulator(10_000, Duration::ZERO);
+        let mut accumulator = test_accumulator(10_000, Duration::ZERO);
         assert!(append(&mut accumulator, 10, now).wake, "a new batch wakes the worker");
         assert!(!append(&mut accumulator, 10, now).wake, "a further record does not");
         assert!(accumulator.take(now, false).is_none(), "it gathers while others are on their way");
@@ -287,21 +288,21 @@ mod tests {
     #[test]
     fn open_for_reports_whether_a_record_fits() {
         let now = Instant::now();
-        let mut accumulator = accumulator(1_000, Duration::ZERO);
-        assert_eq!(accumulator.open_for(100), OpenBatch::None);
+        let mut accumulator = test_accumulator(1_000, Duration::ZERO);
+        assert_eq!(accumulator.batch_state_for(100), OpenBatch::None);
         let _ = append(&mut accumulator, 600, now);
-        assert_eq!(accumulator.open_for(100), OpenBatch::HasRoom { records: 1, created_at: now });
-        assert_eq!(accumulator.open_for(600), OpenBatch::Full);
-        assert_eq!(accumulator.sealed(), 0);
+        assert_eq!(accumulator.batch_state_for(100), OpenBatch::HasRoom { records: 1, created_at: now });
+        assert_eq!(accumulator.batch_state_for(600), OpenBatch::Full);
+        assert_eq!(accumulator.sealed_count(), 0);
         accumulator.seal();
-        assert_eq!((accumulator.open_for(100), accumulator.sealed()), (OpenBatch::None, 1));
+        assert_eq!((accumulator.batch_state_for(100), accumulator.sealed_count()), (OpenBatch::None, 1));
     }
 
     #[test]
     fn batch_is_sent_when_linger_ends() {
         let now = Instant::now();
         let linger = Duration::from_millis(5);
-        let mut accumulator = accumulator(10_000, linger);
+        let mut accumulator = test_accumulator(10_000, linger);
         let _ = append(&mut accumulator, 10, now);
         assert_eq!(accumulator.linger_end(), Some(now + linger));
         assert!(accumulator.take(now, true).is_none());
@@ -311,10 +312,10 @@ mod tests {
     #[test]
     fn full_batch_is_sealed_and_large_record_gets_its_own() {
         let now = Instant::now();
-        let mut accumulator = accumulator(1_000, Duration::from_secs(1));
+        let mut accumulator = test_accumulator(1_000, Duration::from_secs(1));
         let _ = append(&mut accumulator, 600, now);
         assert!(append(&mut accumulator, 5_000, now).wake);
-        assert_eq!(accumulator.open_for(1), OpenBatch::None, "the large one fills its batch");
+        assert_eq!(accumulator.batch_state_for(1), OpenBatch::None, "the large one fills its batch");
         let lengths: Vec<_> =
             std::iter::from_fn(|| accumulator.take(now, false)).map(|b| b.builder.len()).collect();
         assert_eq!(lengths, [1, 1]);
@@ -323,20 +324,20 @@ mod tests {
     #[test]
     fn batch_capacity_follows_the_previous_batch() {
         let now = Instant::now();
-        let mut accumulator = accumulator(10_000, Duration::from_secs(1));
-        assert!(accumulator.room() < 10, "nothing is known of the first");
+        let mut accumulator = test_accumulator(10_000, Duration::from_secs(1));
+        assert!(accumulator.next_batch_capacity() < 10, "nothing is known of the first");
         let _ = append(&mut accumulator, 700, now);
         accumulator.flush();
-        assert_eq!(accumulator.room(), 1024);
+        assert_eq!(accumulator.next_batch_capacity(), 1024);
         let _ = append(&mut accumulator, 9_900, now);
         accumulator.flush();
-        assert_eq!(accumulator.room(), 10_000, "and never more than a full one");
+        assert_eq!(accumulator.next_batch_capacity(), 10_000, "and never more than a full one");
     }
 
     #[test]
     fn a_flush_seals_and_names_the_last_batch() {
         let now = Instant::now();
-        let mut accumulator = accumulator(1_000, Duration::from_secs(1));
+        let mut accumulator = test_accumulator(1_000, Duration::from_secs(1));
         assert!(accumulator.flush().is_none());
         let delivery = append(&mut accumulator, 10, now).delivery;
         let newest = accumulator.flush().expect("a batch was there");
@@ -344,37 +345,37 @@ mod tests {
         assert!(Arc::ptr_eq(&newest, batch.completer.completion()));
         batch
             .completer
-            .complete(Ok(Ack { base_offset: Offset(9), ..crate::producer::delivery::unacknowledged() }));
+            .complete(Ok(Ack { base_offset: Offset(9), ..crate::producer::delivery::placeholder_ack() }));
         assert_eq!(delivery.now_or_never().expect("done").expect("acknowledged").offset, Offset(9));
     }
 
     #[test]
     fn expired_batches_are_taken_oldest_first() {
         let start = Instant::now();
-        let mut accumulator = accumulator(1_000, Duration::ZERO);
+        let mut accumulator = test_accumulator(1_000, Duration::ZERO);
         for seconds in 0..4 {
             let _ = append(&mut accumulator, 980, start + Duration::from_secs(seconds));
         }
         let expired = accumulator.take_created_until(start + Duration::from_secs(1));
         assert_eq!(expired.len(), 2);
-        assert_eq!(accumulator.oldest(), Some(start + Duration::from_secs(2)));
+        assert_eq!(accumulator.oldest_record_time(), Some(start + Duration::from_secs(2)));
     }
 
     #[test]
     fn a_record_that_can_not_be_encoded_leaves_no_batch_behind() {
-        let mut accumulator = accumulator(1_000, Duration::ZERO);
+        let mut accumulator = test_accumulator(1_000, Duration::ZERO);
         let headers = vec![
             quire_protocol::batch::Header { key: "h".into(), value: None };
             limits::RECORD_HEADERS_MAX + 1
         ];
         let record = Record { headers, ..Record::default() };
-        let refused = accumulator.append(&record, record_bytes(&record), Timestamp(1), Instant::now);
+        let refused = accumulator.append(&record, record_bytes_max(&record), Timestamp(1), Instant::now);
         assert!(refused.is_err() && accumulator.is_empty());
     }
 
     #[test]
     fn close_drains_and_rejects_appends() {
-        let mut accumulator = accumulator(1_000, Duration::ZERO);
+        let mut accumulator = test_accumulator(1_000, Duration::ZERO);
         let _ = append(&mut accumulator, 10, Instant::now());
         assert_eq!(accumulator.close().len(), 1);
         let refused = accumulator.append(&Record::default(), 20, Timestamp(1), Instant::now);
@@ -389,7 +390,7 @@ mod tests {
         ) {
             let now = Instant::now();
             let full = 2000;
-            let mut accumulator = accumulator(full, Duration::ZERO);
+            let mut accumulator = test_accumulator(full, Duration::ZERO);
             let mut left = Vec::new();
             let mut memory = 0;
             for (number, length) in lengths.iter().enumerate() {
@@ -398,8 +399,8 @@ mod tests {
                     value: Some(vec![0; *length].into()),
                     ..Record::default()
                 };
-                memory += record_bytes(&record);
-                accumulator.append(&record, record_bytes(&record), Timestamp(1), || now).expect("it fits");
+                memory += record_bytes_max(&record);
+                accumulator.append(&record, record_bytes_max(&record), Timestamp(1), || now).expect("it fits");
                 left.extend(accumulator.take(now, idle >> (number % 64) & 1 == 1));
             }
             accumulator.flush();

@@ -12,7 +12,7 @@ pub(super) struct Alarm(Option<Pin<Box<Sleep>>>);
 
 impl Alarm {
     /// Sets the timer to fire at this time or earlier.
-    pub(super) fn ring_by(&mut self, deadline: Instant) {
+    pub(super) fn fire_by(&mut self, deadline: Instant) {
         let deadline = deadline.into();
         match &mut self.0 {
             Some(sleep) if sleep.deadline() <= deadline => {}
@@ -22,7 +22,7 @@ impl Alarm {
     }
 
     /// Waits until it rings, forever if it is not set. Cancel-safe.
-    pub(super) async fn rung(&mut self) {
+    pub(super) async fn wait_until_fired(&mut self) {
         match &mut self.0 {
             Some(sleep) => sleep.await,
             None => std::future::pending().await,
@@ -46,11 +46,14 @@ mod tests {
         let mut alarm = Alarm::default();
         for (deadlines, rings_after) in [([5, 9, 7], 5), ([9, 3, 7], 3)] {
             let began = tokio::time::Instant::now();
-            deadlines.into_iter().for_each(|seconds| alarm.ring_by(began.into_std() + seconds * SECOND));
-            assert!(timeout(SECOND, alarm.rung()).await.is_err(), "a wait that is given up leaves it set");
-            alarm.rung().await;
+            deadlines.into_iter().for_each(|seconds| alarm.fire_by(began.into_std() + seconds * SECOND));
+            assert!(
+                timeout(SECOND, alarm.wait_until_fired()).await.is_err(),
+                "a wait that is given up leaves it set"
+            );
+            alarm.wait_until_fired().await;
             assert_eq!(began.elapsed().as_secs(), rings_after);
-            assert!(timeout(60 * SECOND, alarm.rung()).await.is_err(), "it is not set any more");
+            assert!(timeout(60 * SECOND, alarm.wait_until_fired()).await.is_err(), "it is not set any more");
         }
     }
 }

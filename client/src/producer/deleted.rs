@@ -11,12 +11,12 @@ use crate::connection::lock;
 use super::{ProducerInner, SendError};
 
 /// Bounds the requests of a client that caches no metadata.
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const SWEEP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// Looks up the producer's topics whenever their metadata is old. A topic without new records is looked up nowhere else.
-pub(super) async fn sweep(producer: Weak<ProducerInner>, client: Client) {
+pub(super) async fn sweep_deleted_topics(producer: Weak<ProducerInner>, client: Client) {
     loop {
-        tokio::time::sleep(client.brokers().config().metadata_age_max.max(INTERVAL_MIN)).await;
+        tokio::time::sleep(client.brokers().config().metadata_age_max.max(SWEEP_INTERVAL_MIN)).await;
         let Some(topics) = producer.upgrade().map(|producer| producer.topics.load_full()) else { return };
         for name in topics.iter().map(|topic| &topic.metadata.name) {
             if let Err(error) = client.metadata().topic(name).await
@@ -24,17 +24,17 @@ pub(super) async fn sweep(producer: Weak<ProducerInner>, client: Client) {
                 && let Some(producer) = producer.upgrade()
             {
                 let _looking_up = producer.looking_up.lock().await;
-                forget(&producer, name, &error.into());
+                forget_topic(&producer, name, &error.into());
             }
         }
     }
 }
 
 /// Removes a topic, unless a record still waits for its outcome: a flush must see that one.
-fn forget(producer: &ProducerInner, name: &str, why: &SendError) {
+fn forget_topic(producer: &ProducerInner, name: &str, why: &SendError) {
     let Some(topic) = producer.known_topic(name) else { return };
     let mut accumulators: Vec<_> = topic.queues.iter().map(|queue| lock(&queue.accumulator)).collect();
-    if !accumulators.iter().all(|accumulator| accumulator.is_settled()) {
+    if !accumulators.iter().all(|accumulator| accumulator.is_all_completed()) {
         return;
     }
     // New workers start at sequence 0. If the topic exists after all, its leaders would drop those batches as
@@ -43,6 +43,6 @@ fn forget(producer: &ProducerInner, name: &str, why: &SendError) {
     let mut topics = producer.topics.load().to_vec();
     topics.retain(|other| !Arc::ptr_eq(other, &topic));
     producer.topics.store(Arc::new(topics));
-    accumulators.iter_mut().for_each(|accumulator| accumulator.refuse_with(why));
+    accumulators.iter_mut().for_each(|accumulator| accumulator.reject_new_records(why));
     topic.queues.iter().for_each(|queue| queue.abort());
 }

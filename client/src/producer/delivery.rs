@@ -1,4 +1,4 @@
-//! Delivery results: one [`Completion`] per batch, shared by the [`Delivery`] of each record.
+//! Delivery results: one [`BatchCompletion`] per batch, shared by the [`Delivery`] of each record.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -41,7 +41,7 @@ pub struct RecordMetadata {
 #[derive(Debug)]
 #[must_use = "a failure is seen only by awaiting this, or by flush"]
 pub struct Delivery {
-    completion: Arc<Completion>,
+    completion: Arc<BatchCompletion>,
     index: u32,
     timestamp: Timestamp,
     waker: Option<usize>,
@@ -49,17 +49,17 @@ pub struct Delivery {
 
 impl Delivery {
     /// Returns the delivery of the record that is number `index` of its batch.
-    pub(super) fn new(completion: Arc<Completion>, index: u32, timestamp: Timestamp) -> Delivery {
+    pub(super) fn new(completion: Arc<BatchCompletion>, index: u32, timestamp: Timestamp) -> Delivery {
         Delivery { completion, index, timestamp, waker: None }
     }
 
     /// Keeps the record's span open until its batch ends, also if this delivery is dropped.
-    pub(super) fn end_with_batch(&self, span: Span) {
+    pub(super) fn attach_span(&self, span: Span) {
         let outcome = match &mut *lock(&self.completion.state) {
             State::Pending { spans, .. } => return spans.push((self.index, span)),
             State::Done(outcome) => outcome.clone(),
         };
-        self.completion.note(&span, self.index, &outcome);
+        self.completion.record_in_span(&span, self.index, &outcome);
     }
 
     /// Returns the partition that the record goes to.
@@ -81,11 +81,11 @@ impl Future for Delivery {
 }
 
 /// How a batch ended: with its acknowledgement, or with one error for all of its records.
-pub(super) type Outcome = Result<Ack, SendError>;
+pub(super) type BatchOutcome = Result<Ack, SendError>;
 
 /// The shared result of a batch.
 #[derive(Debug)]
-pub(super) struct Completion {
+pub(super) struct BatchCompletion {
     topic: Arc<str>,
     partition: PartitionIndex,
     timestamp_type: MessageTimestampType,
@@ -99,16 +99,16 @@ enum State {
         wakers: Vec<Waker>,
         spans: Vec<(u32, Span)>,
     },
-    Done(Outcome),
+    Done(BatchOutcome),
 }
 
-impl Completion {
+impl BatchCompletion {
     pub(super) fn new(
         topic: Arc<str>,
         partition: PartitionIndex,
         timestamp_type: MessageTimestampType,
-    ) -> Completion {
-        Completion {
+    ) -> BatchCompletion {
+        BatchCompletion {
             topic,
             partition,
             timestamp_type,
@@ -121,34 +121,34 @@ impl Completion {
     }
 
     /// Ends the batch. Only the first outcome counts.
-    fn complete(&self, outcome: Outcome) {
+    fn complete(&self, outcome: BatchOutcome) {
         let mut state = lock(&self.state);
         if let State::Pending { wakers, spans } = &mut *state {
             let (wakers, spans) = (std::mem::take(wakers), std::mem::take(spans));
             *state = State::Done(outcome.clone());
             drop(state);
-            spans.into_iter().for_each(|(index, span)| self.note(&span, index, &outcome));
+            spans.into_iter().for_each(|(index, span)| self.record_in_span(&span, index, &outcome));
             wakers.into_iter().for_each(Waker::wake);
         }
     }
 
-    fn note(&self, span: &Span, index: u32, outcome: &Outcome) {
+    fn record_in_span(&self, span: &Span, index: u32, outcome: &BatchOutcome) {
         match outcome {
             Ok(ack) => {
                 traces::record_offset(span, self.partition, self.metadata(ack, index, Timestamp::NONE).offset)
             }
-            Err(error) => traces::note_error(span, error),
+            Err(error) => traces::record_error(span, error),
         }
     }
 
     /// Resolves when the batch has ended.
-    pub(super) async fn done(&self) {
+    pub(super) async fn wait_until_done(&self) {
         let mut waker = None;
         std::future::poll_fn(|context| self.poll(context, &mut waker).map(|_| ())).await;
     }
 
     /// `slot` is where this caller's waker is kept.
-    fn poll(&self, context: &mut Context<'_>, slot: &mut Option<usize>) -> Poll<Outcome> {
+    fn poll(&self, context: &mut Context<'_>, slot: &mut Option<usize>) -> Poll<BatchOutcome> {
         match &mut *lock(&self.state) {
             State::Done(outcome) => Poll::Ready(outcome.clone()),
             State::Pending { wakers, .. } => {
@@ -183,18 +183,18 @@ impl Completion {
 
 /// The only handle that completes a batch. Dropping it, as in a panic, fails the batch as closed.
 #[derive(Debug)]
-pub(super) struct Completer(Arc<Completion>);
+pub(super) struct Completer(Arc<BatchCompletion>);
 
 impl Completer {
-    pub(super) fn new(completion: Completion) -> Completer {
+    pub(super) fn new(completion: BatchCompletion) -> Completer {
         Completer(Arc::new(completion))
     }
 
-    pub(super) fn completion(&self) -> &Arc<Completion> {
+    pub(super) fn completion(&self) -> &Arc<BatchCompletion> {
         &self.0
     }
 
-    pub(super) fn complete(self, outcome: Outcome) {
+    pub(super) fn complete(self, outcome: BatchOutcome) {
         self.0.complete(outcome);
     }
 }
@@ -206,7 +206,7 @@ impl Drop for Completer {
 }
 
 /// Returns the placeholder acknowledgement for `Acks::None`.
-pub(super) fn unacknowledged() -> Ack {
+pub(super) fn placeholder_ack() -> Ack {
     Ack {
         base_offset: Offset::MAX,
         append_time: Timestamp::NONE,
@@ -222,21 +222,21 @@ mod tests {
     use super::*;
     use futures_util::FutureExt;
 
-    fn completion(timestamp_type: MessageTimestampType) -> Arc<Completion> {
-        Arc::new(Completion::new("t".into(), PartitionIndex(3), timestamp_type))
+    fn test_completion(timestamp_type: MessageTimestampType) -> Arc<BatchCompletion> {
+        Arc::new(BatchCompletion::new("t".into(), PartitionIndex(3), timestamp_type))
     }
 
-    fn ack() -> Ack {
-        Ack { base_offset: Offset(100), append_time: Timestamp(77), replicas_on_disk: 1, ..unacknowledged() }
+    fn test_ack() -> Ack {
+        Ack { base_offset: Offset(100), append_time: Timestamp(77), replicas_on_disk: 1, ..placeholder_ack() }
     }
 
     #[test]
     fn records_of_one_batch_share_its_outcome_and_differ_in_their_offset() {
-        let shared = completion(MessageTimestampType::CreateTime);
+        let shared = test_completion(MessageTimestampType::CreateTime);
         let mut first = Delivery::new(Arc::clone(&shared), 0, Timestamp(5));
         let mut third = Delivery::new(Arc::clone(&shared), 2, Timestamp(6));
         assert!((&mut first).now_or_never().is_none());
-        shared.complete(Ok(ack()));
+        shared.complete(Ok(test_ack()));
         shared.complete(Err(SendError::Closed));
         let first = (&mut first).now_or_never().expect("done").expect("acknowledged");
         let third = (&mut third).now_or_never().expect("done").expect("acknowledged");
@@ -246,16 +246,19 @@ mod tests {
 
     #[test]
     fn under_log_append_time_the_brokers_clock_counts() {
-        let shared = completion(MessageTimestampType::LogAppendTime);
-        shared.complete(Ok(ack()));
+        let shared = test_completion(MessageTimestampType::LogAppendTime);
+        shared.complete(Ok(test_ack()));
         let metadata = Delivery::new(shared, 0, Timestamp(5)).now_or_never().expect("done").expect("ok");
         assert_eq!(metadata.timestamp, Timestamp(77));
     }
 
     #[test]
     fn dropped_completer_fails_the_batch() {
-        let completer =
-            Completer::new(Completion::new("t".into(), PartitionIndex(0), MessageTimestampType::CreateTime));
+        let completer = Completer::new(BatchCompletion::new(
+            "t".into(),
+            PartitionIndex(0),
+            MessageTimestampType::CreateTime,
+        ));
         let delivery = Delivery::new(Arc::clone(completer.completion()), 0, Timestamp(0));
         drop(completer);
         assert_eq!(delivery.now_or_never().expect("done"), Err(SendError::Closed));
@@ -263,12 +266,12 @@ mod tests {
 
     #[tokio::test]
     async fn every_waiter_is_woken() {
-        let shared = completion(MessageTimestampType::CreateTime);
+        let shared = test_completion(MessageTimestampType::CreateTime);
         let waiters: Vec<_> = (0..5)
             .map(|index| tokio::spawn(Delivery::new(Arc::clone(&shared), index, Timestamp(0))))
             .collect();
         tokio::task::yield_now().await;
-        shared.complete(Ok(ack()));
+        shared.complete(Ok(test_ack()));
         for (index, waiter) in waiters.into_iter().enumerate() {
             let metadata = waiter.await.expect("no panic").expect("acknowledged");
             assert_eq!(metadata.offset, Offset(100 + index as u64));

@@ -27,13 +27,13 @@ impl ProducerIds {
             return Ok(id);
         }
         let body = request::Body::InitProducer(InitProducerRequest {});
-        let (answer, connection) = brokers.ask("init producer", body).await?;
+        let (answer, connection) = brokers.request_any("init producer", body).await?;
         let response::Body::InitProducer(answer) = answer else {
-            return Err(connection.protocol("unexpected response to init producer"));
+            return Err(connection.protocol_error("unexpected response to init producer"));
         };
         let id = ProducerId(answer.producer_id);
         if id.0 > i64::MAX as u64 {
-            return Err(connection.protocol("it returned a producer id that is out of range"));
+            return Err(connection.protocol_error("it returned a producer id that is out of range"));
         }
         tracing::debug!(producer = %id, "got a producer id");
         *current = Some(id);

@@ -9,16 +9,16 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use super::pipeline::PARTIAL_IN_FLIGHT_MAX;
+use super::pipeline::PARTIAL_BATCH_IN_FLIGHT_MAX;
 
 /// Opening a stream for longer than this counts as a rejection, until the stream is open.
-const OPENING_TIME_MAX: Duration = Duration::from_millis(100);
+const STREAM_OPEN_TIME_MAX: Duration = Duration::from_millis(100);
 /// The delay before probing a failing partition that has no pending records. It doubles after each failed
 /// probe, up to [`PROBE_DOUBLINGS_MAX`] times.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_DOUBLINGS_MAX: u32 = 4;
 /// This bit marks a partition that rejects records. The bits below are a number of batches.
-const REFUSES: u32 = 1 << 31;
+const REJECTING_BIT: u32 = 1 << 31;
 
 /// A partition's in-flight count and health, published by its worker.
 #[derive(Debug, Default)]
@@ -27,18 +27,18 @@ pub(super) struct PartitionLoad(AtomicU32);
 impl PartitionLoad {
     /// Publishes the number of batches that are neither acknowledged nor failed, and the health.
     pub(super) fn publish(&self, pending_batches: usize, refuses: bool) {
-        let count = u32::try_from(pending_batches).unwrap_or(u32::MAX).min(REFUSES - 1);
-        self.0.store(if refuses { count | REFUSES } else { count }, Ordering::Relaxed);
+        let count = u32::try_from(pending_batches).unwrap_or(u32::MAX).min(REJECTING_BIT - 1);
+        self.0.store(if refuses { count | REJECTING_BIT } else { count }, Ordering::Relaxed);
     }
 
     /// Returns the outlook for a new batch. `sealed` counts the batches that the worker has not taken.
     pub(super) fn send_delay(&self, sealed: impl FnOnce() -> usize) -> SendDelay {
         let shown = self.0.load(Ordering::Relaxed);
-        if shown & REFUSES != 0 {
-            return SendDelay::Refused(shown & !REFUSES);
+        if shown & REJECTING_BIT != 0 {
+            return SendDelay::Refused(shown & !REJECTING_BIT);
         }
         let ahead = (shown as usize).saturating_add(sealed());
-        match ahead < PARTIAL_IN_FLIGHT_MAX {
+        match ahead < PARTIAL_BATCH_IN_FLIGHT_MAX {
             true => SendDelay::Immediate,
             false => SendDelay::Waits(ahead),
         }
@@ -63,7 +63,7 @@ impl SendDelay {
 }
 
 /// The partition with the best prospect. Of several equal ones it is the first after `current`, so that all are used in turn.
-pub(super) fn best_after(
+pub(super) fn least_loaded_partition(
     current: u32,
     partitions: u32,
     send_delay: impl Fn(u32) -> SendDelay,
@@ -108,7 +108,7 @@ impl HealthCheck {
     /// Whether the partition rejects records at this time.
     pub(super) fn update(&mut self, now: Instant, seen: WorkerState) -> bool {
         self.opening_since = seen.is_opening.then(|| self.opening_since.unwrap_or(now));
-        let is_slow_to_open = self.opening_since.is_some_and(|since| since + OPENING_TIME_MAX <= now);
+        let is_slow_to_open = self.opening_since.is_some_and(|since| since + STREAM_OPEN_TIME_MAX <= now);
         let has_refused = match seen {
             WorkerState { has_failed: false, .. } => false,
             // An acknowledgement shows that it accepts records again. If no record waits, an open stream counts.
@@ -116,11 +116,11 @@ impl HealthCheck {
             WorkerState { is_open, .. } => self.refuses && !is_open,
         };
         self.refuses = is_slow_to_open || has_refused;
-        self.plan_probe(now, has_refused, seen);
+        self.schedule_probe(now, has_refused, seen);
         self.refuses
     }
 
-    fn plan_probe(&mut self, now: Instant, has_refused: bool, seen: WorkerState) {
+    fn schedule_probe(&mut self, now: Instant, has_refused: bool, seen: WorkerState) {
         if !has_refused || seen.has_records {
             (self.probe_at, self.probes) = (None, 0);
         } else if seen.is_opening {
@@ -139,7 +139,7 @@ impl HealthCheck {
 
     /// Returns when to update again if nothing happens before.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let opening = self.opening_since.filter(|_| !self.refuses).map(|since| since + OPENING_TIME_MAX);
+        let opening = self.opening_since.filter(|_| !self.refuses).map(|since| since + STREAM_OPEN_TIME_MAX);
         opening.or(self.probe_at)
     }
 }
@@ -148,14 +148,14 @@ impl HealthCheck {
 mod tests {
     use super::*;
 
-    const QUIET: WorkerState =
+    const IDLE_WORKER: WorkerState =
         WorkerState { is_opening: false, is_open: true, has_failed: false, has_records: false };
 
     #[test]
     fn sticky_partitioner_rotates_among_the_least_loaded() {
         use SendDelay::{Immediate, Refused, Waits};
         let next = |current, prospects: [SendDelay; 4]| {
-            best_after(current, 4, |partition| prospects[partition as usize]).0
+            least_loaded_partition(current, 4, |partition| prospects[partition as usize]).0
         };
         assert_eq!(next(1, [Immediate; 4]), 2);
         assert_eq!(next(3, [Immediate; 4]), 0);
@@ -182,19 +182,19 @@ mod tests {
     fn a_partition_refuses_until_a_batch_is_acknowledged() {
         let now = Instant::now();
         let mut health = HealthCheck::default();
-        assert!(!health.update(now, WorkerState { has_records: true, ..QUIET }));
-        let failed = WorkerState { has_failed: true, has_records: true, ..QUIET };
+        assert!(!health.update(now, WorkerState { has_records: true, ..IDLE_WORKER }));
+        let failed = WorkerState { has_failed: true, has_records: true, ..IDLE_WORKER };
         assert!(health.update(now, WorkerState { is_open: false, ..failed }));
         assert!(health.update(now, failed), "a stream takes no records by itself");
         assert_eq!(health.deadline(), None);
-        assert!(!health.update(now, QUIET));
+        assert!(!health.update(now, IDLE_WORKER));
     }
 
     #[test]
     fn failing_partition_without_records_is_probed() {
         let now = Instant::now();
         let mut health = HealthCheck::default();
-        let failed = WorkerState { is_open: false, has_failed: true, ..QUIET };
+        let failed = WorkerState { is_open: false, has_failed: true, ..IDLE_WORKER };
         assert!(!health.update(now, failed), "an idle stream was lost: that keeps no record waiting");
         assert!(health.update(now, WorkerState { has_records: true, ..failed }));
         assert!(health.update(now, failed));
@@ -213,11 +213,11 @@ mod tests {
     fn slow_stream_open_counts_as_failing() {
         let now = Instant::now();
         let mut health = HealthCheck::default();
-        let opening = WorkerState { is_opening: true, is_open: false, has_records: true, ..QUIET };
+        let opening = WorkerState { is_opening: true, is_open: false, has_records: true, ..IDLE_WORKER };
         assert!(!health.update(now, opening));
         let late = health.deadline().expect("it is looked at again");
         assert!(health.update(late, opening));
         assert_eq!(health.deadline(), None);
-        assert!(!health.update(late, WorkerState { has_records: true, ..QUIET }));
+        assert!(!health.update(late, WorkerState { has_records: true, ..IDLE_WORKER }));
     }
 }

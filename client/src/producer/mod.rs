@@ -49,7 +49,7 @@ use crate::traces::{self, Injector};
 use accumulator::{Accumulator, BatchPolicy, OpenBatch};
 use ids::ProducerIds;
 use load::{HealthCheck, PartitionLoad, SendDelay};
-use partitioner::Choice;
+use partitioner::PartitionChoice;
 use pipeline::{DeliveryPolicy, Pipeline};
 use worker::{DeliveryState, PartitionQueue, Worker};
 
@@ -57,9 +57,9 @@ use worker::{DeliveryState, PartitionQueue, Worker};
 const BATCH_BYTES_MIN: usize = 1024;
 
 /// A batch that is not full and has waited for this long gets no more records without a key while another partition could send at once.
-const STUCK_AFTER: Duration = Duration::from_millis(10);
+const BATCH_STUCK_AFTER: Duration = Duration::from_millis(10);
 /// A partition without a leader in the topic's metadata counts as leaderless for this long. After that, its worker finds out.
-const LEADERLESS_FOR: Duration = Duration::from_secs(5);
+const LEADERLESS_MARK_TTL: Duration = Duration::from_secs(5);
 
 /// A producer's settings.
 #[derive(Debug, Clone)]
@@ -303,7 +303,7 @@ impl Producer {
     /// The first failure of any record since the last flush, even if its [`Delivery`] was dropped.
     pub async fn flush(&self) -> Result<(), SendError> {
         for last in self.shared.seal_all() {
-            last.done().await;
+            last.wait_until_done().await;
         }
         match lock(&self.shared.delivered.first_failure).take() {
             Some(failure) => Err(failure),
@@ -331,22 +331,22 @@ impl ProducerInner {
         mut record: Record,
     ) -> Result<Delivery, SendError> {
         let span = self.options.injector.as_ref().map(|injector| injector.send_span(topic, &mut record));
-        let memory = accumulator::record_bytes(&record);
-        let enqueued = match self.place_at_once(topic, partition, &record, memory) {
+        let memory = accumulator::record_bytes_max(&record);
+        let enqueued = match self.try_add_to_batch(topic, partition, &record, memory) {
             Some(placed) => placed,
             // Boxed, because callers move this future for each record, and one that can look up a topic has kilobytes.
-            None => Box::pin(self.place(topic, partition, &record, memory)).await,
+            None => Box::pin(self.add_to_batch(topic, partition, &record, memory)).await,
         };
         match (span, &enqueued) {
             (None, _) => {}
-            (Some(span), Ok(delivery)) => delivery.end_with_batch(span),
-            (Some(span), Err(error)) => traces::note_error(&span, error),
+            (Some(span), Ok(delivery)) => delivery.attach_span(span),
+            (Some(span), Err(error)) => traces::record_error(&span, error),
         }
         enqueued
     }
 
     /// Puts a record into a batch of this partition, or of the one that the partitioner chooses. It takes `memory` bytes.
-    async fn place(
+    async fn add_to_batch(
         self: &Arc<Self>,
         topic: &str,
         partition: Option<PartitionIndex>,
@@ -354,7 +354,7 @@ impl ProducerInner {
         memory: usize,
     ) -> Result<Delivery, SendError> {
         let topic = self.topic(topic).await?;
-        self.check(&topic, partition, memory)?;
+        self.check_record(&topic, partition, memory)?;
         let permit = match self.delivered.memory.try_acquire_many(memory as u32) {
             Ok(permit) => permit,
             Err(_) => self.wait_for_memory(memory).await?,
@@ -362,8 +362,8 @@ impl ProducerInner {
         self.append(&topic, partition, record, permit)
     }
 
-    /// The fast path of [`ProducerInner::place`], for a known topic and free memory.
-    fn place_at_once(
+    /// The fast path of [`ProducerInner::add_to_batch`], for a known topic and free memory.
+    fn try_add_to_batch(
         self: &Arc<Self>,
         topic: &str,
         partition: Option<PartitionIndex>,
@@ -371,8 +371,8 @@ impl ProducerInner {
         memory: usize,
     ) -> Option<Result<Delivery, SendError>> {
         let topics = self.topics.load();
-        let topic = find(&topics, topic).filter(|topic| topic.is_usable())?;
-        if self.is_closed.load(Ordering::Acquire) || self.check(topic, partition, memory).is_err() {
+        let topic = find_topic(&topics, topic).filter(|topic| topic.is_usable())?;
+        if self.is_closed.load(Ordering::Acquire) || self.check_record(topic, partition, memory).is_err() {
             return None;
         }
         let permit = self.delivered.memory.try_acquire_many(memory as u32).ok()?;
@@ -391,10 +391,10 @@ impl ProducerInner {
         if let Some(known) = self.usable_topic(name) {
             return Ok(known);
         }
-        let metadata = look_up(&self.client, name, self.options.delivery_timeout).await?;
-        let sweep = || deleted::sweep(Arc::downgrade(self), self.client.clone());
+        let metadata = look_up_topic(&self.client, name, self.options.delivery_timeout).await?;
+        let sweep = || deleted::sweep_deleted_topics(Arc::downgrade(self), self.client.clone());
         self.sweeper.get_or_init(|| tokio::spawn(sweep()).abort_handle());
-        Ok(self.remember(metadata))
+        Ok(self.update_topic(metadata))
     }
 
     fn usable_topic(&self, name: &str) -> Option<Arc<TopicQueues>> {
@@ -416,11 +416,11 @@ impl ProducerInner {
         let (producer, client, known) = (Arc::downgrade(self), self.client.clone(), Arc::clone(known));
         let timeout = self.options.delivery_timeout;
         tokio::spawn(async move {
-            let looked_up = look_up(&client, &known.metadata.name, timeout).await;
+            let looked_up = look_up_topic(&client, &known.metadata.name, timeout).await;
             let Some(producer) = producer.upgrade() else { return };
             let _looking_up = producer.looking_up.lock().await;
             match looked_up {
-                Ok(metadata) => drop(producer.remember(metadata)),
+                Ok(metadata) => drop(producer.update_topic(metadata)),
                 Err(error) => {
                     let is_refused = !matches!(error, SendError::DeliveryTimeout { .. });
                     known.is_refused.store(is_refused, Ordering::Release);
@@ -431,11 +431,11 @@ impl ProducerInner {
     }
 
     fn known_topic(&self, name: &str) -> Option<Arc<TopicQueues>> {
-        find(&self.topics.load(), name).cloned()
+        find_topic(&self.topics.load(), name).cloned()
     }
 
     /// Stores the topic's metadata, and creates queues for new partitions.
-    fn remember(&self, metadata: Arc<TopicMetadata>) -> Arc<TopicQueues> {
+    fn update_topic(&self, metadata: Arc<TopicMetadata>) -> Arc<TopicQueues> {
         let known = self.known_topic(&metadata.name);
         let policy = self.batch_policy(&metadata);
         let mut queues: Vec<_> = known.map(|known| known.queues.clone()).unwrap_or_default();
@@ -520,7 +520,7 @@ impl ProducerInner {
     ) -> Result<Delivery, SendError> {
         let choice = match partition {
             None => self.options.partitioner.choose(record, topic.metadata.partitions()),
-            Some(partition) => Choice::Partition(partition.0),
+            Some(partition) => PartitionChoice::Partition(partition.0),
         };
         let memory = permit.num_permits();
         let (queue, mut accumulator) = topic.queue(choice, memory);
@@ -537,7 +537,7 @@ impl ProducerInner {
     }
 
     /// Checks that the partition exists and the record fits. `record_bytes` is what it takes of a batch, which it must fit alone.
-    fn check(
+    fn check_record(
         &self,
         topic: &TopicQueues,
         partition: Option<PartitionIndex>,
@@ -576,7 +576,7 @@ impl ProducerInner {
     }
 
     /// Seals every open batch, and returns the last batch of each partition.
-    fn seal_all(&self) -> Vec<Arc<delivery::Completion>> {
+    fn seal_all(&self) -> Vec<Arc<delivery::BatchCompletion>> {
         let topics = self.topics.load();
         let queues = topics.iter().flat_map(|topic| &topic.queues);
         let sealed = queues.filter_map(|queue| {
@@ -603,7 +603,11 @@ impl Drop for ProducerInner {
 }
 
 /// Looks up the topic, retrying for up to `after` with warnings in the log.
-async fn look_up(client: &Client, name: &str, after: Duration) -> Result<Arc<TopicMetadata>, SendError> {
+async fn look_up_topic(
+    client: &Client,
+    name: &str,
+    after: Duration,
+) -> Result<Arc<TopicMetadata>, SendError> {
     let last_error = LastError::default();
     let what = format!("\"{name}\" cannot be looked up yet, and records for it wait");
     let looked_up = look_up_with_retries(client, name, after, &last_error);
@@ -634,12 +638,12 @@ async fn look_up_with_retries(
 }
 
 /// Returns the topic of this name, among topics in the order of their names.
-fn find<'a>(topics: &'a [Arc<TopicQueues>], name: &str) -> Option<&'a Arc<TopicQueues>> {
+fn find_topic<'a>(topics: &'a [Arc<TopicQueues>], name: &str) -> Option<&'a Arc<TopicQueues>> {
     topics.binary_search_by(|topic| (*topic.metadata.name).cmp(name)).ok().map(|at| &topics[at])
 }
 
 /// A partition's queue, and its accumulator under its lock.
-type Locked<'a> = (&'a PartitionQueue, MutexGuard<'a, Accumulator>);
+type LockedQueue<'a> = (&'a PartitionQueue, MutexGuard<'a, Accumulator>);
 
 impl TopicQueues {
     fn is_usable(&self) -> bool {
@@ -647,28 +651,28 @@ impl TopicQueues {
     }
 
     /// Returns the queue for a record that takes `memory` bytes.
-    fn queue(&self, choice: Choice, memory: usize) -> Locked<'_> {
+    fn queue(&self, choice: PartitionChoice, memory: usize) -> LockedQueue<'_> {
         match choice {
-            Choice::Partition(partition) => self.locked(partition),
-            Choice::Next => {
-                self.locked(self.sticky.fetch_add(1, Ordering::Relaxed) % self.queues.len() as u32)
+            PartitionChoice::Partition(partition) => self.lock_partition(partition),
+            PartitionChoice::Next => {
+                self.lock_partition(self.sticky.fetch_add(1, Ordering::Relaxed) % self.queues.len() as u32)
             }
-            Choice::Sticky => self.sticky_queue(memory),
+            PartitionChoice::Sticky => self.sticky_queue(memory),
         }
     }
 
-    fn locked(&self, partition: u32) -> Locked<'_> {
+    fn lock_partition(&self, partition: u32) -> LockedQueue<'_> {
         let queue = &self.queues[partition as usize];
         (queue, lock(&queue.accumulator))
     }
 
     /// The partition whose batch is being filled. After that batch is full or was sent, the next partition follows; also if this one
     /// does not accept the batch and another one would.
-    fn sticky_queue(&self, memory: usize) -> Locked<'_> {
+    fn sticky_queue(&self, memory: usize) -> LockedQueue<'_> {
         let partitions = self.queues.len() as u32;
         let current = self.sticky.load(Ordering::Relaxed) % partitions;
-        let (queue, mut accumulator) = self.locked(current);
-        let must_leave = match accumulator.open_for(memory) {
+        let (queue, mut accumulator) = self.lock_partition(current);
+        let must_leave = match accumulator.batch_state_for(memory) {
             OpenBatch::None => true,
             OpenBatch::Full => {
                 accumulator.seal();
@@ -678,7 +682,9 @@ impl TopicQueues {
             OpenBatch::HasRoom { records, created_at } => match queue.load.send_delay(|| 0) {
                 SendDelay::Immediate => return (queue, accumulator),
                 // Reading the clock and the other partitions for each record would cost too much.
-                SendDelay::Waits(_) if !records.is_power_of_two() || created_at.elapsed() < STUCK_AFTER => {
+                SendDelay::Waits(_)
+                    if !records.is_power_of_two() || created_at.elapsed() < BATCH_STUCK_AFTER =>
+                {
                     return (queue, accumulator);
                 }
                 // Every other partition may reject as well.
@@ -687,21 +693,21 @@ impl TopicQueues {
             },
         };
         drop(accumulator);
-        let (next, send_delay) = load::best_after(current, partitions, |at| self.send_delay(at));
+        let (next, send_delay) = load::least_loaded_partition(current, partitions, |at| self.send_delay(at));
         if !must_leave && !send_delay.is_much_better_than(self.send_delay(current)) {
-            return self.locked(current);
+            return self.lock_partition(current);
         }
         self.sticky.store(next, Ordering::Relaxed);
-        self.locked(next)
+        self.lock_partition(next)
     }
 
     /// Returns how long a new batch of this partition would wait.
     fn send_delay(&self, partition: u32) -> SendDelay {
         let has_leader = self.metadata.leaders.get(partition as usize).is_some_and(|l| l.leader.is_some());
-        if !has_leader && self.known_since.elapsed() < LEADERLESS_FOR {
+        if !has_leader && self.known_since.elapsed() < LEADERLESS_MARK_TTL {
             return SendDelay::Refused(0);
         }
         let queue = &self.queues[partition as usize];
-        queue.load.send_delay(|| lock(&queue.accumulator).sealed())
+        queue.load.send_delay(|| lock(&queue.accumulator).sealed_count())
     }
 }

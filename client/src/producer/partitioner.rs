@@ -35,7 +35,7 @@ impl fmt::Debug for Partitioner {
 
 /// Where a record may go.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Choice {
+pub(super) enum PartitionChoice {
     /// To this partition.
     Partition(u32),
     /// To the partition whose batch is being filled, or to the next one if that batch is full or was sent.
@@ -46,13 +46,15 @@ pub(super) enum Choice {
 
 impl Partitioner {
     /// `partitions` is not 0.
-    pub(super) fn choose(&self, record: &Record, partitions: u32) -> Choice {
+    pub(super) fn choose(&self, record: &Record, partitions: u32) -> PartitionChoice {
         match (self, &record.key) {
-            (Partitioner::KeyHash, Some(key)) => Choice::Partition(partition_of_key(key, partitions)),
-            (Partitioner::KeyHash, None) => Choice::Sticky,
-            (Partitioner::RoundRobin, _) => Choice::Next,
+            (Partitioner::KeyHash, Some(key)) => {
+                PartitionChoice::Partition(partition_of_key(key, partitions))
+            }
+            (Partitioner::KeyHash, None) => PartitionChoice::Sticky,
+            (Partitioner::RoundRobin, _) => PartitionChoice::Next,
             (Partitioner::Custom(function), _) => {
-                Choice::Partition(function(record, partitions) % partitions)
+                PartitionChoice::Partition(function(record, partitions) % partitions)
             }
         }
     }
@@ -122,10 +124,10 @@ mod tests {
     fn each_partitioner_makes_its_choice() {
         let keyed = Record { key: Some("21".into()), ..Record::default() };
         let plain = Record::default();
-        assert_eq!(Partitioner::KeyHash.choose(&keyed, 1000), Choice::Partition(340));
-        assert_eq!(Partitioner::KeyHash.choose(&plain, 3), Choice::Sticky);
-        assert_eq!(Partitioner::RoundRobin.choose(&keyed, 3), Choice::Next);
+        assert_eq!(Partitioner::KeyHash.choose(&keyed, 1000), PartitionChoice::Partition(340));
+        assert_eq!(Partitioner::KeyHash.choose(&plain, 3), PartitionChoice::Sticky);
+        assert_eq!(Partitioner::RoundRobin.choose(&keyed, 3), PartitionChoice::Next);
         let beyond = Partitioner::Custom(Arc::new(|_, count| count + 1));
-        assert_eq!(beyond.choose(&plain, 3), Choice::Partition(1));
+        assert_eq!(beyond.choose(&plain, 3), PartitionChoice::Partition(1));
     }
 }

@@ -73,7 +73,7 @@ impl ProducerSequence {
     }
 
     /// Records a new stream. Returns whether pending batches must be renumbered.
-    pub(super) fn opened(&mut self, id: ProducerId, topic: TopicId) -> bool {
+    pub(super) fn on_stream_opened(&mut self, id: ProducerId, topic: TopicId) -> bool {
         let is_other = self.topic.is_some_and(|known| known != topic);
         self.id = Some(id);
         if let Some(earlier) = self.topic.replace(topic).filter(|_| is_other) {
@@ -147,13 +147,13 @@ mod tests {
     #[test]
     fn exhausted_epochs_need_a_new_producer_id() {
         let mut sequences = ProducerSequence { epoch: ProducerEpoch::MAX, ..ProducerSequence::default() };
-        sequences.opened(ProducerId(7), TopicId([1; 16]));
+        sequences.on_stream_opened(ProducerId(7), TopicId([1; 16]));
         assert_eq!(sequences.assign(3), SequenceRange { base: Sequence(0), count: 3 });
         sequences.bump_epoch();
         let claim = ProducerClaim { id: None, used_up: Some(ProducerId(7)), epoch: ProducerEpoch(0) };
         assert_eq!(sequences.claim(), claim);
         assert_eq!(sequences.next(), None);
-        assert!(sequences.opened(ProducerId(8), TopicId([1; 16])));
+        assert!(sequences.on_stream_opened(ProducerId(8), TopicId([1; 16])));
         let producer = ProducerIdentity { id: ProducerId(8), epoch: ProducerEpoch(0) };
         assert_eq!(sequences.next(), Some((producer, Sequence(0))));
     }
@@ -161,11 +161,11 @@ mod tests {
     #[test]
     fn recreated_topic_resets_the_sequence() {
         let mut sequences = ProducerSequence::default();
-        assert!(!sequences.opened(ProducerId(7), TopicId([1; 16])));
+        assert!(!sequences.on_stream_opened(ProducerId(7), TopicId([1; 16])));
         sequences.assign(3);
-        assert!(!sequences.opened(ProducerId(7), TopicId([1; 16])));
+        assert!(!sequences.on_stream_opened(ProducerId(7), TopicId([1; 16])));
         assert_eq!(sequences.next().map(|(_, next)| next), Some(Sequence(3)));
-        assert!(sequences.opened(ProducerId(7), TopicId([2; 16])));
+        assert!(sequences.on_stream_opened(ProducerId(7), TopicId([2; 16])));
         assert_eq!(sequences.next().map(|(_, next)| next), Some(Sequence(0)));
     }
 }

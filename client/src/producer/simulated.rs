@@ -13,8 +13,8 @@ use quire_protocol::{ErrorCode, PartitionIndex, ProducerEpoch, ProducerId, Times
 use crate::error::Error;
 use crate::retry::{Backoff, Jitter, Retry};
 
-use super::delivery::{Completer, Completion};
-use super::pipeline::{self, DeliveryPolicy, Established, Pipeline, ReadyBatch};
+use super::delivery::{BatchCompletion, Completer};
+use super::pipeline::{self, AcceptedStream, DeliveryPolicy, Pipeline, ReadyBatch};
 
 /// One partition's idempotent sender with `Acks::All` and one record per batch. Times are relative to its
 /// creation.
@@ -26,7 +26,7 @@ pub struct SimulatedPipeline {
     waiting: VecDeque<(Duration, u64, Bytes)>,
     timeout: Duration,
     /// Batches in flight, with their tags.
-    under_way: Vec<(Arc<Completion>, u64)>,
+    under_way: Vec<(Arc<BatchCompletion>, u64)>,
     actions: Vec<pipeline::Action>,
 }
 
@@ -114,7 +114,7 @@ impl SimulatedPipeline {
         match input {
             Input::Record { tag, value } => self.waiting.push_back((now, tag, value)),
             Input::Opened { opened, topic, producer } => {
-                let established = Established { opened, topic, producer: Some(producer) };
+                let established = AcceptedStream { opened, topic, producer: Some(producer) };
                 self.step(now, pipeline::Input::Opened(established));
             }
             Input::Refused(code) => self.step(now, pipeline::Input::Refused(error(code))),
@@ -123,7 +123,7 @@ impl SimulatedPipeline {
             Input::Tick => {
                 let timeout = self.timeout;
                 while let Some((_, tag, _)) = self.waiting.pop_front_if(|(came, ..)| *came + timeout <= now) {
-                    shown.push(Action::Ended { tag, acked: Err(self.pipeline.timed_out().to_string()) });
+                    shown.push(Action::Ended { tag, acked: Err(self.pipeline.timeout_error().to_string()) });
                 }
                 self.step(now, pipeline::Input::Tick);
             }
@@ -138,7 +138,7 @@ impl SimulatedPipeline {
             self.step(now, pipeline::Input::Records);
         }
         let actions = std::mem::take(&mut self.actions);
-        shown.extend(actions.into_iter().flat_map(|action| self.shown(action)));
+        shown.extend(actions.into_iter().flat_map(|action| self.convert_action(action)));
         shown
     }
 
@@ -151,8 +151,8 @@ impl SimulatedPipeline {
         let record = Record { value: Some(value), ..Record::default() };
         let at = Timestamp(i64::try_from(now.as_millis()).unwrap_or(i64::MAX));
         builder.push(&record, at).expect("one record fits into a batch");
-        let bytes = builder.finish_numbered(self.pipeline.next_number()).expect("nothing to compress");
-        let completer = Completer::new(Completion::new(
+        let bytes = builder.finish_numbered(self.pipeline.next_sequence()).expect("nothing to compress");
+        let completer = Completer::new(BatchCompletion::new(
             "simulated".into(),
             PartitionIndex(0),
             MessageTimestampType::CreateTime,
@@ -162,7 +162,7 @@ impl SimulatedPipeline {
         ReadyBatch { bytes, completer, memory: 0, created_at, records: 1, numbered: None, times_sent: 0 }
     }
 
-    fn shown(&mut self, action: pipeline::Action) -> Vec<Action> {
+    fn convert_action(&mut self, action: pipeline::Action) -> Vec<Action> {
         match action {
             pipeline::Action::Open => {
                 let claim = self.pipeline.claim().expect("its batches are numbered");
@@ -172,7 +172,7 @@ impl SimulatedPipeline {
             pipeline::Action::Abandon => vec![Action::Abandon],
             pipeline::Action::Finish => vec![Action::Finish],
             pipeline::Action::Complete { completer, outcome, .. } => {
-                let is_it = |(completion, _): &(Arc<Completion>, u64)| {
+                let is_it = |(completion, _): &(Arc<BatchCompletion>, u64)| {
                     Arc::ptr_eq(completion, completer.completion())
                 };
                 let at = self.under_way.iter().position(is_it).expect("it is under way");

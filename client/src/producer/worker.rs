@@ -15,26 +15,26 @@ use quire_protocol::{ErrorCode, PartitionIndex};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
-use crate::answers::{self, AnswerStream, Refused};
+use crate::answers::{self, Refused, ResponseStream};
 use crate::client::Client;
 use crate::connection::{Connection, lock};
 use crate::error::Error;
-use crate::leadership::{self, Progress};
+use crate::leadership::{self, StreamActivity};
 use crate::metadata::TopicMetadata;
 use crate::streams::{PendingRelease, StreamPermit};
 
 use super::SendError;
 use super::accumulator::{Accumulator, SealedBatch};
 use super::alarm::Alarm;
-use super::delivery::{Completer, Outcome};
+use super::delivery::{BatchOutcome, Completer};
 use super::ids::ProducerIds;
 use super::load::{HealthCheck, PartitionLoad, WorkerState};
 use super::obstacle::Obstacle;
-use super::pipeline::{Action, Established, Input, Pipeline, ReadyBatch};
+use super::pipeline::{AcceptedStream, Action, Input, Pipeline, ReadyBatch};
 use super::sequences::ProducerClaim;
 
 /// How long to wait for the broker to close its side of a finished stream.
-const FINISH_TIME_MAX: Duration = Duration::from_secs(5);
+const STREAM_FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// One partition's records, shared between the producer and the worker.
 #[derive(Debug)]
@@ -67,7 +67,7 @@ pub(super) struct DeliveryState {
 }
 
 impl DeliveryState {
-    fn complete(&self, completer: Completer, memory: usize, outcome: Outcome) {
+    fn complete(&self, completer: Completer, memory: usize, outcome: BatchOutcome) {
         if let Err(error) = &outcome {
             lock(&self.first_failure).get_or_insert_with(|| error.clone());
         }
@@ -80,7 +80,7 @@ impl DeliveryState {
 struct ProduceStream {
     connection: Arc<Connection>,
     send: SendStream,
-    answers: AnswerStream,
+    answers: ResponseStream,
     /// Unwritten batches; the first may be partly written.
     outgoing: VecDeque<Bytes>,
     permit: StreamPermit,
@@ -90,7 +90,7 @@ struct ProduceStream {
     promise: Option<PendingRelease>,
 }
 
-type Opening = Pin<Box<dyn Future<Output = Result<(ProduceStream, Established), Error>> + Send>>;
+type OpenStreamFuture = Pin<Box<dyn Future<Output = Result<(ProduceStream, AcceptedStream), Error>> + Send>>;
 
 pub(super) struct Worker {
     pub client: Client,
@@ -111,7 +111,7 @@ pub(super) struct Worker {
 enum Event {
     Changed,
     Deadline,
-    Opened(Result<(ProduceStream, Established), Error>),
+    Opened(Result<(ProduceStream, AcceptedStream), Error>),
     /// A whole batch was written.
     Written,
     /// The broker reads no more batches.
@@ -137,29 +137,29 @@ enum MetadataState {
 
 /// The worker's stream, timer and pending futures.
 #[derive(Default)]
-struct Io {
+struct WorkerIo {
     stream: Option<ProduceStream>,
-    opening: Option<Opening>,
+    opening: Option<OpenStreamFuture>,
     metadata_state: MetadataState,
     /// Checks for a leader change while an acknowledgement is outstanding.
     watch: Option<Pin<Box<dyn Future<Output = bool> + Send>>>,
-    progress: Arc<Progress>,
+    progress: Arc<StreamActivity>,
     alarm: Alarm,
 }
 
 impl Worker {
     /// Runs until the producer or the topic goes away.
     pub(super) async fn run(mut self) {
-        let mut io = Io::default();
+        let mut io = WorkerIo::default();
         while !self.queue.is_aborted.load(Ordering::Acquire) {
             self.take_batches(&mut io);
             self.publish_load();
             if let Some(deadline) = self.deadline() {
-                io.alarm.ring_by(deadline);
+                io.alarm.fire_by(deadline);
             }
             // A stream that was opened for records is not released before it has carried some.
-            let may_give_up = self.pipeline.has_carried() || lock(&self.queue.accumulator).is_empty();
-            self.watch(&mut io);
+            let may_give_up = self.pipeline.has_sent_on_stream() || lock(&self.queue.accumulator).is_empty();
+            self.watch_leader(&mut io);
             let event = io.next_event(&self.queue, may_give_up).await;
             self.apply(event, &mut io);
             self.publish_obstacle();
@@ -200,7 +200,7 @@ impl Worker {
         self.is_obstructed = obstacle.is_some();
     }
 
-    fn apply(&mut self, event: Event, io: &mut Io) {
+    fn apply(&mut self, event: Event, io: &mut WorkerIo) {
         match event {
             Event::Changed | Event::Stopped => {}
             Event::Deadline => self.tick(io),
@@ -220,7 +220,7 @@ impl Worker {
             Event::Written => self.handle(Input::Written, io),
             Event::Received => {
                 io.progress.received.fetch_add(1, Ordering::Relaxed);
-                self.read_answers(io);
+                self.read_responses(io);
             }
             Event::ReleaseRequested(promise) => {
                 if let Some(stream) = &mut io.stream {
@@ -238,19 +238,20 @@ impl Worker {
     }
 
     /// Starts a leader watch if an acknowledgement is outstanding. The watch ends by itself.
-    fn watch(&self, io: &mut Io) {
-        let is_waiting = self.pipeline.is_waiting();
+    fn watch_leader(&self, io: &mut WorkerIo) {
+        let is_waiting = self.pipeline.is_awaiting_ack();
         io.progress.is_waiting.store(is_waiting, Ordering::Relaxed);
         let Some(stream) = &io.stream else { return io.watch = None };
         if is_waiting && io.watch.is_none() {
             let (client, known) = (self.client.clone(), Arc::clone(&stream.known));
-            let watch = leadership::has_moved(client, known, self.partition, Arc::clone(&io.progress));
+            let watch =
+                leadership::watch_leader_change(client, known, self.partition, Arc::clone(&io.progress));
             io.watch = Some(Box::pin(watch));
         }
     }
 
     /// Takes the batches that may be sent now, and finishes them outside the lock.
-    fn take_batches(&mut self, io: &mut Io) {
+    fn take_batches(&mut self, io: &mut WorkerIo) {
         loop {
             let now = Instant::now();
             let taken = {
@@ -266,7 +267,7 @@ impl Worker {
             let Some(batch) = taken else { return self.handle(Input::Records, io) };
             let SealedBatch { builder, completer, memory, created_at } = batch;
             let records = builder.len() as u32;
-            match builder.finish_numbered(self.pipeline.next_number()) {
+            match builder.finish_numbered(self.pipeline.next_sequence()) {
                 Ok(bytes) => {
                     let (numbered, times_sent) = (None, 0);
                     let batch =
@@ -280,36 +281,36 @@ impl Worker {
         }
     }
 
-    fn read_answers(&mut self, io: &mut Io) {
+    fn read_responses(&mut self, io: &mut WorkerIo) {
         while let Some(stream) = &mut io.stream {
-            match stream.answers.inbox.answer() {
+            match stream.answers.inbox.next_message() {
                 Ok(None) => return,
                 Ok(Some(Answer::Ack(ack))) => self.handle(Input::Acked(ack), io),
                 Ok(Some(Answer::Failure(failure))) => {
-                    self.fail(answers::failure_error(failure), io);
+                    self.fail(answers::failure_to_error(failure), io);
                 }
                 Ok(Some(_)) => {
-                    let error = stream.connection.protocol("it sent an unexpected message");
+                    let error = stream.connection.protocol_error("it sent an unexpected message");
                     self.fail(error, io);
                 }
                 Err(error) => {
-                    let error = stream.connection.protocol(error);
+                    let error = stream.connection.protocol_error(error);
                     self.fail(error, io);
                 }
             }
         }
     }
 
-    fn fail(&mut self, error: Error, io: &mut Io) {
+    fn fail(&mut self, error: Error, io: &mut WorkerIo) {
         tracing::debug!(topic = %self.topic, partition = %self.partition, %error, "produce stream failed");
         io.metadata_state = MetadataState::Stale;
         self.handle(Input::Failed(error), io);
     }
 
-    fn tick(&mut self, io: &mut Io) {
+    fn tick(&mut self, io: &mut WorkerIo) {
         let begun_until = Instant::now().checked_sub(self.delivery_timeout);
         let expired = begun_until.map(|time| lock(&self.queue.accumulator).take_created_until(time));
-        self.refuse(expired.unwrap_or_default(), &self.pipeline.timed_out());
+        self.fail_batches(expired.unwrap_or_default(), &self.pipeline.timeout_error());
         self.handle(Input::Tick, io);
         if self.health.must_probe(Instant::now()) {
             self.handle(Input::Records, io);
@@ -318,19 +319,19 @@ impl Worker {
 
     fn deadline(&self) -> Option<Instant> {
         let accumulator = lock(&self.queue.accumulator);
-        let delivery = accumulator.oldest().map(|created_at| created_at + self.delivery_timeout);
+        let delivery = accumulator.oldest_record_time().map(|created_at| created_at + self.delivery_timeout);
         let linger = accumulator.linger_end().filter(|_| self.pipeline.wants_batch());
         let deadlines = [delivery, linger, self.pipeline.deadline(), self.health.deadline()];
         deadlines.into_iter().flatten().min()
     }
 
-    fn handle(&mut self, input: Input, io: &mut Io) {
+    fn handle(&mut self, input: Input, io: &mut WorkerIo) {
         let mut actions = Vec::new();
         self.pipeline.handle(Instant::now(), input, &mut actions);
         actions.into_iter().for_each(|action| self.perform(action, io));
     }
 
-    fn perform(&mut self, action: Action, io: &mut Io) {
+    fn perform(&mut self, action: Action, io: &mut WorkerIo) {
         match action {
             Action::Open => io.opening = Some(self.open(io.metadata_state.clone())),
             Action::Write(bytes) => {
@@ -355,18 +356,18 @@ impl Worker {
             }
             Action::RefuseWaiting(error) => {
                 let waiting = lock(&self.queue.accumulator).drain();
-                self.refuse(waiting, &error);
+                self.fail_batches(waiting, &error);
             }
         }
     }
 
-    fn refuse(&self, batches: Vec<SealedBatch>, error: &SendError) {
+    fn fail_batches(&self, batches: Vec<SealedBatch>, error: &SendError) {
         for batch in batches {
             self.delivered.complete(batch.completer, batch.memory, Err(error.clone()));
         }
     }
 
-    fn open(&self, metadata_state: MetadataState) -> Opening {
+    fn open(&self, metadata_state: MetadataState) -> OpenStreamFuture {
         let (client, topic) = (self.client.clone(), Arc::clone(&self.topic));
         let (partition, ids) = (self.partition, Arc::clone(&self.ids));
         let wanted = StreamRequest { partition, acks: self.acks, claim: self.pipeline.claim() };
@@ -396,14 +397,14 @@ impl Drop for Worker {
             }
         }
         let waiting = lock(&self.queue.accumulator).close();
-        self.refuse(waiting, &SendError::Closed);
+        self.fail_batches(waiting, &SendError::Closed);
         *lock(&self.queue.obstacle) = None;
     }
 }
 
-impl Io {
+impl WorkerIo {
     async fn next_event(&mut self, queue: &PartitionQueue, may_give_up: bool) -> Event {
-        let Io { stream, opening, watch, alarm, .. } = self;
+        let WorkerIo { stream, opening, watch, alarm, .. } = self;
         let streams = stream.as_ref().filter(|stream| may_give_up && stream.promise.is_none());
         let streams = streams.map(|stream| Arc::clone(&stream.connection.streams));
         let release_requested = async {
@@ -426,7 +427,7 @@ impl Io {
         };
         let exchanged = async {
             match stream {
-                Some(stream) => stream.exchange().await,
+                Some(stream) => stream.write_and_read().await,
                 None => std::future::pending().await,
             }
         };
@@ -438,7 +439,7 @@ impl Io {
             event = exchanged => event,
             opened = opened => Event::Opened(opened),
             promise = release_requested => Event::ReleaseRequested(promise),
-            () = alarm.rung() => Event::Deadline,
+            () = alarm.wait_until_fired() => Event::Deadline,
             has_moved = watched => Event::Watched(has_moved),
         };
         match event {
@@ -457,13 +458,13 @@ impl ProduceStream {
         let _ = send.finish();
         tokio::spawn(async move {
             let ended = async { while answers.fill().await.is_ok_and(|more| more) {} };
-            let _ = timeout(FINISH_TIME_MAX, ended).await;
+            let _ = timeout(STREAM_FINISH_TIMEOUT, ended).await;
             drop((permit, promise));
         });
     }
 
     /// Writes pending batches and reads responses. Cancel-safe.
-    async fn exchange(&mut self) -> Event {
+    async fn write_and_read(&mut self) -> Event {
         let ProduceStream { connection, send, answers, outgoing, .. } = self;
         let write = async {
             let Some(batch) = outgoing.front_mut() else { return std::future::pending().await };
@@ -477,8 +478,8 @@ impl ProduceStream {
             biased;
             received = answers.fill() => match received {
                 Ok(true) => Event::Received,
-                Ok(false) => Event::Lost(connection.stream_lost("the broker ended the stream")),
-                Err(error) => Event::Lost(connection.stream_lost(error)),
+                Ok(false) => Event::Lost(connection.stream_lost_error("the broker ended the stream")),
+                Err(error) => Event::Lost(connection.stream_lost_error(error)),
             },
             written = write => match written {
                 Ok(()) => {
@@ -490,7 +491,7 @@ impl ProduceStream {
                     outgoing.clear();
                     Event::Stopped
                 }
-                Err(error) => Event::Lost(connection.stream_lost(error)),
+                Err(error) => Event::Lost(connection.stream_lost_error(error)),
             },
         }
     }
@@ -510,10 +511,10 @@ async fn open_stream(
     topic: &str,
     wanted: StreamRequest,
     metadata_state: MetadataState,
-) -> Result<(ProduceStream, Established), Error> {
+) -> Result<(ProduceStream, AcceptedStream), Error> {
     let metadata = client.metadata();
     let mut known = match &metadata_state {
-        MetadataState::Deleted(left) => metadata.successor_of(left, wanted.partition).await?,
+        MetadataState::Deleted(left) => metadata.look_up_recreated(left, wanted.partition).await?,
         MetadataState::None | MetadataState::Stale => metadata.topic(topic).await?,
     };
     if matches!(metadata_state, MetadataState::Stale) {
@@ -528,8 +529,9 @@ async fn open_stream(
     };
     loop {
         // A leader that was killed does not respond, and another may lead meanwhile.
-        let progress = Arc::new(Progress::waiting());
-        let moved = leadership::has_moved(client.clone(), Arc::clone(&known), wanted.partition, progress);
+        let progress = Arc::new(StreamActivity::waiting());
+        let moved =
+            leadership::watch_leader_change(client.clone(), Arc::clone(&known), wanted.partition, progress);
         tokio::select! {
             opened = open_at_leader(&client, Arc::clone(&known), wanted, producer) => return opened,
             _ = moved => known = metadata.topic(topic).await?,
@@ -542,10 +544,10 @@ async fn open_at_leader(
     known: Arc<TopicMetadata>,
     wanted: StreamRequest,
     producer: Option<ProducerIdentity>,
-) -> Result<(ProduceStream, Established), Error> {
+) -> Result<(ProduceStream, AcceptedStream), Error> {
     let StreamRequest { partition, acks, .. } = wanted;
     let connection = client.metadata().leader(&known, partition).await?;
-    let permit = connection.streams.for_producing().await;
+    let permit = connection.streams.acquire_for_produce().await;
     let leader_epoch = known.leadership(partition).map(|leadership| leadership.epoch).unwrap_or_default();
     let header = ProduceHeader { partition: known.partition(partition), leader_epoch, acks, producer };
     let mut bytes = header.prefix().to_vec();
@@ -554,11 +556,13 @@ async fn open_at_leader(
         Ok((send, answers, opened)) => {
             let outgoing = VecDeque::new();
             let established =
-                Established { opened, topic: known.id, producer: producer.map(|producer| producer.id) };
+                AcceptedStream { opened, topic: known.id, producer: producer.map(|producer| producer.id) };
             let stream = ProduceStream { connection, send, answers, outgoing, permit, known, promise: None };
             Ok((stream, established))
         }
-        Err(Refused::Failure(failure)) => Err(answers::failure_error(failure)),
-        Err(Refused::Diverging(_)) => Err(connection.protocol("it sent a message of another kind of stream")),
+        Err(Refused::Failure(failure)) => Err(answers::failure_to_error(failure)),
+        Err(Refused::Diverging(_)) => {
+            Err(connection.protocol_error("it sent a message of another kind of stream"))
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use toml::de::DeTable;
 
-const NAMES: [&str; 5] = ["address", "server_name", "authority", "certificate", "key"];
+const FIELD_NAMES: [&str; 5] = ["address", "server_name", "authority", "certificate", "key"];
 
 /// One field of a profile.
 pub(super) struct Field {
@@ -15,18 +15,21 @@ pub(super) struct Field {
 }
 
 /// Returns the fields by name, or what is wrong with the text.
-pub(super) fn read(text: &str) -> Result<BTreeMap<&'static str, Field>, String> {
+pub(super) fn parse_fields(text: &str) -> Result<BTreeMap<&'static str, Field>, String> {
     let text = text.trim_start_matches('\u{feff}');
-    let table = DeTable::parse(text).map_err(|error| syntax(text, &error))?;
+    let table = DeTable::parse(text).map_err(|error| syntax_error(text, &error))?;
     let mut fields = BTreeMap::new();
     for (key, value) in table.get_ref() {
         let line = line_at(text, key.span().start);
         let key: &str = key.get_ref();
-        let Some(name) = NAMES.into_iter().find(|name| *name == key) else {
+        let Some(name) = FIELD_NAMES.into_iter().find(|name| *name == key) else {
             let is_word =
                 key.len() <= 20 && key.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_' | b'-'));
             let shown = if is_word { format!(" \"{key}\"") } else { String::new() };
-            return Err(format!("line {line}: unknown field{shown}; a profile has {}", NAMES.join(", ")));
+            return Err(format!(
+                "line {line}: unknown field{shown}; a profile has {}",
+                FIELD_NAMES.join(", ")
+            ));
         };
         let value =
             value.get_ref().as_str().ok_or_else(|| format!("line {line}: {name} must be text in quotes"))?;
@@ -35,14 +38,14 @@ pub(super) fn read(text: &str) -> Result<BTreeMap<&'static str, Field>, String> 
     Ok(fields)
 }
 
-fn syntax(text: &str, error: &toml::de::Error) -> String {
+fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     if text.trim_start().starts_with('{') {
         return "line 1: the file is JSON, and a profile is TOML: address = \"quire://HOST:PORT\"".into();
     }
     if text.trim_start().starts_with("-----BEGIN") {
         return "line 1: the file is PEM, and a profile is TOML: address = \"quire://HOST:PORT\"".into();
     }
-    if let Some(line) = unclosed_quote(text) {
+    if let Some(line) = unclosed_quote_line(text) {
         return format!(
             "line {line}: a quote is not closed; text of several lines needs \"\"\" at both ends"
         );
@@ -52,10 +55,10 @@ fn syntax(text: &str, error: &toml::de::Error) -> String {
 }
 
 /// The line of the first field whose quote is still open where the next field begins. The parser fails only later.
-fn unclosed_quote(text: &str) -> Option<usize> {
+fn unclosed_quote_line(text: &str) -> Option<usize> {
     let value_of = |line: &str| {
         let (name, value) = line.split_once('=')?;
-        NAMES.contains(&name.trim()).then(|| value.trim_start().to_owned())
+        FIELD_NAMES.contains(&name.trim()).then(|| value.trim_start().to_owned())
     };
     let lines: Vec<_> = text.lines().collect();
     lines.iter().enumerate().find_map(|(at, line)| {

@@ -29,7 +29,7 @@ use crate::error::{Error, ProfileError};
 /// The environment variable that names the profile to use.
 pub const PROFILE_VARIABLE: &str = "QUIRE_PROFILE";
 /// The folder of profiles within Quire's configuration folder.
-const PROFILES: &str = "profiles";
+const PROFILES_FOLDER: &str = "profiles";
 /// Largest profile file that is read (bytes).
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
 
@@ -56,7 +56,7 @@ pub struct Profile {
 struct Origin {
     file: Option<PathBuf>,
     lines: BTreeMap<&'static str, usize>,
-    on_renewal: Option<renewed::Callback>,
+    on_renewal: Option<renewed::RenewalCallback>,
 }
 
 impl PartialEq for Origin {
@@ -159,7 +159,7 @@ impl Profile {
     /// # Errors
     /// As [`Profile::load`].
     pub fn load_name_or_file(chosen: &str) -> Result<Profile, ProfileError> {
-        refuse_contents(chosen)?;
+        reject_pasted_profile(chosen)?;
         if let Some(in_home) = chosen.strip_prefix("~/") {
             let folders = directories::BaseDirs::new().ok_or(ProfileError::NoConfigFolder)?;
             return Profile::load_file(&folders.home_dir().join(in_home));
@@ -192,7 +192,7 @@ impl Profile {
         if text.trim_start_matches('\u{feff}').trim().is_empty() {
             return Err(invalid(ProfileError::EMPTY.into()));
         }
-        let mut fields = fields::read(text).map_err(invalid)?;
+        let mut fields = fields::parse_fields(text).map_err(invalid)?;
         let lines = fields.iter().map(|(name, field)| (*name, field.line)).collect();
         let mut take = |name| fields.remove(name).map(|field| field.value);
         let profile = Profile {
@@ -205,10 +205,10 @@ impl Profile {
             origin: Origin { file: Some(path.into()), lines, on_renewal: None },
         };
         if let Err(Error::Address { why, .. }) = profile.parsed_addresses() {
-            return Err(profile.invalid("address", &format!("is not valid: {why}")));
+            return Err(profile.field_error("address", &format!("is not valid: {why}")));
         }
         if profile.expected_server_name().is_some_and(|name| ServerName::try_from(name).is_err()) {
-            return Err(profile.invalid("server_name", "is not a host name"));
+            return Err(profile.field_error("server_name", "is not a host name"));
         }
         Ok(profile)
     }
@@ -223,7 +223,7 @@ impl Profile {
     /// # Errors
     /// If the folder cannot be made or the file not written.
     pub fn save(&self, path: &Path) -> Result<(), ProfileError> {
-        replace_private(path, &self.to_toml())
+        write_private_file(path, &self.to_toml())
             .map_err(|e| ProfileError::File { path: path.into(), why: e.to_string() })
     }
 
@@ -261,7 +261,7 @@ impl Profile {
         let folder = config_folder()?;
         profile_path(&folder, name)?;
         let path = default_path(&folder);
-        replace_private(&path, &format!("{name}\n"))
+        write_private_file(&path, &format!("{name}\n"))
             .map_err(|e| ProfileError::File { path, why: e.to_string() })
     }
 
@@ -271,7 +271,7 @@ impl Profile {
     /// If the folder cannot be read.
     pub fn names() -> Result<Vec<String>, ProfileError> {
         let folder = config_folder()?;
-        let path = folder.join(PROFILES);
+        let path = folder.join(PROFILES_FOLDER);
         let entries = match fs::read_dir(&path).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             entries => entries.map_err(|e| ProfileError::File { path, why: e.to_string() })?,
@@ -327,26 +327,26 @@ impl Profile {
             let why = "it names no authority whose certificates to trust".into();
             return Err(ProfileError::Invalid { path: self.origin.file.clone(), why });
         }
-        pem::certificates(&self.authority).map_err(|cause| self.invalid("authority", cause))
+        pem::parse_certificates(&self.authority).map_err(|cause| self.field_error("authority", cause))
     }
 
     /// `None` for an anonymous client.
     pub(crate) fn identity(&self) -> Result<Option<Identity>, ProfileError> {
-        const ALONE: &str = "is missing: certificate and key come together or not at all";
+        const INCOMPLETE_IDENTITY: &str = "is missing: certificate and key come together or not at all";
         match (self.has_identity(), !self.key.trim().is_empty()) {
             (false, false) => Ok(None),
-            (false, true) => Err(self.invalid("certificate", ALONE)),
-            (true, false) => Err(self.invalid("key", ALONE)),
+            (false, true) => Err(self.field_error("certificate", INCOMPLETE_IDENTITY)),
+            (true, false) => Err(self.field_error("key", INCOMPLETE_IDENTITY)),
             (true, true) => Ok(Some(Identity {
-                chain: pem::certificates(&self.certificate)
-                    .map_err(|cause| self.invalid("certificate", cause))?,
-                key: pem::key(&self.key).map_err(|cause| self.invalid("key", cause))?,
+                chain: pem::parse_certificates(&self.certificate)
+                    .map_err(|cause| self.field_error("certificate", cause))?,
+                key: pem::parse_key(&self.key).map_err(|cause| self.field_error("key", cause))?,
             })),
         }
     }
 
     /// Returns an error about one field, with its file and line.
-    pub(crate) fn invalid(&self, field: &str, cause: &str) -> ProfileError {
+    pub(crate) fn field_error(&self, field: &str, cause: &str) -> ProfileError {
         let line = self.origin.lines.get(field).map(|line| format!("line {line}: ")).unwrap_or_default();
         ProfileError::Invalid { path: self.origin.file.clone(), why: format!("{line}the {field} {cause}") }
     }
@@ -386,7 +386,7 @@ fn default_name(folder: &Path) -> Result<String, ProfileError> {
 }
 
 /// Errors repeat names and paths, so a profile's text must not be used as one.
-fn refuse_contents(chosen: &str) -> Result<(), ProfileError> {
+fn reject_pasted_profile(chosen: &str) -> Result<(), ProfileError> {
     if chosen.contains('\n') || chosen.contains("-----BEGIN") {
         let why = "expected a name or a path, and got the contents of a file".into();
         return Err(ProfileError::Invalid { path: None, why });
@@ -395,21 +395,21 @@ fn refuse_contents(chosen: &str) -> Result<(), ProfileError> {
 }
 
 fn profile_path(folder: &Path, name: &str) -> Result<PathBuf, ProfileError> {
-    refuse_contents(name)?;
+    reject_pasted_profile(name)?;
     let is_fine = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if name.is_empty() || name.len() > 100 || name.starts_with('.') || !name.bytes().all(is_fine) {
         return Err(ProfileError::Name(name.chars().take(100).collect()));
     }
-    Ok(folder.join(PROFILES).join(format!("{name}.toml")))
+    Ok(folder.join(PROFILES_FOLDER).join(format!("{name}.toml")))
 }
 
 /// Write beside it, sync, rename: a reader sees the old file or the new one, and never a key that others can read.
-fn replace_private(path: &Path, text: &str) -> io::Result<()> {
-    replace_prepared(path, text, |_| Ok(()))
+fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
+    replace_file_with(path, text, |_| Ok(()))
 }
 
 /// `prepare` gets the new file before it is in place.
-fn replace_prepared(
+fn replace_file_with(
     path: &Path,
     text: &str,
     prepare: impl FnOnce(&fs::File) -> io::Result<()>,
@@ -441,7 +441,7 @@ fn replace_prepared(
 mod tests {
     use super::*;
 
-    fn profile() -> Profile {
+    fn test_profile() -> Profile {
         Profile::new("quire://127.0.0.1:9440")
             .authority_pem("-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n")
             .identity_pem("certificate\n", "the secret\n")
@@ -451,10 +451,10 @@ mod tests {
     fn saved_profile_loads_and_has_mode_0600() {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let path = profile_path(folder.path(), "dev").expect("a plain name");
-        profile().save(&path).expect("the folder is ours");
-        profile().at("quire://127.0.0.1:1").save(&path).expect("replacing is fine too");
+        test_profile().save(&path).expect("the folder is ours");
+        test_profile().at("quire://127.0.0.1:1").save(&path).expect("replacing is fine too");
         let loaded = Profile::load_in(folder.path(), Some("dev")).expect("just saved");
-        assert_eq!(loaded, profile().at("quire://127.0.0.1:1"));
+        assert_eq!(loaded, test_profile().at("quire://127.0.0.1:1"));
         #[cfg(unix)]
         {
             use std::os::unix::fs::PermissionsExt;
@@ -470,9 +470,9 @@ mod tests {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let none = Profile::load_in(folder.path(), None).expect_err("nothing is set up");
         assert!(none.advice().contains("quire dev"), "{}", none.advice());
-        profile().save(&profile_path(folder.path(), "a").expect("a name")).expect("the folder is ours");
+        test_profile().save(&profile_path(folder.path(), "a").expect("a name")).expect("the folder is ours");
         fs::write(default_path(folder.path()), "a\n").expect("the folder is ours");
-        assert_eq!(Profile::load_in(folder.path(), None), Ok(profile()));
+        assert_eq!(Profile::load_in(folder.path(), None), Ok(test_profile()));
         let missing = Profile::load_in(folder.path(), Some("b")).expect_err("no such profile");
         assert!(matches!(missing, ProfileError::Missing { .. }), "{missing}");
     }
@@ -509,7 +509,7 @@ mod tests {
         )
     }
 
-    fn key() -> String {
+    fn test_key() -> String {
         format!("\"\"\"\n-----BEGIN PRIVATE KEY-----\n{SECRET}\n-----END PRIVATE KEY-----\n\"\"\"")
     }
 
@@ -526,23 +526,23 @@ mod tests {
 
     #[test]
     fn a_broken_profile_gets_its_line_and_cause() {
-        let whole = text_with_key(&key());
+        let whole = text_with_key(&test_key());
         assert_eq!(error_for(&whole), None);
         assert_eq!(error_for(&format!("\u{feff}{}", whole.replace('\n', "\r\n    "))), None);
-        assert_eq!(error_for(&text_with_key(&key().replace('\n', " "))), None);
+        assert_eq!(error_for(&text_with_key(&test_key().replace('\n', " "))), None);
         for (text, expected) in [
-            (text_with_key(key().trim_end_matches('"')), "line 8: a quote is not closed"),
+            (text_with_key(test_key().trim_end_matches('"')), "line 8: a quote is not closed"),
             (text_with_key(&format!("\"{SECRET}")), "line 8: a quote is not closed"),
             (whole.replace("\"\"\"\nkey", "key"), "line 3: a quote is not closed"),
-            (text_with_key(&format!("[{}]", key())), "line 8: key must be text"),
+            (text_with_key(&format!("[{}]", test_key())), "line 8: key must be text"),
             (text_with_key("\"/etc/quire/client.key\""), "line 8: the key is a path"),
             (whole.replace("PRIVATE", "ENCRYPTED PRIVATE"), "line 8: the key is protected by a passphrase"),
             (whole.replace("PRIVATE KEY", "CERTIFICATE"), "line 8: the key is a certificate"),
             (whole.replace("-----END PRIVATE KEY-----", ""), "line 8: the key is damaged: its -----END"),
             (format!("{{\"key\": \"{SECRET}\"}}"), "line 1: the file is JSON"),
-            (key().replace('"', ""), "line 1: the file is PEM"),
-            (format!("address = {}", key()), "line 1: the address is not valid"),
-            (format!("server_name = {}\n{whole}", key()), "line 1: the server_name is not"),
+            (test_key().replace('"', ""), "line 1: the file is PEM"),
+            (format!("address = {}", test_key()), "line 1: the address is not valid"),
+            (format!("server_name = {}\n{whole}", test_key()), "line 1: the server_name is not"),
             (format!("{SECRET}1"), "line 1: unknown field;"),
         ] {
             let error = error_for(&text).expect(expected);
@@ -554,7 +554,7 @@ mod tests {
 
     #[test]
     fn no_typing_error_prints_the_key() {
-        for whole in [text_with_key(&key()), text_with_key(&key().replace('\n', " "))] {
+        for whole in [text_with_key(&test_key()), text_with_key(&test_key().replace('\n', " "))] {
             for at in 0..whole.len() {
                 error_for(&whole[..at]);
                 error_for(&whole[at..]);
@@ -567,6 +567,6 @@ mod tests {
 
     #[test]
     fn the_key_is_not_shown() {
-        assert!(!format!("{:?}", profile()).contains("secret"));
+        assert!(!format!("{:?}", test_profile()).contains("secret"));
     }
 }

@@ -6,27 +6,27 @@ use rustls_pki_types::pem::{Error, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 /// At least one certificate, or what is wrong with the text.
-pub(super) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, &'static str> {
+pub(super) fn parse_certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, &'static str> {
     match CertificateDer::pem_slice_iter(tidy_pem(text).as_bytes()).collect::<Result<Vec<_>, _>>() {
         Ok(found) if !found.is_empty() => Ok(found),
         Ok(_) if text.contains("PRIVATE KEY") => Err("is a private key, not a certificate"),
-        Ok(_) => Err(cause(text, &Error::NoItemsFound)),
-        Err(error) => Err(cause(text, &error)),
+        Ok(_) => Err(explain_pem_error(text, &Error::NoItemsFound)),
+        Err(error) => Err(explain_pem_error(text, &error)),
     }
 }
 
 /// Returns a private key, or what is wrong with the text.
-pub(super) fn key(text: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
+pub(super) fn parse_key(text: &str) -> Result<PrivateKeyDer<'static>, &'static str> {
     if text.contains("ENCRYPTED PRIVATE KEY") || text.contains(",ENCRYPTED") {
         return Err("is protected by a passphrase: paste the output of 'openssl pkey -in FILE'");
     }
     PrivateKeyDer::from_pem_slice(tidy_pem(text).as_bytes()).map_err(|error| match error {
         Error::NoItemsFound if text.contains("BEGIN CERTIFICATE") => "is a certificate, not a private key",
-        error => cause(text, &error),
+        error => explain_pem_error(text, &error),
     })
 }
 
-fn cause(text: &str, error: &Error) -> &'static str {
+fn explain_pem_error(text: &str, error: &Error) -> &'static str {
     let text = text.trim();
     let is_path = !text.contains('\n') && (text.contains('.') || text.starts_with(['/', '~']));
     match error {

@@ -13,7 +13,7 @@ use quire_protocol::rpc::control::Certificate;
 use super::{Origin, Profile, pem};
 
 /// Wrapped so that `Profile` stays unwind-safe.
-pub(super) type Callback = Arc<AssertUnwindSafe<Box<dyn Fn(&Profile) + Send + Sync>>>;
+pub(super) type RenewalCallback = Arc<AssertUnwindSafe<Box<dyn Fn(&Profile) + Send + Sync>>>;
 
 impl Profile {
     /// Calls `keep` with the new profile after each certificate renewal, on a thread that may block. Use it
@@ -27,7 +27,7 @@ impl Profile {
     /// Trusts these authorities (PEM) in place of those that a cluster made. Other authorities, such as a company's, stay trusted.
     #[must_use]
     pub fn cluster_authority_pem(self, authority: &str) -> Profile {
-        let given = pem::certificates(authority).unwrap_or_default();
+        let given = pem::parse_certificates(authority).unwrap_or_default();
         let is_of_cluster =
             |der: &[u8]| der.windows(AUTHORITY_NAME.len()).any(|part| part == AUTHORITY_NAME.as_bytes());
         let kept = self
@@ -40,7 +40,7 @@ impl Profile {
     }
 
     /// With a new certificate for the same key.
-    pub(crate) fn renewed(self, signed: &Certificate) -> Profile {
+    pub(crate) fn with_certificate(self, signed: &Certificate) -> Profile {
         Profile {
             certificate: signed.certificate_pem.clone(),
             ..self.cluster_authority_pem(&signed.authority_pem)
@@ -48,12 +48,16 @@ impl Profile {
     }
 
     /// For the same cluster, with another user's certificate and key (PKCS #8).
-    pub(crate) fn of_user(self, signed: &Certificate, key: &[u8]) -> Profile {
-        Profile { key: write_pem("PRIVATE KEY", key), origin: Origin::default(), ..self.renewed(signed) }
+    pub(crate) fn with_user_identity(self, signed: &Certificate, key: &[u8]) -> Profile {
+        Profile {
+            key: write_pem("PRIVATE KEY", key),
+            origin: Origin::default(),
+            ..self.with_certificate(signed)
+        }
     }
 
     /// Stores a renewed profile where it came from. Blocking.
-    pub(crate) fn keep(&self, signed: &Certificate) {
+    pub(crate) fn store_renewal(&self, signed: &Certificate) {
         let rewritten = self.file().map(|path| {
             self.rewrite(path, signed)
                 .map_err(|error| format!("{} cannot be rewritten: {error}", path.display()))
@@ -86,7 +90,7 @@ impl Profile {
         if stored.key != self.key {
             return Err(io::Error::other("it has another key by now"));
         }
-        super::replace_prepared(&path, &stored.renewed(signed).to_toml(), |file| {
+        super::replace_file_with(&path, &stored.with_certificate(signed).to_toml(), |file| {
             #[cfg(unix)]
             {
                 use std::os::unix::fs::{MetadataExt, fchown};

@@ -14,7 +14,7 @@ use super::ReplayBuilder;
 use super::schedule::{Due, Speed};
 
 /// How far before the end of a partition its last record is looked for. Not every offset holds a record.
-const LOOKBACK_STEPS: [u64; 4] = [1, 64, 4096, u64::MAX];
+const LOOKBACK_OFFSETS: [u64; 4] = [1, 64, 4096, u64::MAX];
 
 /// The size and time span of a replay's range, ignoring its filters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub struct Rehearsal {
 }
 
 /// Returns the number of offsets in these ranges.
-pub(super) fn records(ranges: &[(PartitionIndex, Range<Offset>)]) -> u64 {
+pub(super) fn count_offsets(ranges: &[(PartitionIndex, Range<Offset>)]) -> u64 {
     ranges.iter().map(|(_, range)| range.end.since(range.start)).sum()
 }
 
@@ -59,7 +59,7 @@ impl ReplayBuilder {
         let records_max = ranges.values().map(|range| range.end.since(range.start)).sum();
         let first = next_readable(&mut consumer).await?.map(|record| record.timestamp);
         let last = match first {
-            Some(_) => last_of(&mut consumer, ranges).await?,
+            Some(_) => latest_timestamp(&mut consumer, ranges).await?,
             None => None,
         };
         Ok(Extent { records_max, first, last })
@@ -80,7 +80,7 @@ impl ReplayBuilder {
             if let Due::At(at) = schedule.due(now, record.timestamp) {
                 now = at;
             }
-            schedule.handed_out(now, record.timestamp);
+            schedule.on_record_returned(now, record.timestamp);
             rehearsal.records += 1;
             rehearsal.first.get_or_insert(record.timestamp);
             rehearsal.last = rehearsal.last.max(Some(record.timestamp));
@@ -91,12 +91,12 @@ impl ReplayBuilder {
 }
 
 /// Returns the latest timestamp among the last records of these ranges.
-async fn last_of(
+async fn latest_timestamp(
     consumer: &mut Consumer,
     mut unseen: BTreeMap<PartitionIndex, Range<Offset>>,
 ) -> Result<Option<Timestamp>, ConsumeError> {
     let mut last = None;
-    for back in LOOKBACK_STEPS {
+    for back in LOOKBACK_OFFSETS {
         for (partition, range) in &unseen {
             let from = Offset(range.end.0.saturating_sub(back)).max(range.start);
             consumer.jump_to(*partition, from);

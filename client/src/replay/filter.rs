@@ -14,7 +14,7 @@ pub(super) struct Filter {
 }
 
 impl Filter {
-    pub(super) fn is_met_by(&self, record: &ConsumedRecord) -> bool {
+    pub(super) fn matches_record(&self, record: &ConsumedRecord) -> bool {
         self.has_key(record) && self.headers.iter().all(|(name, value)| has_header(record, name, value))
     }
 
@@ -34,25 +34,25 @@ mod tests {
     use crate::fixtures;
     use quire_protocol::batch::Header;
 
-    fn record(key: Option<&'static str>, headers: &[(&str, Option<&'static str>)]) -> ConsumedRecord {
+    fn test_record(key: Option<&'static str>, headers: &[(&str, Option<&'static str>)]) -> ConsumedRecord {
         let header = |(name, value): &(&str, Option<&'static str>)| Header {
             key: (*name).into(),
             value: value.map(Bytes::from),
         };
         let headers = headers.iter().map(header).collect();
-        ConsumedRecord { key: key.map(Bytes::from), headers, ..fixtures::record(0, 0) }
+        ConsumedRecord { key: key.map(Bytes::from), headers, ..fixtures::test_record(0, 0) }
     }
 
     #[test]
     fn empty_filter_matches_everything() {
-        assert!(Filter::default().is_met_by(&record(None, &[])));
+        assert!(Filter::default().matches_record(&test_record(None, &[])));
     }
 
     #[test]
     fn one_of_the_keys_is_enough() {
         let filter = Filter { keys: vec!["a".into(), "b".into()], ..Filter::default() };
         for (key, is_wanted) in [(Some("a"), true), (Some("b"), true), (Some("ab"), false), (None, false)] {
-            assert_eq!(filter.is_met_by(&record(key, &[])), is_wanted, "{key:?}");
+            assert_eq!(filter.matches_record(&test_record(key, &[])), is_wanted, "{key:?}");
         }
     }
 
@@ -68,7 +68,7 @@ mod tests {
             (&[carrier, ("origin", None)], false),
             (&[carrier, ("Origin", Some("EWR"))], false),
         ] {
-            assert_eq!(filter.is_met_by(&record(None, headers)), is_wanted, "{headers:?}");
+            assert_eq!(filter.matches_record(&test_record(None, headers)), is_wanted, "{headers:?}");
         }
     }
 }

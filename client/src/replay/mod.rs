@@ -164,7 +164,7 @@ impl ReplayBuilder {
     pub async fn build(self) -> Result<Replay, ConsumeError> {
         let schedule = self.schedule()?;
         let consumer = self.consumer.build().await?;
-        let records_max = extent::records(&consumer.ranges()).min(self.records_max);
+        let records_max = extent::count_offsets(&consumer.ranges()).min(self.records_max);
         Ok(Replay { player: Player::new(consumer, schedule, self.filter, self.records_max), records_max })
     }
 

@@ -17,7 +17,7 @@ use super::schedule::{Due, InvalidSpeed, Schedule, Speed};
 /// Records skipped in one poll before the task yields.
 const SKIPS_PER_POLL_MAX: u32 = 512;
 
-pub(super) type Played = Result<ConsumedRecord, ConsumeError>;
+pub(super) type RecordResult = Result<ConsumedRecord, ConsumeError>;
 
 /// Returns a source's records when they are due.
 #[derive(Debug)]
@@ -99,7 +99,7 @@ impl<S> Player<S> {
                 let now = Instant::now().into_std();
                 match state.schedule.due(now, timestamp) {
                     Due::Now => {
-                        state.schedule.handed_out(now, timestamp);
+                        state.schedule.on_record_returned(now, timestamp);
                         state.handed_out += 1;
                         state.next = None;
                         return Poll::Ready(());
@@ -124,7 +124,7 @@ impl<S> Player<S> {
     }
 }
 
-impl<S: Stream<Item = Played> + Unpin> Player<S> {
+impl<S: Stream<Item = RecordResult> + Unpin> Player<S> {
     /// Reads the next matching record, and returns its timestamp.
     fn poll_next_wanted(
         &mut self,
@@ -139,7 +139,7 @@ impl<S: Stream<Item = Played> + Unpin> Player<S> {
                 Some(Err(error)) => return Poll::Ready(Some(Err(error))),
                 None => return Poll::Ready(None),
             };
-            let is_wanted = self.filter.is_met_by(&record);
+            let is_wanted = self.filter.matches_record(&record);
             let mut state = lock(&self.shared.state);
             state.read += 1;
             if is_wanted {
@@ -155,10 +155,10 @@ impl<S: Stream<Item = Played> + Unpin> Player<S> {
     }
 }
 
-impl<S: Stream<Item = Played> + Unpin> Stream for Player<S> {
-    type Item = Played;
+impl<S: Stream<Item = RecordResult> + Unpin> Stream for Player<S> {
+    type Item = RecordResult;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Played>> {
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<RecordResult>> {
         let player = self.get_mut();
         if player.records_left == 0 {
             return Poll::Ready(None);
@@ -232,27 +232,29 @@ mod tests {
 
     use crate::fixtures;
 
-    fn record(offset: u64, timestamp: i64) -> ConsumedRecord {
+    fn test_record(offset: u64, timestamp: i64) -> ConsumedRecord {
         let key = Some(if offset.is_multiple_of(1000) { "rare".into() } else { "common".into() });
-        ConsumedRecord { timestamp: Timestamp(timestamp), key, ..fixtures::record(0, offset) }
+        ConsumedRecord { timestamp: Timestamp(timestamp), key, ..fixtures::test_record(0, offset) }
     }
 
     /// Records at these times, all of them there at once.
-    fn recorded(timestamps: impl IntoIterator<Item = i64>) -> stream::Iter<impl Iterator<Item = Played>> {
-        let record = |(offset, timestamp)| Ok(record(offset, timestamp));
+    fn records_at(
+        timestamps: impl IntoIterator<Item = i64>,
+    ) -> stream::Iter<impl Iterator<Item = RecordResult>> {
+        let record = |(offset, timestamp)| Ok(test_record(offset, timestamp));
         stream::iter((0..).zip(timestamps).map(record))
     }
 
-    fn player<S>(source: S, speed: Speed) -> Player<S> {
+    fn test_player<S>(source: S, speed: Speed) -> Player<S> {
         Player::new(source, Schedule::new(speed, None).expect("a speed"), Filter::default(), u64::MAX)
     }
 
-    async fn next<S: Stream<Item = Played> + Unpin>(player: &mut Player<S>) -> Option<u64> {
+    async fn next_offset<S: Stream<Item = RecordResult> + Unpin>(player: &mut Player<S>) -> Option<u64> {
         player.next().await.map(|played| played.expect("a record").offset.0)
     }
 
     /// Whether nothing more comes for a (virtual) day.
-    async fn is_held<S: Stream<Item = Played> + Unpin>(player: &mut Player<S>) -> bool {
+    async fn is_stalled<S: Stream<Item = RecordResult> + Unpin>(player: &mut Player<S>) -> bool {
         tokio::time::timeout(Duration::from_secs(86_400), player.next()).await.is_err()
     }
 
@@ -260,10 +262,10 @@ mod tests {
     async fn a_thousand_records_a_second_come_within_20_ms_of_their_time() {
         for (speed, factor) in [(Speed::Recorded, 1.0), (Speed::Times(10.0), 10.0), (Speed::Times(0.7), 0.7)]
         {
-            let mut player = player(recorded(0..60_000), speed);
+            let mut player = test_player(records_at(0..60_000), speed);
             let start = Instant::now();
             let mut errors = Vec::new();
-            while let Some(offset) = next(&mut player).await {
+            while let Some(offset) = next_offset(&mut player).await {
                 let due = start + Duration::from_secs_f64(offset as f64 / 1000.0 / factor);
                 errors.push(Instant::now().max(due) - Instant::now().min(due));
             }
@@ -277,10 +279,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn slow_polling_does_not_delay_later_records() {
-        let mut player = player(recorded((0..100).map(|second| second * 1000)), Speed::Recorded);
+        let mut player = test_player(records_at((0..100).map(|second| second * 1000)), Speed::Recorded);
         let start = Instant::now();
         for offset in 0..100 {
-            assert_eq!(next(&mut player).await, Some(offset));
+            assert_eq!(next_offset(&mut player).await, Some(offset));
             let late = start.elapsed() - Duration::from_secs(offset);
             assert!(late < Duration::from_millis(5), "record {offset} is {late:?} late");
             tokio::time::sleep(Duration::from_millis(offset * 9)).await;
@@ -291,13 +293,13 @@ mod tests {
     async fn stalled_source_causes_no_burst() {
         let stalled = stream::once(Box::pin(async {
             tokio::time::sleep(Duration::from_secs(600)).await;
-            Ok(record(1, 1000))
+            Ok(test_record(1, 1000))
         }));
-        let source = recorded([0]).chain(stalled).chain(recorded([2000, 3000]));
-        let mut player = player(Box::pin(source), Speed::Recorded);
+        let source = records_at([0]).chain(stalled).chain(records_at([2000, 3000]));
+        let mut player = test_player(Box::pin(source), Speed::Recorded);
         let mut came = Vec::new();
         let start = Instant::now();
-        while next(&mut player).await.is_some() {
+        while next_offset(&mut player).await.is_some() {
             came.push(start.elapsed().as_secs());
         }
         assert_eq!(came, [0, 600, 601, 602]);
@@ -305,35 +307,36 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn control_reaches_a_player_that_waits() {
-        let mut player = player(recorded([0, 3_600_000, 7_200_000, 7_260_000, 7_320_000]), Speed::Recorded);
+        let mut player =
+            test_player(records_at([0, 3_600_000, 7_200_000, 7_260_000, 7_320_000]), Speed::Recorded);
         let control = player.control();
         assert_eq!(control.position().timestamp, None);
-        assert_eq!(next(&mut player).await, Some(0));
+        assert_eq!(next_offset(&mut player).await, Some(0));
         let hurry = async {
             tokio::time::sleep(Duration::from_secs(1800)).await;
             assert_eq!(control.position().timestamp, Some(Timestamp(1_800_000)));
             control.set_speed(Speed::Times(1800.0)).expect("a speed");
         };
         let start = Instant::now();
-        let (offset, ()) = tokio::join!(next(&mut player), hurry);
+        let (offset, ()) = tokio::join!(next_offset(&mut player), hurry);
         assert_eq!((offset, start.elapsed().as_secs()), (Some(1), 1801));
 
         control.pause();
-        assert!(is_held(&mut player).await && control.position().is_paused);
+        assert!(is_stalled(&mut player).await && control.position().is_paused);
         assert_eq!(control.position().timestamp, Some(Timestamp(3_600_000)), "time stands still");
         control.step(1);
-        assert_eq!(next(&mut player).await, Some(2));
-        assert!(is_held(&mut player).await);
+        assert_eq!(next_offset(&mut player).await, Some(2));
+        assert!(is_stalled(&mut player).await);
         let step = async {
             tokio::time::sleep(Duration::from_secs(1)).await;
             control.step(1);
         };
-        assert_eq!(tokio::join!(next(&mut player), step).0, Some(3));
+        assert_eq!(tokio::join!(next_offset(&mut player), step).0, Some(3));
         control.set_speed(Speed::FlatOut).expect("a speed");
-        assert!(is_held(&mut player).await, "paused at whatever speed");
+        assert!(is_stalled(&mut player).await, "paused at whatever speed");
         control.resume();
-        assert_eq!(next(&mut player).await, Some(4));
-        assert_eq!(next(&mut player).await, None);
+        assert_eq!(next_offset(&mut player).await, Some(4));
+        assert_eq!(next_offset(&mut player).await, None);
         let position = control.position();
         assert_eq!((position.handed_out, position.read, position.is_paused), (5, 5, false));
     }
@@ -343,10 +346,10 @@ mod tests {
         let schedule = Schedule::new(Speed::Recorded, Some(Duration::from_secs(1))).expect("a speed");
         let filter = Filter { keys: vec!["rare".into()], ..Filter::default() };
         let mut player =
-            Player::new(recorded((0..3000).map(|second| second * 1000)), schedule, filter, u64::MAX);
+            Player::new(records_at((0..3000).map(|second| second * 1000)), schedule, filter, u64::MAX);
         let start = Instant::now();
         let mut came = Vec::new();
-        while let Some(offset) = next(&mut player).await {
+        while let Some(offset) = next_offset(&mut player).await {
             came.push((offset, start.elapsed().as_secs()));
         }
         assert_eq!(came, [(0, 0), (1000, 1), (2000, 2)]);
@@ -356,9 +359,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn it_ends_after_as_many_records_as_were_wanted() {
         let schedule = Schedule::new(Speed::FlatOut, None).expect("a speed");
-        let mut player = Player::new(recorded(0..10), schedule, Filter::default(), 2);
+        let mut player = Player::new(records_at(0..10), schedule, Filter::default(), 2);
         let mut came = Vec::new();
-        while let Some(offset) = next(&mut player).await {
+        while let Some(offset) = next_offset(&mut player).await {
             came.push(offset);
         }
         assert_eq!(came, [0, 1]);
@@ -367,12 +370,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_error_comes_at_once_and_the_record_behind_it_when_it_is_due() {
         let failure = ConsumeError::InvalidSettings("a partition is gone".into());
-        let source = recorded([0]).chain(stream::iter([Err(failure.clone())])).chain(recorded([5000]));
-        let mut player = player(Box::pin(source), Speed::Recorded);
+        let source = records_at([0]).chain(stream::iter([Err(failure.clone())])).chain(records_at([5000]));
+        let mut player = test_player(Box::pin(source), Speed::Recorded);
         let start = Instant::now();
-        assert_eq!(next(&mut player).await, Some(0));
+        assert_eq!(next_offset(&mut player).await, Some(0));
         assert_eq!(player.next().await, Some(Err(failure)));
         assert_eq!(start.elapsed().as_secs(), 0);
-        assert_eq!((next(&mut player).await, start.elapsed().as_secs()), (Some(0), 5));
+        assert_eq!((next_offset(&mut player).await, start.elapsed().as_secs()), (Some(0), 5));
     }
 }

@@ -61,13 +61,13 @@ pub(super) struct Schedule {
     /// The longest wait between records, in wall time.
     gap_max: Option<Duration>,
     /// `None` before the first record.
-    anchor: Option<Anchor>,
+    anchor: Option<TimeAnchor>,
     state: PlayState,
 }
 
 /// Maps recorded time to wall time.
 #[derive(Debug, Clone, Copy)]
-struct Anchor {
+struct TimeAnchor {
     /// The anchor's recorded time (Unix ms, with fractions).
     recorded_ms: f64,
     /// The anchor's wall time.
@@ -117,7 +117,7 @@ impl Schedule {
     }
 
     /// Records that the next record was returned.
-    pub(super) fn handed_out(&mut self, now: Instant, timestamp: Timestamp) {
+    pub(super) fn on_record_returned(&mut self, now: Instant, timestamp: Timestamp) {
         let now = self.effective_now(now);
         let due = self.due_at(timestamp);
         let is_step = self.is_paused();
@@ -125,13 +125,13 @@ impl Schedule {
             *steps = steps.saturating_sub(1);
         }
         let last = self.anchor.map_or(timestamp, |anchor| anchor.last.max(timestamp));
-        let at_once = Anchor { recorded_ms: last.0 as f64, played_at: now, last, last_due: now };
+        let at_once = TimeAnchor { recorded_ms: last.0 as f64, played_at: now, last, last_due: now };
         self.anchor = Some(match (self.anchor, due) {
             (Some(anchor), Some((at, is_cut_short))) if !is_step && now <= at + LATENESS_MAX => {
                 if is_cut_short {
-                    Anchor { recorded_ms: last.0 as f64, played_at: at, last, last_due: at }
+                    TimeAnchor { recorded_ms: last.0 as f64, played_at: at, last, last_due: at }
                 } else {
-                    Anchor { last, last_due: at, ..anchor }
+                    TimeAnchor { last, last_due: at, ..anchor }
                 }
             }
             _ => at_once,
@@ -203,7 +203,7 @@ impl Schedule {
             return Some((anchor.last_due, false));
         }
         let wait_ms = (timestamp.0 as f64 - anchor.recorded_ms) / factor;
-        let at = after(anchor.played_at, wait_ms / 1000.0);
+        let at = add_seconds(anchor.played_at, wait_ms / 1000.0);
         let latest = self.gap_max.map(|gap| anchor.last_due + gap.min(WAIT_MAX));
         Some(latest.filter(|latest| *latest < at).map_or((at, false), |latest| (latest, true)))
     }
@@ -217,7 +217,7 @@ impl Schedule {
     }
 }
 
-fn after(from: Instant, seconds: f64) -> Instant {
+fn add_seconds(from: Instant, seconds: f64) -> Instant {
     // A negative wait means that the record is overdue.
     from + Duration::try_from_secs_f64(seconds.max(0.0)).unwrap_or(WAIT_MAX).min(WAIT_MAX)
 }
@@ -231,12 +231,12 @@ mod tests {
         Duration::from_millis(milliseconds)
     }
 
-    fn schedule(speed: Speed) -> Schedule {
+    fn test_schedule(speed: Speed) -> Schedule {
         Schedule::new(speed, None).expect("a speed")
     }
 
     /// Returns when each timestamp is released by a punctual clock, relative to `start`.
-    fn play(schedule: &mut Schedule, start: Instant, timestamps: &[i64]) -> Vec<Duration> {
+    fn release_times(schedule: &mut Schedule, start: Instant, timestamps: &[i64]) -> Vec<Duration> {
         let mut now = start;
         let mut played = Vec::new();
         for timestamp in timestamps {
@@ -245,7 +245,7 @@ mod tests {
                 Due::At(at) => now = at,
                 Due::Held => panic!("it was not paused"),
             }
-            schedule.handed_out(now, Timestamp(*timestamp));
+            schedule.on_record_returned(now, Timestamp(*timestamp));
             played.push(now - start);
         }
         played
@@ -261,7 +261,7 @@ mod tests {
             (Speed::FlatOut, [0, 0, 0, 0]),
         ];
         for (speed, expected) in expected {
-            let played = play(&mut schedule(speed), Instant::now(), &timestamps);
+            let played = release_times(&mut test_schedule(speed), Instant::now(), &timestamps);
             assert_eq!(played, expected.map(ms), "{speed:?}");
         }
     }
@@ -270,25 +270,32 @@ mod tests {
     fn only_numbers_above_zero_are_speeds() {
         for wrong in [0.0, -0.0, -1.0, f64::NAN, f64::INFINITY, f64::NEG_INFINITY] {
             assert!(Schedule::new(Speed::Times(wrong), None).is_err(), "{wrong}");
-            let mut schedule = schedule(Speed::Times(3.0));
+            let mut schedule = test_schedule(Speed::Times(3.0));
             assert!(schedule.set_speed(Instant::now(), None, Speed::Times(wrong)).is_err(), "{wrong}");
             assert_eq!(schedule.speed(), Speed::Times(3.0));
         }
         let slow = Speed::Times(f64::MIN_POSITIVE);
-        assert_eq!(play(&mut schedule(slow), Instant::now(), &[0, 1]), [Duration::ZERO, WAIT_MAX]);
+        assert_eq!(
+            release_times(&mut test_schedule(slow), Instant::now(), &[0, 1]),
+            [Duration::ZERO, WAIT_MAX]
+        );
     }
 
     #[test]
     fn long_gap_is_capped_and_later_spacing_is_kept() {
         let mut schedule = Schedule::new(Speed::Times(10.0), Some(ms(5000))).expect("a speed");
         let hour = 3_600_000;
-        let played = play(&mut schedule, Instant::now(), &[0, 50_000, 50_010, hour, hour + 1000]);
+        let played = release_times(&mut schedule, Instant::now(), &[0, 50_000, 50_010, hour, hour + 1000]);
         assert_eq!(played, [0, 5000, 5001, 10_001, 10_101].map(ms));
     }
 
     #[test]
     fn earlier_timestamp_is_due_at_once() {
-        let played = play(&mut schedule(Speed::Recorded), Instant::now(), &[1000, 3000, 500, 2999, 4000]);
+        let played = release_times(
+            &mut test_schedule(Speed::Recorded),
+            Instant::now(),
+            &[1000, 3000, 500, 2999, 4000],
+        );
         assert_eq!(played, [0, 2000, 2000, 2000, 3000].map(ms));
     }
 
@@ -296,10 +303,10 @@ mod tests {
     fn a_short_stall_is_caught_up_with_and_a_long_one_shifts_the_rest() {
         let start = Instant::now();
         for (stall, expected) in [(ms(900), 2000), (ms(1001), 3001), (ms(60_000), 62_000)] {
-            let mut schedule = schedule(Speed::Recorded);
-            schedule.handed_out(start, Timestamp(0));
+            let mut schedule = test_schedule(Speed::Recorded);
+            schedule.on_record_returned(start, Timestamp(0));
             assert_eq!(schedule.due(start, Timestamp(1000)), Due::At(start + ms(1000)));
-            schedule.handed_out(start + ms(1000) + stall, Timestamp(1000));
+            schedule.on_record_returned(start + ms(1000) + stall, Timestamp(1000));
             assert_eq!(schedule.due(start, Timestamp(2000)), Due::At(start + ms(expected)), "{stall:?}");
         }
     }
@@ -307,8 +314,8 @@ mod tests {
     #[test]
     fn pause_releases_only_stepped_records() {
         let start = Instant::now();
-        let mut schedule = schedule(Speed::Times(2.0));
-        schedule.handed_out(start, Timestamp(0));
+        let mut schedule = test_schedule(Speed::Times(2.0));
+        schedule.on_record_returned(start, Timestamp(0));
         schedule.pause(start + ms(1000));
         schedule.pause(start + ms(1500));
         let later = start + ms(50_000);
@@ -317,7 +324,7 @@ mod tests {
         schedule.step(later, 2);
         for timestamp in [4000, 5000] {
             assert_eq!(schedule.due(later, Timestamp(timestamp)), Due::Now);
-            schedule.handed_out(later, Timestamp(timestamp));
+            schedule.on_record_returned(later, Timestamp(timestamp));
         }
         assert_eq!(schedule.due(later, Timestamp(6000)), Due::Held);
         assert_eq!(schedule.position(later, None), Some(Timestamp(5000)));
@@ -329,7 +336,7 @@ mod tests {
     fn pause_shifts_the_schedule_by_its_length() {
         let start = Instant::now();
         let mut schedule = Schedule::new(Speed::Recorded, Some(ms(5000))).expect("a speed");
-        schedule.handed_out(start, Timestamp(0));
+        schedule.on_record_returned(start, Timestamp(0));
         schedule.pause(start + ms(400));
         schedule.resume(start + ms(10_400));
         assert_eq!(schedule.due(start, Timestamp(1000)), Due::At(start + ms(11_000)));
@@ -345,7 +352,7 @@ mod tests {
         let start = Instant::now();
         let mut schedule = Schedule::new(Speed::Recorded, Some(ms(5000))).expect("a speed");
         let next = Timestamp(4000);
-        schedule.handed_out(start, Timestamp(0));
+        schedule.on_record_returned(start, Timestamp(0));
         schedule.set_speed(start + ms(2000), Some(next), Speed::Times(4.0)).expect("a speed");
         assert_eq!(schedule.due(start, next), Due::At(start + ms(2500)));
         assert_eq!(
@@ -355,7 +362,7 @@ mod tests {
         );
         schedule.set_speed(start + ms(2100), Some(next), Speed::FlatOut).expect("a speed");
         assert_eq!(schedule.due(start, next), Due::Now);
-        schedule.handed_out(start + ms(2100), next);
+        schedule.on_record_returned(start + ms(2100), next);
         schedule.set_speed(start + ms(2100), None, Speed::Recorded).expect("a speed");
         assert_eq!(schedule.due(start, Timestamp(5000)), Due::At(start + ms(3100)));
     }
@@ -363,9 +370,9 @@ mod tests {
     #[test]
     fn the_position_is_never_beyond_the_record_that_waits() {
         let start = Instant::now();
-        let mut schedule = schedule(Speed::Recorded);
+        let mut schedule = test_schedule(Speed::Recorded);
         assert_eq!(schedule.position(start, None), None);
-        schedule.handed_out(start, Timestamp(1000));
+        schedule.on_record_returned(start, Timestamp(1000));
         assert_eq!(schedule.position(start + ms(10), Some(Timestamp(1500))), Some(Timestamp(1010)));
         assert_eq!(schedule.position(start + ms(700), Some(Timestamp(1500))), Some(Timestamp(1500)));
         assert_eq!(schedule.position(start + ms(700), Some(Timestamp(7))), Some(Timestamp(1000)));
@@ -375,7 +382,7 @@ mod tests {
     fn no_timestamp_is_too_far_away() {
         let start = Instant::now();
         let mut schedule = Schedule::new(Speed::Recorded, Some(Duration::MAX)).expect("a speed");
-        schedule.handed_out(start, Timestamp(i64::MIN));
+        schedule.on_record_returned(start, Timestamp(i64::MIN));
         assert_eq!(schedule.due(start, Timestamp(i64::MAX)), Due::At(start + WAIT_MAX));
     }
 
@@ -386,12 +393,12 @@ mod tests {
             steps in proptest::collection::vec((0i64..5000, 0u64..1000), 1..100), factor in 0.1f64..100.0,
         ) {
             let start = Instant::now();
-            let mut schedule = schedule(Speed::Times(factor));
-            schedule.handed_out(start, Timestamp(0));
+            let mut schedule = test_schedule(Speed::Times(factor));
+            schedule.on_record_returned(start, Timestamp(0));
             let (mut now, mut timestamp) = (start, 0);
             for (gap, late) in steps {
                 timestamp += gap;
-                let due = after(start, timestamp as f64 / factor / 1000.0);
+                let due = add_seconds(start, timestamp as f64 / factor / 1000.0);
                 match schedule.due(now, Timestamp(timestamp)) {
                     Due::At(at) => {
                         prop_assert!(at.max(due) - at.min(due) < Duration::from_micros(1));
@@ -400,7 +407,7 @@ mod tests {
                     Due::Now => prop_assert!(due <= now),
                     Due::Held => prop_assert!(false, "it was not paused"),
                 }
-                schedule.handed_out(now, Timestamp(timestamp));
+                schedule.on_record_returned(now, Timestamp(timestamp));
             }
         }
 
@@ -431,7 +438,7 @@ mod tests {
                                 prop_assert!(at <= now + gap, "{:?} to wait", at - now);
                                 now = at;
                             }
-                            schedule.handed_out(now, next);
+                            schedule.on_record_returned(now, next);
                             timestamp = next.0;
                         }
                     },

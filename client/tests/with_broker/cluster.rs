@@ -9,12 +9,12 @@ use quire_client::{
 use tokio::net::UdpSocket;
 use tokio::time::timeout;
 
-use crate::support::{ThreeBrokers, create_when_ready, partition, quick, record, until};
+use crate::support::{ThreeBrokers, create_when_ready, fast_retry_config, partition, record, until};
 
 /// The timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// The index of broker 3.
-const LAST: usize = 2;
+const LAST_BROKER: usize = 2;
 
 async fn next_value(consumer: &mut Consumer) -> String {
     let next = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("it follows");
@@ -22,7 +22,7 @@ async fn next_value(consumer: &mut Consumer) -> String {
 }
 
 /// Creates a topic with one partition on each broker. Returns broker 3's partition and another.
-async fn spread(client: &Client) -> (PartitionIndex, PartitionIndex) {
+async fn create_spread_topic(client: &Client) -> (PartitionIndex, PartitionIndex) {
     let placed = async {
         loop {
             let topic = NewTopic::new("spread").partitions(3).replicas(1);
@@ -42,7 +42,7 @@ async fn spread(client: &Client) -> (PartitionIndex, PartitionIndex) {
     timeout(TIMEOUT, placed).await.expect("it is created")
 }
 
-async fn has_no_leader(client: &Client, topic: &str, partition: PartitionIndex) {
+async fn wait_until_leaderless(client: &Client, topic: &str, partition: PartitionIndex) {
     until("its broker is missed", async || {
         let described = client.admin().describe_topic(topic).await.ok()?;
         described.partitions[partition.0 as usize].leader.is_none().then_some(())
@@ -55,11 +55,11 @@ async fn has_no_leader(client: &Client, topic: &str, partition: PartitionIndex) 
 async fn a_partition_without_a_leader_holds_back_no_other() {
     let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1]).await;
-    let (lost, led) = spread(&client).await;
+    let (lost, led) = create_spread_topic(&client).await;
     let producer = client.producer().delivery_timeout(TIMEOUT).build();
     producer.send_to("spread", led, record("led")).await.expect("acknowledged");
-    trio.kill(&[LAST]);
-    has_no_leader(&client, "spread", lost).await;
+    trio.kill(&[LAST_BROKER]);
+    wait_until_leaderless(&client, "spread", lost).await;
 
     let consumer = || client.consumer().topic("spread").retry_timeout(2 * TIMEOUT);
     let refused = timeout(TIMEOUT / 2, consumer().partitions([lost, partition(9)]).build()).await;
@@ -72,7 +72,7 @@ async fn a_partition_without_a_leader_holds_back_no_other() {
     let building = timeout(TIMEOUT / 2, consumer().partitions([lost, led]).follow(true).build()).await;
     let mut consumer = building.expect("it waits no longer").expect("one of them is led");
     assert_eq!(next_value(&mut consumer).await, "led");
-    trio.restart(LAST);
+    trio.restart(LAST_BROKER);
     producer.send_to("spread", lost, record("back")).await.expect("acknowledged");
     assert_eq!(next_value(&mut consumer).await, "back");
 }
@@ -82,12 +82,12 @@ async fn keyless_records_avoid_an_unavailable_partition() {
     const RECORDS: usize = 2000;
     let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1]).await;
-    let (lost, _) = spread(&client).await;
+    let (lost, _) = create_spread_topic(&client).await;
     let producer = client.producer().delivery_timeout(4 * TIMEOUT).build();
     for number in 0..3 {
         producer.send_to("spread", partition(number), record("before")).await.expect("acknowledged");
     }
-    trio.kill(&[LAST]);
+    trio.kill(&[LAST_BROKER]);
     // Records sent before the producer detects the dead broker may wait for it.
     let mut early = vec![producer.enqueue_to("spread", lost, record("early")).await.expect("room")];
     let noticed = async {
@@ -126,14 +126,14 @@ async fn keyless_records_avoid_an_unavailable_partition() {
         }
     }
     assert!(waiting.len() > without_key, "some keys are that partition's");
-    trio.restart(LAST);
+    trio.restart(LAST_BROKER);
     for delivery in waiting.into_iter().chain(early) {
         timeout(TIMEOUT, delivery).await.expect("it is led again").expect("acknowledged");
     }
 }
 
 /// Reads this many values as a group member, skipping redeliveries.
-async fn values_of(consumer: &mut GroupConsumer, count: usize) -> BTreeSet<String> {
+async fn read_distinct_values(consumer: &mut GroupConsumer, count: usize) -> BTreeSet<String> {
     let mut values = BTreeSet::new();
     while values.len() < count {
         let record = timeout(2 * TIMEOUT, consumer.next()).await.expect("more is there").expect("a record");
@@ -142,7 +142,7 @@ async fn values_of(consumer: &mut GroupConsumer, count: usize) -> BTreeSet<Strin
     values
 }
 
-fn member_of(client: &Client, group: &str) -> GroupConsumer {
+fn join_group(client: &Client, group: &str) -> GroupConsumer {
     let builder = client.consumer().group(group).topics(["torn"]).commit_interval(Duration::from_millis(20));
     builder.build().expect("settings that hold")
 }
@@ -173,24 +173,24 @@ async fn groups_get_every_record_after_an_unclean_election() {
     produce("everywhere", 700).await;
     trio.kill(&[place(follower)]);
     produce("at the leader alone", 300).await;
-    let mut reading = member_of(&client, "reading");
-    let mut resting = member_of(&client, "resting");
-    assert_eq!(values_of(&mut reading, 1000).await.len(), 1000);
-    assert_eq!(values_of(&mut resting, 1000).await.len(), 1000);
+    let mut reading = join_group(&client, "reading");
+    let mut resting = join_group(&client, "resting");
+    assert_eq!(read_distinct_values(&mut reading, 1000).await.len(), 1000);
+    assert_eq!(read_distinct_values(&mut resting, 1000).await.len(), 1000);
     resting.commit_sync().await.expect("committed");
     resting.leave().await.expect("it leaves");
 
     trio.kill(&[place(leader)]);
     trio.restart(place(follower));
     let after = produce("after the election", 400).await;
-    assert_eq!(values_of(&mut reading, 400).await, after);
-    assert_eq!(values_of(&mut member_of(&client, "resting"), 400).await, after);
+    assert_eq!(read_distinct_values(&mut reading, 400).await, after);
+    assert_eq!(read_distinct_values(&mut join_group(&client, "resting"), 400).await, after);
 
     // The committed offset now belongs to the new log, so the next member resumes there.
     reading.commit_sync().await.expect("committed");
     reading.leave().await.expect("it leaves");
     let last = produce("last", 1).await;
-    assert_eq!(values_of(&mut member_of(&client, "reading"), 1).await, last);
+    assert_eq!(read_distinct_values(&mut join_group(&client, "reading"), 1).await, last);
 }
 
 /// A leader check that gets no response must not block fetching.
@@ -207,7 +207,8 @@ async fn leader_check_does_not_delay_records() {
     let silent_at = silent.iter().map(|socket| socket.local_addr().expect("bound").to_string());
     let addresses: Vec<_> = [trio.address(leader).to_string()].into_iter().chain(silent_at).collect();
     let profile = trio.profile_of(&[leader]).at(addresses.join(","));
-    let reader = Client::connect_configured(profile, quick()).await.expect("the first one is there");
+    let reader =
+        Client::connect_configured(profile, fast_retry_config()).await.expect("the first one is there");
     let mut consumer = reader.consumer().topic("quiet").follow(true).build().await.expect("built");
     let producer = client.producer().build();
     producer.send("quiet", record("before")).await.expect("acknowledged");
@@ -226,11 +227,11 @@ async fn leader_check_does_not_delay_records() {
 async fn obstacles_are_reported_and_cleared() {
     let mut trio = ThreeBrokers::start().await;
     let client = trio.client(&[0, 1]).await;
-    let (lost, led) = spread(&client).await;
+    let (lost, led) = create_spread_topic(&client).await;
     let producer = client.producer().delivery_timeout(2 * TIMEOUT).build();
     producer.send_to("spread", lost, record("before")).await.expect("acknowledged");
     assert_eq!(producer.obstacles(), []);
-    trio.kill(&[LAST]);
+    trio.kill(&[LAST_BROKER]);
     let delivery = producer.enqueue_to("spread", lost, record("after")).await.expect("room");
     let obstacle = until("something stands in the way", async || producer.obstacles().pop()).await;
     assert_eq!((&*obstacle.topic, obstacle.partition), ("spread", lost));
@@ -241,7 +242,7 @@ async fn obstacles_are_reported_and_cleared() {
         .expect("another partition is none of its business");
     let now = producer.obstacles();
     assert_eq!(now.iter().map(|other| other.since).collect::<Vec<_>>(), [obstacle.since], "it lasts");
-    trio.restart(LAST);
+    trio.restart(LAST_BROKER);
     timeout(TIMEOUT, delivery).await.expect("in time").expect("acknowledged");
     until("nothing stands in the way any more", async || producer.obstacles().is_empty().then_some(())).await;
 }
@@ -270,10 +271,10 @@ async fn records_deleted_on_request_are_gone_from_every_replica() {
 #[tokio::test(flavor = "multi_thread")]
 async fn admin_request_avoids_an_unresponsive_broker() {
     let trio = ThreeBrokers::start().await;
-    let relay = crate::support::Relay::start(trio.address(LAST)).await;
+    let relay = crate::support::Relay::start(trio.address(LAST_BROKER)).await;
     let profile = trio.profile_of(&[0]).at(format!("{},{}", relay.address, trio.address(0)));
     let client = Client::connect_with(profile).await.expect("it connects");
     client.admin().list_topics().await.expect("listed");
-    relay.cut(true);
+    relay.set_cut(true);
     client.admin().create_topic(NewTopic::new("t").replicas(1)).await.expect("another broker creates it");
 }

@@ -8,31 +8,33 @@ use quire_client::{
 };
 use tokio::time::timeout;
 
-use crate::support::{TestBroker, all, partition, profile, quick, record, timed, values};
+use crate::support::{
+    TestBroker, admin_profile, fast_retry_config, partition, read_to_end, record, record_at, record_values,
+};
 
 /// A topic of one partition with the records 0 to 99, whose timestamps are ten times their offsets.
-async fn hundred() -> TestBroker {
+async fn broker_with_100_records() -> TestBroker {
     let rig = TestBroker::with_topic(1).await;
     let producer = rig.client.producer().batch_bytes(1024).build();
     for number in 0..100i64 {
-        drop(producer.enqueue("t", timed(number.to_string(), 10 * number)).await.expect("room"));
+        drop(producer.enqueue("t", record_at(number.to_string(), 10 * number)).await.expect("room"));
     }
     producer.close().await.expect("acknowledged");
     rig
 }
 
-async fn offsets(client: &Client, from: Position, until: Option<Position>) -> Vec<u64> {
+async fn consumed_offsets(client: &Client, from: Position, until: Option<Position>) -> Vec<u64> {
     let builder = client.consumer().topic("t").from(from);
     let builder = match until {
         Some(until) => builder.until(until),
         None => builder,
     };
-    all(builder.build().await.expect("built")).await.iter().map(|record| record.offset.0).collect()
+    read_to_end(builder.build().await.expect("built")).await.iter().map(|record| record.offset.0).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_position_starts_and_stops_where_it_says() {
-    let rig = hundred().await;
+    let rig = broker_with_100_records().await;
     let client = &rig.client;
     let at = |offset| Position::Offset(Offset(offset));
     let time = |time| Position::Timestamp(Timestamp(time));
@@ -53,14 +55,14 @@ async fn every_position_starts_and_stops_where_it_says() {
         (at(90), Some(at(5000)), 90..100),
     ];
     for (from, until, expected) in cases {
-        let read = offsets(client, from, until).await;
+        let read = consumed_offsets(client, from, until).await;
         assert_eq!(read, expected.collect::<Vec<_>>(), "{from:?} until {until:?}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_offset_out_of_range_is_refused_with_the_range() {
-    let rig = hundred().await;
+    let rig = broker_with_100_records().await;
     let built = rig.client.consumer().topic("t").from(Position::Offset(Offset(101))).build().await;
     let error = built.expect_err("only 100 records");
     let expected =
@@ -75,7 +77,7 @@ async fn an_offset_out_of_range_is_refused_with_the_range() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seek_goes_back_and_forth_and_revives_a_finished_consumer() {
-    let rig = hundred().await;
+    let rig = broker_with_100_records().await;
     for merge in [false, true] {
         let mut consumer =
             rig.client.consumer().topic("t").merge_by_time(merge).build().await.expect("built");
@@ -118,10 +120,10 @@ async fn following_consumer_gets_new_records_until_its_end_time() {
     assert!(timeout(Duration::from_millis(50), consumer.next()).await.is_err(), "nothing is there yet");
     let producer = rig.client.producer().build();
     for number in 0..2 {
-        producer.send_to("t", partition(number), timed("before", 999)).await.expect("acknowledged");
-        producer.send_to("t", partition(number), timed("after", 1000)).await.expect("acknowledged");
+        producer.send_to("t", partition(number), record_at("before", 999)).await.expect("acknowledged");
+        producer.send_to("t", partition(number), record_at("after", 1000)).await.expect("acknowledged");
     }
-    assert_eq!(values(&all(consumer).await), ["before", "before"]);
+    assert_eq!(record_values(&read_to_end(consumer).await), ["before", "before"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,13 +133,13 @@ async fn a_hundred_partitions_merge_by_time_within_tiny_memory() {
     // Partition p holds p, p + 100, ...; every record is larger than the partition's share.
     for number in 0..2_000u32 {
         let value = format!("{number:0>5000}");
-        let record = timed(value, number.into());
+        let record = record_at(value, number.into());
         drop(producer.enqueue_to("t", partition(number % 100), record).await.expect("room"));
     }
     producer.close().await.expect("acknowledged");
     let consumer =
         rig.client.consumer().topic("t").merge_by_time(true).memory_bytes(1).build().await.expect("built");
-    let records = timeout(Duration::from_secs(30), all(consumer)).await.expect("it never gets stuck");
+    let records = timeout(Duration::from_secs(30), read_to_end(consumer)).await.expect("it never gets stuck");
     let times: Vec<_> = records.iter().map(|record| record.timestamp.0).collect();
     assert_eq!(times, (0..2_000).collect::<Vec<_>>());
 }
@@ -149,7 +151,10 @@ async fn merging_while_following_is_not_held_up_by_an_idle_partition() {
         rig.client.consumer().topic("t").merge_by_time(true).follow(true).build().await.expect("built");
     let producer = rig.client.producer().build();
     for (number, time) in [(0, 30), (1, 20)] {
-        producer.send_to("t", partition(number), timed(time.to_string(), time)).await.expect("acknowledged");
+        producer
+            .send_to("t", partition(number), record_at(time.to_string(), time))
+            .await
+            .expect("acknowledged");
         let next = timeout(Duration::from_secs(10), consumer.next()).await.expect("nothing is waited for");
         assert_eq!(next.expect("it follows").expect("a record").timestamp, Timestamp(time));
     }
@@ -169,17 +174,17 @@ async fn a_consumer_that_is_not_polled_takes_no_more_than_its_memory() {
     // everything meanwhile.
     slow.next().await.expect("20 MB are there").expect("a record");
     let other = rig.client.consumer().topic("t").build().await.expect("built");
-    assert_eq!(all(other).await.len(), 400);
+    assert_eq!(read_to_end(other).await.len(), 400);
     let held = slow.buffered_bytes();
     assert!(held <= memory + 512 * 1024, "{held} bytes are held");
-    assert_eq!(all(slow).await.len(), 399);
+    assert_eq!(read_to_end(slow).await.len(), 399);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn partition_limit_is_reported_at_once() {
     let rig = TestBroker::with_topic(3).await;
-    let config = ClientConfig { partition_streams: 4, ..quick() };
-    let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");
+    let config = ClientConfig { partition_streams: 4, ..fast_retry_config() };
+    let client = Client::connect_configured(admin_profile(&rig.broker), config).await.expect("connected");
     let too_many = client.consumer().topic("t").build().await.expect_err("three of at most two");
     assert!(too_many.to_string().contains("at most 2 partitions, not 3; use several clients"), "{too_many}");
     let consumer = |number| client.consumer().topic("t").partitions([partition(number)]).follow(true);

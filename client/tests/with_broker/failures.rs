@@ -5,12 +5,15 @@ use std::time::{Duration, Instant};
 use quire_client::{Client, ClientConfig, Error, ErrorCode, NewTopic, Position, Profile, SendError};
 use tokio::time::timeout;
 
-use crate::support::{Relay, TestBroker, all, connect, profile, quick, record, start_broker, values};
+use crate::support::{
+    Relay, TestBroker, admin_profile, connect, fast_retry_config, read_to_end, record, record_values,
+    start_broker,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn closed_port_is_detected_at_once() {
     let rig = TestBroker::start().await;
-    let profile = profile(&rig.broker);
+    let profile = admin_profile(&rig.broker);
     rig.broker.shutdown().await;
     let begun = Instant::now();
     let error =
@@ -24,8 +27,8 @@ async fn closed_port_is_detected_at_once() {
 async fn unresponsive_address_times_out() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let rig = TestBroker::start().await;
-    let profile = profile(&rig.broker).at(format!("quire://{}", silent.local_addr().expect("bound")));
-    let config = ClientConfig { connect_timeout: Duration::from_millis(300), ..quick() };
+    let profile = admin_profile(&rig.broker).at(format!("quire://{}", silent.local_addr().expect("bound")));
+    let config = ClientConfig { connect_timeout: Duration::from_millis(300), ..fast_retry_config() };
     let error = Client::connect_configured(profile, config).await.expect_err("no broker responds");
     assert!(error.to_string().contains("no answer within 300ms"), "{error}");
 }
@@ -48,7 +51,7 @@ async fn certificates_of_another_cluster_are_refused_by_either_side() {
         (no_identity, "the broker refused this client's certificate"),
     ];
     for (profile, part) in cases {
-        let error = Client::connect_configured(profile, quick()).await.expect_err(part);
+        let error = Client::connect_configured(profile, fast_retry_config()).await.expect_err(part);
         assert!(matches!(error, Error::CertificateRefused { .. }) && !error.is_retriable(), "{error}");
         assert!(error.to_string().contains(part), "{error}");
         assert!(error.advice().contains("profile"));
@@ -81,7 +84,7 @@ async fn a_producer_survives_its_brokers_restart_without_losing_or_reordering() 
         .expect("all acknowledged");
 
     let client = connect(&broker).await;
-    let read = values(&all(client.consumer().topic("t").build().await.expect("built")).await);
+    let read = record_values(&read_to_end(client.consumer().topic("t").build().await.expect("built")).await);
     // A batch whose acknowledgement was lost may be duplicated later as a whole; nothing is missing or
     // reordered.
     let mut expected = 0u32;
@@ -133,20 +136,20 @@ async fn delivery_timeout_reports_its_cause() {
 async fn records_are_resent_after_an_idle_timeout() {
     let rig = TestBroker::with_topic(1).await;
     let relay = Relay::start(rig.broker.address()).await;
-    let profile = profile(&rig.broker).at(format!("quire://{}", relay.address));
-    let config = ClientConfig { idle_timeout: Duration::from_millis(300), ..quick() };
+    let profile = admin_profile(&rig.broker).at(format!("quire://{}", relay.address));
+    let config = ClientConfig { idle_timeout: Duration::from_millis(300), ..fast_retry_config() };
     let client = Client::connect_configured(profile, config).await.expect("the relay leads to the broker");
     let mut consumer = client.consumer().topic("t").follow(true).build().await.expect("built");
     let producer = client.producer().build();
     producer.send("t", record("a")).await.expect("acknowledged");
     assert!(consumer.next().await.expect("it follows").is_ok());
 
-    relay.cut(true);
+    relay.set_cut(true);
     let delivery = producer.enqueue("t", record("b")).await.expect("room");
     // As when a broker is killed: the connection is not closed.
     let lost = client.admin().list_topics().await.expect_err("nothing gets through");
     assert!(matches!(lost, Error::ConnectionLost { .. }), "{lost}");
-    relay.cut(false);
+    relay.set_cut(false);
     let sent = timeout(Duration::from_secs(20), delivery).await.expect("in time").expect("acknowledged");
     let arrived = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
     let arrived = arrived.expect("it follows").expect("a record");
@@ -157,8 +160,8 @@ async fn records_are_resent_after_an_idle_timeout() {
 async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another() {
     let rig = TestBroker::with_topic(1).await;
     let relay = Relay::start(rig.broker.address()).await;
-    let profile = profile(&rig.broker).at(format!("quire://{}", relay.address));
-    let config = ClientConfig { idle_timeout: Duration::from_millis(150), ..quick() };
+    let profile = admin_profile(&rig.broker).at(format!("quire://{}", relay.address));
+    let config = ClientConfig { idle_timeout: Duration::from_millis(150), ..fast_retry_config() };
     let client = Client::connect_configured(profile, config).await.expect("the broker is there");
     let retry_timeout = Duration::from_millis(500);
     let consumer = client.consumer().topic("t").follow(true).retry_timeout(retry_timeout);
@@ -167,9 +170,9 @@ async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another(
         // The outages are further apart than the retry timeout, and each is much shorter.
         let nothing = timeout(retry_timeout + Duration::from_millis(100), consumer.next()).await;
         assert!(nothing.is_err(), "{nothing:?}");
-        relay.cut(true);
+        relay.set_cut(true);
         client.admin().list_topics().await.expect_err("nothing gets through");
-        relay.cut(false);
+        relay.set_cut(false);
     }
     rig.client.producer().build().send("t", record("a")).await.expect("acknowledged");
     let next = timeout(Duration::from_secs(20), consumer.next()).await.expect("in time");
@@ -180,8 +183,8 @@ async fn a_consumer_of_a_quiet_topic_survives_one_lost_connection_after_another(
 async fn expired_metadata_does_not_block_during_an_outage() {
     let rig = TestBroker::with_topic(1).await;
     let address = rig.broker.address();
-    let config = ClientConfig { metadata_age_max: Duration::ZERO, ..quick() };
-    let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");
+    let config = ClientConfig { metadata_age_max: Duration::ZERO, ..fast_retry_config() };
+    let client = Client::connect_configured(admin_profile(&rig.broker), config).await.expect("connected");
     let producer = client.producer().delivery_timeout(Duration::from_secs(20)).build();
     producer.send("t", record("0")).await.expect("acknowledged");
     rig.broker.shutdown().await;
@@ -208,8 +211,8 @@ async fn expired_metadata_does_not_block_during_an_outage() {
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_host_name_has_its_own_error() {
     let rig = TestBroker::start().await;
-    let profile = profile(&rig.broker).server_name("elsewhere.example");
-    let error = Client::connect_configured(profile, quick()).await.expect_err("not its name");
+    let profile = admin_profile(&rig.broker).server_name("elsewhere.example");
+    let error = Client::connect_configured(profile, fast_retry_config()).await.expect_err("not its name");
     assert!(matches!(error, Error::CertificateName { .. }) && !error.is_retriable(), "{error}");
     let text = error.to_string();
     assert!(
@@ -226,8 +229,8 @@ async fn a_silent_address_does_not_hold_up_the_next() {
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let addresses = format!("{},{}", silent.local_addr().expect("bound"), rig.broker.address());
     let long = Duration::from_secs(600);
-    let config = ClientConfig { connect_timeout: long, idle_timeout: long, ..quick() };
-    let connecting = Client::connect_configured(profile(&rig.broker).at(addresses), config);
+    let config = ClientConfig { connect_timeout: long, idle_timeout: long, ..fast_retry_config() };
+    let connecting = Client::connect_configured(admin_profile(&rig.broker).at(addresses), config);
     let connected = tokio::time::timeout(Duration::from_secs(9), connecting).await;
     assert_eq!(
         connected.expect("before any timeout").expect("connected").cluster_id(),
@@ -241,8 +244,8 @@ fn a_producers_tasks_end_with_their_topic() {
     let [brokers, clients] = [(); 2].map(|()| tokio::runtime::Runtime::new().expect("a runtime"));
     let rig = brokers.block_on(TestBroker::with_topic(PARTITIONS as u32));
     clients.block_on(async {
-        let config = ClientConfig { metadata_age_max: Duration::from_millis(100), ..quick() };
-        let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");
+        let config = ClientConfig { metadata_age_max: Duration::from_millis(100), ..fast_retry_config() };
+        let client = Client::connect_configured(admin_profile(&rig.broker), config).await.expect("connected");
         let (admin, producer) = (rig.client.admin(), client.producer().build());
         admin.create_topic(NewTopic::new("stays")).await.expect("created");
         for topic in ["t", "stays"] {
@@ -266,7 +269,7 @@ fn a_producers_tasks_end_with_their_topic() {
         for (topic, expected) in [("t", &["after"][..]), ("stays", &["before", "after"])] {
             producer.send(topic, record("after")).await.expect("acknowledged");
             let consumer = client.consumer().topic(topic).build().await.expect("a consumer");
-            assert_eq!(values(&all(consumer).await), expected);
+            assert_eq!(record_values(&read_to_end(consumer).await), expected);
         }
     });
 }

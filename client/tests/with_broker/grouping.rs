@@ -10,20 +10,20 @@ use quire_client::{
 };
 use tokio::time::timeout;
 
-use crate::support::{TestBroker, connect, profile, record, start_broker};
+use crate::support::{TestBroker, admin_profile, connect, record, start_broker};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn builder(client: &Client, group: &str) -> GroupConsumerBuilder {
+fn member_builder(client: &Client, group: &str) -> GroupConsumerBuilder {
     client.consumer().group(group).topics(["t"]).commit_interval(Duration::from_millis(20))
 }
 
-fn member(client: &Client, group: &str) -> GroupConsumer {
-    builder(client, group).build().expect("settings that hold")
+fn join_group(client: &Client, group: &str) -> GroupConsumer {
+    member_builder(client, group).build().expect("settings that hold")
 }
 
 /// Produces this many numbered records, spread over the partitions.
-async fn fill(client: &Client, count: u32) {
+async fn produce_records(client: &Client, count: u32) {
     let producer = client.producer().build();
     for number in 0..count {
         let numbered =
@@ -34,24 +34,24 @@ async fn fill(client: &Client, count: u32) {
 }
 
 /// Starts a broker whose topic has this many partitions and records.
-async fn filled(partitions: u32, records: u32) -> TestBroker {
+async fn start_with_records(partitions: u32, records: u32) -> TestBroker {
     let rig = TestBroker::with_topic(partitions).await;
-    fill(&rig.client, records).await;
+    produce_records(&rig.client, records).await;
     rig
 }
 
-async fn next(consumer: &mut GroupConsumer) -> ConsumedRecord {
+async fn next_record(consumer: &mut GroupConsumer) -> ConsumedRecord {
     timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("a record")
 }
 
-fn place(record: &ConsumedRecord) -> (u32, u64) {
+fn partition_and_offset(record: &ConsumedRecord) -> (u32, u64) {
     (record.partition.0, record.offset.0)
 }
 
-async fn take(consumer: &mut GroupConsumer, count: usize) -> Vec<(u32, u64)> {
+async fn read_positions(consumer: &mut GroupConsumer, count: usize) -> Vec<(u32, u64)> {
     let mut places = Vec::new();
     while places.len() < count {
-        places.push(place(&next(consumer).await));
+        places.push(partition_and_offset(&next_record(consumer).await));
     }
     places
 }
@@ -67,44 +67,45 @@ async fn until_assigned(consumer: &mut GroupConsumer, count: usize) {
     timeout(TIMEOUT, assigned).await.expect("in time");
 }
 
-async fn committed(client: &Client, group: &str) -> BTreeMap<TopicPartition, Offset> {
+async fn committed_offsets(client: &Client, group: &str) -> BTreeMap<TopicPartition, Offset> {
     let described = client.admin().describe_group(group).await.expect("it is there");
     described.offsets.into_iter().map(|offset| (offset.id, offset.offset)).collect()
 }
 
 async fn committed_records(client: &Client, group: &str) -> u64 {
-    committed(client, group).await.values().map(|offset| offset.0).sum()
+    committed_offsets(client, group).await.values().map(|offset| offset.0).sum()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_resumes_at_the_committed_offset() {
-    let rig = filled(3, 100).await;
-    let mut first = member(&rig.client, "g");
-    let mut seen = take(&mut first, 40).await;
+    let rig = start_with_records(3, 100).await;
+    let mut first = join_group(&rig.client, "g");
+    let mut seen = read_positions(&mut first, 40).await;
     first.commit_sync().await.expect("committed");
     assert_eq!(committed_records(&rig.client, "g").await, 40);
     first.leave().await.expect("it leaves");
-    let mut second = member(&rig.client, "g");
-    seen.extend(take(&mut second, 60).await);
+    let mut second = join_group(&rig.client, "g");
+    seen.extend(read_positions(&mut second, 60).await);
     let unique: BTreeSet<_> = seen.iter().copied().collect();
     assert_eq!((seen.len(), unique.len()), (100, 100), "nothing twice, nothing missing");
     second.commit_sync().await.expect("committed");
     second.leave().await.expect("it leaves");
     // A new group starts at the beginning, unless it is configured to start at the end.
-    let mut other = member(&rig.client, "other");
-    assert_eq!(take(&mut other, 100).await.len(), 100);
-    let mut late = builder(&rig.client, "late").from(Position::End).build().expect("settings that hold");
+    let mut other = join_group(&rig.client, "other");
+    assert_eq!(read_positions(&mut other, 100).await.len(), 100);
+    let mut late =
+        member_builder(&rig.client, "late").from(Position::End).build().expect("settings that hold");
     until_assigned(&mut late, 3).await;
-    fill(&rig.client, 1).await;
-    let place = place(&next(&mut late).await);
+    produce_records(&rig.client, 1).await;
+    let place = partition_and_offset(&next_record(&mut late).await);
     assert!(!unique.contains(&place), "{place:?} was there before");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_counts_as_processed_when_the_next_one_is_asked_for() {
-    let rig = filled(1, 3).await;
-    let mut consumer = member(&rig.client, "g");
-    take(&mut consumer, 2).await;
+    let rig = start_with_records(1, 3).await;
+    let mut consumer = join_group(&rig.client, "g");
+    read_positions(&mut consumer, 2).await;
     consumer.leave().await.expect("it leaves");
     assert_eq!(committed_records(&rig.client, "g").await, 1, "the second one is in hand");
 }
@@ -122,13 +123,13 @@ async fn members_share_partitions_and_rebalance_incrementally() {
             events.lock().expect("no panics").push((what, ids));
         }
     };
-    let mut first = builder(&rig.client, "g")
+    let mut first = member_builder(&rig.client, "g")
         .on_assigned(note("assigned"))
         .on_revoked(note("revoked"))
         .build()
         .expect("settings that hold");
     until_assigned(&mut first, 4).await;
-    let mut second = member(&rig.client, "g");
+    let mut second = join_group(&rig.client, "g");
     let (mut kept, mut taken) = (BTreeSet::new(), BTreeSet::new());
     tokio::join!(until_assigned(&mut first, 2), until_assigned(&mut second, 2));
     kept.extend(first.assignment().iter().map(|partition| partition.id.partition.0));
@@ -144,13 +145,13 @@ async fn members_share_partitions_and_rebalance_incrementally() {
     let ids: BTreeSet<_> = described.members.iter().map(|member| member.id.as_str()).collect();
     assert_eq!(ids, BTreeSet::from([first.member(), second.member()]));
 
-    fill(&rig.client, 200).await;
+    produce_records(&rig.client, 200).await;
     let (mut by_first, mut by_second) = (Vec::new(), Vec::new());
     let read = async {
         while by_first.len() + by_second.len() < 200 {
             tokio::select! {
-                record = first.next() => by_first.push(place(&record.expect("a record"))),
-                record = second.next() => by_second.push(place(&record.expect("a record"))),
+                record = first.next() => by_first.push(partition_and_offset(&record.expect("a record"))),
+                record = second.next() => by_second.push(partition_and_offset(&record.expect("a record"))),
             }
         }
     };
@@ -167,9 +168,9 @@ async fn members_share_partitions_and_rebalance_incrementally() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_and_members_outlive_a_restart_of_the_broker() {
-    let rig = filled(2, 50).await;
-    let mut consumer = member(&rig.client, "g");
-    let mut seen = take(&mut consumer, 30).await;
+    let rig = start_with_records(2, 50).await;
+    let mut consumer = join_group(&rig.client, "g");
+    let mut seen = read_positions(&mut consumer, 30).await;
     consumer.commit_sync().await.expect("committed");
     let address = rig.broker.address();
     assert!(rig.broker.shutdown().await.clean);
@@ -179,7 +180,7 @@ async fn offsets_and_members_outlive_a_restart_of_the_broker() {
     // The member keeps its id and session.
     let described = client.admin().describe_group("g").await.expect("it is there");
     assert_eq!(described.members.len(), 1);
-    seen.extend(take(&mut consumer, 20).await);
+    seen.extend(read_positions(&mut consumer, 20).await);
     assert_eq!(seen.iter().collect::<BTreeSet<_>>().len(), 50);
     assert_eq!(seen.len(), 50, "nothing came twice");
     consumer.commit_sync().await.expect("committed");
@@ -190,7 +191,7 @@ async fn offsets_and_members_outlive_a_restart_of_the_broker() {
 async fn static_member_rejoins_without_a_rebalance() {
     let rig = TestBroker::with_topic(2).await;
     let instance =
-        |name: &str| builder(&rig.client, "g").instance_id(name).build().expect("settings that hold");
+        |name: &str| member_builder(&rig.client, "g").instance_id(name).build().expect("settings that hold");
     let (mut a, mut b) = (instance("a"), instance("b"));
     tokio::join!(until_assigned(&mut a, 1), until_assigned(&mut b, 1));
     let had = a.assignment();
@@ -202,7 +203,7 @@ async fn static_member_rejoins_without_a_rebalance() {
     assert_eq!((again.assignment(), b.assignment().len()), (had, 1));
     // A second member with the same instance id waits until a crashed one would be detected, and is then
     // rejected.
-    let mut twice = builder(&rig.client, "g")
+    let mut twice = member_builder(&rig.client, "g")
         .instance_id("b")
         .session_timeout(Duration::from_secs(1))
         .build()
@@ -213,10 +214,10 @@ async fn static_member_rejoins_without_a_rebalance() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn member_that_stops_polling_leaves_and_rejoins() {
-    let rig = filled(2, 40).await;
+    let rig = start_with_records(2, 40).await;
     let lost = Arc::new(Mutex::new(0));
     let counted = Arc::clone(&lost);
-    let mut slow = builder(&rig.client, "g")
+    let mut slow = member_builder(&rig.client, "g")
         .poll_interval(Duration::from_millis(300))
         .on_revoked(move |partitions| {
             *counted.lock().expect("no panics") +=
@@ -224,8 +225,8 @@ async fn member_that_stops_polling_leaves_and_rejoins() {
         })
         .build()
         .expect("settings that hold");
-    take(&mut slow, 5).await;
-    let mut other = member(&rig.client, "g");
+    read_positions(&mut slow, 5).await;
+    let mut other = join_group(&rig.client, "g");
     until_assigned(&mut other, 2).await;
     // The member lost its partitions: it gets an error, and then reads only its new assignment.
     let error = slow.commit_sync().await.expect_err("it is no member");
@@ -236,28 +237,29 @@ async fn member_that_stops_polling_leaves_and_rejoins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_partition_is_paused_and_resumed_and_read_again_from_where_one_seeks() {
-    let rig = filled(2, 60).await;
-    let mut consumer = builder(&rig.client, "g").commit_manually().build().expect("settings that hold");
+    let rig = start_with_records(2, 60).await;
+    let mut consumer =
+        member_builder(&rig.client, "g").commit_manually().build().expect("settings that hold");
     until_assigned(&mut consumer, 2).await;
-    let first = next(&mut consumer).await.partition;
+    let first = next_record(&mut consumer).await.partition;
     assert!(consumer.pause("t", first) && !consumer.pause("t", quire_client::PartitionIndex(9)));
     let paused = consumer.lag().into_iter().find(|lag| lag.partition == first).expect("it is read");
     assert!(paused.is_paused);
     let ends = rig.client.admin().list_offsets("t", [(first, Position::End)]).await.expect("asked");
     let others = 60 - ends[0].offset.0 as usize;
     while consumer.lag().iter().any(|lag| lag.partition != first && lag.records > 0) {
-        assert_ne!(next(&mut consumer).await.partition, first, "it is paused");
+        assert_ne!(next_record(&mut consumer).await.partition, first, "it is paused");
     }
     assert!(timeout(Duration::from_millis(100), consumer.next()).await.is_err());
     assert!(others > 0 && consumer.resume("t", first));
-    let resumed = next(&mut consumer).await;
+    let resumed = next_record(&mut consumer).await;
     assert_eq!((resumed.partition, resumed.offset), (first, paused.position));
     while consumer.lag().iter().any(|lag| lag.records > 0) {
-        next(&mut consumer).await;
+        next_record(&mut consumer).await;
     }
     consumer.commit_sync().await.expect("committed");
     assert!(consumer.seek("t", first, Offset(0)));
-    assert_eq!(place(&next(&mut consumer).await), (first.0, 0));
+    assert_eq!(partition_and_offset(&next_record(&mut consumer).await), (first.0, 0));
     // The committed offset does not go back.
     consumer.commit_sync().await.expect("no error");
     assert_eq!(committed_records(&rig.client, "g").await, 60);
@@ -270,7 +272,7 @@ async fn only_a_pending_poll_keeps_an_idle_member() {
     let lost = Arc::new(Mutex::new(0));
     let counted = Arc::clone(&lost);
     let poll_interval = Duration::from_millis(300);
-    let mut consumer = builder(&rig.client, "g")
+    let mut consumer = member_builder(&rig.client, "g")
         .poll_interval(poll_interval)
         .on_revoked(move |partitions| *counted.lock().expect("no panics") += partitions.len())
         .build()
@@ -278,7 +280,7 @@ async fn only_a_pending_poll_keeps_an_idle_member() {
     until_assigned(&mut consumer, 2).await;
     assert!(timeout(5 * poll_interval, consumer.next()).await.is_err(), "there is none");
     assert_eq!((*lost.lock().expect("no panics"), consumer.assignment().len()), (0, 2));
-    let mut other = member(&rig.client, "g");
+    let mut other = join_group(&rig.client, "g");
     until_assigned(&mut other, 2).await;
 }
 
@@ -286,10 +288,10 @@ async fn only_a_pending_poll_keeps_an_idle_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_during_a_join_removes_the_member() {
     let rig = TestBroker::with_topic(1).await;
-    let mut first = member(&rig.client, "g");
+    let mut first = join_group(&rig.client, "g");
     until_assigned(&mut first, 1).await;
     for wait in 0..8 {
-        let mut consumer = member(&rig.client, "g");
+        let mut consumer = join_group(&rig.client, "g");
         let _ = timeout(Duration::from_millis(wait), consumer.next()).await;
         consumer.leave().await.expect("it leaves");
         let described = rig.client.admin().describe_group("g").await.expect("it is there");
@@ -301,9 +303,9 @@ async fn leaving_during_a_join_removes_the_member() {
 /// A seek is not a poll, so it must not mark the current record as processed.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_that_one_seeks_away_from_is_not_processed() {
-    let rig = filled(1, 10).await;
-    let mut consumer = member(&rig.client, "g");
-    assert_eq!(take(&mut consumer, 3).await, [(0, 0), (0, 1), (0, 2)]);
+    let rig = start_with_records(1, 10).await;
+    let mut consumer = join_group(&rig.client, "g");
+    assert_eq!(read_positions(&mut consumer, 3).await, [(0, 0), (0, 1), (0, 2)]);
     assert!(consumer.seek("t", quire_client::PartitionIndex(0), Offset(2)));
     consumer.leave().await.expect("it leaves");
     assert_eq!(committed_records(&rig.client, "g").await, 2);
@@ -312,9 +314,9 @@ async fn a_record_that_one_seeks_away_from_is_not_processed() {
 /// The offset must not be treated as a log truncation, which would redeliver everything.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_seek_beyond_the_end_is_an_error_and_reading_continues_at_the_end() {
-    let rig = filled(1, 10).await;
-    let mut consumer = member(&rig.client, "g");
-    take(&mut consumer, 10).await;
+    let rig = start_with_records(1, 10).await;
+    let mut consumer = join_group(&rig.client, "g");
+    read_positions(&mut consumer, 10).await;
     let partition = quire_client::PartitionIndex(0);
     for (is_paused, end) in [(false, 10), (true, 11)] {
         assert!(!is_paused || consumer.pause("t", partition));
@@ -322,8 +324,8 @@ async fn a_seek_beyond_the_end_is_an_error_and_reading_continues_at_the_end() {
         assert!(!is_paused || consumer.resume("t", partition));
         let error = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect_err("there is none");
         assert!(matches!(error, ConsumeError::OffsetOutOfRange { .. }), "{error}");
-        fill(&rig.client, 1).await;
-        assert_eq!(place(&next(&mut consumer).await), (0, end));
+        produce_records(&rig.client, 1).await;
+        assert_eq!(partition_and_offset(&next_record(&mut consumer).await), (0, end));
         consumer.commit_sync().await.expect("committed");
         assert_eq!(committed_records(&rig.client, "g").await, end + 1);
     }
@@ -332,40 +334,41 @@ async fn a_seek_beyond_the_end_is_an_error_and_reading_continues_at_the_end() {
 /// The longest timeout must not overflow the clock.
 #[tokio::test(flavor = "multi_thread")]
 async fn maximum_timeouts_do_not_overflow() {
-    let rig = filled(1, 3).await;
-    let patient = builder(&rig.client, "g")
+    let rig = start_with_records(1, 3).await;
+    let patient = member_builder(&rig.client, "g")
         .session_timeout(Duration::MAX)
         .rebalance_timeout(Duration::MAX)
         .poll_interval(Duration::MAX)
         .commit_interval(Duration::MAX);
     let mut consumer = patient.build().expect("settings that hold");
-    take(&mut consumer, 3).await;
+    read_positions(&mut consumer, 3).await;
     consumer.leave().await.expect("it leaves");
     assert_eq!(committed_records(&rig.client, "g").await, 2, "the third was not done with");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manual_commits_are_all_that_is_committed() {
-    let rig = filled(1, 10).await;
-    let mut consumer = builder(&rig.client, "g").commit_manually().build().expect("settings that hold");
-    take(&mut consumer, 4).await;
+    let rig = start_with_records(1, 10).await;
+    let mut consumer =
+        member_builder(&rig.client, "g").commit_manually().build().expect("settings that hold");
+    read_positions(&mut consumer, 4).await;
     consumer.commit();
-    take(&mut consumer, 3).await;
+    read_positions(&mut consumer, 3).await;
     consumer.leave().await.expect("it leaves");
     assert_eq!(committed_records(&rig.client, "g").await, 4);
-    let mut again = member(&rig.client, "g");
-    assert_eq!(place(&next(&mut again).await), (0, 4));
+    let mut again = join_group(&rig.client, "g");
+    assert_eq!(partition_and_offset(&next_record(&mut again).await), (0, 4));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_is_listed_described_moved_and_deleted() {
-    let rig = filled(2, 20).await;
+    let rig = start_with_records(2, 20).await;
     let admin = rig.client.admin();
     assert_eq!(admin.list_groups().await.expect("asked").groups, []);
     let refused = admin.describe_group("g").await.expect_err("there is none");
     assert_eq!(refused.code(), Some(ErrorCode::UnknownGroup), "{refused}");
-    let mut consumer = member(&rig.client, "g");
-    take(&mut consumer, 20).await;
+    let mut consumer = join_group(&rig.client, "g");
+    read_positions(&mut consumer, 20).await;
     consumer.commit_sync().await.expect("committed");
     let described = admin.describe_group("g").await.expect("it is there");
     let progress = admin.group_progress(&described).await.expect("asked");
@@ -383,7 +386,7 @@ async fn a_group_is_listed_described_moved_and_deleted() {
     consumer.leave().await.expect("it leaves");
 
     admin.reset_group("g", &offsets, &BTreeSet::new()).await.expect("it is empty");
-    assert_eq!(committed(&rig.client, "g").await, offsets);
+    assert_eq!(committed_offsets(&rig.client, "g").await, offsets);
     let described = admin.describe_group("g").await.expect("it is there");
     for partition in admin.group_progress(&described).await.expect("asked") {
         let log = partition.log.expect("its leader answers");
@@ -402,8 +405,8 @@ async fn a_group_is_listed_described_moved_and_deleted() {
     let listed = admin.list_groups().await.expect("asked");
     let names: Vec<_> = listed.groups.iter().map(|group| (group.name.as_str(), group.state)).collect();
     assert_eq!((names.as_slice(), listed.unknown.len()), ([("g", GroupState::Empty)].as_slice(), 0));
-    let mut again = member(&rig.client, "g");
-    assert_eq!(next(&mut again).await.offset, Offset(3));
+    let mut again = join_group(&rig.client, "g");
+    assert_eq!(next_record(&mut again).await.offset, Offset(3));
     again.leave().await.expect("it leaves");
     admin.delete_group("g").await.expect("it is empty");
     let refused = admin.describe_group("g").await.expect_err("it is gone");
@@ -415,23 +418,23 @@ async fn a_group_is_listed_described_moved_and_deleted() {
 async fn a_group_follows_its_topics() {
     let rig = TestBroker::start().await;
     let admin = rig.client.admin();
-    let mut consumer = member(&rig.client, "g");
+    let mut consumer = join_group(&rig.client, "g");
     assert!(timeout(Duration::from_millis(200), consumer.next()).await.is_err());
     admin.create_topic(NewTopic::new("t").partitions(1)).await.expect("created");
     until_assigned(&mut consumer, 1).await;
-    fill(&rig.client, 5).await;
-    assert_eq!(take(&mut consumer, 5).await.len(), 5);
+    produce_records(&rig.client, 5).await;
+    assert_eq!(read_positions(&mut consumer, 5).await.len(), 5);
     admin.alter_topic(TopicAlteration::new("t").partitions(3)).await.expect("altered");
     until_assigned(&mut consumer, 3).await;
     admin.delete_topic("t").await.expect("deleted");
     until_assigned(&mut consumer, 0).await;
-    assert_eq!(committed(&rig.client, "g").await, BTreeMap::new());
+    assert_eq!(committed_offsets(&rig.client, "g").await, BTreeMap::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_topic_is_internal() {
     let rig = TestBroker::with_topic(1).await;
-    let mut consumer = member(&rig.client, "g");
+    let mut consumer = join_group(&rig.client, "g");
     until_assigned(&mut consumer, 1).await;
     let admin = rig.client.admin();
     let producer = rig.client.producer().build();
@@ -447,16 +450,16 @@ async fn offsets_topic_is_internal() {
 /// Records produced between two members must be read even if the first one committed no record.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_that_began_at_the_end_skips_nothing_after_that() {
-    let rig = filled(2, 10).await;
-    let late = || builder(&rig.client, "late").from(Position::End).commit_manually();
+    let rig = start_with_records(2, 10).await;
+    let late = || member_builder(&rig.client, "late").from(Position::End).commit_manually();
     let mut first = late().build().expect("settings that hold");
     until_assigned(&mut first, 2).await;
     first.leave().await.expect("it leaves");
-    fill(&rig.client, 7).await;
+    produce_records(&rig.client, 7).await;
     rig.client.admin().alter_topic(TopicAlteration::new("t").partitions(4)).await.expect("altered");
-    fill(&rig.client, 20).await;
+    produce_records(&rig.client, 20).await;
     let mut second = late().build().expect("settings that hold");
-    let places = take(&mut second, 27).await;
+    let places = read_positions(&mut second, 27).await;
     assert!(places.iter().any(|(partition, _)| *partition >= 2), "{places:?}");
     let more = timeout(Duration::from_millis(300), second.next()).await;
     assert!(more.is_err(), "what was there before the group is not its own: {more:?}");
@@ -473,19 +476,19 @@ async fn members_are_given_no_more_than_they_can_read() {
     let mut members = Vec::new();
     for (assigned, left) in [(2, 3), (2, 1), (1, 0)] {
         let config = ClientConfig { partition_streams: 4, ..ClientConfig::default() };
-        let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");
-        let mut joined = member(&client, "g");
+        let client = Client::connect_configured(admin_profile(&rig.broker), config).await.expect("connected");
+        let mut joined = join_group(&client, "g");
         until_assigned(&mut joined, assigned).await;
         assert_eq!(unassigned().await, left);
         members.push((client, joined));
     }
-    fill(&rig.client, 100).await;
+    produce_records(&rig.client, 100).await;
     let mut seen = BTreeSet::new();
     let read_all = async {
         while seen.len() < 100 {
             for (_, member) in &mut members {
                 if let Ok(record) = timeout(Duration::from_millis(5), member.next()).await {
-                    seen.insert(place(&record.expect("no member fails")));
+                    seen.insert(partition_and_offset(&record.expect("no member fails")));
                 }
             }
         }
@@ -496,13 +499,13 @@ async fn members_are_given_no_more_than_they_can_read() {
 /// Workers finish records in any order.
 #[tokio::test(flavor = "multi_thread")]
 async fn acks_are_committed_up_to_the_first_gap() {
-    let rig = filled(1, 6).await;
+    let rig = start_with_records(1, 6).await;
     let acks = RecordAcks::new();
     let mut consumer =
-        builder(&rig.client, "g").commit_acknowledged(&acks).build().expect("settings that hold");
+        member_builder(&rig.client, "g").commit_acknowledged(&acks).build().expect("settings that hold");
     let mut records = Vec::new();
     for _ in 0..6 {
-        records.push(next(&mut consumer).await);
+        records.push(next_record(&mut consumer).await);
     }
     for place in [1, 2, 5] {
         acks.ack(&records[place]);
@@ -519,10 +522,10 @@ async fn acks_are_committed_up_to_the_first_gap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn finished_records_are_committed_on_revocation() {
-    let rig = filled(2, 20).await;
+    let rig = start_with_records(2, 20).await;
     let (acks, in_hand) = (RecordAcks::new(), Arc::new(Mutex::new(Vec::<ConsumedRecord>::new())));
     let (finishing, unfinished) = (acks.clone(), Arc::clone(&in_hand));
-    let mut first = builder(&rig.client, "g")
+    let mut first = member_builder(&rig.client, "g")
         .commit_interval(Duration::from_secs(3600))
         .commit_acknowledged(&acks)
         .on_revoked(move |_| {
@@ -531,10 +534,10 @@ async fn finished_records_are_committed_on_revocation() {
         .build()
         .expect("settings that hold");
     for _ in 0..20 {
-        let record = next(&mut first).await;
+        let record = next_record(&mut first).await;
         in_hand.lock().expect("no panics").push(record);
     }
-    let mut second = member(&rig.client, "g");
+    let mut second = join_group(&rig.client, "g");
     tokio::join!(until_assigned(&mut first, 1), until_assigned(&mut second, 1));
     let given_up = second.assignment()[0].id;
     let read = in_hand
@@ -544,7 +547,7 @@ async fn finished_records_are_committed_on_revocation() {
         .filter(|record| record.partition == given_up.partition)
         .count();
     assert_eq!(
-        committed(&rig.client, "g").await[&given_up],
+        committed_offsets(&rig.client, "g").await[&given_up],
         Offset(read as u64),
         "nothing of it comes twice"
     );
@@ -552,7 +555,7 @@ async fn finished_records_are_committed_on_revocation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn start_position_may_be_set_before_the_group() {
-    let rig = filled(1, 3).await;
+    let rig = start_with_records(1, 3).await;
     let consumer = rig.client.consumer().topic("t").from(Position::Offset(Offset(2))).group("g");
     let mut consumer = consumer.start().await.expect("settings that hold");
     let record = timeout(TIMEOUT, consumer.try_next()).await.expect("in time").expect("no error");
@@ -571,9 +574,9 @@ async fn group_start_reports_an_unknown_topic() {
 async fn start_offset_that_looks_like_a_time_is_rejected() {
     let rig = TestBroker::with_topic(2).await;
     let client = &rig.client;
-    fill(client, 10).await;
+    produce_records(client, 10).await;
     let from = Position::Offset(Offset(1_371_081_600_000));
-    let mut consumer = builder(client, "g").from(from).build().expect("settings that hold");
+    let mut consumer = member_builder(client, "g").from(from).build().expect("settings that hold");
     let error = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect_err("it is a time");
     assert_eq!(error.code(), Some(ErrorCode::OffsetOutOfRange));
     assert!(error.to_string().contains("2013-06-13T00:00:00Z"), "{error}");

@@ -117,8 +117,9 @@ async fn a_topic_that_was_created_again_is_produced_to_and_consumed() {
     other.admin().create_topic(NewTopic::new("t")).await.expect("created");
     let sent = producer.send("t", record("new")).await.expect("the new topic takes it");
     assert_eq!(sent.offset, Offset(0));
-    let records = crate::support::all(rig.client.consumer().topic("t").build().await.expect("built")).await;
-    assert_eq!(crate::support::values(&records), ["new"]);
+    let records =
+        crate::support::read_to_end(rig.client.consumer().topic("t").build().await.expect("built")).await;
+    assert_eq!(crate::support::record_values(&records), ["new"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

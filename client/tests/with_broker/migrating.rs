@@ -24,18 +24,18 @@ async fn start(dir: &Path) -> (Broker, Client) {
 }
 
 /// Starts a broker for both protocols, with this many records in topic `t` and group `g` at this offset.
-async fn rig(records: u64, offset: u64) -> TestBroker {
+async fn start_with_commit(records: u64, offset: u64) -> TestBroker {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let (broker, client) = start(dir.path()).await;
     client.admin().create_topic(NewTopic::new("t").partitions(1)).await.expect("created");
-    fill(&client, 0..records).await;
+    produce_records(&client, 0..records).await;
     let topic = client.admin().describe_topic_metadata("t").await.expect("it is there").id;
     let offsets = BTreeMap::from([(TopicPartition { topic, partition: PartitionIndex(0) }, Offset(offset))]);
     client.admin().reset_group("g", &offsets, &BTreeSet::new()).await.expect("it has no members");
     TestBroker { broker, client, dir }
 }
 
-async fn fill(client: &Client, offsets: Range<u64>) {
+async fn produce_records(client: &Client, offsets: Range<u64>) {
     let producer = client.producer().build();
     for offset in offsets {
         drop(producer.enqueue("t", record(offset.to_string())).await.expect("room"));
@@ -60,24 +60,24 @@ async fn kafka_commit(broker: &Broker, offset: i64, leader_epoch: i32) {
     assert!(answer.ends_with(&[0, 0]), "it has an error: {answer:?}");
 }
 
-fn member(client: &Client) -> GroupConsumer {
+fn join_group(client: &Client) -> GroupConsumer {
     client.consumer().group("g").topics(["t"]).commit_manually().build().expect("settings that hold")
 }
 
-async fn next(consumer: &mut GroupConsumer) -> Result<u64, ConsumeError> {
+async fn next_offset(consumer: &mut GroupConsumer) -> Result<u64, ConsumeError> {
     timeout(TIMEOUT, consumer.next()).await.expect("in time").map(|record| record.offset.0)
 }
 
 /// Reads one record in a new member, commits it, and leaves.
 async fn process_one(client: &Client) -> u64 {
-    let mut consumer = member(client);
-    let offset = next(&mut consumer).await.expect("a record");
+    let mut consumer = join_group(client);
+    let offset = next_offset(&mut consumer).await.expect("a record");
     consumer.commit_sync().await.expect("committed");
     consumer.leave().await.expect("it leaves");
     offset
 }
 
-async fn rewound(client: &Client) -> Vec<(u64, u64)> {
+async fn rewound_offsets(client: &Client) -> Vec<(u64, u64)> {
     let report = client.admin().group_report("g").await.expect("it is there");
     report.rewound.iter().map(|offset| (offset.from.0, offset.to.0)).collect()
 }
@@ -86,46 +86,46 @@ async fn rewound(client: &Client) -> Vec<(u64, u64)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_beyond_the_end_goes_on_from_where_it_really_read() {
     for leader_epoch in [-1, 0, 1, 40] {
-        let TestBroker { broker, client, dir } = rig(2, 0).await;
+        let TestBroker { broker, client, dir } = start_with_commit(2, 0).await;
         kafka_commit(&broker, 100, leader_epoch).await;
         drop(client);
         broker.shutdown().await;
         let (_broker, client) = start(dir.path()).await;
         assert_eq!(process_one(&client).await, 0, "leader epoch {leader_epoch}");
-        fill(&client, 2..150).await;
+        produce_records(&client, 2..150).await;
         assert_eq!(process_one(&client).await, 1, "leader epoch {leader_epoch}");
-        assert_eq!(rewound(&client).await, [(100, 0)]);
+        assert_eq!(rewound_offsets(&client).await, [(100, 0)]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_grows_past_the_old_offset_before_a_member_commits() {
-    let rig = rig(2, 100).await;
-    let mut consumer = member(&rig.client);
-    assert_eq!(next(&mut consumer).await.expect("a record"), 0);
-    fill(&rig.client, 2..150).await;
+    let rig = start_with_commit(2, 100).await;
+    let mut consumer = join_group(&rig.client);
+    assert_eq!(next_offset(&mut consumer).await.expect("a record"), 0);
+    produce_records(&rig.client, 2..150).await;
     consumer.leave().await.expect("it leaves");
     assert_eq!((process_one(&rig.client).await, process_one(&rig.client).await), (0, 1));
-    assert_eq!(rewound(&rig.client).await, [(100, 0)]);
+    assert_eq!(rewound_offsets(&rig.client).await, [(100, 0)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_that_seeks_beyond_the_end_commits_no_record_that_it_has_not_processed() {
-    let rig = rig(10, 3).await;
-    let mut consumer = member(&rig.client);
-    assert_eq!(next(&mut consumer).await.expect("a record"), 3);
+    let rig = start_with_commit(10, 3).await;
+    let mut consumer = join_group(&rig.client);
+    assert_eq!(next_offset(&mut consumer).await.expect("a record"), 3);
     assert!(consumer.seek("t", PartitionIndex(0), Offset(100)));
-    assert!(matches!(next(&mut consumer).await, Err(ConsumeError::OffsetOutOfRange { .. })));
+    assert!(matches!(next_offset(&mut consumer).await, Err(ConsumeError::OffsetOutOfRange { .. })));
     consumer.leave().await.expect("it leaves");
     assert_eq!(process_one(&rig.client).await, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn offsets_that_kafka_clients_commit_are_where_a_native_member_starts() {
-    let rig = rig(10, 3).await;
+    let rig = start_with_commit(10, 3).await;
     for (offset, leader_epoch, first) in [(7, 40, 7), (-1, -1, 0), (5, -1, 5), (-2, -1, 0)] {
         kafka_commit(&rig.broker, offset, leader_epoch).await;
         assert_eq!(process_one(&rig.client).await, first, "after a commit of {offset}");
     }
-    assert_eq!(rewound(&rig.client).await, []);
+    assert_eq!(rewound_offsets(&rig.client).await, []);
 }

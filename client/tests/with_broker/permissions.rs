@@ -11,7 +11,7 @@ use quire_client::{
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::support::{connect, quick, record};
+use crate::support::{connect, fast_retry_config, record};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -30,7 +30,7 @@ impl AdminAndGuest {
         let admin = connect(&broker).await;
         let profile = Profile::new(format!("quire://{}", broker.address()))
             .authority_pem(broker.credentials().authority_pem);
-        let guest = Client::connect_configured(profile, quick()).await.expect("it is let in");
+        let guest = Client::connect_configured(profile, fast_retry_config()).await.expect("it is let in");
         assert_eq!((admin.principal(), guest.principal()), ("admin", "anonymous"));
         admin.admin().create_topic(NewTopic::new("t")).await.expect("created");
         admin.producer().build().send("t", record("a record")).await.expect("acknowledged");
@@ -46,19 +46,19 @@ impl AdminAndGuest {
     }
 }
 
-fn builder(client: &Client, group: &str) -> GroupConsumerBuilder {
+fn member_builder(client: &Client, group: &str) -> GroupConsumerBuilder {
     client.consumer().group(group).topics(["t"]).commit_interval(Duration::from_millis(20))
 }
 
 /// Returns the error with which the group rejects a member.
-async fn refusal(client: &Client, group: &str) -> String {
-    let mut consumer = builder(client, group).build().expect("settings that hold");
+async fn join_error(client: &Client, group: &str) -> String {
+    let mut consumer = member_builder(client, group).build().expect("settings that hold");
     let refused = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect_err("it may not join");
     assert_eq!(refused.code(), Some(ErrorCode::NotAuthorized), "{refused}");
     refused.to_string()
 }
 
-async fn takes(consumer: &mut GroupConsumer) {
+async fn expect_record(consumer: &mut GroupConsumer) {
     timeout(TIMEOUT, consumer.next()).await.expect("in time").expect("a record");
 }
 
@@ -66,7 +66,7 @@ async fn takes(consumer: &mut GroupConsumer) {
 async fn joining_needs_join_and_consume_permissions() {
     let two = AdminAndGuest::start().await;
     two.grant(AclOperation::Consume, "t").await;
-    let message = refusal(&two.guest, "billing").await;
+    let message = join_error(&two.guest, "billing").await;
     let missing = "\"anonymous\" may not join group \"billing\"; an administrator grants the permission with: \
                    quire acl add anonymous join --group billing";
     assert!(message.contains(missing), "{message}");
@@ -75,18 +75,18 @@ async fn joining_needs_join_and_consume_permissions() {
 
     two.grant(AclOperation::Join, "billing").await;
     two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Consume, "t")).await.expect("taken away");
-    let message = refusal(&two.guest, "billing").await;
+    let message = join_error(&two.guest, "billing").await;
     let missing = "\"anonymous\" may not consume topic \"t\"; an administrator grants the permission with: \
                    quire acl add anonymous consume --prefix t";
     assert!(message.contains(missing), "{message}");
 
     two.grant(AclOperation::Consume, "t").await;
-    let mut consumer = builder(&two.guest, "billing").build().expect("settings that hold");
-    takes(&mut consumer).await;
+    let mut consumer = member_builder(&two.guest, "billing").build().expect("settings that hold");
+    expect_record(&mut consumer).await;
     consumer.commit_sync().await.expect("committed");
     consumer.leave().await.expect("it leaves");
-    let mut other = builder(&two.admin, "audit").build().expect("settings that hold");
-    takes(&mut other).await;
+    let mut other = member_builder(&two.admin, "audit").build().expect("settings that hold");
+    expect_record(&mut other).await;
     let names =
         |groups: quire_client::Groups| groups.groups.into_iter().map(|group| group.name).collect::<Vec<_>>();
     let seen = names(two.guest.admin().list_groups().await.expect("a list"));
@@ -104,9 +104,9 @@ async fn member_leaves_when_its_permission_is_revoked() {
     let two = AdminAndGuest::start().await;
     two.grant(AclOperation::Consume, "t").await;
     two.grant(AclOperation::Join, "").await;
-    let settings = builder(&two.guest, "billing").session_timeout(Duration::from_secs(600));
+    let settings = member_builder(&two.guest, "billing").session_timeout(Duration::from_secs(600));
     let mut consumer = settings.commit_manually().build().expect("settings that hold");
-    takes(&mut consumer).await;
+    expect_record(&mut consumer).await;
     two.admin.admin().remove_acl(AdminAndGuest::acl(AclOperation::Join, "")).await.expect("taken away");
     let refused = timeout(TIMEOUT, consumer.next()).await.expect("in time").expect_err("its right is gone");
     assert_eq!(refused.code(), Some(ErrorCode::NotAuthorized), "{refused}");
@@ -120,18 +120,18 @@ async fn group_name_with_line_break_is_rejected() {
     let two = AdminAndGuest::start().await;
     let odd = "two\nlines";
     let builders = [
-        builder(&two.admin, odd),
-        builder(&two.admin, ""),
-        builder(&two.admin, &"g".repeat(256)),
-        builder(&two.admin, "g").instance_id(odd),
-        builder(&two.admin, "g").rack(odd),
-        builder(&two.admin, "g").client_name(odd),
+        member_builder(&two.admin, odd),
+        member_builder(&two.admin, ""),
+        member_builder(&two.admin, &"g".repeat(256)),
+        member_builder(&two.admin, "g").instance_id(odd),
+        member_builder(&two.admin, "g").rack(odd),
+        member_builder(&two.admin, "g").client_name(odd),
     ];
     for builder in builders {
         let built = builder.clone().build();
         assert!(matches!(built, Err(ConsumeError::InvalidSettings(_))), "{builder:?}");
     }
-    let why = builder(&two.admin, odd).build().expect_err("no group has the name").to_string();
+    let why = member_builder(&two.admin, odd).build().expect_err("no group has the name").to_string();
     assert_eq!(why, "a group's name has '\\n'; all characters are allowed but control characters");
     let reset = two.admin.admin().reset_group(odd, &BTreeMap::new(), &BTreeSet::new()).await;
     assert!(matches!(reset, Err(Error::InvalidRequest(_))), "{reset:?}");

@@ -8,7 +8,10 @@ use quire_client::{
 };
 use tokio::time::timeout;
 
-use crate::support::{TestBroker, all, connect, partition, profile, quick, record, timed, values};
+use crate::support::{
+    TestBroker, admin_profile, connect, fast_retry_config, partition, read_to_end, record, record_at,
+    record_values,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_record_comes_back_with_everything_it_had() {
@@ -29,7 +32,7 @@ async fn a_record_comes_back_with_everything_it_had() {
     let tombstone = Record { key: Some("N14228".into()), ..Record::default() };
     assert_eq!(producer.send("t", tombstone).await.expect("acknowledged").offset, Offset(1));
 
-    let records = all(rig.client.consumer().topic("t").build().await.expect("built")).await;
+    let records = read_to_end(rig.client.consumer().topic("t").build().await.expect("built")).await;
     assert_eq!(records.len(), 2);
     let first = &records[0];
     assert_eq!((&first.key, &first.value), (&sent_record.key, &sent_record.value));
@@ -52,8 +55,8 @@ async fn every_compression_comes_back() {
         }
         producer.close().await.expect("all acknowledged");
     }
-    let records = all(rig.client.consumer().topic("t").build().await.expect("built")).await;
-    assert_eq!(values(&records), expected);
+    let records = read_to_end(rig.client.consumer().topic("t").build().await.expect("built")).await;
+    assert_eq!(record_values(&records), expected);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -70,7 +73,7 @@ async fn many_records_keep_their_order_and_their_offsets() {
         assert_eq!(metadata.offset, Offset(number as u64 / 4));
         assert_eq!(metadata.partition, partition(number as u32 % 4));
     }
-    let records = all(rig.client.consumer().topic("t").build().await.expect("built")).await;
+    let records = read_to_end(rig.client.consumer().topic("t").build().await.expect("built")).await;
     assert_eq!(records.len(), 20_000);
     for record in records {
         let number = record.offset.0 * 4 + u64::from(record.partition.0);
@@ -91,10 +94,11 @@ async fn large_values_pass_and_too_large_ones_are_refused_before_they_are_sent()
     rig.client.admin().create_topic(wide).await.expect("created");
     producer.send("wide", record(vec![7; 4 << 20])).await.expect("4 MiB is allowed here");
 
-    let records = all(rig.client.consumer().topic("t").memory_bytes(1).build().await.expect("built")).await;
+    let records =
+        read_to_end(rig.client.consumer().topic("t").memory_bytes(1).build().await.expect("built")).await;
     assert_eq!(records[0].value.as_deref(), Some(large.as_slice()));
     let records =
-        all(rig.client.consumer().topic("wide").memory_bytes(1).build().await.expect("built")).await;
+        read_to_end(rig.client.consumer().topic("wide").memory_bytes(1).build().await.expect("built")).await;
     assert_eq!(records[0].value.as_ref().map(bytes::Bytes::len), Some(4 << 20));
 }
 
@@ -141,10 +145,10 @@ async fn a_producer_with_little_memory_waits_for_room() {
     let rig = TestBroker::with_topic(2).await;
     let producer = rig.client.producer().memory_bytes(20_000).linger(Duration::from_secs(3600)).build();
     for number in 0..500 {
-        drop(producer.enqueue("t", timed(vec![1; 2_000], number)).await.expect("room comes"));
+        drop(producer.enqueue("t", record_at(vec![1; 2_000], number)).await.expect("room comes"));
     }
     producer.close().await.expect("acknowledged");
-    let records = all(rig.client.consumer().topic("t").build().await.expect("built")).await;
+    let records = read_to_end(rig.client.consumer().topic("t").build().await.expect("built")).await;
     assert_eq!(records.len(), 500);
     let too_large = rig.client.producer().memory_bytes(1_000).build().send("t", record(vec![0; 2_000])).await;
     assert!(matches!(too_large, Err(SendError::RecordTooLarge { limit: 1_000, .. })));
@@ -167,10 +171,11 @@ async fn under_log_append_time_producer_and_consumer_see_the_brokers_clock() {
     let rig = TestBroker::start().await;
     let topic = NewTopic::new("t").config("message.timestamp.type", "LogAppendTime");
     rig.client.admin().create_topic(topic).await.expect("created");
-    let sent = rig.client.producer().build().send("t", timed("a", 5)).await.expect("acknowledged");
+    let sent = rig.client.producer().build().send("t", record_at("a", 5)).await.expect("acknowledged");
     assert_eq!(sent.timestamp, sent.append_time);
     let records =
-        all(rig.client.consumer().topic("t").from(Position::Beginning).build().await.expect("built")).await;
+        read_to_end(rig.client.consumer().topic("t").from(Position::Beginning).build().await.expect("built"))
+            .await;
     assert_eq!(records[0].timestamp, sent.append_time);
 }
 
@@ -212,8 +217,8 @@ async fn each_full_batch_moves_on_to_the_next_partition() {
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_share_streams_where_there_are_fewer() {
     let rig = TestBroker::with_topic(30).await;
-    let config = ClientConfig { partition_streams: 4, ..quick() };
-    let client = Client::connect_configured(profile(&rig.broker), config).await.expect("connected");
+    let config = ClientConfig { partition_streams: 4, ..fast_retry_config() };
+    let client = Client::connect_configured(admin_profile(&rig.broker), config).await.expect("connected");
     let producer = client.producer().delivery_timeout(Duration::from_secs(20)).build();
     for number in 0..3_000u32 {
         let value = record(number.to_string());
@@ -225,7 +230,7 @@ async fn partitions_share_streams_where_there_are_fewer() {
     // Idle streams are released on demand, without waiting for their idle timeout.
     let one = client.consumer().topic("t").partitions([partition(7)]).build().await.expect("built");
     let number = |value: &String| value.parse().expect("a number");
-    let read: Vec<u32> = values(&all(one).await).iter().map(number).collect();
+    let read: Vec<u32> = record_values(&read_to_end(one).await).iter().map(number).collect();
     assert_eq!(read, (7..3_000).step_by(30).collect::<Vec<_>>());
 }
 

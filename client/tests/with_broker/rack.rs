@@ -7,26 +7,26 @@ use quire_client::{BrokerId, Client, Consumer, NewTopic, Position};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use crate::embedded::Embedded;
-use crate::support::{connect, create_when_ready, partition, record, values};
+use crate::embedded::EmbeddedCluster;
+use crate::support::{connect, create_when_ready, partition, record, record_values};
 
 /// The timeout of every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Brokers 1, 2 and 3 in racks a, b and c.
-struct Racks {
+struct RackCluster {
     brokers: Vec<Option<Broker>>,
     client: Client,
     _dirs: Vec<TempDir>,
 }
 
-impl Racks {
-    async fn start() -> Racks {
-        let started = Embedded::start(3, |at, builder| builder.rack(["a", "b", "c"][at])).await;
-        let Embedded { dirs, brokers } = started.expect("they start");
+impl RackCluster {
+    async fn start() -> RackCluster {
+        let started = EmbeddedCluster::start(3, |at, builder| builder.rack(["a", "b", "c"][at])).await;
+        let EmbeddedCluster { dirs, brokers } = started.expect("they start");
         let brokers: Vec<_> = brokers.into_iter().map(Some).collect();
         let client = connect(brokers[0].as_ref().expect("it runs")).await;
-        Racks { brokers, client, _dirs: dirs }
+        RackCluster { brokers, client, _dirs: dirs }
     }
 
     /// Creates `t` on all three brokers. Returns its leader, another broker, and that broker's rack.
@@ -52,38 +52,38 @@ impl Racks {
     }
 }
 
-async fn read(consumer: &mut Consumer, count: usize) -> Vec<String> {
+async fn read_values(consumer: &mut Consumer, count: usize) -> Vec<String> {
     let mut records = Vec::new();
     while records.len() < count {
         let next = timeout(TIMEOUT, consumer.next()).await.expect("it comes in time");
         records.push(next.expect("it follows").expect("a record"));
     }
-    values(&records)
+    record_values(&records)
 }
 
-fn numbers(numbers: std::ops::Range<u32>) -> Vec<String> {
+fn number_strings(numbers: std::ops::Range<u32>) -> Vec<String> {
     numbers.map(|number| number.to_string()).collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_come_from_the_near_replica_and_from_the_leader_once_that_is_gone() {
-    let mut racks = Racks::start().await;
+    let mut racks = RackCluster::start().await;
     let (leader, near, rack) = racks.topic().await;
     racks.produce(0..100).await;
 
     let mut consumer = racks.consumer(rack).await;
     let mut far = racks.consumer("nowhere").await;
-    assert_eq!(read(&mut consumer, 100).await, numbers(0..100));
-    assert_eq!(read(&mut far, 100).await, numbers(0..100));
+    assert_eq!(read_values(&mut consumer, 100).await, number_strings(0..100));
+    assert_eq!(read_values(&mut far, 100).await, number_strings(0..100));
     assert_eq!(consumer.sources(), [(partition(0), Some(near))]);
     assert_eq!(far.sources(), [(partition(0), Some(leader))], "no broker is in that rack");
 
     racks.produce(100..200).await;
-    assert_eq!(read(&mut consumer, 50).await, numbers(100..150));
+    assert_eq!(read_values(&mut consumer, 50).await, number_strings(100..150));
     let gone = racks.brokers[near.0 as usize - 1].take().expect("it runs");
     gone.shutdown().await;
-    assert_eq!(read(&mut consumer, 50).await, numbers(150..200));
+    assert_eq!(read_values(&mut consumer, 50).await, number_strings(150..200));
     racks.produce(200..300).await;
-    assert_eq!(read(&mut consumer, 100).await, numbers(200..300));
+    assert_eq!(read_values(&mut consumer, 100).await, number_strings(200..300));
     assert_eq!(consumer.sources(), [(partition(0), Some(leader))]);
 }

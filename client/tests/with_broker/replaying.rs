@@ -5,16 +5,16 @@ use std::time::{Duration, Instant};
 use quire_client::{Client, ConsumeError, Header, Position, Record, Replay, ReplayBuilder, Speed, Timestamp};
 use tokio::time::timeout;
 
-use crate::support::{TestBroker, partition, timed};
+use crate::support::{TestBroker, partition, record_at};
 
 /// Record n in one of eight partitions, at n milliseconds, with a key and a header.
-async fn recorded(client: &Client, records: u64) {
+async fn produce_recording(client: &Client, records: u64) {
     let producer = client.producer().build();
     for number in 0..records {
         let record = Record {
             key: Some(format!("key{}", number % 3).into()),
             headers: vec![Header { key: "tens".into(), value: Some((number / 10).to_string().into()) }],
-            ..timed(number.to_string(), number as i64)
+            ..record_at(number.to_string(), number as i64)
         };
         let to = partition((number * 7 % 8) as u32);
         drop(producer.enqueue_to("t", to, record).await.expect("room"));
@@ -22,11 +22,11 @@ async fn recorded(client: &Client, records: u64) {
     producer.close().await.expect("acknowledged");
 }
 
-fn of_t(rig: &TestBroker) -> ReplayBuilder {
+fn replay_builder(rig: &TestBroker) -> ReplayBuilder {
     rig.client.replay().topic("t")
 }
 
-async fn all(mut replay: Replay) -> Vec<i64> {
+async fn collect_timestamps(mut replay: Replay) -> Vec<i64> {
     let mut times = Vec::new();
     while let Some(record) = timeout(Duration::from_secs(30), replay.next()).await.expect("it goes on") {
         times.push(record.expect("a record").timestamp.0);
@@ -34,36 +34,36 @@ async fn all(mut replay: Replay) -> Vec<i64> {
     times
 }
 
-async fn flat_out(replay: ReplayBuilder) -> Vec<i64> {
-    all(replay.speed(Speed::FlatOut).build().await.expect("built")).await
+async fn replay_unpaced(replay: ReplayBuilder) -> Vec<i64> {
+    collect_timestamps(replay.speed(Speed::FlatOut).build().await.expect("built")).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matching_records_come_in_timestamp_order() {
     let rig = TestBroker::with_topic(8).await;
-    recorded(&rig.client, 1000).await;
+    produce_recording(&rig.client, 1000).await;
     let at = |time| Position::Timestamp(Timestamp(time));
-    assert_eq!(flat_out(of_t(&rig)).await, (0..1000).collect::<Vec<_>>());
-    let part = of_t(&rig).from(at(100)).until(at(200));
-    assert_eq!(flat_out(part.clone()).await, (100..200).collect::<Vec<_>>());
-    assert_eq!(flat_out(part.clone().records_max(3)).await, [100, 101, 102]);
+    assert_eq!(replay_unpaced(replay_builder(&rig)).await, (0..1000).collect::<Vec<_>>());
+    let part = replay_builder(&rig).from(at(100)).until(at(200));
+    assert_eq!(replay_unpaced(part.clone()).await, (100..200).collect::<Vec<_>>());
+    assert_eq!(replay_unpaced(part.clone().records_max(3)).await, [100, 101, 102]);
     let keys: Vec<_> = (100..200).filter(|time| time % 3 < 2).collect();
-    assert_eq!(flat_out(part.clone().key("key0").key("key1")).await, keys);
-    assert_eq!(flat_out(part.clone().header("tens", "12")).await, (120..130).collect::<Vec<_>>());
-    assert_eq!(flat_out(part.clone().header("tens", "12").key("key1")).await, [121, 124, 127]);
-    assert_eq!(flat_out(part.clone().header("tens", "12").header("tens", "13")).await, [0; 0]);
-    let odd = flat_out(part.partitions([1, 3, 5, 7].map(partition))).await;
+    assert_eq!(replay_unpaced(part.clone().key("key0").key("key1")).await, keys);
+    assert_eq!(replay_unpaced(part.clone().header("tens", "12")).await, (120..130).collect::<Vec<_>>());
+    assert_eq!(replay_unpaced(part.clone().header("tens", "12").key("key1")).await, [121, 124, 127]);
+    assert_eq!(replay_unpaced(part.clone().header("tens", "12").header("tens", "13")).await, [0; 0]);
+    let odd = replay_unpaced(part.partitions([1, 3, 5, 7].map(partition))).await;
     assert_eq!(odd, (100..200).filter(|time| time % 2 == 1).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn extent_and_rehearsal_describe_a_replay() {
     let rig = TestBroker::with_topic(8).await;
-    let nothing = of_t(&rig).extent().await.expect("the topic is there");
+    let nothing = replay_builder(&rig).extent().await.expect("the topic is there");
     assert_eq!((nothing.records_max, nothing.first, nothing.last), (0, None, None));
-    recorded(&rig.client, 1000).await;
+    produce_recording(&rig.client, 1000).await;
     let at = |time| Position::Timestamp(Timestamp(time));
-    let part = of_t(&rig).from(at(100)).until(at(200));
+    let part = replay_builder(&rig).from(at(100)).until(at(200));
     let extent = part.extent().await.expect("it can be read");
     assert_eq!(
         (extent.records_max, extent.first, extent.last),
@@ -85,7 +85,7 @@ async fn extent_and_rehearsal_describe_a_replay() {
 async fn invalid_speed_is_rejected_before_any_request() {
     let rig = TestBroker::start().await;
     for wrong in [0.0, -3.0, f64::NAN, f64::INFINITY] {
-        let built = of_t(&rig).speed(Speed::Times(wrong)).build().await;
+        let built = replay_builder(&rig).speed(Speed::Times(wrong)).build().await;
         let Err(ConsumeError::InvalidSettings(why)) = built else { panic!("{wrong} is no speed: {built:?}") };
         assert!(why.contains("above 0"), "{why}");
     }
@@ -94,32 +94,35 @@ async fn invalid_speed_is_rejected_before_any_request() {
 #[tokio::test(flavor = "multi_thread")]
 async fn it_ends_where_the_topic_ended_when_it_was_built() {
     let rig = TestBroker::with_topic(8).await;
-    recorded(&rig.client, 100).await;
-    let replay = of_t(&rig).speed(Speed::FlatOut).build().await.expect("built");
-    recorded(&rig.client, 100).await;
-    assert_eq!(all(replay).await, (0..100).collect::<Vec<_>>());
+    produce_recording(&rig.client, 100).await;
+    let replay = replay_builder(&rig).speed(Speed::FlatOut).build().await.expect("built");
+    produce_recording(&rig.client, 100).await;
+    assert_eq!(collect_timestamps(replay).await, (0..100).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hundred_partitions_replay_within_tiny_memory_though_one_is_idle_and_one_slow() {
-    const SHARE: usize = 4096;
+    const SHARE_BYTES: usize = 4096;
     let rig = TestBroker::with_topic(100).await;
     let producer = rig.client.producer().batch_bytes(4096).build();
     // Partition 99 has only the oldest record. Each record of partition 98 far exceeds its memory share, so
     // it is fetched while all others wait.
     let times = |number: u32| if number == 98 { 0..40 } else { 0..20 };
-    producer.send_to("t", partition(99), timed("oldest", 0)).await.expect("acknowledged");
+    producer.send_to("t", partition(99), record_at("oldest", 0)).await.expect("acknowledged");
     for number in 0..99u32 {
         for time in times(number) {
             let length = if number == 98 { 60_000 } else { 1000 };
             let at = 1000 + i64::from(time) * 1000 + i64::from(number);
             drop(
-                producer.enqueue_to("t", partition(number), timed(vec![7; length], at)).await.expect("room"),
+                producer
+                    .enqueue_to("t", partition(number), record_at(vec![7; length], at))
+                    .await
+                    .expect("room"),
             );
         }
     }
     producer.close().await.expect("acknowledged");
-    let mut replay = of_t(&rig).speed(Speed::FlatOut).memory_bytes(1).build().await.expect("built");
+    let mut replay = replay_builder(&rig).speed(Speed::FlatOut).memory_bytes(1).build().await.expect("built");
     let (mut times, mut held_max) = (Vec::new(), 0);
     while let Some(record) =
         timeout(Duration::from_secs(30), replay.next()).await.expect("it never gets stuck")
@@ -130,14 +133,14 @@ async fn a_hundred_partitions_replay_within_tiny_memory_though_one_is_idle_and_o
     assert_eq!(times.len(), 1 + 98 * 20 + 40);
     assert!(times.is_sorted(), "one stream, in order of time");
     // Each partition's share, one frame more, and one of 60,000 bytes and its own in hand.
-    let bound = 100 * 2 * SHARE + 2 * 60_500;
+    let bound = 100 * 2 * SHARE_BYTES + 2 * 60_500;
     assert!(held_max <= bound, "{held_max} bytes are held, of {bound}");
     println!("{held_max} bytes held at most, of {bound}");
 }
 
 /// Returns the 99th percentile of the timing error, and the total duration.
 async fn pace_error_p99(rig: &TestBroker, speed: f64) -> (Duration, Duration) {
-    let mut replay = of_t(rig).speed(Speed::Times(speed)).build().await.expect("built");
+    let mut replay = replay_builder(rig).speed(Speed::Times(speed)).build().await.expect("built");
     let mut errors = Vec::new();
     let mut start = None;
     while let Some(record) = replay.next().await {
@@ -157,7 +160,7 @@ async fn pace_error_p99(rig: &TestBroker, speed: f64) -> (Duration, Duration) {
 async fn the_pace_is_kept_by_the_wall_clock() {
     for (speed, records) in [(1.0, 2000), (10.0, 20_000)] {
         let rig = TestBroker::with_topic(8).await;
-        recorded(&rig.client, records).await;
+        produce_recording(&rig.client, records).await;
         let mut best = Duration::MAX;
         for _ in 0..3 {
             let (p99, took) = pace_error_p99(&rig, speed).await;

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
-use crate::embedded::Embedded;
+use crate::embedded::EmbeddedCluster;
 
 pub struct TestBroker {
     pub broker: Broker,
@@ -54,12 +54,12 @@ pub struct ThreeBrokers {
 
 impl ThreeBrokers {
     pub async fn start() -> ThreeBrokers {
-        let started = Embedded::start(3, |_, builder| builder).await;
-        let Embedded { dirs, brokers } = started.expect("they start");
+        let started = EmbeddedCluster::start(3, |_, builder| builder).await;
+        let EmbeddedCluster { dirs, brokers } = started.expect("they start");
         let brokers: Vec<_> = brokers.into_iter().map(Some).collect();
         let addresses = brokers.iter().flatten().map(Broker::address).collect();
         let peers = brokers.iter().flatten().filter_map(Broker::peer_address).collect();
-        let credentials = profile(brokers[0].as_ref().expect("it runs"));
+        let credentials = admin_profile(brokers[0].as_ref().expect("it runs"));
         ThreeBrokers { brokers, addresses, peers, credentials, started: JoinSet::new(), dirs }
     }
 
@@ -74,7 +74,9 @@ impl ThreeBrokers {
     }
 
     pub async fn client(&self, places: &[usize]) -> Client {
-        Client::connect_configured(self.profile_of(places), quick()).await.expect("one of them is there")
+        Client::connect_configured(self.profile_of(places), fast_retry_config())
+            .await
+            .expect("one of them is there")
     }
 
     /// Kills these brokers without a clean shutdown.
@@ -112,7 +114,7 @@ async fn start_when_free(builder: impl Fn() -> Builder, dir: &Path, listen: Sock
     }
 }
 
-pub fn profile(broker: &Broker) -> Profile {
+pub fn admin_profile(broker: &Broker) -> Profile {
     let credentials = broker.credentials();
     Profile::new(format!("quire://{}", broker.address()))
         .authority_pem(credentials.authority_pem)
@@ -120,7 +122,7 @@ pub fn profile(broker: &Broker) -> Profile {
 }
 
 /// Short pauses, so that tests of failures are quick.
-pub fn quick() -> ClientConfig {
+pub fn fast_retry_config() -> ClientConfig {
     ClientConfig {
         connect_timeout: Duration::from_secs(2),
         backoff: Backoff { first: Duration::from_millis(10), longest: Duration::from_millis(100) },
@@ -129,14 +131,14 @@ pub fn quick() -> ClientConfig {
 }
 
 pub async fn connect(broker: &Broker) -> Client {
-    Client::connect_configured(profile(broker), quick()).await.expect("the broker is there")
+    Client::connect_configured(admin_profile(broker), fast_retry_config()).await.expect("the broker is there")
 }
 
 pub fn record(value: impl Into<bytes::Bytes>) -> Record {
     Record { value: Some(value.into()), ..Record::default() }
 }
 
-pub fn timed(value: impl Into<bytes::Bytes>, timestamp: i64) -> Record {
+pub fn record_at(value: impl Into<bytes::Bytes>, timestamp: i64) -> Record {
     Record { timestamp: Some(Timestamp(timestamp)), ..record(value) }
 }
 
@@ -163,7 +165,7 @@ pub async fn create_when_ready(client: &Client, topic: NewTopic) -> TopicDescrip
 }
 
 /// Reads all records up to the consumer's end.
-pub async fn all(mut consumer: Consumer) -> Vec<ConsumedRecord> {
+pub async fn read_to_end(mut consumer: Consumer) -> Vec<ConsumedRecord> {
     let mut records = Vec::new();
     while let Some(record) = consumer.next().await {
         records.push(record.expect("a record"));
@@ -171,7 +173,7 @@ pub async fn all(mut consumer: Consumer) -> Vec<ConsumedRecord> {
     records
 }
 
-pub fn values(records: &[ConsumedRecord]) -> Vec<String> {
+pub fn record_values(records: &[ConsumedRecord]) -> Vec<String> {
     let value = |record: &ConsumedRecord| {
         String::from_utf8_lossy(record.value.as_deref().unwrap_or_default()).into_owned()
     };
@@ -196,7 +198,7 @@ impl Relay {
     }
 
     /// While it is cut, packets are dropped in both directions.
-    pub fn cut(&self, is_cut: bool) {
+    pub fn set_cut(&self, is_cut: bool) {
         self.is_cut.store(is_cut, Ordering::Relaxed);
     }
 

@@ -11,11 +11,11 @@ use quire_client::{Acl, AclOperation, Client, Error, ErrorCode, Position, Profil
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use tokio::time::timeout;
 
-use crate::support::{TestBroker, connect, profile, record};
+use crate::support::{TestBroker, admin_profile, connect, record};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn may(operation: AclOperation) -> Acl {
+fn user_acl(operation: AclOperation) -> Acl {
     Acl { principal: "billing".into(), operation, prefix: "t".into() }
 }
 
@@ -23,7 +23,7 @@ async fn login(profile: &Profile) -> Result<Client, Error> {
     Client::connect_with(profile.clone()).await
 }
 
-async fn refusal(profile: &Profile) -> String {
+async fn login_error(profile: &Profile) -> String {
     login(profile).await.expect_err("it is refused").to_string()
 }
 
@@ -33,7 +33,7 @@ async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()>
     let admin = rig.client.admin();
     let first = admin.create_user("billing").await?;
     let second = admin.renew_user("billing").await?;
-    admin.add_acl(may(AclOperation::Consume)).await?;
+    admin.add_acl(user_acl(AclOperation::Consume)).await?;
     let user = login(&first).await?;
     assert_eq!((user.principal(), login(&second).await?.principal()), ("billing", "billing"));
     let as_user = user.admin();
@@ -57,12 +57,12 @@ async fn revoking_ends_connections_and_no_old_profile_comes_back() -> Result<()>
     assert!(ended.to_string().contains("revoked"), "{ended}");
     let third = admin.renew_user("billing").await?;
     login(&third).await?;
-    assert!(refusal(&second).await.contains("revoked"));
+    assert!(login_error(&second).await.contains("revoked"));
 
     admin.delete_user("billing").await?;
     assert_eq!(admin.list_acls().await?, []);
     login(&admin.create_user("billing").await?).await?;
-    assert!(refusal(&third).await.contains("revoked"), "the new user is another one");
+    assert!(login_error(&third).await.contains("revoked"), "the new user is another one");
     Ok(())
 }
 
@@ -71,20 +71,20 @@ async fn removing_a_permission_ends_its_streams() -> Result<()> {
     let rig = TestBroker::with_topic(1).await;
     let admin = rig.client.admin();
     let user = login(&admin.create_user("billing").await?).await?;
-    admin.add_acl(may(AclOperation::Produce)).await?;
-    admin.add_acl(may(AclOperation::Consume)).await?;
+    admin.add_acl(user_acl(AclOperation::Produce)).await?;
+    admin.add_acl(user_acl(AclOperation::Consume)).await?;
     // Without any permission the topic could not be described, which fails clients too.
-    admin.add_acl(may(AclOperation::Manage)).await?;
+    admin.add_acl(user_acl(AclOperation::Manage)).await?;
     let producer = user.producer().build();
     let mut consumer = user.consumer().topic("t").from(Position::Beginning).follow(true).build().await?;
     producer.send("t", record("one")).await?;
     consumer.next().await.context("it follows")??;
 
-    admin.remove_acl(may(AclOperation::Consume)).await?;
+    admin.remove_acl(user_acl(AclOperation::Consume)).await?;
     let ended = timeout(TIMEOUT, consumer.next()).await?.context("an error")?.expect_err("not permitted");
     assert_eq!(ended.code(), Some(ErrorCode::NotAuthorized), "{ended}");
     producer.send("t", record("two")).await?;
-    admin.remove_acl(may(AclOperation::Produce)).await?;
+    admin.remove_acl(user_acl(AclOperation::Produce)).await?;
     let refused = producer.send("t", record("three")).await.expect_err("not permitted");
     assert_eq!(refused.code(), Some(ErrorCode::NotAuthorized), "{refused}");
     Ok(())
@@ -116,7 +116,7 @@ async fn profiles_in_use_follow_a_rotation_and_others_are_locked_out() -> Result
     login(&stored()?).await?;
     assert_eq!(Profile::load_file(&file)?.address(), "quire://elsewhere:1");
     assert_eq!(file.metadata()?.permissions().mode() & 0o777, 0o640);
-    refusal(&unused.authority_pem(finished.pem)).await;
+    login_error(&unused.authority_pem(finished.pem)).await;
     connect(&rig.broker).await;
     rig.client.producer().build().send("t", record("open connections go on")).await?;
     Ok(())
@@ -136,25 +136,25 @@ async fn a_connection_that_lasts_renews_its_certificate() -> Result<()> {
 }
 
 /// A company's authority.
-struct Company(CertifiedIssuer<'static, KeyPair>);
+struct CompanyCa(CertifiedIssuer<'static, KeyPair>);
 
-impl Company {
-    fn new() -> Result<Company> {
+impl CompanyCa {
+    fn new() -> Result<CompanyCa> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Ok(Company(CertifiedIssuer::self_signed(params, KeyPair::generate()?)?))
+        Ok(CompanyCa(CertifiedIssuer::self_signed(params, KeyPair::generate()?)?))
     }
 
     /// A certificate chain and its key.
-    fn certify(&self, host: &str) -> Result<(String, String)> {
+    fn issue_certificate(&self, host: &str) -> Result<(String, String)> {
         let key = KeyPair::generate()?;
         let certificate = CertificateParams::new([host.to_owned()])?.signed_by(&key, &self.0)?;
         Ok((certificate.pem() + &self.0.pem(), key.serialize_pem()))
     }
 
     fn profile(&self, broker: &Broker, name: &str) -> Result<Profile> {
-        let (certificate, key) = self.certify(name)?;
-        Ok(profile(broker)
+        let (certificate, key) = self.issue_certificate(name)?;
+        Ok(admin_profile(broker)
             .server_name("log.example")
             .authority_pem(self.0.pem())
             .identity_pem(certificate, key))
@@ -165,13 +165,13 @@ impl Company {
 async fn an_external_authority_serves_beside_the_clusters_and_is_replaced_without_a_restart() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let (identity, clients) = (dir.path().join("identity.pem"), dir.path().join("clients.pem"));
-    let install = |company: &Company| {
+    let install = |company: &CompanyCa| {
         // Key and chain in one file, as Windows saves it.
-        let (chain, key) = company.certify("log.example")?;
+        let (chain, key) = company.issue_certificate("log.example")?;
         std::fs::write(&identity, format!("\u{feff}{chain}{key}").replace('\n', "\r\n  "))?;
         anyhow::Ok(std::fs::write(&clients, company.0.pem())?)
     };
-    let (old, new) = (Company::new()?, Company::new()?);
+    let (old, new) = (CompanyCa::new()?, CompanyCa::new()?);
     install(&old)?;
     let mut config = Config::new(dir.path().join("data"));
     (config.network.listen, config.admin_listen) = ("127.0.0.1:0".parse()?, None);
@@ -181,10 +181,10 @@ async fn an_external_authority_serves_beside_the_clusters_and_is_replaced_withou
     let broker = Broker::from_config(config).await?;
 
     assert_eq!(login(&old.profile(&broker, "billing.example")?).await?.principal(), "billing.example");
-    assert!(refusal(&old.profile(&broker, "admin")?).await.contains("only the cluster's authority"));
+    assert!(login_error(&old.profile(&broker, "admin")?).await.contains("only the cluster's authority"));
     let user = connect(&broker).await.admin().create_user("inside").await?;
     assert_eq!(user.to_toml().matches("BEGIN PRIVATE KEY").count(), 1, "the broker's key stays with it");
-    assert!(refusal(&old.profile(&broker, "inside")?).await.contains("only the cluster's authority"));
+    assert!(login_error(&old.profile(&broker, "inside")?).await.contains("only the cluster's authority"));
     login(&user.server_name("log.example")).await?;
 
     install(&new)?;
@@ -195,6 +195,6 @@ async fn an_external_authority_serves_beside_the_clusters_and_is_replaced_withou
         }
     })
     .await?;
-    refusal(&old.profile(&broker, "billing.example")?.authority_pem(new.0.pem())).await;
+    login_error(&old.profile(&broker, "billing.example")?.authority_pem(new.0.pem())).await;
     Ok(())
 }

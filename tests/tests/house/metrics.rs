@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, KafkaProbe};
 use quire_client::{Client, NewTopic, Record};
-use quire_tests::embedded::Embedded;
+use quire_tests::embedded::EmbeddedCluster;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -30,7 +30,7 @@ struct Metric {
 #[cfg_attr(not(target_os = "linux"), ignore = "some metrics come from /proc")]
 async fn the_manual_has_each_metric() -> Result<()> {
     let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
-    let mut cluster = Embedded::start(3, |_, builder| builder.admin(any_port).kafka(any_port)).await?;
+    let mut cluster = EmbeddedCluster::start(3, |_, builder| builder.admin(any_port).kafka(any_port)).await?;
     let client = timeout(TIME_MAX, use_cluster(&cluster.brokers[0])).await??;
     cluster.brokers.pop().context("three were started")?.shutdown().await;
     // The leader rejects this producer's stream, because a replica is missing.

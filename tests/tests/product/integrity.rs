@@ -13,7 +13,7 @@ use quire_broker::config::FirstStart;
 use quire_broker::{Broker, Config};
 use quire_client::{Client, NewTopic, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
-use quire_tests::embedded::Embedded;
+use quire_tests::embedded::EmbeddedCluster;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -84,8 +84,9 @@ struct Three {
 
 impl Three {
     async fn start() -> Result<Three> {
-        let Embedded { dirs, brokers } =
-            Embedded::start_by(3, |_, dir, first| Broker::from_config(Node::config(dir, first))).await?;
+        let EmbeddedCluster { dirs, brokers } =
+            EmbeddedCluster::start_by(3, |_, dir, first| Broker::from_config(Node::config(dir, first)))
+                .await?;
         let nodes = brokers.into_iter().zip(dirs).map(Node::of).collect::<Result<Vec<_>>>()?;
         let addresses: Vec<_> =
             nodes.iter().map(|node| Ok(node.broker()?.address().to_string())).collect::<Result<_>>()?;

@@ -23,7 +23,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use quire_broker::{Broker, Builder};
 use quire_client::{Client, ClientConfig, NewTopic, PartitionIndex, Record};
 use quire_storage::disk::{CrashOptions, SimDisk};
-use quire_tests::embedded::Embedded;
+use quire_tests::embedded::EmbeddedCluster;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
@@ -279,7 +279,7 @@ impl Cluster {
         let network = Network::start(seed);
         let disks: Vec<_> = (1..=BROKERS).map(|host| SimDisk::new(seed * 10 + u64::from(host))).collect();
         let place = |at: usize, builder| on_host(builder, &network, at as u8 + 1, &disks[at]);
-        let Embedded { dirs, brokers } = Embedded::start(BROKERS.into(), place).await?;
+        let EmbeddedCluster { dirs, brokers } = EmbeddedCluster::start(BROKERS.into(), place).await?;
         let parts = (1..).zip(brokers).zip(dirs.into_iter().zip(disks));
         let nodes: Vec<_> = parts
             .map(|((host, broker), (dir, disk))| Node { host, dir, disk, broker: Some(broker) })

@@ -43,7 +43,7 @@ impl Listener for LimitedListener {
         loop {
             let (stream, address) = Listener::accept(&mut self.socket).await;
             if let Some(slot) = self.slots.admit(address.ip(), Instant::now()) {
-                let evicted = Some(async move { slot.evicted().await }.boxed());
+                let evicted = Some(async move { slot.wait_for_eviction().await }.boxed());
                 return (Connection { stream, evicted }, address);
             }
         }
@@ -56,7 +56,7 @@ impl Listener for LimitedListener {
 
 impl Connection {
     /// Returns the stream, unless the connection was evicted. An eviction wakes the task.
-    fn stream(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
+    fn stream_unless_evicted(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut TcpStream>> {
         self.evicted.take_if(|evicted| evicted.poll_unpin(context).is_ready());
         match self.evicted {
             Some(_) => Ok(Pin::new(&mut self.stream)),
@@ -71,20 +71,20 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.get_mut().stream(context)?.poll_read(context, buffer)
+        self.get_mut().stream_unless_evicted(context)?.poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for Connection {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.get_mut().stream(context)?.poll_write(context, bytes)
+        self.get_mut().stream_unless_evicted(context)?.poll_write(context, bytes)
     }
 
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().stream(context)?.poll_flush(context)
+        self.get_mut().stream_unless_evicted(context)?.poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.get_mut().stream(context)?.poll_shutdown(context)
+        self.get_mut().stream_unless_evicted(context)?.poll_shutdown(context)
     }
 }

@@ -28,14 +28,14 @@ use crate::shutdown::StopSignal;
 
 /// The running server. It ends when this is dropped.
 pub(crate) struct AdminServer {
-    admin: Admin,
+    admin: AdminState,
     end: StopSignal,
     served: JoinHandle<()>,
 }
 
 /// The state of the routes.
 #[derive(Clone)]
-struct Admin {
+struct AdminState {
     /// Set once the broker is registered.
     context: Arc<OnceLock<Arc<Context>>>,
     progress: StartProgress,
@@ -58,12 +58,12 @@ impl AdminListener {
 
     /// Serves from before the broker opens its logs until after it has closed them.
     pub(crate) fn serve(self, progress: StartProgress) -> AdminServer {
-        let admin = Admin { context: Arc::default(), progress };
+        let admin = AdminState { context: Arc::default(), progress };
         let router = Router::new()
             .route("/metrics", get(metrics))
             .route("/healthz", get(healthz))
             .route("/readyz", get(readyz))
-            .route("/topics", get(topics))
+            .route("/topics", get(list_topics))
             .with_state(admin.clone());
         let (end, mut ending) = StopSignal::new();
         let serving = axum::serve(connections::LimitedListener::new(self.0), router)
@@ -93,29 +93,29 @@ impl AdminServer {
     }
 }
 
-impl Admin {
+impl AdminState {
     fn context(&self) -> Result<&Arc<Context>, Unavailable> {
-        self.context.get().ok_or_else(|| self.starting())
+        self.context.get().ok_or_else(|| self.starting_error())
     }
 
-    fn starting(&self) -> Unavailable {
+    fn starting_error(&self) -> Unavailable {
         Unavailable(format!("starting: {}", self.progress.phase()))
     }
 
-    fn health(&self) -> Result<(), Unavailable> {
+    fn check_health(&self) -> Result<(), Unavailable> {
         match self.context.get().is_some_and(|context| context.metadata.quorum().has_failed) {
             true => Err(Unavailable("the metadata log failed: start the broker again".to_owned())),
             false => Ok(()),
         }
     }
 
-    fn readiness(&self) -> Result<(), Unavailable> {
-        self.health()?;
+    fn check_readiness(&self) -> Result<(), Unavailable> {
+        self.check_health()?;
         let context = self.context()?;
         let why = if context.stopping.is_requested() {
             "stopping"
         } else if self.progress.phase() != StartPhase::Serving {
-            return Err(self.starting());
+            return Err(self.starting_error());
         } else if context.cluster.is_removed() {
             "removed from the cluster"
         } else if context.cluster.has_lost_controller() {
@@ -135,7 +135,7 @@ impl IntoResponse for Unavailable {
     }
 }
 
-async fn metrics(State(admin): State<Admin>) -> Response {
+async fn metrics(State(admin): State<AdminState>) -> Response {
     let mut page = match admin.context.get() {
         Some(context) => scrape::scrape(Arc::clone(context)).await,
         None => Page::appending_to(String::new()),
@@ -143,20 +143,20 @@ async fn metrics(State(admin): State<Admin>) -> Response {
     page.add_scalar(
         "quire_ready",
         "1 if /readyz answers that the broker is ready.",
-        u8::from(admin.readiness().is_ok()),
+        u8::from(admin.check_readiness().is_ok()),
     );
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], page.finish()).into_response()
 }
 
 /// Fails only if a restart would help.
-async fn healthz(State(admin): State<Admin>) -> Result<&'static str, Unavailable> {
-    admin.health().map(|()| "ok\n")
+async fn healthz(State(admin): State<AdminState>) -> Result<&'static str, Unavailable> {
+    admin.check_health().map(|()| "ok\n")
 }
 
 /// Whether clients should be sent to this broker. With `?in_sync`, also whether the next broker of a rolling restart may stop.
-async fn readyz(State(admin): State<Admin>, uri: Uri) -> Result<&'static str, Unavailable> {
-    admin.readiness()?;
-    if !asks_in_sync(uri.query().unwrap_or_default()) {
+async fn readyz(State(admin): State<AdminState>, uri: Uri) -> Result<&'static str, Unavailable> {
+    admin.check_readiness()?;
+    if !has_in_sync_param(uri.query().unwrap_or_default()) {
         return Ok("ready\n");
     }
     admin.context()?.cluster.check_safe_to_stop().await.map_err(Unavailable)?;
@@ -164,7 +164,7 @@ async fn readyz(State(admin): State<Admin>, uri: Uri) -> Result<&'static str, Un
 }
 
 /// Some HTTP clients cannot send a parameter without a value.
-fn asks_in_sync(query: &str) -> bool {
+fn has_in_sync_param(query: &str) -> bool {
     let mut parameters = query.split('&').map(|part| part.split_once('=').unwrap_or((part, "")));
     parameters.any(|(name, value)| name == "in_sync" && !matches!(value, "false" | "0"))
 }
@@ -197,7 +197,7 @@ struct ErrorView {
     message: String,
 }
 
-async fn topics(State(admin): State<Admin>) -> Result<Json<Vec<TopicView>>, Unavailable> {
+async fn list_topics(State(admin): State<AdminState>) -> Result<Json<Vec<TopicView>>, Unavailable> {
     let context = admin.context()?;
     let image = context.metadata.image();
     let mut topics: Vec<_> = image.topics().collect();

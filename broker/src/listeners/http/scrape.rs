@@ -24,16 +24,16 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
     let coordinated = context.coordinators.committed_offsets().await;
     blocking(move || {
         let image = context.metadata.image();
-        observe(&context);
+        update_gauges(&context);
         let mut page = Page::appending_to(context.metrics.render());
-        broker(&mut page, &context);
-        resources(&mut page, &context);
-        traffic(&mut page, &context, &image);
-        replicas(&mut page, &context, &image);
-        groups(&mut page, &coordinated, &image);
+        write_broker_metrics(&mut page, &context);
+        write_resource_metrics(&mut page, &context);
+        write_traffic_metrics(&mut page, &context, &image);
+        write_replica_metrics(&mut page, &context, &image);
+        write_group_metrics(&mut page, &coordinated, &image);
         if context.cluster.is_controller() {
-            members(&mut page, &context, &image);
-            unhealthy_partitions(&mut page, &image);
+            write_member_metrics(&mut page, &context, &image);
+            write_partition_health(&mut page, &image);
         }
         page
     })
@@ -41,7 +41,7 @@ pub(super) async fn scrape(context: Arc<Context>) -> Page {
 }
 
 /// Sets the gauges that are looked up rather than counted.
-fn observe(context: &Context) {
+fn update_gauges(context: &Context) {
     let partitions = context.partitions.open_handles();
     let states = context.partitions.states();
     let count = |is_meant: fn(&PartitionState) -> bool| states.iter().filter(|state| is_meant(state)).count();
@@ -67,7 +67,7 @@ fn observe(context: &Context) {
     metrics.produce_memory_free.set((context.memory.produce.size() - context.memory.produce.used()) as f64);
 }
 
-fn broker(page: &mut Page, context: &Context) {
+fn write_broker_metrics(page: &mut Page, context: &Context) {
     page.family("quire_broker_info", "1, with the broker's identity in the labels.").add(
         &[
             ("broker", &context.identity.broker),
@@ -104,7 +104,7 @@ fn broker(page: &mut Page, context: &Context) {
     }
 }
 
-fn resources(page: &mut Page, context: &Context) {
+fn write_resource_metrics(page: &mut Page, context: &Context) {
     if let Some(disk) = process::disk_space(&context.settings.broker.data_dir) {
         page.add_scalar(
             "quire_disk_size_bytes",
@@ -145,7 +145,7 @@ fn resources(page: &mut Page, context: &Context) {
     }
 }
 
-fn traffic(page: &mut Page, context: &Context, image: &Image) {
+fn write_traffic_metrics(page: &mut Page, context: &Context, image: &Image) {
     let metrics = &context.metrics;
     for (name, help, counters) in [
         (
@@ -190,7 +190,7 @@ fn traffic(page: &mut Page, context: &Context, image: &Image) {
     }
 }
 
-fn replicas(page: &mut Page, context: &Context, image: &Image) {
+fn write_replica_metrics(page: &mut Page, context: &Context, image: &Image) {
     let all = context.partitions.open_handles();
     let mut named: Vec<_> = all
         .iter()
@@ -221,7 +221,7 @@ fn replicas(page: &mut Page, context: &Context, image: &Image) {
     );
 }
 
-fn groups(page: &mut Page, groups: &[GroupPosition], image: &Image) {
+fn write_group_metrics(page: &mut Page, groups: &[GroupPosition], image: &Image) {
     let mut family = page.family("quire_group_members", "Members of a group.");
     for GroupPosition { group, members, .. } in groups {
         family.add(&[("group", group)], members);
@@ -236,7 +236,7 @@ fn groups(page: &mut Page, groups: &[GroupPosition], image: &Image) {
     }
 }
 
-fn members(page: &mut Page, context: &Context, image: &Image) {
+fn write_member_metrics(page: &mut Page, context: &Context, image: &Image) {
     let mut family = page.family("quire_broker_fenced", "1 if the controller has fenced a broker.");
     for broker in image.brokers() {
         family.add(&[("broker", &broker.id)], u8::from(!broker.is_active()));
@@ -253,10 +253,10 @@ fn members(page: &mut Page, context: &Context, image: &Image) {
     }
 }
 
-fn unhealthy_partitions(page: &mut Page, image: &Image) {
-    type IsIn = fn(&Topic, &Partition) -> bool;
+fn write_partition_health(page: &mut Page, image: &Image) {
+    type PartitionPredicate = fn(&Topic, &Partition) -> bool;
     // The worst first, because the last series may be omitted.
-    const STATES: [(&str, IsIn); 4] = [
+    const UNHEALTHY_STATES: [(&str, PartitionPredicate); 4] = [
         ("offline", |_, partition| partition.leader.is_none()),
         ("below_min_in_sync", |topic, it| {
             it.leader.is_some() && it.in_sync.len() < topic.config.min_insync_replicas as usize
@@ -271,12 +271,12 @@ fn unhealthy_partitions(page: &mut Page, image: &Image) {
         "quire_cluster_partitions",
         "Partitions that are offline, below_min_in_sync, under_replicated or reassigning.",
     );
-    for (state, is_in) in STATES {
+    for (state, is_in) in UNHEALTHY_STATES {
         family.add(&[("state", &state)], all().filter(|(topic, partition)| is_in(topic, partition)).count());
     }
     let mut family = page
         .family("quire_partition_state", "1 for each state that a partition is in; healthy ones have none.");
-    for (state, is_in) in STATES {
+    for (state, is_in) in UNHEALTHY_STATES {
         for (topic, partition) in all().filter(|(topic, partition)| is_in(topic, partition)) {
             family.add(&[("topic", &topic.name), ("partition", &partition.index), ("state", &state)], 1);
         }

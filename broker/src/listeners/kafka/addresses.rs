@@ -10,7 +10,7 @@ use quire_protocol::{BrokerId, TopicPartition};
 
 use super::client::Client;
 use super::errors;
-use super::metadata::{node, text};
+use super::metadata::{node_id, str_bytes};
 use crate::config::{FirstStart, HostPort, KafkaListen, Settings, local_connect_address};
 
 /// A broker's address as responses list it.
@@ -31,25 +31,25 @@ pub(super) struct NewLeader {
 
 impl Client {
     /// Whether a broker has this client's listener.
-    pub(super) fn reaches(&self, image: &Image, broker: BrokerId) -> bool {
-        self.registered(image, broker).is_some()
+    pub(super) fn can_reach_broker(&self, image: &Image, broker: BrokerId) -> bool {
+        self.registered_address(image, broker).is_some()
     }
 
     /// Returns a broker's address for this client. A standalone broker that advertises nothing uses the
     /// address that the client connected to.
     pub(super) fn endpoint(&self, image: &Image, broker: BrokerId) -> Option<Endpoint> {
-        let registered = self.registered(image, broker)?;
+        let registered = self.registered_address(image, broker)?;
         let host = match image.brokers().len() == 1 && self.listener.listen.advertise.is_none() {
-            true => text(&self.arrived_at),
-            false => text(&registered.host),
+            true => str_bytes(&self.arrived_at),
+            false => str_bytes(&registered.host),
         };
-        let rack = Some(image.broker(broker)?.rack.as_str()).filter(|rack| !rack.is_empty()).map(text);
-        Some(Endpoint { id: node(broker), host, port: registered.port.into(), rack })
+        let rack = Some(image.broker(broker)?.rack.as_str()).filter(|rack| !rack.is_empty()).map(str_bytes);
+        Some(Endpoint { id: node_id(broker), host, port: registered.port.into(), rack })
     }
 
     /// Returns the partition's leader if the error means that the client's metadata is stale. This saves the
     /// client a Metadata request.
-    pub(super) fn new_leader(&self, id: TopicPartition, error: i16) -> Option<NewLeader> {
+    pub(super) fn new_leader_hint(&self, id: TopicPartition, error: i16) -> Option<NewLeader> {
         if !matches!(error, errors::NOT_LEADER_OR_FOLLOWER | errors::FENCED_LEADER_EPOCH) {
             return None;
         }
@@ -62,7 +62,7 @@ impl Client {
         })
     }
 
-    fn registered<'a>(&'a self, image: &'a Image, broker: BrokerId) -> Option<&'a KafkaAddress> {
+    fn registered_address<'a>(&'a self, image: &'a Image, broker: BrokerId) -> Option<&'a KafkaAddress> {
         let own = &self.listener.advertised;
         if broker == self.caller.context.identity.broker {
             return Some(own);
@@ -73,7 +73,7 @@ impl Client {
 
 /// Returns the address that a broker registers for a listener. A wildcard listener uses the host that native
 /// clients use. Fails if the broker is meant for a cluster and no host is known.
-pub(super) fn advertised(
+pub(super) fn advertised_address(
     listen: &KafkaListen,
     bound: SocketAddr,
     settings: &Settings,
@@ -108,7 +108,7 @@ mod tests {
         let (mut listen, mut settings) =
             (KafkaListen::new("lan", everywhere, "anonymous"), Settings::defaults("data"));
         let shown = |listen: &KafkaListen, settings: &Settings| {
-            advertised(listen, everywhere, settings).map(|at| format!("{}:{}", at.host, at.port))
+            advertised_address(listen, everywhere, settings).map(|at| format!("{}:{}", at.host, at.port))
         };
         assert_eq!(shown(&listen, &settings).as_deref(), Ok("127.0.0.1:9092"));
         settings.cluster.first_start = FirstStart::Found;

@@ -6,8 +6,8 @@ use quire_protocol::limits;
 use tokio::time::timeout;
 
 use super::client::Client;
-use super::frames::{Close, Request};
-use super::outcomes::{Errors, HasErrors};
+use super::frames::{CloseReason, Request};
+use super::outcomes::{ErrorCodes, HasErrors};
 use super::schema::{self, Schema};
 use super::{
     classic_group, configs, delete_records, epochs, fetch, group_admin, groups, isolation, offset_commit,
@@ -104,12 +104,12 @@ pub(super) static APIS: &[Api] = &[
     api(DESCRIBE_CLUSTER, "DescribeCluster", 0, 2, &schemas::DESCRIBE_CLUSTER),
 ];
 
-pub(super) fn find(key: i16) -> Option<&'static Api> {
+pub(super) fn find_api(key: i16) -> Option<&'static Api> {
     APIS.iter().find(|api| api.key == key)
 }
 
 impl Api {
-    pub(super) fn is_served(&self, version: i16) -> bool {
+    pub(super) fn supports_version(&self, version: i16) -> bool {
         (self.since..=self.until).contains(&version)
     }
 
@@ -151,17 +151,18 @@ impl RequestHeader {
     pub(super) fn encode(
         self,
         response: &(impl Encodable + HasErrors),
-    ) -> Result<EncodedResponse<'static>, Close> {
-        self.encode_as(self.version, response)
+    ) -> Result<EncodedResponse<'static>, CloseReason> {
+        self.encode_as_version(self.version, response)
     }
 
     /// Encodes a response in a version other than the request's.
-    pub(super) fn encode_as(
+    pub(super) fn encode_as_version(
         self,
         version: i16,
         response: &(impl Encodable + HasErrors),
-    ) -> Result<EncodedResponse<'static>, Close> {
-        let encoding_failed = |error| Close::rejected(format!("cannot answer {}: {error}", self.api.name));
+    ) -> Result<EncodedResponse<'static>, CloseReason> {
+        let encoding_failed =
+            |error| CloseReason::rejected(format!("cannot answer {}: {error}", self.api.name));
         let mut bytes = self.start_response(response.compute_size(version).map_err(encoding_failed)?);
         response.encode(&mut bytes, version).map_err(encoding_failed)?;
         Ok(EncodedResponse { errors: response.errors(), ..EncodedResponse::of(bytes) })
@@ -171,7 +172,7 @@ impl RequestHeader {
 /// An encoded response: buffers to write in order, and the memory that they hold until then.
 pub(super) struct EncodedResponse<'a> {
     pub(super) pieces: Vec<Bytes>,
-    pub(super) errors: Errors,
+    pub(super) errors: ErrorCodes,
     pub(super) cold_read: Option<ColdRead<'a>>,
     pub(super) control: Option<Reservation>,
 }
@@ -183,7 +184,7 @@ impl EncodedResponse<'_> {
         bytes[..4].copy_from_slice(&length.to_be_bytes());
         EncodedResponse {
             pieces: vec![bytes.freeze()],
-            errors: Errors::default(),
+            errors: ErrorCodes::default(),
             cold_read: None,
             control: None,
         }
@@ -191,22 +192,27 @@ impl EncodedResponse<'_> {
 }
 
 /// Checks the request's body against its schema, and returns it.
-pub(super) fn checked(request: &mut Request) -> Result<BytesMut, Close> {
+pub(super) fn validated_body(request: &mut Request) -> Result<BytesMut, CloseReason> {
     let (name, version) = (request.api.name, request.version);
-    schema::check(request.api.schema, version, std::mem::take(&mut request.body))
-        .map_err(|error| Close::rejected(format!("malformed {name} request, version {version}: {error}")))
+    schema::check(request.api.schema, version, std::mem::take(&mut request.body)).map_err(|error| {
+        CloseReason::rejected(format!("malformed {name} request, version {version}: {error}"))
+    })
 }
 
 /// Checks a request against its schema, then decodes it.
-pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, Close> {
+pub(super) fn decode<Q: Decodable>(request: &mut Request) -> Result<Q, CloseReason> {
     let (name, version) = (request.api.name, request.version);
-    Q::decode(&mut checked(request)?.freeze(), version)
-        .map_err(|error| Close::rejected(format!("malformed {name} request, version {version}: {error}")))
+    Q::decode(&mut validated_body(request)?.freeze(), version).map_err(|error| {
+        CloseReason::rejected(format!("malformed {name} request, version {version}: {error}"))
+    })
 }
 
 /// Handles every request except Produce, which `produce/` handles.
-pub(super) async fn respond(client: &Client, mut request: Request) -> Result<EncodedResponse<'_>, Close> {
-    let response = serve(client, &mut request).await?;
+pub(super) async fn respond(
+    client: &Client,
+    mut request: Request,
+) -> Result<EncodedResponse<'_>, CloseReason> {
+    let response = dispatch_request(client, &mut request).await?;
     // Release the request's memory before acquiring the response's.
     let is_fetch = request.api.key == FETCH;
     drop(request);
@@ -217,7 +223,7 @@ pub(super) async fn respond(client: &Client, mut request: Request) -> Result<Enc
     }
     // The response is already in memory, so it counts against a second budget while it waits for slow readers
     // to release theirs.
-    let is_full = || Close::rejected("too many long answers wait for their clients");
+    let is_full = || CloseReason::rejected("too many long answers wait for their clients");
     let _waiting = client.waiting_responses.try_reserve(len).ok_or_else(is_full)?;
     let memory = timeout(limits::KAFKA_RESPONSE_WAIT_MAX, client.responses.reserve(len))
         .await
@@ -225,21 +231,26 @@ pub(super) async fn respond(client: &Client, mut request: Request) -> Result<Enc
     Ok(EncodedResponse { control: Some(memory), ..response })
 }
 
-async fn serve<'a>(client: &'a Client, request: &mut Request) -> Result<EncodedResponse<'a>, Close> {
+async fn dispatch_request<'a>(
+    client: &'a Client,
+    request: &mut Request,
+) -> Result<EncodedResponse<'a>, CloseReason> {
     let head = RequestHeader::of(request);
     match head.api.key {
         API_VERSIONS => versions::respond(request),
-        _ if !head.api.is_served(head.version) => {
-            Err(Close::rejected(format!("{} version {} is not served", head.api.name, head.version)))
+        _ if !head.api.supports_version(head.version) => {
+            Err(CloseReason::rejected(format!("{} version {} is not served", head.api.name, head.version)))
         }
-        SASL_HANDSHAKE | SASL_AUTHENTICATE => sasl::illegal_state(request),
+        SASL_HANDSHAKE | SASL_AUTHENTICATE => sasl::illegal_state_response(request),
         METADATA => head.encode(&isolation::metadata(client, decode(request)?, head.version).await),
         DESCRIBE_CLUSTER => head.encode(&isolation::describe_cluster(client, &decode(request)?)),
         CREATE_TOPICS => head.encode(&topics::create(client, decode(request)?).await),
         DELETE_TOPICS => head.encode(&topics::delete(client, decode(request)?, head.version).await),
         DELETE_RECORDS => head.encode(&delete_records::delete(client, decode(request)?).await),
         LIST_OFFSETS => head.encode(&offsets::list(client, decode(request)?, head.version).await),
-        FIND_COORDINATOR => head.encode(&groups::find(client, decode(request)?, head.version).await),
+        FIND_COORDINATOR => {
+            head.encode(&groups::find_coordinators(client, decode(request)?, head.version).await)
+        }
         JOIN_GROUP => {
             // A join may wait minutes for other members, which need this memory to join. The coordinator
             // limits the memory of members.
@@ -250,32 +261,34 @@ async fn serve<'a>(client: &'a Client, request: &mut Request) -> Result<EncodedR
         SYNC_GROUP => {
             // A sync waits for the group's leader, which needs this memory to send the assignment.
             request.memory = None;
-            head.encode(&classic_group::sync(client, decode(request)?, head.version).await)
+            head.encode(&classic_group::sync_group(client, decode(request)?, head.version).await)
         }
         HEARTBEAT => head.encode(&classic_group::heartbeat(client, decode(request)?).await),
         LEAVE_GROUP => head.encode(&classic_group::leave(client, decode(request)?, head.version).await),
         OFFSET_COMMIT if head.version == 1 => {
-            let request = offset_commit::decode_v1(checked(request)?.freeze());
+            let request = offset_commit::decode_v1(validated_body(request)?.freeze());
             let request =
-                request.ok_or_else(|| Close::rejected("malformed OffsetCommit request, version 1"))?;
+                request.ok_or_else(|| CloseReason::rejected("malformed OffsetCommit request, version 1"))?;
             // The response is the same in version 2.
-            head.encode_as(2, &offset_commit::commit(client, request).await)
+            head.encode_as_version(2, &offset_commit::commit(client, request).await)
         }
         OFFSET_COMMIT => head.encode(&offset_commit::commit(client, decode(request)?).await),
         OFFSET_FETCH => head.encode(&offset_commit::fetch(client, decode(request)?, head.version).await),
-        INIT_PRODUCER_ID => head.encode(&producers::init(client, &decode(request)?).await),
+        INIT_PRODUCER_ID => head.encode(&producers::init_producer_id(client, &decode(request)?).await),
         DESCRIBE_GROUPS => head.encode(&group_admin::describe(client, decode(request)?, head.version).await),
         LIST_GROUPS => head.encode(&group_admin::list(client, &decode(request)?).await),
-        OFFSET_FOR_LEADER_EPOCH => head.encode(&epochs::ends(client, decode(request)?)),
+        OFFSET_FOR_LEADER_EPOCH => head.encode(&epochs::epoch_end_offsets(client, decode(request)?)),
         DESCRIBE_CONFIGS => head.encode(&configs::describe(client, decode(request)?)),
-        ALTER_CONFIGS => head.encode(&configs::replace(client, decode(request)?).await),
-        DESCRIBE_LOG_DIRS => head.encode(&replicas::log_dirs(client, decode(request)?).await),
-        CREATE_PARTITIONS => head.encode(&topics::grow(client, decode(request)?).await),
+        ALTER_CONFIGS => head.encode(&configs::alter_configs(client, decode(request)?).await),
+        DESCRIBE_LOG_DIRS => head.encode(&replicas::describe_log_dirs(client, decode(request)?).await),
+        CREATE_PARTITIONS => head.encode(&topics::create_partitions(client, decode(request)?).await),
         DELETE_GROUPS => head.encode(&group_admin::delete(client, decode(request)?).await),
-        INCREMENTAL_ALTER_CONFIGS => head.encode(&configs::change(client, decode(request)?).await),
-        LIST_PARTITION_REASSIGNMENTS => head.encode(&replicas::reassignments(client, decode(request)?)),
+        INCREMENTAL_ALTER_CONFIGS => {
+            head.encode(&configs::alter_incrementally(client, decode(request)?).await)
+        }
+        LIST_PARTITION_REASSIGNMENTS => head.encode(&replicas::list_reassignments(client, decode(request)?)),
         OFFSET_DELETE => head.encode(&group_admin::delete_offsets(client, decode(request)?).await),
         FETCH => Ok(fetch::respond(client, head, decode(request)?).await),
-        _ => Err(Close::rejected(format!("{} is not served", head.api.name))),
+        _ => Err(CloseReason::rejected(format!("{} is not served", head.api.name))),
     }
 }

@@ -22,16 +22,16 @@ use quire_protocol::limits;
 
 use super::client::Client;
 use super::errors;
-use super::metadata::text;
+use super::metadata::str_bytes;
 use crate::handlers::groups::AuthorizedGroup;
 
 /// The first JoinGroup versions with these features.
-const HAS_REBALANCE_TIMEOUT: i16 = 1;
-const REQUIRES_MEMBER_ID: i16 = 4;
-const NAMES_PROTOCOL_TYPE: i16 = 7;
-const SKIPS_ASSIGNMENT: i16 = 9;
+const REBALANCE_TIMEOUT_VERSION: i16 = 1;
+const MEMBER_ID_REQUIRED_VERSION: i16 = 4;
+const PROTOCOL_TYPE_VERSION: i16 = 7;
+const SKIP_ASSIGNMENT_VERSION: i16 = 9;
 /// From this version on, one request can remove several members.
-const LEAVES_MANY: i16 = 3;
+const BATCH_LEAVE_VERSION: i16 = 3;
 const INCONSISTENT_GROUP_PROTOCOL: i16 = 23;
 const INVALID_SESSION_TIMEOUT: i16 = 26;
 
@@ -42,30 +42,30 @@ pub(super) async fn join(
     mut message: JoinGroupRequest,
     version: i16,
 ) -> JoinGroupResponse {
-    let member = text(&message.member_id);
-    let session = millis(message.session_timeout_ms);
+    let member = str_bytes(&message.member_id);
+    let session = duration_from_ms(message.session_timeout_ms);
     let protocols = std::mem::take(&mut message.protocols).into_iter();
     let request = JoinGroup {
-        group: shared(&message.group_id),
-        member: shared(&message.member_id),
-        instance: message.group_instance_id.as_ref().map(shared),
+        group: to_arc_str(&message.group_id),
+        member: to_arc_str(&message.member_id),
+        instance: message.group_instance_id.as_ref().map(to_arc_str),
         principal: client.caller.principal.as_str().into(),
         client: client_id.into(),
         host: client.address.ip().to_string().into(),
         session,
-        rebalance: match version >= HAS_REBALANCE_TIMEOUT {
-            true => millis(message.rebalance_timeout_ms),
+        rebalance: match version >= REBALANCE_TIMEOUT_VERSION {
+            true => duration_from_ms(message.rebalance_timeout_ms),
             false => session,
         },
-        protocol_type: shared(&message.protocol_type),
+        protocol_type: to_arc_str(&message.protocol_type),
         protocols: protocols
-            .map(|protocol| MemberProtocol { name: shared(&protocol.name), metadata: protocol.metadata })
+            .map(|protocol| MemberProtocol { name: to_arc_str(&protocol.name), metadata: protocol.metadata })
             .collect(),
-        needs_id: version >= REQUIRES_MEMBER_ID,
-        can_skip_assignment: version >= SKIPS_ASSIGNMENT,
+        needs_id: version >= MEMBER_ID_REQUIRED_VERSION,
+        can_skip_assignment: version >= SKIP_ASSIGNMENT_VERSION,
     };
     // The protocol name is nullable only in versions that also have the protocol type.
-    let no_protocol = (version < NAMES_PROTOCOL_TYPE).then(StrBytes::default);
+    let no_protocol = (version < PROTOCOL_TYPE_VERSION).then(StrBytes::default);
     let failed = |error_code, member| {
         JoinGroupResponse::default()
             .with_error_code(error_code)
@@ -82,11 +82,11 @@ pub(super) async fn join(
     }
     // Any field would keep the whole request buffer alive while the join waits.
     drop(message);
-    match send_classic(client, &Arc::clone(&request.group), ClassicRequest::Join(request)).await {
+    match send_classic_request(client, &Arc::clone(&request.group), ClassicRequest::Join(request)).await {
         Ok(ClassicResponse::Joined(joined)) => joined_response(joined, version),
         Ok(_) => failed(errors::UNKNOWN_SERVER_ERROR, member),
         Err(GroupError::Rejected(CoordinatorError::MemberIdRequired { member })) => {
-            failed(errors::MEMBER_ID_REQUIRED, text(&member))
+            failed(errors::MEMBER_ID_REQUIRED, str_bytes(&member))
         }
         // The instance id belongs to another principal, so rejoining would not help.
         Err(GroupError::Rejected(CoordinatorError::WrongPrincipal { .. })) if member.is_empty() => {
@@ -99,38 +99,47 @@ pub(super) async fn join(
 fn joined_response(joined: Joined, version: i16) -> JoinGroupResponse {
     let members = joined.members.iter().map(|member| {
         JoinGroupResponseMember::default()
-            .with_member_id(text(&member.member))
-            .with_group_instance_id(member.instance.as_deref().map(text).filter(|_| version >= 5))
+            .with_member_id(str_bytes(&member.member))
+            .with_group_instance_id(member.instance.as_deref().map(str_bytes).filter(|_| version >= 5))
             .with_metadata(member.metadata.clone())
     });
     JoinGroupResponse::default()
         .with_generation_id(joined.generation.0)
-        .with_protocol_type((version >= NAMES_PROTOCOL_TYPE).then(|| text(&joined.protocol_type)))
-        .with_protocol_name(Some(text(&joined.protocol)))
-        .with_leader(text(&joined.leader))
+        .with_protocol_type((version >= PROTOCOL_TYPE_VERSION).then(|| str_bytes(&joined.protocol_type)))
+        .with_protocol_name(Some(str_bytes(&joined.protocol)))
+        .with_leader(str_bytes(&joined.leader))
         .with_skip_assignment(joined.skip_assignment)
-        .with_member_id(text(&joined.member))
+        .with_member_id(str_bytes(&joined.member))
         .with_members(members.collect())
 }
 
 /// Waits for the group leader's assignment.
-pub(super) async fn sync(client: &Client, message: SyncGroupRequest, version: i16) -> SyncGroupResponse {
+pub(super) async fn sync_group(
+    client: &Client,
+    message: SyncGroupRequest,
+    version: i16,
+) -> SyncGroupResponse {
     let assignments = message.assignments.iter();
     let request = SyncGroup {
-        group: shared(&message.group_id),
-        sender: sender(client, &message.member_id, message.generation_id, message.group_instance_id.as_ref()),
-        protocol_type: message.protocol_type.as_ref().map(shared),
-        protocol: message.protocol_name.as_ref().map(shared),
-        assignments: assignments.map(|one| (shared(&one.member_id), one.assignment.clone())).collect(),
+        group: to_arc_str(&message.group_id),
+        sender: member_identity(
+            client,
+            &message.member_id,
+            message.generation_id,
+            message.group_instance_id.as_ref(),
+        ),
+        protocol_type: message.protocol_type.as_ref().map(to_arc_str),
+        protocol: message.protocol_name.as_ref().map(to_arc_str),
+        assignments: assignments.map(|one| (to_arc_str(&one.member_id), one.assignment.clone())).collect(),
     };
     let failed = |error_code| SyncGroupResponse::default().with_error_code(error_code);
     drop(message);
-    match send_classic(client, &Arc::clone(&request.group), ClassicRequest::Sync(request)).await {
+    match send_classic_request(client, &Arc::clone(&request.group), ClassicRequest::Sync(request)).await {
         Ok(ClassicResponse::Synced(Synced { protocol_type, protocol, assignment })) => {
             let names_protocol = version >= 5;
             SyncGroupResponse::default()
-                .with_protocol_type(names_protocol.then(|| text(&protocol_type)))
-                .with_protocol_name(names_protocol.then(|| text(&protocol)))
+                .with_protocol_type(names_protocol.then(|| str_bytes(&protocol_type)))
+                .with_protocol_name(names_protocol.then(|| str_bytes(&protocol)))
                 .with_assignment(assignment)
         }
         Ok(_) => failed(errors::UNKNOWN_SERVER_ERROR),
@@ -139,10 +148,15 @@ pub(super) async fn sync(client: &Client, message: SyncGroupRequest, version: i1
 }
 
 pub(super) async fn heartbeat(client: &Client, request: HeartbeatRequest) -> HeartbeatResponse {
-    let sender =
-        sender(client, &request.member_id, request.generation_id, request.group_instance_id.as_ref());
-    let heartbeat = ClassicHeartbeat { group: shared(&request.group_id), sender };
-    let response = send_classic(client, &request.group_id, ClassicRequest::Heartbeat(heartbeat)).await;
+    let sender = member_identity(
+        client,
+        &request.member_id,
+        request.generation_id,
+        request.group_instance_id.as_ref(),
+    );
+    let heartbeat = ClassicHeartbeat { group: to_arc_str(&request.group_id), sender };
+    let response =
+        send_classic_request(client, &request.group_id, ClassicRequest::Heartbeat(heartbeat)).await;
     HeartbeatResponse::default()
         .with_error_code(response.map_or_else(GroupError::error_code_for_member, |_| errors::NONE))
 }
@@ -150,26 +164,27 @@ pub(super) async fn heartbeat(client: &Client, request: HeartbeatRequest) -> Hea
 /// Returns one result for each member.
 pub(super) async fn leave(client: &Client, message: LeaveGroupRequest, version: i16) -> LeaveGroupResponse {
     let leaver = |member: &StrBytes, instance: Option<&StrBytes>| LeavingMember {
-        member: shared(member),
-        instance: instance.map(shared),
+        member: to_arc_str(member),
+        instance: instance.map(to_arc_str),
     };
-    let members: Vec<LeavingMember> = match version >= LEAVES_MANY {
+    let members: Vec<LeavingMember> = match version >= BATCH_LEAVE_VERSION {
         true => {
             let members = message.members.iter();
             members.map(|member| leaver(&member.member_id, member.group_instance_id.as_ref())).collect()
         }
         false => vec![leaver(&message.member_id, None)],
     };
-    let request = LeaveGroup { group: shared(&message.group_id), members };
+    let request = LeaveGroup { group: to_arc_str(&message.group_id), members };
     let failed = |error_code| LeaveGroupResponse::default().with_error_code(error_code);
-    let outcomes = match send_classic(client, &message.group_id, ClassicRequest::Leave(request)).await {
+    let outcomes = match send_classic_request(client, &message.group_id, ClassicRequest::Leave(request)).await
+    {
         Ok(ClassicResponse::Left(outcomes)) => outcomes,
         Ok(_) => return failed(errors::UNKNOWN_SERVER_ERROR),
         Err(rejected) => return failed(rejected.error_code()),
     };
     let mut numbers =
-        outcomes.iter().map(|outcome| outcome.as_ref().err().map_or(errors::NONE, errors::of_group));
-    if version < LEAVES_MANY {
+        outcomes.iter().map(|outcome| outcome.as_ref().err().map_or(errors::NONE, errors::group_error_code));
+    if version < BATCH_LEAVE_VERSION {
         return failed(numbers.next().unwrap_or(errors::NONE));
     }
     let members = message.members.into_iter().zip(numbers).map(|(member, error_code)| {
@@ -201,12 +216,12 @@ impl GroupError {
     pub(super) fn error_code(self) -> i16 {
         match self {
             GroupError::NotAuthorized => errors::GROUP_AUTHORIZATION_FAILED,
-            GroupError::Rejected(rejection) => errors::of_group(&rejection),
+            GroupError::Rejected(rejection) => errors::group_error_code(&rejection),
         }
     }
 }
 
-async fn send_classic(
+async fn send_classic_request(
     client: &Client,
     group: &str,
     request: ClassicRequest,
@@ -235,25 +250,25 @@ pub(super) async fn send_to_group(
     authorized.send_raw(request).await.map_err(GroupError::Rejected)
 }
 
-pub(super) fn sender(
+pub(super) fn member_identity(
     client: &Client,
     member: &StrBytes,
     generation: i32,
     instance: Option<&StrBytes>,
 ) -> MemberRef {
     MemberRef {
-        member: shared(member),
+        member: to_arc_str(member),
         epoch: Generation(generation),
         principal: client.caller.principal.as_str().into(),
-        instance: instance.map(shared),
+        instance: instance.map(to_arc_str),
     }
 }
 
-fn shared(text: &StrBytes) -> Arc<str> {
+fn to_arc_str(text: &StrBytes) -> Arc<str> {
     text.as_str().into()
 }
 
-fn millis(ms: i32) -> Duration {
+fn duration_from_ms(ms: i32) -> Duration {
     Duration::from_millis(ms.max(0) as u64)
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::{Mutex, Notify};
 use tokio_rustls::TlsAcceptor;
 
 use super::fetch::state::FetchState;
-use super::produce::first_batches::FirstBatches;
+use super::produce::first_batches::RejectedFirstBatches;
 use crate::budget::{Account, Budget};
 use crate::config::KafkaListen;
 use crate::handlers::caller::Caller;
@@ -20,7 +20,7 @@ use crate::log_throttle::LogThrottle;
 use crate::metrics::KafkaApiMetrics;
 
 /// State shared by the connections of one listener.
-pub(super) struct Listener {
+pub(super) struct ListenerState {
     pub(super) listen: KafkaListen,
     pub(super) advertised: KafkaAddress,
     pub(super) tls: Option<TlsAcceptor>,
@@ -40,7 +40,7 @@ pub(super) struct Listener {
     pub(super) disk: Arc<dyn Disk>,
 }
 
-impl Listener {
+impl ListenerState {
     pub(super) fn log_rejection(&self, address: SocketAddr, why: &str) {
         let listener = &self.listen.name;
         match self.rejections.try_log() {
@@ -55,7 +55,7 @@ impl Listener {
 /// One client connection. Its requests start one after another, so the locks here are never contended.
 pub(super) struct Client {
     pub(super) caller: Caller,
-    pub(super) listener: Arc<Listener>,
+    pub(super) listener: Arc<ListenerState>,
     /// The connection's accounts in the listener's budgets of the same names.
     pub(super) requests: Account,
     pub(super) responses: Account,
@@ -68,13 +68,13 @@ pub(super) struct Client {
     /// Notified when the client must switch to another broker.
     pub(super) close_soon: Notify,
     pub(super) fetch_state: Mutex<FetchState>,
-    pub(super) first_batches: Mutex<FirstBatches>,
+    pub(super) first_batches: Mutex<RejectedFirstBatches>,
 }
 
 impl Client {
     pub(super) fn new(
         context: Arc<Context>,
-        listener: Arc<Listener>,
+        listener: Arc<ListenerState>,
         principal: String,
         address: SocketAddr,
         arrived_at: String,

@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::api::{self, Api, EncodedResponse};
 use super::client::Client;
-use super::frames::{Close, Request, RequestMemory, RequestReader};
+use super::frames::{CloseReason, Request, RequestMemory, RequestReader};
 use super::produce;
 use crate::budget::{Account, StallDetector};
 use crate::handlers::producer_ids::is_producer;
@@ -28,16 +28,16 @@ use crate::listeners::slots::{BusyGuard, Slot};
 use crate::metrics::{KafkaApiMetrics, Metrics};
 
 /// The maximum number of buffers in one vectored write, within the kernel's limit.
-const PIECES_MAX: usize = 256;
+const WRITE_BUFFERS_MAX: usize = 256;
 /// A connection starts no request with this many bytes in flight: more would cost memory and sync no faster.
-const OVERLAP_BYTES_MAX: usize = 16 * 1024 * 1024;
+const IN_FLIGHT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Yields `None` if the request has no response (`acks=0`).
 type PendingResponse<'a> =
-    Pin<Box<dyn Future<Output = Result<Option<EncodedResponse<'a>>, Close>> + Send + 'a>>;
+    Pin<Box<dyn Future<Output = Result<Option<EncodedResponse<'a>>, CloseReason>> + Send + 'a>>;
 
 /// A request whose response is pending.
-struct InFlight<'a> {
+struct InFlightRequest<'a> {
     is_produce: bool,
     len: usize,
     response: PendingResponse<'a>,
@@ -54,7 +54,7 @@ pub(super) async fn serve(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     client: &Client,
     slot: &Slot,
-) -> Result<(), Close> {
+) -> Result<(), CloseReason> {
     let share = client.caller.context.memory.produce.connection_max();
     let memory = RequestMemory {
         records: &client.caller.produce,
@@ -62,51 +62,63 @@ pub(super) async fn serve(
         control: &client.requests,
         may_produce: &|| is_producer(&client.caller),
     };
-    exchange(stream, client, slot, RequestReader::new(memory)).await
+    serve_requests(stream, client, slot, RequestReader::new(memory)).await
 }
 
-async fn exchange(
+async fn serve_requests(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     client: &Client,
     slot: &Slot,
     mut requests: RequestReader<'_>,
-) -> Result<(), Close> {
+) -> Result<(), CloseReason> {
     let mut queue = VecDeque::new();
     let mut waiting: Option<Request> = None;
     let mut stopping = client.caller.context.stopping.clone();
     let mut last = Instant::now();
     let accounts = [&client.caller.produce, &client.caller.cold_read, &client.requests, &client.responses];
     loop {
-        if let Some(request) = waiting.take_if(|request| Admission::behind(&queue).fits(request.api)) {
+        if let Some(request) =
+            waiting.take_if(|request| PipelineAdmission::behind(&queue).admits_api(request.api))
+        {
             client.fetch_interrupt.set(false);
             let is_produce = request.api.key == api::PRODUCE;
             let (metrics, at) = (&client.listener.metrics[&request.api.key], Instant::now());
             let (len, api, totals) = (request.body.len(), request.api.name, &client.caller.context.metrics);
             metrics.received_bytes.increment(len as u64);
-            let work = (![api::API_VERSIONS, api::METADATA].contains(&request.api.key)).then(|| slot.work());
+            let work =
+                (![api::API_VERSIONS, api::METADATA].contains(&request.api.key)).then(|| slot.mark_busy());
             let response: PendingResponse<'_> = match is_produce {
                 true => Box::pin(
-                    produce::start(client, request)
+                    produce::start_produce(client, request)
                         .await
                         .inspect_err(|_| totals.count_kafka_response(api, None))?,
                 ),
                 false => Box::pin(async move { api::respond(client, request).await.map(Some) }),
             };
-            queue.push_back(InFlight { is_produce, len, response, api, totals, metrics, at, _work: work });
+            queue.push_back(InFlightRequest {
+                is_produce,
+                len,
+                response,
+                api,
+                totals,
+                metrics,
+                at,
+                _work: work,
+            });
         }
         let is_idle = queue.is_empty() && waiting.is_none();
         if is_idle && stopping.is_requested() {
             return Ok(());
         }
-        let admission = Admission::behind(&queue);
+        let admission = PipelineAdmission::behind(&queue);
         let can_start = |api: &Api| {
             // A long-polling fetch would delay this request.
-            client.fetch_interrupt.set(admission != Admission::Any && api.key != api::FETCH);
-            admission.fits(api)
+            client.fetch_interrupt.set(admission != PipelineAdmission::Any && api.key != api::FETCH);
+            admission.admits_api(api)
         };
         tokio::select! {
-            response = first(&mut queue) => {
-                write_ready(stream, response?, &mut queue, &accounts).await?;
+            response = next_response(&mut queue) => {
+                write_ready_responses(stream, response?, &mut queue, &accounts).await?;
                 last = Instant::now();
             }
             request = requests.next(stream, can_start), if waiting.is_none() && !stopping.is_requested() => {
@@ -122,28 +134,30 @@ async fn exchange(
 
 /// Which requests can start behind those in flight.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Admission {
+enum PipelineAdmission {
     Any,
     Produce,
     None,
 }
 
-impl Admission {
-    fn behind(queue: &VecDeque<InFlight<'_>>) -> Admission {
-        let Some(first) = queue.front() else { return Admission::Any };
+impl PipelineAdmission {
+    fn behind(queue: &VecDeque<InFlightRequest<'_>>) -> PipelineAdmission {
+        let Some(first) = queue.front() else { return PipelineAdmission::Any };
         let overlaps = first.is_produce
             && queue.len() < limits::PRODUCE_WINDOW_BATCHES as usize
-            && queue.iter().map(|one| one.len).sum::<usize>() < OVERLAP_BYTES_MAX;
-        if overlaps { Admission::Produce } else { Admission::None }
+            && queue.iter().map(|one| one.len).sum::<usize>() < IN_FLIGHT_BYTES_MAX;
+        if overlaps { PipelineAdmission::Produce } else { PipelineAdmission::None }
     }
 
-    fn fits(self, api: &Api) -> bool {
-        self == Admission::Any || (self == Admission::Produce && api.key == api::PRODUCE)
+    fn admits_api(self, api: &Api) -> bool {
+        self == PipelineAdmission::Any || (self == PipelineAdmission::Produce && api.key == api::PRODUCE)
     }
 }
 
 /// Waits for the oldest request's response and removes the request. Cancel-safe.
-async fn first<'a>(queue: &mut VecDeque<InFlight<'a>>) -> Result<Option<EncodedResponse<'a>>, Close> {
+async fn next_response<'a>(
+    queue: &mut VecDeque<InFlightRequest<'a>>,
+) -> Result<Option<EncodedResponse<'a>>, CloseReason> {
     let Some(oldest) = queue.front_mut() else { return pending().await };
     let response = (&mut oldest.response).await;
     oldest.metrics.seconds.record(oldest.at.elapsed());
@@ -157,31 +171,31 @@ async fn first<'a>(queue: &mut VecDeque<InFlight<'a>>) -> Result<Option<EncodedR
 }
 
 /// Writes a response with those that are ready behind it: one sync commits the records of many requests.
-async fn write_ready<'a>(
+async fn write_ready_responses<'a>(
     to: &mut (impl AsyncWrite + Unpin),
     response: Option<EncodedResponse<'a>>,
-    queue: &mut VecDeque<InFlight<'a>>,
+    queue: &mut VecDeque<InFlightRequest<'a>>,
     accounts: &[&Account],
-) -> Result<(), Close> {
+) -> Result<(), CloseReason> {
     let Some(mut response) = response else { return Ok(()) };
     let mut outcome = Ok(());
     while outcome.is_ok()
-        && let Some(next) = first(queue).now_or_never()
+        && let Some(next) = next_response(queue).now_or_never()
     {
         outcome = next.map(|next| response.pieces.extend(next.into_iter().flat_map(|next| next.pieces)));
     }
-    write(to, response, accounts).await.and(outcome)
+    write_response(to, response, accounts).await.and(outcome)
 }
 
 /// `accounts` are all that hold memory for the connection; none is released while the client does not read.
-pub(super) async fn write(
+pub(super) async fn write_response(
     to: &mut (impl AsyncWrite + Unpin),
     response: EncodedResponse<'_>,
     accounts: &[&Account],
-) -> Result<(), Close> {
+) -> Result<(), CloseReason> {
     let EncodedResponse { pieces, cold_read: _cold_read, control: _control, errors: _ } = response;
     let written = timeout(limits::CONSUME_STALL_MAX, write_all(to, pieces, accounts)).await;
-    written.unwrap_or_else(|_| Err(Close::rejected("the client did not take an answer in time")))
+    written.unwrap_or_else(|_| Err(CloseReason::rejected("the client did not take an answer in time")))
 }
 
 /// Writes the buffers with vectored writes, without copying.
@@ -189,7 +203,7 @@ async fn write_all(
     to: &mut (impl AsyncWrite + Unpin),
     pieces: Vec<Bytes>,
     accounts: &[&Account],
-) -> Result<(), Close> {
+) -> Result<(), CloseReason> {
     let mut pace = StallDetector::new(pieces.iter().map(Bytes::len).sum());
     let mut pieces = VecDeque::from(pieces);
     while let Some(piece) = pieces.front() {
@@ -201,12 +215,12 @@ async fn write_all(
             pace.run_io(accounts, to.write(piece)).await??
         } else {
             let slices: Vec<IoSlice<'_>> =
-                pieces.iter().take(PIECES_MAX).map(|piece| IoSlice::new(piece)).collect();
+                pieces.iter().take(WRITE_BUFFERS_MAX).map(|piece| IoSlice::new(piece)).collect();
             pace.run_io(accounts, to.write_vectored(&slices)).await??
         };
         pace.record_progress(written);
         if written == 0 {
-            return Err(Close::Gone);
+            return Err(CloseReason::Gone);
         }
         while let Some(piece) = pieces.front_mut() {
             let taken = written.min(piece.len());

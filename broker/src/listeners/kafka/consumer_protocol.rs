@@ -8,17 +8,17 @@ use quire_engine::group::description::MemberDescription;
 
 const VERSION: i16 = 0;
 /// The length of the user data. Some clients cannot read null there.
-const NO_USER_DATA: i32 = 0;
+const EMPTY_USER_DATA_LEN: i32 = 0;
 
-pub(super) fn subscription(member: &MemberDescription) -> Bytes {
+pub(super) fn encode_subscription(member: &MemberDescription) -> Bytes {
     let mut bytes = VERSION.to_be_bytes().to_vec();
     bytes.put_i32(member.record.topics.len() as i32);
     member.record.topics.iter().for_each(|topic| put_text(&mut bytes, topic));
-    bytes.put_i32(NO_USER_DATA);
+    bytes.put_i32(EMPTY_USER_DATA_LEN);
     bytes.into()
 }
 
-pub(super) fn assignment(image: &Image, member: &MemberDescription) -> Bytes {
+pub(super) fn encode_assignment(image: &Image, member: &MemberDescription) -> Bytes {
     let mut topics = BTreeMap::<&str, Vec<u32>>::new();
     for id in &member.assigned {
         if let Some(topic) = image.topic(id.topic) {
@@ -32,7 +32,7 @@ pub(super) fn assignment(image: &Image, member: &MemberDescription) -> Bytes {
         bytes.put_i32(partitions.len() as i32);
         partitions.into_iter().for_each(|index| bytes.put_u32(index));
     }
-    bytes.put_i32(NO_USER_DATA);
+    bytes.put_i32(EMPTY_USER_DATA_LEN);
     bytes.into()
 }
 

@@ -27,7 +27,7 @@ pub(super) async fn delete(client: &Client, request: DeleteRecordsRequest) -> De
         wanted.entry(topic.name).or_default().extend(offsets);
     }
     let topics = concurrently(Vec::from_iter(wanted), |(name, offsets)| async move {
-        let starts = delete_in(client, &name, &offsets).await;
+        let starts = delete_in_topic(client, &name, &offsets).await;
         let starts = starts.unwrap_or_else(|error_code| vec![Err(error_code); offsets.len()]);
         let partitions = offsets.keys().zip(starts).map(|(index, start)| {
             DeleteRecordsPartitionResult::default()
@@ -41,7 +41,7 @@ pub(super) async fn delete(client: &Client, request: DeleteRecordsRequest) -> De
 }
 
 /// Returns the new log start of each partition, or Kafka's error code.
-async fn delete_in(
+async fn delete_in_topic(
     client: &Client,
     name: &str,
     offsets: &BTreeMap<i32, i64>,
@@ -52,7 +52,7 @@ async fn delete_in(
         return Err(errors::INVALID_TOPIC);
     }
     for index in offsets.keys() {
-        client.check_leader_known(partitions::partition(topic, *index)).map_err(error_code)?;
+        client.check_leader_known(partitions::topic_partition(topic, *index)).map_err(error_code)?;
     }
     let before = offsets.iter().map(|(index, offset)| {
         let before = match *offset {
@@ -60,7 +60,7 @@ async fn delete_in(
             // Any other negative offset wraps to a value beyond the end, and so is out of range.
             offset => TrimPoint::Offset(Offset(offset as u64)),
         };
-        (partitions::partition(topic, *index).partition, before)
+        (partitions::topic_partition(topic, *index).partition, before)
     });
     let request = TrimRequest { topic, before: before.collect(), validate_only: false };
     let starts = trim::trim(&client.caller, request).await.map_err(error_code)?;

@@ -9,9 +9,12 @@ use quire_protocol::LeaderEpoch;
 use super::client::Client;
 use super::partitions;
 
-pub(super) fn ends(client: &Client, request: OffsetForLeaderEpochRequest) -> OffsetForLeaderEpochResponse {
+pub(super) fn epoch_end_offsets(
+    client: &Client,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
     let topics = request.topics.into_iter().map(|topic| {
-        let found = partitions::consumable(client, &topic.topic);
+        let found = partitions::authorize_consume(client, &topic.topic);
         let ends = topic.partitions.iter().map(|request| {
             let response = EpochEndOffset::default().with_partition(request.partition);
             let led = found.and_then(|topic| {

@@ -16,7 +16,7 @@ use super::schema;
 use crate::budget::{Account, Reservation, Stalled, Upload, UploadError};
 
 /// Length, API key and version.
-const START_LEN: usize = 8;
+const REQUEST_PREFIX_LEN: usize = 8;
 /// The size of the length field, which the length excludes.
 const LENGTH_LEN: usize = 4;
 
@@ -33,7 +33,7 @@ pub(super) struct Request {
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Close {
+pub(super) enum CloseReason {
     #[error("the client has left")]
     Gone,
     /// The broker closes the connection for this reason.
@@ -41,30 +41,30 @@ pub(super) enum Close {
     Rejected(String),
 }
 
-impl From<std::io::Error> for Close {
-    fn from(_: std::io::Error) -> Close {
-        Close::Gone
+impl From<std::io::Error> for CloseReason {
+    fn from(_: std::io::Error) -> CloseReason {
+        CloseReason::Gone
     }
 }
 
-impl From<Stalled> for Close {
-    fn from(stalled: Stalled) -> Close {
-        Close::rejected(stalled.to_string())
+impl From<Stalled> for CloseReason {
+    fn from(stalled: Stalled) -> CloseReason {
+        CloseReason::rejected(stalled.to_string())
     }
 }
 
-impl From<UploadError> for Close {
-    fn from(error: UploadError) -> Close {
+impl From<UploadError> for CloseReason {
+    fn from(error: UploadError) -> CloseReason {
         match error {
-            UploadError::Gone => Close::Gone,
-            error => Close::rejected(error.to_string()),
+            UploadError::Gone => CloseReason::Gone,
+            error => CloseReason::rejected(error.to_string()),
         }
     }
 }
 
-impl Close {
-    pub(super) fn rejected(why: impl Into<String>) -> Close {
-        Close::Rejected(why.into())
+impl CloseReason {
+    pub(super) fn rejected(why: impl Into<String>) -> CloseReason {
+        CloseReason::Rejected(why.into())
     }
 }
 
@@ -82,7 +82,7 @@ pub(super) struct RequestMemory<'a> {
 
 pub(super) struct RequestReader<'a> {
     budget: RequestMemory<'a>,
-    start: [u8; START_LEN],
+    start: [u8; REQUEST_PREFIX_LEN],
     filled: usize,
     /// The deadline for the current request to arrive completely.
     due: Option<Instant>,
@@ -93,10 +93,10 @@ pub(super) struct RequestReader<'a> {
 struct PartialRequest {
     api: &'static Api,
     version: i16,
-    body: Body,
+    body: RequestBody,
 }
 
-enum Body {
+enum RequestBody {
     /// No longer than `HELLO_BYTES_MAX`, so it needs no memory budget.
     Short {
         bytes: BytesMut,
@@ -112,7 +112,7 @@ enum Body {
 
 impl<'a> RequestReader<'a> {
     pub(super) fn new(budget: RequestMemory<'a>) -> RequestReader<'a> {
-        RequestReader { budget, start: [0; START_LEN], filled: 0, due: None, rest: None }
+        RequestReader { budget, start: [0; REQUEST_PREFIX_LEN], filled: 0, due: None, rest: None }
     }
 
     /// Reads the next request. Calls `can_start` before acquiring memory for it; if that returns `false`,
@@ -121,13 +121,13 @@ impl<'a> RequestReader<'a> {
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
         can_start: impl FnOnce(&Api) -> bool,
-    ) -> Result<Request, Close> {
+    ) -> Result<Request, CloseReason> {
         if self.due.is_none() {
-            self.filled = read(from.read(&mut self.start)).await?;
+            self.filled = read_or_close(from.read(&mut self.start)).await?;
             self.due = Some(Instant::now() + limits::MESSAGE_TIME_MAX);
         }
-        while self.filled < START_LEN {
-            self.filled += in_time(self.due, from.read(&mut self.start[self.filled..])).await?;
+        while self.filled < REQUEST_PREFIX_LEN {
+            self.filled += read_before_deadline(self.due, from.read(&mut self.start[self.filled..])).await?;
         }
         let request = self.receive(from, can_start).await?;
         (self.filled, self.due) = (0, None);
@@ -138,105 +138,112 @@ impl<'a> RequestReader<'a> {
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
         can_start: impl FnOnce(&Api) -> bool,
-    ) -> Result<Request, Close> {
+    ) -> Result<Request, CloseReason> {
         let rest = match &mut self.rest {
             Some(rest) => rest,
             None => self.rest.insert(start_request(&self.budget, &self.start)?),
         };
-        if let Body::Announced { account, len } = &rest.body {
+        if let RequestBody::Announced { account, len } = &rest.body {
             if !can_start(rest.api) {
                 return std::future::pending().await;
             }
-            rest.body = Body::Arriving(Upload::new(account, *len, None));
+            rest.body = RequestBody::Arriving(Upload::new(account, *len, None));
         }
         match &mut rest.body {
-            Body::Short { bytes, len } => {
+            RequestBody::Short { bytes, len } => {
                 while bytes.len() < *len {
                     let missing = *len - bytes.len();
-                    in_time(self.due, from.read_buf(&mut (&mut *bytes).limit(missing))).await?;
+                    read_before_deadline(self.due, from.read_buf(&mut (&mut *bytes).limit(missing))).await?;
                 }
             }
-            Body::Arriving(upload) => upload.receive(from).await?,
-            Body::Announced { .. } => {}
+            RequestBody::Arriving(upload) => upload.receive(from).await?,
+            RequestBody::Announced { .. } => {}
         }
         match self.rest.take() {
-            Some(PartialRequest { api, version, body: Body::Short { bytes, .. } }) => {
-                parse(api, version, bytes, None)
+            Some(PartialRequest { api, version, body: RequestBody::Short { bytes, .. } }) => {
+                parse_header(api, version, bytes, None)
             }
-            Some(PartialRequest { api, version, body: Body::Arriving(upload) }) => {
+            Some(PartialRequest { api, version, body: RequestBody::Arriving(upload) }) => {
                 let (bytes, memory) = upload.finish();
-                parse(api, version, bytes, Some(memory))
+                parse_header(api, version, bytes, Some(memory))
             }
             _ => unreachable!("its body was received"),
         }
     }
 }
 
-async fn in_time(
+async fn read_before_deadline(
     due: Option<Instant>,
     reading: impl Future<Output = std::io::Result<usize>>,
-) -> Result<usize, Close> {
-    let received = timeout_at(due.unwrap_or_else(Instant::now), read(reading)).await;
-    received.map_err(|_| Close::rejected("a request took too long to arrive"))?
+) -> Result<usize, CloseReason> {
+    let received = timeout_at(due.unwrap_or_else(Instant::now), read_or_close(reading)).await;
+    received.map_err(|_| CloseReason::rejected("a request took too long to arrive"))?
 }
 
-async fn read(reading: impl Future<Output = std::io::Result<usize>>) -> Result<usize, Close> {
+async fn read_or_close(reading: impl Future<Output = std::io::Result<usize>>) -> Result<usize, CloseReason> {
     match reading.await {
-        Ok(0) | Err(_) => Err(Close::Gone),
+        Ok(0) | Err(_) => Err(CloseReason::Gone),
         Ok(count) => Ok(count),
     }
 }
 
 /// Validates a request's first bytes and chooses its memory budget.
-fn start_request(budget: &RequestMemory<'_>, start: &[u8; START_LEN]) -> Result<PartialRequest, Close> {
+fn start_request(
+    budget: &RequestMemory<'_>,
+    start: &[u8; REQUEST_PREFIX_LEN],
+) -> Result<PartialRequest, CloseReason> {
     let mut fields = &start[..];
     let (length, key, version) = (fields.get_i32(), fields.get_i16(), fields.get_i16());
-    check_protocol(start)?;
-    let Some(api) = api::find(key) else {
-        return Err(Close::rejected(format!("the client sent a request with the unknown API key {key}")));
+    reject_tls_or_http(start)?;
+    let Some(api) = api::find_api(key) else {
+        return Err(CloseReason::rejected(format!(
+            "the client sent a request with the unknown API key {key}"
+        )));
     };
     let (memory, max) = match key == api::PRODUCE && (budget.may_produce)() {
         true => (budget.records, budget.records_bytes_max),
         false => (budget.control, limits::RPC_BYTES_MAX),
     };
-    let len = usize::try_from(length).ok().and_then(|length| length.checked_sub(START_LEN - LENGTH_LEN));
+    let len =
+        usize::try_from(length).ok().and_then(|length| length.checked_sub(REQUEST_PREFIX_LEN - LENGTH_LEN));
     let Some(len) = len.filter(|len| *len <= max) else {
-        return Err(Close::rejected(format!(
+        return Err(CloseReason::rejected(format!(
             "a {} request of {length} bytes; at most {max} are allowed",
             api.name
         )));
     };
     // Short requests need no budget, except Produce, whose batches carry their memory permit to the shard.
     let body = match key == api::PRODUCE || len > limits::HELLO_BYTES_MAX {
-        true => Body::Announced { account: memory.clone(), len },
-        false => Body::Short { bytes: BytesMut::with_capacity(len), len },
+        true => RequestBody::Announced { account: memory.clone(), len },
+        false => RequestBody::Short { bytes: BytesMut::with_capacity(len), len },
     };
     Ok(PartialRequest { api, version, body })
 }
 
 /// Rejects a client that speaks TLS or HTTP on this port, by its first bytes.
-pub(super) fn check_protocol(start: &[u8]) -> Result<(), Close> {
+pub(super) fn reject_tls_or_http(start: &[u8]) -> Result<(), CloseReason> {
     match start.first_chunk::<4>() {
-        Some([0x16, 3, ..]) => Err(Close::rejected(
+        Some([0x16, 3, ..]) => Err(CloseReason::rejected(
             "this listener has no TLS: set security.protocol to PLAINTEXT or SASL_PLAINTEXT",
         )),
         Some(b"GET " | b"POST" | b"HEAD") => {
-            Err(Close::rejected("this is a port for Kafka's protocol, and the client speaks HTTP"))
+            Err(CloseReason::rejected("this is a port for Kafka's protocol, and the client speaks HTTP"))
         }
         _ => Ok(()),
     }
 }
 
 /// Reads the rest of the header.
-pub(super) fn parse(
+pub(super) fn parse_header(
     api: &'static Api,
     version: i16,
     mut body: BytesMut,
     memory: Option<Reservation>,
-) -> Result<Request, Close> {
-    let short = || Close::rejected(format!("the client sent a {} request that ends in its header", api.name));
+) -> Result<Request, CloseReason> {
+    let short =
+        || CloseReason::rejected(format!("the client sent a {} request that ends in its header", api.name));
     let correlation = body.try_get_i32().map_err(|_| short())?;
-    if !api.is_served(version) {
+    if !api.supports_version(version) {
         // An ApiVersions request may have a version whose header this broker cannot parse.
         let client_id = String::new();
         return Ok(Request { api, version, correlation, client_id, body, memory });
@@ -246,7 +253,7 @@ pub(super) fn parse(
     if length > body.len() {
         return Err(short());
     }
-    let client_id = client_id(&body.split_to(length));
+    let client_id = sanitize_client_id(&body.split_to(length));
     if version >= api.schema.flexible_from {
         let tags = schema::tags_len(&body).ok_or_else(short)?;
         body.advance(tags);
@@ -255,7 +262,7 @@ pub(super) fn parse(
 }
 
 /// Sanitizes a client id for display: truncates it and replaces control characters.
-fn client_id(bytes: &[u8]) -> String {
+fn sanitize_client_id(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(&bytes[..bytes.len().min(limits::CLIENT_ID_BYTES_MAX)]);
     // Replacement characters are longer than the bytes that they replace.
     text[..text.floor_char_boundary(limits::CLIENT_ID_BYTES_MAX)].replace(char::is_control, "?")

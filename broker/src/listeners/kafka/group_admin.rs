@@ -26,14 +26,14 @@ use super::classic_group::{GroupError, send_to_group};
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors::{self, RequestKind};
-use super::metadata::text;
-use super::partitions::{self, partition};
+use super::metadata::str_bytes;
+use super::partitions::{self, topic_partition};
 use super::{consumer_protocol, operations};
 use crate::handlers::groups;
 
-const CLASSIC: &str = "classic";
+const CLASSIC_GROUP_TYPE: &str = "classic";
 /// From this version on, an unknown group is an error, and errors have a message.
-const REPORTS_UNKNOWN: i16 = 6;
+const GROUP_NOT_FOUND_VERSION: i16 = 6;
 const GROUP_SUBSCRIBED_TO_TOPIC: i16 = 86;
 
 /// Lists the groups that this broker coordinates.
@@ -45,13 +45,15 @@ pub(super) async fn list(client: &Client, request: &ListGroupsRequest) -> ListGr
     let passes = |filter: &BTreeSet<String>, word: &str| {
         filter.is_empty() || filter.contains(&word.to_ascii_lowercase())
     };
-    let listed =
-        groups.iter().filter(|group| passes(&types, CLASSIC) && passes(&states, state(group))).map(|group| {
+    let listed = groups
+        .iter()
+        .filter(|group| passes(&types, CLASSIC_GROUP_TYPE) && passes(&states, group_state_name(group)))
+        .map(|group| {
             ListedGroup::default()
-                .with_group_id(GroupId(text(&group.group)))
-                .with_protocol_type(text(protocol_type(group)))
-                .with_group_state(state(group).into())
-                .with_group_type(CLASSIC.into())
+                .with_group_id(GroupId(str_bytes(&group.group)))
+                .with_protocol_type(str_bytes(protocol_type(group)))
+                .with_group_state(group_state_name(group).into())
+                .with_group_type(CLASSIC_GROUP_TYPE.into())
         });
     let error = if loading.is_empty() { errors::NONE } else { errors::COORDINATOR_LOAD_IN_PROGRESS };
     ListGroupsResponse::default().with_error_code(error).with_groups(listed.collect())
@@ -73,20 +75,20 @@ pub(super) async fn describe(
             groups::describe(&client.caller, &group).await.map(|(_, description)| description)
         };
         match describing.await {
-            Ok(description) => response = write(&client.caller.image(), &description),
+            Ok(description) => response = encode_group(&client.caller.image(), &description),
             Err(error) => {
                 let is_unknown = error.code == ErrorCode::UnknownGroup;
                 if is_unknown {
                     response.group_state = "Dead".into();
                 }
-                if !is_unknown || version >= REPORTS_UNKNOWN {
+                if !is_unknown || version >= GROUP_NOT_FOUND_VERSION {
                     response.error_code = errors::error_code(error.code, RequestKind::Group);
                 }
-                response.error_message = (version >= REPORTS_UNKNOWN).then(|| error.message.into());
+                response.error_message = (version >= GROUP_NOT_FOUND_VERSION).then(|| error.message.into());
             }
         }
         if with_operations && response.error_code == errors::NONE {
-            response.authorized_operations = operations::ON_GROUP;
+            response.authorized_operations = operations::GROUP_OPERATIONS;
         }
         response.with_group_id(group)
     });
@@ -94,18 +96,21 @@ pub(super) async fn describe(
 }
 
 /// While a classic group rebalances it has no protocol, and its members have no assignment.
-fn write(image: &Image, group: &GroupDescription) -> DescribedGroup {
+fn encode_group(image: &Image, group: &GroupDescription) -> DescribedGroup {
     let is_stable = group.summary.state == GroupState::Stable;
     let members = group.members.iter().map(|member| {
         let (metadata, assignment) = match &member.classic {
-            None => (consumer_protocol::subscription(member), consumer_protocol::assignment(image, member)),
+            None => (
+                consumer_protocol::encode_subscription(member),
+                consumer_protocol::encode_assignment(image, member),
+            ),
             Some(classic) if is_stable => (classic.metadata.clone(), classic.assignment.clone()),
             Some(_) => Default::default(),
         };
         DescribedGroupMember::default()
-            .with_member_id(text(&member.member))
-            .with_group_instance_id(member.record.instance.as_deref().map(text))
-            .with_client_id(text(&member.record.client))
+            .with_member_id(str_bytes(&member.member))
+            .with_group_instance_id(member.record.instance.as_deref().map(str_bytes))
+            .with_client_id(str_bytes(&member.record.client))
             .with_client_host(format!("/{}", member.record.host).into())
             .with_member_metadata(metadata)
             .with_member_assignment(assignment)
@@ -116,13 +121,13 @@ fn write(image: &Image, group: &GroupDescription) -> DescribedGroup {
         _ => "",
     };
     DescribedGroup::default()
-        .with_group_state(state(&group.summary).into())
-        .with_protocol_type(text(protocol_type(&group.summary)))
-        .with_protocol_data(text(protocol))
+        .with_group_state(group_state_name(&group.summary).into())
+        .with_protocol_type(str_bytes(protocol_type(&group.summary)))
+        .with_protocol_data(str_bytes(protocol))
         .with_members(members.collect())
 }
 
-fn state(group: &GroupSummary) -> &'static str {
+fn group_state_name(group: &GroupSummary) -> &'static str {
     match (group.state, &group.protocol) {
         (GroupState::Empty, _) => "Empty",
         (GroupState::Stable, _) => "Stable",
@@ -163,9 +168,9 @@ pub(super) async fn delete_offsets(client: &Client, message: OffsetDeleteRequest
     let image = client.caller.image();
     let mut topics = Vec::new();
     for topic in message.topics {
-        let found = partitions::consumable(client, &topic.name).map(|topic| topic.id());
+        let found = partitions::authorize_consume(client, &topic.name).map(|topic| topic.id());
         let find = |index| {
-            Some(partition(found?, index))
+            Some(topic_partition(found?, index))
                 .filter(|id| image.partition(*id).is_some())
                 .ok_or(errors::UNKNOWN_TOPIC_OR_PARTITION)
         };

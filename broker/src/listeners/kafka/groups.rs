@@ -6,22 +6,22 @@ use kafka_protocol::protocol::StrBytes;
 
 use super::client::Client;
 use super::errors::{self, Failure, RequestKind};
-use super::metadata::text;
+use super::metadata::str_bytes;
 use crate::handlers::groups;
 
 /// From this version on, one request can look up several coordinators.
-const FINDS_MANY: i16 = 4;
+const BATCH_LOOKUP_VERSION: i16 = 4;
 /// Kafka's coordinator key types.
-const OF_GROUP: i8 = 0;
-const OF_TRANSACTION: i8 = 1;
+const KEY_TYPE_GROUP: i8 = 0;
+const KEY_TYPE_TRANSACTION: i8 = 1;
 
-pub(super) async fn find(
+pub(super) async fn find_coordinators(
     client: &Client,
     request: FindCoordinatorRequest,
     version: i16,
 ) -> FindCoordinatorResponse {
-    if version < FINDS_MANY {
-        let found = find_one(client, request.key, request.key_type).await;
+    if version < BATCH_LOOKUP_VERSION {
+        let found = find_coordinator(client, request.key, request.key_type).await;
         return FindCoordinatorResponse::default()
             .with_error_code(found.error_code)
             .with_error_message(found.error_message)
@@ -31,15 +31,15 @@ pub(super) async fn find(
     }
     let mut found = Vec::with_capacity(request.coordinator_keys.len());
     for key in request.coordinator_keys {
-        found.push(find_one(client, key, request.key_type).await);
+        found.push(find_coordinator(client, key, request.key_type).await);
     }
     FindCoordinatorResponse::default().with_coordinators(found)
 }
 
-async fn find_one(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
+async fn find_coordinator(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
     let coordinator = Coordinator::default().with_node_id((-1).into()).with_port(-1).with_error_message(None);
     let found = match key_type {
-        OF_GROUP => match client.check_coordinator_known(&key) {
+        KEY_TYPE_GROUP => match client.check_coordinator_known(&key) {
             Ok(()) => groups::coordinator_of(&client.caller, &key).await,
             Err(error) => Err(error),
         }
@@ -47,7 +47,7 @@ async fn find_one(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
             Failure::new(errors::error_code(error.code, RequestKind::Coordinator), error.message)
         }),
         // librdkafka retries forever unless the code is 31 or 53. Java's client drops the message of 53.
-        OF_TRANSACTION => {
+        KEY_TYPE_TRANSACTION => {
             Err(Failure::new(errors::CLUSTER_AUTHORIZATION_FAILED, "transactions are not supported"))
         }
         _ => Err(Failure::new(errors::INVALID_REQUEST, "only consumer groups have coordinators")),
@@ -60,6 +60,6 @@ async fn find_one(client: &Client, key: StrBytes, key_type: i8) -> Coordinator {
         Err(failure) => coordinator
             .with_key(key)
             .with_error_code(failure.error_code)
-            .with_error_message(Some(text(&failure.message))),
+            .with_error_message(Some(str_bytes(&failure.message))),
     }
 }

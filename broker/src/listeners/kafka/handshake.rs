@@ -9,27 +9,28 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 
-use super::client::{Client, Listener};
-use super::frames::Close;
+use super::client::{Client, ListenerState};
+use super::frames::CloseReason;
 use super::{connection, sasl};
 use crate::config::KafkaSecurity;
 use crate::handlers::context::Context;
 use crate::handlers::login::Login;
-use crate::listeners::slots::{EVICTED, Slot};
+use crate::listeners::slots::{EVICTED_REASON, Slot};
 use crate::tls::peers::parse_broker_name;
 
 /// The first byte of a TLS hello.
-const TLS_HANDSHAKE: u8 = 0x16;
+const TLS_HELLO_BYTE: u8 = 0x16;
 
 /// The reason for rejecting a connection when the listener is full.
-pub(super) const FULL: &str = "the listener is full: raise kafka.connections_max, or the limit of open files";
+pub(super) const LISTENER_FULL_REASON: &str =
+    "the listener is full: raise kafka.connections_max, or the limit of open files";
 
 /// A connection, with or without TLS.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-struct Authenticated {
+struct AuthenticatedStream {
     stream: Box<dyn Stream>,
     login: Login,
     /// The host name or address that the client connected to.
@@ -41,27 +42,29 @@ pub(super) async fn serve(
     socket: TcpStream,
     address: SocketAddr,
     slot: Slot,
-    listener: Arc<Listener>,
+    listener: Arc<ListenerState>,
     context: Arc<Context>,
 ) {
     let name = &listener.listen.name;
     let ended = tokio::select! {
-        ended = run(socket, address, &slot, &listener, &context) => ended,
-        () = slot.evicted() => Err(Close::rejected(EVICTED)),
+        ended = log_in_and_serve(socket, address, &slot, &listener, &context) => ended,
+        () = slot.wait_for_eviction() => Err(CloseReason::rejected(EVICTED_REASON)),
     };
     match ended {
-        Ok(()) | Err(Close::Gone) => tracing::debug!(%address, listener = name, "Kafka client disconnected"),
-        Err(Close::Rejected(why)) => listener.log_rejection(address, &why),
+        Ok(()) | Err(CloseReason::Gone) => {
+            tracing::debug!(%address, listener = name, "Kafka client disconnected")
+        }
+        Err(CloseReason::Rejected(why)) => listener.log_rejection(address, &why),
     }
 }
 
-async fn run(
+async fn log_in_and_serve(
     socket: TcpStream,
     address: SocketAddr,
     slot: &Slot,
-    listener: &Arc<Listener>,
+    listener: &Arc<ListenerState>,
     context: &Arc<Context>,
-) -> Result<(), Close> {
+) -> Result<(), CloseReason> {
     // Kafka's clients try another broker when a connection closes.
     if context.cluster.is_removed() {
         return Ok(());
@@ -70,17 +73,17 @@ async fn run(
     // Boxed, to keep the future of an idle connection small.
     let authenticating = timeout(limits::HELLO_TIME_MAX, Box::pin(authenticate(socket, listener, context)));
     let authenticated = tokio::select! {
-        authenticated = authenticating => authenticated.unwrap_or_else(|_| Err(Close::rejected("the client did not log in in time"))),
+        authenticated = authenticating => authenticated.unwrap_or_else(|_| Err(CloseReason::rejected("the client did not log in in time"))),
         () = stopping.wait_for_stop() => return Ok(()),
     };
-    if let Err(Close::Rejected(why)) = &authenticated {
+    if let Err(CloseReason::Rejected(why)) = &authenticated {
         context.metrics.handshake_failed(address, &format!("Kafka listener {}: {why}", listener.listen.name));
         return Ok(());
     }
-    let Authenticated { mut stream, login, host } = authenticated?;
+    let AuthenticatedStream { mut stream, login, host } = authenticated?;
     if !slot.log_in(&login.principal, Instant::now()) {
         context.metrics.connections_refused.increment(1);
-        return Err(Close::rejected(FULL));
+        return Err(CloseReason::rejected(LISTENER_FULL_REASON));
     }
     tracing::debug!(%address, principal = login.principal, "Kafka client connected");
     let client =
@@ -88,8 +91,8 @@ async fn run(
     let ended = tokio::select! {
         ended = connection::serve(&mut stream, &client, slot) => ended,
         () = context.cluster.wait_until_removed() => Ok(()),
-        () = client.must_close() => Ok(()),
-        why = login.wait_until_revoked(context) => Err(Close::rejected(why)),
+        () = client.wait_for_close_deadline() => Ok(()),
+        why = login.wait_until_revoked(context) => Err(CloseReason::rejected(why)),
     };
     // Send TLS's close_notify, if that needs no waiting.
     let _ = stream.shutdown().now_or_never();
@@ -98,9 +101,9 @@ async fn run(
 
 async fn authenticate(
     socket: TcpStream,
-    listener: &Listener,
+    listener: &ListenerState,
     context: &Context,
-) -> Result<Authenticated, Close> {
+) -> Result<AuthenticatedStream, CloseReason> {
     // Responses are written whole, so Nagle's algorithm would only delay them.
     socket.set_nodelay(true)?;
     let mut host = socket.local_addr()?.ip().to_canonical().to_string();
@@ -114,14 +117,14 @@ async fn authenticate(
             let stream = acceptor
                 .accept(socket)
                 .await
-                .map_err(|error| Close::rejected(format!("the TLS handshake failed: {error}")))?;
+                .map_err(|error| CloseReason::rejected(format!("the TLS handshake failed: {error}")))?;
             let session = stream.get_ref().1;
             // Prefer the SNI name: the client accepts the certificate for it, but may not for an address.
             host = session.server_name().map_or(host, str::to_owned);
             if security == KafkaSecurity::Mtls {
                 login = Login::by_certificate(context, session.peer_certificates().unwrap_or_default())
                     .await
-                    .map_err(Close::rejected)?;
+                    .map_err(CloseReason::rejected)?;
             }
             Box::new(stream)
         }
@@ -130,23 +133,23 @@ async fn authenticate(
         login = sasl::log_in(&mut stream, peer, listener, context).await?;
     }
     if login.has_expired() {
-        return Err(Close::rejected(format!(
+        return Err(CloseReason::rejected(format!(
             "the certificate of {:?} has expired; 'quire user renew' makes a new one",
             login.principal
         )));
     }
     if parse_broker_name(&login.principal).is_some() {
-        return Err(Close::rejected("a broker's certificate is not that of a user"));
+        return Err(CloseReason::rejected("a broker's certificate is not that of a user"));
     }
-    Ok(Authenticated { stream, login, host })
+    Ok(AuthenticatedStream { stream, login, host })
 }
 
 /// Rejects a client without TLS. It gets no TLS alert, which it would read as the length of a huge response.
-async fn expect_tls(socket: &TcpStream) -> Result<(), Close> {
+async fn expect_tls(socket: &TcpStream) -> Result<(), CloseReason> {
     let mut first = [0];
     match (socket.peek(&mut first).await?, first) {
-        (0, _) => Err(Close::Gone),
-        (_, [TLS_HANDSHAKE]) => Ok(()),
-        _ => Err(Close::rejected("this listener needs TLS: set security.protocol to SSL or SASL_SSL")),
+        (0, _) => Err(CloseReason::Gone),
+        (_, [TLS_HELLO_BYTE]) => Ok(()),
+        _ => Err(CloseReason::rejected("this listener needs TLS: set security.protocol to SSL or SASL_SSL")),
     }
 }

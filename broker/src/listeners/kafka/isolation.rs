@@ -18,16 +18,16 @@ use crate::error::RequestError;
 use crate::handlers::groups;
 
 /// The delay between the first such response and the close. Requests sent meanwhile still get responses.
-const CLOSE_AFTER: Duration = Duration::from_millis(500);
+const CLOSE_DELAY: Duration = Duration::from_millis(500);
 const NO_BROKER: NodeId = NodeId(-1);
 
 impl Client {
     /// Returns when the connection must be closed. Requests that were waiting when the broker became isolated
     /// would never complete.
-    pub(super) async fn must_close(&self) {
+    pub(super) async fn wait_for_close_deadline(&self) {
         let delayed = async {
             self.close_soon.notified().await;
-            tokio::time::sleep(CLOSE_AFTER).await;
+            tokio::time::sleep(CLOSE_DELAY).await;
         };
         tokio::select! {
             () = self.caller.context.cluster.wait_for_isolation() => {}
@@ -83,7 +83,8 @@ pub(super) async fn metadata(client: &Client, request: MetadataRequest, version:
         }
         let id = metadata::topic_id(topic.topic_id);
         for partition in &mut topic.partitions {
-            if client.check_leader_known(partitions::partition(id, partition.partition_index)).is_err() {
+            if client.check_leader_known(partitions::topic_partition(id, partition.partition_index)).is_err()
+            {
                 (partition.error_code, partition.leader_id) = (errors::LEADER_NOT_AVAILABLE, NO_BROKER);
             }
         }

@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::client::Listener;
+use super::client::ListenerState;
 use super::handshake;
 use crate::handlers::context::Context;
 use crate::listeners::slots::Slots;
@@ -16,7 +16,7 @@ use crate::listeners::slots::Slots;
 pub(super) async fn serve(
     socket: TcpListener,
     slots: Arc<Slots>,
-    listener: Arc<Listener>,
+    listener: Arc<ListenerState>,
     context: Arc<Context>,
 ) {
     let mut connections = JoinSet::new();
@@ -41,7 +41,7 @@ pub(super) async fn serve(
         };
         let Some(slot) = slots.admit(address.ip(), Instant::now()) else {
             context.metrics.connections_refused.increment(1);
-            listener.log_rejection(address, handshake::FULL);
+            listener.log_rejection(address, handshake::LISTENER_FULL_REASON);
             continue;
         };
         let (listener, context) = (Arc::clone(&listener), Arc::clone(&context));

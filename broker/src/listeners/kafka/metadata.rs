@@ -29,48 +29,51 @@ use crate::handlers::describe;
 use crate::handlers::topics::find_for_admin;
 
 /// From this version on, requests have `allow_auto_topic_creation`.
-const HAS_AUTO_CREATION_FLAG: i16 = 4;
+const AUTO_CREATION_FLAG_VERSION: i16 = 4;
 /// From this version on, an unknown topic id gets a null name.
-const OMITS_NAMES: i16 = 12;
+const NULL_TOPIC_NAME_VERSION: i16 = 12;
 /// Kafka's endpoint types. Controllers have no endpoints of their own here.
-const OF_BROKERS: i8 = 1;
-const OF_CONTROLLERS: i8 = 2;
+const ENDPOINT_TYPE_BROKER: i8 = 1;
+const ENDPOINT_TYPE_CONTROLLER: i8 = 2;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 
 pub(super) async fn describe(client: &Client, request: MetadataRequest, version: i16) -> MetadataResponse {
     let may_create =
-        (request.allow_auto_topic_creation || version < HAS_AUTO_CREATION_FLAG) && !client.is_isolated();
+        (request.allow_auto_topic_creation || version < AUTO_CREATION_FLAG_VERSION) && !client.is_isolated();
     let mut topics = match request.topics {
         Some(mut topics) if version > 0 || !topics.is_empty() => {
             // Drop duplicates, or the response could be far longer than the request.
             let mut seen = BTreeSet::new();
-            topics.retain(|topic| seen.insert(name_of(topic).ok_or(topic.topic_id)));
-            concurrently(topics, |topic| describe_one(client, topic, may_create, version)).await
+            topics.retain(|topic| seen.insert(requested_topic_name(topic).ok_or(topic.topic_id)));
+            concurrently(topics, |topic| describe_topic(client, topic, may_create, version)).await
         }
         _ => {
             let image = client.caller.image();
             describe::visible_topics(&client.caller, &image)
-                .map(|topic| describe_known(client, &image, topic))
+                .map(|topic| describe_existing_topic(client, &image, topic))
                 .collect()
         }
     };
     let image = client.caller.image();
     if request.include_topic_authorized_operations {
         for topic in topics.iter_mut().filter(|topic| topic.error_code == errors::NONE) {
-            topic.topic_authorized_operations =
-                operations::on_topic(client, &image, topic.name.as_ref().map_or("", |name| name.as_str()));
+            topic.topic_authorized_operations = operations::allowed_on_topic(
+                client,
+                &image,
+                topic.name.as_ref().map_or("", |name| name.as_str()),
+            );
         }
     }
-    let brokers = listed(client, &image, false).map(|Endpoint { id, host, port, rack }| {
+    let brokers = reachable_brokers(client, &image, false).map(|Endpoint { id, host, port, rack }| {
         MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port).with_rack(rack)
     });
     MetadataResponse::default()
         .with_brokers(brokers.collect())
-        .with_cluster_id(Some(text(&client.caller.context.identity.cluster_id)))
-        .with_controller_id(node(client.caller.context.identity.broker))
+        .with_cluster_id(Some(str_bytes(&client.caller.context.identity.cluster_id)))
+        .with_controller_id(node_id(client.caller.context.identity.broker))
         .with_topics(topics)
-        .with_cluster_authorized_operations(on_cluster(
+        .with_cluster_authorized_operations(cluster_operations(
             client,
             &image,
             request.include_cluster_authorized_operations,
@@ -78,17 +81,17 @@ pub(super) async fn describe(client: &Client, request: MetadataRequest, version:
 }
 
 pub(super) fn describe_cluster(client: &Client, request: &DescribeClusterRequest) -> DescribeClusterResponse {
-    if request.endpoint_type != OF_BROKERS {
+    if request.endpoint_type != ENDPOINT_TYPE_BROKER {
         return DescribeClusterResponse::default()
             .with_error_code(match request.endpoint_type {
-                OF_CONTROLLERS => MISMATCHED_ENDPOINT_TYPE,
+                ENDPOINT_TYPE_CONTROLLER => MISMATCHED_ENDPOINT_TYPE,
                 _ => UNSUPPORTED_ENDPOINT_TYPE,
             })
-            .with_error_message(Some(text("this is a broker: use --bootstrap-server")));
+            .with_error_message(Some(str_bytes("this is a broker: use --bootstrap-server")));
     }
     let image = client.caller.image();
-    let brokers =
-        listed(client, &image, request.include_fenced_brokers).map(|Endpoint { id, host, port, rack }| {
+    let brokers = reachable_brokers(client, &image, request.include_fenced_brokers).map(
+        |Endpoint { id, host, port, rack }| {
             let is_fenced = request.include_fenced_brokers && !image.is_active(BrokerId(id.0 as u32));
             DescribeClusterBroker::default()
                 .with_broker_id(id)
@@ -96,24 +99,25 @@ pub(super) fn describe_cluster(client: &Client, request: &DescribeClusterRequest
                 .with_port(port)
                 .with_rack(rack)
                 .with_is_fenced(is_fenced)
-        });
+        },
+    );
     DescribeClusterResponse::default()
-        .with_cluster_authorized_operations(on_cluster(
+        .with_cluster_authorized_operations(cluster_operations(
             client,
             &image,
             request.include_cluster_authorized_operations,
         ))
-        .with_cluster_id(text(&client.caller.context.identity.cluster_id))
-        .with_controller_id(node(client.caller.context.identity.broker))
+        .with_cluster_id(str_bytes(&client.caller.context.identity.cluster_id))
+        .with_controller_id(node_id(client.caller.context.identity.broker))
         .with_brokers(brokers.collect())
 }
 
-fn on_cluster(client: &Client, image: &Image, is_wanted: bool) -> i32 {
-    if is_wanted { operations::on_cluster(client, image) } else { i32::MIN }
+fn cluster_operations(client: &Client, image: &Image, is_wanted: bool) -> i32 {
+    if is_wanted { operations::allowed_on_cluster(client, image) } else { i32::MIN }
 }
 
 /// Returns the brokers the client can reach. Tools contact each one, and would wait for one that is down.
-fn listed<'a>(
+fn reachable_brokers<'a>(
     client: &'a Client,
     image: &'a Image,
     with_fenced: bool,
@@ -124,24 +128,24 @@ fn listed<'a>(
 }
 
 /// Returns `None` if the topic is named by its id. Java sends an empty name then, other clients null.
-fn name_of(request: &MetadataRequestTopic) -> Option<TopicName> {
+fn requested_topic_name(request: &MetadataRequestTopic) -> Option<TopicName> {
     request.name.clone().filter(|name| !name.is_empty() || request.topic_id.is_nil())
 }
 
-async fn describe_one(
+async fn describe_topic(
     client: &Client,
     request: MetadataRequestTopic,
     may_create: bool,
     version: i16,
 ) -> MetadataResponseTopic {
     let image = client.caller.image();
-    let Some(name) = name_of(&request) else {
+    let Some(name) = requested_topic_name(&request) else {
         return match describe::topic_by_id(&client.caller, &image, topic_id(request.topic_id)) {
-            Some(topic) => describe_known(client, &image, topic),
+            Some(topic) => describe_existing_topic(client, &image, topic),
             None => MetadataResponseTopic::default()
                 .with_error_code(errors::UNKNOWN_TOPIC_ID)
                 .with_topic_id(request.topic_id)
-                .with_name((version < OMITS_NAMES).then(TopicName::default)),
+                .with_name((version < NULL_TOPIC_NAME_VERSION).then(TopicName::default)),
         };
     };
     let failed = |error_code| {
@@ -149,7 +153,7 @@ async fn describe_one(
     };
     match describe::topic_by_name(&client.caller, &image, &name) {
         Err(_) => return failed(errors::TOPIC_AUTHORIZATION_FAILED),
-        Ok(Some(topic)) => return describe_known(client, &image, topic),
+        Ok(Some(topic)) => return describe_existing_topic(client, &image, topic),
         Ok(None) => {}
     }
     if check_topic_name(&name).is_err() {
@@ -164,8 +168,8 @@ async fn describe_one(
         partitions: topics::default_partitions(client),
         ..CreateTopic::default()
     };
-    match topics::create_usable(client, create, None).await {
-        Ok(topic) => describe_known(client, &image, &topic),
+    match topics::create_and_wait(client, create, None).await {
+        Ok(topic) => describe_existing_topic(client, &image, &topic),
         Err(error) => failed(match error.code {
             // Another client created it concurrently; its partitions are being opened.
             ErrorCode::TopicAlreadyExists => errors::LEADER_NOT_AVAILABLE,
@@ -176,12 +180,12 @@ async fn describe_one(
     }
 }
 
-fn describe_known(client: &Client, image: &Image, topic: &Topic) -> MetadataResponseTopic {
+fn describe_existing_topic(client: &Client, image: &Image, topic: &Topic) -> MetadataResponseTopic {
     let partitions =
         topic.partitions.iter().map(|partition| describe_partition(client, image, topic.id, partition));
     MetadataResponseTopic::default()
-        .with_name(Some(TopicName(text(&topic.name))))
-        .with_topic_id(uuid(topic.id))
+        .with_name(Some(TopicName(str_bytes(&topic.name))))
+        .with_topic_id(topic_uuid(topic.id))
         .with_is_internal(&*topic.name == OFFSETS_TOPIC)
         .with_partitions(partitions.collect())
 }
@@ -192,11 +196,14 @@ fn describe_partition(
     topic: TopicId,
     partition: &image::Partition,
 ) -> MetadataResponsePartition {
-    let offline =
-        partition.replicas.iter().copied().filter(|id| !image.is_active(*id) || !client.reaches(image, *id));
+    let offline = partition
+        .replicas
+        .iter()
+        .copied()
+        .filter(|id| !image.is_active(*id) || !client.can_reach_broker(image, *id));
     let (leader, error) = match partition.leader {
         None => (None, errors::LEADER_NOT_AVAILABLE),
-        Some(leader) if !client.reaches(image, leader) => (None, errors::LISTENER_NOT_FOUND),
+        Some(leader) if !client.can_reach_broker(image, leader) => (None, errors::LISTENER_NOT_FOUND),
         Some(leader) => {
             let id = TopicPartition { topic, partition: partition.index };
             let is_ours = leader == client.caller.context.identity.broker;
@@ -209,26 +216,26 @@ fn describe_partition(
     MetadataResponsePartition::default()
         .with_error_code(error)
         .with_partition_index(partition.index.0 as i32)
-        .with_leader_id(leader.map_or(NodeId(-1), node))
+        .with_leader_id(leader.map_or(NodeId(-1), node_id))
         .with_leader_epoch(partition.leader_epoch.0 as i32)
-        .with_replica_nodes(nodes(&partition.replicas))
-        .with_offline_replicas(offline.map(node).collect())
-        .with_isr_nodes(nodes(&partition.in_sync))
+        .with_replica_nodes(node_ids(&partition.replicas))
+        .with_offline_replicas(offline.map(node_id).collect())
+        .with_isr_nodes(node_ids(&partition.in_sync))
 }
 
-pub(super) fn nodes(brokers: &[BrokerId]) -> Vec<NodeId> {
-    brokers.iter().copied().map(node).collect()
+pub(super) fn node_ids(brokers: &[BrokerId]) -> Vec<NodeId> {
+    brokers.iter().copied().map(node_id).collect()
 }
 
-pub(super) fn node(broker: BrokerId) -> NodeId {
+pub(super) fn node_id(broker: BrokerId) -> NodeId {
     NodeId(broker.0 as i32)
 }
 
-pub(super) fn text(text: &str) -> StrBytes {
+pub(super) fn str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-pub(super) fn uuid(topic: TopicId) -> Uuid {
+pub(super) fn topic_uuid(topic: TopicId) -> Uuid {
     Uuid::from_bytes(topic.0)
 }
 

@@ -92,8 +92,8 @@ impl KafkaListener {
         let socket = if listen.address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.bind(listen.address)?;
-        let advertised =
-            addresses::advertised(&listen, socket.local_addr()?, settings).map_err(io::Error::other)?;
+        let advertised = addresses::advertised_address(&listen, socket.local_addr()?, settings)
+            .map_err(io::Error::other)?;
         Ok(KafkaListener { listener: socket.listen(BACKLOG)?, listen, advertised })
     }
 
@@ -127,7 +127,7 @@ pub(crate) fn serve(
             .security
             .has_tls()
             .then(|| tcp::server_config(&own.trust, &own.certificate, is_mutual).into());
-        let listener = Arc::new(client::Listener {
+        let listener = Arc::new(client::ListenerState {
             listen,
             advertised,
             tls,

@@ -28,16 +28,16 @@ use quire_engine::group::request::{
 };
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
-use super::classic_group::{GroupError, send_to_group, sender};
+use super::classic_group::{GroupError, member_identity, send_to_group};
 use super::client::Client;
 use super::concurrently::concurrently;
 use super::errors;
-use super::metadata::text;
-use super::partitions::{self, partition};
+use super::metadata::str_bytes;
+use super::partitions::{self, topic_partition};
 
 /// The first OffsetFetch version with a top-level error code, and the first with several groups.
-const HAS_ERROR: i16 = 2;
-const HAS_MANY_GROUPS: i16 = 8;
+const TOP_LEVEL_ERROR_VERSION: i16 = 2;
+const MULTI_GROUP_VERSION: i16 = 8;
 
 /// Commits offsets, one result each. An offset may move back, so that a consumer resumes where it seeked.
 pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> OffsetCommitResponse {
@@ -45,10 +45,10 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
     let mut offsets = Vec::new();
     let mut topics = Vec::with_capacity(request.topics.len());
     for topic in request.topics {
-        let found = partitions::consumable(client, &topic.name).map(|topic| topic.id());
+        let found = partitions::authorize_consume(client, &topic.name).map(|topic| topic.id());
         let mut results = Vec::with_capacity(topic.partitions.len());
         for partition in topic.partitions {
-            let checked = found.map(|topic| to_commit(&image, topic, &partition));
+            let checked = found.map(|topic| to_offset_commit(&image, topic, &partition));
             results.push((partition.partition_index, checked.as_ref().err().copied(), checked.is_ok()));
             offsets.extend(checked);
         }
@@ -56,7 +56,8 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
     }
     let is_memberless = request.generation_id_or_member_epoch < 0 && request.member_id.is_empty();
     let generation = request.generation_id_or_member_epoch;
-    let member = || sender(client, &request.member_id, generation, request.group_instance_id.as_ref());
+    let member =
+        || member_identity(client, &request.member_id, generation, request.group_instance_id.as_ref());
     let commit = Commit {
         group: request.group_id.as_str().into(),
         sender: (!is_memberless).then(member),
@@ -103,7 +104,7 @@ pub(super) async fn commit(client: &Client, request: OffsetCommitRequest) -> Off
 ///
 /// A leader epoch that the partition has not reached was copied from another cluster, and is dropped.
 /// Consumers would wait for a leader of that epoch, or treat the log as truncated.
-fn to_commit(image: &Image, topic: TopicId, request: &OffsetCommitRequestPartition) -> OffsetToCommit {
+fn to_offset_commit(image: &Image, topic: TopicId, request: &OffsetCommitRequestPartition) -> OffsetToCommit {
     let partition = TopicPartition { topic, partition: PartitionIndex(request.partition_index as u32) };
     let offset = u64::try_from(request.committed_offset).ok();
     let is_reached =
@@ -166,11 +167,12 @@ fn take_text(body: &mut Bytes) -> Option<Option<StrBytes>> {
 
 /// Returns committed offsets. A partition without one gets −1, whether it exists or not.
 pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version: i16) -> OffsetFetchResponse {
-    if version >= HAS_MANY_GROUPS {
+    if version >= MULTI_GROUP_VERSION {
         // Drop duplicates, or a short request could cause a very long response.
         let mut seen = BTreeSet::new();
         let groups = request.groups.into_iter().filter(|group| seen.insert(group.group_id.clone())).collect();
-        let fetch = |group: OffsetFetchRequestGroup| fetch_of(client, group.group_id, group.topics);
+        let fetch =
+            |group: OffsetFetchRequestGroup| fetch_group_offsets(client, group.group_id, group.topics);
         let groups = concurrently(groups, fetch).await;
         return OffsetFetchResponse::default().with_groups(groups);
     }
@@ -180,9 +182,9 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
             .with_partition_indexes(topic.partition_indexes)
     };
     let topics = request.topics.map(|topics| topics.into_iter().map(named).collect());
-    let group = fetch_of(client, request.group_id, topics).await;
+    let group = fetch_group_offsets(client, request.group_id, topics).await;
     // Versions without a top-level error code repeat it in each partition.
-    let in_each = if version < HAS_ERROR { group.error_code } else { errors::NONE };
+    let in_each = if version < TOP_LEVEL_ERROR_VERSION { group.error_code } else { errors::NONE };
     let topics = group.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|partition| {
             let error_code = if in_each == errors::NONE { partition.error_code } else { in_each };
@@ -195,11 +197,11 @@ pub(super) async fn fetch(client: &Client, request: OffsetFetchRequest, version:
         });
         OffsetFetchResponseTopic::default().with_name(topic.name).with_partitions(partitions.collect())
     });
-    let error = if version < HAS_ERROR { errors::NONE } else { group.error_code };
+    let error = if version < TOP_LEVEL_ERROR_VERSION { errors::NONE } else { group.error_code };
     OffsetFetchResponse::default().with_topics(topics.collect()).with_error_code(error)
 }
 
-async fn fetch_of(
+async fn fetch_group_offsets(
     client: &Client,
     group: GroupId,
     mut topics: Option<Vec<OffsetFetchRequestTopics>>,
@@ -209,13 +211,15 @@ async fn fetch_of(
         topic.partition_indexes.retain(|index| seen.insert((topic.name.clone(), *index)));
     }
     let found = |topic: &OffsetFetchRequestTopics| {
-        partitions::consumable(client, &topic.name).map(|topic| topic.id())
+        partitions::authorize_consume(client, &topic.name).map(|topic| topic.id())
     };
     let request =
         topics.map(|topics| topics.into_iter().map(|topic| (found(&topic), topic)).collect::<Vec<_>>());
     let wanted = request.as_ref().map(|topics| {
         let known = topics.iter().filter_map(|(found, topic)| Some((found.ok()?, &topic.partition_indexes)));
-        known.flat_map(|(topic, indexes)| indexes.iter().map(move |index| partition(topic, *index))).collect()
+        known
+            .flat_map(|(topic, indexes)| indexes.iter().map(move |index| topic_partition(topic, *index)))
+            .collect()
     });
     let fetch = Request::FetchOffsets(FetchOffsets { group: group.as_str().into(), partitions: wanted });
     let (committed, error) = match send_to_group(client, &group, fetch).await {
@@ -227,7 +231,7 @@ async fn fetch_of(
         Some(topics) => {
             topics.into_iter().map(|(found, topic)| topic_response(found, topic, &committed)).collect()
         }
-        None => all(client, &committed),
+        None => offsets_by_topic(client, &committed),
     };
     OffsetFetchResponseGroup::default().with_group_id(group).with_topics(topics).with_error_code(error)
 }
@@ -238,19 +242,19 @@ fn topic_response(
     committed: &BTreeMap<TopicPartition, CommittedOffset>,
 ) -> OffsetFetchResponseTopics {
     let partitions = request.partition_indexes.iter().map(|index| {
-        let known = found.ok().and_then(|topic| committed.get(&partition(topic, *index)));
+        let known = found.ok().and_then(|topic| committed.get(&topic_partition(topic, *index)));
         let error_code = match found {
             // A deleted topic has no offset, which is not an error.
             Err(errors::UNKNOWN_TOPIC_OR_PARTITION) | Ok(_) => errors::NONE,
             Err(error_code) => error_code,
         };
-        describe(*index, known).with_error_code(error_code)
+        partition_response(*index, known).with_error_code(error_code)
     });
     OffsetFetchResponseTopics::default().with_partitions(partitions.collect()).with_name(request.name)
 }
 
 /// Groups all committed offsets by topic.
-fn all(
+fn offsets_by_topic(
     client: &Client,
     committed: &BTreeMap<TopicPartition, CommittedOffset>,
 ) -> Vec<OffsetFetchResponseTopics> {
@@ -260,20 +264,20 @@ fn all(
     for (id, committed) in committed {
         let Some(topic) = image.topic(id.topic) else { continue };
         if last.replace(id.topic) != Some(id.topic) {
-            topics.push(OffsetFetchResponseTopics::default().with_name(TopicName(text(&topic.name))));
+            topics.push(OffsetFetchResponseTopics::default().with_name(TopicName(str_bytes(&topic.name))));
         }
         if let Some(topic) = topics.last_mut() {
-            topic.partitions.push(describe(id.partition.0 as i32, Some(committed)));
+            topic.partitions.push(partition_response(id.partition.0 as i32, Some(committed)));
         }
     }
     topics
 }
 
-fn describe(index: i32, committed: Option<&CommittedOffset>) -> OffsetFetchResponsePartitions {
+fn partition_response(index: i32, committed: Option<&CommittedOffset>) -> OffsetFetchResponsePartitions {
     let epoch = committed.and_then(|committed| committed.leader_epoch);
     OffsetFetchResponsePartitions::default()
         .with_partition_index(index)
         .with_committed_offset(committed.map_or(-1, |committed| committed.offset.0 as i64))
         .with_committed_leader_epoch(epoch.map_or(-1, |epoch| epoch.0 as i32))
-        .with_metadata(Some(text(committed.map_or("", |committed| &committed.metadata))))
+        .with_metadata(Some(str_bytes(committed.map_or("", |committed| &committed.metadata))))
 }

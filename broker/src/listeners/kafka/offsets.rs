@@ -15,13 +15,13 @@ use crate::handlers::authorized::{AuthorizedTopic, ReadablePartition, ToConsume}
 use crate::handlers::offsets::FoundOffset;
 
 /// The first version whose responses have a leader epoch.
-const HAS_EPOCH: i16 = 4;
+const LEADER_EPOCH_VERSION: i16 = 4;
 /// The first version whose clients handle OFFSET_NOT_AVAILABLE, which a new leader returns.
-const KNOWS_UNAVAILABLE_OFFSETS: i16 = 5;
+const OFFSET_NOT_AVAILABLE_VERSION: i16 = 5;
 /// Timestamps with a special meaning.
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
-const OF_MAX_TIMESTAMP: i64 = -3;
+const MAX_TIMESTAMP: i64 = -3;
 const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 
@@ -29,18 +29,18 @@ const LATEST_TIERED: i64 = -5;
 pub(super) async fn list(client: &Client, request: ListOffsetsRequest, version: i16) -> ListOffsetsResponse {
     let mut topics = Vec::with_capacity(request.topics.len());
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
-        let found = partitions::consumable(client, &name);
+        let found = partitions::authorize_consume(client, &name);
         let mut results = Vec::with_capacity(partitions.len());
         for partition in partitions {
             results.push(match found {
                 Ok(topic) => {
                     let mut response = partition_response(client, topic, &partition).await;
-                    if version < KNOWS_UNAVAILABLE_OFFSETS
+                    if version < OFFSET_NOT_AVAILABLE_VERSION
                         && response.error_code == errors::OFFSET_NOT_AVAILABLE
                     {
                         response.error_code = errors::LEADER_NOT_AVAILABLE;
                     }
-                    if version < HAS_EPOCH { response.with_leader_epoch(-1) } else { response }
+                    if version < LEADER_EPOCH_VERSION { response.with_leader_epoch(-1) } else { response }
                 }
                 Err(error_code) => empty_response(&partition, error_code),
             });
@@ -67,7 +67,7 @@ async fn partition_response(
             Ok(partition) => partition,
             Err(error_code) => return empty_response(request, error_code),
         };
-    match find(&partition, request.timestamp).await {
+    match find_offset(&partition, request.timestamp).await {
         Ok(None) => empty_response(request, errors::NONE),
         Ok(Some(FoundOffset { offset, timestamp })) => empty_response(request, errors::NONE)
             .with_offset(offset.0 as i64)
@@ -78,7 +78,7 @@ async fn partition_response(
 }
 
 /// Returns `None` if no record matches.
-async fn find(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<FoundOffset>, i16> {
+async fn find_offset(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<FoundOffset>, i16> {
     let at = |offset: Offset| Ok(Some(FoundOffset { offset, timestamp: Timestamp::NONE }));
     let error_code = |error: RequestError| errors::error_code(error.code, RequestKind::Offsets);
     if matches!(time, EARLIEST | EARLIEST_LOCAL) {
@@ -89,7 +89,7 @@ async fn find(partition: &ReadablePartition<'_>, time: i64) -> Result<Option<Fou
         LATEST => at(partition.readable_end()),
         // There is no tiered storage.
         LATEST_TIERED => Ok(None),
-        OF_MAX_TIMESTAMP => partition.max_timestamp_offset().await.map_err(error_code),
+        MAX_TIMESTAMP => partition.max_timestamp_offset().await.map_err(error_code),
         ..0 => Err(errors::UNSUPPORTED_VERSION),
         time => partition.offset_for_time(time).await.map_err(error_code),
     }

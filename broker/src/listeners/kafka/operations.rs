@@ -18,10 +18,10 @@ const ALTER_CONFIGS: i32 = 1 << 11;
 const IDEMPOTENT_WRITE: i32 = 1 << 12;
 
 /// The operations on a group that the client may join.
-pub(super) const ON_GROUP: i32 = READ | DELETE | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS;
+pub(super) const GROUP_OPERATIONS: i32 = READ | DELETE | DESCRIBE | DESCRIBE_CONFIGS | ALTER_CONFIGS;
 
 /// Returns the operations on a topic that the client may describe.
-pub(super) fn on_topic(client: &Client, image: &Image, topic: &str) -> i32 {
+pub(super) fn allowed_on_topic(client: &Client, image: &Image, topic: &str) -> i32 {
     permissions(&client.caller, image, topic).fold(DESCRIBE | DESCRIBE_CONFIGS, |set, operation| {
         match operation {
             Operation::Consume => set | READ,
@@ -32,7 +32,7 @@ pub(super) fn on_topic(client: &Client, image: &Image, topic: &str) -> i32 {
     })
 }
 
-pub(super) fn on_cluster(client: &Client, image: &Image) -> i32 {
+pub(super) fn allowed_on_cluster(client: &Client, image: &Image) -> i32 {
     match permissions(&client.caller, image, "").any(|operation| operation == Operation::Administer) {
         true => {
             DESCRIBE | DESCRIBE_CONFIGS | CREATE | ALTER | ALTER_CONFIGS | CLUSTER_ACTION | IDEMPOTENT_WRITE

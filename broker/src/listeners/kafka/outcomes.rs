@@ -4,14 +4,14 @@ use kafka_protocol::{ResponseError, messages};
 
 /// The distinct error codes of one response; empty if all of it succeeded.
 #[derive(Debug, Default)]
-pub(super) struct Errors(pub(super) Vec<i16>);
+pub(super) struct ErrorCodes(pub(super) Vec<i16>);
 
 /// A response that can list its error codes.
 pub(super) trait HasErrors {
-    fn errors(&self) -> Errors;
+    fn errors(&self) -> ErrorCodes;
 }
 
-impl Errors {
+impl ErrorCodes {
     pub(super) fn add(&mut self, code: i16) {
         if code != 0 && !self.0.contains(&code) {
             self.0.push(code);
@@ -41,8 +41,8 @@ macro_rules! error_codes {
     };
     ($($response:ident $([$($list:ident)*])+;)+) => {$(
         impl HasErrors for messages::$response {
-            fn errors(&self) -> Errors {
-                let mut errors = Errors::default();
+            fn errors(&self) -> ErrorCodes {
+                let mut errors = ErrorCodes::default();
                 $(error_codes!(@add errors self $($list)*);)+
                 errors
             }

@@ -27,7 +27,7 @@ pub(super) fn authorize<'a, P: AuthorizedOperation>(
 }
 
 /// Authorizes consuming a topic by name.
-pub(super) fn consumable<'a>(
+pub(super) fn authorize_consume<'a>(
     client: &'a Client,
     name: &TopicName,
 ) -> Result<AuthorizedTopic<'a, ToConsume>, i16> {
@@ -35,7 +35,7 @@ pub(super) fn consumable<'a>(
 }
 
 /// A negative index wraps to one that no topic has.
-pub(super) fn partition(topic: TopicId, index: i32) -> TopicPartition {
+pub(super) fn topic_partition(topic: TopicId, index: i32) -> TopicPartition {
     TopicPartition { topic, partition: PartitionIndex(index as u32) }
 }
 
@@ -46,7 +46,7 @@ pub(super) fn led_partition<'a>(
     index: i32,
     known_epoch: i32,
 ) -> Result<ReadablePartition<'a>, i16> {
-    let id = partition(topic.id(), index);
+    let id = topic_partition(topic.id(), index);
     client.check_leader_known(id).map_err(|_| errors::NOT_LEADER_OR_FOLLOWER)?;
     let partition = topic
         .led_partition(id.partition)

@@ -18,7 +18,7 @@ use crate::tls::password::Hash;
 use crate::tls::roots::Bundle;
 use crate::tls::tcp;
 
-const NOT_KAFKA: &str =
+const NOT_KAFKA_MESSAGE: &str =
     "the answer is not in Kafka's protocol: is this the right port, and does the listener need TLS?";
 
 /// Checks a Kafka listener with these credentials.
@@ -78,15 +78,19 @@ impl KafkaProbe {
                 (Some(_), None) => "the listener may need a client certificate",
                 (Some(_), Some(_)) => "the client certificate may be revoked, expired or of another cluster",
             };
-            call(&mut stream, (api::API_VERSIONS, 0), &[], closed).await?;
+            send_request(&mut stream, (api::API_VERSIONS, 0), &[], closed).await?;
             if let Some((user, password)) = &self.login {
                 log_in(&mut stream, user, password).await?;
             }
             // An empty list of topics.
-            let response =
-                call(&mut stream, (api::METADATA, 2), &[0; 4], "the listener needs a user and a password")
-                    .await?;
-            let view = view(response, missing_root).ok_or(NOT_KAFKA)?;
+            let response = send_request(
+                &mut stream,
+                (api::METADATA, 2),
+                &[0; 4],
+                "the listener needs a user and a password",
+            )
+            .await?;
+            let view = parse_metadata(response, missing_root).ok_or(NOT_KAFKA_MESSAGE)?;
             match view.broker {
                 0.. => Ok(view),
                 _ => Err("the broker is cut off from its cluster: see 'quire cluster status'".to_owned()),
@@ -109,14 +113,16 @@ impl KafkaProbe {
             .map_err(|_| "the client's certificates or its key cannot be used")?;
         let name =
             ServerName::try_from(at.host.clone()).map_err(|_| "no certificate can have this host name")?;
-        let stream =
-            TlsConnector::from(config).connect(name, socket).await.map_err(|error| about_tls(&error))?;
+        let stream = TlsConnector::from(config)
+            .connect(name, socket)
+            .await
+            .map_err(|error| explain_tls_error(&error))?;
         let chain = Bundle::from_der(stream.get_ref().1.peer_certificates().unwrap_or_default());
         Ok((Box::new(stream), chain.missing_root(&Bundle::from_pem(authority))))
     }
 }
 
-fn about_tls(error: &io::Error) -> String {
+fn explain_tls_error(error: &io::Error) -> String {
     let advice = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(RustlsError::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -131,35 +137,44 @@ fn about_tls(error: &io::Error) -> String {
 }
 
 async fn log_in(stream: &mut Box<dyn Stream>, user: &str, password: &str) -> Result<(), String> {
-    let mut response =
-        call(stream, (api::SASL_HANDSHAKE, 1), b"\0\x0dSCRAM-SHA-512", "the listener takes no password")
-            .await?;
+    let mut response = send_request(
+        stream,
+        (api::SASL_HANDSHAKE, 1),
+        b"\0\x0dSCRAM-SHA-512",
+        "the listener takes no password",
+    )
+    .await?;
     if response.try_get_i16() != Ok(errors::NONE) {
         return Err("the listener takes no password".to_owned());
     }
     let first = scram::client_first(user);
     let (last, expected) =
-        scram::client_final(Hash::Sha512, password, &first, &exchange(stream, &first).await?)
-            .ok_or(NOT_KAFKA)?;
-    if exchange(stream, &last).await? != expected {
+        scram::client_final(Hash::Sha512, password, &first, &exchange_sasl_token(stream, &first).await?)
+            .ok_or(NOT_KAFKA_MESSAGE)?;
+    if exchange_sasl_token(stream, &last).await? != expected {
         return Err("the broker does not know the password that it accepted".to_owned());
     }
     Ok(())
 }
 
 /// Sends one SASL token, and returns the broker's.
-async fn exchange(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, String> {
-    let mut response =
-        call(stream, (api::SASL_AUTHENTICATE, 0), &with_length(token.as_bytes()), "the login failed").await?;
+async fn exchange_sasl_token(stream: &mut Box<dyn Stream>, token: &str) -> Result<String, String> {
+    let mut response = send_request(
+        stream,
+        (api::SASL_AUTHENTICATE, 0),
+        &length_prefixed(token.as_bytes()),
+        "the login failed",
+    )
+    .await?;
     match (response.try_get_i16(), take_text(&mut response), response.try_get_i32()) {
         (Ok(errors::NONE), Some(_), Ok(_)) => Ok(String::from_utf8_lossy(&response).into_owned()),
         (Ok(_), Some(why), _) => Err(format!("the login failed: {why}")),
-        _ => Err(NOT_KAFKA.to_owned()),
+        _ => Err(NOT_KAFKA_MESSAGE.to_owned()),
     }
 }
 
 /// Sends a request and returns the response body. `closed` explains the error if the broker disconnects.
-async fn call(
+async fn send_request(
     stream: &mut Box<dyn Stream>,
     (key, version): (i16, i16),
     body: &[u8],
@@ -169,18 +184,18 @@ async fn call(
     let correlation = [0, 0, 0, 1];
     let request =
         [&key.to_be_bytes()[..], &version.to_be_bytes(), &correlation, b"\0\x05quire", body].concat();
-    stream.write_all(&with_length(&request)).await.map_err(closed)?;
+    stream.write_all(&length_prefixed(&request)).await.map_err(closed)?;
     stream.flush().await.map_err(closed)?;
     let length = Some(stream.read_u32().await.map_err(closed)?)
         .filter(|length| *length as usize <= limits::RPC_BYTES_MAX)
-        .ok_or(NOT_KAFKA)?;
+        .ok_or(NOT_KAFKA_MESSAGE)?;
     let mut response = Vec::new();
     stream.take(length.into()).read_to_end(&mut response).await.map_err(closed)?;
-    Ok(Bytes::copy_from_slice(response.strip_prefix(&correlation).ok_or(NOT_KAFKA)?))
+    Ok(Bytes::copy_from_slice(response.strip_prefix(&correlation).ok_or(NOT_KAFKA_MESSAGE)?))
 }
 
 /// Parses a version 2 Metadata response. Each broker reports itself as the controller, unless isolated.
-fn view(mut response: Bytes, missing_root: Option<String>) -> Option<KafkaView> {
+fn parse_metadata(mut response: Bytes, missing_root: Option<String>) -> Option<KafkaView> {
     let mut brokers = Vec::new();
     for _ in 0..response.try_get_i32().ok()? {
         let (id, host, port) =
@@ -203,6 +218,6 @@ fn take_text(bytes: &mut Bytes) -> Option<String> {
         .then(|| String::from_utf8_lossy(&bytes.split_to(length)).replace(char::is_control, "?"))
 }
 
-fn with_length(bytes: &[u8]) -> Vec<u8> {
+fn length_prefixed(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }

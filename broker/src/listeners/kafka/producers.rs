@@ -7,7 +7,10 @@ use super::errors::{self, RequestKind};
 use crate::handlers::producer_ids;
 
 /// Always returns a new id with epoch 0, whatever id the producer had before.
-pub(super) async fn init(client: &Client, request: &InitProducerIdRequest) -> InitProducerIdResponse {
+pub(super) async fn init_producer_id(
+    client: &Client,
+    request: &InitProducerIdRequest,
+) -> InitProducerIdResponse {
     let failed = |error_code| {
         InitProducerIdResponse::default()
             .with_error_code(error_code)

@@ -17,12 +17,15 @@ use quire_engine::controller::image::Partition;
 use quire_protocol::TopicPartition;
 
 use super::client::Client;
-use super::metadata::{nodes, text};
+use super::metadata::{node_ids, str_bytes};
 use crate::handlers::{describe, status};
 use crate::threads::blocking;
 
 /// Describes the broker's single log directory.
-pub(super) async fn log_dirs(client: &Client, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
+pub(super) async fn describe_log_dirs(
+    client: &Client,
+    request: DescribeLogDirsRequest,
+) -> DescribeLogDirsResponse {
     let (disk, dir) = (Arc::clone(&client.listener.disk), status::data_dir(&client.caller).ok());
     let shown = dir.as_ref().and_then(|dir| std::path::absolute(dir).ok()).unwrap_or_else(|| "data".into());
     let space =
@@ -33,7 +36,7 @@ pub(super) async fn log_dirs(client: &Client, request: DescribeLogDirsRequest) -
     let named = request
         .topics
         .map(|topics| topics.into_iter().map(|topic| (topic.topic, topic.partitions)).collect());
-    let topics = described(client, named, |id, _| {
+    let topics = describe_partitions(client, named, |id, _| {
         let size = describe::replica_size(&client.caller.context, id)?;
         Some(
             DescribeLogDirsPartition::default()
@@ -45,27 +48,27 @@ pub(super) async fn log_dirs(client: &Client, request: DescribeLogDirsRequest) -
         .into_iter()
         .map(|(name, held)| DescribeLogDirsTopic::default().with_name(name).with_partitions(held));
     let result = DescribeLogDirsResult::default()
-        .with_log_dir(text(&shown.to_string_lossy()))
+        .with_log_dir(str_bytes(&shown.to_string_lossy()))
         .with_total_bytes(total)
         .with_usable_bytes(usable)
         .with_topics(topics.collect());
     DescribeLogDirsResponse::default().with_results(vec![result])
 }
 
-pub(super) fn reassignments(
+pub(super) fn list_reassignments(
     client: &Client,
     request: ListPartitionReassignmentsRequest,
 ) -> ListPartitionReassignmentsResponse {
     let named = request
         .topics
         .map(|topics| topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)).collect());
-    let topics = described(client, named, |id, partition| {
+    let topics = describe_partitions(client, named, |id, partition| {
         partition.is_reassigning().then(|| {
             OngoingPartitionReassignment::default()
                 .with_partition_index(id.partition.0 as i32)
-                .with_replicas(nodes(&partition.replicas))
-                .with_adding_replicas(nodes(&partition.adding))
-                .with_removing_replicas(nodes(&partition.removing))
+                .with_replicas(node_ids(&partition.replicas))
+                .with_adding_replicas(node_ids(&partition.adding))
+                .with_removing_replicas(node_ids(&partition.removing))
         })
     });
     let topics = topics
@@ -75,7 +78,7 @@ pub(super) fn reassignments(
 }
 
 /// Describes the named partitions, or all, of topics the client may describe. Omits topics with no result.
-fn described<T>(
+fn describe_partitions<T>(
     client: &Client,
     named: Option<Vec<(TopicName, Vec<i32>)>>,
     describe: impl Fn(TopicPartition, &Partition) -> Option<T>,
@@ -94,7 +97,7 @@ fn described<T>(
         let described: Vec<T> = partitions
             .filter_map(|one| describe(TopicPartition { topic: topic.id, partition: one.index }, one))
             .collect();
-        (!described.is_empty()).then(|| (TopicName(text(&topic.name)), described))
+        (!described.is_empty()).then(|| (TopicName(str_bytes(&topic.name)), described))
     });
     topics.collect()
 }

@@ -15,9 +15,9 @@ use quire_protocol::limits;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use super::api::{self, EncodedResponse, RequestHeader};
-use super::client::Listener;
-use super::connection::write;
-use super::frames::{self, Close, Request};
+use super::client::ListenerState;
+use super::connection::write_response;
+use super::frames::{self, CloseReason, Request};
 use super::scram::{self, Challenge, ClientFirst};
 use super::{errors, versions};
 use crate::handlers::context::Context;
@@ -32,24 +32,24 @@ const FAILURE_DELAY: Duration = Duration::from_millis(100);
 /// Each mechanism with its hash function, if it is SCRAM.
 const MECHANISMS: [(&str, Option<Hash>); 3] =
     [("SCRAM-SHA-512", Some(Hash::Sha512)), ("SCRAM-SHA-256", Some(Hash::Sha256)), ("PLAIN", None)];
-const NO_LOGIN: &str = "this listener needs a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
+const NO_LOGIN_MESSAGE: &str = "this listener needs a login: set security.protocol to SASL_SSL or SASL_PLAINTEXT, a mechanism, a user and a password";
 
 /// Why a login failed.
-enum Failed {
+enum LoginError {
     /// The client gets this message.
     Reported(&'static str),
-    Closed(Close),
+    Closed(CloseReason),
 }
 
-impl From<&'static str> for Failed {
-    fn from(why: &'static str) -> Failed {
-        Failed::Reported(why)
+impl From<&'static str> for LoginError {
+    fn from(why: &'static str) -> LoginError {
+        LoginError::Reported(why)
     }
 }
 
-impl From<Close> for Failed {
-    fn from(close: Close) -> Failed {
-        Failed::Closed(close)
+impl From<CloseReason> for LoginError {
+    fn from(close: CloseReason) -> LoginError {
+        LoginError::Closed(close)
     }
 }
 
@@ -57,7 +57,7 @@ impl From<Close> for Failed {
 struct SaslExchange<'a, S> {
     stream: &'a mut S,
     peer: IpAddr,
-    listener: &'a Listener,
+    listener: &'a ListenerState,
     context: &'a Context,
     /// After SaslHandshake version 0, tokens have only a length prefix, and no Kafka header.
     is_bare: bool,
@@ -70,19 +70,19 @@ struct SaslExchange<'a, S> {
 pub(super) async fn log_in(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     peer: IpAddr,
-    listener: &Listener,
+    listener: &ListenerState,
     context: &Context,
-) -> Result<Login, Close> {
+) -> Result<Login, CloseReason> {
     let mut exchange =
         SaslExchange { stream, peer, listener, context, is_bare: false, head: None, user: None };
     let outcome = match exchange.handshake().await? {
-        Some(hash) => exchange.scram(hash).await,
-        None => exchange.plain().await,
+        Some(hash) => exchange.log_in_scram(hash).await,
+        None => exchange.log_in_plain().await,
     };
     let why = match outcome {
         Ok(login) => return Ok(login),
-        Err(Failed::Closed(close)) => return Err(close),
-        Err(Failed::Reported(why)) => why,
+        Err(LoginError::Closed(close)) => return Err(close),
+        Err(LoginError::Reported(why)) => why,
     };
     tokio::time::sleep(FAILURE_DELAY).await;
     if let Some(head) = exchange.head {
@@ -92,7 +92,7 @@ pub(super) async fn log_in(
         // The failure is logged even if the client has disconnected.
         let _ = exchange.respond(head.api.name, head.encode(&response)?).await;
     }
-    Err(Close::rejected(format!(
+    Err(CloseReason::rejected(format!(
         "the login of {} failed: {why}",
         exchange.user.as_deref().unwrap_or("an unknown user")
     )))
@@ -100,13 +100,13 @@ pub(super) async fn log_in(
 
 impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
     /// Negotiates the mechanism. PLAIN exposes the password, so it needs TLS.
-    async fn handshake(&mut self) -> Result<Option<Hash>, Close> {
-        let mut request = self.request().await?;
+    async fn handshake(&mut self) -> Result<Option<Hash>, CloseReason> {
+        let mut request = self.read_request().await?;
         while request.api.key == api::API_VERSIONS {
             self.respond(request.api.name, versions::respond(&mut request)?).await?;
-            request = self.request().await?;
+            request = self.read_request().await?;
         }
-        let head = expect(&request, api::SASL_HANDSHAKE)?;
+        let head = expect_api_key(&request, api::SASL_HANDSHAKE)?;
         let message: SaslHandshakeRequest = api::decode(&mut request)?;
         let offered: Vec<_> = MECHANISMS
             .into_iter()
@@ -119,26 +119,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
             .with_mechanisms(offered.into_iter().map(|(name, _)| name.into()).collect());
         self.respond(head.api.name, head.encode(&response)?).await?;
         self.is_bare = head.version == 0;
-        chosen.ok_or_else(|| Close::rejected("the client's SASL mechanism is not offered: use SCRAM-SHA-512, SCRAM-SHA-256, or PLAIN over TLS"))
+        chosen.ok_or_else(|| CloseReason::rejected("the client's SASL mechanism is not offered: use SCRAM-SHA-512, SCRAM-SHA-256, or PLAIN over TLS"))
     }
 
-    async fn scram(&mut self, hash: Hash) -> Result<Login, Failed> {
-        let token = self.token().await?;
+    async fn log_in_scram(&mut self, hash: Hash) -> Result<Login, LoginError> {
+        let token = self.read_token().await?;
         let first = ClientFirst::parse(&token)?;
         let password = self.password_of(&first.user);
         let challenge = Challenge::new(&first, &password, &scram::nonce());
-        self.send(challenge.message.clone()).await?;
-        let signature = challenge.verify(hash, &self.token().await?)?;
-        self.accept(&first.user, password, signature).await
+        self.send_token(challenge.message.clone()).await?;
+        let signature = challenge.verify(hash, &self.read_token().await?)?;
+        self.accept_login(&first.user, password, signature).await
     }
 
-    async fn plain(&mut self) -> Result<Login, Failed> {
-        let token = self.token().await?;
+    async fn log_in_plain(&mut self) -> Result<Login, LoginError> {
+        let token = self.read_token().await?;
         let [acts_as, user, given] = token.split('\0').collect::<Vec<_>>()[..] else {
             return Err("the PLAIN message is malformed".into());
         };
         if !acts_as.is_empty() && acts_as != user {
-            return Err(scram::OTHER_USER.into());
+            return Err(scram::AUTHZID_MISMATCH.into());
         }
         let password = self.password_of(user);
         let permit = self.listener.plain_checks.open_account(&self.peer.to_string()).reserve(1).await;
@@ -148,13 +148,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
             let _permit = permit;
             Hash::Sha256.keys(given.as_bytes(), &known.salt, known.iterations)
         });
-        verify_slices_are_equal(&keys.await.stored, &password.sha256.stored).map_err(|_| scram::WRONG)?;
-        self.accept(user, password, String::new()).await
+        verify_slices_are_equal(&keys.await.stored, &password.sha256.stored)
+            .map_err(|_| scram::WRONG_CREDENTIALS)?;
+        self.accept_login(user, password, String::new()).await
     }
 
-    async fn accept(&mut self, user: &str, password: Arc<Password>, last: String) -> Result<Login, Failed> {
-        let login = Login::by_password(&self.context.image(), user, password).ok_or(scram::WRONG)?;
-        self.send(last).await?;
+    async fn accept_login(
+        &mut self,
+        user: &str,
+        password: Arc<Password>,
+        last: String,
+    ) -> Result<Login, LoginError> {
+        let login =
+            Login::by_password(&self.context.image(), user, password).ok_or(scram::WRONG_CREDENTIALS)?;
+        self.send_token(last).await?;
         Ok(login)
     }
 
@@ -174,18 +181,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
         user.and_then(|user| user.password.clone()).unwrap_or(decoy)
     }
 
-    async fn token(&mut self) -> Result<String, Failed> {
+    async fn read_token(&mut self) -> Result<String, LoginError> {
         let bytes = if self.is_bare {
-            self.frame().await?
+            self.read_frame().await?
         } else {
-            let mut request = self.request().await?;
-            self.head = Some(expect(&request, api::SASL_AUTHENTICATE)?);
+            let mut request = self.read_request().await?;
+            self.head = Some(expect_api_key(&request, api::SASL_AUTHENTICATE)?);
             api::decode::<SaslAuthenticateRequest>(&mut request)?.auth_bytes
         };
         Ok(String::from_utf8(bytes.into()).map_err(|_| "the SASL message is not UTF-8")?)
     }
 
-    async fn send(&mut self, token: String) -> Result<(), Close> {
+    async fn send_token(&mut self, token: String) -> Result<(), CloseReason> {
         let response = match self.head {
             Some(head) => head.encode(
                 &SaslAuthenticateResponse::default().with_error_message(None).with_auth_bytes(token.into()),
@@ -195,24 +202,25 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
         self.respond("SaslAuthenticate", response).await
     }
 
-    async fn respond(&mut self, api: &'static str, response: EncodedResponse<'_>) -> Result<(), Close> {
+    async fn respond(&mut self, api: &'static str, response: EncodedResponse<'_>) -> Result<(), CloseReason> {
         self.context.metrics.count_kafka_response(api, Some(&response.errors.0));
-        write(self.stream, response, &[]).await
+        write_response(self.stream, response, &[]).await
     }
 
-    async fn request(&mut self) -> Result<Request, Close> {
-        let mut frame = self.frame().await?;
-        let (Ok(Some(api)), Ok(version)) = (frame.try_get_i16().map(api::find), frame.try_get_i16()) else {
-            return Err(Close::rejected(NO_LOGIN));
+    async fn read_request(&mut self) -> Result<Request, CloseReason> {
+        let mut frame = self.read_frame().await?;
+        let (Ok(Some(api)), Ok(version)) = (frame.try_get_i16().map(api::find_api), frame.try_get_i16())
+        else {
+            return Err(CloseReason::rejected(NO_LOGIN_MESSAGE));
         };
-        frames::parse(api, version, frame.into(), None)
+        frames::parse_header(api, version, frame.into(), None)
     }
 
-    async fn frame(&mut self) -> Result<Bytes, Close> {
+    async fn read_frame(&mut self) -> Result<Bytes, CloseReason> {
         let length = self.stream.read_u32().await?;
-        frames::check_protocol(&length.to_be_bytes())?;
+        frames::reject_tls_or_http(&length.to_be_bytes())?;
         if length as usize > limits::HELLO_BYTES_MAX {
-            return Err(Close::rejected(NO_LOGIN));
+            return Err(CloseReason::rejected(NO_LOGIN_MESSAGE));
         }
         let mut frame = vec![0; length as usize];
         self.stream.read_exact(&mut frame).await?;
@@ -220,16 +228,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> SaslExchange<'_, S> {
     }
 }
 
-fn expect(request: &Request, key: i16) -> Result<RequestHeader, Close> {
-    if request.api.key == key && request.api.is_served(request.version) {
+fn expect_api_key(request: &Request, key: i16) -> Result<RequestHeader, CloseReason> {
+    if request.api.key == key && request.api.supports_version(request.version) {
         return Ok(RequestHeader::of(request));
     }
-    Err(Close::rejected(format!("client {:?} sent {}, but {NO_LOGIN}", request.client_id, request.api.name)))
+    Err(CloseReason::rejected(format!(
+        "client {:?} sent {}, but {NO_LOGIN_MESSAGE}",
+        request.client_id, request.api.name
+    )))
 }
 
 /// Responds to a SASL request on a listener without SASL, or after the login.
-pub(super) fn illegal_state(request: &mut Request) -> Result<EncodedResponse<'static>, Close> {
-    api::checked(request)?;
+pub(super) fn illegal_state_response(request: &mut Request) -> Result<EncodedResponse<'static>, CloseReason> {
+    api::validated_body(request)?;
     let (head, error) = (RequestHeader::of(request), errors::ILLEGAL_SASL_STATE);
     match head.api.key {
         api::SASL_HANDSHAKE => head.encode(&SaslHandshakeResponse::default().with_error_code(error)),

@@ -21,7 +21,7 @@ use kafka_protocol::protocol::StrBytes;
 use quire_protocol::limits;
 
 /// Memory that a decoded request may use in addition to four times its length (bytes).
-const COST_BYTES_FREE: usize = 1024 * 1024;
+const DECODE_ALLOWANCE_BYTES: usize = 1024 * 1024;
 /// Memory that the decoder may use for an unknown tagged field (bytes): one tree node.
 const UNKNOWN_TAG_COST: usize = 512;
 
@@ -82,7 +82,7 @@ impl Field {
         Field { tag: Some(tag), ..self }
     }
 
-    pub(super) fn is_in(&self, version: i16) -> bool {
+    pub(super) fn is_in_version(&self, version: i16) -> bool {
         (self.since..=self.until).contains(&version)
     }
 }
@@ -159,8 +159,8 @@ enum Violation {
 
 /// Checks a request's body, and returns it ready for the decoder. It is copied only to rewrite a field.
 pub(super) fn check(schema: &Schema, version: i16, mut body: BytesMut) -> Result<BytesMut, SchemaError> {
-    let mut walk = Walk::new(&body, version, version >= schema.flexible_from);
-    walk.fields(schema.fields).map_err(|why| SchemaError { field: walk.field, why })?;
+    let mut walk = SchemaWalker::new(&body, version, version >= schema.flexible_from);
+    walk.check_fields(schema.fields).map_err(|why| SchemaError { field: walk.field, why })?;
     let (end, rewrites) = (walk.position(), walk.rewrites);
     body.truncate(end);
     if rewrites.is_empty() {
@@ -168,7 +168,7 @@ pub(super) fn check(schema: &Schema, version: i16, mut body: BytesMut) -> Result
     }
     let added: usize = rewrites.iter().map(|rewrite| rewrite.bytes.len()).sum();
     let (mut rewritten, mut copied) = (BytesMut::with_capacity(end + added), 0);
-    for Rewrite { range, bytes } in rewrites {
+    for BodyPatch { range, bytes } in rewrites {
         rewritten.put_slice(&body[copied..range.start]);
         rewritten.put_slice(&bytes);
         copied = range.end;
@@ -179,7 +179,7 @@ pub(super) fn check(schema: &Schema, version: i16, mut body: BytesMut) -> Result
 
 /// Returns the length of the tagged fields at the start of `bytes`, treating all as unknown.
 pub(super) fn tags_len(bytes: &[u8]) -> Option<usize> {
-    let mut walk = Walk { cost_left: usize::MAX, ..Walk::new(bytes, 0, true) };
+    let mut walk = SchemaWalker { cost_left: usize::MAX, ..SchemaWalker::new(bytes, 0, true) };
     walk.tagged(&[]).ok()?;
     Some(walk.position())
 }
@@ -193,19 +193,19 @@ pub(super) fn put_varint(bytes: &mut impl BufMut, mut value: u32) {
 }
 
 /// Bytes that replace a range of the body.
-struct Rewrite {
+struct BodyPatch {
     range: Range<usize>,
     bytes: Vec<u8>,
 }
 
-struct Walk<'a> {
+struct SchemaWalker<'a> {
     /// The length of the whole body.
     len: usize,
     rest: &'a [u8],
     version: i16,
     is_flexible: bool,
     /// In the order of their ranges.
-    rewrites: Vec<Rewrite>,
+    rewrites: Vec<BodyPatch>,
     /// Memory that the remaining fields may still use (bytes).
     cost_left: usize,
     /// How many more list elements are allowed.
@@ -214,15 +214,15 @@ struct Walk<'a> {
     field: &'static str,
 }
 
-impl<'a> Walk<'a> {
-    fn new(body: &'a [u8], version: i16, is_flexible: bool) -> Walk<'a> {
-        Walk {
+impl<'a> SchemaWalker<'a> {
+    fn new(body: &'a [u8], version: i16, is_flexible: bool) -> SchemaWalker<'a> {
+        SchemaWalker {
             len: body.len(),
             rest: body,
             version,
             is_flexible,
             rewrites: Vec::new(),
-            cost_left: body.len().saturating_mul(4).saturating_add(COST_BYTES_FREE),
+            cost_left: body.len().saturating_mul(4).saturating_add(DECODE_ALLOWANCE_BYTES),
             items_left: limits::KAFKA_REQUEST_ITEMS_MAX,
             field: "request",
         }
@@ -232,41 +232,41 @@ impl<'a> Walk<'a> {
         self.len - self.rest.len()
     }
 
-    fn fields(&mut self, fields: &'static [Field]) -> Result<(), Violation> {
+    fn check_fields(&mut self, fields: &'static [Field]) -> Result<(), Violation> {
         for field in fields {
-            if field.tag.is_none() && field.is_in(self.version) {
-                self.field(field)?;
+            if field.tag.is_none() && field.is_in_version(self.version) {
+                self.check_field(field)?;
             }
         }
         if self.is_flexible { self.tagged(fields) } else { Ok(()) }
     }
 
-    fn field(&mut self, field: &'static Field) -> Result<(), Violation> {
+    fn check_field(&mut self, field: &'static Field) -> Result<(), Violation> {
         self.field = field.name;
-        self.value(&field.kind, self.version >= field.nullable_from)
+        self.check_value(&field.kind, self.version >= field.nullable_from)
     }
 
-    fn value(&mut self, kind: &'static Kind, is_nullable: bool) -> Result<(), Violation> {
+    fn check_value(&mut self, kind: &'static Kind, is_nullable: bool) -> Result<(), Violation> {
         match kind {
             Kind::Fixed(len) => self.take(*len).map(|_| ()),
-            Kind::Struct(fields) => self.fields(fields),
-            Kind::Text => self.text(is_nullable),
+            Kind::Struct(fields) => self.check_fields(fields),
+            Kind::Text => self.check_string(is_nullable),
             Kind::Bytes => {
-                let Some(len) = self.length(OTHER_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
+                let Some(len) = self.read_length(OTHER_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
                 self.take(len).map(|_| ())
             }
             Kind::List(of, cost) => {
-                let Some(count) = self.length(OTHER_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
+                let Some(count) = self.read_length(OTHER_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
                 // Count at least one byte for each element, or empty elements would be free for the sender.
                 let least = min_len(of, self.version, self.is_flexible).max(1);
                 if count > self.rest.len() / least {
                     return Err(Violation::Short);
                 }
-                self.charge(count.saturating_mul(*cost))?;
+                self.charge_memory(count.saturating_mul(*cost))?;
                 self.items_left = self.items_left.checked_sub(count).ok_or(Violation::Items)?;
                 let name = self.field;
                 for _ in 0..count {
-                    self.value(of, false)?;
+                    self.check_value(of, false)?;
                     self.field = name;
                 }
                 Ok(())
@@ -274,9 +274,9 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn text(&mut self, is_nullable: bool) -> Result<(), Violation> {
+    fn check_string(&mut self, is_nullable: bool) -> Result<(), Violation> {
         let start = self.position();
-        let Some(len) = self.length(TEXT_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
+        let Some(len) = self.read_length(TEXT_LENGTH_WIDTH, is_nullable)? else { return Ok(()) };
         let given = self.take(len)?;
         if str::from_utf8(given).is_ok() {
             return Ok(());
@@ -295,12 +295,12 @@ impl<'a> Walk<'a> {
     }
 
     fn tagged(&mut self, fields: &'static [Field]) -> Result<(), Violation> {
-        for _ in 0..self.varint()? {
-            let (tag, len) = (self.varint()?, self.varint()? as usize);
-            match fields.iter().find(|field| field.tag == Some(tag) && field.is_in(self.version)) {
-                Some(field) => self.field(field)?,
+        for _ in 0..self.read_varint()? {
+            let (tag, len) = (self.read_varint()?, self.read_varint()? as usize);
+            match fields.iter().find(|field| field.tag == Some(tag) && field.is_in_version(self.version)) {
+                Some(field) => self.check_field(field)?,
                 None => {
-                    self.charge(UNKNOWN_TAG_COST)?;
+                    self.charge_memory(UNKNOWN_TAG_COST)?;
                     self.take(len)?;
                 }
             }
@@ -310,20 +310,20 @@ impl<'a> Walk<'a> {
 
     /// Replaces everything that was read since `start`.
     fn rewrite(&mut self, start: usize, bytes: Vec<u8>) -> Result<(), Violation> {
-        self.charge(size_of::<Rewrite>() + bytes.len())?;
-        self.rewrites.push(Rewrite { range: start..self.position(), bytes });
+        self.charge_memory(size_of::<BodyPatch>() + bytes.len())?;
+        self.rewrites.push(BodyPatch { range: start..self.position(), bytes });
         Ok(())
     }
 
-    fn charge(&mut self, cost: usize) -> Result<(), Violation> {
+    fn charge_memory(&mut self, cost: usize) -> Result<(), Violation> {
         self.cost_left = self.cost_left.checked_sub(cost).ok_or(Violation::Cost)?;
         Ok(())
     }
 
     /// Reads the next length or count; `None` for null.
-    fn length(&mut self, width: usize, is_nullable: bool) -> Result<Option<usize>, Violation> {
+    fn read_length(&mut self, width: usize, is_nullable: bool) -> Result<Option<usize>, Violation> {
         let length = if self.is_flexible {
-            i64::from(self.varint()?) - 1
+            i64::from(self.read_varint()?) - 1
         } else {
             let bytes = self.take(width)?;
             match *bytes {
@@ -340,7 +340,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    fn varint(&mut self) -> Result<u32, Violation> {
+    fn read_varint(&mut self) -> Result<u32, Violation> {
         let mut value = 0;
         for shift in [0, 7, 14, 21, 28] {
             let byte = self.take(1)?[0];
@@ -372,7 +372,7 @@ fn min_len(kind: &Kind, version: i16, is_flexible: bool) -> usize {
         Kind::Text => TEXT_LENGTH_WIDTH,
         Kind::Bytes | Kind::List(..) => OTHER_LENGTH_WIDTH,
         Kind::Struct(fields) => {
-            let there = fields.iter().filter(|field| field.tag.is_none() && field.is_in(version));
+            let there = fields.iter().filter(|field| field.tag.is_none() && field.is_in_version(version));
             let least: usize = there.map(|field| min_len(&field.kind, version, is_flexible)).sum();
             least + usize::from(is_flexible)
         }

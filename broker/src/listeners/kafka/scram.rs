@@ -18,8 +18,8 @@ use quire_engine::controller::logins::Password;
 use crate::random::random;
 use crate::tls::password::Hash;
 
-pub(super) const WRONG: &str = "the user name or the password is wrong";
-pub(super) const OTHER_USER: &str = "a user cannot act as another one";
+pub(super) const WRONG_CREDENTIALS: &str = "the user name or the password is wrong";
+pub(super) const AUTHZID_MISMATCH: &str = "a user cannot act as another one";
 const MALFORMED: &str = "the SCRAM message is malformed";
 /// The maximum iteration count that our client accepts from a broker.
 const ITERATIONS_MAX: u32 = 16_384;
@@ -47,9 +47,9 @@ impl<'a> ClientFirst<'a> {
         let ["n" | "y", acts_as, bare] = message.splitn(3, ',').collect::<Vec<_>>()[..] else {
             return Err(MALFORMED);
         };
-        let [user, nonce] = attributes(bare, ["n=", "r="]).ok_or(MALFORMED)?;
+        let [user, nonce] = parse_attributes(bare, ["n=", "r="]).ok_or(MALFORMED)?;
         if !acts_as.is_empty() && acts_as.strip_prefix("a=") != Some(user) {
-            return Err(OTHER_USER);
+            return Err(AUTHZID_MISMATCH);
         }
         let user = user.replace("=2C", ",").replace("=3D", "=");
         Ok(ClientFirst { user, header: &message[..message.len() - bare.len()], bare, nonce })
@@ -66,7 +66,7 @@ impl<'a> Challenge<'a> {
     /// Checks the client's last message, and returns the broker's.
     pub(super) fn verify(&self, hash: Hash, last: &str) -> Result<String, &'static str> {
         let (proven, proof) = last.rsplit_once(",p=").ok_or(MALFORMED)?;
-        let [binding, nonce] = attributes(proven, ["c=", "r="]).ok_or(MALFORMED)?;
+        let [binding, nonce] = parse_attributes(proven, ["c=", "r="]).ok_or(MALFORMED)?;
         let proof = STANDARD.decode(proof).map_err(|_| MALFORMED)?;
         let keys = match hash {
             Hash::Sha256 => &self.password.sha256,
@@ -80,7 +80,7 @@ impl<'a> Challenge<'a> {
         let auth_message = [self.first.bare, &self.message, proven].join(",");
         let client_key = xor(&proof, sign(hash, &keys.stored, &auth_message).as_ref());
         let stored = digest::digest(hash.hmac().digest_algorithm(), &client_key);
-        verify_slices_are_equal(stored.as_ref(), &keys.stored).map_err(|_| WRONG)?;
+        verify_slices_are_equal(stored.as_ref(), &keys.stored).map_err(|_| WRONG_CREDENTIALS)?;
         Ok(format!("v={}", STANDARD.encode(sign(hash, &keys.server, &auth_message))))
     }
 }
@@ -97,8 +97,8 @@ pub(super) fn client_final(
     challenge: &str,
 ) -> Option<(String, String)> {
     let first = ClientFirst::parse(first).ok()?;
-    let [nonce, salt, iterations] =
-        attributes(challenge, ["r=", "s=", "i="]).filter(|[nonce, ..]| nonce.starts_with(first.nonce))?;
+    let [nonce, salt, iterations] = parse_attributes(challenge, ["r=", "s=", "i="])
+        .filter(|[nonce, ..]| nonce.starts_with(first.nonce))?;
     let iterations = iterations.parse().ok().filter(|count: &NonZeroU32| count.get() <= ITERATIONS_MAX)?;
     let (client_key, keys) = hash.client_keys(password.as_bytes(), &STANDARD.decode(salt).ok()?, iterations);
     let proven = format!("c={},r={nonce}", STANDARD.encode(first.header));
@@ -115,7 +115,7 @@ pub(super) fn nonce() -> String {
 }
 
 /// Returns the values of a message's first attributes, if they have these names and none is empty.
-fn attributes<'a, const N: usize>(message: &'a str, names: [&str; N]) -> Option<[&'a str; N]> {
+fn parse_attributes<'a, const N: usize>(message: &'a str, names: [&str; N]) -> Option<[&'a str; N]> {
     let values = message
         .split(',')
         .zip(names)

@@ -25,12 +25,12 @@ use super::client::Client;
 use super::concurrently::concurrently;
 use super::configs;
 use super::errors::{self, Failure, reject_duplicates};
-use super::metadata::{text, topic_id, uuid};
+use super::metadata::{str_bytes, topic_id, topic_uuid};
 use crate::error::RequestError;
 use crate::handlers::{describe, topics};
 
 /// From this version on topics to delete may be named by their id.
-const DELETES_BY_ID: i16 = 6;
+const DELETE_BY_ID_VERSION: i16 = 6;
 
 /// A shorter timeout would abandon proposals faster than the controller decides them.
 const TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -46,11 +46,11 @@ pub(super) async fn create(client: &Client, request: CreateTopicsRequest) -> Cre
         let written = topic.as_ref().map(|topic| topic.configs.clone()).unwrap_or_default();
         let creating = async { create_one(client, topic?, validate_only).await };
         let result = CreatableTopicResult::default().with_name(name);
-        match within(timeout_ms, creating).await {
-            Ok(topic) => describe(result, &topic, &written),
-            Err(failure) => {
-                result.with_error_code(failure.error_code).with_error_message(Some(text(&failure.message)))
-            }
+        match with_timeout(timeout_ms, creating).await {
+            Ok(topic) => describe_created(result, &topic, &written),
+            Err(failure) => result
+                .with_error_code(failure.error_code)
+                .with_error_message(Some(str_bytes(&failure.message))),
         }
     });
     CreateTopicsResponse::default().with_topics(results.await)
@@ -61,7 +61,7 @@ async fn create_one(
     mut request: CreatableTopic,
     validate_only: bool,
 ) -> Result<Arc<Topic>, Failure> {
-    let chosen = chosen(&mut request)?;
+    let chosen = manual_assignment(&mut request)?;
     let partitions = match (&chosen, request.num_partitions) {
         (Some(chosen), _) => chosen.len() as u32,
         (None, -1) => default_partitions(client),
@@ -83,10 +83,10 @@ async fn create_one(
     let config = config.into_iter().map(|(key, value)| kafka::to_request(key, value, count)).collect();
     let create = CreateTopic { name: request.name.to_string(), partitions, replicas, config, validate_only };
     let is_chosen = chosen.is_some();
-    create_usable(client, create, chosen).await.map_err(|error| failure(error, is_chosen))
+    create_and_wait(client, create, chosen).await.map_err(|error| creation_failure(error, is_chosen))
 }
 
-fn chosen(request: &mut CreatableTopic) -> Result<Assignment, Failure> {
+fn manual_assignment(request: &mut CreatableTopic) -> Result<Assignment, Failure> {
     if request.assignments.is_empty() {
         return Ok(None);
     }
@@ -100,14 +100,14 @@ fn chosen(request: &mut CreatableTopic) -> Result<Assignment, Failure> {
             "partitions are numbered from 0, without a gap",
         ));
     }
-    Ok(Some(request.assignments.iter().map(|assignment| brokers(&assignment.broker_ids)).collect()))
+    Ok(Some(request.assignments.iter().map(|assignment| broker_ids(&assignment.broker_ids)).collect()))
 }
 
-fn brokers(nodes: &[NodeId]) -> Vec<BrokerId> {
+fn broker_ids(nodes: &[NodeId]) -> Vec<BrokerId> {
     nodes.iter().map(|node| BrokerId(node.0 as u32)).collect()
 }
 
-fn failure(error: RequestError, is_chosen: bool) -> Failure {
+fn creation_failure(error: RequestError, is_chosen: bool) -> Failure {
     match error.code {
         ErrorCode::InvalidReplicaCount | ErrorCode::UnknownBroker if is_chosen => {
             Failure::new(errors::INVALID_REPLICA_ASSIGNMENT, error.message)
@@ -123,7 +123,7 @@ pub(super) fn default_partitions(client: &Client) -> u32 {
 }
 
 /// Creates a topic, and returns when other brokers serve it too.
-pub(super) async fn create_usable(
+pub(super) async fn create_and_wait(
     client: &Client,
     create: CreateTopic,
     chosen: Assignment,
@@ -134,12 +134,12 @@ pub(super) async fn create_usable(
 }
 
 /// Like Kafka, echoes the request's settings as the client wrote them.
-fn describe(
+fn describe_created(
     result: CreatableTopicResult,
     topic: &Topic,
     written: &[CreatableTopicConfig],
 ) -> CreatableTopicResult {
-    let configs = configs::of_topic(topic).into_iter().map(|entry| {
+    let configs = configs::topic_entries(topic).into_iter().map(|entry| {
         let written =
             written.iter().rfind(|one| one.name.as_str() == entry.name).and_then(|one| one.value.clone());
         CreatableTopicConfigs::default()
@@ -150,19 +150,22 @@ fn describe(
     });
     result
         .with_error_message(None)
-        .with_topic_id(uuid(topic.id))
+        .with_topic_id(topic_uuid(topic.id))
         .with_num_partitions(topic.partitions.len() as i32)
         .with_replication_factor(topic.replicas as i16)
         .with_configs(Some(configs.collect()))
 }
 
 /// Handles CreatePartitions. Returns one result for each topic, once the new partitions can be used.
-pub(super) async fn grow(client: &Client, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
+pub(super) async fn create_partitions(
+    client: &Client,
+    request: CreatePartitionsRequest,
+) -> CreatePartitionsResponse {
     let (timeout_ms, validate_only) = (request.timeout_ms, request.validate_only);
     let topics = reject_duplicates(request.topics, |topic| topic.name.clone());
     let results = concurrently(topics, |(name, topic)| async move {
-        let growing = async { grow_one(client, topic?, validate_only).await };
-        let (error_code, message) = Failure::fields(within(timeout_ms, growing).await.err());
+        let growing = async { add_topic_partitions(client, topic?, validate_only).await };
+        let (error_code, message) = Failure::code_and_message(with_timeout(timeout_ms, growing).await.err());
         CreatePartitionsTopicResult::default()
             .with_name(name)
             .with_error_code(error_code)
@@ -171,7 +174,7 @@ pub(super) async fn grow(client: &Client, request: CreatePartitionsRequest) -> C
     CreatePartitionsResponse::default().with_results(results.await)
 }
 
-async fn grow_one(
+async fn add_topic_partitions(
     client: &Client,
     request: CreatePartitionsTopic,
     validate_only: bool,
@@ -185,11 +188,12 @@ async fn grow_one(
         ));
     }
     let assignments = request.assignments.filter(|assignments| !assignments.is_empty());
-    let chosen: Assignment = assignments.map(|all| all.iter().map(|one| brokers(&one.broker_ids)).collect());
+    let chosen: Assignment =
+        assignments.map(|all| all.iter().map(|one| broker_ids(&one.broker_ids)).collect());
     let is_chosen = chosen.is_some();
     let topic = topics::add_partitions(&client.caller, &request.name, count, chosen, validate_only)
         .await
-        .map_err(|error| failure(error, is_chosen))?;
+        .map_err(|error| creation_failure(error, is_chosen))?;
     if !validate_only {
         topics::wait_for_isr_open(&client.caller.context, topic.id).await;
     }
@@ -202,7 +206,7 @@ pub(super) async fn delete(
     version: i16,
 ) -> DeleteTopicsResponse {
     let named = |name: TopicName| DeleteTopicState::default().with_name(Some(name));
-    let topics = match version >= DELETES_BY_ID {
+    let topics = match version >= DELETE_BY_ID_VERSION {
         true => request.topics,
         false => request.topic_names.into_iter().map(named).collect(),
     };
@@ -211,13 +215,13 @@ pub(super) async fn delete(
     let results = concurrently(topics, |((name, id), topic)| async move {
         let deleting = async { delete_one(client, topic?).await };
         let result = DeletableTopicResult::default();
-        match within(timeout_ms, deleting).await {
-            Ok((name, id)) => result.with_name(Some(TopicName(text(&name)))).with_topic_id(id),
+        match with_timeout(timeout_ms, deleting).await {
+            Ok((name, id)) => result.with_name(Some(TopicName(str_bytes(&name)))).with_topic_id(id),
             Err(failure) => result
                 .with_name(name)
                 .with_topic_id(id)
                 .with_error_code(failure.error_code)
-                .with_error_message((version >= 5).then(|| text(&failure.message))),
+                .with_error_message((version >= 5).then(|| str_bytes(&failure.message))),
         }
     });
     DeleteTopicsResponse::default().with_responses(results.await)
@@ -235,7 +239,7 @@ async fn delete_one(client: &Client, request: DeleteTopicState) -> Result<(Strin
             .to_string(),
         _ => return Err(Failure::new(errors::INVALID_REQUEST, "give either the topic's name or its id")),
     };
-    let id = image.topic_named(&name).map_or(request.topic_id, |topic| uuid(topic.id));
+    let id = image.topic_named(&name).map_or(request.topic_id, |topic| topic_uuid(topic.id));
     match topics::delete(&client.caller, &name).await {
         Ok(()) => Ok((name, id)),
         Err(error) if request.name.is_none() && error.code == ErrorCode::UnknownTopic => Err(unknown_id()),
@@ -243,7 +247,10 @@ async fn delete_one(client: &Client, request: DeleteTopicState) -> Result<(Strin
     }
 }
 
-async fn within<T>(timeout_ms: i32, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+async fn with_timeout<T>(
+    timeout_ms: i32,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
     // A client that gives no timeout still wants the work done.
     let time =
         if timeout_ms > 0 { Duration::from_millis(timeout_ms as u64) } else { limits::MESSAGE_TIME_MAX };

@@ -27,7 +27,7 @@ use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
 use crate::handlers::login::{Login, REVOKED_MESSAGE};
-use crate::listeners::slots::{EVICTED, Slot, Slots};
+use crate::listeners::slots::{EVICTED_REASON, Slot, Slots};
 use crate::net::endpoint::{self, close_code};
 use crate::tls::clients;
 
@@ -35,7 +35,7 @@ use crate::tls::clients;
 /// revoked itself.
 const REVOCATION_GRACE: Duration = Duration::from_millis(500);
 /// A client that has unacknowledged responses and sends nothing for this long is considered gone.
-const SILENT_TIME_MAX: Duration = Duration::from_secs(1);
+const CLIENT_SILENCE_MAX: Duration = Duration::from_secs(1);
 
 /// Accepts connections until the endpoint is closed.
 pub(crate) async fn accept_all(endpoint: Endpoint, server: ServerConfig, context: Arc<Context>) {
@@ -81,7 +81,7 @@ async fn serve(
     };
     tokio::select! {
         () = serve_connection(connection.clone(), context, &slot) => {}
-        () = slot.evicted() => connection.close(close_code(ErrorCode::Unavailable), EVICTED.as_bytes()),
+        () = slot.wait_for_eviction() => connection.close(close_code(ErrorCode::Unavailable), EVICTED_REASON.as_bytes()),
     }
 }
 
@@ -99,7 +99,7 @@ async fn serve_connection(connection: Connection, context: Arc<Context>, slot: &
     if clients::is_joining(&connection) {
         return context.gate.serve(connection).await;
     }
-    let login = match admit(&connection, &context).await {
+    let login = match authenticate(&connection, &context).await {
         Ok(login) => login,
         // The user may be newer than the metadata of an isolated broker.
         Err(REVOKED_MESSAGE) if !*context.is_alive.borrow() => {
@@ -142,7 +142,7 @@ fn close_as_removed(connection: &Connection, context: &Context) {
 }
 
 /// Authenticates a client.
-async fn admit(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
+async fn authenticate(connection: &Connection, context: &Context) -> Result<Login, &'static str> {
     // The handshake requires no certificate, because joining brokers have none yet.
     let chain = clients::peer_certificates(connection);
     match chain.is_empty() && context.settings.tls.anonymous {
@@ -194,22 +194,22 @@ async fn serve_streams(session: &Arc<Session>, connection: &Connection, slot: &S
 
 fn spawn_stream(session: &Arc<Session>, slot: &Slot, send: SendStream, recv: RecvStream) {
     let session = Arc::clone(session);
-    if let Some(more) = session.permits.opened() {
+    if let Some(more) = session.permits.on_stream_opened() {
         session.connection.set_max_concurrent_bi_streams(VarInt::from_u32(more));
     }
     let alive = session.caller.context.streams.enter();
-    let work = session.has_hello().then(|| slot.work());
+    let work = session.has_hello().then(|| slot.mark_busy());
     tokio::spawn(async move {
         serve_stream(&session, send, recv).await;
-        session.permits.ended();
+        session.permits.on_stream_ended();
         drop((alive, work));
     });
 }
 
 /// Serves a stream. While the broker stops, also waits until the stream's end is delivered.
 async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: RecvStream) {
-    if let Err(error) = dispatch(session, &mut send, &mut recv).await {
-        message::fail(&mut send, &mut recv, &error).await;
+    if let Err(error) = dispatch_stream(session, &mut send, &mut recv).await {
+        message::fail_stream(&mut send, &mut recv, &error).await;
     }
     // This fails harmlessly if the stream was reset or its connection is gone.
     let _ = send.finish();
@@ -226,7 +226,7 @@ async fn serve_stream(session: &Arc<Session>, mut send: SendStream, mut recv: Re
 async fn wait_for_silence(connection: &Connection) {
     let mut received = connection.stats().udp_rx.datagrams;
     loop {
-        tokio::time::sleep(SILENT_TIME_MAX).await;
+        tokio::time::sleep(CLIENT_SILENCE_MAX).await;
         let now = connection.stats().udp_rx.datagrams;
         if now == received {
             return;
@@ -238,16 +238,16 @@ async fn wait_for_silence(connection: &Connection) {
 /// Reads a stream's prefix, and calls the handler for its kind.
 ///
 /// Handlers are boxed: thousands of consumers wait for records; each must cost no more than its own future.
-async fn dispatch(
+async fn dispatch_stream(
     session: &Arc<Session>,
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RequestError> {
-    let (kind, version) = match timeout(limits::MESSAGE_TIME_MAX, read_kind(recv)).await {
+    let (kind, version) = match timeout(limits::MESSAGE_TIME_MAX, read_stream_kind(recv)).await {
         Ok(Ok(Some(prefix))) => prefix,
         Ok(Ok(None)) => return Ok(()),
         Ok(Err(error)) => return Err(error),
-        Err(_) => return Err(message::too_slow("the stream's first bytes")),
+        Err(_) => return Err(message::read_timeout_error("the stream's first bytes")),
     };
     if kind == StreamKind::Rpc {
         Box::pin(super::rpc::serve(session, send, recv)).await;
@@ -279,14 +279,14 @@ async fn dispatch(
 }
 
 /// `None` if the stream or its connection is gone.
-async fn read_kind(recv: &mut RecvStream) -> Result<Option<(StreamKind, u8)>, RequestError> {
+async fn read_stream_kind(recv: &mut RecvStream) -> Result<Option<(StreamKind, u8)>, RequestError> {
     let mut prefix = [0; PREFIX_LEN];
     if recv.read_exact(&mut prefix).await.is_err() {
         return Ok(None);
     }
     match StreamKind::with_version(prefix) {
         Ok(prefix) => Ok(Some(prefix)),
-        Err(error) => Err(message::malformed(&error)),
+        Err(error) => Err(message::malformed_error(&error)),
     }
 }
 
@@ -300,7 +300,7 @@ async fn read_produce_header(
     } else {
         message::read_header(recv).await?.map(|header| ProduceHeader::decode(&header))
     };
-    decoded.transpose().map_err(|error| message::malformed(&error))
+    decoded.transpose().map_err(|error| message::malformed_error(&error))
 }
 
 /// `None` if the stream or its connection is gone.
@@ -313,5 +313,5 @@ async fn read_consume_header(
     } else {
         message::read_header(recv).await?.map(|header| ConsumeHeader::decode(&header))
     };
-    decoded.transpose().map_err(|error| message::malformed(&error))
+    decoded.transpose().map_err(|error| message::malformed_error(&error))
 }

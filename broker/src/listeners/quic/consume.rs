@@ -9,7 +9,7 @@ use quire_protocol::stream::{Answer, ConsumeHeader, Frames, Opened};
 use quire_protocol::{ErrorCode, Offset, limits};
 use tokio::time::timeout;
 
-use super::message::{StreamEnd, write_paced};
+use super::message::{StreamEnd, write_or_evict};
 use crate::budget::Account;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
@@ -17,7 +17,7 @@ use crate::handlers::fetch::{self, Reader};
 use crate::handlers::reading::Read;
 use crate::net::endpoint::close_code;
 
-const CREDIT_LEN: usize = 8;
+const CREDIT_MESSAGE_LEN: usize = 8;
 
 /// Serves a stream to its end. The client receives an error instead of further frames.
 pub(super) async fn serve(
@@ -34,7 +34,7 @@ pub(super) async fn serve(
                 .run(recv)
                 .await
         }
-        Err(diverging) => write(send, Answer::Diverging(diverging), Vec::new(), None).await,
+        Err(diverging) => write_response(send, Answer::Diverging(diverging), Vec::new(), None).await,
     };
     match served {
         Ok(()) | Err(StreamEnd::Gone) => Ok(()),
@@ -47,7 +47,7 @@ pub(super) async fn serve(
 struct Credit {
     bytes: i64,
     /// The bytes of the next grant that have arrived so far.
-    partial: [u8; CREDIT_LEN],
+    partial: [u8; CREDIT_MESSAGE_LEN],
     filled: usize,
 }
 
@@ -72,13 +72,13 @@ impl Credit {
     }
 
     /// Receives bytes of a grant, and applies it once it is complete. Cancel-safe.
-    async fn receive(&mut self, recv: &mut RecvStream) -> Result<(), StreamEnd> {
+    async fn receive_grant(&mut self, recv: &mut RecvStream) -> Result<(), StreamEnd> {
         match recv.read(&mut self.partial[self.filled..]).await {
             Ok(Some(count)) => self.filled += count,
             // A client that closes its side is gone, or about to be.
             Ok(None) | Err(_) => return Err(StreamEnd::Gone),
         }
-        if self.filled == CREDIT_LEN {
+        if self.filled == CREDIT_MESSAGE_LEN {
             self.filled = 0;
             self.grant(u64::from_le_bytes(self.partial))?;
         }
@@ -113,7 +113,7 @@ impl ConsumeStream<'_> {
             }
             tokio::select! {
                 changed = self.reader.wait_for_change() => changed?,
-                received = self.credit.receive(recv) => received?,
+                received = self.credit.receive_grant(recv) => received?,
                 _ = self.send.stopped() => return Err(StreamEnd::Gone),
             }
         }
@@ -129,7 +129,7 @@ impl ConsumeStream<'_> {
             log_start,
             high_watermark,
         };
-        write(self.send, Answer::Opened(opened), Vec::new(), None).await
+        write_response(self.send, Answer::Opened(opened), Vec::new(), None).await
     }
 
     /// Sends frames totalling `length` bytes, possibly none, with the current readable range.
@@ -142,13 +142,13 @@ impl ConsumeStream<'_> {
         self.sent_range = self.reader.readable_range();
         let (log_start, high_watermark) = self.sent_range;
         let answer = Answer::Frames(Frames { length: length as u32, high_watermark, log_start });
-        write(self.send, answer, frames, is_cold.then_some(&self.caller.cold_read)).await
+        write_response(self.send, answer, frames, is_cold.then_some(&self.caller.cold_read)).await
     }
 }
 
 /// Writes a response and its frames. Resets the stream if the client granted credit but does not read in
 /// time. `memory` is the account that holds the frames' memory.
-async fn write(
+async fn write_response(
     send: &mut SendStream,
     answer: Answer,
     frames: Vec<Bytes>,
@@ -158,7 +158,7 @@ async fn write(
     answer.encode(&mut head);
     let mut chunks = vec![head.into()];
     chunks.extend(frames.into_iter().flat_map(quire_quic::pieces));
-    match timeout(limits::CONSUME_STALL_MAX, write_paced(send, &mut chunks, memory.as_slice())).await {
+    match timeout(limits::CONSUME_STALL_MAX, write_or_evict(send, &mut chunks, memory.as_slice())).await {
         Ok(Ok(written)) => written.map_err(|_| StreamEnd::Gone),
         Ok(Err(_)) | Err(_) => {
             // Part of the response may be written. Only a reset keeps the client from seeing it as complete.

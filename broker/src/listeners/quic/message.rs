@@ -41,7 +41,7 @@ impl From<UploadError> for StreamEnd {
 
 /// Writes all chunks. Fails if the client reads too slowly while others wait for the memory in `accounts`.
 /// The inner error means that the client is gone.
-pub(super) async fn write_paced(
+pub(super) async fn write_or_evict(
     send: &mut SendStream,
     mut chunks: &mut [Bytes],
     accounts: &[&Account],
@@ -67,12 +67,12 @@ pub(crate) async fn read_header<const N: usize>(
     match timeout(limits::MESSAGE_TIME_MAX, recv.read_exact(&mut header)).await {
         Ok(Ok(())) => Ok(Some(header)),
         Ok(Err(_)) => Ok(None),
-        Err(_) => Err(too_slow("the stream's header")),
+        Err(_) => Err(read_timeout_error("the stream's header")),
     }
 }
 
 /// Ends a stream with an error. Also stops the receiving side, so that no more data is buffered for it.
-pub(crate) async fn fail(send: &mut SendStream, recv: &mut RecvStream, error: &RequestError) {
+pub(crate) async fn fail_stream(send: &mut SendStream, recv: &mut RecvStream, error: &RequestError) {
     let mut bytes = Vec::with_capacity(64 + error.message.len());
     Answer::Failure(error.clone().into()).encode(&mut bytes);
     let _ = recv.stop(close_code(error.code));
@@ -87,7 +87,7 @@ pub(crate) async fn fail(send: &mut SendStream, recv: &mut RecvStream, error: &R
     }
 }
 
-pub(crate) fn malformed(error: &StreamError) -> RequestError {
+pub(crate) fn malformed_error(error: &StreamError) -> RequestError {
     let code = match error {
         StreamError::Version(_) => ErrorCode::UnsupportedVersion,
         _ => ErrorCode::InvalidRequest,
@@ -96,7 +96,7 @@ pub(crate) fn malformed(error: &StreamError) -> RequestError {
 }
 
 /// Returns the error for a message that did not arrive completely in time.
-pub(crate) fn too_slow(what: &str) -> RequestError {
+pub(crate) fn read_timeout_error(what: &str) -> RequestError {
     RequestError::new(
         ErrorCode::TimedOut,
         format!("{what} did not come within {:?}", limits::MESSAGE_TIME_MAX),

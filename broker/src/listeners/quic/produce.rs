@@ -29,9 +29,9 @@ use crate::handlers::validation::{UnvalidatedBatch, Validator};
 use crate::shard::ProduceReply;
 use crate::traces::AppendTrace;
 
-const WINDOW: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
+const IN_FLIGHT_BATCHES_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 /// The number of leading bytes of a batch that include its length.
-const PREFIX_LEN: usize = 12;
+const BATCH_PREFIX_LEN: usize = 12;
 
 /// Serves a stream to its end. The client receives an error instead of further acknowledgements.
 pub(super) async fn serve(
@@ -46,8 +46,8 @@ pub(super) async fn serve(
         metrics.produce_errors.for_key(&error.code.name()).increment(1);
     };
     let (appender, permission, opened) = produce::open_stream(caller, &header).inspect_err(count)?;
-    let served = match open(opened, send).await {
-        Ok(()) => exchange(caller, &appender, permission, &header, send, recv).await,
+    let served = match send_opened(opened, send).await {
+        Ok(()) => serve_batches(caller, &appender, permission, &header, send, recv).await,
         Err(end) => Err(end),
     };
     match served {
@@ -59,13 +59,13 @@ pub(super) async fn serve(
     }
 }
 
-async fn open(opened: Opened, send: &mut SendStream) -> Result<(), StreamEnd> {
+async fn send_opened(opened: Opened, send: &mut SendStream) -> Result<(), StreamEnd> {
     let mut bytes = Vec::with_capacity(64);
     Answer::Opened(opened).encode(&mut bytes);
     send.write_all(&bytes).await.map_err(|_| StreamEnd::Gone)
 }
 
-async fn exchange(
+async fn serve_batches(
     caller: &Caller,
     appender: &Appender<'_>,
     mut permission: StreamPermission<'_>,
@@ -74,8 +74,8 @@ async fn exchange(
     recv: &mut RecvStream,
 ) -> Result<(), StreamEnd> {
     // One more than the window, because a failure can arrive even with `acks=none`.
-    let (reply, replies) = mpsc::channel(WINDOW + 1);
-    let in_flight = InFlight::default();
+    let (reply, replies) = mpsc::channel(IN_FLIGHT_BATCHES_MAX + 1);
+    let in_flight = InFlightBatches::default();
     let context = &*caller.context;
     let batches =
         BatchReceiver { context, validator: &caller.validator, appender, header, in_flight: &in_flight };
@@ -99,31 +99,31 @@ async fn exchange(
 }
 
 /// The batches of a stream that await the shard's reply, oldest first: when each was received, and its trace.
-struct InFlight {
+struct InFlightBatches {
     window: Semaphore,
     since: Mutex<VecDeque<(Instant, Option<Box<AppendTrace>>)>>,
 }
 
-impl Default for InFlight {
-    fn default() -> InFlight {
-        InFlight { window: Semaphore::new(WINDOW), since: Mutex::default() }
+impl Default for InFlightBatches {
+    fn default() -> InFlightBatches {
+        InFlightBatches { window: Semaphore::new(IN_FLIGHT_BATCHES_MAX), since: Mutex::default() }
     }
 }
 
-impl InFlight {
+impl InFlightBatches {
     /// Waits for room in the window.
-    async fn admit(&self) {
+    async fn wait_for_room(&self) {
         if let Ok(slot) = self.window.acquire().await {
             slot.forget();
         }
     }
 
-    fn received(&self, trace: Option<Box<AppendTrace>>) {
+    fn push_received(&self, trace: Option<Box<AppendTrace>>) {
         self.since.lock().unwrap_or_else(PoisonError::into_inner).push_back((Instant::now(), trace));
     }
 
     /// Completes the oldest batch, and returns when it was received.
-    fn answered(&self, reply: &ProduceReply) -> Option<Instant> {
+    fn complete_oldest(&self, reply: &ProduceReply) -> Option<Instant> {
         self.window.add_permits(reply.is_ok().into());
         let (since, trace) = self.since.lock().unwrap_or_else(PoisonError::into_inner).pop_front()?;
         if let Some(trace) = trace {
@@ -139,7 +139,7 @@ struct BatchReceiver<'a> {
     validator: &'a Validator,
     appender: &'a Appender<'a>,
     header: &'a ProduceHeader,
-    in_flight: &'a InFlight,
+    in_flight: &'a InFlightBatches,
 }
 
 impl BatchReceiver<'_> {
@@ -154,22 +154,22 @@ impl BatchReceiver<'_> {
         let mut stop = pin!(stopping.wait_for_stop());
         loop {
             if self.header.acks != Acks::None {
-                self.in_flight.admit().await;
+                self.in_flight.wait_for_room().await;
             }
             let first = tokio::select! {
                 biased;
                 () = &mut stop => return Err(RequestError::shutting_down().into()),
-                first = next_batch(recv) => first?,
+                first = read_batch_prefix(recv) => first?,
             };
             let Some(first) = first else { return Ok(()) };
             let received = timeout(limits::MESSAGE_TIME_MAX, self.receive(recv, first)).await;
-            let batch = received.map_err(|_| message::too_slow("a batch"))??;
+            let batch = received.map_err(|_| message::read_timeout_error("a batch"))??;
             // The native protocol allows records without a key in a compacted topic.
             for batch in self.validator.validate(vec![UnvalidatedBatch { batch, needs_keys: false }]).await? {
                 let batch = batch.map_err(RequestError::from)?;
                 let trace = self.appender.start_trace(&batch);
                 if self.header.acks != Acks::None {
-                    self.in_flight.received(trace);
+                    self.in_flight.push_received(trace);
                 }
                 self.appender.append(batch, reply.clone().into()).await?;
             }
@@ -177,7 +177,7 @@ impl BatchReceiver<'_> {
     }
 
     /// Receives the rest of a batch and checks its header. Its memory is accounted for before it is allocated.
-    async fn receive(&self, recv: &mut RecvStream, mut prefix: Prefix) -> Result<Batch, StreamEnd> {
+    async fn receive(&self, recv: &mut RecvStream, mut prefix: BatchPrefix) -> Result<Batch, StreamEnd> {
         recv.read_exact(&mut prefix.bytes[prefix.filled..]).await.map_err(|_| StreamEnd::Gone)?;
         let len = batch_len(&prefix.bytes, self.appender.partition.config().message_bytes_max)?;
         let (batch, permit) = self.appender.receive(len, &mut (&prefix.bytes[..]).chain(recv)).await?;
@@ -187,22 +187,22 @@ impl BatchReceiver<'_> {
 }
 
 /// The first bytes of a batch, as far as they have arrived.
-struct Prefix {
-    bytes: [u8; PREFIX_LEN],
+struct BatchPrefix {
+    bytes: [u8; BATCH_PREFIX_LEN],
     filled: usize,
 }
 
 /// Waits for the first bytes of a batch, without a timeout; `None` at the stream's regular end.
-async fn next_batch(recv: &mut RecvStream) -> Result<Option<Prefix>, StreamEnd> {
-    let mut bytes = [0; PREFIX_LEN];
+async fn read_batch_prefix(recv: &mut RecvStream) -> Result<Option<BatchPrefix>, StreamEnd> {
+    let mut bytes = [0; BATCH_PREFIX_LEN];
     let filled = recv.read(&mut bytes).await.map_err(|_| StreamEnd::Gone)?;
-    Ok(filled.map(|filled| Prefix { bytes, filled }))
+    Ok(filled.map(|filled| BatchPrefix { bytes, filled }))
 }
 
 /// Returns the length of the batch that starts with `prefix`, if it is within the limits.
-fn batch_len(prefix: &[u8; PREFIX_LEN], message_bytes_max: usize) -> Result<usize, RequestError> {
+fn batch_len(prefix: &[u8; BATCH_PREFIX_LEN], message_bytes_max: usize) -> Result<usize, RequestError> {
     let field = i32::from_be_bytes([prefix[8], prefix[9], prefix[10], prefix[11]]);
-    let Some(len) = usize::try_from(field).ok().map(|len| len + PREFIX_LEN) else {
+    let Some(len) = usize::try_from(field).ok().map(|len| len + BATCH_PREFIX_LEN) else {
         return Err(RequestError::new(ErrorCode::InvalidBatch, BatchError::Length(field.into()).to_string()));
     };
     check_batch_len(len, message_bytes_max).map(|()| len)
@@ -221,16 +221,16 @@ fn check_stream_batch(batch: &[u8], producer: Option<ProducerIdentity>) -> Resul
 /// The sending half: writes replies in order, all ready ones at once, until the channel closes.
 async fn write_replies(
     context: &Context,
-    in_flight: &InFlight,
+    in_flight: &InFlightBatches,
     mut replies: mpsc::Receiver<ProduceReply>,
     send: &mut SendStream,
 ) -> Result<(), StreamEnd> {
-    let mut ready = Vec::with_capacity(WINDOW);
+    let mut ready = Vec::with_capacity(IN_FLIGHT_BATCHES_MAX);
     let mut bytes = Vec::new();
-    while replies.recv_many(&mut ready, WINDOW).await > 0 {
+    while replies.recv_many(&mut ready, IN_FLIGHT_BATCHES_MAX).await > 0 {
         let mut rejected = None;
         for reply in ready.drain(..) {
-            let since = in_flight.answered(&reply);
+            let since = in_flight.complete_oldest(&reply);
             match reply {
                 Ok(ack) => {
                     Answer::Ack(ack).encode(&mut bytes);
@@ -258,22 +258,22 @@ mod tests {
 
     use super::*;
 
-    fn batch() -> Vec<u8> {
+    fn test_batch() -> Vec<u8> {
         let mut builder = BatchBuilder::new(Compression::None);
         let record = Record { value: Some("v".into()), ..Record::default() };
         builder.push(&record, Timestamp(1)).expect("a small record fits");
         builder.finish().expect("nothing to compress").to_vec()
     }
 
-    fn prefix(len_field: i32) -> [u8; PREFIX_LEN] {
-        let mut prefix = [0; PREFIX_LEN];
+    fn prefix_with_len(len_field: i32) -> [u8; BATCH_PREFIX_LEN] {
+        let mut prefix = [0; BATCH_PREFIX_LEN];
         prefix[8..].copy_from_slice(&len_field.to_be_bytes());
         prefix
     }
 
     #[test]
     fn batch_length_is_checked_before_the_batch_is_received() {
-        let code = |field, max| batch_len(&prefix(field), max).map_err(|error| error.code);
+        let code = |field, max| batch_len(&prefix_with_len(field), max).map_err(|error| error.code);
         assert_eq!(code(100, 1024), Ok(112));
         assert_eq!(code(1013, 1024), Err(ErrorCode::RecordTooLarge));
         assert_eq!(code(i32::MAX, usize::MAX), Err(ErrorCode::RecordTooLarge));
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn bad_crc_is_corrupt_and_bad_magic_is_invalid() {
-        let intact = batch();
+        let intact = test_batch();
         assert!(check_stream_batch(&intact, None).is_ok());
         let mut damaged = intact.clone();
         *damaged.last_mut().expect("not empty") ^= 1;
@@ -302,16 +302,16 @@ mod tests {
     #[test]
     fn batch_producer_must_match_the_stream() {
         let producer = ProducerIdentity { id: ProducerId(7), epoch: ProducerEpoch(1) };
-        let mut numbered = batch();
+        let mut numbered = test_batch();
         quire_protocol::batch::number(&mut numbered, producer, Sequence(5));
         let code = |batch: &[u8], producer| {
             check_stream_batch(batch, producer).map(|_| ()).map_err(|error| error.code)
         };
         assert_eq!(code(&numbered, Some(producer)), Ok(()));
-        assert_eq!(code(&batch(), None), Ok(()));
+        assert_eq!(code(&test_batch(), None), Ok(()));
         let rejected = Err(ErrorCode::InvalidBatch);
         assert_eq!(code(&numbered, None), rejected, "the stream has no producer id");
-        assert_eq!(code(&batch(), Some(producer)), rejected);
+        assert_eq!(code(&test_batch(), Some(producer)), rejected);
         let later = ProducerIdentity { epoch: ProducerEpoch(2), ..producer };
         assert_eq!(code(&numbered, Some(later)), rejected);
     }

@@ -24,12 +24,15 @@ use crate::net::endpoint::close_code;
 pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &mut RecvStream) {
     // One connection must not fill the queues of the coordinators and the controller.
     let _permit = session.requests.acquire().await;
-    let received = timeout(limits::MESSAGE_TIME_MAX, receive(session, recv)).await;
-    let (kind, outcome) = match received.unwrap_or_else(|_| Err(message::too_slow("the request").into())) {
-        Err(StreamEnd::Gone) => return,
-        Ok((request, _memory)) => (control::kind(request.body.as_ref()), respond(session, request).await),
-        Err(StreamEnd::Rejected(error)) => (control::kind(None), Err(error)),
-    };
+    let received = timeout(limits::MESSAGE_TIME_MAX, read_request(session, recv)).await;
+    let (kind, outcome) =
+        match received.unwrap_or_else(|_| Err(message::read_timeout_error("the request").into())) {
+            Err(StreamEnd::Gone) => return,
+            Ok((request, _memory)) => {
+                (control::request_label(request.body.as_ref()), respond(session, request).await)
+            }
+            Err(StreamEnd::Rejected(error)) => (control::request_label(None), Err(error)),
+        };
     let metrics = &session.caller.context.metrics;
     metrics.requests.increment(1);
     let code = outcome.as_ref().map_or_else(|error| error.code.name(), |_| "OK");
@@ -39,10 +42,10 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
     }
     let body = outcome.unwrap_or_else(|error| response::Body::Error(error.into()));
     let written = timeout(limits::MESSAGE_TIME_MAX, async {
-        let response = bounded(body);
-        let memory = Memory::of_response(session, response.encoded_len()).await;
+        let response = limit_response_size(body);
+        let memory = MessageMemory::of_response(session, response.encoded_len()).await;
         let account = memory.as_ref().map(|_| &session.rpc_memory);
-        message::write_paced(send, &mut [encode(&response).into()], account.as_slice()).await
+        message::write_or_evict(send, &mut [encode(&response).into()], account.as_slice()).await
     });
     if !matches!(written.await, Ok(Ok(_))) {
         // Reset, so that the client does not treat a partial response as complete.
@@ -50,10 +53,10 @@ pub(super) async fn serve(session: &Arc<Session>, send: &mut SendStream, recv: &
     }
 }
 
-async fn receive<'a>(
+async fn read_request<'a>(
     session: &'a Session,
     recv: &mut RecvStream,
-) -> Result<(Request, Option<Memory<'a>>), StreamEnd> {
+) -> Result<(Request, Option<MessageMemory<'a>>), StreamEnd> {
     let mut length = [0; 4];
     recv.read_exact(&mut length).await.map_err(|_| StreamEnd::Gone)?;
     let length = u32::from_le_bytes(length) as usize;
@@ -72,7 +75,7 @@ async fn receive<'a>(
         let mut upload = Upload::new(&session.rpc_memory, length, None);
         upload.receive(recv).await?;
         let (bytes, of_broker) = upload.finish();
-        (bytes, Some(Memory { _of_broker: of_broker, _of_connection: of_connection }))
+        (bytes, Some(MessageMemory { _of_broker: of_broker, _of_connection: of_connection }))
     };
     match decode_request(&bytes) {
         Ok(request) => Ok((request, memory)),
@@ -103,24 +106,27 @@ async fn respond(session: &Session, request: Request) -> Result<response::Body, 
 
 /// The memory of one message, released on drop. Messages up to `HELLO_BYTES_MAX` take none, so heartbeats
 /// never wait for memory; the limit on a connection's requests bounds them.
-struct Memory<'a> {
+struct MessageMemory<'a> {
     _of_broker: Reservation,
     _of_connection: SemaphorePermit<'a>,
 }
 
-impl<'a> Memory<'a> {
+impl<'a> MessageMemory<'a> {
     /// Acquires the connection's share first, so a response waiting for it holds nothing that others need.
-    async fn of_response(session: &'a Session, bytes: usize) -> Option<Memory<'a>> {
+    async fn of_response(session: &'a Session, bytes: usize) -> Option<MessageMemory<'a>> {
         if bytes <= limits::HELLO_BYTES_MAX {
             return None;
         }
         let of_connection = session.rpc_bytes.acquire_many(bytes as u32).await.ok()?;
-        Some(Memory { _of_broker: session.rpc_memory.reserve(bytes).await, _of_connection: of_connection })
+        Some(MessageMemory {
+            _of_broker: session.rpc_memory.reserve(bytes).await,
+            _of_connection: of_connection,
+        })
     }
 }
 
 /// Replaces a response that exceeds the clients' size limit with an error.
-fn bounded(body: response::Body) -> Response {
+fn limit_response_size(body: response::Body) -> Response {
     let response = Response { body: Some(body) };
     if response.encoded_len() <= limits::RPC_BYTES_MAX {
         return response;

@@ -51,7 +51,7 @@ impl Session {
 
     /// Marks the hello exchange as done, which enables all other requests.
     pub(super) fn finish_hello(&self) {
-        if let Some(first) = self.permits.hello_done() {
+        if let Some(first) = self.permits.raise_after_hello() {
             self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(first));
         }
         self.hello_done.store(true, Ordering::Release);

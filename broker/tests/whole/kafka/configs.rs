@@ -10,20 +10,21 @@ use kafka_protocol::messages::{
 };
 use quire_protocol::rpc::control::{TopicDefaultsRequest, request, response};
 
-use super::batches::keyed;
+use super::batches::keyed_batch;
 use super::records::{TOPIC, batch};
-use super::{Client, metadata_of, name, start_connected, start_with_topic, text};
+use super::{Client, metadata_request, start_connected, start_with_topic, str_bytes, topic_name};
 use crate::support::RawClient;
 
-pub(super) const OF_TOPIC: (i8, &str) = (2, TOPIC);
-const OF_BROKER: (i8, &str) = (4, "1");
+pub(super) const TOPIC_RESOURCE: (i8, &str) = (2, TOPIC);
+const BROKER_RESOURCE: (i8, &str) = (4, "1");
 
-pub(super) fn describe((kind, name): (i8, &str)) -> DescribeConfigsRequest {
-    let resource = DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
+pub(super) fn describe_request((kind, name): (i8, &str)) -> DescribeConfigsRequest {
+    let resource =
+        DescribeConfigsResource::default().with_resource_type(kind).with_resource_name(str_bytes(name));
     DescribeConfigsRequest::default().with_resources(vec![resource.with_configuration_keys(None)])
 }
 
-pub(super) fn change(
+pub(super) fn alter_request(
     (kind, name): (i8, &str),
     operation: i8,
     key: &str,
@@ -31,35 +32,37 @@ pub(super) fn change(
 ) -> IncrementalAlterConfigsRequest {
     let config = some::AlterableConfig::default()
         .with_config_operation(operation)
-        .with_name(text(key))
-        .with_value(Some(text(value)));
+        .with_name(str_bytes(key))
+        .with_value(Some(str_bytes(value)));
     let resource =
-        some::AlterConfigsResource::default().with_resource_type(kind).with_resource_name(text(name));
+        some::AlterConfigsResource::default().with_resource_type(kind).with_resource_name(str_bytes(name));
     IncrementalAlterConfigsRequest::default().with_resources(vec![resource.with_configs(vec![config])])
 }
 
-pub(super) fn grow(count: i32) -> CreatePartitionsRequest {
-    let topic =
-        CreatePartitionsTopic::default().with_name(name(TOPIC)).with_count(count).with_assignments(None);
+pub(super) fn create_partitions_request(count: i32) -> CreatePartitionsRequest {
+    let topic = CreatePartitionsTopic::default()
+        .with_name(topic_name(TOPIC))
+        .with_count(count)
+        .with_assignments(None);
     CreatePartitionsRequest::default().with_topics(vec![topic])
 }
 
 impl Client {
     /// Returns `KEY=VALUE` for the settings from one source.
-    pub(super) async fn settings(&mut self, of: (i8, &str), source: i8) -> Result<Vec<String>> {
-        let result = self.call(4, &describe(of)).await?.results.remove(0);
+    pub(super) async fn describe_settings(&mut self, of: (i8, &str), source: i8) -> Result<Vec<String>> {
+        let result = self.call(4, &describe_request(of)).await?.results.remove(0);
         ensure!(result.error_code == 0, "{:?}", result.error_message);
         let configs = result.configs.into_iter().filter(|config| config.config_source == source);
         Ok(configs.map(|config| format!("{}={}", config.name, config.value.expect("never null"))).collect())
     }
 
-    pub(super) async fn replace(&mut self, settings: &[String]) -> Result<()> {
+    pub(super) async fn alter_configs(&mut self, settings: &[String]) -> Result<()> {
         let pairs = settings.iter().filter_map(|setting| setting.split_once('='));
         let configs = pairs.map(|(key, value)| {
-            whole::AlterableConfig::default().with_name(text(key)).with_value(Some(text(value)))
+            whole::AlterableConfig::default().with_name(str_bytes(key)).with_value(Some(str_bytes(value)))
         });
         let resource =
-            whole::AlterConfigsResource::default().with_resource_type(2).with_resource_name(text(TOPIC));
+            whole::AlterConfigsResource::default().with_resource_type(2).with_resource_name(str_bytes(TOPIC));
         let response = self
             .call(
                 2,
@@ -78,26 +81,26 @@ async fn topic_overrides_are_exactly_the_settings_that_were_set() -> Result<()> 
     let (_broker, mut client) =
         start_with_topic(&[("flush.ms", "1000"), ("retention.ms", "604800000")]).await?;
     assert_eq!(
-        client.settings(OF_TOPIC, 1).await?,
+        client.describe_settings(TOPIC_RESOURCE, 1).await?,
         ["flush.ms=1000", "retention.ms=604800000"],
         "a default value too"
     );
-    let others = client.settings(OF_TOPIC, 5).await?;
+    let others = client.describe_settings(TOPIC_RESOURCE, 5).await?;
     assert!(
         others.contains(&"sync=always".to_owned())
             && others.contains(&"compression.type=producer".to_owned())
     );
-    client.replace(&others).await?;
+    client.alter_configs(&others).await?;
     assert_eq!(
-        client.settings(OF_TOPIC, 1).await?,
+        client.describe_settings(TOPIC_RESOURCE, 1).await?,
         others,
         "all can be sent back, and what is not named is reset"
     );
     // Kafka's way to say "never".
     let never = ["delete.retention.ms", "max.compaction.lag.ms", "retention.ms", "segment.ms"]
         .map(|key| format!("{key}={}", i64::MAX));
-    client.replace(&never).await?;
-    assert_eq!(client.settings(OF_TOPIC, 1).await?, never);
+    client.alter_configs(&never).await?;
+    assert_eq!(client.describe_settings(TOPIC_RESOURCE, 1).await?, never);
     assert_eq!(client.produce(batch(1, &["a"])).await?.error_code, 0);
     Ok(())
 }
@@ -117,12 +120,12 @@ async fn every_value_that_kafka_accepts_is_read_back() -> Result<()> {
     ];
     let described = settings.map(|(key, _, value)| format!("{key}={value}"));
     client.create_topic(TOPIC, &settings.map(|(key, value, _)| (key, value))).await?;
-    assert_eq!(client.settings(OF_TOPIC, 1).await?, described);
-    assert_eq!(client.produce(keyed()?).await?.error_code, 0, "one replica is enough");
-    client.replace(&[]).await?;
-    assert_eq!(client.settings(OF_TOPIC, 1).await?, [""; 0]);
-    client.replace(&settings.map(|(key, value, _)| format!("{key}={value}"))).await?;
-    assert_eq!(client.settings(OF_TOPIC, 1).await?, described);
+    assert_eq!(client.describe_settings(TOPIC_RESOURCE, 1).await?, described);
+    assert_eq!(client.produce(keyed_batch()?).await?.error_code, 0, "one replica is enough");
+    client.alter_configs(&[]).await?;
+    assert_eq!(client.describe_settings(TOPIC_RESOURCE, 1).await?, [""; 0]);
+    client.alter_configs(&settings.map(|(key, value, _)| format!("{key}={value}"))).await?;
+    assert_eq!(client.describe_settings(TOPIC_RESOURCE, 1).await?, described);
     Ok(())
 }
 
@@ -137,10 +140,13 @@ async fn settings_that_kafka_4_rejects_are_described_as_read_only() -> Result<()
         ("message.format.version", "2.8"),
     ];
     client.create_topic(TOPIC, &settings).await?;
-    let configs = client.call(4, &describe(OF_TOPIC)).await?.results.remove(0).configs;
+    let configs = client.call(4, &describe_request(TOPIC_RESOURCE)).await?.results.remove(0).configs;
     let read_only: Vec<_> = configs.iter().filter(|one| one.read_only).map(|one| one.name.as_str()).collect();
     assert_eq!(read_only, ["message.format.version", "segment.bytes", "sync"], "only those that are set");
-    assert_eq!(client.settings(OF_TOPIC, 1).await?[0], format!("max.compaction.lag.ms={}", i64::MAX));
+    assert_eq!(
+        client.describe_settings(TOPIC_RESOURCE, 1).await?[0],
+        format!("max.compaction.lag.ms={}", i64::MAX)
+    );
     Ok(())
 }
 
@@ -161,10 +167,13 @@ async fn incremental_alter_configs_changes_or_only_validates() -> Result<()> {
     ] {
         for (validate_only, expected) in [(true, before.as_str()), (false, after)] {
             let response = client
-                .call(1, &change(OF_TOPIC, operation, key, value).with_validate_only(validate_only))
+                .call(
+                    1,
+                    &alter_request(TOPIC_RESOURCE, operation, key, value).with_validate_only(validate_only),
+                )
                 .await?;
             assert_eq!(response.responses[0].error_code, error, "{key}");
-            assert_eq!(client.settings(OF_TOPIC, 1).await?.join(" "), expected);
+            assert_eq!(client.describe_settings(TOPIC_RESOURCE, 1).await?.join(" "), expected);
         }
         before = after.to_owned();
     }
@@ -180,16 +189,21 @@ async fn broker_settings_are_readable_but_not_alterable() -> Result<()> {
     let request = request::Body::TopicDefaults(TopicDefaultsRequest { set, unset: Vec::new() });
     let response = RawClient::connect(&broker.broker).await?.rpc(request).await?;
     ensure!(matches!(response, response::Body::TopicDefaults(_)), "{response:?}");
-    for of in [OF_BROKER, (4, "")] {
-        assert_eq!(client.settings(of, 3).await?, ["log.retention.ms=3600000", "num.partitions=3"]);
+    for of in [BROKER_RESOURCE, (4, "")] {
+        assert_eq!(client.describe_settings(of, 3).await?, ["log.retention.ms=3600000", "num.partitions=3"]);
     }
-    assert_eq!(client.call(9, &metadata_of(TOPIC, true)).await?.topics[0].partitions.len(), 3);
-    assert_eq!(client.settings(OF_TOPIC, 3).await?, ["retention.ms=3600000"], "MirrorMaker 2 copies it");
+    assert_eq!(client.call(9, &metadata_request(TOPIC, true)).await?.topics[0].partitions.len(), 3);
+    assert_eq!(
+        client.describe_settings(TOPIC_RESOURCE, 3).await?,
+        ["retention.ms=3600000"],
+        "MirrorMaker 2 copies it"
+    );
     for (key, hint) in [
         ("auto.create.topics.enable", "kafka.auto_create_topics in quire.toml"),
         ("log.retention.ms", "quire cluster defaults --set retention.ms="),
     ] {
-        let rejected = client.call(1, &change(OF_BROKER, 0, key, "1")).await?.responses.remove(0);
+        let rejected =
+            client.call(1, &alter_request(BROKER_RESOURCE, 0, key, "1")).await?.responses.remove(0);
         assert!(rejected.error_code == 40 && rejected.error_message.is_some_and(|why| why.contains(hint)));
     }
     Ok(())
@@ -198,11 +212,14 @@ async fn broker_settings_are_readable_but_not_alterable() -> Result<()> {
 #[tokio::test]
 async fn partitions_are_added_and_shown_with_their_sizes() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
-    assert_eq!(client.call(3, &grow(2)).await?.results[0].error_code, 3);
+    assert_eq!(client.call(3, &create_partitions_request(2)).await?.results[0].error_code, 3);
     client.create_topic(TOPIC, &[]).await?;
-    for (request, error) in
-        [(grow(9).with_validate_only(true), 0), (grow(2), 0), (grow(2), 37), (grow(1), 37)]
-    {
+    for (request, error) in [
+        (create_partitions_request(9).with_validate_only(true), 0),
+        (create_partitions_request(2), 0),
+        (create_partitions_request(2), 37),
+        (create_partitions_request(1), 37),
+    ] {
         assert_eq!(client.call(3, &request).await?.results[0].error_code, error, "{request:?}");
     }
     client.produce(batch(1, &["a"])).await?;

@@ -6,8 +6,8 @@ use anyhow::Result;
 use kafka_protocol::messages::DeleteRecordsRequest;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 
-use super::records::{TOPIC, batch, values};
-use super::{Client, name, start, start_with_topic, until};
+use super::records::{TOPIC, batch, record_values};
+use super::{Client, start, start_with_topic, topic_name, wait_until};
 
 impl Client {
     /// Takes partitions and offsets. Returns each partition's error code and low watermark in the response.
@@ -20,7 +20,7 @@ impl Client {
             DeleteRecordsPartition::default().with_partition_index(*index).with_offset(*offset)
         });
         let topic =
-            DeleteRecordsTopic::default().with_name(name(topic)).with_partitions(partitions.collect());
+            DeleteRecordsTopic::default().with_name(topic_name(topic)).with_partitions(partitions.collect());
         let response = self.call(2, &DeleteRecordsRequest::default().with_topics(vec![topic])).await?;
         let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         Ok(partitions.map(|partition| (partition.error_code, partition.low_watermark)).collect())
@@ -43,8 +43,8 @@ async fn the_log_starts_at_the_batch_of_the_offset() -> Result<()> {
     ] {
         assert_eq!(client.delete_records(TOPIC, offsets).await?, expected, "{offsets:?}");
     }
-    assert_eq!((client.fetch(1).await?.error_code, client.offset_of(7, -2).await?.1), (1, 2));
-    assert_eq!(values(&client.fetch(2).await?)?, ["c", "d", "e"]);
+    assert_eq!((client.fetch(1).await?.error_code, client.list_offset(7, -2).await?.1), (1, 2));
+    assert_eq!(record_values(&client.fetch(2).await?)?, ["c", "d", "e"]);
     assert_eq!(client.delete_records(TOPIC, &[(0, -1)]).await?, [(0, 5)]);
     assert_eq!(client.produce(batch(1, &["f"])).await?.base_offset, 5);
     Ok(())
@@ -53,7 +53,7 @@ async fn the_log_starts_at_the_batch_of_the_offset() -> Result<()> {
 #[tokio::test]
 async fn compacted_and_internal_topics_keep_their_records() -> Result<()> {
     let broker = start().await?;
-    let mut client = super::groups::coordinator(&broker).await?;
+    let mut client = super::groups::connect_to_coordinator(&broker).await?;
     client.create_topic("compacted", &[("cleanup.policy", "compact")]).await?;
     client.create_topic("both", &[("cleanup.policy", "compact,delete")]).await?;
     for (topic, expected) in
@@ -73,19 +73,19 @@ async fn deleted_records_leave_the_disk() -> Result<()> {
     for _ in 0..8 {
         client.produce(batch(1, &[&value])).await?;
     }
-    let files = || files_with(broker.dir.path(), &value.as_bytes()[..28]);
+    let files = || count_files_containing(broker.dir.path(), &value.as_bytes()[..28]);
     let before = files();
     assert!(before >= 3, "{before} segments");
     assert_eq!(client.delete_records(TOPIC, &[(0, 5)]).await?, [(0, 5)]);
-    until("the first segments are deleted", async || Ok(files() < before)).await?;
+    wait_until("the first segments are deleted", async || Ok(files() < before)).await?;
     assert_eq!(client.delete_records(TOPIC, &[(0, -1)]).await?, [(0, 8)]);
-    until("only the active segment is left", async || Ok(files() <= 1)).await
+    wait_until("only the active segment is left", async || Ok(files() <= 1)).await
 }
 
 /// Counts the files below `path` that have these bytes near their start.
-fn files_with(path: &Path, bytes: &[u8]) -> usize {
+fn count_files_containing(path: &Path, bytes: &[u8]) -> usize {
     match std::fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| files_with(&entry.path(), bytes)).sum(),
+        Ok(entries) => entries.flatten().map(|entry| count_files_containing(&entry.path(), bytes)).sum(),
         Err(_) => {
             let content = std::fs::read(path).unwrap_or_default();
             usize::from(content.windows(bytes.len()).take(8192).any(|window| window == bytes))

@@ -12,21 +12,24 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::Decodable;
 use quire_protocol::rpc::control::{GroupHeartbeatRequest, request, response};
 
-use super::groups::{GROUP, commit, committed, group, join, start_with_coordinator};
+use super::groups::{
+    GROUP, commit_request, fetch_committed, join_request, start_with_coordinator, test_group_id,
+};
 use super::records::TOPIC;
-use super::{Client, name, text, until};
+use super::{Client, str_bytes, topic_name, wait_until};
 use crate::support::RawClient;
 
-fn describe() -> DescribeGroupsRequest {
-    DescribeGroupsRequest::default().with_groups(vec![group()])
+fn describe_request() -> DescribeGroupsRequest {
+    DescribeGroupsRequest::default().with_groups(vec![test_group_id()])
 }
 
 /// Returns the top-level error code, and those of partition 0 and of an unknown partition.
 async fn delete_offsets(client: &mut Client) -> Result<(i16, Vec<i16>)> {
     let partitions = [0, 9].map(|index| OffsetDeleteRequestPartition::default().with_partition_index(index));
-    let topic = OffsetDeleteRequestTopic::default().with_name(name(TOPIC)).with_partitions(partitions.into());
+    let topic =
+        OffsetDeleteRequestTopic::default().with_name(topic_name(TOPIC)).with_partitions(partitions.into());
     let response = client
-        .call(0, &OffsetDeleteRequest::default().with_group_id(group()).with_topics(vec![topic]))
+        .call(0, &OffsetDeleteRequest::default().with_group_id(test_group_id()).with_topics(vec![topic]))
         .await?;
     Ok((
         response.error_code,
@@ -37,16 +40,17 @@ async fn delete_offsets(client: &mut Client) -> Result<(i16, Vec<i16>)> {
 #[tokio::test]
 async fn a_classic_group_is_described_listed_and_deleted() -> Result<()> {
     let (_broker, mut client) = start_with_coordinator().await?;
-    client.call(5, &commit(3)).await?;
-    let joined = client.call(0, &join("").with_protocol_type(text("connect"))).await?;
-    assert_eq!(&*client.call(5, &describe()).await?.groups[0].group_state, "CompletingRebalance");
+    client.call(5, &commit_request(3)).await?;
+    let joined = client.call(0, &join_request("").with_protocol_type(str_bytes("connect"))).await?;
+    assert_eq!(&*client.call(5, &describe_request()).await?.groups[0].group_state, "CompletingRebalance");
     let tasks = SyncGroupRequestAssignment::default()
         .with_member_id(joined.member_id.clone())
         .with_assignment("tasks".into());
-    let sync = SyncGroupRequest::default().with_group_id(group()).with_generation_id(joined.generation_id);
+    let sync =
+        SyncGroupRequest::default().with_group_id(test_group_id()).with_generation_id(joined.generation_id);
     client.call(3, &sync.with_member_id(joined.member_id.clone()).with_assignments(vec![tasks])).await?;
     for version in 0..=6 {
-        let shown = client.call(version, &describe()).await?.groups.remove(0);
+        let shown = client.call(version, &describe_request()).await?.groups.remove(0);
         assert_eq!(
             (&*shown.group_state, &*shown.protocol_type, &*shown.protocol_data),
             ("Stable", "connect", "range")
@@ -57,29 +61,32 @@ async fn a_classic_group_is_described_listed_and_deleted() -> Result<()> {
             ("test", "/127.0.0.1", &b"tasks"[..])
         );
     }
-    until("all coordinators answer", async || {
+    wait_until("all coordinators answer", async || {
         Ok(client.call(0, &ListGroupsRequest::default()).await?.error_code == 0)
     })
     .await?;
     for (state, kind, count) in [("STABLE", "Classic", 1), ("Empty", "classic", 0), ("Stable", "share", 0)] {
         let request = ListGroupsRequest::default()
-            .with_states_filter(vec![text(state)])
-            .with_types_filter(vec![text(kind)]);
+            .with_states_filter(vec![str_bytes(state)])
+            .with_types_filter(vec![str_bytes(kind)]);
         assert_eq!(client.call(5, &request).await?.groups.len(), count);
     }
-    let delete = DeleteGroupsRequest::default().with_groups_names(vec![group()]);
+    let delete = DeleteGroupsRequest::default().with_groups_names(vec![test_group_id()]);
     assert_eq!(client.call(2, &delete).await?.results[0].error_code, 68);
     assert_eq!(delete_offsets(&mut client).await?, (68, vec![]));
     client
-        .call(0, &LeaveGroupRequest::default().with_group_id(group()).with_member_id(joined.member_id))
+        .call(
+            0,
+            &LeaveGroupRequest::default().with_group_id(test_group_id()).with_member_id(joined.member_id),
+        )
         .await?;
     assert_eq!(delete_offsets(&mut client).await?, (0, vec![0, 3]));
-    assert_eq!(committed(&mut client, 5, TOPIC).await?.1, -1);
+    assert_eq!(fetch_committed(&mut client, 5, TOPIC).await?.1, -1);
     for expected in [0, 69] {
         assert_eq!(client.call(2, &delete).await?.results[0].error_code, expected);
     }
     for (version, error) in [(5, 0), (6, 69)] {
-        let shown = client.call(version, &describe()).await?.groups.remove(0);
+        let shown = client.call(version, &describe_request()).await?.groups.remove(0);
         assert_eq!((shown.error_code, &*shown.group_state), (error, "Dead"));
     }
     Ok(())
@@ -98,16 +105,16 @@ async fn a_native_group_looks_like_one_of_kafkas_consumers() -> Result<()> {
     };
     let joined = RawClient::connect(&broker.broker).await?.rpc(request::Body::GroupHeartbeat(beat)).await?;
     ensure!(matches!(joined, response::Body::GroupHeartbeat(_)), "{joined:?}");
-    let shown = client.call(5, &describe()).await?.groups.remove(0);
+    let shown = client.call(5, &describe_request()).await?.groups.remove(0);
     assert_eq!((&*shown.group_state, &*shown.protocol_type), ("Stable", "consumer"));
     let subscription =
         ConsumerProtocolSubscription::decode(&mut shown.members[0].member_metadata.slice(2..), 0)?;
-    assert_eq!(subscription.topics, [text(TOPIC)]);
+    assert_eq!(subscription.topics, [str_bytes(TOPIC)]);
     let assigned = ConsumerProtocolAssignment::decode(&mut shown.members[0].member_assignment.slice(2..), 0)?
         .assigned_partitions
         .remove(0);
-    assert_eq!((assigned.topic, assigned.partitions), (name(TOPIC), vec![0]));
+    assert_eq!((assigned.topic, assigned.partitions), (topic_name(TOPIC), vec![0]));
     assert_eq!(delete_offsets(&mut client).await?, (0, vec![86, 3]));
-    assert_eq!(client.call(0, &join("")).await?.error_code, 23, "the kinds do not mix");
+    assert_eq!(client.call(0, &join_request("")).await?.error_code, 23, "the kinds do not mix");
     Ok(())
 }

@@ -15,22 +15,22 @@ use kafka_protocol::messages::{
     JoinGroupResponse, LeaveGroupRequest, OffsetCommitRequest, OffsetFetchRequest, SyncGroupRequest,
 };
 
-use super::records::{TOPIC, fetch, one};
-use super::{Client, name, start, text, until};
+use super::records::{TOPIC, fetch_request, only_partition};
+use super::{Client, start, str_bytes, topic_name, wait_until};
 use crate::support::TestBroker;
 
 pub(super) const GROUP: &str = "billing";
 
-pub(super) fn group() -> GroupId {
-    GroupId(text(GROUP))
+pub(super) fn test_group_id() -> GroupId {
+    GroupId(str_bytes(GROUP))
 }
 
 /// Connects, and waits until the group's coordinator is available.
-pub(super) async fn coordinator(broker: &TestBroker) -> Result<Client> {
+pub(super) async fn connect_to_coordinator(broker: &TestBroker) -> Result<Client> {
     let mut client = Client::connect(broker).await?;
     loop {
-        let found = client.call(3, &FindCoordinatorRequest::default().with_key(text(GROUP))).await?;
-        let fetch = OffsetFetchRequest::default().with_group_id(group()).with_topics(None);
+        let found = client.call(3, &FindCoordinatorRequest::default().with_key(str_bytes(GROUP))).await?;
+        let fetch = OffsetFetchRequest::default().with_group_id(test_group_id()).with_topics(None);
         if found.error_code == 0 && client.call(5, &fetch).await?.error_code == 0 {
             return Ok(client);
         }
@@ -41,20 +41,20 @@ pub(super) async fn coordinator(broker: &TestBroker) -> Result<Client> {
 /// Starts a broker, waits for the group's coordinator, and creates the topic.
 pub(super) async fn start_with_coordinator() -> Result<(TestBroker, Client)> {
     let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
+    let mut client = connect_to_coordinator(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
     Ok((broker, client))
 }
 
-pub(super) fn join(member: &str) -> JoinGroupRequest {
+pub(super) fn join_request(member: &str) -> JoinGroupRequest {
     let protocol = JoinGroupRequestProtocol::default()
-        .with_name(text("range"))
+        .with_name(str_bytes("range"))
         .with_metadata(Bytes::from_static(b"what it subscribes to"));
     JoinGroupRequest::default()
-        .with_group_id(group())
+        .with_group_id(test_group_id())
         .with_session_timeout_ms(10_000)
-        .with_member_id(text(member))
-        .with_protocol_type(text("consumer"))
+        .with_member_id(str_bytes(member))
+        .with_protocol_type(str_bytes("consumer"))
         .with_protocols(vec![protocol])
 }
 
@@ -65,9 +65,9 @@ impl Client {
             0 => request,
             _ => request.with_rebalance_timeout_ms(10_000),
         };
-        let first = self.call(version, &timed(join(""))).await?;
+        let first = self.call(version, &timed(join_request(""))).await?;
         match first.error_code {
-            79 => self.call(version, &timed(join(&first.member_id))).await,
+            79 => self.call(version, &timed(join_request(&first.member_id))).await,
             _ => Ok(first),
         }
     }
@@ -86,7 +86,7 @@ async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
             .with_member_id(member.clone())
             .with_assignment(Bytes::from_static(b"partition 0"));
         let sync = SyncGroupRequest::default()
-            .with_group_id(group())
+            .with_group_id(test_group_id())
             .with_generation_id(generation)
             .with_member_id(member.clone())
             .with_assignments(vec![assignment]);
@@ -96,11 +96,11 @@ async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
             (0, &b"partition 0"[..]),
             "version {version}"
         );
-        let beat = HeartbeatRequest::default().with_group_id(group()).with_generation_id(generation);
+        let beat = HeartbeatRequest::default().with_group_id(test_group_id()).with_generation_id(generation);
         let beat = beat.with_member_id(member.clone());
         assert_eq!(client.call(version.min(4), &beat).await?.error_code, 0);
         assert_eq!(client.call(version.min(4), &beat.with_generation_id(99)).await?.error_code, 22);
-        let leave = LeaveGroupRequest::default().with_group_id(group());
+        let leave = LeaveGroupRequest::default().with_group_id(test_group_id());
         let leave = match version {
             0..=2 => leave.with_member_id(member),
             _ => leave.with_members(vec![
@@ -114,30 +114,38 @@ async fn a_member_joins_commits_and_leaves_in_every_version() -> Result<()> {
     Ok(())
 }
 
-pub(super) fn commit(offset: i64) -> OffsetCommitRequest {
+pub(super) fn commit_request(offset: i64) -> OffsetCommitRequest {
     let partition = OffsetCommitRequestPartition::default()
         .with_committed_offset(offset)
-        .with_committed_metadata(Some(text("by a test")));
-    let topic = OffsetCommitRequestTopic::default().with_name(name(TOPIC)).with_partitions(vec![partition]);
+        .with_committed_metadata(Some(str_bytes("by a test")));
+    let topic =
+        OffsetCommitRequestTopic::default().with_name(topic_name(TOPIC)).with_partitions(vec![partition]);
     OffsetCommitRequest::default()
-        .with_group_id(group())
+        .with_group_id(test_group_id())
         .with_generation_id_or_member_epoch(-1)
         .with_topics(vec![topic])
 }
 
 /// Returns the error code, the committed offset and its metadata. `topic` need not exist.
-pub(super) async fn committed(client: &mut Client, version: i16, topic: &str) -> Result<(i16, i64, String)> {
+pub(super) async fn fetch_committed(
+    client: &mut Client,
+    version: i16,
+    topic: &str,
+) -> Result<(i16, i64, String)> {
     let request = OffsetFetchRequest::default();
     if version < 8 {
-        let topic = OffsetFetchRequestTopic::default().with_name(name(topic)).with_partition_indexes(vec![0]);
-        let request = request.with_group_id(group()).with_topics(Some(vec![topic]));
+        let topic =
+            OffsetFetchRequestTopic::default().with_name(topic_name(topic)).with_partition_indexes(vec![0]);
+        let request = request.with_group_id(test_group_id()).with_topics(Some(vec![topic]));
         let response = client.call(version, &request).await?;
         let found = &response.topics[0].partitions[0];
         let metadata = found.metadata.as_ref().context("it is text, not null")?;
         return Ok((found.error_code, found.committed_offset, metadata.to_string()));
     }
-    let wanted = OffsetFetchRequestTopics::default().with_name(name(topic)).with_partition_indexes(vec![0]);
-    let of_group = OffsetFetchRequestGroup::default().with_group_id(group()).with_topics(Some(vec![wanted]));
+    let wanted =
+        OffsetFetchRequestTopics::default().with_name(topic_name(topic)).with_partition_indexes(vec![0]);
+    let of_group =
+        OffsetFetchRequestGroup::default().with_group_id(test_group_id()).with_topics(Some(vec![wanted]));
     let response = client.call(version, &request.with_groups(vec![of_group])).await?;
     let found = &response.groups[0].topics[0].partitions[0];
     let metadata = found.metadata.as_ref().context("it is text, not null")?;
@@ -149,7 +157,7 @@ async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
     let (_broker, mut client) = start_with_coordinator().await?;
     for version in 1..=9 {
         assert_eq!(
-            committed(&mut client, version, TOPIC).await?,
+            fetch_committed(&mut client, version, TOPIC).await?,
             (0, -1, String::new()),
             "version {version}"
         );
@@ -157,15 +165,15 @@ async fn offsets_are_committed_and_fetched_in_every_version() -> Result<()> {
     for version in 2..=9 {
         // Offsets may move back: a consumer that seeks wants to resume there.
         let offset = 20 - i64::from(version);
-        let response = client.call(version, &commit(offset)).await?;
+        let response = client.call(version, &commit_request(offset)).await?;
         assert_eq!(response.topics[0].partitions[0].error_code, 0, "version {version}");
-        let found = committed(&mut client, version, TOPIC).await?;
+        let found = fetch_committed(&mut client, version, TOPIC).await?;
         assert_eq!(found, (0, offset, "by a test".to_owned()), "version {version}");
     }
     // Kafka Streams terminates if this is an error.
     for version in 1..=9 {
         assert_eq!(
-            committed(&mut client, version, "gone").await?,
+            fetch_committed(&mut client, version, "gone").await?,
             (0, -1, String::new()),
             "version {version}"
         );
@@ -196,43 +204,45 @@ async fn offset_commit_v1_is_served() -> Result<()> {
     client.send_bytes(8, 1, false, &body).await?;
     let response = client.read_bytes().await?;
     assert_eq!(response[response.len() - 2..], [0, 0], "no error");
-    assert_eq!(committed(&mut client, 5, TOPIC).await?, (0, 7, "old".to_owned()));
+    assert_eq!(fetch_committed(&mut client, 5, TOPIC).await?, (0, 7, "old".to_owned()));
     Ok(())
 }
 
 #[tokio::test]
 async fn a_topic_that_is_created_again_has_another_id_and_no_offsets() -> Result<()> {
     let broker = start().await?;
-    let mut client = coordinator(&broker).await?;
+    let mut client = connect_to_coordinator(&broker).await?;
     let id = client.create_topic(TOPIC, &[]).await?.topic_id;
     for (version, epoch) in [(6, 1), (5, -1)] {
-        let mut request = commit(5);
+        let mut request = commit_request(5);
         request.topics[0].partitions[0].committed_leader_epoch = epoch;
         client.call(version, &request).await?;
-        let all =
-            client.call(5, &OffsetFetchRequest::default().with_group_id(group()).with_topics(None)).await?;
+        let all = client
+            .call(5, &OffsetFetchRequest::default().with_group_id(test_group_id()).with_topics(None))
+            .await?;
         assert_eq!(all.topics[0].partitions[0].committed_leader_epoch, epoch);
     }
-    client.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![name(TOPIC)])).await?;
+    client.call(5, &DeleteTopicsRequest::default().with_topic_names(vec![topic_name(TOPIC)])).await?;
     client.create_topic(TOPIC, &[]).await?;
-    assert_eq!(one(client.call(13, &fetch(13, id, 0)).await?)?.error_code, 100);
-    assert_eq!(committed(&mut client, 5, TOPIC).await?.1, -1);
+    assert_eq!(only_partition(client.call(13, &fetch_request(13, id, 0)).await?)?.error_code, 100);
+    assert_eq!(fetch_committed(&mut client, 5, TOPIC).await?.1, -1);
     Ok(())
 }
 
 #[tokio::test]
 async fn commits_are_accepted_while_members_rejoin_but_not_while_the_leader_assigns() -> Result<()> {
     let broker = start().await?;
-    let (mut first, mut second) = (coordinator(&broker).await?, Client::connect(&broker).await?);
+    let (mut first, mut second) = (connect_to_coordinator(&broker).await?, Client::connect(&broker).await?);
     first.create_topic(TOPIC, &[]).await?;
     let joined = first.join(3).await?;
-    let request =
-        commit(1).with_member_id(joined.member_id).with_generation_id_or_member_epoch(joined.generation_id);
+    let request = commit_request(1)
+        .with_member_id(joined.member_id)
+        .with_generation_id_or_member_epoch(joined.generation_id);
     let mut outcome =
         async || first.call(7, &request).await.map(|response| response.topics[0].partitions[0].error_code);
     assert_eq!(outcome().await?, 27);
-    second.send(3, &join("").with_rebalance_timeout_ms(60_000)).await?;
-    until("the commit is accepted", async || Ok(outcome().await? == 0)).await
+    second.send(3, &join_request("").with_rebalance_timeout_ms(60_000)).await?;
+    wait_until("the commit is accepted", async || Ok(outcome().await? == 0)).await
 }
 
 /// KafkaJS commits −1 or −2 when its position is out of range, and crashed at every start.
@@ -241,8 +251,8 @@ async fn a_negative_offset_is_accepted_and_leaves_the_group_without_one() -> Res
     let (_broker, mut client) = start_with_coordinator().await?;
     for negative in [-1, -2, -1001] {
         for offset in [negative, 2, negative] {
-            assert_eq!(client.call(7, &commit(offset)).await?.topics[0].partitions[0].error_code, 0);
-            assert_eq!(committed(&mut client, 5, TOPIC).await?.1, offset.max(-1));
+            assert_eq!(client.call(7, &commit_request(offset)).await?.topics[0].partitions[0].error_code, 0);
+            assert_eq!(fetch_committed(&mut client, 5, TOPIC).await?.1, offset.max(-1));
         }
     }
     Ok(())
@@ -251,10 +261,12 @@ async fn a_negative_offset_is_accepted_and_leaves_the_group_without_one() -> Res
 #[tokio::test]
 async fn a_leader_epoch_of_another_cluster_is_not_stored() -> Result<()> {
     let (_broker, mut client) = start_with_coordinator().await?;
-    let mut request = commit(5);
+    let mut request = commit_request(5);
     request.topics[0].partitions[0].committed_leader_epoch = 40;
     client.call(6, &request).await?;
-    let all = client.call(5, &OffsetFetchRequest::default().with_group_id(group()).with_topics(None)).await?;
+    let all = client
+        .call(5, &OffsetFetchRequest::default().with_group_id(test_group_id()).with_topics(None))
+        .await?;
     let found = &all.topics[0].partitions[0];
     assert_eq!((found.committed_offset, found.committed_leader_epoch), (5, -1));
     Ok(())

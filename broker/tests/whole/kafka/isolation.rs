@@ -22,10 +22,10 @@ use quire_protocol::rpc::control::{HelloRequest, request, response};
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::groups::{GROUP, committed};
-use super::records::{TOPIC, batch, fetch, one, produce, values};
-use super::{Client, metadata_of, name, text, until};
-use crate::embedded::Embedded;
+use super::groups::{GROUP, fetch_committed};
+use super::records::{TOPIC, batch, fetch_request, only_partition, produce_request, record_values};
+use super::{Client, metadata_request, str_bytes, topic_name, wait_until};
+use crate::embedded::EmbeddedCluster;
 use crate::support::{RawClient, TestBroker};
 
 const LEADER_NOT_AVAILABLE: i16 = 5;
@@ -35,12 +35,12 @@ const NOT_COORDINATOR: i16 = 16;
 
 /// A UDP socket that loses every datagram while it is cut. Kafka's clients use TCP, and still reach the broker.
 #[derive(Debug)]
-struct Severable {
+struct CuttableSocket {
     socket: Arc<dyn AsyncUdpSocket>,
     is_cut: Arc<AtomicBool>,
 }
 
-impl AsyncUdpSocket for Severable {
+impl AsyncUdpSocket for CuttableSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Arc::clone(&self.socket).create_io_poller()
     }
@@ -72,23 +72,23 @@ impl AsyncUdpSocket for Severable {
     }
 }
 
-fn severable(is_cut: &Arc<AtomicBool>) -> Sockets {
+fn cuttable_sockets(is_cut: &Arc<AtomicBool>) -> Sockets {
     let is_cut = Arc::clone(is_cut);
     Sockets::new(move |address| {
         let bound = UdpSocket::bind(address)?;
         bound.set_nonblocking(true)?;
-        Ok(Arc::new(Severable { socket: quire_quic::socket(bound)?, is_cut: Arc::clone(&is_cut) }))
+        Ok(Arc::new(CuttableSocket { socket: quire_quic::socket(bound)?, is_cut: Arc::clone(&is_cut) }))
     })
 }
 
 async fn start(count: usize, adjust: impl Fn(usize, Builder) -> Builder) -> Result<Vec<TestBroker>> {
     let free = "127.0.0.1:0".parse()?;
-    let Embedded { brokers, dirs } =
-        Embedded::start(count, |index, builder| adjust(index, builder.kafka(Some(free)))).await?;
+    let EmbeddedCluster { brokers, dirs } =
+        EmbeddedCluster::start(count, |index, builder| adjust(index, builder.kafka(Some(free)))).await?;
     let brokers: Vec<_> =
         brokers.into_iter().zip(dirs).map(|(broker, dir)| TestBroker { broker, dir }).collect();
     let client = RawClient::connect(&brokers[0].broker).await?;
-    until("all serve, and three vote", async || {
+    wait_until("all serve, and three vote", async || {
         let checked = client.rpc(request::Body::CheckInSync(Default::default())).await?;
         Ok(matches!(checked, response::Body::CheckInSync(checked) if checked.waiting_for.is_none()))
     })
@@ -97,10 +97,10 @@ async fn start(count: usize, adjust: impl Fn(usize, Builder) -> Builder) -> Resu
 }
 
 impl Client {
-    async fn create_on(&mut self, topic: &str, replicas: &[i32]) -> Result<Uuid> {
+    async fn create_topic_on(&mut self, topic: &str, replicas: &[i32]) -> Result<Uuid> {
         let replicas = replicas.iter().copied().map(BrokerId).collect();
         let topic = CreatableTopic::default()
-            .with_name(name(topic))
+            .with_name(topic_name(topic))
             .with_num_partitions(-1)
             .with_replication_factor(-1)
             .with_assignments(vec![CreatableReplicaAssignment::default().with_broker_ids(replicas)]);
@@ -111,22 +111,22 @@ impl Client {
 
     /// Returns the error code and the leader of a topic's first partition.
     async fn leader_of(&mut self, topic: &str) -> Result<(i16, i32)> {
-        let partition = self.topic(topic).await?.partitions.remove(0);
+        let partition = self.topic_metadata(topic).await?.partitions.remove(0);
         Ok((partition.error_code, partition.leader_id.0))
     }
 
     /// Produces a record with `acks=all`, and returns the error code.
-    async fn write_to(&mut self, topic: Uuid) -> Result<i16> {
-        let response = self.call(13, &produce(13, topic, -1, batch(1, &["a"]))).await?;
+    async fn produce_one(&mut self, topic: Uuid) -> Result<i16> {
+        let response = self.call(13, &produce_request(13, topic, -1, batch(1, &["a"]))).await?;
         Ok(response.responses[0].partition_responses[0].error_code)
     }
 }
 
 /// Waits until the broker reports losing the controller, and then until it decides whether it is isolated.
-async fn has_lost_controller(broker: &TestBroker) -> Result<()> {
+async fn wait_until_isolated(broker: &TestBroker) -> Result<()> {
     let client = RawClient::connect(&broker.broker).await?;
     let hello = HelloRequest { version_min: 1, version_max: 1, ..HelloRequest::default() };
-    until("it loses the controller", async || {
+    wait_until("it loses the controller", async || {
         let greeting = client.rpc(request::Body::Hello(hello.clone())).await?;
         Ok(matches!(greeting, response::Body::Hello(greeting) if greeting.has_lost_controller))
     })
@@ -139,21 +139,24 @@ async fn has_lost_controller(broker: &TestBroker) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
     let is_cut = Arc::new(AtomicBool::new(false));
-    let brokers =
-        start(3, |index, builder| if index == 0 { builder.sockets(severable(&is_cut)) } else { builder })
-            .await?;
+    let brokers = start(
+        3,
+        |index, builder| if index == 0 { builder.sockets(cuttable_sockets(&is_cut)) } else { builder },
+    )
+    .await?;
     let connect = async || Client::connect(&brokers[0]).await;
     let mut open = connect().await?;
-    let (shared, own) = (open.create_on(TOPIC, &[1, 2, 3]).await?, open.create_on("own", &[1]).await?);
-    let find = FindCoordinatorRequest::default().with_key(text(GROUP));
-    until("groups are served", async || Ok(open.call(3, &find).await?.error_code == 0)).await?;
-    assert_eq!(open.write_to(shared).await?, 0);
+    let (shared, own) =
+        (open.create_topic_on(TOPIC, &[1, 2, 3]).await?, open.create_topic_on("own", &[1]).await?);
+    let find = FindCoordinatorRequest::default().with_key(str_bytes(GROUP));
+    wait_until("groups are served", async || Ok(open.call(3, &find).await?.error_code == 0)).await?;
+    assert_eq!(open.produce_one(shared).await?, 0);
 
     is_cut.store(true, Ordering::Relaxed);
     assert!(open.is_closed().await, "a connection from before");
 
     let mut client = connect().await?;
-    let response = client.call(12, &metadata_of(TOPIC, false)).await?;
+    let response = client.call(12, &metadata_request(TOPIC, false)).await?;
     let partition = &response.topics[0].partitions[0];
     assert_eq!((partition.error_code, partition.leader_id.0), (LEADER_NOT_AVAILABLE, -1));
     assert_eq!((response.brokers.len(), response.controller_id.0), (3, -1), "the client learns the others");
@@ -170,20 +173,24 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
     assert!(client.is_closed().await, "an administrator's client asks for no topics");
     // Before version 4 a client cannot decline the creation of a topic, which would wait for the controller.
     let newer =
-        timeout(limits::PROPOSE_TIME_MAX / 2, connect().await?.call(1, &metadata_of("newer", true))).await;
+        timeout(limits::PROPOSE_TIME_MAX / 2, connect().await?.call(1, &metadata_request("newer", true)))
+            .await;
     assert_eq!(newer??.topics[0].error_code, LEADER_NOT_AVAILABLE);
 
     // With acks=1 the record would be acknowledged, and truncated when the broker returns.
-    let response = connect().await?.call(13, &produce(13, shared, 1, batch(1, &["lost"]))).await?;
+    let response = connect().await?.call(13, &produce_request(13, shared, 1, batch(1, &["lost"]))).await?;
     let rejected = &response.responses[0].partition_responses[0];
     assert_eq!((rejected.error_code, rejected.current_leader.leader_id.0), (NOT_LEADER, -1));
-    assert_eq!(one(connect().await?.call(16, &fetch(16, shared, 1)).await?)?.error_code, NOT_LEADER);
-    assert_eq!(connect().await?.offset_of(7, -1).await?.0, NOT_LEADER);
+    assert_eq!(
+        only_partition(connect().await?.call(16, &fetch_request(16, shared, 1)).await?)?.error_code,
+        NOT_LEADER
+    );
+    assert_eq!(connect().await?.list_offset(7, -1).await?.0, NOT_LEADER);
     assert_eq!(connect().await?.delete_records(TOPIC, &[(0, -1)]).await?, [(NOT_LEADER, -1)]);
-    assert_eq!(committed(&mut connect().await?, 1, TOPIC).await?.0, NOT_COORDINATOR);
+    assert_eq!(fetch_committed(&mut connect().await?, 1, TOPIC).await?.0, NOT_COORDINATOR);
 
     // Enough groups for this broker to have coordinated one of them.
-    let groups: Vec<_> = (0..32).map(|number| GroupId(text(&format!("group-{number}")))).collect();
+    let groups: Vec<_> = (0..32).map(|number| GroupId(str_bytes(&format!("group-{number}")))).collect();
     let described =
         connect().await?.call(5, &DescribeGroupsRequest::default().with_groups(groups.clone())).await?;
     assert!(described.groups.iter().all(|group| group.error_code == NOT_COORDINATOR), "{described:?}");
@@ -192,27 +199,32 @@ async fn isolated_broker_redirects_clients_until_it_reconnects() -> Result<()> {
 
     let mut client = connect().await?;
     assert_eq!(
-        (client.leader_of("own").await?, client.write_to(own).await?),
+        (client.leader_of("own").await?, client.produce_one(own).await?),
         ((0, 1), 0),
         "no other can lead it"
     );
 
     is_cut.store(false, Ordering::Relaxed);
-    until("it knows the leader again", async || Ok(connect().await?.leader_of(TOPIC).await?.0 == 0)).await?;
+    wait_until("it knows the leader again", async || Ok(connect().await?.leader_of(TOPIC).await?.0 == 0))
+        .await?;
     // The controller had fenced the broker, so its partition has no leader until the broker is unfenced.
-    until("the connection that was never closed writes", async || Ok(client.write_to(own).await? == 0)).await
+    wait_until(
+        "the connection that was never closed writes",
+        async || Ok(client.produce_one(own).await? == 0),
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_broker_serves_its_records_if_the_others_have_stopped() -> Result<()> {
     let mut brokers = start(3, |_, builder| builder).await?;
     let mut client = Client::connect(&brokers[0]).await?;
-    let topic = client.create_on(TOPIC, &[1, 2, 3]).await?;
-    assert_eq!(client.write_to(topic).await?, 0);
+    let topic = client.create_topic_on(TOPIC, &[1, 2, 3]).await?;
+    assert_eq!(client.produce_one(topic).await?, 0);
     brokers.truncate(1);
-    has_lost_controller(&brokers[0]).await?;
+    wait_until_isolated(&brokers[0]).await?;
     assert_eq!(client.leader_of(TOPIC).await?, (0, 1));
-    assert_eq!(values(&client.fetch(0).await?)?.len(), 1);
+    assert_eq!(record_values(&client.fetch(0).await?)?.len(), 1);
     Ok(())
 }
 
@@ -220,18 +232,21 @@ async fn the_last_broker_serves_its_records_if_the_others_have_stopped() -> Resu
 async fn partitions_whose_replicas_all_lost_the_controller_are_still_served() -> Result<()> {
     let is_cut = Arc::new(AtomicBool::new(false));
     // Brokers 1 and 2 are two of the three voters.
-    let brokers =
-        start(4, |index, builder| if index < 2 { builder.sockets(severable(&is_cut)) } else { builder })
-            .await?;
+    let brokers = start(
+        4,
+        |index, builder| if index < 2 { builder.sockets(cuttable_sockets(&is_cut)) } else { builder },
+    )
+    .await?;
     let mut client = Client::connect(&brokers[2]).await?;
-    let near = client.create_on("near", &[3, 4]).await?;
-    client.create_on(TOPIC, &[3, 1]).await?;
+    let near = client.create_topic_on("near", &[3, 4]).await?;
+    client.create_topic_on(TOPIC, &[3, 1]).await?;
     is_cut.store(true, Ordering::Relaxed);
     assert!(client.is_closed().await);
     let connect = async || Client::connect(&brokers[2]).await;
-    until("broker 4 has answered", async || Ok(connect().await?.leader_of("near").await? == (0, 3))).await?;
+    wait_until("broker 4 has answered", async || Ok(connect().await?.leader_of("near").await? == (0, 3)))
+        .await?;
     let mut client = connect().await?;
-    assert_eq!(client.write_to(near).await?, 0);
+    assert_eq!(client.produce_one(near).await?, 0);
     assert_eq!(client.leader_of(TOPIC).await?, (LEADER_NOT_AVAILABLE, -1));
     Ok(())
 }

@@ -14,8 +14,8 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
-use super::records::{TOPIC, batch, values};
-use super::{Client, metadata_of, text};
+use super::records::{TOPIC, batch, record_values};
+use super::{Client, metadata_request, str_bytes};
 use crate::support::{RawClient, TestBroker};
 
 /// Starts a broker with the user `billing`, who has no permissions. That user and the administrator have the
@@ -33,7 +33,7 @@ async fn start(security: &str) -> Result<TestBroker> {
     let broker = TestBroker { broker: Broker::from_config(config).await?, dir };
     for (name, is_new) in [("billing", true), ("admin", false)] {
         let public_key = rcgen::KeyPair::generate()?.public_key_raw().to_vec();
-        administer(
+        send_admin_request(
             &broker,
             request::Body::CertifyUser(CertifyUserRequest { name: name.into(), public_key, is_new }),
         )
@@ -43,14 +43,14 @@ async fn start(security: &str) -> Result<TestBroker> {
     Ok(broker)
 }
 
-async fn administer(broker: &TestBroker, request: request::Body) -> Result<()> {
+async fn send_admin_request(broker: &TestBroker, request: request::Body) -> Result<()> {
     let response = RawClient::connect(&broker.broker).await?.rpc(request).await?;
     ensure!(!matches!(response, response::Body::Error(_)), "{response:?}");
     Ok(())
 }
 
 async fn set_password(broker: &TestBroker, name: &str, password: &str) -> Result<()> {
-    administer(
+    send_admin_request(
         broker,
         request::Body::ChangeUser(ChangeUserRequest {
             name: name.into(),
@@ -61,7 +61,7 @@ async fn set_password(broker: &TestBroker, name: &str, password: &str) -> Result
 }
 
 /// Connects through TLS 1.2, with the server name `localhost`.
-async fn through_tls(broker: &TestBroker) -> Result<Client> {
+async fn connect_tls(broker: &TestBroker) -> Result<Client> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(broker.broker.credentials().authority_pem.as_bytes())?)?;
     let config =
@@ -83,13 +83,13 @@ impl Client {
     async fn handshake(&mut self, version: i16, mechanism: &str) -> Result<i16> {
         self.call(0, &ApiVersionsRequest::default()).await?;
         Ok(self
-            .call(version, &SaslHandshakeRequest::default().with_mechanism(text(mechanism)))
+            .call(version, &SaslHandshakeRequest::default().with_mechanism(str_bytes(mechanism)))
             .await?
             .error_code)
     }
 
     /// Sends a token in the framing of this handshake version. Returns the error code and the broker's token.
-    async fn token(&mut self, version: i16, token: &str) -> Result<(i16, String)> {
+    async fn exchange_token(&mut self, version: i16, token: &str) -> Result<(i16, String)> {
         if version == 0 {
             self.stream.write_all(&[&(token.len() as u32).to_be_bytes(), token.as_bytes()].concat()).await?;
             return Ok((0, String::from_utf8(self.read_bytes().await?.into())?));
@@ -101,7 +101,7 @@ impl Client {
     }
 
     /// Logs in, with `before` prepended to the last nonce. Returns the error code, and salt and iterations.
-    async fn scram(
+    async fn log_in_scram(
         &mut self,
         version: i16,
         bits: u32,
@@ -117,7 +117,7 @@ impl Client {
         };
         assert_eq!(self.handshake(version, &format!("SCRAM-SHA-{bits}")).await?, 0);
         let first = format!("n={user},r=mine,tokenauth=false");
-        let (_, challenge) = self.token(version, &format!("n,,{first}")).await?;
+        let (_, challenge) = self.exchange_token(version, &format!("n,,{first}")).await?;
         let fields: Vec<_> = challenge.split(',').map(|field| &field[2..]).collect();
         let mut salted = vec![0; bits as usize / 8];
         pbkdf2::derive(
@@ -131,7 +131,8 @@ impl Client {
         let auth_message = format!("{first},{challenge},{last}");
         let signature = sign(digest::digest(mac.digest_algorithm(), &key).as_ref(), &auth_message);
         let proof: Vec<_> = key.iter().zip(signature).map(|(key, signature)| key ^ signature).collect();
-        let (error, response) = self.token(version, &format!("{last},p={}", BASE64.encode(proof))).await?;
+        let (error, response) =
+            self.exchange_token(version, &format!("{last},p={}", BASE64.encode(proof))).await?;
         assert!(
             error != 0
                 || response
@@ -150,14 +151,14 @@ async fn password_works_with_every_scram_variant_until_it_changes() -> Result<()
         [(1, 256, "billing", "", 29), (0, 512, "billing", "", 29), (1, 512, "admin", "mine", 3)]
     {
         let mut client = Client::connect(&broker).await?;
-        assert_eq!(client.scram(version, bits, (user, "pencil"), before).await?.0, 0);
-        assert_eq!(client.topic(TOPIC).await?.error_code, error, "the permissions are {user}'s");
+        assert_eq!(client.log_in_scram(version, bits, (user, "pencil"), before).await?.0, 0);
+        assert_eq!(client.topic_metadata(TOPIC).await?.error_code, error, "the permissions are {user}'s");
         assert_eq!(client.handshake(1, "SCRAM-SHA-256").await?, 34);
         clients.push(client);
     }
     set_password(&broker, "billing", "pen").await?;
     ensure!(clients[0].is_closed().await && clients[1].is_closed().await);
-    clients[2].topic(TOPIC).await.map(drop)
+    clients[2].topic_metadata(TOPIC).await.map(drop)
 }
 
 #[tokio::test]
@@ -171,7 +172,7 @@ async fn failed_login_gets_an_error_and_is_closed() -> Result<()> {
         (("billing", "pencil"), "other"),
     ] {
         let mut client = Client::connect(&broker).await?;
-        let (error, salt) = client.scram(1, 256, login, before).await?;
+        let (error, salt) = client.log_in_scram(1, 256, login, before).await?;
         ensure!(error == 58 && client.is_closed().await, "{login:?}");
         salts.push(salt);
     }
@@ -189,7 +190,7 @@ async fn failed_login_gets_an_error_and_is_closed() -> Result<()> {
     ] {
         let mut client = Client::connect(&broker).await?;
         client.handshake(1, "SCRAM-SHA-512").await?;
-        ensure!(client.token(1, first).await?.0 == 58 && client.is_closed().await, "{first}");
+        ensure!(client.exchange_token(1, first).await?.0 == 58 && client.is_closed().await, "{first}");
     }
     let mut client = Client::connect(&broker).await?;
     ensure!(client.handshake(1, "PLAIN").await? == 33 && client.is_closed().await, "it needs TLS");
@@ -198,7 +199,7 @@ async fn failed_login_gets_an_error_and_is_closed() -> Result<()> {
         if has_begun {
             client.handshake(1, "SCRAM-SHA-512").await?;
         }
-        client.send(9, &metadata_of(TOPIC, true)).await?;
+        client.send(9, &metadata_request(TOPIC, true)).await?;
         ensure!(client.is_closed().await);
     }
     Ok(())
@@ -208,17 +209,17 @@ async fn failed_login_gets_an_error_and_is_closed() -> Result<()> {
 async fn records_pass_through_tls_after_a_plain_login() -> Result<()> {
     let broker = start("sasl_tls").await?;
     for token in ["\0admin\0pen", "\0nobody\0", "admin\0billing\0pencil", "admin"] {
-        let mut client = through_tls(&broker).await?;
+        let mut client = connect_tls(&broker).await?;
         client.handshake(1, "PLAIN").await?;
-        ensure!(client.token(1, token).await?.0 == 58 && client.is_closed().await, "{token:?}");
+        ensure!(client.exchange_token(1, token).await?.0 == 58 && client.is_closed().await, "{token:?}");
     }
-    let mut client = through_tls(&broker).await?;
+    let mut client = connect_tls(&broker).await?;
     client.handshake(1, "PLAIN").await?;
-    assert_eq!(client.token(1, "admin\0admin\0pencil").await?.0, 0);
-    assert_eq!(&*client.call(9, &metadata_of(TOPIC, true)).await?.brokers[0].host, "localhost");
+    assert_eq!(client.exchange_token(1, "admin\0admin\0pencil").await?.0, 0);
+    assert_eq!(&*client.call(9, &metadata_request(TOPIC, true)).await?.brokers[0].host, "localhost");
     let long = "long".repeat(200_000);
     client.produce(batch(1, &[&long])).await?;
-    ensure!(values(&client.fetch(0).await?)? == [long]);
+    ensure!(record_values(&client.fetch(0).await?)? == [long]);
     Ok(())
 }
 

@@ -39,7 +39,7 @@ async fn idle_clients_do_not_delay_shutdown() -> Result<()> {
         clients.push(client);
     }
     let report = broker.broker.shutdown().await;
-    ensure!(report.clean && report.took < super::PROMPT_TIMEOUT, "{report:?}");
+    ensure!(report.clean && report.took < super::QUICK_RESPONSE_TIMEOUT, "{report:?}");
     for mut client in clients {
         ensure!(client.is_closed().await);
     }

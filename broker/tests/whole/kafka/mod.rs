@@ -119,11 +119,11 @@ impl Client {
     async fn create_topic(&mut self, name: &str, settings: &[(&str, &str)]) -> Result<MetadataResponseTopic> {
         let configs = settings.iter().map(|(name, value)| {
             create_topics_request::CreatableTopicConfig::default()
-                .with_name(text(name))
-                .with_value(Some(text(value)))
+                .with_name(str_bytes(name))
+                .with_value(Some(str_bytes(value)))
         });
         let topic = create_topics_request::CreatableTopic::default()
-            .with_name(TopicName(text(name)))
+            .with_name(TopicName(str_bytes(name)))
             .with_num_partitions(1)
             .with_replication_factor(-1)
             .with_configs(configs.collect());
@@ -131,24 +131,24 @@ impl Client {
         let created = self.call(7, &request).await?;
         let created = &created.topics[0];
         ensure!(created.error_code == 0, "{:?}", created.error_message);
-        self.topic(name).await
+        self.topic_metadata(name).await
     }
 
-    async fn topic(&mut self, name: &str) -> Result<MetadataResponseTopic> {
-        let metadata = self.call(12, &metadata_of(name, false)).await?;
+    async fn topic_metadata(&mut self, name: &str) -> Result<MetadataResponseTopic> {
+        let metadata = self.call(12, &metadata_request(name, false)).await?;
         metadata.topics.into_iter().next().context("it is answered")
     }
 }
 
-fn text(text: &str) -> StrBytes {
+fn str_bytes(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
-fn name(name: &str) -> TopicName {
-    TopicName(text(name))
+fn topic_name(name: &str) -> TopicName {
+    TopicName(str_bytes(name))
 }
 
-async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
+async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
     let asking = async {
         while !condition().await? {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -158,11 +158,11 @@ async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> 
     timeout(3 * TIMEOUT, asking).await.with_context(|| format!("not in time: {what}"))?
 }
 
-fn metadata_of(name: &str, may_create: bool) -> MetadataRequest {
+fn metadata_request(name: &str, may_create: bool) -> MetadataRequest {
     use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-    let topic = MetadataRequestTopic::default().with_name(Some(TopicName(text(name))));
+    let topic = MetadataRequestTopic::default().with_name(Some(TopicName(str_bytes(name))));
     MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(may_create)
 }
 
 /// The time limit for a response that waits for nothing.
-const PROMPT_TIMEOUT: Duration = Duration::from_secs(2);
+const QUICK_RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);

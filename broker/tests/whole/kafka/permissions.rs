@@ -11,9 +11,9 @@ use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
 use super::Client;
-use super::configs::{OF_TOPIC, change, describe, grow};
-use super::groups::group;
-use super::records::{TOPIC, batch, fetch};
+use super::configs::{TOPIC_RESOURCE, alter_request, create_partitions_request, describe_request};
+use super::groups::test_group_id;
+use super::records::{TOPIC, batch, fetch_request};
 use crate::support::{RawClient, TIMEOUT, TestBroker};
 
 #[tokio::test]
@@ -32,23 +32,26 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
     greedy.stream.write_all(&[4, 0, 0, 0, 0, 0, 0, 9]).await?;
     assert!(greedy.is_closed().await);
     let of_topic = [
-        client.topic(TOPIC).await?.error_code,
+        client.topic_metadata(TOPIC).await?.error_code,
         client.produce(batch(1, &["a"])).await?.error_code,
         client.fetch(0).await?.error_code,
-        client.offset_of(7, -1).await?.0,
-        client.end_of(1).await?.0,
-        client.call(4, &describe(OF_TOPIC)).await?.results[0].error_code,
-        client.call(1, &change(OF_TOPIC, 0, "retention.ms", "1")).await?.responses[0].error_code,
-        client.call(3, &grow(1)).await?.results[0].error_code,
+        client.list_offset(7, -1).await?.0,
+        client.epoch_end_offset(1).await?.0,
+        client.call(4, &describe_request(TOPIC_RESOURCE)).await?.results[0].error_code,
+        client.call(1, &alter_request(TOPIC_RESOURCE, 0, "retention.ms", "1")).await?.responses[0].error_code,
+        client.call(3, &create_partitions_request(1)).await?.results[0].error_code,
         client.delete_records(TOPIC, &[(0, -1)]).await?[0].0,
     ];
     assert_eq!(of_topic, [29; 9]);
     let of_group = [
-        client.call(5, &DescribeGroupsRequest::default().with_groups(vec![group()])).await?.groups[0]
+        client.call(5, &DescribeGroupsRequest::default().with_groups(vec![test_group_id()])).await?.groups[0]
             .error_code,
-        client.call(2, &DeleteGroupsRequest::default().with_groups_names(vec![group()])).await?.results[0]
+        client
+            .call(2, &DeleteGroupsRequest::default().with_groups_names(vec![test_group_id()]))
+            .await?
+            .results[0]
             .error_code,
-        client.call(0, &OffsetDeleteRequest::default().with_group_id(group())).await?.error_code,
+        client.call(0, &OffsetDeleteRequest::default().with_group_id(test_group_id())).await?.error_code,
     ];
     assert_eq!(of_group, [30; 3]);
     assert_eq!(client.call(4, &InitProducerIdRequest::default()).await?.error_code, 31);
@@ -62,7 +65,7 @@ async fn anonymous_clients_have_no_permissions_until_they_are_given() -> Result<
         |remove| admin.rpc(request::Body::ChangeAcl(ChangeAclRequest { acl: Some(acl.clone()), remove }));
     change(false).await?;
     assert_eq!(client.fetch(0).await?.error_code, 0);
-    client.send(11, &fetch(11, Uuid::nil(), 0).with_max_wait_ms(30_000)).await?;
+    client.send(11, &fetch_request(11, Uuid::nil(), 0).with_max_wait_ms(30_000)).await?;
     change(true).await?;
     tokio::time::timeout(TIMEOUT, client.read::<FetchRequest>(11)).await??;
     assert_eq!(client.fetch(0).await?.error_code, 29);

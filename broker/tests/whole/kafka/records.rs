@@ -19,23 +19,25 @@ use quire_protocol::{ProducerEpoch, ProducerId, Sequence, Timestamp};
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::{Client, PROMPT_TIMEOUT, name, start, start_connected, start_with_topic, until};
+use super::{
+    Client, QUICK_RESPONSE_TIMEOUT, start, start_connected, start_with_topic, topic_name, wait_until,
+};
 
 pub(super) const TOPIC: &str = "flights";
 
 /// Builds a batch with these values, with timestamps from `time` in steps of one millisecond.
 pub(super) fn batch(time: i64, values: &[&str]) -> Vec<u8> {
-    batch_with(Compression::None, time, values)
+    compressed_batch(Compression::None, time, values)
 }
 
-pub(super) fn numbered(producer: i64, epoch: u16, sequence: u32) -> Vec<u8> {
+pub(super) fn idempotent_batch(producer: i64, epoch: u16, sequence: u32) -> Vec<u8> {
     let mut batch = batch(1, &["a"]);
     let producer = ProducerIdentity { id: ProducerId(producer as u64), epoch: ProducerEpoch(epoch) };
     number(&mut batch, producer, Sequence(sequence));
     batch
 }
 
-fn batch_with(compression: Compression, time: i64, values: &[&str]) -> Vec<u8> {
+fn compressed_batch(compression: Compression, time: i64, values: &[&str]) -> Vec<u8> {
     let mut builder = BatchBuilder::new(compression);
     for (at, value) in values.iter().enumerate() {
         let record = Record { value: Some(Bytes::copy_from_slice(value.as_bytes())), ..Record::default() };
@@ -44,40 +46,40 @@ fn batch_with(compression: Compression, time: i64, values: &[&str]) -> Vec<u8> {
     builder.finish().expect("it can be compressed").to_vec()
 }
 
-pub(super) fn produce(version: i16, id: Uuid, acks: i16, batch: Vec<u8>) -> ProduceRequest {
+pub(super) fn produce_request(version: i16, id: Uuid, acks: i16, batch: Vec<u8>) -> ProduceRequest {
     let data = PartitionProduceData::default().with_records(Some(batch.into()));
     let topic = TopicProduceData::default().with_partition_data(vec![data]);
     let topic = match version >= 13 {
         true => topic.with_topic_id(id),
-        false => topic.with_name(name(TOPIC)),
+        false => topic.with_name(topic_name(TOPIC)),
     };
     ProduceRequest::default().with_acks(acks).with_timeout_ms(10_000).with_topic_data(vec![topic])
 }
 
-pub(super) fn fetch(version: i16, id: Uuid, offset: i64) -> FetchRequest {
+pub(super) fn fetch_request(version: i16, id: Uuid, offset: i64) -> FetchRequest {
     let partition = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_partitions(vec![partition]);
     let topic = match version >= 13 {
         true => topic.with_topic_id(id),
-        false => topic.with_topic(name(TOPIC)),
+        false => topic.with_topic(topic_name(TOPIC)),
     };
     FetchRequest::default().with_max_wait_ms(0).with_min_bytes(1).with_topics(vec![topic])
 }
 
 impl Client {
     pub(super) async fn produce(&mut self, batch: Vec<u8>) -> Result<PartitionProduceResponse> {
-        let response = self.call(9, &produce(9, Uuid::nil(), -1, batch)).await?;
+        let response = self.call(9, &produce_request(9, Uuid::nil(), -1, batch)).await?;
         let mut topic = response.responses.into_iter().next().context("the topic is answered")?;
         topic.partition_responses.pop().context("the partition is answered")
     }
 
     pub(super) async fn fetch(&mut self, offset: i64) -> Result<PartitionData> {
-        one(self.call(11, &fetch(11, Uuid::nil(), offset)).await?)
+        only_partition(self.call(11, &fetch_request(11, Uuid::nil(), offset)).await?)
     }
 
-    pub(super) async fn offset_of(&mut self, version: i16, time: i64) -> Result<(i16, i64, i64, i32)> {
+    pub(super) async fn list_offset(&mut self, version: i16, time: i64) -> Result<(i16, i64, i64, i32)> {
         let partition = ListOffsetsPartition::default().with_timestamp(time);
-        let topic = ListOffsetsTopic::default().with_name(name(TOPIC)).with_partitions(vec![partition]);
+        let topic = ListOffsetsTopic::default().with_name(topic_name(TOPIC)).with_partitions(vec![partition]);
         let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(vec![topic]);
         let response = self.call(version, &request).await?;
         let found = &response.topics[0].partitions[0];
@@ -85,13 +87,13 @@ impl Client {
     }
 }
 
-pub(super) fn one(response: kafka_protocol::messages::FetchResponse) -> Result<PartitionData> {
+pub(super) fn only_partition(response: kafka_protocol::messages::FetchResponse) -> Result<PartitionData> {
     let mut topic = response.responses.into_iter().next().context("the topic is answered")?;
     topic.partitions.pop().context("the partition is answered")
 }
 
 /// Returns every value, in order.
-pub(super) fn values(data: &PartitionData) -> Result<Vec<String>> {
+pub(super) fn record_values(data: &PartitionData) -> Result<Vec<String>> {
     let mut records = data.records.clone().context("no data is an empty string, not null")?;
     let mut values = Vec::new();
     while !records.is_empty() {
@@ -112,19 +114,19 @@ async fn produce_and_fetch_work_in_every_version() -> Result<()> {
     let mut sent = Vec::new();
     for version in 3..=13 {
         let value = format!("by version {version}");
-        let response = client.call(version, &produce(version, id, -1, batch(1, &[&value]))).await?;
+        let response = client.call(version, &produce_request(version, id, -1, batch(1, &[&value]))).await?;
         let result = &response.responses[0].partition_responses[0];
         assert_eq!((result.error_code, result.base_offset), (0, sent.len() as i64), "version {version}");
         assert_eq!(result.log_append_time_ms, -1, "the producer's times stay");
         sent.push(value);
     }
     for version in 4..=17 {
-        let data = one(client.call(version, &fetch(version, id, 0)).await?)?;
+        let data = only_partition(client.call(version, &fetch_request(version, id, 0)).await?)?;
         assert_eq!((data.error_code, data.high_watermark), (0, sent.len() as i64), "version {version}");
-        assert_eq!(values(&data)?, sent, "version {version}");
+        assert_eq!(record_values(&data)?, sent, "version {version}");
     }
     let end = client.fetch(sent.len() as i64).await?;
-    assert_eq!((end.error_code, values(&end)?.len()), (0, 0));
+    assert_eq!((end.error_code, record_values(&end)?.len()), (0, 0));
     let beyond = client.fetch(1000).await?;
     assert_eq!(
         (beyond.error_code, beyond.high_watermark),
@@ -138,12 +140,12 @@ async fn produce_and_fetch_work_in_every_version() -> Result<()> {
 #[tokio::test]
 async fn produce_with_acks_0_gets_no_response() -> Result<()> {
     let (_broker, mut client) = start_with_topic(&[]).await?;
-    client.send(9, &produce(9, Uuid::nil(), 0, batch(1, &["a"]))).await?;
+    client.send(9, &produce_request(9, Uuid::nil(), 0, batch(1, &["a"]))).await?;
     client.call(0, &ApiVersionsRequest::default()).await?;
     assert_eq!(client.produce(batch(1, &["b"])).await?.base_offset, 1);
     let mut damaged = batch(1, &["c"]);
     *damaged.last_mut().context("it has bytes")? ^= 1;
-    client.send(9, &produce(9, Uuid::nil(), 0, damaged)).await?;
+    client.send(9, &produce_request(9, Uuid::nil(), 0, damaged)).await?;
     ensure!(client.is_closed().await, "there is no other way to say that it failed");
     Ok(())
 }
@@ -159,7 +161,7 @@ async fn invalid_batches_are_rejected_with_their_error_codes() -> Result<()> {
     assert_eq!(client.produce(two).await?.error_code, 87);
     assert_eq!(client.produce(batch(1, &[&"long".repeat(1000)])).await?.error_code, 10);
     assert_eq!(client.produce(Vec::new()).await?.error_code, 87);
-    let zstd = produce(6, Uuid::nil(), -1, batch_with(Compression::Zstd, 1, &["a"]));
+    let zstd = produce_request(6, Uuid::nil(), -1, compressed_batch(Compression::Zstd, 1, &["a"]));
     assert_eq!(client.call(6, &zstd).await?.responses[0].partition_responses[0].error_code, 76);
     // Some producers put arbitrary values in the base offset.
     let mut odd = batch(1, &["a"]);
@@ -186,15 +188,15 @@ async fn duplicate_batch_is_written_once_and_gets_the_same_offset() -> Result<()
         (1, 0, 2, 0),
         (0, 2, -1, 47),
     ] {
-        let response = client.produce(numbered(own, epoch, sequence)).await?;
+        let response = client.produce(idempotent_batch(own, epoch, sequence)).await?;
         assert_eq!((response.error_code, response.base_offset), (error, offset), "epoch {epoch}, {sequence}");
     }
     // A producer whose state has expired continues with its next sequence number.
-    let response = client.produce(numbered(own + 1000, 3, 700)).await?;
+    let response = client.produce(idempotent_batch(own + 1000, 3, 700)).await?;
     assert_eq!((response.error_code, response.base_offset), (0, 3));
     // Sequence numbers wrap to 0 after the largest.
     for (sequence, offset) in [(i32::MAX as u32, 4), (0, 5), (i32::MAX as u32, 4), (1, 6)] {
-        let response = client.produce(numbered(own + 2000, 0, sequence)).await?;
+        let response = client.produce(idempotent_batch(own + 2000, 0, sequence)).await?;
         assert_eq!((response.error_code, response.base_offset), (0, offset), "sequence {sequence}");
     }
     Ok(())
@@ -204,12 +206,16 @@ async fn duplicate_batch_is_written_once_and_gets_the_same_offset() -> Result<()
 async fn list_offsets_finds_timestamps() -> Result<()> {
     let (_broker, mut client) = start_with_topic(&[]).await?;
     for version in 1..=10 {
-        assert_eq!(client.offset_of(version, -1).await?.1, 0, "version {version}: the end of an empty topic");
+        assert_eq!(
+            client.list_offset(version, -1).await?.1,
+            0,
+            "version {version}: the end of an empty topic"
+        );
     }
     client.produce(batch(1000, &["a", "b", "c"])).await?;
     client.produce(batch(500, &["late", "later"])).await?;
     let found = async |client: &mut Client, time| {
-        client.offset_of(7, time).await.map(|(_, offset, time, _)| (offset, time))
+        client.list_offset(7, time).await.map(|(_, offset, time, _)| (offset, time))
     };
     assert_eq!(found(&mut client, -2).await?, (0, -1));
     assert_eq!(found(&mut client, -1).await?, (5, -1));
@@ -217,7 +223,7 @@ async fn list_offsets_finds_timestamps() -> Result<()> {
     assert_eq!(found(&mut client, 0).await?, (0, 1000));
     assert_eq!(found(&mut client, 5000).await?, (-1, -1), "nothing is so late, which is no error");
     assert_eq!(found(&mut client, -3).await?, (2, 1002), "the latest timestamp, not the last record");
-    assert_eq!(client.offset_of(7, -1).await?.3, 1, "the leader epoch");
+    assert_eq!(client.list_offset(7, -1).await?.3, 1, "the leader epoch");
     for time in [i64::MAX, 0, -5000, 1 << 40] {
         assert_eq!(client.produce(batch(time, &["any time"])).await?.error_code, 0);
     }
@@ -233,27 +239,27 @@ async fn a_fetch_waits_for_records_and_no_longer() -> Result<()> {
     let broker = start().await?;
     let (mut consumer, mut producer) = (Client::connect(&broker).await?, Client::connect(&broker).await?);
     producer.create_topic(TOPIC, &[]).await?;
-    let waits = fetch(11, Uuid::nil(), 0).with_max_wait_ms(20_000);
+    let waits = fetch_request(11, Uuid::nil(), 0).with_max_wait_ms(20_000);
     consumer.send(11, &waits).await?;
     ensure!(
         timeout(Duration::from_millis(100), consumer.stream.readable()).await.is_err(),
         "there is nothing"
     );
     producer.produce(batch(1, &["a"])).await?;
-    let data = timeout(PROMPT_TIMEOUT, consumer.read::<FetchRequest>(11))
+    let data = timeout(QUICK_RESPONSE_TIMEOUT, consumer.read::<FetchRequest>(11))
         .await
         .context("the fetch missed the record")??;
-    assert_eq!(values(&one(data)?)?, ["a"]);
+    assert_eq!(record_values(&only_partition(data)?)?, ["a"]);
     // Clients that send heartbeats over the same connection would otherwise drop out of their group.
     let started_at = Instant::now();
-    consumer.send(11, &fetch(11, Uuid::nil(), 1).with_max_wait_ms(20_000)).await?;
+    consumer.send(11, &fetch_request(11, Uuid::nil(), 1).with_max_wait_ms(20_000)).await?;
     let waited_for = consumer.correlation;
     consumer.send(0, &ApiVersionsRequest::default()).await?;
     let response =
-        timeout(PROMPT_TIMEOUT, consumer.read_bytes()).await.context("the other request waits")??;
+        timeout(QUICK_RESPONSE_TIMEOUT, consumer.read_bytes()).await.context("the other request waits")??;
     assert_eq!(i32::from_be_bytes(response[..4].try_into()?), waited_for, "answers keep their order");
-    timeout(PROMPT_TIMEOUT, consumer.read::<ApiVersionsRequest>(0)).await??;
-    ensure!(started_at.elapsed() < PROMPT_TIMEOUT * 2, "it took {:?}", started_at.elapsed());
+    timeout(QUICK_RESPONSE_TIMEOUT, consumer.read::<ApiVersionsRequest>(0)).await??;
+    ensure!(started_at.elapsed() < QUICK_RESPONSE_TIMEOUT * 2, "it took {:?}", started_at.elapsed());
     Ok(())
 }
 
@@ -264,10 +270,10 @@ async fn only_the_first_batch_may_exceed_fetch_limits() -> Result<()> {
     for _ in 0..3 {
         client.produce(batch(1, &[&long])).await?;
     }
-    let mut request = fetch(11, Uuid::nil(), 0).with_max_bytes(10);
+    let mut request = fetch_request(11, Uuid::nil(), 0).with_max_bytes(10);
     request.topics[0].partitions[0].partition_max_bytes = 10;
-    let data = one(client.call(11, &request).await?)?;
-    assert_eq!(values(&data)?.len(), 1, "or the consumer would never get past it");
+    let data = only_partition(client.call(11, &request).await?)?;
+    assert_eq!(record_values(&data)?.len(), 1, "or the consumer would never get past it");
     request.max_bytes = 9000;
     request.topics[0].partitions[0].partition_max_bytes = i32::MAX;
     let twice = request.topics[0].partitions[0].clone();
@@ -275,7 +281,7 @@ async fn only_the_first_batch_may_exceed_fetch_limits() -> Result<()> {
     let response = client.call(11, &request).await?;
     let partitions = &response.responses[0].partitions;
     assert_eq!(partitions.len(), 2, "each that was asked for is answered");
-    assert_eq!((values(&partitions[0])?.len(), values(&partitions[1])?.len()), (2, 0));
+    assert_eq!((record_values(&partitions[0])?.len(), record_values(&partitions[1])?.len()), (2, 0));
     Ok(())
 }
 
@@ -284,10 +290,10 @@ async fn only_the_first_batch_may_exceed_fetch_limits() -> Result<()> {
 #[tokio::test]
 async fn no_batch_overtakes_a_rejected_first_batch() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
-    assert_eq!(client.produce(numbered(7, 0, 0)).await?.error_code, 3);
+    assert_eq!(client.produce(idempotent_batch(7, 0, 0)).await?.error_code, 3);
     client.create_topic(TOPIC, &[]).await?;
     for (producer, sequence, expected) in [(7, 1, (6, -1)), (8, 1, (0, 0)), (7, 0, (0, 1)), (7, 1, (0, 2))] {
-        let response = client.produce(numbered(producer, 0, sequence)).await?;
+        let response = client.produce(idempotent_batch(producer, 0, sequence)).await?;
         assert_eq!((response.error_code, response.base_offset), expected);
     }
     Ok(())
@@ -300,7 +306,7 @@ async fn pipelined_produce_responses_keep_order_and_per_partition_results() -> R
     for round in 0..100 {
         // One request is longer than the buffer that is allocated before its bytes arrive.
         let value = "v".repeat(if round == 50 { 1 << 20 } else { 1 });
-        let mut request = produce(9, Uuid::nil(), -1, batch(1, &[&value]));
+        let mut request = produce_request(9, Uuid::nil(), -1, batch(1, &[&value]));
         let batches = &mut request.topic_data[0].partition_data;
         batches.insert(0, batches[0].clone().with_index(9));
         client.send(9, &request).await?;
@@ -327,14 +333,14 @@ async fn each_poll_of_a_connection_ends_within_five_milliseconds_of_its_records(
     let (mut fastest, two) = (Duration::MAX, 2 * batch(1, &["a"]).len() as i32);
     for round in 0..20 {
         consumer
-            .send(11, &fetch(11, Uuid::nil(), 2 * round).with_max_wait_ms(20_000).with_min_bytes(two))
+            .send(11, &fetch_request(11, Uuid::nil(), 2 * round).with_max_wait_ms(20_000).with_min_bytes(two))
             .await?;
         producer.produce(batch(1, &["a"])).await?;
         producer.produce(batch(1, &["b"])).await?;
         let started_at = Instant::now();
-        let response = timeout(5 * PROMPT_TIMEOUT, consumer.read::<FetchRequest>(11)).await??;
+        let response = timeout(5 * QUICK_RESPONSE_TIMEOUT, consumer.read::<FetchRequest>(11)).await??;
         fastest = fastest.min(started_at.elapsed());
-        assert_eq!(values(&one(response)?)?, ["a", "b"]);
+        assert_eq!(record_values(&only_partition(response)?)?, ["a", "b"]);
     }
     ensure!(fastest < Duration::from_millis(5), "{fastest:?}");
     Ok(())
@@ -361,8 +367,8 @@ async fn a_batch_that_compaction_emptied_is_left_out_while_records_follow() -> R
         );
         client.produce(batch).await?;
     }
-    until("it is compacted", async || Ok(values(&client.fetch(0).await?)?.len() < 4)).await?;
-    let data = one(client.call(11, &fetch(11, Uuid::nil(), 0).with_max_bytes(0)).await?)?;
+    wait_until("it is compacted", async || Ok(record_values(&client.fetch(0).await?)?.len() < 4)).await?;
+    let data = only_partition(client.call(11, &fetch_request(11, Uuid::nil(), 0).with_max_bytes(0)).await?)?;
     let first = BatchHeader::parse(&data.records.unwrap_or_default())?;
     assert!(first.record_count == 1 && first.base_offset.0 > 0, "{first:?}");
     Ok(())
@@ -371,18 +377,18 @@ async fn a_batch_that_compaction_emptied_is_left_out_while_records_follow() -> R
 #[tokio::test]
 async fn only_the_offsets_topic_is_closed_to_clients() -> Result<()> {
     let broker = start().await?;
-    let mut client = super::groups::coordinator(&broker).await?;
+    let mut client = super::groups::connect_to_coordinator(&broker).await?;
     for (topic, expected) in [
         ("__debezium-heartbeat.orders", (0, 0)),
         ("__strimzi_canary", (0, 0)),
         ("__consumer_offsets", (17, 29)),
     ] {
-        let id = client.call(12, &super::metadata_of(topic, true)).await?.topics[0].topic_id;
-        let mut request = produce(9, id, -1, batch(1, &["a"]));
-        request.topic_data[0].name = name(topic);
+        let id = client.call(12, &super::metadata_request(topic, true)).await?.topics[0].topic_id;
+        let mut request = produce_request(9, id, -1, batch(1, &["a"]));
+        request.topic_data[0].name = topic_name(topic);
         let written = client.call(9, &request).await?.responses[0].partition_responses[0].error_code;
         assert_eq!(
-            (written, one(client.call(13, &fetch(13, id, 0)).await?)?.error_code),
+            (written, only_partition(client.call(13, &fetch_request(13, id, 0)).await?)?.error_code),
             expected,
             "{topic}"
         );

@@ -18,15 +18,15 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use super::groups::{coordinator, join};
-use super::records::{TOPIC, batch, fetch, produce};
-use super::{Client, name, until};
+use super::groups::{connect_to_coordinator, join_request};
+use super::records::{TOPIC, batch, fetch_request, produce_request};
+use super::{Client, topic_name, wait_until};
 use crate::support::{RawClient, TIMEOUT, TestBroker};
 
 const MIB: usize = 1024 * 1024;
 const PRODUCE: i16 = 0;
 const METADATA: i16 = 3;
-const SMALL_MEMORY: &str = "[memory]\nproduce_bytes = '32MiB'";
+const SMALL_MEMORY_CONFIG: &str = "[memory]\nproduce_bytes = '32MiB'";
 
 /// `options` is appended to the `[kafka]` section.
 async fn start(options: &str) -> Result<TestBroker> {
@@ -43,7 +43,7 @@ async fn start_in(dir: tempfile::TempDir, options: &str) -> Result<TestBroker> {
     Ok(TestBroker { broker: Broker::from_config(config).await?, dir })
 }
 
-async fn metric(broker: &TestBroker, series: &str) -> Result<usize> {
+async fn read_metric(broker: &TestBroker, series: &str) -> Result<usize> {
     let mut stream = TcpStream::connect(broker.broker.admin_address().context("it listens")?).await?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
     let mut page = String::new();
@@ -52,12 +52,12 @@ async fn metric(broker: &TestBroker, series: &str) -> Result<usize> {
     Ok(value.trim().parse::<f64>()? as usize)
 }
 
-async fn used(broker: &TestBroker, budget: &str) -> Result<usize> {
-    metric(broker, &format!("quire_memory_used_bytes{{budget=\"{budget}\"}}")).await
+async fn used_budget_bytes(broker: &TestBroker, budget: &str) -> Result<usize> {
+    read_metric(broker, &format!("quire_memory_used_bytes{{budget=\"{budget}\"}}")).await
 }
 
 /// Starts a client that announces a request of `len` bytes, sends only `sent` of them, and stalls.
-async fn stall(
+async fn spawn_stalled_client(
     broker: &TestBroker,
     tasks: &mut JoinSet<()>,
     key: i16,
@@ -78,7 +78,7 @@ async fn stall(
 }
 
 /// Connects with a tiny receive buffer, so that unread responses stay in the broker.
-async fn slow_reader(broker: &TestBroker) -> Result<Client> {
+async fn connect_slow_reader(broker: &TestBroker) -> Result<Client> {
     let socket = TcpSocket::new_v4()?;
     socket.set_recv_buffer_size(4096)?;
     let stream = socket.connect(broker.broker.kafka_address().context("it listens")?).await?;
@@ -86,8 +86,9 @@ async fn slow_reader(broker: &TestBroker) -> Result<Client> {
 }
 
 /// Builds a Metadata request of about `len` bytes, whose response is about as long.
-fn long_metadata(len: usize) -> MetadataRequest {
-    let topic = |number| MetadataRequestTopic::default().with_name(Some(name(&format!("{number:0240}"))));
+fn large_metadata_request(len: usize) -> MetadataRequest {
+    let topic =
+        |number| MetadataRequestTopic::default().with_name(Some(topic_name(&format!("{number:0240}"))));
     MetadataRequest::default()
         .with_topics(Some((0..len / 250).map(topic).collect()))
         .with_allow_auto_topic_creation(false)
@@ -100,36 +101,40 @@ async fn announced_request_length_reserves_almost_no_memory() -> Result<()> {
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
     for _ in 0..20 {
-        stall(&broker, &mut tasks, PRODUCE, limits::KAFKA_PRODUCE_BYTES_MAX, 0).await?;
-        stall(&broker, &mut tasks, METADATA, limits::RPC_BYTES_MAX, 0).await?;
+        spawn_stalled_client(&broker, &mut tasks, PRODUCE, limits::KAFKA_PRODUCE_BYTES_MAX, 0).await?;
+        spawn_stalled_client(&broker, &mut tasks, METADATA, limits::RPC_BYTES_MAX, 0).await?;
     }
-    until("they are read", async || Ok(used(&broker, "produce").await? >= 20 * 4096)).await?;
-    assert!(used(&broker, "produce").await? < MIB);
+    wait_until("they are read", async || Ok(used_budget_bytes(&broker, "produce").await? >= 20 * 4096))
+        .await?;
+    assert!(used_budget_bytes(&broker, "produce").await? < MIB);
     assert_eq!(client.produce(batch(1, &["a"])).await?.error_code, 0);
-    client.call(7, &long_metadata(MIB)).await?;
+    client.call(7, &large_metadata_request(MIB)).await?;
     Ok(())
 }
 
 #[tokio::test]
 async fn uploads_that_stall_before_their_end_lose_their_memory_to_waiting_clients() -> Result<()> {
-    let (broker, mut tasks) = (start(SMALL_MEMORY).await?, JoinSet::new());
+    let (broker, mut tasks) = (start(SMALL_MEMORY_CONFIG).await?, JoinSet::new());
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
     for _ in 0..4 {
-        stall(&broker, &mut tasks, PRODUCE, 8 * MIB, 8 * MIB - 100).await?;
+        spawn_stalled_client(&broker, &mut tasks, PRODUCE, 8 * MIB, 8 * MIB - 100).await?;
     }
     for _ in 0..16 {
-        stall(&broker, &mut tasks, METADATA, 4 * MIB, 4 * MIB - 100).await?;
+        spawn_stalled_client(&broker, &mut tasks, METADATA, 4 * MIB, 4 * MIB - 100).await?;
     }
-    until("they hold the user's share", async || Ok(used(&broker, "produce").await? >= 16 * MIB)).await?;
+    wait_until("they hold the user's share", async || {
+        Ok(used_budget_bytes(&broker, "produce").await? >= 16 * MIB)
+    })
+    .await?;
     assert_eq!(client.produce(batch(1, &[&"x".repeat(1_000_000)])).await?.error_code, 0);
-    client.call(7, &long_metadata(MIB)).await?;
+    client.call(7, &large_metadata_request(MIB)).await?;
     Ok(())
 }
 
 #[tokio::test]
 async fn native_batches_and_requests_take_memory_as_they_arrive_and_lose_it_when_they_stall() -> Result<()> {
-    let (broker, mut tasks) = (start(SMALL_MEMORY).await?, JoinSet::new());
+    let (broker, mut tasks) = (start(SMALL_MEMORY_CONFIG).await?, JoinSet::new());
     let native = RawClient::connect(&broker.broker).await?;
     let largest = limits::BATCH_BYTES_MAX.to_string();
     let partition = native.create_topic(TOPIC, &[("max.message.bytes", &largest)]).await?;
@@ -142,15 +147,19 @@ async fn native_batches_and_requests_take_memory_as_they_arrive_and_lose_it_when
         send.write_all(&[&StreamKind::Rpc.prefix()[..], &(4 * MIB as u32).to_le_bytes()].concat()).await?;
         announced.push((producer, client, send, recv));
     }
-    assert!(used(&broker, "produce").await? < MIB && used(&broker, "control").await? < 9 * MIB);
+    assert!(
+        used_budget_bytes(&broker, "produce").await? < MIB
+            && used_budget_bytes(&broker, "control").await? < 9 * MIB
+    );
     let names = vec!["x".repeat(200); 1000];
     native.rpc(request::Body::DescribeTopics(DescribeTopicsRequest { names, with_log_state: false })).await?;
 
     let (stalled, ..) = &mut announced[0];
     stalled.send.write_all(&vec![0; 15 * MIB]).await?;
-    until("it has its memory", async || Ok(used(&broker, "produce").await? >= 16 * MIB)).await?;
-    stall(&broker, &mut tasks, PRODUCE, 12 * MIB, 12 * MIB - 100).await?;
-    assert_eq!(stalled.failure().await?.code, ErrorCode::TimedOut);
+    wait_until("it has its memory", async || Ok(used_budget_bytes(&broker, "produce").await? >= 16 * MIB))
+        .await?;
+    spawn_stalled_client(&broker, &mut tasks, PRODUCE, 12 * MIB, 12 * MIB - 100).await?;
+    assert_eq!(stalled.read_failure().await?.code, ErrorCode::TimedOut);
     Ok(())
 }
 
@@ -158,17 +167,17 @@ async fn native_batches_and_requests_take_memory_as_they_arrive_and_lose_it_when
 #[tokio::test]
 async fn a_request_behind_a_parked_join_takes_no_memory() -> Result<()> {
     let broker = start("").await?;
-    let (mut first, mut second) = (coordinator(&broker).await?, Client::connect(&broker).await?);
+    let (mut first, mut second) = (connect_to_coordinator(&broker).await?, Client::connect(&broker).await?);
     first.create_topic(TOPIC, &[]).await?;
-    let joining = join("").with_rebalance_timeout_ms(60_000);
+    let joining = join_request("").with_rebalance_timeout_ms(60_000);
     let member = first.call(3, &joining).await?.member_id;
     second.send(3, &joining).await?;
-    second.send(9, &produce(9, Uuid::nil(), -1, batch(1, &[&"x".repeat(10_000)]))).await?;
+    second.send(9, &produce_request(9, Uuid::nil(), -1, batch(1, &[&"x".repeat(10_000)]))).await?;
     assert_eq!(first.produce(batch(1, &["first"])).await?.base_offset, 0);
     // The short batch may still be counted: the shard replies before it releases the memory.
-    assert!(used(&broker, "produce").await? < 1000);
+    assert!(used_budget_bytes(&broker, "produce").await? < 1000);
     first.call(3, &joining.with_member_id(member)).await?;
-    until("it is served after the join", async || Ok(first.fetch(0).await?.high_watermark == 2)).await
+    wait_until("it is served after the join", async || Ok(first.fetch(0).await?.high_watermark == 2)).await
 }
 
 #[tokio::test]
@@ -176,7 +185,7 @@ async fn long_polls_end_when_other_requests_wait_for_their_memory() -> Result<()
     let broker = start("").await?;
     let mut client = Client::connect(&broker).await?;
     client.create_topic(TOPIC, &[]).await?;
-    let mut poll = fetch(12, Uuid::nil(), 0).with_max_wait_ms(60_000);
+    let mut poll = fetch_request(12, Uuid::nil(), 0).with_max_wait_ms(60_000);
     poll.unknown_tagged_fields.insert(99, vec![0; 4 * MIB - 1000].into());
     let mut polling = Vec::new();
     for _ in 0..12 {
@@ -184,21 +193,22 @@ async fn long_polls_end_when_other_requests_wait_for_their_memory() -> Result<()
         client.send(12, &poll).await?;
         polling.push(client);
     }
-    client.call(7, &long_metadata(MIB)).await?;
+    client.call(7, &large_metadata_request(MIB)).await?;
     Ok(())
 }
 
 #[tokio::test]
 async fn clients_that_do_not_read_long_responses_lose_their_memory_to_waiting_clients() -> Result<()> {
     let broker = start("").await?;
-    let (request, mut readers) = (long_metadata(4 * MIB - 200_000), Vec::new());
+    let (request, mut readers) = (large_metadata_request(4 * MIB - 200_000), Vec::new());
     for _ in 0..18 {
-        let mut reader = slow_reader(&broker).await?;
+        let mut reader = connect_slow_reader(&broker).await?;
         let request = request.clone();
         // The socket's buffer absorbs the first responses.
         readers.push(tokio::spawn(async move { while reader.send(7, &request).await.is_ok() {} }));
     }
-    until("a slow reader is closed", async || Ok(readers.iter().any(|reader| reader.is_finished()))).await?;
+    wait_until("a slow reader is closed", async || Ok(readers.iter().any(|reader| reader.is_finished())))
+        .await?;
     Client::connect(&broker).await?.call(7, &request).await?;
     readers.iter().for_each(|reader| reader.abort());
     Ok(())
@@ -218,17 +228,17 @@ async fn consumers_that_do_not_read_old_records_lose_their_memory_to_waiting_cli
     let TestBroker { broker, dir } = broker;
     broker.shutdown().await;
     let broker = start_in(dir, "[memory]\ncold_read_bytes = '32MiB'").await?;
-    let has_read = async |count| Ok(metric(&broker, "quire_consume_cold_reads_total").await? == count);
+    let has_read = async |count| Ok(read_metric(&broker, "quire_consume_cold_reads_total").await? == count);
     let mut client = Client::connect(&broker).await?;
-    until("the log is open", async || Ok(client.offset_of(7, -1).await?.1 == 5)).await?;
-    let mut kafka = slow_reader(&broker).await?;
-    kafka.send(11, &fetch(11, Uuid::nil(), 0)).await?;
-    until("the Kafka client has the user's share", async || has_read(1).await).await?;
+    wait_until("the log is open", async || Ok(client.list_offset(7, -1).await?.1 == 5)).await?;
+    let mut kafka = connect_slow_reader(&broker).await?;
+    kafka.send(11, &fetch_request(11, Uuid::nil(), 0)).await?;
+    wait_until("the Kafka client has the user's share", async || has_read(1).await).await?;
     let native = RawClient::connect(&broker.broker).await?;
     let partition =
         TopicPartition { topic: TopicId(*topic.topic_id.as_bytes()), partition: PartitionIndex(0) };
     let _consumer = native.consume(partition, Start::Offset(Offset(1)), 1).await?;
-    timeout(TIMEOUT, until("the native client has it", async || has_read(2).await)).await??;
+    timeout(TIMEOUT, wait_until("the native client has it", async || has_read(2).await)).await??;
     let read = Client::connect(&broker).await?.fetch(2).await?;
     assert!(read.records.is_some_and(|records| records.len() > 8 * MIB) && has_read(3).await?);
     Ok(())
@@ -268,9 +278,10 @@ async fn every_listener_evicts_unused_connections_and_keeps_active_ones() -> Res
         scrapers.push(TcpStream::connect(broker.broker.admin_address().context("it listens")?).await?);
     }
     let produces = async || Client::connect(&broker).await?.produce(batch(1, &["a"])).await;
-    until("a Kafka client gets in", async || Ok(produces().await.is_ok())).await?;
-    until("a native client gets in", async || Ok(RawClient::connect(&broker.broker).await.is_ok())).await?;
-    until("a scraper gets in", async || Ok(used(&broker, "produce").await.is_ok())).await?;
+    wait_until("a Kafka client gets in", async || Ok(produces().await.is_ok())).await?;
+    wait_until("a native client gets in", async || Ok(RawClient::connect(&broker.broker).await.is_ok()))
+        .await?;
+    wait_until("a scraper gets in", async || Ok(used_budget_bytes(&broker, "produce").await.is_ok())).await?;
     ensure!(unused[0].0.is_closed().await);
     timeout(TIMEOUT, unused[0].1.connection.closed()).await?;
     ensure!(timeout(TIMEOUT, scrapers[0].read_u8()).await?.is_err());
@@ -280,7 +291,7 @@ async fn every_listener_evicts_unused_connections_and_keeps_active_ones() -> Res
 
 /// Passes a client's packets to the broker from another loopback address, and passes back Retry packets only: the broker can validate
 /// the address, and the handshake never ends.
-async fn pass_half(front: UdpSocket, broker: SocketAddr) -> Result<()> {
+async fn relay_partially(front: UdpSocket, broker: SocketAddr) -> Result<()> {
     const RETRY: u8 = 0xb0;
     let back = UdpSocket::bind("127.0.0.2:0").await?;
     back.connect(broker).await?;
@@ -303,13 +314,15 @@ async fn unfinished_handshakes_of_one_address_block_no_other() -> Result<()> {
     for _ in 0..limits::HANDSHAKES_MAX + 20 {
         let front = UdpSocket::bind("127.0.0.1:0").await?;
         let (address, credentials) = (front.local_addr()?, broker.broker.credentials());
-        tasks.spawn(pass_half(front, broker.broker.address()));
+        tasks.spawn(relay_partially(front, broker.broker.address()));
         tasks.spawn(async move { RawClient::connect_without_hello(address, &credentials).await.map(drop) });
     }
-    until("some are rejected", async || Ok(metric(&broker, "quire_connections_refused_total").await? > 0))
-        .await?;
+    wait_until("some are rejected", async || {
+        Ok(read_metric(&broker, "quire_connections_refused_total").await? > 0)
+    })
+    .await?;
     RawClient::connect(&broker.broker).await?;
-    let failed = metric(&broker, "quire_handshakes_failed_total").await?;
+    let failed = read_metric(&broker, "quire_handshakes_failed_total").await?;
     assert_eq!(failed, 0, "it got in only after the others had timed out");
     Ok(())
 }

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
     FindCoordinatorRequest, InitProducerIdRequest, MetadataRequest, TopicName, TransactionalId,
 };
 
-use super::{metadata_of, start_connected, text};
+use super::{metadata_request, start_connected, str_bytes};
 
 #[tokio::test]
 async fn api_versions_advertises_produce_v0_and_no_telemetry() -> Result<()> {
@@ -18,8 +18,8 @@ async fn api_versions_advertises_produce_v0_and_no_telemetry() -> Result<()> {
     for version in 0..=4 {
         let request = match version {
             3.. => ApiVersionsRequest::default()
-                .with_client_software_name(text("test"))
-                .with_client_software_version(text("1")),
+                .with_client_software_name(str_bytes("test"))
+                .with_client_software_version(str_bytes("1")),
             _ => ApiVersionsRequest::default(),
         };
         let offered = client.call(version, &request).await?;
@@ -83,21 +83,21 @@ async fn topics_are_described_in_every_version() -> Result<()> {
 #[tokio::test]
 async fn metadata_auto_creates_topics_when_the_client_allows_it() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
-    let request = client.call(9, &metadata_of("seen", false)).await?;
+    let request = client.call(9, &metadata_request("seen", false)).await?;
     assert_eq!(request.topics[0].error_code, 3, "describing a topic does not create it");
-    let request = client.call(9, &metadata_of("seen", true)).await?;
+    let request = client.call(9, &metadata_request("seen", true)).await?;
     assert_eq!((request.topics[0].error_code, request.topics[0].partitions.len()), (0, 1));
     // Before version 4, clients cannot disable automatic creation.
-    let request = client.call(1, &metadata_of("old", true)).await?;
+    let request = client.call(1, &metadata_request("old", true)).await?;
     assert_eq!(request.topics[0].error_code, 0);
-    let request = client.call(9, &metadata_of("not a name", true)).await?;
+    let request = client.call(9, &metadata_request("not a name", true)).await?;
     assert_eq!(request.topics[0].error_code, 17);
     // Debezium and Strimzi use topic names with this prefix.
     for name in ["__debezium-heartbeat.orders", "__strimzi_canary"] {
-        let request = client.call(9, &metadata_of(name, true)).await?;
+        let request = client.call(9, &metadata_request(name, true)).await?;
         assert_eq!(request.topics[0].error_code, 0, "{name}");
     }
-    let request = client.call(9, &metadata_of("__consumer_offsets", true)).await?;
+    let request = client.call(9, &metadata_request("__consumer_offsets", true)).await?;
     ensure!(request.topics[0].error_code != 0, "the topic is internal");
     Ok(())
 }
@@ -111,7 +111,7 @@ async fn topics_are_created_with_kafkas_settings_and_deleted_by_name_or_id() -> 
         client.create_topic("other", &[("retention.mss", "1")]).await.expect_err("there is no such setting");
     ensure!(rejected.to_string().contains("retention.ms"), "{rejected}");
     let by_name = DeleteTopicsRequest::default()
-        .with_topic_names(vec![TopicName(text("flights"))])
+        .with_topic_names(vec![TopicName(str_bytes("flights"))])
         .with_timeout_ms(10_000);
     assert_eq!(client.call(5, &by_name).await?.responses[0].error_code, 0);
     let second = client.create_topic("flights", &[]).await?;
@@ -122,7 +122,7 @@ async fn topics_are_created_with_kafkas_settings_and_deleted_by_name_or_id() -> 
     };
     assert_eq!(client.call(6, &delete(first.topic_id)).await?.responses[0].error_code, 100);
     assert_eq!(client.call(6, &delete(second.topic_id)).await?.responses[0].error_code, 0);
-    assert_eq!(client.topic("flights").await?.error_code, 3);
+    assert_eq!(client.topic_metadata("flights").await?.error_code, 3);
     Ok(())
 }
 
@@ -131,7 +131,7 @@ async fn topics_are_created_with_kafkas_settings_and_deleted_by_name_or_id() -> 
 async fn many_topics_in_one_request_get_separate_results_in_order() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
     let name = |number: usize| if number == 7 { "no spaces".to_owned() } else { format!("t{number}") };
-    let names: Vec<_> = (0..300).map(|number| TopicName(text(&name(number)))).collect();
+    let names: Vec<_> = (0..300).map(|number| TopicName(str_bytes(&name(number)))).collect();
     let expected =
         |error: i16| names.iter().enumerate().map(move |(at, name)| (name, if at == 7 { error } else { 0 }));
     let topics = names.iter().map(|name| {
@@ -139,7 +139,7 @@ async fn many_topics_in_one_request_get_separate_results_in_order() -> Result<()
     });
     let created = client.call(7, &CreateTopicsRequest::default().with_topics(topics.collect())).await?;
     assert!(created.topics.iter().map(|one| (&one.name, one.error_code)).eq(expected(17)));
-    assert_eq!(client.topic("t299").await?.partitions[0].error_code, 0);
+    assert_eq!(client.topic_metadata("t299").await?.partitions[0].error_code, 0);
     let deleted = client.call(5, &DeleteTopicsRequest::default().with_topic_names(names.clone())).await?;
     let deleted = deleted.responses.iter().filter_map(|one| Some((one.name.as_ref()?, one.error_code)));
     assert!(deleted.eq(expected(3)));
@@ -150,12 +150,12 @@ async fn many_topics_in_one_request_get_separate_results_in_order() -> Result<()
 #[tokio::test]
 async fn transactions_are_rejected_with_a_fatal_error() -> Result<()> {
     let (_broker, mut client) = start_connected().await?;
-    let request = FindCoordinatorRequest::default().with_key(text("billing")).with_key_type(1);
+    let request = FindCoordinatorRequest::default().with_key(str_bytes("billing")).with_key_type(1);
     let response = client.call(3, &request).await?;
     assert_eq!(response.error_code, 31, "librdkafka retries after 42");
     assert_eq!(response.error_message.as_deref(), Some("transactions are not supported"));
     let request =
-        InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(text("billing"))));
+        InitProducerIdRequest::default().with_transactional_id(Some(TransactionalId(str_bytes("billing"))));
     assert_eq!(client.call(4, &request).await?.error_code, 42);
     Ok(())
 }
@@ -168,7 +168,7 @@ async fn coordinators_are_found_in_every_version() -> Result<()> {
     for version in 0..=6 {
         let reported = match version {
             4.. => {
-                let keys = vec![text("billing"), text("audit")];
+                let keys = vec![str_bytes("billing"), str_bytes("audit")];
                 let response = client
                     .call(version, &FindCoordinatorRequest::default().with_coordinator_keys(keys))
                     .await?;
@@ -177,7 +177,7 @@ async fn coordinators_are_found_in_every_version() -> Result<()> {
             }
             _ => {
                 let response = client
-                    .call(version, &FindCoordinatorRequest::default().with_key(text("billing")))
+                    .call(version, &FindCoordinatorRequest::default().with_key(str_bytes("billing")))
                     .await?;
                 (response.error_code, response.port)
             }

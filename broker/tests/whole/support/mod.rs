@@ -55,7 +55,7 @@ pub async fn start_with_topic() -> Result<(TestBroker, RawClient, TopicPartition
 }
 
 /// Polls until `poll` returns a value.
-pub async fn until<T>(what: &str, poll: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
+pub async fn poll_until<T>(what: &str, poll: impl AsyncFn() -> Result<Option<T>>) -> Result<T> {
     let polling = async {
         loop {
             match poll().await? {
@@ -198,7 +198,11 @@ impl Stream {
     }
 
     /// Reads and verifies the announced frames, and returns their headers.
-    pub async fn frames(&mut self, partition: TopicPartition, announced: Frames) -> Result<Vec<FrameHeader>> {
+    pub async fn read_frames(
+        &mut self,
+        partition: TopicPartition,
+        announced: Frames,
+    ) -> Result<Vec<FrameHeader>> {
         let mut bytes = vec![0; announced.length as usize];
         tokio::time::timeout(TIMEOUT, self.recv.read_exact(&mut bytes)).await??;
         let mut headers = Vec::new();
@@ -212,12 +216,12 @@ impl Stream {
     }
 
     /// Reads the failure that ends the stream.
-    pub async fn failure(&mut self) -> Result<Failure> {
+    pub async fn read_failure(&mut self) -> Result<Failure> {
         let answer = self.answer().await?;
-        failure(answer)
+        expect_failure(answer)
     }
 
-    pub async fn ack(&mut self) -> Result<Offset> {
+    pub async fn read_ack(&mut self) -> Result<Offset> {
         match self.answer().await? {
             Answer::Ack(ack) => Ok(ack.base_offset),
             other => bail!("unexpected response {other:?}"),
@@ -225,14 +229,14 @@ impl Stream {
     }
 }
 
-pub fn failure(answer: Answer) -> Result<Failure> {
+pub fn expect_failure(answer: Answer) -> Result<Failure> {
     match answer {
         Answer::Failure(failure) => Ok(failure),
         other => bail!("unexpected response {other:?}"),
     }
 }
 
-pub fn code(response: response::Body) -> Result<ErrorCode> {
+pub fn error_code(response: response::Body) -> Result<ErrorCode> {
     match response {
         response::Body::Error(error) => Ok(error.error_code()),
         other => bail!("unexpected response {other:?}"),

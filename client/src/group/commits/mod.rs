@@ -7,46 +7,46 @@ use std::time::{Duration, Instant};
 use quire_protocol::{ErrorCode, TopicPartition};
 use tokio::sync::oneshot;
 
-use crate::consumer::{Addition, Reached};
+use crate::consumer::{PartitionToRead, ReadPosition};
 use crate::error::Error;
 
 use super::membership::{Incarnation, Membership};
 
 /// The positions up to which partitions were processed.
-pub(super) type Offsets = BTreeMap<TopicPartition, Reached>;
+pub(super) type Offsets = BTreeMap<TopicPartition, ReadPosition>;
 
 /// Offsets that were not committed, and why.
 pub(super) type Refused = BTreeMap<TopicPartition, Error>;
 
 /// An operation that waits for a commit.
 #[derive(Debug)]
-pub(super) enum Waiter {
+pub(super) enum CommitWaiter {
     /// A caller that receives the result, which covers all earlier offsets too.
     Reply(oneshot::Sender<Result<(), Error>>),
     /// These partitions are released after the commit, or at `until` if it keeps failing.
     Release { incarnation: Incarnation, partitions: BTreeSet<TopicPartition>, until: Instant },
     /// These partitions are read after their start is committed. Otherwise the next member would start elsewhere.
-    Take { incarnation: Incarnation, additions: Vec<Addition>, until: Instant },
+    Take { incarnation: Incarnation, additions: Vec<PartitionToRead>, until: Instant },
 }
 
 /// An operation that can proceed because its commit has ended.
 #[derive(Debug)]
-pub(super) enum Completed {
+pub(super) enum CompletedWaiter {
     /// These partitions are released.
     Released(Incarnation, BTreeSet<TopicPartition>),
     /// These partitions can be read.
-    Take(Incarnation, Vec<Addition>),
+    Take(Incarnation, Vec<PartitionToRead>),
 }
 
 /// The pending offsets, and the commit in flight.
 #[derive(Debug)]
-pub(super) struct Commits {
+pub(super) struct CommitQueue {
     group: String,
     wanted: Offsets,
     /// Positions to which the member went back, because later records are no longer in the log.
     rewinds: Offsets,
-    waiters: Vec<Waiter>,
-    in_flight: Option<InFlight>,
+    waiters: Vec<CommitWaiter>,
+    in_flight: Option<InFlightCommit>,
     retry_at: Option<Instant>,
     failures: u32,
     /// The error of each failed partition. Kept until a caller has received it, or a later offset of the
@@ -55,26 +55,26 @@ pub(super) struct Commits {
 }
 
 #[derive(Debug)]
-struct InFlight {
+struct InFlightCommit {
     /// The member's incarnation when the commit was sent.
     incarnation: Incarnation,
     offsets: Offsets,
     rewinds: Offsets,
-    waiters: Vec<Waiter>,
+    waiters: Vec<CommitWaiter>,
 }
 
 /// The result of starting a commit.
 #[derive(Debug, Default)]
-pub(super) struct Started {
+pub(super) struct StartedCommit {
     /// The member epoch and the offsets to send.
     pub request: Option<(i32, Offsets)>,
     /// Operations that need no request and can proceed at once.
-    pub settled: Vec<Completed>,
+    pub settled: Vec<CompletedWaiter>,
 }
 
-impl Commits {
-    pub(super) fn new(group: &str) -> Commits {
-        Commits {
+impl CommitQueue {
+    pub(super) fn new(group: &str) -> CommitQueue {
+        CommitQueue {
             group: group.to_owned(),
             wanted: Offsets::new(),
             rewinds: Offsets::new(),
@@ -87,14 +87,14 @@ impl Commits {
     }
 
     /// Queues offsets, and optionally an operation that waits for their commit.
-    pub(super) fn enqueue(&mut self, offsets: Offsets, waiter: Option<Waiter>) {
+    pub(super) fn enqueue(&mut self, offsets: Offsets, waiter: Option<CommitWaiter>) {
         self.wanted.extend(offsets);
         self.waiters.extend(waiter);
     }
 
     /// Queues a rewind: the records after `to` are no longer in the log, so `to` replaces a higher committed
     /// offset.
-    pub(super) fn rewind(&mut self, id: TopicPartition, to: Reached) {
+    pub(super) fn rewind(&mut self, id: TopicPartition, to: ReadPosition) {
         if let Some(wanted) = self.wanted.get_mut(&id).filter(|wanted| wanted.offset > to.offset) {
             *wanted = to;
         }
@@ -106,7 +106,7 @@ impl Commits {
         self.add_rewind(id, to);
     }
 
-    fn add_rewind(&mut self, id: TopicPartition, to: Reached) {
+    fn add_rewind(&mut self, id: TopicPartition, to: ReadPosition) {
         let rewind = self.rewinds.entry(id).or_insert(to);
         if to.offset < rewind.offset {
             *rewind = to;
@@ -114,38 +114,38 @@ impl Commits {
     }
 
     /// Returns the rewinds of the commit in flight. They are sent before its offsets.
-    pub(super) fn rewinding(&self) -> Offsets {
+    pub(super) fn rewinds_in_flight(&self) -> Offsets {
         self.in_flight.as_ref().map(|in_flight| in_flight.rewinds.clone()).unwrap_or_default()
     }
 
-    /// Returns when to call [`Commits::start`] for a retry.
+    /// Returns when to call [`CommitQueue::start`] for a retry.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.retry_at
     }
 
     /// Starts the next commit, unless one is in flight or a retry is not due yet.
-    pub(super) fn start(&mut self, now: Instant, membership: &Membership) -> Started {
+    pub(super) fn start(&mut self, now: Instant, membership: &Membership) -> StartedCommit {
         if self.in_flight.is_some() || self.retry_at.is_some_and(|at| now < at) {
-            return Started::default();
+            return StartedCommit::default();
         }
         self.retry_at = None;
         let waiters = std::mem::take(&mut self.waiters);
         let offsets = std::mem::take(&mut self.wanted);
         let rewinds = std::mem::take(&mut self.rewinds);
         if offsets.is_empty() && rewinds.is_empty() {
-            return Started { request: None, settled: self.finish(waiters) };
+            return StartedCommit { request: None, settled: self.complete_waiters(waiters) };
         }
         let Some(epoch) = membership.epoch() else {
-            self.refuse(offsets);
-            return Started { request: None, settled: self.finish(waiters) };
+            self.reject_offsets(offsets);
+            return StartedCommit { request: None, settled: self.complete_waiters(waiters) };
         };
-        self.in_flight = Some(InFlight {
+        self.in_flight = Some(InFlightCommit {
             incarnation: membership.incarnation(),
             offsets: offsets.clone(),
             rewinds,
             waiters,
         });
-        Started { request: Some((epoch, offsets)), settled: Vec::new() }
+        StartedCommit { request: Some((epoch, offsets)), settled: Vec::new() }
     }
 
     /// Handles the response to the commit in flight. Offsets with a retriable error are queued again if the
@@ -155,8 +155,8 @@ impl Commits {
         now: Instant,
         response: Result<Refused, Error>,
         membership: &Membership,
-    ) -> Vec<Completed> {
-        let Some(InFlight { incarnation, offsets, rewinds, waiters }) = self.in_flight.take() else {
+    ) -> Vec<CompletedWaiter> {
+        let Some(InFlightCommit { incarnation, offsets, rewinds, waiters }) = self.in_flight.take() else {
             return Vec::new();
         };
         let mut refused = match response {
@@ -193,30 +193,35 @@ impl Commits {
         }
         if again.is_empty() && !is_rewind_left {
             self.failures = 0;
-            return self.finish(waiters);
+            return self.complete_waiters(waiters);
         }
-        self.try_again(now, again, waiters)
+        self.schedule_retry(now, again, waiters)
     }
 
-    fn try_again(&mut self, now: Instant, again: Offsets, waiters: Vec<Waiter>) -> Vec<Completed> {
+    fn schedule_retry(
+        &mut self,
+        now: Instant,
+        again: Offsets,
+        waiters: Vec<CommitWaiter>,
+    ) -> Vec<CompletedWaiter> {
         self.failures = self.failures.saturating_add(1);
         self.retry_at = Some(now + Duration::from_millis(50) * (1 << self.failures.min(5)));
         for (id, offset) in again {
             self.wanted.entry(id).or_insert(offset);
         }
-        let is_late = |waiter: &Waiter| match waiter {
-            Waiter::Release { until, .. } | Waiter::Take { until, .. } => *until <= now,
-            Waiter::Reply(_) => false,
+        let is_late = |waiter: &CommitWaiter| match waiter {
+            CommitWaiter::Release { until, .. } | CommitWaiter::Take { until, .. } => *until <= now,
+            CommitWaiter::Reply(_) => false,
         };
         let (late, patient): (Vec<_>, Vec<_>) = waiters.into_iter().partition(is_late);
         self.waiters.splice(0..0, patient);
-        self.finish(late)
+        self.complete_waiters(late)
     }
 
     /// Fails the pending offsets of partitions that the member lost when it was fenced.
-    pub(super) fn lose(&mut self, partitions: &BTreeSet<TopicPartition>) {
+    pub(super) fn fail_lost_partitions(&mut self, partitions: &BTreeSet<TopicPartition>) {
         let lost = self.wanted.extract_if(.., |id, _| partitions.contains(id)).collect();
-        self.refuse(lost);
+        self.reject_offsets(lost);
         self.rewinds.retain(|id, _| !partitions.contains(id));
         if self.wanted.is_empty() {
             self.retry_at = None;
@@ -225,33 +230,33 @@ impl Commits {
     }
 
     /// Returns whether any offset is still uncommitted.
-    pub(super) fn has_more(&self) -> bool {
+    pub(super) fn has_uncommitted(&self) -> bool {
         self.in_flight.is_some() || !self.wanted.is_empty() || !self.rewinds.is_empty()
     }
 
     /// Returns a commit error that no caller has received yet.
-    pub(super) fn refusal(&self) -> Result<(), Error> {
+    pub(super) fn unreported_error(&self) -> Result<(), Error> {
         self.refused.values().next().map_or(Ok(()), |error| Err(error.clone()))
     }
 
-    fn refuse(&mut self, offsets: Offsets) {
+    fn reject_offsets(&mut self, offsets: Offsets) {
         for id in offsets.into_keys() {
-            self.refused.insert(id, not_a_member(&self.group));
+            self.refused.insert(id, not_a_member_error(&self.group));
         }
     }
 
-    fn finish(&mut self, waiters: Vec<Waiter>) -> Vec<Completed> {
-        let response = self.refusal();
+    fn complete_waiters(&mut self, waiters: Vec<CommitWaiter>) -> Vec<CompletedWaiter> {
+        let response = self.unreported_error();
         let mut settled = Vec::new();
         for waiter in waiters {
             match waiter {
-                Waiter::Release { incarnation, partitions, .. } => {
-                    settled.push(Completed::Released(incarnation, partitions))
+                CommitWaiter::Release { incarnation, partitions, .. } => {
+                    settled.push(CompletedWaiter::Released(incarnation, partitions))
                 }
-                Waiter::Take { incarnation, additions, .. } => {
-                    settled.push(Completed::Take(incarnation, additions))
+                CommitWaiter::Take { incarnation, additions, .. } => {
+                    settled.push(CompletedWaiter::Take(incarnation, additions))
                 }
-                Waiter::Reply(reply) => {
+                CommitWaiter::Reply(reply) => {
                     if reply.send(response.clone()).is_ok() {
                         self.refused.clear();
                     }
@@ -262,7 +267,7 @@ impl Commits {
     }
 }
 
-fn not_a_member(group: &str) -> Error {
+fn not_a_member_error(group: &str) -> Error {
     let message = format!("this consumer is not a member of group \"{group}\" at the moment");
     Error::broker(ErrorCode::UnknownMember, message)
 }

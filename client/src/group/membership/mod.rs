@@ -12,9 +12,9 @@ use quire_protocol::{ErrorCode, PartitionIndex, TopicId, TopicPartition, limits}
 use crate::error::Error;
 
 /// The epoch with which a member leaves.
-const LEAVES: i32 = -1;
+const LEAVE_EPOCH: i32 = -1;
 /// The epoch with which a static member leaves temporarily.
-const LEAVES_TEMPORARILY: i32 = -2;
+const STATIC_LEAVE_EPOCH: i32 = -2;
 
 /// A join whose instance id is in use is retried for one session timeout plus this margin.
 const INSTANCE_WAIT_MARGIN: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(super) struct Settings {
 
 impl Settings {
     /// Returns the free-form strings that the member sends, with their names.
-    pub(super) fn texts(&self) -> [(&'static str, &str); 3] {
+    pub(super) fn named_strings(&self) -> [(&'static str, &str); 3] {
         [("instance id", &self.instance_id), ("rack", &self.rack), ("client name", &self.client_name)]
     }
 }
@@ -95,7 +95,7 @@ pub(super) struct Membership {
     member: String,
     incarnation: Incarnation,
     state: State,
-    heartbeats: Heartbeats,
+    heartbeats: HeartbeatSchedule,
     /// Whether the coordinator may have it as a member. A join may have succeeded although no response arrived.
     may_be_member: bool,
 }
@@ -112,7 +112,7 @@ enum State {
 
 /// The schedule of heartbeats. It outlasts sessions.
 #[derive(Debug)]
-struct Heartbeats {
+struct HeartbeatSchedule {
     interval: Duration,
     due: Instant,
     /// When the heartbeat in flight was sent, and in which incarnation.
@@ -136,13 +136,13 @@ struct Session {
     /// Whether partitions were given up since the last heartbeat.
     has_changed: bool,
     assigned: Partitions,
-    owned: BTreeMap<TopicPartition, Ownership>,
+    owned: BTreeMap<TopicPartition, PartitionOwnership>,
     /// When the member is fenced if it is still releasing partitions.
     release_by: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ownership {
+enum PartitionOwnership {
     /// The start offset is being looked up. The partition counts as owned, because reading may start at any time.
     Taking,
     Reading,
@@ -176,15 +176,15 @@ impl Session {
     }
 
     fn is_releasing(&self) -> bool {
-        self.owned.values().any(|ownership| *ownership == Ownership::Releasing)
+        self.owned.values().any(|ownership| *ownership == PartitionOwnership::Releasing)
     }
 
     /// Releases and takes partitions according to the assignment.
     fn reconcile(&mut self, incarnation: Incarnation, actions: &mut Vec<Action>) {
         let mut revoked = BTreeSet::new();
         for (id, ownership) in &mut self.owned {
-            if *ownership == Ownership::Reading && !self.assigned.contains_key(id) {
-                *ownership = Ownership::Releasing;
+            if *ownership == PartitionOwnership::Reading && !self.assigned.contains_key(id) {
+                *ownership = PartitionOwnership::Releasing;
                 revoked.insert(*id);
             }
         }
@@ -194,7 +194,7 @@ impl Session {
         let mut missing = self.assigned.clone();
         missing.retain(|id, _| !self.owned.contains_key(id));
         if !missing.is_empty() {
-            self.owned.extend(missing.keys().map(|id| (*id, Ownership::Taking)));
+            self.owned.extend(missing.keys().map(|id| (*id, PartitionOwnership::Taking)));
             actions.push(Action::Take(incarnation, missing));
         }
     }
@@ -204,8 +204,13 @@ impl Membership {
     /// Creates a member that is about to join. The member id must be unused.
     pub(super) fn new(now: Instant, settings: Settings, member: String) -> Membership {
         let interval = Duration::from_secs(3);
-        let heartbeats =
-            Heartbeats { interval, due: now, in_flight: None, failures: 0, instance_taken_since: None };
+        let heartbeats = HeartbeatSchedule {
+            interval,
+            due: now,
+            in_flight: None,
+            failures: 0,
+            instance_taken_since: None,
+        };
         Membership {
             settings,
             member,
@@ -237,7 +242,7 @@ impl Membership {
     #[cfg(test)]
     pub(super) fn is_settled(&self) -> bool {
         self.state.session().is_some_and(|Session { owned, assigned, .. }| {
-            owned.keys().eq(assigned.keys()) && owned.values().all(|it| *it == Ownership::Reading)
+            owned.keys().eq(assigned.keys()) && owned.values().all(|it| *it == PartitionOwnership::Reading)
         })
     }
 
@@ -277,15 +282,15 @@ impl Membership {
                 }
             }
             (Input::Released(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {
-                session.owned.retain(|id, it| *it == Ownership::Taking || !partitions.contains(id));
+                session.owned.retain(|id, it| *it == PartitionOwnership::Taking || !partitions.contains(id));
                 session.has_changed = true;
             }
             (Input::Taken(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {
-                session.owned.extend(partitions.into_iter().map(|id| (id, Ownership::Reading)));
+                session.owned.extend(partitions.into_iter().map(|id| (id, PartitionOwnership::Reading)));
                 session.reconcile(incarnation, &mut actions);
             }
             (Input::NotTaken(incarnation, partitions), Some(session)) if incarnation == self.incarnation => {
-                session.owned.retain(|id, it| *it != Ownership::Taking || !partitions.contains(id));
+                session.owned.retain(|id, it| *it != PartitionOwnership::Taking || !partitions.contains(id));
                 session.has_changed = true;
                 session.reconcile(incarnation, &mut actions);
             }
@@ -312,14 +317,14 @@ impl Membership {
                 self.heartbeats.due = now;
             }
         }
-        self.heartbeat(now, &mut actions);
+        self.heartbeat_if_due(now, &mut actions);
         actions
     }
 
     /// Returns the request to leave the group; `None` if the coordinator cannot have it as a member.
-    pub(super) fn leaving(&self) -> Option<GroupHeartbeatRequest> {
-        let epoch = if self.settings.instance_id.is_empty() { LEAVES } else { LEAVES_TEMPORARILY };
-        self.may_be_member.then(|| GroupHeartbeatRequest { member_epoch: epoch, ..self.request() })
+    pub(super) fn leave_request(&self) -> Option<GroupHeartbeatRequest> {
+        let epoch = if self.settings.instance_id.is_empty() { LEAVE_EPOCH } else { STATIC_LEAVE_EPOCH };
+        self.may_be_member.then(|| GroupHeartbeatRequest { member_epoch: epoch, ..self.heartbeat_request() })
     }
 
     fn on_response(
@@ -332,7 +337,7 @@ impl Membership {
         let millis = |millis: u32| Duration::from_millis(millis.into());
         let nonzero = |ms: u32| (ms > 0).then(|| millis(ms));
         let interval = nonzero(response.heartbeat_interval_ms).unwrap_or(self.heartbeats.interval);
-        self.heartbeats = Heartbeats {
+        self.heartbeats = HeartbeatSchedule {
             interval,
             due: now + interval,
             in_flight: None,
@@ -360,7 +365,7 @@ impl Membership {
             release_by,
         };
         if response.has_assignment {
-            match read(&response.assignment) {
+            match decode_partitions(&response.assignment) {
                 Ok(assigned) => session.assigned = assigned,
                 Err(error) => {
                     self.state = State::Failed(Some(session));
@@ -380,11 +385,11 @@ impl Membership {
                 self.end_session(actions);
                 self.heartbeats.due = now;
             }
-            code if error.is_retriable() || self.waits_for_instance(now, code) => {
+            code if error.is_retriable() || self.should_retry_instance_id(now, code) => {
                 if let Some(session) = self.state.session_mut() {
                     session.must_resend = true;
                 }
-                let Heartbeats { interval, due, failures, .. } = &mut self.heartbeats;
+                let HeartbeatSchedule { interval, due, failures, .. } = &mut self.heartbeats;
                 *failures = failures.saturating_add(1);
                 *due = now + (Duration::from_millis(50) * (1 << (*failures).min(5))).min(*interval);
             }
@@ -401,7 +406,7 @@ impl Membership {
 
     /// Returns whether to retry a join whose instance id is in use. The holder may be this consumer before a crash, which stays in
     /// the group for one session. A holder that stays longer is alive.
-    fn waits_for_instance(&mut self, now: Instant, code: Option<ErrorCode>) -> bool {
+    fn should_retry_instance_id(&mut self, now: Instant, code: Option<ErrorCode>) -> bool {
         if code != Some(ErrorCode::InstanceInUse) {
             return false;
         }
@@ -425,14 +430,14 @@ impl Membership {
     }
 
     /// Sends a heartbeat if one is due.
-    fn heartbeat(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn heartbeat_if_due(&mut self, now: Instant, actions: &mut Vec<Action>) {
         let session = self.state.session();
         let has_changed = session.is_some_and(|session| session.has_changed);
         let is_due = self.heartbeats.due <= now || has_changed && self.heartbeats.failures == 0;
         if !self.state.sends_heartbeats() || self.heartbeats.in_flight.is_some() || !is_due {
             return;
         }
-        let mut request = self.request();
+        let mut request = self.heartbeat_request();
         let is_full = session.is_none_or(|session| session.must_resend);
         if is_full {
             request.has_subscription = true;
@@ -441,7 +446,8 @@ impl Membership {
         }
         if is_full || has_changed || session.is_some_and(|it| !it.owned.keys().eq(it.assigned.keys())) {
             request.has_owned = true;
-            request.owned = write(session.into_iter().flat_map(|session| session.owned.keys().copied()));
+            request.owned =
+                encode_partitions(session.into_iter().flat_map(|session| session.owned.keys().copied()));
         }
         if let Some(session) = self.state.session_mut() {
             session.has_changed = false;
@@ -451,7 +457,7 @@ impl Membership {
         actions.push(Action::Heartbeat(Box::new(request)));
     }
 
-    fn request(&self) -> GroupHeartbeatRequest {
+    fn heartbeat_request(&self) -> GroupHeartbeatRequest {
         let settings = &self.settings;
         GroupHeartbeatRequest {
             group: settings.group.clone(),
@@ -471,7 +477,7 @@ impl Membership {
 }
 
 /// Encodes partitions.
-pub(crate) fn write(ids: impl IntoIterator<Item = TopicPartition>) -> Vec<TopicPartitions> {
+pub(crate) fn encode_partitions(ids: impl IntoIterator<Item = TopicPartition>) -> Vec<TopicPartitions> {
     let mut by_topic: BTreeMap<TopicId, Vec<u32>> = BTreeMap::new();
     for id in ids {
         by_topic.entry(id.topic).or_default().push(id.partition.0);
@@ -485,7 +491,7 @@ pub(crate) fn write(ids: impl IntoIterator<Item = TopicPartition>) -> Vec<TopicP
 }
 
 /// Decodes partitions.
-pub(crate) fn read(sent: &[TopicPartitions]) -> Result<Partitions, Error> {
+pub(crate) fn decode_partitions(sent: &[TopicPartitions]) -> Result<Partitions, Error> {
     let mut partitions = Partitions::new();
     for TopicPartitions { topic_id, partitions: indexes, topic } in sent {
         let Some(id) = TopicId::from_slice(topic_id) else {

@@ -16,22 +16,22 @@ use tokio::time::{sleep_until, timeout_at};
 
 use crate::client::Client;
 use crate::connection::broker_error;
-use crate::consumer::{Addition, Reached};
+use crate::consumer::{PartitionToRead, ReadPosition};
 use crate::error::Error;
 use crate::position::Position;
 use crate::slow_warning::{self, LastError};
 
-use super::commits::{Commits, Completed, Offsets, Refused, Waiter};
-use super::coordinator::{Coordinator, unexpected};
+use super::commits::{CommitQueue, CommitWaiter, CompletedWaiter, Offsets, Refused};
+use super::coordinator::{Coordinator, wrong_response_error};
 use super::membership::{Action, Incarnation, Input, Membership, Partitions};
 use super::polls::PollTracker;
-use super::preparing::{LookupError, Preparation, Prepared, fetch_committed};
+use super::preparing::{LookupError, StartOffsetLookup, StartOffsets, fetch_committed};
 
 /// The timeout for leaving the group.
-pub(super) const LEAVE_TIME_MAX: Duration = Duration::from_secs(5);
+pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before a failed lookup of start offsets is retried.
-const PREPARE_INTERVAL: Duration = Duration::from_millis(500);
+const LOOKUP_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// From the consumer to the task.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(super) enum Command {
     /// Commit these offsets, and send the result.
     Commit(Offsets, Option<oneshot::Sender<Result<(), Error>>>),
     /// The records after this position are no longer in the log: move a higher committed offset back to it.
-    Rewind(TopicPartition, Reached),
+    Rewind(TopicPartition, ReadPosition),
     /// Commit these offsets and leave. Also sent when the consumer is dropped.
     Leave(Offsets, oneshot::Sender<Result<(), Error>>),
 }
@@ -54,7 +54,7 @@ pub(super) enum Event {
     /// Stop reading these partitions, and confirm it.
     Release(Incarnation, BTreeSet<TopicPartition>),
     /// Start reading these partitions, and confirm it.
-    Take(Incarnation, Vec<Addition>),
+    Take(Incarnation, Vec<PartitionToRead>),
     /// These partitions belong to other members.
     Lose(BTreeSet<TopicPartition>),
     /// The consumer cannot be a member.
@@ -79,10 +79,10 @@ pub(super) struct Task {
     pub events: mpsc::UnboundedSender<Event>,
     pub polls: Arc<PollTracker>,
     heartbeats: FuturesUnordered<BoxFuture<'static, Result<GroupHeartbeatResponse, Error>>>,
-    preparing: SelectAll<BoxStream<'static, Prepared>>,
+    preparing: SelectAll<BoxStream<'static, StartOffsets>>,
     /// The pause before the next lookup of start offsets.
     prepare_after: Duration,
-    commits: Commits,
+    commits: CommitQueue,
     /// The commit in flight.
     committing: Option<BoxFuture<'static, Result<Refused, Error>>>,
     /// The time of the last poll, while the member has left because the application stopped polling.
@@ -101,7 +101,7 @@ impl Task {
         events: mpsc::UnboundedSender<Event>,
         polls: Arc<PollTracker>,
     ) -> Task {
-        let commits = Commits::new(coordinator.group());
+        let commits = CommitQueue::new(coordinator.group());
         Task {
             client,
             coordinator,
@@ -134,34 +134,34 @@ impl Task {
             let deadline = deadline.into_iter().flatten().min();
             tokio::select! {
                 Some(response) = self.heartbeats.next() => self.on_heartbeat(response),
-                Some(prepared) = self.preparing.next() => self.prepared(prepared),
-                response = done(&mut self.committing) => self.committed(response),
+                Some(prepared) = self.preparing.next() => self.on_start_offsets(prepared),
+                response = await_if_some(&mut self.committing) => self.on_commit_response(response),
                 command = commands.recv() => match command {
                     None => return self.leave(Offsets::new(), None).await,
                     Some(Command::Leave(offsets, reply)) => return self.leave(offsets, Some(reply)).await,
-                    Some(command) => self.command(command),
+                    Some(command) => self.on_command(command),
                 },
-                () = polled_after(&self.polls, self.away_since) => {
+                () = wait_for_poll(&self.polls, self.away_since) => {
                     self.away_since = None;
                     self.handle(Input::Polled);
                 }
-                () = until(deadline) => {
+                () = sleep_until_some(deadline) => {
                     self.leave_if_idle().await;
                     self.handle(Input::TimePassed);
                 }
-                never = done(&mut self.joining) => match never {},
+                never = await_if_some(&mut self.joining) => match never {},
             }
         }
     }
 
-    fn command(&mut self, command: Command) {
+    fn on_command(&mut self, command: Command) {
         match command {
             Command::Released(incarnation, partitions, offsets) => {
                 let until = Instant::now() + self.options.retry_timeout;
-                self.commits.enqueue(offsets, Some(Waiter::Release { incarnation, partitions, until }));
+                self.commits.enqueue(offsets, Some(CommitWaiter::Release { incarnation, partitions, until }));
             }
             Command::Taken(incarnation, partitions) => self.handle(Input::Taken(incarnation, partitions)),
-            Command::Commit(offsets, reply) => self.commits.enqueue(offsets, reply.map(Waiter::Reply)),
+            Command::Commit(offsets, reply) => self.commits.enqueue(offsets, reply.map(CommitWaiter::Reply)),
             Command::Rewind(id, to) => self.commits.rewind(id, to),
             Command::Leave(..) => unreachable!("ends the task"),
         }
@@ -178,19 +178,19 @@ impl Task {
         for action in self.membership.handle(Instant::now(), input) {
             match action {
                 Action::Heartbeat(request) => {
-                    self.heartbeats.push(Box::pin(heartbeat(Arc::clone(&self.coordinator), *request)));
+                    self.heartbeats.push(Box::pin(send_heartbeat(Arc::clone(&self.coordinator), *request)));
                 }
                 Action::Release(incarnation, partitions) => {
                     self.emit(Event::Release(incarnation, partitions))
                 }
-                Action::Take(incarnation, partitions) => self.prepare(incarnation, partitions),
+                Action::Take(incarnation, partitions) => self.look_up_start_offsets(incarnation, partitions),
                 Action::Lose(partitions) => {
                     tracing::info!(
                         group = self.coordinator.group(),
                         partitions = partitions.len(),
                         "the member was fenced; others get its partitions"
                     );
-                    self.commits.lose(&partitions);
+                    self.commits.fail_lost_partitions(&partitions);
                     self.preparing.clear();
                     self.emit(Event::Lose(partitions));
                 }
@@ -204,8 +204,8 @@ impl Task {
         let _ = self.events.send(event);
     }
 
-    fn prepare(&mut self, incarnation: Incarnation, partitions: Partitions) {
-        let preparation = Preparation {
+    fn look_up_start_offsets(&mut self, incarnation: Incarnation, partitions: Partitions) {
+        let preparation = StartOffsetLookup {
             client: self.client.clone(),
             coordinator: Arc::clone(&self.coordinator),
             from: self.options.from,
@@ -214,8 +214,8 @@ impl Task {
         self.preparing.push(preparation.start(self.prepare_after, incarnation, partitions));
     }
 
-    fn prepared(&mut self, prepared: Prepared) {
-        let Prepared { incarnation, partitions, found } = prepared;
+    fn on_start_offsets(&mut self, prepared: StartOffsets) {
+        let StartOffsets { incarnation, partitions, found } = prepared;
         // The member was fenced meanwhile, and others may read them.
         if incarnation != self.membership.incarnation() {
             return;
@@ -226,15 +226,15 @@ impl Task {
                 for addition in &additions {
                     missing.remove(&addition.id());
                 }
-                self.take(incarnation, additions);
-                self.prepare_after = if missing.is_empty() { Duration::ZERO } else { PREPARE_INTERVAL };
+                self.start_reading(incarnation, additions);
+                self.prepare_after = if missing.is_empty() { Duration::ZERO } else { LOOKUP_RETRY_INTERVAL };
                 if !missing.is_empty() {
                     self.handle(Input::NotTaken(incarnation, missing));
                 }
             }
             Err(LookupError::Fatal(error)) => self.emit(Event::Fail(error)),
             Err(LookupError::Retriable(error)) => {
-                self.prepare_after = PREPARE_INTERVAL;
+                self.prepare_after = LOOKUP_RETRY_INTERVAL;
                 tracing::warn!(
                     group = self.coordinator.group(), %error,
                     "the offsets to read the assigned partitions from are not known; trying again"
@@ -247,7 +247,7 @@ impl Task {
     /// Starts reading these partitions. A start offset that is not committed yet is committed first.
     /// Otherwise the next member, or this one after a restart, would look it up again and find a later log
     /// end.
-    fn take(&mut self, incarnation: Incarnation, additions: Vec<Addition>) {
+    fn start_reading(&mut self, incarnation: Incarnation, additions: Vec<PartitionToRead>) {
         let (new, known): (Vec<_>, Vec<_>) = additions.into_iter().partition(|addition| addition.is_new);
         if !known.is_empty() {
             self.emit(Event::Take(incarnation, known));
@@ -255,18 +255,18 @@ impl Task {
         if !new.is_empty() {
             let begins = new.iter().map(|addition| (addition.id(), addition.reached)).collect();
             let until = Instant::now() + self.options.retry_timeout;
-            self.commits.enqueue(begins, Some(Waiter::Take { incarnation, additions: new, until }));
+            self.commits.enqueue(begins, Some(CommitWaiter::Take { incarnation, additions: new, until }));
         }
     }
 
-    fn settled(&mut self, settled: Completed) {
+    fn on_commit_completed(&mut self, settled: CompletedWaiter) {
         match settled {
-            Completed::Released(incarnation, partitions) => {
+            CompletedWaiter::Released(incarnation, partitions) => {
                 self.handle(Input::Released(incarnation, partitions))
             }
             // The member was fenced meanwhile, and others may read them.
-            Completed::Take(incarnation, _) if incarnation != self.membership.incarnation() => {}
-            Completed::Take(incarnation, additions) => self.emit(Event::Take(incarnation, additions)),
+            CompletedWaiter::Take(incarnation, _) if incarnation != self.membership.incarnation() => {}
+            CompletedWaiter::Take(incarnation, additions) => self.emit(Event::Take(incarnation, additions)),
         }
     }
 
@@ -276,13 +276,13 @@ impl Task {
         if let Some((epoch, offsets)) = started.request {
             self.committing = Some(Box::pin(self.commit(epoch, offsets)));
         }
-        started.settled.into_iter().for_each(|settled| self.settled(settled));
+        started.settled.into_iter().for_each(|settled| self.on_commit_completed(settled));
     }
 
-    fn committed(&mut self, response: Result<Refused, Error>) {
+    fn on_commit_response(&mut self, response: Result<Refused, Error>) {
         self.committing = None;
         let settled = self.commits.on_response(Instant::now(), response, &self.membership);
-        settled.into_iter().for_each(|settled| self.settled(settled));
+        settled.into_iter().for_each(|settled| self.on_commit_completed(settled));
     }
 
     fn commit(
@@ -291,11 +291,11 @@ impl Task {
         offsets: Offsets,
     ) -> impl Future<Output = Result<Refused, Error>> + Send + 'static {
         let (coordinator, member) = (Arc::clone(&self.coordinator), self.membership.member().to_owned());
-        let (rewinds, time_max) = (self.commits.rewinding(), self.options.retry_timeout);
+        let (rewinds, time_max) = (self.commits.rewinds_in_flight(), self.options.retry_timeout);
         async move {
-            let mut commits = replacements(&coordinator, time_max, rewinds).await?;
-            commits.extend(offsets.into_iter().map(|(id, reached)| (id, committed_offset(id, reached))));
-            commit(&coordinator, member, epoch, commits).await
+            let mut commits = rewind_commits(&coordinator, time_max, rewinds).await?;
+            commits.extend(offsets.into_iter().map(|(id, reached)| (id, encode_offset(id, reached))));
+            send_commits(&coordinator, member, epoch, commits).await
         }
     }
 
@@ -306,7 +306,7 @@ impl Task {
         } else if self.joining.is_none() {
             self.last_error = Arc::default();
             let what = format!("joining group \"{}\"", self.coordinator.group());
-            self.joining = Some(Box::pin(slow_warning::warnings(what, Arc::clone(&self.last_error))));
+            self.joining = Some(Box::pin(slow_warning::warn_forever(what, Arc::clone(&self.last_error))));
         }
     }
 
@@ -321,7 +321,7 @@ impl Task {
             "the application asked for no record within the poll interval: the member leaves the group until it does"
         );
         // If this fails, the coordinator waits for the end of the session.
-        let _ = self.send_leave(Instant::now() + LEAVE_TIME_MAX).await;
+        let _ = self.send_leave(Instant::now() + LEAVE_TIMEOUT).await;
         self.heartbeats.clear();
         self.handle(Input::PollTimedOut);
         self.away_since = Some(polled_at);
@@ -329,18 +329,18 @@ impl Task {
 
     async fn leave(mut self, offsets: Offsets, reply: Option<oneshot::Sender<Result<(), Error>>>) {
         let started = Instant::now();
-        let committed = self.commit_last(started + LEAVE_TIME_MAX / 2, offsets).await;
-        let left = self.send_leave(started + LEAVE_TIME_MAX).await;
+        let committed = self.commit_before_leaving(started + LEAVE_TIMEOUT / 2, offsets).await;
+        let left = self.send_leave(started + LEAVE_TIMEOUT).await;
         if let Some(reply) = reply {
             let _ = reply.send(left.and(committed));
         }
     }
 
     /// Commits these offsets and all earlier ones, if there is enough time.
-    async fn commit_last(&mut self, end: Instant, offsets: Offsets) -> Result<(), Error> {
+    async fn commit_before_leaving(&mut self, end: Instant, offsets: Offsets) -> Result<(), Error> {
         self.commits.enqueue(offsets, None);
         let commit = async {
-            self.settle().await;
+            self.await_heartbeat().await;
             if let Some(committing) = self.committing.take() {
                 let response = committing.await;
                 let _ = self.commits.on_response(Instant::now(), response, &self.membership);
@@ -359,17 +359,19 @@ impl Task {
         };
         let committed = timeout_at(end.into(), commit).await;
         match committed {
-            Err(_) if self.commits.has_more() => Err(late("the last commit before leaving the group")),
-            _ => self.commits.refusal(),
+            Err(_) if self.commits.has_uncommitted() => {
+                Err(timeout_error("the last commit before leaving the group"))
+            }
+            _ => self.commits.unreported_error(),
         }
     }
 
     /// Waits for the heartbeat in flight, which may be a successful join.
-    async fn settle(&mut self) {
+    async fn await_heartbeat(&mut self) {
         while let Some(response) = self.heartbeats.next().await {
             for action in self.membership.handle(Instant::now(), Input::Response(response)) {
                 match action {
-                    Action::Lose(partitions) => self.commits.lose(&partitions),
+                    Action::Lose(partitions) => self.commits.fail_lost_partitions(&partitions),
                     Action::Fail(error) => self.emit(Event::Fail(error)),
                     // The member is about to leave.
                     Action::Heartbeat(_) | Action::Release(..) | Action::Take(..) => {}
@@ -382,12 +384,12 @@ impl Task {
     async fn send_leave(&mut self, end: Instant) -> Result<(), Error> {
         // The heartbeat in flight gets at most half of the time.
         let half = Instant::now() + end.saturating_duration_since(Instant::now()) / 2;
-        let _ = timeout_at(half.into(), self.settle()).await;
-        let Some(request) = self.membership.leaving() else { return Ok(()) };
+        let _ = timeout_at(half.into(), self.await_heartbeat()).await;
+        let Some(request) = self.membership.leave_request() else { return Ok(()) };
         let time = end.saturating_duration_since(Instant::now());
         let body = request::Body::GroupHeartbeat(request);
         let sent = self.coordinator.send_with_retries(time, "leaving the group", body);
-        match timeout_at(end.into(), sent).await.unwrap_or(Err(late("leaving the group"))) {
+        match timeout_at(end.into(), sent).await.unwrap_or(Err(timeout_error("leaving the group"))) {
             // The coordinator had already removed the member.
             Err(error) if error.code() == Some(ErrorCode::UnknownMember) => Ok(()),
             sent => sent.map(drop),
@@ -396,45 +398,45 @@ impl Task {
 }
 
 /// Awaits the future; stays pending if there is none.
-async fn done<T>(in_flight: &mut Option<BoxFuture<'static, T>>) -> T {
+async fn await_if_some<T>(in_flight: &mut Option<BoxFuture<'static, T>>) -> T {
     match in_flight {
         Some(in_flight) => in_flight.await,
         None => std::future::pending().await,
     }
 }
 
-async fn polled_after(polls: &PollTracker, last: Option<Instant>) {
+async fn wait_for_poll(polls: &PollTracker, last: Option<Instant>) {
     match last {
-        Some(last) => polls.polled_after(last).await,
+        Some(last) => polls.wait_for_poll_after(last).await,
         None => std::future::pending().await,
     }
 }
 
-async fn until(deadline: Option<Instant>) {
+async fn sleep_until_some(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => sleep_until(deadline.into()).await,
         None => std::future::pending().await,
     }
 }
 
-fn late(what: &'static str) -> Error {
-    Error::TimedOut { address: "the coordinator".into(), what, after: LEAVE_TIME_MAX }
+fn timeout_error(what: &'static str) -> Error {
+    Error::TimedOut { address: "the coordinator".into(), what, after: LEAVE_TIMEOUT }
 }
 
-async fn heartbeat(
+async fn send_heartbeat(
     coordinator: Arc<Coordinator>,
     request: GroupHeartbeatRequest,
 ) -> Result<GroupHeartbeatResponse, Error> {
     match coordinator.send("group heartbeat", request::Body::GroupHeartbeat(request)).await? {
         response::Body::GroupHeartbeat(response) => Ok(response),
-        _ => Err(unexpected("group heartbeat")),
+        _ => Err(wrong_response_error("group heartbeat")),
     }
 }
 
 /// Builds the commits that move offsets back to these positions. Each names the offset that it replaces, so
 /// that a delayed one has no effect. A committed offset below its position stays: the records in between may
 /// not be processed.
-async fn replacements(
+async fn rewind_commits(
     coordinator: &Coordinator,
     time_max: Duration,
     rewinds: Offsets,
@@ -443,16 +445,16 @@ async fn replacements(
         return Ok(Vec::new());
     }
     let committed = fetch_committed(coordinator, time_max, rewinds.keys().copied().collect()).await?;
-    let replacement = |(id, to): (TopicPartition, Reached)| {
+    let replacement = |(id, to): (TopicPartition, ReadPosition)| {
         let stored = committed.get(&id).filter(|stored| stored.reached.offset > to.offset)?;
         let (replaces, committed_at) = (Some(stored.reached.offset.0), stored.committed_at.0);
-        Some((id, control::CommittedOffset { replaces, committed_at, ..committed_offset(id, to) }))
+        Some((id, control::CommittedOffset { replaces, committed_at, ..encode_offset(id, to) }))
     };
     Ok(rewinds.into_iter().filter_map(replacement).collect())
 }
 
 /// Commits offsets in this order. An offset below the committed one is ignored without an error.
-async fn commit(
+async fn send_commits(
     coordinator: &Coordinator,
     member: String,
     member_epoch: i32,
@@ -465,14 +467,16 @@ async fn commit(
     let (ids, sent): (Vec<_>, Vec<_>) = commits.into_iter().unzip();
     let body = control::CommitOffsetsRequest { group, member, member_epoch, offsets: sent };
     let response = coordinator.send("commit offsets", request::Body::CommitOffsets(body)).await?;
-    let response::Body::CommitOffsets(response) = response else { return Err(unexpected("commit offsets")) };
+    let response::Body::CommitOffsets(response) = response else {
+        return Err(wrong_response_error("commit offsets"));
+    };
     let is_refusal =
         |error: &control::Error| error.code != 0 && error.error_code() != ErrorCode::OffsetGoesBack;
     let errors = ids.into_iter().zip(&response.errors).filter(|(_, error)| is_refusal(error));
     Ok(errors.map(|(id, error)| (id, broker_error(error, ""))).collect())
 }
 
-pub(crate) fn committed_offset(id: TopicPartition, reached: Reached) -> control::CommittedOffset {
+pub(crate) fn encode_offset(id: TopicPartition, reached: ReadPosition) -> control::CommittedOffset {
     control::CommittedOffset {
         topic_id: id.topic.as_bytes().to_vec(),
         partition: id.partition.0,

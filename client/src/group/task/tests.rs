@@ -1,20 +1,20 @@
 use super::*;
-use crate::fixtures::{addition, id};
+use crate::fixtures::{partition_to_read, test_partition};
 use crate::group::membership;
 use crate::group::membership::Settings;
 use crate::metadata::tests::led_by;
 
-fn named(partitions: &[u32]) -> Partitions {
-    partitions.iter().map(|partition| (id(*partition), "t".into())).collect()
+fn named_partitions(partitions: &[u32]) -> Partitions {
+    partitions.iter().map(|partition| (test_partition(*partition), "t".into())).collect()
 }
 
-fn additions(partitions: &[u32]) -> Vec<Addition> {
+fn partitions_to_read(partitions: &[u32]) -> Vec<PartitionToRead> {
     let topic = Arc::new(led_by(7, &[None, None]));
-    partitions.iter().map(|partition| addition(&topic, *partition, 3)).collect()
+    partitions.iter().map(|partition| partition_to_read(&topic, *partition, 3)).collect()
 }
 
-fn assigned(partitions: &[u32]) -> Input {
-    let assigned = membership::write(partitions.iter().copied().map(id));
+fn assignment_response(partitions: &[u32]) -> Input {
+    let assigned = membership::encode_partitions(partitions.iter().copied().map(test_partition));
     Input::Response(Ok(GroupHeartbeatResponse {
         member_epoch: 1,
         heartbeat_interval_ms: 1000,
@@ -26,13 +26,13 @@ fn assigned(partitions: &[u32]) -> Input {
 }
 
 /// A task that has queued its join. It is never polled, so no request is sent.
-struct Rig {
+struct TaskFixture {
     task: Task,
     events: mpsc::UnboundedReceiver<Event>,
 }
 
-impl Rig {
-    fn new() -> Rig {
+impl TaskFixture {
+    fn new() -> TaskFixture {
         let now = Instant::now();
         let client = Client::unconnected();
         let settings = Settings {
@@ -61,10 +61,10 @@ impl Rig {
             Arc::new(PollTracker::new(now)),
         );
         task.handle(Input::TimePassed);
-        Rig { task, events: emitted }
+        TaskFixture { task, events: emitted }
     }
 
-    fn emitted(&mut self) -> Vec<String> {
+    fn emitted_events(&mut self) -> Vec<String> {
         let mut emitted = Vec::new();
         while let Ok(event) = self.events.try_recv() {
             emitted.push(match event {
@@ -82,21 +82,21 @@ impl Rig {
 /// partition.
 #[test]
 fn partitions_prepared_before_fencing_are_not_read() {
-    let mut rig = Rig::new();
-    rig.task.handle(assigned(&[0, 1]));
+    let mut rig = TaskFixture::new();
+    rig.task.handle(assignment_response(&[0, 1]));
     assert_eq!(rig.task.preparing.len(), 1);
     rig.task.handle(Input::PollTimedOut);
     assert!(rig.task.preparing.is_empty(), "the lookup is cancelled");
     rig.task.handle(Input::Polled);
-    rig.task.handle(assigned(&[1]));
-    let prepared = |incarnation, partitions: &[u32]| Prepared {
+    rig.task.handle(assignment_response(&[1]));
+    let prepared = |incarnation, partitions: &[u32]| StartOffsets {
         incarnation,
-        partitions: named(partitions),
-        found: Ok(additions(partitions)),
+        partitions: named_partitions(partitions),
+        found: Ok(partitions_to_read(partitions)),
     };
-    rig.task.prepared(prepared(0, &[0, 1]));
-    rig.task.prepared(prepared(1, &[1]));
-    assert_eq!(rig.emitted(), ["lose 2", "take 1 in 1"]);
+    rig.task.on_start_offsets(prepared(0, &[0, 1]));
+    rig.task.on_start_offsets(prepared(1, &[1]));
+    assert_eq!(rig.emitted_events(), ["lose 2", "take 1 in 1"]);
 }
 
 /// Otherwise a group that starts at the log end, and restarts before its first commit, would skip the records
@@ -104,33 +104,35 @@ fn partitions_prepared_before_fencing_are_not_read() {
 #[test]
 fn start_offset_is_committed_before_reading() {
     let new = |partitions: &[u32]| {
-        let new = additions(partitions).into_iter().map(|addition| Addition { is_new: true, ..addition });
+        let new = partitions_to_read(partitions)
+            .into_iter()
+            .map(|partition_to_read| PartitionToRead { is_new: true, ..partition_to_read });
         new.collect::<Vec<_>>()
     };
-    let prepared = |incarnation, found: Vec<Addition>| Prepared {
+    let prepared = |incarnation, found: Vec<PartitionToRead>| StartOffsets {
         incarnation,
-        partitions: named(&[0, 1]),
+        partitions: named_partitions(&[0, 1]),
         found: Ok(found),
     };
-    let wanted = |rig: &mut Rig| {
+    let wanted = |rig: &mut TaskFixture| {
         let started = rig.task.commits.start(Instant::now(), &rig.task.membership);
         started.request.map(|(_, offsets)| {
             offsets.into_iter().map(|(id, reached)| (id.partition.0, reached.offset.0)).collect::<Vec<_>>()
         })
     };
-    let mut rig = Rig::new();
-    rig.task.handle(assigned(&[0, 1]));
-    rig.task.prepared(prepared(0, [additions(&[0]), new(&[1])].concat()));
-    assert_eq!(rig.emitted(), ["take 1 in 0"], "the other waits");
+    let mut rig = TaskFixture::new();
+    rig.task.handle(assignment_response(&[0, 1]));
+    rig.task.on_start_offsets(prepared(0, [partitions_to_read(&[0]), new(&[1])].concat()));
+    assert_eq!(rig.emitted_events(), ["take 1 in 0"], "the other waits");
     assert_eq!(wanted(&mut rig), Some(vec![(1, 3)]));
-    rig.task.committed(Ok(Refused::new()));
-    assert_eq!(rig.emitted(), ["take 1 in 0"]);
+    rig.task.on_commit_response(Ok(Refused::new()));
+    assert_eq!(rig.emitted_events(), ["take 1 in 0"]);
     // The member loses its partitions before the commit completes.
-    let mut rig = Rig::new();
-    rig.task.handle(assigned(&[0, 1]));
-    rig.task.prepared(prepared(0, new(&[0, 1])));
+    let mut rig = TaskFixture::new();
+    rig.task.handle(assignment_response(&[0, 1]));
+    rig.task.on_start_offsets(prepared(0, new(&[0, 1])));
     assert_eq!(wanted(&mut rig), Some(vec![(0, 3), (1, 3)]));
     rig.task.handle(Input::PollTimedOut);
-    rig.task.committed(Ok(Refused::new()));
-    assert_eq!(rig.emitted(), ["lose 2"]);
+    rig.task.on_commit_response(Ok(Refused::new()));
+    assert_eq!(rig.emitted_events(), ["lose 2"]);
 }

@@ -23,12 +23,12 @@ use crate::error::Error;
 use crate::retry::Retry;
 
 use super::SendError;
-use super::delivery::{Completer, Outcome, unacknowledged};
+use super::delivery::{BatchOutcome, Completer, placeholder_ack};
 use super::sequences::{ProducerClaim, ProducerSequence, SequenceRange};
 
 /// A partial batch is sent only while fewer are in flight: one being synced, and one waiting for the next
 /// sync.
-pub(super) const PARTIAL_IN_FLIGHT_MAX: usize = 2;
+pub(super) const PARTIAL_BATCH_IN_FLIGHT_MAX: usize = 2;
 /// A stream that is idle for this long is closed; the next record opens another.
 const IDLE_STREAM_TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -51,7 +51,7 @@ pub(super) struct ReadyBatch {
 
 /// A stream that the broker accepted.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Established {
+pub(super) struct AcceptedStream {
     pub opened: Opened,
     pub topic: TopicId,
     /// The producer id; `None` without idempotence.
@@ -65,7 +65,7 @@ pub(super) enum Input {
     /// A batch was taken and finished.
     Batch(ReadyBatch),
     /// The broker accepted the stream.
-    Opened(Established),
+    Opened(AcceptedStream),
     /// No stream could be opened, or the broker rejected it.
     Refused(Error),
     /// A batch was written to the stream. Matters only under `Acks::None`.
@@ -91,7 +91,7 @@ pub(super) enum Action {
     /// Close the stream; nothing is in flight.
     Finish,
     /// Complete a batch, and free its memory.
-    Complete { completer: Completer, memory: usize, outcome: Outcome },
+    Complete { completer: Completer, memory: usize, outcome: BatchOutcome },
     /// Fail all batches in the accumulator too.
     RefuseWaiting(SendError),
 }
@@ -155,12 +155,12 @@ impl Pipeline {
     }
 
     /// Returns the producer identity and base sequence for the next batch.
-    pub(super) fn next_number(&self) -> Option<(ProducerIdentity, Sequence)> {
+    pub(super) fn next_sequence(&self) -> Option<(ProducerIdentity, Sequence)> {
         self.sequences.as_ref()?.next()
     }
 
     /// Whether an acknowledgement is outstanding.
-    pub(super) fn is_waiting(&self) -> bool {
+    pub(super) fn is_awaiting_ack(&self) -> bool {
         !self.in_flight.is_empty() && self.policy.acks != Acks::None
     }
 
@@ -175,13 +175,13 @@ impl Pipeline {
     }
 
     /// Whether anything was sent on the stream that is open.
-    pub(super) fn has_carried(&self) -> bool {
+    pub(super) fn has_sent_on_stream(&self) -> bool {
         matches!(self.stream, StreamState::Open { has_carried: true, .. })
     }
 
     /// Whether few enough batches are in flight to send a partial one.
     pub(super) fn is_idle(&self) -> bool {
-        self.in_flight.len() < PARTIAL_IN_FLIGHT_MAX
+        self.in_flight.len() < PARTIAL_BATCH_IN_FLIGHT_MAX
     }
 
     /// Batches that were taken and are neither acknowledged nor failed.
@@ -218,7 +218,7 @@ impl Pipeline {
     }
 
     /// Returns the error for an expired batch.
-    pub(super) fn timed_out(&self) -> SendError {
+    pub(super) fn timeout_error(&self) -> SendError {
         let cause = self.last_failure.clone().map(Box::new);
         SendError::DeliveryTimeout { after: self.policy.timeout, cause }
     }
@@ -239,13 +239,13 @@ impl Pipeline {
                 self.open_if_closed(actions);
                 self.send(now, actions);
             }
-            Input::Opened(Established { topic, .. }) if self.is_deleted(topic) => {
+            Input::Opened(AcceptedStream { topic, .. }) if self.is_deleted(topic) => {
                 actions.push(Action::Abandon);
                 let message = format!("the broker leads a topic that was deleted, {topic}");
                 self.last_failure = Some(Error::broker(ErrorCode::UnknownTopic, message));
-                self.pause(now);
+                self.back_off(now);
             }
-            Input::Opened(Established { opened, topic, producer }) => {
+            Input::Opened(AcceptedStream { opened, topic, producer }) => {
                 self.renumber(topic, producer);
                 let window = (opened.window as usize).max(1);
                 self.stream =
@@ -257,11 +257,11 @@ impl Pipeline {
                     *must_release = true;
                 }
             }
-            Input::Refused(error) => self.refused(now, error, actions),
-            Input::Written if self.policy.acks == Acks::None => self.on_ack(now, unacknowledged(), actions),
+            Input::Refused(error) => self.on_rejected(now, error, actions),
+            Input::Written if self.policy.acks == Acks::None => self.on_ack(now, placeholder_ack(), actions),
             Input::Written => {}
             Input::Acked(ack) => self.on_ack(now, ack, actions),
-            Input::Failed(error) => self.failed(now, error, actions),
+            Input::Failed(error) => self.on_failure(now, error, actions),
             Input::Tick => self.tick(now, actions),
         }
     }
@@ -284,7 +284,7 @@ impl Pipeline {
     /// Renumbers the pending batches after a new epoch or a re-created topic.
     fn renumber(&mut self, topic: TopicId, producer: Option<ProducerId>) {
         let (Some(sequences), Some(id)) = (&mut self.sequences, producer) else { return };
-        if !sequences.opened(id, topic) {
+        if !sequences.on_stream_opened(id, topic) {
             return;
         }
         for ReadyBatch { bytes, numbered, times_sent, .. } in &mut self.unsent {
@@ -316,10 +316,10 @@ impl Pipeline {
 
     fn on_ack(&mut self, now: Instant, ack: Ack, actions: &mut Vec<Action>) {
         match self.in_flight.pop_front() {
-            Some(batch) => actions.push(complete(batch, Ok(ack))),
+            Some(batch) => actions.push(complete_action(batch, Ok(ack))),
             None => {
                 let why = "it acknowledged a batch that was not sent".into();
-                return self.failed(now, Error::Protocol { address: "the broker".into(), why }, actions);
+                return self.on_failure(now, Error::Protocol { address: "the broker".into(), why }, actions);
             }
         }
         if let Some(sequences) = &mut self.sequences {
@@ -333,22 +333,22 @@ impl Pipeline {
         self.send(now, actions);
     }
 
-    fn failed(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
+    fn on_failure(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
         actions.push(Action::Abandon);
         if self.on_sequence_error(&error, actions) {
             return self.reopen(actions);
         }
-        let concerns_one_batch = !error.is_retriable() && !is_about_topic(&error);
+        let concerns_one_batch = !error.is_retriable() && !is_stale_topic_error(&error);
         if concerns_one_batch && let Some(batch) = self.in_flight.pop_front() {
             // The later batches were not appended, and are retried.
-            actions.push(complete(batch, Err(error.into())));
+            actions.push(complete_action(batch, Err(error.into())));
             self.requeue_in_flight();
             self.on_abandoned();
             return self.reopen(actions);
         }
         self.requeue_in_flight();
         self.last_failure = Some(error);
-        self.pause(now);
+        self.back_off(now);
     }
 
     /// Handles a sequence or producer epoch error, and returns whether it was one. Batches that were
@@ -371,11 +371,11 @@ impl Pipeline {
         let is_refused = is_loss && doubtful == 0 && !self.in_flight.is_empty();
         self.requeue_in_flight();
         for batch in self.unsent.drain(..doubtful) {
-            actions.push(complete(batch, Err(may_be_appended(code, error).into())));
+            actions.push(complete_action(batch, Err(unknown_outcome_error(code, error).into())));
         }
         // Reports the loss by failing the oldest batch, which was certainly not appended.
         if is_refused && let Some(batch) = self.unsent.pop_front() {
-            actions.push(complete(batch, Err(error.clone().into())));
+            actions.push(complete_action(batch, Err(error.clone().into())));
         }
         true
     }
@@ -395,12 +395,12 @@ impl Pipeline {
         }
     }
 
-    fn refused(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
+    fn on_rejected(&mut self, now: Instant, error: Error, actions: &mut Vec<Action>) {
         actions.push(Action::Abandon);
         self.requeue_in_flight();
         if error.is_retriable() {
             self.last_failure = Some(error);
-            return self.pause(now);
+            return self.back_off(now);
         }
         self.stream = StreamState::Closed;
         let error = SendError::from(error);
@@ -408,9 +408,9 @@ impl Pipeline {
         actions.push(Action::RefuseWaiting(error));
     }
 
-    fn pause(&mut self, now: Instant) {
+    fn back_off(&mut self, now: Instant) {
         let due = self.retry.failed(now);
-        let until = match self.last_failure.as_ref().is_some_and(is_about_leadership) {
+        let until = match self.last_failure.as_ref().is_some_and(is_leadership_error) {
             true => due.min(now + LEADERLESS_PAUSE_MAX),
             false => due,
         };
@@ -436,18 +436,18 @@ impl Pipeline {
     /// Fails expired batches. If one is in flight, the stream is reset: its bytes must not be sent after its
     /// failure was reported and its memory freed.
     fn expire(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let error = self.timed_out();
+        let error = self.timeout_error();
         let timeout = self.policy.timeout;
         let is_over = |batch: &ReadyBatch| batch.created_at + timeout <= now;
         if self.in_flight.front().is_some_and(is_over) {
             actions.push(Action::Abandon);
             self.requeue_in_flight();
-            self.pause(now);
+            self.back_off(now);
         }
         while self.unsent.front().is_some_and(is_over)
             && let Some(batch) = self.unsent.pop_front()
         {
-            actions.push(complete(batch, Err(error.clone())));
+            actions.push(complete_action(batch, Err(error.clone())));
             self.on_abandoned();
         }
     }
@@ -461,7 +461,7 @@ impl Pipeline {
 
     fn fail_all(&mut self, error: &SendError, actions: &mut Vec<Action>) {
         let has_any = !self.unsent.is_empty();
-        actions.extend(self.unsent.drain(..).map(|batch| complete(batch, Err(error.clone()))));
+        actions.extend(self.unsent.drain(..).map(|batch| complete_action(batch, Err(error.clone()))));
         if has_any {
             self.on_abandoned();
         }
@@ -469,7 +469,7 @@ impl Pipeline {
 }
 
 /// Whether the error comes from a leader change, which is brief.
-fn is_about_leadership(error: &Error) -> bool {
+fn is_leadership_error(error: &Error) -> bool {
     use ErrorCode::{FencedLeaderEpoch, LeadershipLost, NotEnoughReplicas, NotLeader};
     let codes = [NotLeader, FencedLeaderEpoch, LeadershipLost, NotEnoughReplicas];
     matches!(error, Error::NoLeader { .. }) || error.code().is_some_and(|code| codes.contains(&code))
@@ -477,7 +477,7 @@ fn is_about_leadership(error: &Error) -> bool {
 
 /// Returns the error for a rejected batch that may have been appended earlier. The rejection's own code would
 /// imply that it was not.
-fn may_be_appended(code: ErrorCode, refusal: &Error) -> Error {
+fn unknown_outcome_error(code: ErrorCode, refusal: &Error) -> Error {
     let said = match refusal {
         Error::Broker { message, .. } => message.clone(),
         other => other.to_string(),
@@ -490,11 +490,11 @@ fn may_be_appended(code: ErrorCode, refusal: &Error) -> Error {
 }
 
 /// Whether the topic may have been deleted or re-created; a metadata refresh decides.
-fn is_about_topic(error: &Error) -> bool {
+fn is_stale_topic_error(error: &Error) -> bool {
     matches!(error.code(), Some(ErrorCode::UnknownTopic | ErrorCode::UnknownPartition))
 }
 
-fn complete(batch: ReadyBatch, outcome: Outcome) -> Action {
+fn complete_action(batch: ReadyBatch, outcome: BatchOutcome) -> Action {
     Action::Complete { completer: batch.completer, memory: batch.memory, outcome }
 }
 

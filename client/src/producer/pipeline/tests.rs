@@ -1,7 +1,7 @@
 //! Feeds inputs to a pipeline, and compares its actions as text.
 
 use super::*;
-use crate::producer::delivery::Completion;
+use crate::producer::delivery::BatchCompletion;
 use crate::retry::{Backoff, Jitter};
 use proptest::prelude::*;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
@@ -11,38 +11,39 @@ use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A pipeline with a manual clock.
-struct Script {
+struct PipelineFixture {
     pipeline: Pipeline,
     now: Instant,
 }
 
-impl Script {
-    fn new(acks: Acks) -> Script {
-        Script::with(acks, true)
+impl PipelineFixture {
+    fn new(acks: Acks) -> PipelineFixture {
+        PipelineFixture::with(acks, true)
     }
 
-    fn with(acks: Acks, is_idempotent: bool) -> Script {
+    fn with(acks: Acks, is_idempotent: bool) -> PipelineFixture {
         let policy = DeliveryPolicy { acks, timeout: TIMEOUT, is_idempotent };
         let retry = Retry::new(Backoff::default(), Jitter::from_seed(1));
-        Script { pipeline: Pipeline::new(policy, retry), now: Instant::now() }
+        PipelineFixture { pipeline: Pipeline::new(policy, retry), now: Instant::now() }
     }
 
     /// Returns a pipeline whose stream is open with this window.
-    fn opened(acks: Acks, window: u32) -> Script {
-        let mut script = Script::new(acks);
+    fn with_open_stream(acks: Acks, window: u32) -> PipelineFixture {
+        let mut script = PipelineFixture::new(acks);
         script.step(Input::Records);
-        script.step(opened(window));
+        script.step(opened_input(window));
         script
     }
 
     fn step(&mut self, input: Input) -> Vec<String> {
         let mut actions = Vec::new();
         self.pipeline.handle(self.now, input, &mut actions);
-        actions.iter().map(show).collect()
+        actions.iter().map(format_action).collect()
     }
 
     fn batch(&self, name: &'static str) -> Input {
-        let completion = Completion::new("t".into(), PartitionIndex(0), MessageTimestampType::CreateTime);
+        let completion =
+            BatchCompletion::new("t".into(), PartitionIndex(0), MessageTimestampType::CreateTime);
         Input::Batch(ReadyBatch {
             bytes: Bytes::from_static(name.as_bytes()),
             completer: Completer::new(completion),
@@ -60,7 +61,7 @@ impl Script {
 
     /// Fails the stream, and waits until the pipeline opens the next.
     fn lose_stream(&mut self) {
-        self.step(Input::Failed(lost()));
+        self.step(Input::Failed(connection_lost_error()));
         self.wait_for_deadline();
     }
 
@@ -70,7 +71,7 @@ impl Script {
     }
 }
 
-fn show(action: &Action) -> String {
+fn format_action(action: &Action) -> String {
     match action {
         Action::Open => "open".into(),
         Action::Write(bytes) => format!("write {}", String::from_utf8_lossy(bytes)),
@@ -82,11 +83,11 @@ fn show(action: &Action) -> String {
     }
 }
 
-fn opened(window: u32) -> Input {
-    opened_of(window, TopicId([1; 16]))
+fn opened_input(window: u32) -> Input {
+    opened_for_topic(window, TopicId([1; 16]))
 }
 
-fn opened_of(window: u32, topic: TopicId) -> Input {
+fn opened_for_topic(window: u32, topic: TopicId) -> Input {
     let opened = Opened {
         leader_epoch: LeaderEpoch(0),
         window,
@@ -95,37 +96,37 @@ fn opened_of(window: u32, topic: TopicId) -> Input {
         log_start: Offset(0),
         high_watermark: Offset(0),
     };
-    Input::Opened(Established { opened, topic, producer: Some(ProducerId(7)) })
+    Input::Opened(AcceptedStream { opened, topic, producer: Some(ProducerId(7)) })
 }
 
-fn acked(offset: u64) -> Input {
-    Input::Acked(Ack { base_offset: Offset(offset), ..unacknowledged() })
+fn ack_input(offset: u64) -> Input {
+    Input::Acked(Ack { base_offset: Offset(offset), ..placeholder_ack() })
 }
 
 fn broker_error(code: ErrorCode) -> Error {
     Error::broker(code, "no")
 }
 
-fn lost() -> Error {
+fn connection_lost_error() -> Error {
     Error::ConnectionLost { address: "a:1".into(), why: "gone".into() }
 }
 
 /// Builds a real batch, so that its sequence number can be read from the written bytes.
-fn real_batch(script: &Script, records: u32) -> Input {
+fn real_batch(script: &PipelineFixture, records: u32) -> Input {
     let Input::Batch(batch) = script.batch("") else { unreachable!() };
     let mut builder = BatchBuilder::new(Compression::None);
     let record = Record { value: Some("v".into()), ..Record::default() };
     (0..records).for_each(|_| builder.push(&record, Timestamp(1)).expect("a small record fits"));
-    let bytes = builder.finish_numbered(script.pipeline.next_number()).expect("nothing to compress");
+    let bytes = builder.finish_numbered(script.pipeline.next_sequence()).expect("nothing to compress");
     Input::Batch(ReadyBatch { bytes, records, ..batch })
 }
 
 /// Formats each written batch as `producer.epoch:sequence`, and other actions as usual.
-fn sequences(script: &mut Script, input: Input) -> Vec<String> {
+fn written_sequences(script: &mut PipelineFixture, input: Input) -> Vec<String> {
     let mut actions = Vec::new();
     script.pipeline.handle(script.now, input, &mut actions);
     let number = |action: &Action| {
-        let Action::Write(bytes) = action else { return show(action) };
+        let Action::Write(bytes) = action else { return format_action(action) };
         let header = BatchHeader::check(bytes).expect("intact");
         let numbering = header.numbering().expect("consistent").expect("numbered");
         format!("{}.{}:{}", numbering.producer.id, numbering.producer.epoch, numbering.base_sequence)
@@ -134,42 +135,42 @@ fn sequences(script: &mut Script, input: Input) -> Vec<String> {
 }
 
 /// Returns a stream with batches of 2, 3 and 1 records on it.
-fn three_sent() -> Script {
-    let mut script = Script::opened(Acks::All, 8);
+fn with_three_batches_sent() -> PipelineFixture {
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
     for (records, expected) in [(2, "7.0:0"), (3, "7.0:2"), (1, "7.0:5")] {
         let batch = real_batch(&script, records);
-        assert_eq!(sequences(&mut script, batch), [expected]);
+        assert_eq!(written_sequences(&mut script, batch), [expected]);
     }
     script
 }
 
-fn claimed_epoch(script: &Script) -> u16 {
+fn claimed_epoch(script: &PipelineFixture) -> u16 {
     script.pipeline.claim().expect("numbered").epoch.0
 }
 
 #[test]
 fn a_batch_keeps_its_number_over_every_retry() {
-    let mut script = three_sent();
-    script.step(acked(0));
+    let mut script = with_three_batches_sent();
+    script.step(ack_input(0));
     for _ in 0..3 {
         script.lose_stream();
-        assert_eq!(sequences(&mut script, opened(8)), ["7.0:2", "7.0:5"]);
+        assert_eq!(written_sequences(&mut script, opened_input(8)), ["7.0:2", "7.0:5"]);
     }
     assert_eq!(claimed_epoch(&script), 0);
 }
 
 /// Three batches, of which the third waits for the window. The first expires and resets the stream.
-fn first_batch_abandoned() -> Script {
-    let mut script = Script::opened(Acks::All, 2);
+fn first_batch_abandoned() -> PipelineFixture {
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 2);
     for (records, expected) in [(2, Some("7.0:0")), (3, Some("7.0:2")), (1, None)] {
         let batch = real_batch(&script, records);
-        assert_eq!(sequences(&mut script, batch), expected.into_iter().collect::<Vec<_>>());
+        assert_eq!(written_sequences(&mut script, batch), expected.into_iter().collect::<Vec<_>>());
     }
     script.pipeline.in_flight[1].created_at += Duration::from_secs(10);
     script.pipeline.unsent[0].created_at += Duration::from_secs(10);
     assert_eq!(script.wait_for_deadline(), ["abandon", "failed: not acknowledged within 30s"]);
     script.wait_for_deadline();
-    assert_eq!(sequences(&mut script, opened(2)), ["7.0:2", "7.0:5"], "as before");
+    assert_eq!(written_sequences(&mut script, opened_input(2)), ["7.0:2", "7.0:5"], "as before");
     script
 }
 
@@ -178,48 +179,52 @@ fn first_batch_abandoned() -> Script {
 fn after_a_gap_only_batches_sent_once_are_renumbered() {
     let mut script = first_batch_abandoned();
     let refused = Input::Failed(broker_error(ErrorCode::OutOfOrderSequence));
-    assert_eq!(script.step(refused), ["abandon", &may_be_there("OUT_OF_ORDER_SEQUENCE"), "open"]);
+    assert_eq!(script.step(refused), ["abandon", &unknown_outcome_text("OUT_OF_ORDER_SEQUENCE"), "open"]);
     assert_eq!(claimed_epoch(&script), 1, "what is left of the lost ones is shut out");
-    assert_eq!(sequences(&mut script, opened(8)), ["7.1:0"]);
+    assert_eq!(written_sequences(&mut script, opened_input(8)), ["7.1:0"]);
     let batch = real_batch(&script, 1);
-    assert_eq!(sequences(&mut script, batch), ["7.1:1"]);
+    assert_eq!(written_sequences(&mut script, batch), ["7.1:1"]);
 }
 
 #[test]
 fn epoch_stays_if_abandoned_batch_was_appended() {
     let mut script = first_batch_abandoned();
-    assert_eq!(script.step(acked(2)), ["acked at 2"]);
-    assert_eq!(script.step(acked(5)), ["acked at 5"]);
+    assert_eq!(script.step(ack_input(2)), ["acked at 2"]);
+    assert_eq!(script.step(ack_input(5)), ["acked at 5"]);
     assert_eq!(claimed_epoch(&script), 0);
 }
 
 /// A stale leader of the deleted topic would acknowledge new batches as duplicates.
 #[test]
 fn stream_to_a_deleted_topic_is_abandoned() {
-    let mut script = three_sent();
+    let mut script = with_three_batches_sent();
     script.lose_stream();
-    let again = opened_of(8, TopicId([2; 16]));
-    assert_eq!(sequences(&mut script, again), ["7.0:0", "7.0:2", "7.0:5"], "the new one knows no numbers");
+    let again = opened_for_topic(8, TopicId([2; 16]));
+    assert_eq!(
+        written_sequences(&mut script, again),
+        ["7.0:0", "7.0:2", "7.0:5"],
+        "the new one knows no numbers"
+    );
     script.lose_stream();
-    assert_eq!(script.step(opened(8)), ["abandon"], "it was left");
+    assert_eq!(script.step(opened_input(8)), ["abandon"], "it was left");
     script.wait_for_deadline();
-    let again = opened_of(8, TopicId([2; 16]));
-    assert_eq!(sequences(&mut script, again), ["7.0:0", "7.0:2", "7.0:5"]);
+    let again = opened_for_topic(8, TopicId([2; 16]));
+    assert_eq!(written_sequences(&mut script, again), ["7.0:0", "7.0:2", "7.0:5"]);
 }
 
 #[test]
 fn ack_after_abandoned_batch_closes_the_gap() {
-    let mut script = three_sent();
+    let mut script = with_three_batches_sent();
     script.step(Input::Failed(broker_error(ErrorCode::RecordTooLarge)));
-    script.step(opened(8));
-    assert_eq!(script.step(acked(3)), ["acked at 3"]);
+    script.step(opened_input(8));
+    assert_eq!(script.step(ack_input(3)), ["acked at 3"]);
     let refused = script.step(Input::Failed(broker_error(ErrorCode::OutOfOrderSequence)));
-    let failure = &may_be_there("OUT_OF_ORDER_SEQUENCE");
+    let failure = &unknown_outcome_text("OUT_OF_ORDER_SEQUENCE");
     assert_eq!(refused, ["abandon", failure], "what is missing now was acknowledged once");
 }
 
 /// Returns the text of a rejected batch that may be in the log.
-fn may_be_there(answer: &str) -> String {
+fn unknown_outcome_text(answer: &str) -> String {
     format!(
         "failed: it had been sent before on a stream that was lost, and whether it was appended then is unknown: the leader \
          now answers {answer}: no (LEADERSHIP_LOST, retriable)"
@@ -229,9 +234,9 @@ fn may_be_there(answer: &str) -> String {
 /// An out-of-order error advises resending, so it is wrong for a batch that may have been appended.
 #[test]
 fn resent_batches_fail_with_unknown_outcome() {
-    let mut script = three_sent();
+    let mut script = with_three_batches_sent();
     script.lose_stream();
-    script.step(opened(8));
+    script.step(opened_input(8));
     let mut actions = Vec::new();
     let refused = Input::Failed(broker_error(ErrorCode::OutOfOrderSequence));
     script.pipeline.handle(script.now, refused, &mut actions);
@@ -242,17 +247,17 @@ fn resent_batches_fail_with_unknown_outcome() {
         _ => None,
     };
     assert_eq!(actions.iter().filter_map(is_unknown).collect::<Vec<_>>(), [true; 3]);
-    let failure = &may_be_there("OUT_OF_ORDER_SEQUENCE");
-    assert_eq!(actions.iter().map(show).collect::<Vec<_>>(), ["abandon", failure, failure, failure]);
+    let failure = &unknown_outcome_text("OUT_OF_ORDER_SEQUENCE");
+    assert_eq!(actions.iter().map(format_action).collect::<Vec<_>>(), ["abandon", failure, failure, failure]);
 }
 
 /// The second stream has a smaller window, so it does not carry all batches of the first.
 #[test]
 fn batches_of_an_earlier_stream_are_not_renumbered() {
-    let mut script = three_sent();
+    let mut script = with_three_batches_sent();
     script.lose_stream();
-    assert_eq!(sequences(&mut script, opened(1)), ["7.0:0"]);
-    let failure = &may_be_there("OUT_OF_ORDER_SEQUENCE");
+    assert_eq!(written_sequences(&mut script, opened_input(1)), ["7.0:0"]);
+    let failure = &unknown_outcome_text("OUT_OF_ORDER_SEQUENCE");
     let refused = script.step(Input::Failed(broker_error(ErrorCode::OutOfOrderSequence)));
     assert_eq!(refused, ["abandon", failure, failure, failure]);
     assert!(script.pipeline.is_empty());
@@ -260,42 +265,42 @@ fn batches_of_an_earlier_stream_are_not_renumbered() {
 
 #[test]
 fn loss_of_acknowledged_records_is_reported_once() {
-    let mut script = three_sent();
+    let mut script = with_three_batches_sent();
     let refused = script.step(Input::Failed(broker_error(ErrorCode::OutOfOrderSequence)));
     assert_eq!(refused, ["abandon", "failed: no (OUT_OF_ORDER_SEQUENCE, not retriable)", "open"]);
-    assert_eq!(sequences(&mut script, opened(8)), ["7.1:0", "7.1:3"]);
+    assert_eq!(written_sequences(&mut script, opened_input(8)), ["7.1:0", "7.1:3"]);
 }
 
 #[test]
 fn abandoning_the_last_batch_bumps_the_epoch() {
-    let mut script = Script::opened(Acks::All, 8);
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
     let batch = real_batch(&script, 2);
     script.step(batch);
     script.wait_for_deadline();
     assert_eq!(claimed_epoch(&script), 1);
     script.wait_for_deadline();
     assert_eq!(script.step(Input::Records), ["open"]);
-    script.step(opened(8));
+    script.step(opened_input(8));
     let batch = real_batch(&script, 2);
-    assert_eq!(sequences(&mut script, batch), ["7.1:0"]);
+    assert_eq!(written_sequences(&mut script, batch), ["7.1:0"]);
 }
 
 #[test]
 fn unknown_producer_id_fails_resent_batches() {
-    let mut script = three_sent();
+    let mut script = with_three_batches_sent();
     script.lose_stream();
-    script.step(opened(8));
+    script.step(opened_input(8));
     let batch = real_batch(&script, 4);
     script.step(batch);
-    let failure = &may_be_there("UNKNOWN_PRODUCER_ID");
+    let failure = &unknown_outcome_text("UNKNOWN_PRODUCER_ID");
     let refused = script.step(Input::Failed(broker_error(ErrorCode::UnknownProducerId)));
     assert_eq!(refused, ["abandon", failure, failure, failure, "open"], "the fourth was sent once");
-    assert_eq!(sequences(&mut script, opened(8)), ["7.1:0"]);
+    assert_eq!(written_sequences(&mut script, opened_input(8)), ["7.1:0"]);
 }
 
 #[test]
 fn fenced_producer_gets_a_new_id() {
-    let mut script = three_sent();
+    let mut script = with_three_batches_sent();
     let refused = script.step(Input::Failed(broker_error(ErrorCode::FencedProducerEpoch)));
     assert_eq!(refused, ["abandon", "open"]);
     let claim = script.pipeline.claim().expect("numbered");
@@ -305,14 +310,14 @@ fn fenced_producer_gets_a_new_id() {
 #[test]
 fn no_sequences_without_idempotence_or_acks() {
     for (acks, is_idempotent) in [(Acks::None, true), (Acks::All, false)] {
-        let pipeline = Script::with(acks, is_idempotent).pipeline;
-        assert_eq!((pipeline.claim(), pipeline.next_number()), (None, None));
+        let pipeline = PipelineFixture::with(acks, is_idempotent).pipeline;
+        assert_eq!((pipeline.claim(), pipeline.next_sequence()), (None, None));
     }
 }
 
 #[test]
 fn leaderless_backoff_is_capped() {
-    let mut script = Script::new(Acks::All);
+    let mut script = PipelineFixture::new(Acks::All);
     script.step(Input::Records);
     for _ in 0..20 {
         let error = Error::NoLeader { topic: "t".into(), partition: PartitionIndex(0), leader: None };
@@ -326,51 +331,51 @@ fn leaderless_backoff_is_capped() {
 
 #[test]
 fn batches_are_written_up_to_the_window_and_acknowledged_in_order() {
-    let mut script = Script::new(Acks::All);
+    let mut script = PipelineFixture::new(Acks::All);
     assert_eq!(script.step(Input::Records), ["open"]);
     assert_eq!(script.step(Input::Records), [""; 0], "one stream at a time");
     assert!(!script.pipeline.wants_batch());
-    assert_eq!(script.step(opened(2)), [""; 0]);
+    assert_eq!(script.step(opened_input(2)), [""; 0]);
     for name in ["a", "b", "c"] {
         script.send(name);
     }
     assert!(!script.pipeline.wants_batch() && !script.pipeline.is_idle());
-    assert_eq!(script.step(acked(10)), ["acked at 10", "write c"]);
-    assert_eq!(script.step(acked(11)), ["acked at 11"]);
+    assert_eq!(script.step(ack_input(10)), ["acked at 10", "write c"]);
+    assert_eq!(script.step(ack_input(11)), ["acked at 11"]);
     assert!(script.pipeline.wants_batch() && script.pipeline.is_idle());
-    assert_eq!(script.step(acked(12)), ["acked at 12"]);
+    assert_eq!(script.step(ack_input(12)), ["acked at 12"]);
     assert!(script.pipeline.is_empty());
 }
 
 #[test]
 fn a_lost_stream_is_opened_again_after_a_pause_and_resends_in_order() {
-    let mut script = Script::opened(Acks::All, 8);
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
     for name in ["a", "b", "c"] {
         script.send(name);
     }
-    script.step(acked(0));
-    assert_eq!(script.step(Input::Failed(lost())), ["abandon"]);
+    script.step(ack_input(0));
+    assert_eq!(script.step(Input::Failed(connection_lost_error())), ["abandon"]);
     assert_eq!(script.step(Input::Records), [""; 0], "not before the pause is over");
     assert_eq!(script.wait_for_deadline(), ["open"]);
-    assert_eq!(script.step(Input::Refused(lost())), ["abandon"]);
+    assert_eq!(script.step(Input::Refused(connection_lost_error())), ["abandon"]);
     assert_eq!(script.wait_for_deadline(), ["open"]);
-    assert_eq!(script.step(opened(8)), ["write b", "write c"]);
+    assert_eq!(script.step(opened_input(8)), ["write b", "write c"]);
 }
 
 #[test]
 fn non_retriable_error_fails_only_its_batch() {
-    let mut script = Script::opened(Acks::All, 8);
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
     for name in ["a", "b"] {
         script.send(name);
     }
     let refused = script.step(Input::Failed(broker_error(ErrorCode::RecordTooLarge)));
     assert_eq!(refused, ["abandon", "failed: no (RECORD_TOO_LARGE, not retriable)", "open"]);
-    assert_eq!(script.step(opened(8)), ["write b"]);
+    assert_eq!(script.step(opened_input(8)), ["write b"]);
 }
 
 #[test]
 fn a_topic_that_is_gone_fails_everything_once_the_metadata_says_so() {
-    let mut script = Script::opened(Acks::All, 8);
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
     script.send("a");
     let gone = || broker_error(ErrorCode::UnknownTopic);
     assert_eq!(script.step(Input::Failed(gone())), ["abandon"], "it may have been created again");
@@ -383,22 +388,22 @@ fn a_topic_that_is_gone_fails_everything_once_the_metadata_says_so() {
 
 #[test]
 fn expired_batch_resets_the_stream_and_others_are_resent() {
-    let mut script = Script::opened(Acks::All, 8);
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
     script.send("a");
     script.now += Duration::from_secs(10);
     script.send("b");
     let failed = script.wait_for_deadline();
     assert_eq!(failed, ["abandon", "failed: not acknowledged within 30s"], "nothing of it leaves any more");
     assert_eq!(script.wait_for_deadline(), ["open"]);
-    assert_eq!(script.step(opened(8)), ["write b"]);
-    assert_eq!(script.step(acked(5)), ["acked at 5"]);
+    assert_eq!(script.step(opened_input(8)), ["write b"]);
+    assert_eq!(script.step(ack_input(5)), ["acked at 5"]);
 }
 
 #[test]
 fn timeout_reports_the_last_error() {
-    let mut script = Script::new(Acks::All);
+    let mut script = PipelineFixture::new(Acks::All);
     assert_eq!(script.send("a"), ["open"]);
-    script.step(Input::Refused(lost()));
+    script.step(Input::Refused(connection_lost_error()));
     script.now += TIMEOUT;
     let failed = script.step(Input::Tick);
     assert_eq!(failed, ["failed: not acknowledged within 30s: the connection to a:1 was lost: gone"]);
@@ -406,42 +411,42 @@ fn timeout_reports_the_last_error() {
 
 #[test]
 fn without_acks_a_batch_is_done_when_it_is_written() {
-    let mut script = Script::opened(Acks::None, 8);
+    let mut script = PipelineFixture::with_open_stream(Acks::None, 8);
     assert_eq!(script.send("a"), ["write a"]);
     assert_eq!(script.step(Input::Written), [format!("acked at {}", Offset::MAX)]);
 }
 
 #[test]
 fn an_idle_stream_is_finished_and_the_next_batch_opens_another() {
-    let mut script = Script::opened(Acks::All, 8);
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
     assert_eq!(script.wait_for_deadline(), ["finish"]);
     assert_eq!(script.step(Input::Records), ["open"]);
 }
 
 #[test]
 fn stream_is_released_after_its_last_ack() {
-    let mut script = Script::opened(Acks::All, 8);
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
     script.send("a");
-    assert!(script.pipeline.wants_batch() && script.pipeline.has_carried());
+    assert!(script.pipeline.wants_batch() && script.pipeline.has_sent_on_stream());
     assert_eq!(script.step(Input::ReleaseRequested), [""; 0], "not before its answer");
     assert!(!script.pipeline.wants_batch(), "and nothing more is sent on it");
-    assert_eq!(script.step(acked(1)), ["acked at 1", "finish"]);
+    assert_eq!(script.step(ack_input(1)), ["acked at 1", "finish"]);
     assert_eq!(script.step(Input::Records), ["open"]);
-    script.step(opened(8));
+    script.step(opened_input(8));
     assert_eq!(script.step(Input::ReleaseRequested), ["finish"]);
 }
 
 #[test]
 fn unexpected_ack_is_a_protocol_error() {
-    let mut script = Script::opened(Acks::All, 8);
-    assert_eq!(script.step(acked(0)), ["abandon"]);
+    let mut script = PipelineFixture::with_open_stream(Acks::All, 8);
+    assert_eq!(script.step(ack_input(0)), ["abandon"]);
 }
 
 proptest! {
     /// For any inputs, every batch completes exactly once, and each stream carries batches in order.
     #[test]
     fn every_batch_ends_once_and_streams_carry_them_in_order(events in proptest::collection::vec(0u8..9, 1..300)) {
-        let mut script = Script::with(Acks::All, false);
+        let mut script = PipelineFixture::with(Acks::All, false);
         let (mut made, mut ended) = (0u64, 0);
         let (mut is_open, mut on_stream): (bool, Vec<u64>) = (false, Vec::new());
         let mut wants_stream = false;
@@ -452,10 +457,10 @@ proptest! {
                     let Input::Batch(batch) = script.batch("") else { unreachable!() };
                     Input::Batch(ReadyBatch { bytes: made.to_le_bytes().to_vec().into(), ..batch })
                 }
-                2 if wants_stream => { wants_stream = false; is_open = true; opened(3) }
-                3 if wants_stream => { wants_stream = false; Input::Refused(lost()) }
-                4 | 5 if is_open && !on_stream.is_empty() => { on_stream.remove(0); acked(1) }
-                6 if is_open => Input::Failed(lost()),
+                2 if wants_stream => { wants_stream = false; is_open = true; opened_input(3) }
+                3 if wants_stream => { wants_stream = false; Input::Refused(connection_lost_error()) }
+                4 | 5 if is_open && !on_stream.is_empty() => { on_stream.remove(0); ack_input(1) }
+                6 if is_open => Input::Failed(connection_lost_error()),
                 8 if is_open => Input::ReleaseRequested,
                 7 => { script.now += Duration::from_secs(7); Input::Tick }
                 _ => Input::Records,

@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use quire_broker::config::HostPort;
 use quire_broker::{Broker, Config};
 use quire_client::{BrokerId, Client, NewTopic, PartitionIndex};
-use quire_tests::embedded::Embedded;
+use quire_tests::embedded::EmbeddedCluster;
 use quire_tests::process::free_address;
 use tempfile::TempDir;
 
@@ -36,7 +36,7 @@ pub async fn freeze(target: &Path) -> Result<()> {
         config.first_start = first_start;
         Broker::from_config(config)
     };
-    let Embedded { dirs: folders, brokers } = Embedded::start_by(BROKERS, start).await?;
+    let EmbeddedCluster { dirs: folders, brokers } = EmbeddedCluster::start_by(BROKERS, start).await?;
     let client = client_of(&brokers[0]).await?;
     fill(&client).await?;
     in_sync(&client).await?;

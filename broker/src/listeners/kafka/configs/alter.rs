@@ -11,7 +11,7 @@ use quire_engine::controller::AlterTopic;
 use quire_protocol::topic_config::{kafka, values};
 
 use super::brokers;
-use super::entry::{self, BROKER, Entry, Kind, SOURCE_TOPIC, TOPIC};
+use super::entry::{self, BROKER, ConfigEntry, ConfigType, SOURCE_TOPIC, TOPIC};
 use crate::handlers::topics;
 use crate::listeners::kafka::client::Client;
 use crate::listeners::kafka::concurrently::concurrently;
@@ -24,18 +24,18 @@ const SUBTRACT: i8 = 3;
 
 /// The options of one request.
 #[derive(Clone, Copy)]
-struct AlterMode {
+struct AlterOptions {
     /// Whether settings that are not named return to their defaults.
     replaces: bool,
     validate_only: bool,
 }
 
 /// Handles AlterConfigs, with one result for each resource.
-pub(in crate::listeners::kafka) async fn replace(
+pub(in crate::listeners::kafka) async fn alter_configs(
     client: &Client,
     request: AlterConfigsRequest,
 ) -> AlterConfigsResponse {
-    let mode = AlterMode { replaces: true, validate_only: request.validate_only };
+    let mode = AlterOptions { replaces: true, validate_only: request.validate_only };
     let resources =
         reject_duplicates(request.resources, |one| (one.resource_type, one.resource_name.clone()));
     let responses = concurrently(resources, |((kind, name), resource)| async move {
@@ -46,9 +46,9 @@ pub(in crate::listeners::kafka) async fn replace(
                     .with_name(one.name)
                     .with_value(one.value)
             });
-            alter(client, kind, &name, changes.collect(), mode).await
+            alter_resource(client, kind, &name, changes.collect(), mode).await
         };
-        let (error_code, message) = Failure::fields(altering.await.err());
+        let (error_code, message) = Failure::code_and_message(altering.await.err());
         let response =
             alter_configs_response::AlterConfigsResourceResponse::default().with_resource_type(kind);
         response.with_resource_name(name).with_error_code(error_code).with_error_message(message)
@@ -57,16 +57,16 @@ pub(in crate::listeners::kafka) async fn replace(
 }
 
 /// Handles IncrementalAlterConfigs, with one result for each resource.
-pub(in crate::listeners::kafka) async fn change(
+pub(in crate::listeners::kafka) async fn alter_incrementally(
     client: &Client,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let mode = AlterMode { replaces: false, validate_only: request.validate_only };
+    let mode = AlterOptions { replaces: false, validate_only: request.validate_only };
     let resources =
         reject_duplicates(request.resources, |one| (one.resource_type, one.resource_name.clone()));
     let responses = concurrently(resources, |((kind, name), resource)| async move {
-        let altering = async { alter(client, kind, &name, resource?.configs, mode).await };
-        let (error_code, message) = Failure::fields(altering.await.err());
+        let altering = async { alter_resource(client, kind, &name, resource?.configs, mode).await };
+        let (error_code, message) = Failure::code_and_message(altering.await.err());
         let response = incremental_alter_configs_response::AlterConfigsResourceResponse::default()
             .with_resource_type(kind);
         response.with_resource_name(name).with_error_code(error_code).with_error_message(message)
@@ -74,24 +74,24 @@ pub(in crate::listeners::kafka) async fn change(
     IncrementalAlterConfigsResponse::default().with_responses(responses.await)
 }
 
-async fn alter(
+async fn alter_resource(
     client: &Client,
     kind: i8,
     name: &str,
     changes: Vec<AlterableConfig>,
-    mode: AlterMode,
+    mode: AlterOptions,
 ) -> Result<(), Failure> {
     match kind {
         TOPIC => {}
-        BROKER => return changes.first().map_or(Ok(()), |first| Err(brokers::rejection(&first.name))),
-        _ => return Err(entry::no_settings()),
+        BROKER => return changes.first().map_or(Ok(()), |first| Err(brokers::alter_rejection(&first.name))),
+        _ => return Err(entry::no_settings_error()),
     }
-    let topic = topics::find_for_admin(&client.caller, name)?.ok_or_else(entry::no_topic)?;
-    let (image, entries) = (client.caller.image(), entry::of_topic(&topic));
+    let topic = topics::find_for_admin(&client.caller, name)?.ok_or_else(entry::unknown_topic_error)?;
+    let (image, entries) = (client.caller.image(), entry::topic_entries(&topic));
     let mut alter = AlterTopic { name: name.to_owned(), ..AlterTopic::default() };
     let mut deleted = BTreeSet::new();
     for (key, change) in reject_duplicates(changes, |change| change.name.to_string()) {
-        match new_value(&entries, &change?)? {
+        match altered_value(&entries, &change?)? {
             Some(value) => _ = alter.set_config.insert(key, value),
             None => _ = deleted.insert(key),
         }
@@ -122,7 +122,7 @@ async fn alter(
 }
 
 /// Returns a setting's new value; `None` resets it to its default.
-fn new_value(entries: &[Entry], change: &AlterableConfig) -> Result<Option<String>, Failure> {
+fn altered_value(entries: &[ConfigEntry], change: &AlterableConfig) -> Result<Option<String>, Failure> {
     let value = match (change.config_operation, change.value.as_deref()) {
         (DELETE, _) => return Ok(None),
         (SET, Some(value)) => return Ok(Some(value.to_owned())),
@@ -135,21 +135,22 @@ fn new_value(entries: &[Entry], change: &AlterableConfig) -> Result<Option<Strin
             ));
         }
     };
-    let list = entries.iter().find(|entry| entry.name == change.name.as_str() && entry.kind == Kind::List);
+    let list =
+        entries.iter().find(|entry| entry.name == change.name.as_str() && entry.kind == ConfigType::List);
     let list = list.ok_or_else(|| {
         Failure::new(errors::INVALID_CONFIG, "only lists can be appended to and subtracted from")
     })?;
-    let mut all: Vec<&str> = items(&list.value).collect();
+    let mut all: Vec<&str> = split_list(&list.value).collect();
     if change.config_operation == APPEND {
         let mut seen: BTreeSet<&str> = all.iter().copied().collect();
-        all.extend(items(value).filter(|item| seen.insert(item)));
+        all.extend(split_list(value).filter(|item| seen.insert(item)));
     } else {
-        let named: BTreeSet<&str> = items(value).collect();
+        let named: BTreeSet<&str> = split_list(value).collect();
         all.retain(|item| !named.contains(item));
     }
     Ok(Some(all.join(",")))
 }
 
-fn items(list: &str) -> impl Iterator<Item = &str> {
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
     values::items(list).filter(|item| !item.is_empty())
 }

@@ -11,18 +11,18 @@ use crate::listeners::kafka::errors::{self, Failure};
 pub(super) const TOPIC: i8 = 2;
 pub(super) const BROKER: i8 = 4;
 /// Loggers, client metrics and groups have settings in Kafka, and none here.
-pub(super) const WITHOUT_SETTINGS: [i8; 3] = [8, 16, 32];
+pub(super) const RESOURCES_WITHOUT_SETTINGS: [i8; 3] = [8, 16, 32];
 /// Kafka's config sources. Tools that compare a topic with a plan consider only `SOURCE_TOPIC`.
 pub(super) const SOURCE_TOPIC: i8 = 1;
 pub(super) const SOURCE_CLUSTER: i8 = 3;
 pub(super) const SOURCE_FILE: i8 = 4;
 pub(super) const SOURCE_DEFAULT: i8 = 5;
 
-pub(in crate::listeners::kafka) struct Entry {
+pub(in crate::listeners::kafka) struct ConfigEntry {
     pub name: &'static str,
     pub value: String,
     pub source: i8,
-    pub(super) kind: Kind,
+    pub(super) kind: ConfigType,
     pub(super) doc: &'static str,
     /// The built-in default, if the value was set.
     pub(super) overridden: Option<String>,
@@ -30,7 +30,7 @@ pub(in crate::listeners::kafka) struct Entry {
 
 /// Kafka's config types.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum ConfigType {
     Flag = 1,
     Text = 2,
     Int = 3,
@@ -39,7 +39,7 @@ pub(super) enum Kind {
     List = 7,
 }
 
-impl Entry {
+impl ConfigEntry {
     /// An override that Kafka 4 would reject is reported as read-only, although it can be changed.
     /// MirrorMaker 2 copies all other overrides, and one rejection would cost the mirrored topic all its
     /// settings. Defaults are not marked, because kafka-python does not send read-only settings.
@@ -53,23 +53,23 @@ impl Entry {
     }
 }
 
-impl Kind {
-    fn of(values: Values) -> Kind {
+impl ConfigType {
+    fn of(values: Values) -> ConfigType {
         match values {
-            Values::Int(..) => Kind::Int,
-            Values::Long(_) => Kind::Long,
-            Values::Ratio => Kind::Fraction,
-            Values::Flag => Kind::Flag,
-            Values::OneOf(_) | Values::Text => Kind::Text,
-            Values::AnyOf(_) | Values::Replicas => Kind::List,
+            Values::Int(..) => ConfigType::Int,
+            Values::Long(_) => ConfigType::Long,
+            Values::Ratio => ConfigType::Fraction,
+            Values::Flag => ConfigType::Flag,
+            Values::OneOf(_) | Values::Text => ConfigType::Text,
+            Values::AnyOf(_) | Values::Replicas => ConfigType::List,
         }
     }
 }
 
 /// Returns every setting of a topic, sorted by name.
-pub(in crate::listeners::kafka) fn of_topic(topic: &Topic) -> Vec<Entry> {
+pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEntry> {
     let built_in = TopicDefaults::default().of_new_topic(topic.replicas);
-    let mut entries = in_effect(&TopicConfig::default(), SOURCE_DEFAULT, |_| false);
+    let mut entries = effective_entries(&TopicConfig::default(), SOURCE_DEFAULT, |_| false);
     for entry in &mut entries {
         let Some(stored) = topic.overrides.get(entry.name) else { continue };
         let value = kafka::describe(entry.name, topic.requested(entry.name).unwrap_or(stored));
@@ -81,11 +81,11 @@ pub(in crate::listeners::kafka) fn of_topic(topic: &Topic) -> Vec<Entry> {
         }
     }
     for key in inert::KEYS {
-        let mut entry = Entry {
+        let mut entry = ConfigEntry {
             name: key.name,
             value: key.default.to_owned(),
             source: SOURCE_DEFAULT,
-            kind: Kind::of(key.values),
+            kind: ConfigType::of(key.values),
             doc: "Kept and shown; it has no effect.",
             overridden: None,
         };
@@ -101,17 +101,21 @@ pub(in crate::listeners::kafka) fn of_topic(topic: &Topic) -> Vec<Entry> {
 }
 
 /// Returns the settings that have an effect; overridden ones get `source`.
-pub(super) fn in_effect(config: &TopicConfig, source: i8, is_set: impl Fn(&str) -> bool) -> Vec<Entry> {
+pub(super) fn effective_entries(
+    config: &TopicConfig,
+    source: i8,
+    is_set: impl Fn(&str) -> bool,
+) -> Vec<ConfigEntry> {
     let built_in = TopicConfig::default();
     let all = topic_config::KEYS.iter().zip(config.entries()).zip(built_in.entries());
-    let entries = all.map(|((key, (name, value)), (_, default))| Entry {
+    let entries = all.map(|((key, (name, value)), (_, default))| ConfigEntry {
         name,
         value: kafka::describe(name, &value),
         source: if is_set(name) { source } else { SOURCE_DEFAULT },
         kind: match kafka::values(name) {
-            Some(values) => Kind::of(values),
-            None if default.parse::<i64>().is_ok() => Kind::Long,
-            None => Kind::Text,
+            Some(values) => ConfigType::of(values),
+            None if default.parse::<i64>().is_ok() => ConfigType::Long,
+            None => ConfigType::Text,
         },
         doc: key.doc,
         overridden: is_set(name).then(|| kafka::describe(name, &default)),
@@ -119,10 +123,10 @@ pub(super) fn in_effect(config: &TopicConfig, source: i8, is_set: impl Fn(&str) 
     entries.collect()
 }
 
-pub(super) fn no_topic() -> Failure {
+pub(super) fn unknown_topic_error() -> Failure {
     Failure::new(errors::UNKNOWN_TOPIC_OR_PARTITION, "no topic has this name")
 }
 
-pub(super) fn no_settings() -> Failure {
+pub(super) fn no_settings_error() -> Failure {
     Failure::new(errors::INVALID_REQUEST, "only topics and brokers have settings")
 }

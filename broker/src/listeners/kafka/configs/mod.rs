@@ -16,9 +16,9 @@ use quire_engine::controller::check_topic_name;
 use super::client::Client;
 use super::errors::{self, Failure};
 use crate::handlers::describe;
-pub(super) use alter::{change, replace};
-pub(super) use entry::of_topic;
-use entry::{BROKER, Entry, SOURCE_DEFAULT, TOPIC};
+pub(super) use alter::{alter_configs, alter_incrementally};
+pub(super) use entry::topic_entries;
+use entry::{BROKER, ConfigEntry, SOURCE_DEFAULT, TOPIC};
 
 /// Returns one result for each distinct resource.
 pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
@@ -30,12 +30,12 @@ pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> Desc
             .with_resource_type(resource.resource_type)
             .with_resource_name(resource.resource_name.clone());
         let keys = resource.configuration_keys.as_deref().unwrap_or_default();
-        match entries(client, resource) {
+        match resource_entries(client, resource) {
             Ok(mut entries) => {
                 entries.retain(|entry| keys.is_empty() || keys.iter().any(|key| key.as_str() == entry.name));
                 let written = entries.into_iter().map(|entry| {
                     let is_read_only = resource.resource_type == BROKER || entry.is_read_only();
-                    write(entry, &request).with_read_only(is_read_only)
+                    encode_entry(entry, &request).with_read_only(is_read_only)
                 });
                 result.with_error_message(None).with_configs(written.collect())
             }
@@ -47,7 +47,10 @@ pub(super) fn describe(client: &Client, request: DescribeConfigsRequest) -> Desc
     DescribeConfigsResponse::default().with_results(results.collect())
 }
 
-fn entries(client: &Client, resource: &DescribeConfigsResource) -> Result<Vec<Entry>, Failure> {
+fn resource_entries(
+    client: &Client,
+    resource: &DescribeConfigsResource,
+) -> Result<Vec<ConfigEntry>, Failure> {
     let (image, name) = (client.caller.image(), resource.resource_name.as_str());
     match resource.resource_type {
         TOPIC => match describe::topic_by_name(&client.caller, &image, name) {
@@ -55,15 +58,15 @@ fn entries(client: &Client, resource: &DescribeConfigsResource) -> Result<Vec<En
             Ok(_) if check_topic_name(name).is_err() => {
                 Err(Failure::new(errors::INVALID_TOPIC, "no topic can have this name"))
             }
-            Ok(topic) => topic.map(|topic| of_topic(topic)).ok_or_else(entry::no_topic),
+            Ok(topic) => topic.map(|topic| topic_entries(topic)).ok_or_else(entry::unknown_topic_error),
         },
-        BROKER => brokers::entries(client, &image, name),
-        kind if entry::WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
-        _ => Err(entry::no_settings()),
+        BROKER => brokers::broker_entries(client, &image, name),
+        kind if entry::RESOURCES_WITHOUT_SETTINGS.contains(&kind) => Ok(Vec::new()),
+        _ => Err(entry::no_settings_error()),
     }
 }
 
-fn write(entry: Entry, request: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
+fn encode_entry(entry: ConfigEntry, request: &DescribeConfigsRequest) -> DescribeConfigsResourceResult {
     let synonym = |value: String, source| {
         DescribeConfigsSynonym::default()
             .with_name(entry.name.into())

@@ -87,7 +87,7 @@ impl Failure {
     }
 
     /// Returns the error code and error message of a response.
-    pub(super) fn fields(failure: Option<Failure>) -> (i16, Option<StrBytes>) {
+    pub(super) fn code_and_message(failure: Option<Failure>) -> (i16, Option<StrBytes>) {
         failure.map_or((NONE, None), |failure| {
             (failure.error_code, Some(StrBytes::from_string(failure.message)))
         })
@@ -139,13 +139,13 @@ pub(super) fn error_code(code: ErrorCode, kind: RequestKind) -> i16 {
         | ErrorCode::PartitionChanged
         | ErrorCode::IneligibleReplica
         | ErrorCode::NotCoordinator
-        | ErrorCode::CoordinatorLoading => temporary(code, kind),
+        | ErrorCode::CoordinatorLoading => retriable_code(code, kind),
         // The internal topic cannot be created until brokers are back or have capacity.
         ErrorCode::InvalidReplicaCount | ErrorCode::LimitExceeded if kind == RequestKind::Coordinator => {
-            temporary(code, kind)
+            retriable_code(code, kind)
         }
         // This broker's registration has not reached the controller. Other brokers can assign ids too.
-        ErrorCode::UnknownBroker if kind == RequestKind::ProducerId => temporary(code, kind),
+        ErrorCode::UnknownBroker if kind == RequestKind::ProducerId => retriable_code(code, kind),
         // The topic is compacted.
         ErrorCode::NotPossible if kind == RequestKind::DeleteRecords => POLICY_VIOLATION,
         // The handlers validate only the group id.
@@ -182,7 +182,7 @@ pub(super) fn error_code(code: ErrorCode, kind: RequestKind) -> i16 {
 }
 
 /// Returns a code that makes clients retry the request.
-fn temporary(code: ErrorCode, kind: RequestKind) -> i16 {
+fn retriable_code(code: ErrorCode, kind: RequestKind) -> i16 {
     let is_storage = matches!(code, ErrorCode::DiskFull | ErrorCode::StorageFailed | ErrorCode::CorruptLog);
     match (kind, code) {
         // The request may have taken effect. Clients treat every other code as "not done".
@@ -215,7 +215,7 @@ fn temporary(code: ErrorCode, kind: RequestKind) -> i16 {
 }
 
 /// Returns Kafka's error code for a coordinator's rejection.
-pub(super) fn of_group(rejection: &CoordinatorError) -> i16 {
+pub(super) fn group_error_code(rejection: &CoordinatorError) -> i16 {
     match rejection {
         CoordinatorError::NotCoordinator => NOT_COORDINATOR,
         CoordinatorError::Loading | CoordinatorError::Busy => COORDINATOR_LOAD_IN_PROGRESS,
@@ -223,7 +223,7 @@ pub(super) fn of_group(rejection: &CoordinatorError) -> i16 {
         CoordinatorError::NotAppended { code: ErrorCode::LimitExceeded | ErrorCode::RecordTooLarge } => {
             UNKNOWN_SERVER_ERROR
         }
-        CoordinatorError::NotAppended { code } => temporary(*code, RequestKind::Group),
+        CoordinatorError::NotAppended { code } => retriable_code(*code, RequestKind::Group),
         CoordinatorError::Unknown | CoordinatorError::Unreadable(_) | CoordinatorError::OlderBrokers => {
             COORDINATOR_NOT_AVAILABLE
         }

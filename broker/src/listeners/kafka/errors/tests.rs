@@ -4,7 +4,7 @@ use super::*;
 
 /// How clients treat the codes in one kind of response. The lists are read from the sources of Java's client 4.1, librdkafka 2.16,
 /// franz-go 1.17, sarama 1.43 and 1.62, and KafkaJS 2.2.
-struct Clients {
+struct ClientRetryRules {
     kind: RequestKind,
     /// A temporary condition gets one of these: every client that retries the request at all retries after them.
     retry: &'static [i16],
@@ -16,25 +16,29 @@ struct Clients {
 const RETRIABLE: &[i16] =
     &[2, 3, 5, 6, 7, 9, 13, 14, 15, 16, 19, 20, 41, 51, 56, 70, 71, 72, 74, 75, 78, 80, 83, 84, 88, 89, 100];
 
-const CLIENTS: [Clients; 9] = [
-    Clients { kind: RequestKind::Produce, retry: &[3, 5, 6, 7, 19, 20, 56], some_retry: RETRIABLE },
+const CLIENT_RETRY_RULES: [ClientRetryRules; 9] = [
+    ClientRetryRules { kind: RequestKind::Produce, retry: &[3, 5, 6, 7, 19, 20, 56], some_retry: RETRIABLE },
     // Java's consumer throws IllegalStateException after 5, 7 and 19.
-    Clients { kind: RequestKind::Fetch, retry: &[3, 6, 9, 56, 74, 75, 78, 100], some_retry: RETRIABLE },
-    Clients { kind: RequestKind::Offsets, retry: &[5, 6, 9, 56, 74, 75, 78], some_retry: RETRIABLE },
-    Clients { kind: RequestKind::DeleteRecords, retry: &[5, 6, 7, 56], some_retry: RETRIABLE },
+    ClientRetryRules {
+        kind: RequestKind::Fetch,
+        retry: &[3, 6, 9, 56, 74, 75, 78, 100],
+        some_retry: RETRIABLE,
+    },
+    ClientRetryRules { kind: RequestKind::Offsets, retry: &[5, 6, 9, 56, 74, 75, 78], some_retry: RETRIABLE },
+    ClientRetryRules { kind: RequestKind::DeleteRecords, retry: &[5, 6, 7, 56], some_retry: RETRIABLE },
     // Admin clients retry nothing else. Kafka Streams terminates after 5 and 56.
-    Clients { kind: RequestKind::Topic, retry: &[41], some_retry: &[41] },
+    ClientRetryRules { kind: RequestKind::Topic, retry: &[41], some_retry: &[41] },
     // sarama retries nothing else, and KafkaJS only 5.
-    Clients { kind: RequestKind::Metadata, retry: &[3, 5], some_retry: RETRIABLE },
+    ClientRetryRules { kind: RequestKind::Metadata, retry: &[3, 5], some_retry: RETRIABLE },
     // sarama and KafkaJS retry nothing else.
-    Clients { kind: RequestKind::Coordinator, retry: &[15], some_retry: RETRIABLE },
-    Clients { kind: RequestKind::Group, retry: &[14, 15, 16], some_retry: RETRIABLE },
+    ClientRetryRules { kind: RequestKind::Coordinator, retry: &[15], some_retry: RETRIABLE },
+    ClientRetryRules { kind: RequestKind::Group, retry: &[14, 15, 16], some_retry: RETRIABLE },
     // After 15 and 16, Java's idempotent producer looks for a transaction coordinator, and fails.
-    Clients { kind: RequestKind::ProducerId, retry: &[14], some_retry: RETRIABLE },
+    ClientRetryRules { kind: RequestKind::ProducerId, retry: &[14], some_retry: RETRIABLE },
 ];
 
 /// Conditions that clear without a change to the request.
-const TEMPORARY: [ErrorCode; 15] = [
+const TEMPORARY_ERRORS: [ErrorCode; 15] = [
     ErrorCode::MemoryFull,
     ErrorCode::DiskFull,
     ErrorCode::StorageFailed,
@@ -53,13 +57,13 @@ const TEMPORARY: [ErrorCode; 15] = [
 ];
 
 /// These may or may not be permanent. Kafka responds with retriable codes too.
-const UNCERTAIN: [ErrorCode; 4] =
+const MAYBE_PERMANENT_ERRORS: [ErrorCode; 4] =
     [ErrorCode::UnknownTopic, ErrorCode::UnknownPartition, ErrorCode::CorruptBatch, ErrorCode::CorruptLog];
 
 #[test]
 fn clients_retry_after_a_temporary_condition() {
-    for Clients { kind, retry, .. } in CLIENTS {
-        for code in TEMPORARY {
+    for ClientRetryRules { kind, retry, .. } in CLIENT_RETRY_RULES {
+        for code in TEMPORARY_ERRORS {
             let error_code = error_code(code, kind);
             // A second attempt could fail because the first one took effect. Kafka leaves that to the application too.
             let expected = if kind == RequestKind::Topic && code.is_outcome_unknown() { &[7] } else { retry };
@@ -70,15 +74,16 @@ fn clients_retry_after_a_temporary_condition() {
 
 #[test]
 fn clients_give_up_after_a_permanent_condition() {
-    let permanent =
-        ErrorCode::ALL.iter().filter(|code| !TEMPORARY.contains(code) && !UNCERTAIN.contains(code));
+    let permanent = ErrorCode::ALL
+        .iter()
+        .filter(|code| !TEMPORARY_ERRORS.contains(code) && !MAYBE_PERMANENT_ERRORS.contains(code));
     for code in permanent {
-        for Clients { kind, some_retry, .. } in CLIENTS {
+        for ClientRetryRules { kind, some_retry, .. } in CLIENT_RETRY_RULES {
             let error_code = error_code(*code, kind);
             assert!(error_code != NONE, "{code} about {kind:?}");
             assert_eq!(
                 some_retry.contains(&error_code),
-                is_internal_step(*code, kind),
+                is_internal_rejection(*code, kind),
                 "{code} about {kind:?}"
             );
         }
@@ -86,7 +91,7 @@ fn clients_give_up_after_a_permanent_condition() {
 }
 
 /// Whether the controller rejected a request of the broker's own. The client's request is not at fault.
-fn is_internal_step(code: ErrorCode, kind: RequestKind) -> bool {
+fn is_internal_rejection(code: ErrorCode, kind: RequestKind) -> bool {
     match kind {
         RequestKind::Coordinator => matches!(code, ErrorCode::InvalidReplicaCount | ErrorCode::LimitExceeded),
         RequestKind::ProducerId => code == ErrorCode::UnknownBroker,
@@ -127,7 +132,7 @@ fn unknown_produce_outcome_maps_to_request_timed_out() {
 #[test]
 fn members_retry_unless_the_change_can_never_be_appended() {
     for code in ErrorCode::ALL.iter().copied() {
-        let error_code = of_group(&CoordinatorError::NotAppended { code });
+        let error_code = group_error_code(&CoordinatorError::NotAppended { code });
         let is_too_large = matches!(code, ErrorCode::LimitExceeded | ErrorCode::RecordTooLarge);
         assert_eq!([14, 15, 16].contains(&error_code), !is_too_large, "{code} is {error_code}");
     }

@@ -10,20 +10,20 @@ use crate::handlers::reading::ColdRead;
 use crate::listeners::kafka::addresses::{Endpoint, NewLeader};
 use crate::listeners::kafka::api::{EncodedResponse, RequestHeader};
 use crate::listeners::kafka::errors;
-use crate::listeners::kafka::outcomes::Errors;
+use crate::listeners::kafka::outcomes::ErrorCodes;
 use crate::listeners::kafka::schema::put_varint;
 
 /// Batches shorter than this (bytes) are copied between the headers, which is cheaper than a separate slice.
-const SLICE_BYTES_MIN: usize = 2048;
+const ZERO_COPY_BYTES_MIN: usize = 2048;
 /// The maximum number of bytes copied for one response.
 const COPIED_BYTES_MAX: usize = 256 * 1024;
 /// Clients of earlier versions treat KAFKA_STORAGE_ERROR as fatal.
-const KNOWS_STORAGE_ERROR: i16 = 6;
+const STORAGE_ERROR_VERSION: i16 = 6;
 /// The first versions whose responses have these fields.
-const HAS_ERROR: i16 = 7;
-const HAS_PREFERRED_REPLICA: i16 = 11;
-const NAMES_BY_ID: i16 = 13;
-const HAS_NEW_LEADER: i16 = 16;
+const TOP_LEVEL_ERROR_VERSION: i16 = 7;
+const PREFERRED_REPLICA_VERSION: i16 = 11;
+const TOPIC_ID_VERSION: i16 = 13;
+const LEADER_HINT_VERSION: i16 = 16;
 /// Tag numbers: in a partition, and in the top-level response.
 const TAG_CURRENT_LEADER: u8 = 1;
 const TAG_NODE_ENDPOINTS: u8 = 0;
@@ -37,7 +37,7 @@ pub(super) struct FetchEncoder {
     /// The total length of `pieces`.
     len: usize,
     copied: usize,
-    errors: Errors,
+    errors: ErrorCodes,
     /// The endpoints of the leaders that errors refer to.
     endpoints: BTreeMap<i32, Endpoint>,
 }
@@ -49,13 +49,13 @@ impl FetchEncoder {
         let length = bytes.split_to(4).freeze();
         // Throttle time.
         bytes.put_i32(0);
-        if head.version >= HAS_ERROR {
+        if head.version >= TOP_LEVEL_ERROR_VERSION {
             bytes.put_i16(error);
             // No session.
             bytes.put_i32(0);
         }
         let (version, is_flexible) = (head.version, head.is_flexible());
-        let mut errors = Errors::default();
+        let mut errors = ErrorCodes::default();
         errors.add(error);
         FetchEncoder {
             errors,
@@ -69,37 +69,37 @@ impl FetchEncoder {
         }
     }
 
-    pub(super) fn frame<'a>(
+    pub(super) fn encode_response<'a>(
         mut self,
         topics: &[FetchTopic],
         parts: Vec<Vec<PartitionRead<'_>>>,
         memory: Option<ColdRead<'a>>,
     ) -> EncodedResponse<'a> {
-        self.length(topics.len());
+        self.put_length(topics.len());
         for (topic, parts) in topics.iter().zip(parts) {
-            if self.version >= NAMES_BY_ID {
+            if self.version >= TOPIC_ID_VERSION {
                 self.bytes.put_slice(topic.topic_id.as_bytes());
             } else {
                 match self.is_flexible {
-                    true => self.length(topic.topic.len()),
+                    true => self.put_length(topic.topic.len()),
                     false => self.bytes.put_i16(topic.topic.len() as i16),
                 }
                 self.bytes.put_slice(topic.topic.as_bytes());
             }
-            self.length(parts.len());
+            self.put_length(parts.len());
             for part in parts {
-                self.part(part);
+                self.put_partition(part);
             }
-            self.no_tags();
+            self.put_empty_tags();
         }
-        self.endpoints();
+        self.put_endpoints();
         self.finish(memory)
     }
 
-    fn part(&mut self, part: PartitionRead<'_>) {
+    fn put_partition(&mut self, part: PartitionRead<'_>) {
         self.bytes.put_i32(part.index);
         let error = match part.error {
-            errors::KAFKA_STORAGE_ERROR if self.version < KNOWS_STORAGE_ERROR => {
+            errors::KAFKA_STORAGE_ERROR if self.version < STORAGE_ERROR_VERSION => {
                 errors::NOT_LEADER_OR_FOLLOWER
             }
             error => error,
@@ -113,34 +113,34 @@ impl FetchEncoder {
             self.bytes.put_i64(part.log_start);
         }
         // No transactions were aborted.
-        self.length(0);
-        if self.version >= HAS_PREFERRED_REPLICA {
+        self.put_length(0);
+        if self.version >= PREFERRED_REPLICA_VERSION {
             self.bytes.put_i32(part.preferred.map_or(-1, |broker| broker.0 as i32));
         }
-        self.length(part.len);
+        self.put_length(part.len);
         for batch in part.batches {
-            if batch.len() < SLICE_BYTES_MIN && self.copied < COPIED_BYTES_MAX {
+            if batch.len() < ZERO_COPY_BYTES_MIN && self.copied < COPIED_BYTES_MAX {
                 self.copied += batch.len();
                 self.bytes.put_slice(&batch);
             } else {
-                self.push(batch);
+                self.push_batch(batch);
             }
         }
-        match part.new_leader.filter(|_| self.version >= HAS_NEW_LEADER) {
+        match part.new_leader.filter(|_| self.version >= LEADER_HINT_VERSION) {
             Some(NewLeader { endpoint, epoch }) => {
-                self.one_tag(
+                self.put_single_tag(
                     TAG_CURRENT_LEADER,
                     &[&endpoint.id.0.to_be_bytes()[..], &epoch.to_be_bytes(), &[0]].concat(),
                 );
                 self.endpoints.insert(endpoint.id.0, endpoint);
             }
-            None => self.no_tags(),
+            None => self.put_empty_tags(),
         }
     }
 
-    fn endpoints(&mut self) {
+    fn put_endpoints(&mut self) {
         if self.endpoints.is_empty() {
-            return self.no_tags();
+            return self.put_empty_tags();
         }
         let mut field = BytesMut::new();
         put_varint(&mut field, self.endpoints.len() as u32 + 1);
@@ -151,16 +151,16 @@ impl FetchEncoder {
             put_text(&mut field, rack.as_deref());
             field.put_u8(0);
         }
-        self.one_tag(TAG_NODE_ENDPOINTS, &field);
+        self.put_single_tag(TAG_NODE_ENDPOINTS, &field);
     }
 
-    fn one_tag(&mut self, tag: u8, field: &[u8]) {
+    fn put_single_tag(&mut self, tag: u8, field: &[u8]) {
         self.bytes.put_slice(&[1, tag]);
         put_varint(&mut self.bytes, field.len() as u32);
         self.bytes.put_slice(field);
     }
 
-    fn push(&mut self, batch: Bytes) {
+    fn push_batch(&mut self, batch: Bytes) {
         self.len += self.bytes.len() + batch.len();
         if !self.bytes.is_empty() {
             self.pieces.push(self.bytes.split().freeze());
@@ -176,14 +176,14 @@ impl FetchEncoder {
     }
 
     /// Writes the length of a byte string or an array.
-    fn length(&mut self, length: usize) {
+    fn put_length(&mut self, length: usize) {
         match self.is_flexible {
             true => put_varint(&mut self.bytes, length as u32 + 1),
             false => self.bytes.put_i32(length as i32),
         }
     }
 
-    fn no_tags(&mut self) {
+    fn put_empty_tags(&mut self) {
         if self.is_flexible {
             self.bytes.put_u8(0);
         }

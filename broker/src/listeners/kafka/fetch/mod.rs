@@ -36,15 +36,19 @@ pub(super) async fn respond<'a>(
 ) -> EncodedResponse<'a> {
     // Session epochs 0 and -1 close the session and request a full fetch.
     if request.session_id != 0 && request.session_epoch > 0 {
-        return FetchEncoder::new(head, FETCH_SESSION_ID_NOT_FOUND).frame(&[], Vec::new(), None);
+        return FetchEncoder::new(head, FETCH_SESSION_ID_NOT_FOUND).encode_response(&[], Vec::new(), None);
     }
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
-        let parts = parts(&request, |_| Err(errors::INVALID_REQUEST));
-        return FetchEncoder::new(head, errors::INVALID_REQUEST).frame(&request.topics, parts, None);
+        let parts = requested_partitions(&request, |_| Err(errors::INVALID_REQUEST));
+        return FetchEncoder::new(head, errors::INVALID_REQUEST).encode_response(
+            &request.topics,
+            parts,
+            None,
+        );
     }
     // Subscribe before authorizing: a poll ends when permissions change, and the next is authorized again.
     let access = client.caller.permission_changes();
-    let mut parts = parts(&request, |topic| {
+    let mut parts = requested_partitions(&request, |topic| {
         match partitions::authorize::<ToConsume>(client, &topic.topic, topic.topic_id)? {
             // The records of internal topics are not in Kafka's format.
             topic if topic.is_internal => Err(errors::TOPIC_AUTHORIZATION_FAILED),
@@ -62,13 +66,13 @@ pub(super) async fn respond<'a>(
         is_full: false,
         cold_read: None,
     };
-    poll(&mut fetch, &mut parts, &request, access).await;
+    long_poll(&mut fetch, &mut parts, &request, access).await;
     client.caller.context.metrics.consume_bytes.increment(fetch.bytes as u64);
-    FetchEncoder::new(head, errors::NONE).frame(&request.topics, parts, fetch.cold_read)
+    FetchEncoder::new(head, errors::NONE).encode_response(&request.topics, parts, fetch.cold_read)
 }
 
 /// Returns the requested partitions, grouped by topic.
-fn parts<'a>(
+fn requested_partitions<'a>(
     request: &FetchRequest,
     resolve: impl Fn(&FetchTopic) -> Result<AuthorizedTopic<'a, ToConsume>, i16>,
 ) -> Vec<Vec<PartitionRead<'a>>> {
@@ -79,7 +83,7 @@ fn parts<'a>(
     request.topics.iter().map(of_topic).collect()
 }
 
-async fn poll<'a>(
+async fn long_poll<'a>(
     fetch: &mut FetchContext<'a, '_>,
     parts: &mut [Vec<PartitionRead<'a>>],
     request: &FetchRequest,
@@ -94,9 +98,9 @@ async fn poll<'a>(
         part.update(fetch).await;
     }
     let (pace, memory) = (StallDetector::new(0), [&fetch.client.requests]);
-    while !fetch.is_full && !is_enough(parts, bytes_min) && Instant::now() < due {
+    while !fetch.is_full && !has_min_bytes(parts, bytes_min) && Instant::now() < due {
         let changed = tokio::select! {
-            changed = fetch.state.changed() => changed,
+            changed = fetch.state.wait_for_changes() => changed,
             () = sleep_until(due) => return,
             () = fetch.client.fetch_interrupt.requested() => return,
             // Other requests are waiting for this one's memory.
@@ -105,14 +109,14 @@ async fn poll<'a>(
             _ = access.changed() => return,
         };
         for part in parts.iter_mut().flatten() {
-            if part.id().is_some_and(|id| changed.binary_search(&id).is_ok()) {
+            if part.topic_partition().is_some_and(|id| changed.binary_search(&id).is_ok()) {
                 part.update(fetch).await;
             }
         }
     }
 }
 
-fn is_enough(parts: &[Vec<PartitionRead<'_>>], bytes_min: usize) -> bool {
-    parts.iter().flatten().any(PartitionRead::is_urgent)
+fn has_min_bytes(parts: &[Vec<PartitionRead<'_>>], bytes_min: usize) -> bool {
+    parts.iter().flatten().any(PartitionRead::must_respond_now)
         || parts.iter().flatten().map(PartitionRead::available_bytes).sum::<usize>() >= bytes_min
 }

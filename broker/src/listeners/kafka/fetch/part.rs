@@ -67,12 +67,12 @@ impl<'a> PartitionRead<'a> {
         }
     }
 
-    pub(super) fn id(&self) -> Option<TopicPartition> {
-        self.topic.map(|topic| partitions::partition(topic.id(), self.index))
+    pub(super) fn topic_partition(&self) -> Option<TopicPartition> {
+        self.topic.map(|topic| partitions::topic_partition(topic.id(), self.index))
     }
 
     /// Whether the response must be sent without delay.
-    pub(super) fn is_urgent(&self) -> bool {
+    pub(super) fn must_respond_now(&self) -> bool {
         self.topic.is_none() || self.preferred.is_some()
     }
 
@@ -83,12 +83,12 @@ impl<'a> PartitionRead<'a> {
 
     /// Refreshes the partition's offsets, and reads new batches as far as they fit.
     pub(super) async fn update(&mut self, fetch: &mut FetchContext<'a, '_>) {
-        let Some((topic, id)) = self.topic.zip(self.id()) else { return };
-        let outcome = match self.check(fetch, topic, id) {
+        let Some((topic, id)) = self.topic.zip(self.topic_partition()) else { return };
+        let outcome = match self.check_readable(fetch, topic, id) {
             Ok(partition) if self.preferred.is_none() && self.next < self.readable_end && !fetch.is_full => {
                 let mut reading = FrameReader::new(partition);
                 reading.ahead = fetch.state.ahead.remove(&id).unwrap_or_default();
-                let outcome = self.read(fetch, &mut reading).await.map_err(error_code);
+                let outcome = self.read_batches(fetch, &mut reading).await.map_err(error_code);
                 if !matches!(reading.ahead, ReadAheadState::Off) {
                     fetch.state.ahead.insert(id, reading.ahead);
                 }
@@ -100,12 +100,12 @@ impl<'a> PartitionRead<'a> {
             self.topic = None;
             // Batches already read are sent without the error. The client's next fetch gets it.
             if self.batches.is_empty() {
-                (self.error, self.new_leader) = (error, fetch.client.new_leader(id, error));
+                (self.error, self.new_leader) = (error, fetch.client.new_leader_hint(id, error));
             }
         }
     }
 
-    fn check(
+    fn check_readable(
         &mut self,
         fetch: &mut FetchContext<'_, '_>,
         topic: AuthorizedTopic<'a, ToConsume>,
@@ -113,7 +113,7 @@ impl<'a> PartitionRead<'a> {
     ) -> Result<ReadablePartition<'a>, i16> {
         fetch.client.check_leader_known(id).map_err(error_code)?;
         let partition = topic.local_replica(id.partition).map_err(error_code)?;
-        fetch.state.watch(&partition);
+        fetch.state.watch_partition(&partition);
         let (is_leading, (log_start, end)) = (partition.is_leader(), partition.readable_range());
         (self.log_start, self.readable_end) = (log_start.0 as i64, end.0 as i64);
         // Only a client with a rack is ever directed to a follower. Any other has missed a leader change.
@@ -135,7 +135,7 @@ impl<'a> PartitionRead<'a> {
         Ok(partition)
     }
 
-    async fn read(
+    async fn read_batches(
         &mut self,
         fetch: &mut FetchContext<'a, '_>,
         reading: &mut FrameReader<'a>,
@@ -178,7 +178,7 @@ impl<'a> PartitionRead<'a> {
             let header = FrameHeader::parse(&frames[at..]).expect("it was checked when it was read");
             let batch = frames.slice(at + frame::HEADER_LEN..at + header.frame_len());
             at += header.frame_len();
-            if is_sent(&batch, header.next_offset(), Offset(self.readable_end as u64)) {
+            if should_send_batch(&batch, header.next_offset(), Offset(self.readable_end as u64)) {
                 self.len += batch.len();
                 self.batches.push(batch);
             }
@@ -188,7 +188,7 @@ impl<'a> PartitionRead<'a> {
 
 /// Compaction leaves empty batches. Old clients advance past one only if nothing follows it, and others need
 /// the last one to see the log end. So only the last one is sent.
-fn is_sent(batch: &[u8], end: Offset, readable_end: Offset) -> bool {
+fn should_send_batch(batch: &[u8], end: Offset, readable_end: Offset) -> bool {
     end >= readable_end || !BatchHeader::parse(batch).is_ok_and(|header| header.record_count == 0)
 }
 
@@ -202,7 +202,7 @@ fn replica_in_rack(fetch: &FetchContext<'_, '_>, id: TopicPartition) -> Option<B
     let is_near = |id: &BrokerId| {
         image.broker(*id).is_some_and(|broker| broker.rack == fetch.rack)
             && image.is_unfenced(*id)
-            && fetch.client.reaches(&image, *id)
+            && fetch.client.can_reach_broker(&image, *id)
     };
     image.partition(id)?.in_sync.iter().copied().find(is_near)
 }
@@ -223,9 +223,12 @@ mod tests {
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(&Record::default(), Timestamp(1)).expect("it fits");
         let mut batch = builder.finish().expect("nothing to compress").to_vec();
-        assert!(is_sent(&batch, Offset(1), Offset(2)));
+        assert!(should_send_batch(&batch, Offset(1), Offset(2)));
         // The header ends with the record count.
         batch[HEADER_LEN - 1] = 0;
-        assert!(!is_sent(&batch, Offset(1), Offset(2)) && is_sent(&batch, Offset(2), Offset(2)));
+        assert!(
+            !should_send_batch(&batch, Offset(1), Offset(2))
+                && should_send_batch(&batch, Offset(2), Offset(2))
+        );
     }
 }

@@ -34,7 +34,7 @@ impl FetchState {
     }
 
     /// Subscribes to the partition's next change. Call before reading its state, so that no change is missed.
-    pub(super) fn watch(&mut self, partition: &ReadablePartition<'_>) {
+    pub(super) fn watch_partition(&mut self, partition: &ReadablePartition<'_>) {
         let id = partition.id();
         if self.watched.insert(id) {
             let mut changes = partition.changes();
@@ -47,7 +47,7 @@ impl FetchState {
     }
 
     /// Waits for a change and returns the changed partitions in order. Stops watching them. Cancel-safe.
-    pub(super) async fn changed(&mut self) -> Vec<TopicPartition> {
+    pub(super) async fn wait_for_changes(&mut self) -> Vec<TopicPartition> {
         let Some(first) = self.changes.next().await else { return std::future::pending().await };
         let mut changed = vec![first];
         changed.extend(std::iter::from_fn(|| self.changes.next().now_or_never().flatten()));

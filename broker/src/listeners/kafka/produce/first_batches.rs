@@ -12,30 +12,30 @@ use quire_protocol::batch::Numbering;
 use quire_protocol::{Sequence, limits};
 use tokio::time::Instant;
 
-use super::request::Target;
+use super::request::ProduceTarget;
 
 /// Batches in flight have arrived after this time. The first batch may never be retried here, because another
 /// broker may have accepted it.
-const KEPT_FOR: Duration = Duration::from_secs(5);
+const REJECTION_TTL: Duration = Duration::from_secs(5);
 
 /// When first batches were rejected, keyed by a hash of producer and partition.
 #[derive(Debug, Default)]
-pub(in crate::listeners::kafka) struct FirstBatches(HashMap<u64, Instant>);
+pub(in crate::listeners::kafka) struct RejectedFirstBatches(HashMap<u64, Instant>);
 
-impl FirstBatches {
+impl RejectedFirstBatches {
     pub(super) fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, refused_at| now < *refused_at + KEPT_FOR);
+        self.0.retain(|_, refused_at| now < *refused_at + REJECTION_TTL);
     }
 
     /// Records a batch that was rejected because this broker does not lead the partition.
-    pub(super) fn rejected(&mut self, now: Instant, to: (&Target, i32), batch: &Numbering) {
+    pub(super) fn record_rejection(&mut self, now: Instant, to: (&ProduceTarget, i32), batch: &Numbering) {
         if batch.base_sequence == Sequence::ZERO && self.0.len() < limits::BROKER_PARTITIONS_MAX as usize {
             self.0.insert(self.key(to, batch), now);
         }
     }
 
     /// Whether a batch may go to its partition.
-    pub(super) fn admit(&mut self, to: (&Target, i32), batch: &Numbering) -> bool {
+    pub(super) fn admit(&mut self, to: (&ProduceTarget, i32), batch: &Numbering) -> bool {
         if self.0.is_empty() {
             return true;
         }
@@ -46,7 +46,7 @@ impl FirstBatches {
         !self.0.contains_key(&key)
     }
 
-    fn key(&self, to: (&Target, i32), batch: &Numbering) -> u64 {
+    fn key(&self, to: (&ProduceTarget, i32), batch: &Numbering) -> u64 {
         self.0.hasher().hash_one((to, batch.producer.id.0, batch.producer.epoch.0))
     }
 }

@@ -24,22 +24,22 @@ use super::addresses::{Endpoint, NewLeader};
 use super::api::{self, EncodedResponse, RequestHeader};
 use super::client::Client;
 use super::errors;
-use super::frames::{Close, Request};
-use super::metadata::text;
+use super::frames::{CloseReason, Request};
+use super::metadata::str_bytes;
 use super::partitions;
 use crate::error::RequestError;
 use crate::handlers::authorized::{AuthorizedTopic, ToProduce};
 use crate::handlers::produce::{self, Appender, Batch};
 use crate::handlers::validation::UnvalidatedBatch;
 use crate::shard::{OnceReply, Permit, ProduceReply, Reply, ReplyCollector};
-use first_batches::FirstBatches;
+use first_batches::RejectedFirstBatches;
 use rejection::Rejection;
-use request::Target;
+use request::ProduceTarget;
 
 /// From this version on errors name the new leader.
-const HAS_NEW_LEADER: i16 = 10;
+const LEADER_HINT_VERSION: i16 = 10;
 /// From this version on batches may be compressed with zstd.
-const ALLOWS_ZSTD: i16 = 7;
+const ZSTD_VERSION: i16 = 7;
 const INVALID_REQUIRED_ACKS: i16 = 21;
 
 /// One partition's batch: either rejected already, or queued at its shard.
@@ -52,19 +52,22 @@ struct PartitionWrite {
 }
 
 /// Queues every batch at its shard. The returned future waits for the results.
-pub(super) async fn start<'a>(
+pub(super) async fn start_produce<'a>(
     client: &'a Client,
     mut request: Request,
-) -> Result<impl Future<Output = Result<Option<EncodedResponse<'a>>, Close>> + Send + use<'a>, Close> {
+) -> Result<
+    impl Future<Output = Result<Option<EncodedResponse<'a>>, CloseReason>> + Send + use<'a>,
+    CloseReason,
+> {
     let head = RequestHeader::of(&request);
-    if !head.api.is_served(head.version) {
-        return Err(Close::rejected(format!(
+    if !head.api.supports_version(head.version) {
+        return Err(CloseReason::rejected(format!(
             "Produce version {} is not served: the client sends records in a format of before Kafka 0.11",
             head.version
         )));
     }
-    let message = request::parse(api::checked(&mut request)?, head.version)
-        .ok_or_else(|| Close::rejected("malformed Produce request"))?;
+    let message = request::parse(api::validated_body(&mut request)?, head.version)
+        .ok_or_else(|| CloseReason::rejected("malformed Produce request"))?;
     let acks = match message.acks {
         -1 => Some(Acks::All),
         0 => Some(Acks::None),
@@ -85,16 +88,16 @@ pub(super) async fn start<'a>(
         passed: Vec::new(),
     };
     let mut topics: Vec<_> =
-        message.topics.into_iter().map(|(target, batches)| checker.topic(target, batches)).collect();
+        message.topics.into_iter().map(|(target, batches)| checker.check_topic(target, batches)).collect();
     // Validate all batches before sending the first, so that a shard wakes once and syncs them in one round.
-    let passed = validate(client, checker.passed, &mut topics).await?;
+    let passed = validate_batches(client, checker.passed, &mut topics).await?;
     let (collected, slots) = ReplyCollector::new(passed.len());
     let traces = passed
         .iter()
         .enumerate()
         .filter_map(|(at, (appender, batch))| Some((at, appender.start_trace(batch)?)));
     let traces: Vec<_> = traces.collect();
-    send(passed, slots).await;
+    send_to_shards(passed, slots).await;
     // The client's timeout limits only the wait for other replicas.
     let wait = Duration::from_millis(message.timeout_ms.max(0) as u64);
     let wait =
@@ -113,21 +116,25 @@ pub(super) async fn start<'a>(
             .increment(replies.iter().flatten().filter(|reply| reply.is_ok()).count() as u64);
         metrics.produce_seconds.record(received.elapsed());
         if acks == Some(Acks::None) {
-            return check_acks_none(&topics, &replies).map(|()| None);
+            return close_if_acks0_failed(&topics, &replies).map(|()| None);
         }
         head.encode(&respond(client, head.version, topics, replies)).map(Some)
     })
 }
 
 /// Validates the records of the batches that are not rejected yet. Returns those that pass.
-async fn validate<'a>(
+async fn validate_batches<'a>(
     client: &Client,
     batches: Vec<(Appender<'a>, UnvalidatedBatch)>,
-    topics: &mut [(Target, Vec<PartitionWrite>)],
-) -> Result<Vec<(Appender<'a>, Batch)>, Close> {
+    topics: &mut [(ProduceTarget, Vec<PartitionWrite>)],
+) -> Result<Vec<(Appender<'a>, Batch)>, CloseReason> {
     let (appenders, batches): (Vec<_>, Vec<_>) = batches.into_iter().unzip();
-    let results =
-        client.caller.validator.validate(batches).await.map_err(|error| Close::rejected(error.message))?;
+    let results = client
+        .caller
+        .validator
+        .validate(batches)
+        .await
+        .map_err(|error| CloseReason::rejected(error.message))?;
     let sent = topics.iter_mut().flat_map(|(_, sent)| sent).filter(|sent| sent.rejection.is_none());
     let (mut passed, mut record_errors_left) = (Vec::with_capacity(results.len()), limits::RECORD_ERRORS_MAX);
     for ((sent, appender), result) in sent.zip(appenders).zip(results) {
@@ -145,7 +152,7 @@ async fn validate<'a>(
     Ok(passed)
 }
 
-async fn send(batches: Vec<(Appender<'_>, Batch)>, slots: Vec<OnceReply>) {
+async fn send_to_shards(batches: Vec<(Appender<'_>, Batch)>, slots: Vec<OnceReply>) {
     for ((appender, batch), slot) in batches.into_iter().zip(slots) {
         // A shard that has stopped leaves the reply slot empty.
         let _ = appender.append(batch, Reply::Once(slot)).await;
@@ -159,16 +166,20 @@ struct BatchChecker<'a, 'b> {
     acks: Option<Acks>,
     /// The request's memory permit. Its batches share it.
     memory: Permit,
-    first_batches: &'b mut FirstBatches,
+    first_batches: &'b mut RejectedFirstBatches,
     passed: Vec<(Appender<'a>, UnvalidatedBatch)>,
 }
 
 impl<'a> BatchChecker<'a, '_> {
-    fn topic(&mut self, target: Target, batches: Vec<(i32, BytesMut)>) -> (Target, Vec<PartitionWrite>) {
+    fn check_topic(
+        &mut self,
+        target: ProduceTarget,
+        batches: Vec<(i32, BytesMut)>,
+    ) -> (ProduceTarget, Vec<PartitionWrite>) {
         let found = partitions::authorize::<ToProduce>(self.client, &target.name, target.id);
         let sent = batches.into_iter().map(|(index, bytes)| {
-            let id = found.map(|topic| partitions::partition(topic.id(), index));
-            let checked = self.batch((&target, index), found, bytes);
+            let id = found.map(|topic| partitions::topic_partition(topic.id(), index));
+            let checked = self.check_batch((&target, index), found, bytes);
             if checked.is_err() {
                 self.client.caller.context.metrics.produce_refused.increment(1);
             }
@@ -183,9 +194,9 @@ impl<'a> BatchChecker<'a, '_> {
         (target, sent)
     }
 
-    fn batch(
+    fn check_batch(
         &mut self,
-        to: (&Target, i32),
+        to: (&ProduceTarget, i32),
         topic: Result<AuthorizedTopic<'a, ToProduce>, i16>,
         mut bytes: BytesMut,
     ) -> Result<MessageTimestampType, Rejection> {
@@ -196,21 +207,21 @@ impl<'a> BatchChecker<'a, '_> {
         batch::stamp(&mut bytes, Offset::ZERO, LeaderEpoch::default());
         batch::clear_ignored_fields(&mut bytes);
         let found = topic.map_err(Rejection::from).and_then(|topic| {
-            let id = partitions::partition(topic.id(), to.1);
+            let id = partitions::topic_partition(topic.id(), to.1);
             self.client.check_leader_known(id)?;
             Ok(topic.led_partition(id.partition)?)
         });
         if found.is_err()
             && let Ok(Some(numbering)) = BatchHeader::parse(&bytes).and_then(|header| header.numbering())
         {
-            self.first_batches.rejected(Instant::now(), to, &numbering);
+            self.first_batches.record_rejection(Instant::now(), to, &numbering);
         }
         let partition = found?;
         let config = partition.config();
         produce::check_batch_len(bytes.len(), config.message_bytes_max)?;
         let (header, numbering) = produce::check_batch(&bytes)
             .map_err(|error| Rejection::of_header(error, partition.log_start()))?;
-        if header.compression == Compression::Zstd && self.version < ALLOWS_ZSTD {
+        if header.compression == Compression::Zstd && self.version < ZSTD_VERSION {
             return Err(errors::UNSUPPORTED_COMPRESSION_TYPE.into());
         }
         if numbering.is_some_and(|numbering| !self.first_batches.admit(to, &numbering)) {
@@ -245,10 +256,10 @@ fn drop_partial_batch(bytes: &mut BytesMut) {
 }
 
 /// With `acks=0`, closing the connection is the only way to report a failure.
-fn check_acks_none(
-    topics: &[(Target, Vec<PartitionWrite>)],
+fn close_if_acks0_failed(
+    topics: &[(ProduceTarget, Vec<PartitionWrite>)],
     replies: &[Option<ProduceReply>],
-) -> Result<(), Close> {
+) -> Result<(), CloseReason> {
     let rejected = topics.iter().flat_map(|(_, sent)| sent).find_map(|sent| sent.rejection.as_ref());
     let failed = replies.iter().flatten().find_map(|reply| reply.as_ref().err());
     let why = match (rejected, failed) {
@@ -257,23 +268,23 @@ fn check_acks_none(
         (Some(rejection), _) => format!("error {}", rejection.error_code),
         (None, Some(error)) => error.message.clone(),
     };
-    Err(Close::rejected(format!("a batch sent with acks=0 was not appended: {why}")))
+    Err(CloseReason::rejected(format!("a batch sent with acks=0 was not appended: {why}")))
 }
 
 /// `replies` has one entry for each batch that was sent to a shard.
 fn respond(
     client: &Client,
     version: i16,
-    topics: Vec<(Target, Vec<PartitionWrite>)>,
+    topics: Vec<(ProduceTarget, Vec<PartitionWrite>)>,
     replies: Vec<Option<ProduceReply>>,
 ) -> ProduceResponse {
     let (mut replies, mut endpoints) = (replies.into_iter(), BTreeMap::new());
     let mut of_partition = |sent: PartitionWrite| {
         let reply = if sent.rejection.is_none() { replies.next().flatten() } else { None };
-        let id = sent.id.ok().filter(|_| version >= HAS_NEW_LEADER);
+        let id = sent.id.ok().filter(|_| version >= LEADER_HINT_VERSION);
         let mut response = partition_response(sent, reply);
         if let Some(NewLeader { endpoint, epoch }) =
-            id.and_then(|id| client.new_leader(id, response.error_code))
+            id.and_then(|id| client.new_leader_hint(id, response.error_code))
         {
             let Endpoint { id, host, port, rack } = endpoint;
             response.current_leader = LeaderIdAndEpoch::default().with_leader_id(id).with_leader_epoch(epoch);
@@ -297,7 +308,7 @@ fn respond(
 
 fn partition_response(sent: PartitionWrite, reply: Option<ProduceReply>) -> PartitionProduceResponse {
     let rejection = match (sent.rejection, reply) {
-        (None, Some(Ok(ack))) => return acknowledge(sent.index, sent.has_append_time, &ack),
+        (None, Some(Ok(ack))) => return success_response(sent.index, sent.has_append_time, &ack),
         (Some(rejection), _) => rejection,
         (None, Some(Err(error))) => error.into(),
         // The request timed out, or the shard is gone: the outcome is unknown.
@@ -310,10 +321,10 @@ fn partition_response(sent: PartitionWrite, reply: Option<ProduceReply>) -> Part
         .with_base_offset(-1)
         .with_log_start_offset(rejection.log_start.map_or(-1, |offset| offset.0 as i64))
         .with_record_errors(rejection.records.iter().map(record_error).collect())
-        .with_error_message(rejection.message.as_deref().map(text))
+        .with_error_message(rejection.message.as_deref().map(str_bytes))
 }
 
-fn acknowledge(index: i32, has_append_time: bool, ack: &Ack) -> PartitionProduceResponse {
+fn success_response(index: i32, has_append_time: bool, ack: &Ack) -> PartitionProduceResponse {
     PartitionProduceResponse::default()
         .with_index(index)
         .with_base_offset(ack.base_offset.0 as i64)

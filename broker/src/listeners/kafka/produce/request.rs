@@ -7,57 +7,58 @@ use uuid::Uuid;
 use crate::listeners::kafka::{schema, schemas};
 
 /// From this version on topics are named by their id.
-const NAMES_BY_ID: i16 = 13;
+const TOPIC_ID_VERSION: i16 = 13;
 
 #[derive(Debug)]
-pub(in crate::listeners::kafka) struct Produce {
+pub(in crate::listeners::kafka) struct ParsedProduce {
     pub acks: i16,
     pub timeout_ms: i32,
     /// Each topic with its partitions and their records.
-    pub topics: Vec<(Target, Vec<(i32, BytesMut)>)>,
+    pub topics: Vec<(ProduceTarget, Vec<(i32, BytesMut)>)>,
 }
 
 /// A topic as the request names it: one of the two is empty.
 #[derive(Debug, Default, Hash)]
-pub(in crate::listeners::kafka) struct Target {
+pub(in crate::listeners::kafka) struct ProduceTarget {
     pub name: TopicName,
     pub id: Uuid,
 }
 
 /// Returns `None` if the request is malformed. The schema check has bounded its counts.
-pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option<Produce> {
-    let mut fields = Fields { rest: body, is_flexible: version >= schemas::PRODUCE.flexible_from };
-    let _transactional_id = fields.bytes(size_of::<i16>())?;
+pub(in crate::listeners::kafka) fn parse(body: BytesMut, version: i16) -> Option<ParsedProduce> {
+    let mut fields = FieldReader { rest: body, is_flexible: version >= schemas::PRODUCE.flexible_from };
+    let _transactional_id = fields.read_bytes(size_of::<i16>())?;
     let (acks, timeout_ms) = (fields.rest.try_get_i16().ok()?, fields.rest.try_get_i32().ok()?);
     let mut topics = Vec::new();
-    for _ in 0..fields.length(size_of::<i32>())? {
-        let mut target = Target::default();
-        if version >= NAMES_BY_ID {
+    for _ in 0..fields.read_length(size_of::<i32>())? {
+        let mut target = ProduceTarget::default();
+        if version >= TOPIC_ID_VERSION {
             target.id = Uuid::from_u128(fields.rest.try_get_u128().ok()?);
         } else {
             // Copy the name: the response needs it, but the buffer is freed once the records are written.
-            target.name = TopicName(String::from_utf8(fields.bytes(size_of::<i16>())?.to_vec()).ok()?.into());
+            target.name =
+                TopicName(String::from_utf8(fields.read_bytes(size_of::<i16>())?.to_vec()).ok()?.into());
         }
         let mut batches = Vec::new();
-        for _ in 0..fields.length(size_of::<i32>())? {
-            batches.push((fields.rest.try_get_i32().ok()?, fields.bytes(size_of::<i32>())?));
+        for _ in 0..fields.read_length(size_of::<i32>())? {
+            batches.push((fields.rest.try_get_i32().ok()?, fields.read_bytes(size_of::<i32>())?));
             fields.skip_tags()?;
         }
         fields.skip_tags()?;
         topics.push((target, batches));
     }
     fields.skip_tags()?;
-    Some(Produce { acks, timeout_ms, topics })
+    Some(ParsedProduce { acks, timeout_ms, topics })
 }
 
-struct Fields {
+struct FieldReader {
     rest: BytesMut,
     is_flexible: bool,
 }
 
-impl Fields {
+impl FieldReader {
     /// Reads a length or count, which has `width` bytes in non-flexible versions. Null is 0.
-    fn length(&mut self, width: usize) -> Option<usize> {
+    fn read_length(&mut self, width: usize) -> Option<usize> {
         if !self.is_flexible {
             let bytes = self.rest.get(..width)?;
             let is_null = bytes[0] >= 0x80;
@@ -75,8 +76,8 @@ impl Fields {
         None
     }
 
-    fn bytes(&mut self, width: usize) -> Option<BytesMut> {
-        let length = self.length(width)?;
+    fn read_bytes(&mut self, width: usize) -> Option<BytesMut> {
+        let length = self.read_length(width)?;
         (length <= self.rest.len()).then(|| self.rest.split_to(length))
     }
 

@@ -42,7 +42,7 @@ pub(crate) static OFFSET_DELETE: Schema = Schema {
 };
 
 static NEW_ASSIGNMENT: &[Field] = &[int32_list("broker_ids")];
-static GROWING_TOPIC: &[Field] = &[
+static CREATE_PARTITIONS_TOPIC: &[Field] = &[
     text("name"),
     int32("count"),
     list::<CreatePartitionsAssignment>("assignments", &Kind::Struct(NEW_ASSIGNMENT)).nullable_from(0),
@@ -51,7 +51,7 @@ static GROWING_TOPIC: &[Field] = &[
 pub(crate) static CREATE_PARTITIONS: Schema = Schema {
     flexible_from: 2,
     fields: &[
-        list::<CreatePartitionsTopic>("topics", &Kind::Struct(GROWING_TOPIC)),
+        list::<CreatePartitionsTopic>("topics", &Kind::Struct(CREATE_PARTITIONS_TOPIC)),
         int32("timeout_ms"),
         int8("validate_only"),
     ],
@@ -69,17 +69,17 @@ pub(crate) static DESCRIBE_CONFIGS: Schema = Schema {
     ],
 };
 
-static WHOLE_CONFIG: &[Field] = &[text("name"), text("value").nullable_from(0)];
-static WHOLE_RESOURCE: &[Field] = &[
+static ALTER_CONFIGS_ENTRY: &[Field] = &[text("name"), text("value").nullable_from(0)];
+static ALTER_CONFIGS_RESOURCE: &[Field] = &[
     int8("resource_type"),
     text("resource_name"),
-    list::<whole::AlterableConfig>("configs", &Kind::Struct(WHOLE_CONFIG)),
+    list::<whole::AlterableConfig>("configs", &Kind::Struct(ALTER_CONFIGS_ENTRY)),
 ];
 /// Versions 0-2.
 pub(crate) static ALTER_CONFIGS: Schema = Schema {
     flexible_from: 2,
     fields: &[
-        list::<whole::AlterConfigsResource>("resources", &Kind::Struct(WHOLE_RESOURCE)),
+        list::<whole::AlterConfigsResource>("resources", &Kind::Struct(ALTER_CONFIGS_RESOURCE)),
         int8("validate_only"),
     ],
 };

@@ -14,7 +14,7 @@ pub(super) async fn change(
     caller: &Caller,
     request: ChangeAclRequest,
 ) -> Result<ChangeAclResponse, RequestError> {
-    let permission = read_acl(request.acl)?;
+    let permission = decode_acl(request.acl)?;
     match request.remove {
         true => acl::remove(caller, permission).await?,
         false => acl::add(caller, permission).await?,
@@ -23,10 +23,10 @@ pub(super) async fn change(
 }
 
 pub(super) fn list(caller: &Caller) -> Result<ListAclsResponse, RequestError> {
-    Ok(ListAclsResponse { acls: acl::list(caller)?.iter().map(write_acl).collect() })
+    Ok(ListAclsResponse { acls: acl::list(caller)?.iter().map(encode_acl).collect() })
 }
 
-fn read_acl(acl: Option<control::Acl>) -> Result<Acl, RequestError> {
+fn decode_acl(acl: Option<control::Acl>) -> Result<Acl, RequestError> {
     let missing = |what| RequestError::new(ErrorCode::InvalidRequest, format!("the permission lacks {what}"));
     let acl = acl.ok_or_else(|| missing("everything"))?;
     let operation = match acl.operation() {
@@ -49,7 +49,7 @@ fn read_acl(acl: Option<control::Acl>) -> Result<Acl, RequestError> {
     Ok(Acl { principal: acl.principal, operation, prefix })
 }
 
-fn write_acl(acl: &Acl) -> control::Acl {
+fn encode_acl(acl: &Acl) -> control::Acl {
     let operation = match acl.operation {
         Operation::Produce => AclOperation::Produce,
         Operation::Consume => AclOperation::Consume,

@@ -13,7 +13,7 @@ use quire_protocol::rpc::control::{
 };
 use quire_protocol::{BrokerId, PartitionIndex};
 
-use super::values::{assignment, broker_ids};
+use super::values::{broker_ids, encode_partition};
 use crate::clock::Clock;
 use crate::error::RequestError;
 use crate::findings::Finding;
@@ -23,7 +23,7 @@ use crate::handlers::status::{self, BrokerCounts, Status};
 use crate::handlers::{cluster, join};
 
 /// The maximum number of suspect replicas listed in one response. The total count is always reported.
-const SUSPECTS_SHOWN: usize = 100;
+const SUSPECTS_LISTED_MAX: usize = 100;
 
 pub(super) fn describe(context: &Context) -> DescribeClusterResponse {
     let image = context.image();
@@ -46,7 +46,7 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, Req
     let brokers = image
         .brokers()
         .map(|broker| broker_status(broker, counts.brokers.get(&broker.id).copied().unwrap_or_default()));
-    let shown = suspects.iter().take(SUSPECTS_SHOWN).map(|suspect| SuspectReplica {
+    let shown = suspects.iter().take(SUSPECTS_LISTED_MAX).map(|suspect| SuspectReplica {
         topic: suspect.topic.to_string(),
         partition: suspect.partition.0,
         why: suspect.why.clone(),
@@ -72,7 +72,7 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, Req
         answered_by: caller.context.identity.broker.0,
         cannot_write: cannot_write.unwrap_or_default(),
         clock_ahead_ms,
-        details: Some(details(&caller.context, disk.unwrap_or_default())),
+        details: Some(broker_details(&caller.context, disk.unwrap_or_default())),
         findings: findings.into_iter().map(finding).collect(),
         feature_level: Some(control::FeatureLevel {
             supported: image.supported_level().0,
@@ -87,7 +87,7 @@ pub(super) async fn check_in_sync(caller: &Caller) -> Result<control::CheckInSyn
     Ok(control::CheckInSyncResponse { waiting_for, warnings })
 }
 
-pub(super) async fn create_token(
+pub(super) async fn create_join_token(
     caller: &Caller,
     request: CreateJoinTokenRequest,
 ) -> Result<CreateJoinTokenResponse, RequestError> {
@@ -95,7 +95,7 @@ pub(super) async fn create_token(
     Ok(CreateJoinTokenResponse { token: token.to_string() })
 }
 
-pub(super) async fn drain(
+pub(super) async fn drain_broker(
     caller: &Caller,
     request: DrainBrokerRequest,
 ) -> Result<DrainBrokerResponse, RequestError> {
@@ -107,14 +107,14 @@ pub(super) async fn drain(
     Ok(DrainBrokerResponse { leaderships })
 }
 
-pub(super) async fn remove(
+pub(super) async fn remove_broker(
     caller: &Caller,
     request: RemoveBrokerRequest,
 ) -> Result<RemoveBrokerResponse, RequestError> {
     cluster::remove_broker(caller, BrokerId(request.broker_id)).await.map(|()| RemoveBrokerResponse {})
 }
 
-pub(super) async fn plan(
+pub(super) async fn plan_rebalance(
     caller: &Caller,
     request: &PlanRebalanceRequest,
 ) -> Result<PlanRebalanceResponse, RequestError> {
@@ -148,10 +148,10 @@ pub(super) async fn reassign(
     let replicas = (!request.give_up).then(|| request.replicas.into_iter().map(BrokerId).collect());
     let state =
         cluster::reassign(caller, &request.topic, PartitionIndex(request.partition), replicas).await?;
-    Ok(ReassignResponse { partition: Some(assignment(&state)) })
+    Ok(ReassignResponse { partition: Some(encode_partition(&state)) })
 }
 
-fn details(context: &Context, disk: DiskSpace) -> control::BrokerDetails {
+fn broker_details(context: &Context, disk: DiskSpace) -> control::BrokerDetails {
     let expiry = context.certificates.expiry();
     control::BrokerDetails {
         version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -37,7 +37,7 @@ pub(super) async fn elect(
     Ok(ElectLeadersResponse { elected })
 }
 
-pub(super) async fn plan(
+pub(super) async fn plan_unclean_election(
     caller: &Caller,
     request: PlanElectionRequest,
 ) -> Result<PlanElectionResponse, RequestError> {
@@ -47,22 +47,22 @@ pub(super) async fn plan(
         return Ok(PlanElectionResponse::default());
     };
     let is_pending = survey.is_pending();
-    let (leader, lost) = survey.plan.map(|plan| (plan.leader.0, ranges(plan.lost))).unzip();
-    let replicas = survey.replicas.into_iter().map(candidate).collect();
+    let (leader, lost) = survey.plan.map(|plan| (plan.leader.0, encode_ranges(plan.lost))).unzip();
+    let replicas = survey.replicas.into_iter().map(encode_candidate).collect();
     Ok(PlanElectionResponse { is_pending, leader, lost: lost.unwrap_or_default(), replicas })
 }
 
-fn candidate((broker, replica): (BrokerId, ReplicaSurvey)) -> ElectionCandidate {
+fn encode_candidate((broker, replica): (BrokerId, ReplicaSurvey)) -> ElectionCandidate {
     let unknown = ElectionCandidate { broker_id: broker.0, ..ElectionCandidate::default() };
     match replica {
         ReplicaSurvey::Read(log) => {
-            ElectionCandidate { intact: ranges(log.ranges()), is_damaged: log.is_damaged, ..unknown }
+            ElectionCandidate { intact: encode_ranges(log.ranges()), is_damaged: log.is_damaged, ..unknown }
         }
         ReplicaSurvey::Pending => unknown,
         ReplicaSurvey::Unknown(error) => ElectionCandidate { error, ..unknown },
     }
 }
 
-fn ranges(offsets: Vec<Range<Offset>>) -> Vec<OffsetRange> {
+fn encode_ranges(offsets: Vec<Range<Offset>>) -> Vec<OffsetRange> {
     offsets.into_iter().map(|range| OffsetRange { from: range.start.0, to: range.end.0 }).collect()
 }

@@ -17,7 +17,7 @@ use quire_protocol::{
     ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits,
 };
 
-use super::values::read_topic;
+use super::values::decode_topic_id;
 use crate::coordinator::{MemberTimeout, OffsetRewind};
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
@@ -42,17 +42,21 @@ pub(super) async fn heartbeat(
 ) -> Result<control::GroupHeartbeatResponse, RequestError> {
     let member_epoch = request.member_epoch;
     let image = caller.image();
-    let Some(reply) = groups::heartbeat(caller, read_heartbeat(caller, request)?).await? else {
+    let Some(reply) = groups::heartbeat(caller, decode_heartbeat(caller, request)?).await? else {
         return Ok(control::GroupHeartbeatResponse { member_epoch, ..Default::default() });
     };
     Ok(control::GroupHeartbeatResponse {
         member_epoch: reply.epoch.0,
-        heartbeat_interval_ms: millis(reply.interval),
+        heartbeat_interval_ms: to_millis(reply.interval),
         has_assignment: reply.assignment.is_some(),
-        assignment: reply.assignment.iter().flat_map(|assigned| write(&image, assigned)).collect(),
+        assignment: reply
+            .assignment
+            .iter()
+            .flat_map(|assigned| encode_partitions(&image, assigned))
+            .collect(),
         revision: reply.revision,
-        revoke_within_ms: reply.revoke_within.map(millis),
-        session_timeout_ms: millis(reply.session),
+        revoke_within_ms: reply.revoke_within.map(to_millis),
+        session_timeout_ms: to_millis(reply.session),
     })
 }
 
@@ -60,7 +64,7 @@ pub(super) async fn commit(
     caller: &Caller,
     request: control::CommitOffsetsRequest,
 ) -> Result<control::CommitOffsetsResponse, RequestError> {
-    let offsets = read_offsets(&request.offsets)?;
+    let offsets = decode_offsets(&request.offsets)?;
     let sender = (!request.member.is_empty()).then(|| MemberRef {
         member: request.member.as_str().into(),
         epoch: Generation(request.member_epoch),
@@ -85,23 +89,23 @@ pub(super) async fn commit(
     })
 }
 
-pub(super) async fn fetch(
+pub(super) async fn fetch_offsets(
     caller: &Caller,
     request: control::FetchOffsetsRequest,
 ) -> Result<control::FetchOffsetsResponse, RequestError> {
-    let wanted = read_partitions(&request.partitions)?;
+    let wanted = decode_partitions(&request.partitions)?;
     let partitions = (!wanted.is_empty()).then(|| wanted.into_iter().collect());
     let offsets = groups::fetch(caller, FetchOffsets { group: request.group.into(), partitions }).await?;
     let image = caller.image();
     Ok(control::FetchOffsetsResponse {
-        offsets: offsets.iter().map(|(id, committed)| write_offset(&image, *id, committed)).collect(),
+        offsets: offsets.iter().map(|(id, committed)| encode_offset(&image, *id, committed)).collect(),
     })
 }
 
 pub(super) async fn list(caller: &Caller) -> control::ListGroupsResponse {
     let (groups, loading) = groups::list(caller).await;
     control::ListGroupsResponse {
-        groups: groups.iter().map(write_summary).collect(),
+        groups: groups.iter().map(encode_summary).collect(),
         loading: loading.into_iter().map(|partition| partition.0).collect(),
     }
 }
@@ -111,15 +115,15 @@ pub(super) async fn describe(
     request: control::DescribeGroupRequest,
 ) -> Result<control::DescribeGroupResponse, RequestError> {
     let (group, description) = groups::describe(caller, &request.group).await?;
-    Ok(write_description(&caller.context, &caller.image(), &description, group.recent_events()))
+    Ok(encode_description(&caller.context, &caller.image(), &description, group.recent_events()))
 }
 
-pub(super) async fn reset(
+pub(super) async fn reset_offsets(
     caller: &Caller,
     request: control::ResetOffsetsRequest,
 ) -> Result<control::ResetOffsetsResponse, RequestError> {
-    let offsets = read_offsets(&request.offsets)?;
-    let forget = read_partitions(&request.forget)?.into_iter().collect();
+    let offsets = decode_offsets(&request.offsets)?;
+    let forget = decode_partitions(&request.forget)?.into_iter().collect();
     let principal = caller.principal.as_str().into();
     groups::reset(caller, ResetOffsets { group: request.group.into(), offsets, forget, principal }).await?;
     Ok(control::ResetOffsetsResponse {})
@@ -132,7 +136,7 @@ pub(super) async fn delete(
     groups::delete(caller, &request.group).await.map(|()| control::DeleteGroupResponse {})
 }
 
-fn read_heartbeat(
+fn decode_heartbeat(
     caller: &Caller,
     request: control::GroupHeartbeatRequest,
 ) -> Result<Heartbeat, RequestError> {
@@ -160,13 +164,13 @@ fn read_heartbeat(
             .has_subscription
             .then(|| request.topics.iter().map(|topic| topic.as_str().into()).collect()),
         assignor,
-        owned: request.has_owned.then(|| read_partitions(&request.owned)).transpose()?,
+        owned: request.has_owned.then(|| decode_partitions(&request.owned)).transpose()?,
         seen: request.seen_revision,
         reads_max: request.reads_max,
     })
 }
 
-fn read_partitions(entry: &[control::TopicPartitions]) -> Result<Partitions, RequestError> {
+fn decode_partitions(entry: &[control::TopicPartitions]) -> Result<Partitions, RequestError> {
     let count = entry.iter().map(|entry| entry.partitions.len()).sum::<usize>();
     let max = limits::GROUP_PARTITIONS_MAX;
     if count > max {
@@ -175,14 +179,14 @@ fn read_partitions(entry: &[control::TopicPartitions]) -> Result<Partitions, Req
     }
     let mut partitions = Partitions::new();
     for entry in entry {
-        let topic = read_topic(&entry.topic_id)?;
+        let topic = decode_topic_id(&entry.topic_id)?;
         let id = |index: &u32| TopicPartition { topic, partition: PartitionIndex(*index) };
         partitions.extend(entry.partitions.iter().map(id));
     }
     Ok(partitions)
 }
 
-fn read_offsets(entry: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit>, RequestError> {
+fn decode_offsets(entry: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit>, RequestError> {
     let read = |entry: &control::CommittedOffset| {
         if Offset(entry.offset) > Offset::MAX {
             return Err(RequestError::invalid(format!(
@@ -193,7 +197,7 @@ fn read_offsets(entry: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit
         }
         Ok(OffsetToCommit {
             partition: TopicPartition {
-                topic: read_topic(&entry.topic_id)?,
+                topic: decode_topic_id(&entry.topic_id)?,
                 partition: PartitionIndex(entry.partition),
             },
             offset: Offset(entry.offset),
@@ -208,12 +212,12 @@ fn read_offsets(entry: &[control::CommittedOffset]) -> Result<Vec<OffsetToCommit
     entry.iter().map(read).collect()
 }
 
-fn name_of(image: &Image, topic: TopicId) -> String {
+fn topic_name(image: &Image, topic: TopicId) -> String {
     image.topic(topic).map(|topic| topic.name.to_string()).unwrap_or_default()
 }
 
 /// Encodes partitions, grouped by topic.
-fn write(image: &Image, partitions: &Partitions) -> Vec<control::TopicPartitions> {
+fn encode_partitions(image: &Image, partitions: &Partitions) -> Vec<control::TopicPartitions> {
     let mut topics: Vec<control::TopicPartitions> = Vec::new();
     for id in partitions {
         match topics.last_mut() {
@@ -221,14 +225,14 @@ fn write(image: &Image, partitions: &Partitions) -> Vec<control::TopicPartitions
             _ => topics.push(control::TopicPartitions {
                 topic_id: id.topic.as_bytes().to_vec(),
                 partitions: vec![id.partition.0],
-                topic: name_of(image, id.topic),
+                topic: topic_name(image, id.topic),
             }),
         }
     }
     topics
 }
 
-fn write_offset(image: &Image, id: TopicPartition, committed: &CommittedOffset) -> control::CommittedOffset {
+fn encode_offset(image: &Image, id: TopicPartition, committed: &CommittedOffset) -> control::CommittedOffset {
     control::CommittedOffset {
         topic_id: id.topic.as_bytes().to_vec(),
         partition: id.partition.0,
@@ -236,13 +240,13 @@ fn write_offset(image: &Image, id: TopicPartition, committed: &CommittedOffset) 
         leader_epoch: committed.leader_epoch.map(|epoch| epoch.0),
         metadata: committed.metadata.to_string(),
         committed_at: committed.committed_at.0,
-        topic: name_of(image, id.topic),
+        topic: topic_name(image, id.topic),
         replaces: None,
         is_by_kafka_client: committed.is_by_kafka_client,
     }
 }
 
-fn write_summary(group: &GroupSummary) -> control::GroupSummary {
+fn encode_summary(group: &GroupSummary) -> control::GroupSummary {
     let state = match group.state {
         GroupState::Empty => control::GroupState::Empty,
         GroupState::Rebalancing => control::GroupState::Reconciling,
@@ -257,7 +261,7 @@ fn write_summary(group: &GroupSummary) -> control::GroupSummary {
     }
 }
 
-fn write_description(
+fn encode_description(
     context: &Context,
     image: &Image,
     group: &GroupDescription,
@@ -267,30 +271,30 @@ fn write_description(
     let empty_for = group.empty_since.map(|since| now.0.saturating_sub(since.0).max(0) as u64);
     let rebalancing_for = group.rebalancing_for.map(|time| time.as_millis() as u64);
     control::DescribeGroupResponse {
-        group: Some(write_summary(&group.summary)),
+        group: Some(encode_summary(&group.summary)),
         broker_id: context.identity.broker.0,
         assignor: match &group.summary.protocol {
             Protocol::Native => group.assignor.name().to_owned(),
             Protocol::Classic(classic) => classic.protocol.to_string(),
         },
         protocol: group.summary.protocol.name().to_owned(),
-        members: group.members.iter().map(|member| write_member(image, member)).collect(),
-        offsets: group.offsets.iter().map(|(id, committed)| write_offset(image, *id, committed)).collect(),
+        members: group.members.iter().map(|member| encode_member(image, member)).collect(),
+        offsets: group.offsets.iter().map(|(id, committed)| encode_offset(image, *id, committed)).collect(),
         since_ms: rebalancing_for.or(empty_for),
-        unassigned: write(image, &group.unassigned),
-        removed: departures.iter().map(write_departure).collect(),
+        unassigned: encode_partitions(image, &group.unassigned),
+        removed: departures.iter().map(encode_removed_member).collect(),
         rewound: rewinds
             .iter()
             .filter(|rewind| group.offsets.iter().any(|(id, _)| *id == rewind.partition))
-            .map(|rewind| write_rewind(image, rewind))
+            .map(|rewind| encode_rewind(image, rewind))
             .collect(),
         offsets_retention_ms: Some(group.offsets_retention.map_or(0, |time| time.as_millis() as u64)),
     }
 }
 
-fn write_rewind(image: &Image, rewind: &OffsetRewind) -> control::RewoundOffset {
+fn encode_rewind(image: &Image, rewind: &OffsetRewind) -> control::RewoundOffset {
     control::RewoundOffset {
-        topic: name_of(image, rewind.partition.topic),
+        topic: topic_name(image, rewind.partition.topic),
         partition: rewind.partition.partition.0,
         from: rewind.from.0,
         to: rewind.to.0,
@@ -298,7 +302,7 @@ fn write_rewind(image: &Image, rewind: &OffsetRewind) -> control::RewoundOffset 
     }
 }
 
-fn write_departure(departure: &MemberTimeout) -> control::RemovedMember {
+fn encode_removed_member(departure: &MemberTimeout) -> control::RemovedMember {
     control::RemovedMember {
         member: departure.member.to_string(),
         ago_ms: departure.at.elapsed().as_millis() as u64,
@@ -306,11 +310,13 @@ fn write_departure(departure: &MemberTimeout) -> control::RemovedMember {
     }
 }
 
-fn write_member(image: &Image, member: &MemberDescription) -> control::GroupMember {
+fn encode_member(image: &Image, member: &MemberDescription) -> control::GroupMember {
     let about = &member.record;
     let text = |text: &Option<Arc<str>>| text.as_deref().unwrap_or_default().to_owned();
     let (revoking, revoking_for) = match &member.state {
-        MemberState::Revoking { partitions, revoking_for } => (write(image, partitions), *revoking_for),
+        MemberState::Revoking { partitions, revoking_for } => {
+            (encode_partitions(image, partitions), *revoking_for)
+        }
         _ => (Vec::new(), None),
     };
     let awaited = match &member.state {
@@ -320,7 +326,7 @@ fn write_member(image: &Image, member: &MemberDescription) -> control::GroupMemb
     let awaited = awaited.iter().map(|(id, owner)| control::AwaitedPartition {
         topic_id: id.topic.as_bytes().to_vec(),
         partition: id.partition.0,
-        topic: name_of(image, id.topic),
+        topic: topic_name(image, id.topic),
         owner: owner.to_string(),
     });
     control::GroupMember {
@@ -331,18 +337,18 @@ fn write_member(image: &Image, member: &MemberDescription) -> control::GroupMemb
         host: about.host.to_string(),
         member_epoch: member.epoch.0,
         topics: about.topics.iter().map(ToString::to_string).collect(),
-        assigned: write(image, &member.assigned),
-        target: write(image, &member.target),
+        assigned: encode_partitions(image, &member.assigned),
+        target: encode_partitions(image, &member.target),
         revoking,
         revoking_for_ms: revoking_for.map(|time| time.as_millis() as u64),
         silent_for_ms: member.silent_for.map(|time| time.as_millis() as u64),
-        session_timeout_ms: millis(about.session),
-        rebalance_timeout_ms: millis(about.rebalance),
+        session_timeout_ms: to_millis(about.session),
+        rebalance_timeout_ms: to_millis(about.rebalance),
         awaited: awaited.collect(),
         is_away: member.state == MemberState::Away,
     }
 }
 
-fn millis(time: Duration) -> u32 {
+fn to_millis(time: Duration) -> u32 {
     u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
 }

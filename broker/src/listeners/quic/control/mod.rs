@@ -27,26 +27,36 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
         Request::DescribeTopics(request) => Response::DescribeTopics(topics::describe(caller, request)?),
         Request::CreateTopic(request) => Response::CreateTopic(topics::create(caller, request).await?),
         Request::AlterTopic(request) => Response::AlterTopic(topics::alter(caller, request).await?),
-        Request::TopicDefaults(request) => Response::TopicDefaults(topics::defaults(caller, request).await?),
+        Request::TopicDefaults(request) => {
+            Response::TopicDefaults(topics::handle_topic_defaults(caller, request).await?)
+        }
         Request::DeleteTopic(request) => Response::DeleteTopic(topics::delete(caller, request).await?),
-        Request::TrimTopic(request) => Response::TrimTopic(offsets::trim(caller, request).await?),
+        Request::TrimTopic(request) => Response::TrimTopic(offsets::trim_topic(caller, request).await?),
         Request::CreateJoinToken(request) => {
-            Response::CreateJoinToken(cluster::create_token(caller, request).await?)
+            Response::CreateJoinToken(cluster::create_join_token(caller, request).await?)
         }
         Request::ListOffsets(request) => Response::ListOffsets(offsets::list(caller, request).await?),
         Request::ClusterStatus(_) => Response::ClusterStatus(cluster::status(caller).await?),
         Request::CheckInSync(_) => Response::CheckInSync(cluster::check_in_sync(caller).await?),
-        Request::DrainBroker(request) => Response::DrainBroker(cluster::drain(caller, request).await?),
-        Request::RemoveBroker(request) => Response::RemoveBroker(cluster::remove(caller, request).await?),
-        Request::PlanRebalance(request) => Response::PlanRebalance(cluster::plan(caller, &request).await?),
+        Request::DrainBroker(request) => Response::DrainBroker(cluster::drain_broker(caller, request).await?),
+        Request::RemoveBroker(request) => {
+            Response::RemoveBroker(cluster::remove_broker(caller, request).await?)
+        }
+        Request::PlanRebalance(request) => {
+            Response::PlanRebalance(cluster::plan_rebalance(caller, &request).await?)
+        }
         Request::Reassign(request) => Response::Reassign(cluster::reassign(caller, request).await?),
         Request::ElectLeaders(request) => Response::ElectLeaders(elections::elect(caller, request).await?),
-        Request::PlanElection(request) => Response::PlanElection(elections::plan(caller, request).await?),
+        Request::PlanElection(request) => {
+            Response::PlanElection(elections::plan_unclean_election(caller, request).await?)
+        }
         Request::ChangeAcl(request) => Response::ChangeAcl(acl::change(caller, request).await?),
-        Request::CertifyUser(request) => Response::CertifyUser(users::certify(caller, request).await?),
+        Request::CertifyUser(request) => {
+            Response::CertifyUser(users::issue_certificate(caller, request).await?)
+        }
         Request::ChangeUser(request) => Response::ChangeUser(users::change(caller, request).await?),
         Request::ListUsers(_) => Response::ListUsers(users::list(caller)?),
-        Request::Authority(request) => Response::Authority(users::authority(caller, request).await?),
+        Request::Authority(request) => Response::Authority(users::manage_authority(caller, request).await?),
         Request::ListAcls(_) => Response::ListAcls(acl::list(caller)?),
         Request::FindCoordinator(request) => {
             Response::FindCoordinator(groups::find_coordinator(caller, request).await?)
@@ -55,10 +65,14 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
             Response::GroupHeartbeat(groups::heartbeat(caller, request).await?)
         }
         Request::CommitOffsets(request) => Response::CommitOffsets(groups::commit(caller, request).await?),
-        Request::FetchOffsets(request) => Response::FetchOffsets(groups::fetch(caller, request).await?),
+        Request::FetchOffsets(request) => {
+            Response::FetchOffsets(groups::fetch_offsets(caller, request).await?)
+        }
         Request::ListGroups(_) => Response::ListGroups(groups::list(caller).await),
         Request::DescribeGroup(request) => Response::DescribeGroup(groups::describe(caller, request).await?),
-        Request::ResetOffsets(request) => Response::ResetOffsets(groups::reset(caller, request).await?),
+        Request::ResetOffsets(request) => {
+            Response::ResetOffsets(groups::reset_offsets(caller, request).await?)
+        }
         Request::DeleteGroup(request) => Response::DeleteGroup(groups::delete(caller, request).await?),
         Request::InitProducer(_) => Response::InitProducer(InitProducerResponse {
             producer_id: producer_ids::next_id(caller).await?.0,
@@ -68,7 +82,7 @@ pub(super) async fn respond(caller: &Caller, request: Request) -> Result<Respons
 }
 
 /// Returns a request's name in metrics.
-pub(super) fn kind(request: Option<&Request>) -> &'static str {
+pub(super) fn request_label(request: Option<&Request>) -> &'static str {
     let Some(request) = request else { return "unknown" };
     match request {
         Request::Hello(_) => "hello",

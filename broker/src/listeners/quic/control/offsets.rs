@@ -7,7 +7,7 @@ use quire_protocol::rpc::control::{
 };
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
 
-use super::values::read_topic;
+use super::values::decode_topic_id;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::offsets::{ListedOffset, OffsetFinder, OffsetSpec};
@@ -18,11 +18,11 @@ pub(super) async fn list(
     caller: &Caller,
     request: ListOffsetsRequest,
 ) -> Result<ListOffsetsResponse, RequestError> {
-    let finder = OffsetFinder::open(caller, read_topic(&request.topic_id)?)?;
+    let finder = OffsetFinder::open(caller, decode_topic_id(&request.topic_id)?)?;
     let mut partitions = Vec::with_capacity(request.partitions.len());
     for wanted in request.partitions {
         let index = PartitionIndex(wanted.partition);
-        let at = wanted.position.and_then(|position| position.at).map(read_position);
+        let at = wanted.position.and_then(|position| position.at).map(decode_position);
         let ListedOffset { found, log_start, high_watermark } = match at {
             Some(at) => finder.find(index, at).await,
             None => RequestError::invalid("a position is missing").into(),
@@ -47,7 +47,7 @@ pub(super) async fn list(
     Ok(ListOffsetsResponse { partitions })
 }
 
-pub(super) async fn trim(
+pub(super) async fn trim_topic(
     caller: &Caller,
     request: TrimTopicRequest,
 ) -> Result<TrimTopicResponse, RequestError> {
@@ -56,17 +56,20 @@ pub(super) async fn trim(
         .iter()
         .map(|request| (PartitionIndex(request.partition), trim::TrimPoint::Offset(Offset(request.before))));
     let wanted = TrimRequest {
-        topic: read_topic(&request.topic_id)?,
+        topic: decode_topic_id(&request.topic_id)?,
         before: before.collect(),
         validate_only: request.validate_only,
     };
     let starts = trim::trim(caller, wanted).await?;
-    let partitions =
-        request.partitions.iter().zip(starts).map(|(request, start)| trimmed(request.partition, start));
+    let partitions = request
+        .partitions
+        .iter()
+        .zip(starts)
+        .map(|(request, start)| encode_trim_result(request.partition, start));
     Ok(TrimTopicResponse { partitions: partitions.collect() })
 }
 
-fn read_position(at: At) -> OffsetSpec {
+fn decode_position(at: At) -> OffsetSpec {
     match at {
         At::Beginning(_) => OffsetSpec::Beginning,
         At::End(_) => OffsetSpec::End,
@@ -76,7 +79,7 @@ fn read_position(at: At) -> OffsetSpec {
     }
 }
 
-fn trimmed(partition: u32, start: Result<Offset, RequestError>) -> TrimmedPartition {
+fn encode_trim_result(partition: u32, start: Result<Offset, RequestError>) -> TrimmedPartition {
     match start {
         Ok(start) => TrimmedPartition { partition, log_start_offset: start.0, error: None },
         Err(error) => TrimmedPartition { partition, log_start_offset: 0, error: Some(error.into()) },

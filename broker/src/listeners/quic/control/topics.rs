@@ -8,7 +8,7 @@ use quire_protocol::rpc::control::{
     TopicDefaultsRequest, TopicDefaultsResponse, TopicSummary,
 };
 
-use super::values::assignment;
+use super::values::encode_partition;
 use crate::error::RequestError;
 use crate::handlers::caller::Caller;
 use crate::handlers::context::Context;
@@ -16,7 +16,9 @@ use crate::handlers::describe::{self, TopicLookupError};
 use crate::handlers::{defaults, topics};
 
 pub(super) fn list(caller: &Caller) -> ListTopicsResponse {
-    ListTopicsResponse { topics: describe::list_topics(caller).iter().map(|topic| summary(topic)).collect() }
+    ListTopicsResponse {
+        topics: describe::list_topics(caller).iter().map(|topic| encode_summary(topic)).collect(),
+    }
 }
 
 pub(super) fn describe(
@@ -26,7 +28,7 @@ pub(super) fn describe(
     let logs = request.with_log_state.then_some(&*caller.context);
     let found = describe::find_topics(caller, &request.names)?;
     let topics = found.into_iter().zip(request.names).map(|(found, name)| match found {
-        Ok(topic) => write(&topic, logs),
+        Ok(topic) => encode_topic(&topic, logs),
         Err(TopicLookupError { error, suggestion }) => control::Topic {
             name,
             error: Some(error.into()),
@@ -50,7 +52,7 @@ pub(super) async fn create(
         validate_only: request.validate_only,
     };
     let topic = topics::create(caller, wanted).await?;
-    Ok(CreateTopicResponse { topic: Some(write(&topic, logs)) })
+    Ok(CreateTopicResponse { topic: Some(encode_topic(&topic, logs)) })
 }
 
 pub(super) async fn alter(
@@ -64,10 +66,10 @@ pub(super) async fn alter(
         unset_config: request.unset_config,
     };
     let topic = topics::alter(caller, wanted).await?;
-    Ok(AlterTopicResponse { topic: Some(write(&topic, Some(&*caller.context))) })
+    Ok(AlterTopicResponse { topic: Some(encode_topic(&topic, Some(&*caller.context))) })
 }
 
-pub(super) async fn defaults(
+pub(super) async fn handle_topic_defaults(
     caller: &Caller,
     request: TopicDefaultsRequest,
 ) -> Result<TopicDefaultsResponse, RequestError> {
@@ -88,7 +90,7 @@ pub(super) async fn delete(
     topics::delete(caller, &request.name).await.map(|()| DeleteTopicResponse {})
 }
 
-fn summary(topic: &image::Topic) -> TopicSummary {
+fn encode_summary(topic: &image::Topic) -> TopicSummary {
     TopicSummary {
         name: topic.name.to_string(),
         id: topic.id.as_bytes().to_vec(),
@@ -98,7 +100,7 @@ fn summary(topic: &image::Topic) -> TopicSummary {
 }
 
 /// Encodes a topic; with `logs`, also the offsets and sizes of the replicas on this broker.
-fn write(topic: &image::Topic, logs: Option<&Context>) -> control::Topic {
+fn encode_topic(topic: &image::Topic, logs: Option<&Context>) -> control::Topic {
     let described = topic.partitions.iter().map(|partition| {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
         let log = logs.map(|logs| describe::log_state(logs, id)).unwrap_or_default();
@@ -108,7 +110,7 @@ fn write(topic: &image::Topic, logs: Option<&Context>) -> control::Topic {
             log_end_offset: log.log_end.0,
             size_bytes: log.size_bytes,
             error: log.error.map(Into::into),
-            ..assignment(partition)
+            ..encode_partition(partition)
         }
     });
     control::Topic {

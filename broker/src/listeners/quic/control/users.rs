@@ -12,7 +12,7 @@ use crate::handlers::caller::Caller;
 use crate::handlers::{authority, users};
 use crate::tls::renewal::Step;
 
-pub(super) async fn certify(
+pub(super) async fn issue_certificate(
     caller: &Caller,
     request: CertifyUserRequest,
 ) -> Result<Certificate, RequestError> {
@@ -46,7 +46,7 @@ pub(super) fn list(caller: &Caller) -> Result<ListUsersResponse, RequestError> {
     Ok(ListUsersResponse { users: users.collect() })
 }
 
-pub(super) async fn authority(
+pub(super) async fn manage_authority(
     caller: &Caller,
     request: AuthorityRequest,
 ) -> Result<AuthorityResponse, RequestError> {

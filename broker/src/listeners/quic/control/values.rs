@@ -12,7 +12,7 @@ impl From<RequestError> for control::Error {
     }
 }
 
-pub(super) fn read_topic(bytes: &[u8]) -> Result<TopicId, RequestError> {
+pub(super) fn decode_topic_id(bytes: &[u8]) -> Result<TopicId, RequestError> {
     TopicId::from_slice(bytes).ok_or_else(|| RequestError::invalid("a topic id has 16 bytes"))
 }
 
@@ -21,7 +21,7 @@ pub(super) fn broker_ids(brokers: &[BrokerId]) -> Vec<u32> {
 }
 
 /// Encodes a partition, without the state of its log.
-pub(super) fn assignment(partition: &image::Partition) -> control::Partition {
+pub(super) fn encode_partition(partition: &image::Partition) -> control::Partition {
     control::Partition {
         index: partition.index.0,
         leader: partition.leader.map(|leader| leader.0),

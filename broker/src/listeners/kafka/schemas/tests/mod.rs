@@ -11,7 +11,7 @@ use super::super::api::{APIS, Api};
 use super::super::produce;
 use super::super::schema::{Field, Kind, SchemaError, check};
 
-fn checked(api: &Api, version: i16, body: &[u8]) -> Result<BytesMut, SchemaError> {
+fn check_body(api: &Api, version: i16, body: &[u8]) -> Result<BytesMut, SchemaError> {
     check(api.schema, version, body.into())
 }
 
@@ -20,53 +20,53 @@ fn api_named(name: &str) -> &'static Api {
 }
 
 /// Decodes a request. Returns the bytes left and the re-encoded request, or `None` if decoding fails.
-type Codec = fn(Bytes, i16) -> Option<(usize, Vec<u8>)>;
+type RoundTrip = fn(Bytes, i16) -> Option<(usize, Vec<u8>)>;
 
-fn codec<Q: Decodable + Encodable>(mut bytes: Bytes, version: i16) -> Option<(usize, Vec<u8>)> {
+fn round_trip<Q: Decodable + Encodable>(mut bytes: Bytes, version: i16) -> Option<(usize, Vec<u8>)> {
     let decoded = Q::decode(&mut bytes, version).ok()?;
     let mut again = Vec::new();
     decoded.encode(&mut again, version).ok()?;
     Some((bytes.len(), again))
 }
 
-fn codec_of(api: &Api) -> Codec {
+fn round_trip_for(api: &Api) -> RoundTrip {
     match api.name {
-        "Produce" => codec::<ProduceRequest>,
-        "Fetch" => codec::<FetchRequest>,
-        "ListOffsets" => codec::<ListOffsetsRequest>,
-        "Metadata" => codec::<MetadataRequest>,
-        "OffsetCommit" => codec::<OffsetCommitRequest>,
-        "OffsetFetch" => codec::<OffsetFetchRequest>,
-        "FindCoordinator" => codec::<FindCoordinatorRequest>,
-        "JoinGroup" => codec::<JoinGroupRequest>,
-        "Heartbeat" => codec::<HeartbeatRequest>,
-        "LeaveGroup" => codec::<LeaveGroupRequest>,
-        "SyncGroup" => codec::<SyncGroupRequest>,
-        "ApiVersions" => codec::<ApiVersionsRequest>,
-        "CreateTopics" => codec::<CreateTopicsRequest>,
-        "DeleteTopics" => codec::<DeleteTopicsRequest>,
-        "DeleteRecords" => codec::<DeleteRecordsRequest>,
-        "InitProducerId" => codec::<InitProducerIdRequest>,
-        "DescribeCluster" => codec::<DescribeClusterRequest>,
-        "DescribeGroups" => codec::<DescribeGroupsRequest>,
-        "ListGroups" => codec::<ListGroupsRequest>,
-        "OffsetForLeaderEpoch" => codec::<OffsetForLeaderEpochRequest>,
-        "DescribeConfigs" => codec::<DescribeConfigsRequest>,
-        "AlterConfigs" => codec::<AlterConfigsRequest>,
-        "DescribeLogDirs" => codec::<DescribeLogDirsRequest>,
-        "CreatePartitions" => codec::<CreatePartitionsRequest>,
-        "DeleteGroups" => codec::<DeleteGroupsRequest>,
-        "IncrementalAlterConfigs" => codec::<IncrementalAlterConfigsRequest>,
-        "ListPartitionReassignments" => codec::<ListPartitionReassignmentsRequest>,
-        "OffsetDelete" => codec::<OffsetDeleteRequest>,
-        "SaslHandshake" => codec::<SaslHandshakeRequest>,
-        "SaslAuthenticate" => codec::<SaslAuthenticateRequest>,
+        "Produce" => round_trip::<ProduceRequest>,
+        "Fetch" => round_trip::<FetchRequest>,
+        "ListOffsets" => round_trip::<ListOffsetsRequest>,
+        "Metadata" => round_trip::<MetadataRequest>,
+        "OffsetCommit" => round_trip::<OffsetCommitRequest>,
+        "OffsetFetch" => round_trip::<OffsetFetchRequest>,
+        "FindCoordinator" => round_trip::<FindCoordinatorRequest>,
+        "JoinGroup" => round_trip::<JoinGroupRequest>,
+        "Heartbeat" => round_trip::<HeartbeatRequest>,
+        "LeaveGroup" => round_trip::<LeaveGroupRequest>,
+        "SyncGroup" => round_trip::<SyncGroupRequest>,
+        "ApiVersions" => round_trip::<ApiVersionsRequest>,
+        "CreateTopics" => round_trip::<CreateTopicsRequest>,
+        "DeleteTopics" => round_trip::<DeleteTopicsRequest>,
+        "DeleteRecords" => round_trip::<DeleteRecordsRequest>,
+        "InitProducerId" => round_trip::<InitProducerIdRequest>,
+        "DescribeCluster" => round_trip::<DescribeClusterRequest>,
+        "DescribeGroups" => round_trip::<DescribeGroupsRequest>,
+        "ListGroups" => round_trip::<ListGroupsRequest>,
+        "OffsetForLeaderEpoch" => round_trip::<OffsetForLeaderEpochRequest>,
+        "DescribeConfigs" => round_trip::<DescribeConfigsRequest>,
+        "AlterConfigs" => round_trip::<AlterConfigsRequest>,
+        "DescribeLogDirs" => round_trip::<DescribeLogDirsRequest>,
+        "CreatePartitions" => round_trip::<CreatePartitionsRequest>,
+        "DeleteGroups" => round_trip::<DeleteGroupsRequest>,
+        "IncrementalAlterConfigs" => round_trip::<IncrementalAlterConfigsRequest>,
+        "ListPartitionReassignments" => round_trip::<ListPartitionReassignmentsRequest>,
+        "OffsetDelete" => round_trip::<OffsetDeleteRequest>,
+        "SaslHandshake" => round_trip::<SaslHandshakeRequest>,
+        "SaslAuthenticate" => round_trip::<SaslAuthenticateRequest>,
         other => panic!("no codec for {other}"),
     }
 }
 
 /// Generates a random request from a schema.
-struct Writer<'a> {
+struct RequestGenerator<'a> {
     random: &'a mut SplitMix64,
     version: i16,
     is_flexible: bool,
@@ -75,47 +75,47 @@ struct Writer<'a> {
     bytes: Vec<u8>,
 }
 
-impl Writer<'_> {
-    fn below(&mut self, count: u64) -> u64 {
+impl RequestGenerator<'_> {
+    fn random_below(&mut self, count: u64) -> u64 {
         self.random.next_u64() % count
     }
 
-    fn fields(&mut self, fields: &'static [Field]) {
-        let there = || fields.iter().filter(|field| field.is_in(self.version));
+    fn put_fields(&mut self, fields: &'static [Field]) {
+        let there = || fields.iter().filter(|field| field.is_in_version(self.version));
         let (tagged, plain): (Vec<_>, Vec<_>) = there().partition(|field| field.tag.is_some());
         for field in plain {
-            let is_null = self.version >= field.nullable_from && self.below(4) == 0;
-            self.value(&field.kind, is_null);
+            let is_null = self.version >= field.nullable_from && self.random_below(4) == 0;
+            self.put_value(&field.kind, is_null);
         }
         if !self.is_flexible {
             return;
         }
-        let tagged: Vec<_> = tagged.into_iter().filter(|_| self.below(2) == 0).collect();
-        let unknown = self.below(3);
-        self.varint(tagged.len() as u32 + unknown as u32);
+        let tagged: Vec<_> = tagged.into_iter().filter(|_| self.random_below(2) == 0).collect();
+        let unknown = self.random_below(3);
+        self.put_unsigned_varint(tagged.len() as u32 + unknown as u32);
         for field in tagged {
-            let mut value = Writer { random: &mut *self.random, bytes: Vec::new(), ..*self };
-            value.value(&field.kind, false);
+            let mut value = RequestGenerator { random: &mut *self.random, bytes: Vec::new(), ..*self };
+            value.put_value(&field.kind, false);
             let bytes = value.bytes;
-            self.tag(field.tag.expect("it is tagged"), &bytes);
+            self.put_tag(field.tag.expect("it is tagged"), &bytes);
         }
         for tag in 0..unknown {
-            let bytes = vec![7; self.below(5) as usize];
-            self.tag(1000 + tag as u32, &bytes);
+            let bytes = vec![7; self.random_below(5) as usize];
+            self.put_tag(1000 + tag as u32, &bytes);
         }
     }
 
-    fn tag(&mut self, tag: u32, bytes: &[u8]) {
-        self.varint(tag);
-        self.varint(bytes.len() as u32);
+    fn put_tag(&mut self, tag: u32, bytes: &[u8]) {
+        self.put_unsigned_varint(tag);
+        self.put_unsigned_varint(bytes.len() as u32);
         self.bytes.extend_from_slice(bytes);
     }
 
-    fn value(&mut self, kind: &'static Kind, is_null: bool) {
+    fn put_value(&mut self, kind: &'static Kind, is_null: bool) {
         match kind {
             Kind::Fixed(len) if self.is_plausible => {
-                let number =
-                    [0, 0, 1, 2, 4, 1000, -1, -1, -3, i128::MAX >> (128 - 8 * len)][self.below(10) as usize];
+                let number = [0, 0, 1, 2, 4, 1000, -1, -1, -3, i128::MAX >> (128 - 8 * len)]
+                    [self.random_below(10) as usize];
                 self.bytes.extend_from_slice(&number.to_be_bytes()[16 - len..]);
             }
             // Flags are one byte. Other numbers avoid default values, which are omitted from tagged fields.
@@ -124,35 +124,35 @@ impl Writer<'_> {
                 let number = self.random.next_id();
                 self.bytes.extend(number[..*len].iter().map(|byte| byte & 0x7f | 1));
             }
-            Kind::Struct(fields) => self.fields(fields),
-            _ if is_null => self.length(-1, matches!(kind, Kind::Text)),
+            Kind::Struct(fields) => self.put_fields(fields),
+            _ if is_null => self.put_length(-1, matches!(kind, Kind::Text)),
             Kind::Text => {
-                let text = ["", "topic", "größe", "a longer text"][self.below(4) as usize];
-                self.length(text.len() as i32, true);
+                let text = ["", "topic", "größe", "a longer text"][self.random_below(4) as usize];
+                self.put_length(text.len() as i32, true);
                 self.bytes.extend_from_slice(text.as_bytes());
             }
             Kind::Bytes => {
-                let len = self.below(40);
-                self.length(len as i32, false);
+                let len = self.random_below(40);
+                self.put_length(len as i32, false);
                 self.bytes.extend((0..len).map(|at| at as u8));
             }
             Kind::List(of, _) => {
-                let count = self.below(4);
-                self.length(count as i32, false);
-                (0..count).for_each(|_| self.value(of, false));
+                let count = self.random_below(4);
+                self.put_length(count as i32, false);
+                (0..count).for_each(|_| self.put_value(of, false));
             }
         }
     }
 
-    fn length(&mut self, length: i32, is_text: bool) {
+    fn put_length(&mut self, length: i32, is_text: bool) {
         match (self.is_flexible, is_text) {
-            (true, _) => self.varint((length + 1) as u32),
+            (true, _) => self.put_unsigned_varint((length + 1) as u32),
             (false, true) => self.bytes.extend_from_slice(&(length as i16).to_be_bytes()),
             (false, false) => self.bytes.extend_from_slice(&length.to_be_bytes()),
         }
     }
 
-    fn varint(&mut self, mut value: u32) {
+    fn put_unsigned_varint(&mut self, mut value: u32) {
         while value >= 0x80 {
             self.bytes.push(value as u8 | 0x80);
             value >>= 7;
@@ -166,14 +166,14 @@ fn is_decoded_by_hand(api: &Api, version: i16) -> bool {
     api.name == "OffsetCommit" && version == 1
 }
 
-fn request(api: &Api, version: i16, random: &mut SplitMix64) -> Vec<u8> {
-    request_with(api, version, random, false)
+fn random_request(api: &Api, version: i16, random: &mut SplitMix64) -> Vec<u8> {
+    random_request_with(api, version, random, false)
 }
 
-fn request_with(api: &Api, version: i16, random: &mut SplitMix64, is_plausible: bool) -> Vec<u8> {
+fn random_request_with(api: &Api, version: i16, random: &mut SplitMix64, is_plausible: bool) -> Vec<u8> {
     let is_flexible = version >= api.schema.flexible_from;
-    let mut writer = Writer { random, version, is_flexible, is_plausible, bytes: Vec::new() };
-    writer.fields(api.schema.fields);
+    let mut writer = RequestGenerator { random, version, is_flexible, is_plausible, bytes: Vec::new() };
+    writer.put_fields(api.schema.fields);
     writer.bytes
 }
 
@@ -186,12 +186,12 @@ fn request_that_matches_its_schema_is_decoded_completely() {
                 continue;
             }
             for _ in 0..1000 {
-                let bytes = request(api, version, &mut random);
+                let bytes = random_request(api, version, &mut random);
                 let name = api.name;
                 // librdkafka sends bytes after the last field of a Metadata request.
                 let longer = [&bytes[..], &[0, 1, 0xff][..random.next_u64() as usize % 4]].concat();
-                assert_eq!(checked(api, version, &longer), Ok(bytes[..].into()), "{name} {version}");
-                let decoded = codec_of(api)(bytes.clone().into(), version);
+                assert_eq!(check_body(api, version, &longer), Ok(bytes[..].into()), "{name} {version}");
+                let decoded = round_trip_for(api)(bytes.clone().into(), version);
                 assert_eq!(decoded, Some((0, bytes)), "{name} {version}");
             }
         }
@@ -202,11 +202,11 @@ fn request_that_matches_its_schema_is_decoded_completely() {
 fn produce_parser_agrees_with_the_decoder() {
     let (api, mut random) = (&APIS[0], SplitMix64::new(3));
     for version in (api.since..=api.until).cycle().take(5000) {
-        let mut bytes = request(api, version, &mut random);
+        let mut bytes = random_request(api, version, &mut random);
         if random.next_u64().is_multiple_of(2) {
-            damage(&mut bytes, &mut random);
+            corrupt_bytes(&mut bytes, &mut random);
         }
-        let Ok(bytes) = checked(api, version, &bytes) else { continue };
+        let Ok(bytes) = check_body(api, version, &bytes) else { continue };
         let ours = produce::request::parse(bytes.clone(), version);
         let (ours, theirs) = (
             ours.expect("it matches the schema"),
@@ -238,11 +238,11 @@ fn fields_that_only_kafkas_parser_reads_are_rewritten() {
     ];
     for (name, version, given, expected) in cases {
         let api = api_named(name);
-        assert_eq!(checked(api, *version, given), Ok((*expected).into()), "{name} {version}");
-        assert!(codec_of(api)(Bytes::from_static(expected), *version).is_some(), "{name} {version}");
+        assert_eq!(check_body(api, *version, given), Ok((*expected).into()), "{name} {version}");
+        assert!(round_trip_for(api)(Bytes::from_static(expected), *version).is_some(), "{name} {version}");
     }
     let too_long = [&[0, 0, 0, 1, 0x40, 0][..], &[0xff; 0x4000]].concat();
-    assert!(checked(api_named("DeleteGroups"), 0, &too_long).is_err());
+    assert!(check_body(api_named("DeleteGroups"), 0, &too_long).is_err());
 }
 
 /// The decoder stores each unknown tagged field in a tree.
@@ -251,9 +251,9 @@ fn unknown_tagged_fields_count_as_memory() {
     let api = api_named("Metadata");
     // 4,095 topics with an empty name each.
     let request = |topic: &[u8]| [&[0x80, 0x20][..], &topic.repeat(4095), &[0; 4]].concat();
-    assert!(checked(api, 9, &request(&[1, 0])).is_ok());
+    assert!(check_body(api, 9, &request(&[1, 0])).is_ok());
     assert!(
-        checked(api, 9, &request(&[1, 1, 7, 0])).is_err_and(|why| why.to_string().contains("more memory"))
+        check_body(api, 9, &request(&[1, 1, 7, 0])).is_err_and(|why| why.to_string().contains("more memory"))
     );
 }
 
@@ -286,12 +286,12 @@ fn damaged_requests_take_no_memory() {
     for api in APIS {
         for version in api.since..=api.until {
             for _ in 0..1000 {
-                let mut bytes = request(api, version, &mut random);
-                damage(&mut bytes, &mut random);
-                match checked(api, version, &bytes) {
+                let mut bytes = random_request(api, version, &mut random);
+                corrupt_bytes(&mut bytes, &mut random);
+                match check_body(api, version, &bytes) {
                     Ok(bytes) => {
                         passed += 1;
-                        if let Some((left, _)) = codec_of(api)(bytes.into(), version) {
+                        if let Some((left, _)) = round_trip_for(api)(bytes.into(), version) {
                             assert_eq!(left, 0, "{} {version}", api.name);
                         }
                     }
@@ -307,7 +307,7 @@ fn damaged_requests_take_no_memory() {
     );
 }
 
-fn damage(bytes: &mut Vec<u8>, random: &mut SplitMix64) {
+fn corrupt_bytes(bytes: &mut Vec<u8>, random: &mut SplitMix64) {
     for _ in 0..=random.next_u64() % 3 {
         if bytes.is_empty() {
             return;
@@ -330,7 +330,7 @@ fn many_small_elements_are_rejected() {
     let names = 4_000_000_u32;
     let mut bytes = names.to_be_bytes().to_vec();
     bytes.resize(4 + 2 * names as usize, 0);
-    let rejected = checked(api, 1, &bytes).expect_err("it would take too much memory");
+    let rejected = check_body(api, 1, &bytes).expect_err("it would take too much memory");
     assert_eq!(
         rejected.to_string(),
         "topics: decoding would take far more memory than the request has bytes"
@@ -338,6 +338,6 @@ fn many_small_elements_are_rejected() {
     let names = 70_000_u32;
     let mut bytes = names.to_be_bytes().to_vec();
     (0..names).for_each(|_| bytes.extend_from_slice(b"\0\x1da name of thirty characters.."));
-    let rejected = checked(api, 1, &bytes).expect_err("its response would be far longer");
+    let rejected = check_body(api, 1, &bytes).expect_err("its response would be far longer");
     assert_eq!(rejected.to_string(), "topics: the request has more than 65536 elements");
 }

@@ -9,21 +9,21 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{APIS, Api, damage, request_with};
+use super::{APIS, Api, corrupt_bytes, random_request_with};
 use crate::Broker;
 
 /// An ApiVersions request, sent after each request under test. It ends a long poll, and gets a response even
 /// if that request has none.
-const FOLLOWING: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 2, 0, 0];
+const TRAILING_REQUEST: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 2, 0, 0];
 
 /// Whether the request got a response, or may still get one. Otherwise the connection was closed.
-async fn is_served(address: SocketAddr, api: &Api, version: i16, body: &[u8]) -> bool {
+async fn gets_response(address: SocketAddr, api: &Api, version: i16, body: &[u8]) -> bool {
     let tags: &[u8] = if version >= api.schema.flexible_from { &[0] } else { &[] };
     let request =
         [&api.key.to_be_bytes()[..], &version.to_be_bytes(), &[0, 0, 0, 1, 0, 0], tags, body].concat();
     let mut stream = TcpStream::connect(address).await.expect("the broker listens");
     stream
-        .write_all(&[&(request.len() as u32).to_be_bytes()[..], &request, FOLLOWING].concat())
+        .write_all(&[&(request.len() as u32).to_be_bytes()[..], &request, TRAILING_REQUEST].concat())
         .await
         .expect("it reads");
     // A member waits for the rest of its group.
@@ -46,19 +46,19 @@ async fn every_advertised_version_is_served_despite_damaged_requests() -> anyhow
     let requests = if std::env::var_os("QUIRE_CHAOS").is_some() { 2000 } else { versions.clone().count() };
     for (api, version) in versions.cycle().take(requests) {
         // Metadata 1 creates the topic that the requests name.
-        assert!(is_served(address, &APIS[3], 1, b"\0\0\0\x01\0\x05topic").await);
-        let mut body = request_with(api, version, &mut random, true);
+        assert!(gets_response(address, &APIS[3], 1, b"\0\0\0\x01\0\x05topic").await);
+        let mut body = random_request_with(api, version, &mut random, true);
         let is_acks_none = api.name == "Produce"
             && super::produce::request::parse(body[..].into(), version)
                 .is_some_and(|request| request.acks == 0);
         assert_eq!(
-            is_served(address, api, version, &body).await,
+            gets_response(address, api, version, &body).await,
             !is_acks_none,
             "{} {version}: {body:?}",
             api.name
         );
-        damage(&mut body, &mut random);
-        is_served(address, api, version, &body).await;
+        corrupt_bytes(&mut body, &mut random);
+        gets_response(address, api, version, &body).await;
     }
     assert!(broker.shutdown().await.clean);
     Ok(())
