@@ -10,10 +10,10 @@ use quire_benches::unit::Unit;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const BYTES: u64 = 1 << 30;
+const TRANSFER_BYTES: u64 = 1 << 30;
 const RUNS: usize = 5;
 
-fn variants() -> Vec<(&'static str, Tuning, u64)> {
+fn tuning_variants() -> Vec<(&'static str, Tuning, u64)> {
     let tuned = Tuning::default;
     vec![
         ("as tuned", tuned(), 1),
@@ -43,7 +43,7 @@ fn main() -> Result<()> {
         return Ok(());
     }
     let filter: Vec<String> = std::env::args().skip(1).filter(|a| !a.starts_with("--")).collect();
-    for (name, tuning, streams) in variants() {
+    for (name, tuning, streams) in tuning_variants() {
         if !filter.is_empty() && !filter.iter().any(|f| name.contains(f.as_str())) {
             continue;
         }
@@ -51,16 +51,22 @@ fn main() -> Result<()> {
         let rates = runtime.block_on(async {
             let bare = BareQuic::start(&tuning).await?;
             let (mut up, mut down) = (Vec::new(), Vec::new());
-            bare.transfer(Direction::Up, BYTES / 4, streams).await?;
-            bare.transfer(Direction::Down, BYTES / 4, streams).await?;
+            bare.transfer(Direction::Up, TRANSFER_BYTES / 4, streams).await?;
+            bare.transfer(Direction::Down, TRANSFER_BYTES / 4, streams).await?;
             for _ in 0..RUNS {
-                up.push(BYTES as f64 / bare.transfer(Direction::Up, BYTES, streams).await?.as_secs_f64());
-                down.push(BYTES as f64 / bare.transfer(Direction::Down, BYTES, streams).await?.as_secs_f64());
+                up.push(
+                    TRANSFER_BYTES as f64
+                        / bare.transfer(Direction::Up, TRANSFER_BYTES, streams).await?.as_secs_f64(),
+                );
+                down.push(
+                    TRANSFER_BYTES as f64
+                        / bare.transfer(Direction::Down, TRANSFER_BYTES, streams).await?.as_secs_f64(),
+                );
             }
             anyhow::Ok([up, down])
         })?;
         let show = |rates: &Vec<f64>| {
-            let s = series::spread(rates.iter().copied()).expect("there were runs");
+            let s = series::median_and_range(rates.iter().copied()).expect("there were runs");
             let show = |v| Unit::BytesPerSecond.show(v);
             format!("{} ({} to {})", show(s.median), show(s.min), show(s.max))
         };

@@ -4,7 +4,7 @@ use std::hint::black_box;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use quire_benches::payload::incompressible;
+use quire_benches::payload::incompressible_bytes;
 use quire_engine::producer::{ProducerStates, UnknownProducerPolicy};
 use quire_protocol::batch::{
     self, BatchBuilder, BatchHeader, Compression, ProducerIdentity, Record, RecordRules, Records,
@@ -18,7 +18,7 @@ use quire_protocol::{
 
 const RECORD_SIZES: [usize; 2] = [100, 1024];
 
-fn build(record: &Record) -> Bytes {
+fn build_batch(record: &Record) -> Bytes {
     let mut builder = BatchBuilder::new(Compression::None);
     while builder.encoded_len() < BATCH_BYTES_TARGET {
         builder.push(record, Timestamp(0)).expect("the record fits");
@@ -26,27 +26,27 @@ fn build(record: &Record) -> Bytes {
     builder.finish().expect("nothing to compress")
 }
 
-fn record(size: usize) -> Record {
-    Record { value: Some(incompressible(size, 7)), ..Record::default() }
+fn record_of_size(size: usize) -> Record {
+    Record { value: Some(incompressible_bytes(size, 7)), ..Record::default() }
 }
 
-fn encode(c: &mut Criterion) {
+fn bench_encode(c: &mut Criterion) {
     let mut group = c.benchmark_group("encode 256 KiB batch");
     for size in RECORD_SIZES {
-        let record = record(size);
-        let count = BatchHeader::parse(&build(&record)).expect("just built").record_count;
+        let record = record_of_size(size);
+        let count = BatchHeader::parse(&build_batch(&record)).expect("just built").record_count;
         group.throughput(Throughput::Elements(count.into()));
         group.bench_with_input(BenchmarkId::from_parameter(size), &record, |b, record| {
-            b.iter(|| build(record))
+            b.iter(|| build_batch(record))
         });
     }
     group.finish();
 }
 
-fn decode(c: &mut Criterion) {
+fn bench_decode(c: &mut Criterion) {
     let mut group = c.benchmark_group("check and decode 256 KiB batch");
     for size in RECORD_SIZES {
-        let batch = build(&record(size));
+        let batch = build_batch(&record_of_size(size));
         let count = BatchHeader::parse(&batch).expect("just built").record_count;
         group.throughput(Throughput::Elements(count.into()));
         group.bench_with_input(BenchmarkId::from_parameter(size), &batch, |b, batch| {
@@ -62,7 +62,7 @@ fn decode(c: &mut Criterion) {
 }
 
 /// The leader's check of a produced batch: the CRC, and then the records. Throughput counts bytes before compression.
-fn validate(c: &mut Criterion) {
+fn bench_validate(c: &mut Criterion) {
     let rules = RecordRules { needs_keys: true, decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX };
     let mut group = c.benchmark_group("validate 256 KiB batch");
     for size in RECORD_SIZES {
@@ -71,7 +71,7 @@ fn validate(c: &mut Criterion) {
             while builder.encoded_len() < BATCH_BYTES_TARGET {
                 let number = builder.len();
                 builder
-                    .push(&Record::new(number.to_string(), json_like(number, size)), Timestamp(0))
+                    .push(&Record::new(number.to_string(), json_like_value(number, size)), Timestamp(0))
                     .expect("it fits");
             }
             group.throughput(Throughput::Bytes(builder.encoded_len() as u64));
@@ -89,16 +89,16 @@ fn validate(c: &mut Criterion) {
 }
 
 /// Returns a value that compresses about as well as JSON.
-fn json_like(number: usize, size: usize) -> Vec<u8> {
+fn json_like_value(number: usize, size: usize) -> Vec<u8> {
     let field = |at: usize| {
         format!("\"field_{}\":{},", at % 12, (number * 131 + at).wrapping_mul(2_654_435_761) % 9973)
     };
     (0..).flat_map(|at| field(at).into_bytes()).take(size).collect()
 }
 
-fn frame(c: &mut Criterion) {
+fn bench_framing(c: &mut Criterion) {
     let seed = FrameSeed::new(TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) });
-    let mut batch = build(&record(1024)).to_vec();
+    let mut batch = build_batch(&record_of_size(1024)).to_vec();
     let header = BatchHeader::check(&batch).expect("intact");
     let mut group = c.benchmark_group("frame 256 KiB batch");
     group.throughput(Throughput::Bytes(batch.len() as u64));
@@ -122,10 +122,10 @@ fn frame(c: &mut Criterion) {
     group.finish();
 }
 
-fn numbered(seed: FrameSeed, id: ProducerId) -> (BatchHeader, FrameHeader) {
+fn idempotent_headers(seed: FrameSeed, id: ProducerId) -> (BatchHeader, FrameHeader) {
     let producer = ProducerIdentity { id, epoch: ProducerEpoch(0) };
     let mut builder = BatchBuilder::new(Compression::None);
-    builder.push(&record(100), Timestamp(0)).expect("the record fits");
+    builder.push(&record_of_size(100), Timestamp(0)).expect("the record fits");
     let batch = builder.finish_numbered(Some((producer, Sequence(0)))).expect("nothing to compress");
     let header = BatchHeader::check(&batch).expect("just built");
     let placement = Placement {
@@ -141,12 +141,12 @@ fn numbered(seed: FrameSeed, id: ProducerId) -> (BatchHeader, FrameHeader) {
 
 /// The broker's duplicate check per batch, and the encoding of producer state for a checkpoint. The client
 /// pays nothing extra: it writes the header's sequence fields anyway.
-fn idempotence(c: &mut Criterion) {
+fn bench_idempotence(c: &mut Criterion) {
     let seed = FrameSeed::new(TopicPartition { topic: TopicId([1; 16]), partition: PartitionIndex(0) });
     let mut group = c.benchmark_group("idempotence");
     for producers in [1, 1000] {
         let mut states = ProducerStates::default();
-        let mut batches: Vec<_> = (0..producers).map(|id| numbered(seed, ProducerId(id))).collect();
+        let mut batches: Vec<_> = (0..producers).map(|id| idempotent_headers(seed, ProducerId(id))).collect();
         let mut appended = 0;
         let mut append = |states: &mut ProducerStates| {
             let (header, frame) = &mut batches[(appended % producers) as usize];
@@ -170,5 +170,5 @@ fn idempotence(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, encode, decode, validate, frame, idempotence);
+criterion_group!(benches, bench_encode, bench_decode, bench_validate, bench_framing, bench_idempotence);
 criterion_main!(benches);

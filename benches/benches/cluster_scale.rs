@@ -24,7 +24,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const TOPIC: &str = "many";
 /// The goal for moving a dead broker's leaderships after it is fenced.
-const MOVED_BAR: Duration = Duration::from_secs(1);
+const FAILOVER_TIME_GOAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -44,32 +44,41 @@ fn main() -> Result<()> {
 async fn measure(partitions: u32) -> Result<()> {
     println!("# {partitions} partitions, 3 replicas each, on 3 brokers");
     let folder = tempfile::tempdir()?;
-    let mut cluster = start(folder.path()).await?;
+    let mut cluster = start_cluster(folder.path()).await?;
     let client = client_of(&cluster.nodes()[0]).await?;
     let started = Instant::now();
     client.admin().create_topic(NewTopic::new(TOPIC).partitions(partitions).replicas(3)).await?;
-    let settled = wait_for(&client, |status| status.partitions == partitions && status.under_replicated == 0);
+    let settled =
+        wait_for_status(&client, |status| status.partitions == partitions && status.under_replicated == 0);
     settled.await.context("partitions do not come into sync")?;
-    show("created, and every replica in sync", started.elapsed().as_secs_f64(), "s");
+    print_result("created, and every replica in sync", started.elapsed().as_secs_f64(), "s");
     let started = Instant::now();
-    write_all(&client, (0..partitions).collect()).await?;
-    show("a record in each partition", started.elapsed().as_secs_f64(), "s");
+    produce_to_each(&client, (0..partitions).collect()).await?;
+    print_result("a record in each partition", started.elapsed().as_secs_f64(), "s");
     sleep(Duration::from_secs(2)).await;
     for broker in 0..3 {
-        show(&format!("memory of broker {}", broker + 1), memory_mib(&cluster.nodes()[broker])?, "MiB");
+        print_result(
+            &format!("memory of broker {}", broker + 1),
+            memory_mib(&cluster.nodes()[broker])?,
+            "MiB",
+        );
     }
-    show("metadata on disk of broker 1", disk_mib(&cluster.nodes()[0].data().join("metadata"))?, "MiB");
+    print_result(
+        "metadata on disk of broker 1",
+        disk_mib(&cluster.nodes()[0].data().join("metadata"))?,
+        "MiB",
+    );
 
     let status = client.admin().cluster_status().await?;
     let controller = status.controller.context("there is a controller")?;
-    let other = (0..3).find(|at| id(*at) != controller).context("there are three")?;
+    let other = (0..3).find(|at| broker_id(*at) != controller).context("there are three")?;
     for (what, victim) in [("another broker", other), ("the controller", controller.0 as usize - 1)] {
-        fail_over(&mut cluster, what, victim).await?;
+        measure_failover(&mut cluster, what, victim).await?;
     }
     Ok(())
 }
 
-async fn fail_over(cluster: &mut Cluster, what: &str, victim: usize) -> Result<()> {
+async fn measure_failover(cluster: &mut Cluster, what: &str, victim: usize) -> Result<()> {
     let survivor = (0..3).find(|at| *at != victim).context("there are three")?;
     let client = client_of(&cluster.nodes()[survivor]).await?;
     // A broker that was fenced during the earlier load would otherwise lead nothing.
@@ -78,7 +87,7 @@ async fn fail_over(cluster: &mut Cluster, what: &str, victim: usize) -> Result<(
     let led: Vec<u32> = topic
         .partitions
         .iter()
-        .filter(|partition| partition.leader == Some(id(victim)))
+        .filter(|partition| partition.leader == Some(broker_id(victim)))
         .map(|partition| partition.partition.0)
         .collect();
     println!("# killing {what}, which leads {}", led.len());
@@ -86,34 +95,34 @@ async fn fail_over(cluster: &mut Cluster, what: &str, victim: usize) -> Result<(
     cluster.nodes_mut()[victim].kill()?;
     // Fencing removes the broker from every ISR and moves its leaderships. Measure when a client sees each,
     // without assuming that both happen together.
-    wait_for_topic(&client, |p| !p.in_sync_replicas.contains(&id(victim)))
+    wait_for_topic(&client, |p| !p.in_sync_replicas.contains(&broker_id(victim)))
         .await
         .context("it is not fenced")?;
     let fenced = Instant::now();
-    wait_for_topic(&client, |p| p.leader.is_some_and(|leader| leader != id(victim)))
+    wait_for_topic(&client, |p| p.leader.is_some_and(|leader| leader != broker_id(victim)))
         .await
         .context("its leaderships do not move")?;
     let moved = fenced.elapsed();
-    write_all(&client, led).await?;
+    produce_to_each(&client, led).await?;
     let written = fenced.elapsed();
-    show("fenced after the kill", (fenced - killed).as_secs_f64(), "s");
-    show("leaderships elsewhere after that", moved.as_secs_f64(), "s");
-    show("a record written to each after that", written.as_secs_f64(), "s");
-    let verdict = if moved <= MOVED_BAR { "reached" } else { "MISSED" };
-    println!("  bar: elsewhere within {:.0} s of being fenced   {verdict}", MOVED_BAR.as_secs_f64());
+    print_result("fenced after the kill", (fenced - killed).as_secs_f64(), "s");
+    print_result("leaderships elsewhere after that", moved.as_secs_f64(), "s");
+    print_result("a record written to each after that", written.as_secs_f64(), "s");
+    let verdict = if moved <= FAILOVER_TIME_GOAL { "reached" } else { "MISSED" };
+    println!("  bar: elsewhere within {:.0} s of being fenced   {verdict}", FAILOVER_TIME_GOAL.as_secs_f64());
 
     cluster.nodes_mut()[victim].start()?;
     let ready_in = cluster.nodes_mut()[victim].ready().await?;
-    show("ready again, with every partition open", ready_in.as_secs_f64(), "s");
+    print_result("ready again, with every partition open", ready_in.as_secs_f64(), "s");
     let started = Instant::now();
-    wait_for(&client, |status| status.under_replicated == 0).await.context("it does not catch up")?;
-    show("in sync again after that", started.elapsed().as_secs_f64(), "s");
-    show("its memory then", memory_mib(&cluster.nodes()[victim])?, "MiB");
+    wait_for_status(&client, |status| status.under_replicated == 0).await.context("it does not catch up")?;
+    print_result("in sync again after that", started.elapsed().as_secs_f64(), "s");
+    print_result("its memory then", memory_mib(&cluster.nodes()[victim])?, "MiB");
     Ok(())
 }
 
 /// Produces one record to each of these partitions concurrently.
-async fn write_all(client: &Client, partitions: Vec<u32>) -> Result<()> {
+async fn produce_to_each(client: &Client, partitions: Vec<u32>) -> Result<()> {
     let producer = client.producer().delivery_timeout(TIMEOUT).build();
     let mut deliveries = JoinSet::new();
     for partition in partitions {
@@ -136,7 +145,7 @@ async fn wait_for_topic(client: &Client, condition: impl Fn(&PartitionDescriptio
     .await
 }
 
-async fn wait_for(client: &Client, condition: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
+async fn wait_for_status(client: &Client, condition: impl Fn(&ClusterStatus) -> bool) -> Result<()> {
     // The request may go to the killed broker.
     until(async || client.admin().cluster_status().await.is_ok_and(|status| condition(&status))).await
 }
@@ -150,27 +159,28 @@ async fn until(condition: impl AsyncFn() -> bool) -> Result<()> {
     Ok(())
 }
 
-fn id(at: usize) -> BrokerId {
+fn broker_id(at: usize) -> BrokerId {
     BrokerId(at as u32 + 1)
 }
 
-fn state(status: &ClusterStatus, at: usize) -> Option<BrokerState> {
-    status.brokers.iter().find(|broker| broker.broker.id == id(at)).map(|broker| broker.state)
+fn broker_state(status: &ClusterStatus, at: usize) -> Option<BrokerState> {
+    status.brokers.iter().find(|broker| broker.broker.id == broker_id(at)).map(|broker| broker.state)
 }
 
-fn show(name: &str, figure: f64, unit: &str) {
+fn print_result(name: &str, figure: f64, unit: &str) {
     println!("{name:<44} {figure:>9.2} {unit}");
 }
 
 /// Starts three brokers with one shard each, and waits until all are voters.
-async fn start(folder: &Path) -> Result<Cluster> {
+async fn start_cluster(folder: &Path) -> Result<Cluster> {
     let mut setup = ClusterSetup::new(&std::env::current_exe()?, folder, 3);
-    setup.wrappers = (0..3).map(|at| (id(at), vec!["env".into(), "QUIRE_BROKER_SHARDS=1".into()])).collect();
+    setup.wrappers =
+        (0..3).map(|at| (broker_id(at), vec!["env".into(), "QUIRE_BROKER_SHARDS=1".into()])).collect();
     let cluster = Cluster::start(setup).await?;
     let is_there = |status: &ClusterStatus| {
-        (0..3).all(|at| state(status, at) == Some(BrokerState::Unfenced)) && status.voters.len() == 3
+        (0..3).all(|at| broker_state(status, at) == Some(BrokerState::Unfenced)) && status.voters.len() == 3
     };
-    wait_for(&client_of(&cluster.nodes()[0]).await?, is_there).await?;
+    wait_for_status(&client_of(&cluster.nodes()[0]).await?, is_there).await?;
     Ok(cluster)
 }
 
@@ -187,12 +197,12 @@ fn memory_mib(node: &Node) -> Result<f64> {
 
 /// Returns the total length of the files under `dir`.
 fn disk_mib(dir: &Path) -> Result<f64> {
-    fn bytes(path: &Path) -> Result<u64> {
+    fn tree_bytes(path: &Path) -> Result<u64> {
         let metadata = fs::symlink_metadata(path)?;
         if !metadata.is_dir() {
             return Ok(metadata.len());
         }
-        fs::read_dir(path)?.map(|entry| bytes(&entry?.path())).sum()
+        fs::read_dir(path)?.map(|entry| tree_bytes(&entry?.path())).sum()
     }
-    Ok(bytes(dir)? as f64 / 1024.0 / 1024.0)
+    Ok(tree_bytes(dir)? as f64 / 1024.0 / 1024.0)
 }

@@ -23,34 +23,34 @@ use tokio::task::JoinSet;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// The number of starts whose median is reported.
-const STARTS: usize = 5;
+const STARTUP_RUNS: usize = 5;
 /// How long a process idles before its memory and CPU are measured.
 const SETTLE_TIME: Duration = Duration::from_secs(12);
 /// How long its CPU usage is measured.
-const IDLE_TIME: Duration = Duration::from_secs(10);
+const CPU_SAMPLE_TIME: Duration = Duration::from_secs(10);
 
 const PARTITIONS: u32 = 10_000;
 const CONSUMERS: usize = 1000;
 const CONSUMER_PROCESSES: usize = 4;
 const CONSUMER_PARTITIONS: u32 = 10;
 /// Records per partition, so that every stream of every consumer has been used.
-const RECORDS: usize = 16;
+const RECORDS_PER_PARTITION: usize = 16;
 const RECORD_BYTES: usize = 1024;
 const TOPIC: &str = "idle";
 
-const SERVE: &str = "serve";
-const CONSUME: &str = "consume";
+const SERVE_COMMAND: &str = "serve";
+const CONSUME_COMMAND: &str = "consume";
 
 /// Filters on row names. A row is shown if its name contains one of them, or if there are none.
-struct Rows(Vec<String>);
+struct RowFilter(Vec<String>);
 
-impl Rows {
-    fn wants(&self, names: &[&str]) -> bool {
+impl RowFilter {
+    fn matches_any(&self, names: &[&str]) -> bool {
         self.0.is_empty() || names.iter().any(|name| self.0.iter().any(|wanted| name.contains(wanted)))
     }
 
-    fn show(&self, name: &str, figure: f64, bar: f64, unit: &str) {
-        if self.wants(&[name]) {
+    fn print_row(&self, name: &str, figure: f64, bar: f64, unit: &str) {
+        if self.matches_any(&[name]) {
             let verdict = if figure <= bar { "reached" } else { "MISSED" };
             println!("{name:<48} {figure:>9.2} {unit:<5} bar {bar:>6} {unit:<5} {verdict}");
         }
@@ -61,40 +61,40 @@ fn main() -> Result<()> {
     let arguments: Vec<String> =
         std::env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [SERVE, dir] => return serve(Path::new(dir)),
-        [CONSUME, profile, clients] => return consume(Path::new(profile), clients.parse()?),
+        [SERVE_COMMAND, dir] => return serve(Path::new(dir)),
+        [CONSUME_COMMAND, profile, clients] => return consume(Path::new(profile), clients.parse()?),
         _ => {}
     }
-    let rows = Rows(arguments);
-    fresh(&rows)?;
-    partitions(&rows)?;
-    consumers(&rows)
+    let rows = RowFilter(arguments);
+    measure_empty_broker(&rows)?;
+    measure_idle_partitions(&rows)?;
+    measure_consumers(&rows)
 }
 
-fn fresh(rows: &Rows) -> Result<()> {
+fn measure_empty_broker(rows: &RowFilter) -> Result<()> {
     let (ready, memory) = ("ready on an empty directory", "memory, fresh");
-    if !rows.wants(&[ready, memory]) {
+    if !rows.matches_any(&[ready, memory]) {
         return Ok(());
     }
     let mut starts = Vec::new();
-    for _ in 0..STARTS {
+    for _ in 0..STARTUP_RUNS {
         let folder = tempfile::tempdir()?;
         let broker = Process::serve(folder.path())?;
         starts.push((broker.ready_in, broker.memory_mib()?));
     }
-    rows.show(ready, median(starts.iter().map(|start| start.0.as_secs_f64() * 1e3)), 100.0, "ms");
-    rows.show(memory, median(starts.iter().map(|start| start.1)), 50.0, "MiB");
+    rows.print_row(ready, median(starts.iter().map(|start| start.0.as_secs_f64() * 1e3)), 100.0, "ms");
+    rows.print_row(memory, median(starts.iter().map(|start| start.1)), 50.0, "MiB");
     Ok(())
 }
 
-fn partitions(rows: &Rows) -> Result<()> {
+fn measure_idle_partitions(rows: &RowFilter) -> Result<()> {
     let names = [
         "disk, 10,000 idle partitions",
         "ready with 10,000 idle partitions",
         "memory, 10,000 idle partitions",
         "CPU of a core, 10,000 idle partitions",
     ];
-    if !rows.wants(&names) {
+    if !rows.matches_any(&names) {
         return Ok(());
     }
     let folder = tempfile::tempdir()?;
@@ -107,25 +107,25 @@ fn partitions(rows: &Rows) -> Result<()> {
     })?;
     println!("# created in {:.2} s", created.elapsed().as_secs_f64());
     broker.stop()?;
-    rows.show(names[0], disk_mib(folder.path())?, 64.0, "MiB");
+    rows.print_row(names[0], disk_mib(folder.path())?, 64.0, "MiB");
     let mut starts = Vec::new();
-    for _ in 1..STARTS {
+    for _ in 1..STARTUP_RUNS {
         let broker = Process::serve(folder.path())?;
         starts.push(broker.ready_in.as_secs_f64());
         broker.stop()?;
     }
     let broker = Process::serve(folder.path())?;
     starts.push(broker.ready_in.as_secs_f64());
-    rows.show(names[1], median(starts), 3.0, "s");
+    rows.print_row(names[1], median(starts), 3.0, "s");
     std::thread::sleep(SETTLE_TIME);
-    rows.show(names[3], broker.cpu_percent(IDLE_TIME)?, 1.0, "%");
-    rows.show(names[2], broker.memory_mib()?, 500.0, "MiB");
+    rows.print_row(names[3], broker.cpu_percent(CPU_SAMPLE_TIME)?, 1.0, "%");
+    rows.print_row(names[2], broker.memory_mib()?, 500.0, "MiB");
     Ok(())
 }
 
-fn consumers(rows: &Rows) -> Result<()> {
+fn measure_consumers(rows: &RowFilter) -> Result<()> {
     let names = ["memory, 1,000 idle consumers of 10", "CPU of a core, 1,000 idle consumers of 10"];
-    if !rows.wants(&names) {
+    if !rows.matches_any(&names) {
         return Ok(());
     }
     let folder = tempfile::tempdir()?;
@@ -136,7 +136,9 @@ fn consumers(rows: &Rows) -> Result<()> {
         client.admin().create_topic(NewTopic::new(TOPIC).partitions(CONSUMER_PARTITIONS)).await?;
         let producer = client.producer().build();
         let value = Bytes::from(vec![7; RECORD_BYTES]);
-        for partition in (0..CONSUMER_PARTITIONS).cycle().take(RECORDS * CONSUMER_PARTITIONS as usize) {
+        for partition in
+            (0..CONSUMER_PARTITIONS).cycle().take(RECORDS_PER_PARTITION * CONSUMER_PARTITIONS as usize)
+        {
             let record = Record { value: Some(value.clone()), ..Record::default() };
             producer.send_to(TOPIC, PartitionIndex(partition), record).await?;
         }
@@ -145,11 +147,11 @@ fn consumers(rows: &Rows) -> Result<()> {
     let clients = (CONSUMERS / CONSUMER_PROCESSES).to_string();
     let path = profile_path(folder.path());
     let consuming: Vec<Process> = (0..CONSUMER_PROCESSES)
-        .map(|_| Process::start(&[CONSUME, &path, &clients]))
+        .map(|_| Process::start(&[CONSUME_COMMAND, &path, &clients]))
         .collect::<Result<_>>()?;
     std::thread::sleep(SETTLE_TIME);
-    rows.show(names[1], broker.cpu_percent(IDLE_TIME)?, 1.0, "%");
-    rows.show(names[0], broker.memory_mib()?, 500.0, "MiB");
+    rows.print_row(names[1], broker.cpu_percent(CPU_SAMPLE_TIME)?, 1.0, "%");
+    rows.print_row(names[0], broker.memory_mib()?, 500.0, "MiB");
     consuming.into_iter().try_for_each(Process::stop)
 }
 
@@ -175,7 +177,7 @@ impl Process {
     }
 
     fn serve(dir: &Path) -> Result<Process> {
-        Process::start(&[SERVE, &dir.display().to_string()])
+        Process::start(&[SERVE_COMMAND, &dir.display().to_string()])
     }
 
     /// Loads the profile of the broker that serves `dir`.
@@ -191,13 +193,13 @@ impl Process {
 
     /// Returns the CPU usage over the next `time`, in percent of one core.
     fn cpu_percent(&self, time: Duration) -> Result<f64> {
-        let (before, started) = (self.cpu()?, Instant::now());
+        let (before, started) = (self.cpu_time()?, Instant::now());
         std::thread::sleep(time);
-        Ok((self.cpu()? - before).as_secs_f64() / started.elapsed().as_secs_f64() * 100.0)
+        Ok((self.cpu_time()? - before).as_secs_f64() / started.elapsed().as_secs_f64() * 100.0)
     }
 
     /// Returns the CPU time of its threads so far.
-    fn cpu(&self) -> Result<Duration> {
+    fn cpu_time(&self) -> Result<Duration> {
         let mut used = Duration::ZERO;
         for thread in fs::read_dir(format!("/proc/{}/task", self.child.id()))? {
             // The thread may have exited.
@@ -227,7 +229,7 @@ fn serve(dir: &Path) -> Result<()> {
         let broker = Broker::builder().data_dir(dir.join("data")).start().await?;
         quire::embedded::profile(&broker).save(Path::new(&profile_path(dir)))?;
         println!("ready");
-        tokio::task::spawn_blocking(wait_for_end).await??;
+        tokio::task::spawn_blocking(wait_for_stdin_eof).await??;
         ensure!(broker.shutdown().await.clean, "the broker did not stop cleanly");
         Ok(())
     })
@@ -244,27 +246,27 @@ fn consume(profile: &Path, clients: usize) -> Result<()> {
             if readings.len() >= 16 {
                 consumers.extend(readings.join_next().await);
             }
-            readings.spawn(read_all(profile.clone()));
+            readings.spawn(read_whole_topic(profile.clone()));
         }
         consumers.extend(readings.join_all().await.into_iter().map(Ok));
         let consumers = consumers.into_iter().map(|read| read?).collect::<Result<Vec<_>>>()?;
         println!("ready");
-        tokio::task::spawn_blocking(wait_for_end).await??;
+        tokio::task::spawn_blocking(wait_for_stdin_eof).await??;
         drop(consumers);
         Ok(())
     })
 }
 
-async fn read_all(profile: Profile) -> Result<(Client, quire_client::Consumer)> {
+async fn read_whole_topic(profile: Profile) -> Result<(Client, quire_client::Consumer)> {
     let client = Client::connect_with(profile).await?;
     let mut consumer = client.consumer().topic(TOPIC).from(Position::Beginning).follow(true).build().await?;
-    for _ in 0..RECORDS * CONSUMER_PARTITIONS as usize {
+    for _ in 0..RECORDS_PER_PARTITION * CONSUMER_PARTITIONS as usize {
         consumer.next().await.context("it follows")??;
     }
     Ok((client, consumer))
 }
 
-fn wait_for_end() -> Result<()> {
+fn wait_for_stdin_eof() -> Result<()> {
     std::io::stdin().read_to_end(&mut Vec::new())?;
     Ok(())
 }
@@ -275,20 +277,20 @@ fn profile_path(dir: &Path) -> String {
 
 /// Returns the disk space allocated under `dir`, metadata and certificates included.
 fn disk_mib(dir: &Path) -> Result<f64> {
-    fn blocks(path: &Path) -> Result<u64> {
+    fn allocated_blocks(path: &Path) -> Result<u64> {
         let metadata = fs::symlink_metadata(path)?;
         let mut sum = metadata.blocks();
         if metadata.is_dir() {
             for entry in fs::read_dir(path)? {
-                sum += blocks(&entry?.path())?;
+                sum += allocated_blocks(&entry?.path())?;
             }
         }
         Ok(sum)
     }
     // `blocks` counts 512 bytes, whatever the file system's block size.
-    Ok(blocks(&dir.join("data"))? as f64 * 512.0 / 1024.0 / 1024.0)
+    Ok(allocated_blocks(&dir.join("data"))? as f64 * 512.0 / 1024.0 / 1024.0)
 }
 
 fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
-    quire_benches::series::spread(figures).expect("there were starts").median
+    quire_benches::series::median_and_range(figures).expect("there were starts").median
 }

@@ -25,11 +25,11 @@ const PARTITIONS: u32 = 1000;
 const MEMBERS: usize = 100;
 /// Members that share a client. One connection can read only a limited number of partitions.
 const MEMBERS_PER_CLIENT: usize = 25;
-const TIME_MAX: Duration = Duration::from_secs(120);
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The owner of each partition, and the number of assignments so far.
 #[derive(Debug, Default)]
-struct Seen {
+struct SeenAssignments {
     owners: BTreeMap<TopicPartition, usize>,
     moved: u64,
 }
@@ -39,7 +39,7 @@ struct Member {
     task: JoinHandle<Result<()>>,
 }
 
-fn join(client: &Client, number: usize, seen: &Arc<Mutex<Seen>>) -> Result<Member> {
+fn join_group(client: &Client, number: usize, seen: &Arc<Mutex<SeenAssignments>>) -> Result<Member> {
     let (assigned, revoked) = (Arc::clone(seen), Arc::clone(seen));
     let mut consumer = client
         .consumer()
@@ -75,7 +75,7 @@ fn join(client: &Client, number: usize, seen: &Arc<Mutex<Seen>>) -> Result<Membe
 }
 
 /// Waits until the group is stable with `members` members, and every partition has an owner.
-async fn settled(client: &Client, members: usize, seen: &Mutex<Seen>) -> Result<()> {
+async fn wait_until_stable(client: &Client, members: usize, seen: &Mutex<SeenAssignments>) -> Result<()> {
     let wait = async {
         loop {
             let owned = seen.lock().expect("no panics").owners.len();
@@ -92,7 +92,7 @@ async fn settled(client: &Client, members: usize, seen: &Mutex<Seen>) -> Result<
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(TIME_MAX, wait).await.context("it did not settle")?
+    timeout(REBALANCE_TIMEOUT, wait).await.context("it did not settle")?
 }
 
 async fn appended_bytes(client: &Client) -> Result<u64> {
@@ -109,7 +109,7 @@ async fn run() -> Result<()> {
     for _ in 0..(MEMBERS + 1).div_ceil(MEMBERS_PER_CLIENT) {
         clients.push(Client::connect_with(profile(&broker)).await?);
     }
-    let seen = Arc::<Mutex<Seen>>::default();
+    let seen = Arc::<Mutex<SeenAssignments>>::default();
     let mut members = Vec::new();
     println!("{PARTITIONS} partitions, {MEMBERS} members, sticky, TLS, one broker in this process");
     println!("{:<32} {:>9} {:>10} {:>12}", "", "time", "moved", "appended");
@@ -119,17 +119,17 @@ async fn run() -> Result<()> {
 
     let started = Instant::now();
     for number in 0..MEMBERS {
-        members.push(join(&clients[number / MEMBERS_PER_CLIENT], number, &seen)?);
+        members.push(join_group(&clients[number / MEMBERS_PER_CLIENT], number, &seen)?);
     }
-    settled(&admin, MEMBERS, &seen).await?;
+    wait_until_stable(&admin, MEMBERS, &seen).await?;
     let bytes = appended_bytes(&admin).await?;
     let moved = std::mem::take(&mut seen.lock().expect("no panics").moved);
     report("all join at once", started.elapsed(), moved, bytes);
 
     let before = seen.lock().expect("no panics").owners.clone();
     let started = Instant::now();
-    members.push(join(clients.last().context("there is one")?, MEMBERS, &seen)?);
-    settled(&admin, MEMBERS + 1, &seen).await?;
+    members.push(join_group(clients.last().context("there is one")?, MEMBERS, &seen)?);
+    wait_until_stable(&admin, MEMBERS + 1, &seen).await?;
     let took = started.elapsed();
     let after = appended_bytes(&admin).await?;
     let moved = std::mem::take(&mut seen.lock().expect("no panics").moved);
@@ -145,7 +145,7 @@ async fn run() -> Result<()> {
     let leaving = members.pop().context("it joined")?;
     leaving.stop.send_replace(true);
     leaving.task.await??;
-    settled(&admin, MEMBERS, &seen).await?;
+    wait_until_stable(&admin, MEMBERS, &seen).await?;
     let moved = seen.lock().expect("no panics").moved;
     report("one leaves", started.elapsed(), moved, appended_bytes(&admin).await?.saturating_sub(after));
 

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 /// When written data is synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Synced {
+pub enum SyncPolicy {
     /// Never; the kernel writes it back.
     No,
     /// With `fdatasync` after each write.
@@ -24,7 +24,7 @@ pub enum Synced {
 
 /// A workload of appends to files.
 #[derive(Debug, Clone)]
-pub struct Appends {
+pub struct AppendWorkload {
     /// The bytes of one write.
     pub payload: Bytes,
     /// The number of writes, over all files.
@@ -32,12 +32,12 @@ pub struct Appends {
     /// The number of files, which are written round-robin.
     pub files: usize,
     /// When the data is synced.
-    pub synced: Synced,
+    pub synced: SyncPolicy,
 }
 
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
-impl Appends {
+impl AppendWorkload {
     /// Appends to new files in `dir`, removes them, and returns the time of the writes and syncs alone.
     ///
     /// Synced writes block, so they use a thread per file. Others use a thread per core.
@@ -45,7 +45,7 @@ impl Appends {
         let paths: Vec<_> = (0..self.files).map(|number| dir.join(format!("bare-{number}"))).collect();
         let files: Vec<_> = paths.iter().map(File::create).collect::<Result<_, _>>()?;
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
-        let writers = if self.synced == Synced::Each { self.files } else { self.files.min(cores) };
+        let writers = if self.synced == SyncPolicy::Each { self.files } else { self.files.min(cores) };
         let took = self.write(&files, writers)?;
         paths.iter().try_for_each(std::fs::remove_file)?;
         Ok(took)
@@ -56,30 +56,30 @@ impl Appends {
         let ended = AtomicBool::new(false);
         let start = Instant::now();
         thread::scope(|scope| {
-            let syncing =
-                (self.synced == Synced::EverySecond).then(|| scope.spawn(|| sync_until(&ended, files)));
+            let syncing = (self.synced == SyncPolicy::EverySecond)
+                .then(|| scope.spawn(|| sync_periodically(&ended, files)));
             let writing: Vec<_> = shares
                 .iter()
                 .map(|share| {
                     let count = self.count * share.len() as u64 / files.len() as u64;
-                    scope.spawn(move || self.write_in_turn(share, count))
+                    scope.spawn(move || self.write_round_robin(share, count))
                 })
                 .collect();
-            let written: io::Result<()> = writing.into_iter().try_for_each(joined);
+            let written: io::Result<()> = writing.into_iter().try_for_each(join_thread);
             let took = start.elapsed();
             ended.store(true, Ordering::Release);
             if let Some(syncing) = syncing {
                 syncing.thread().unpark();
-                joined(syncing)?;
+                join_thread(syncing)?;
             }
             written.map(|()| took)
         })
     }
 
-    fn write_in_turn(&self, files: &[File], count: u64) -> io::Result<()> {
+    fn write_round_robin(&self, files: &[File], count: u64) -> io::Result<()> {
         for mut file in files.iter().cycle().take(count as usize) {
             append(&mut file, &self.payload)?;
-            if self.synced == Synced::Each {
+            if self.synced == SyncPolicy::Each {
                 file.sync_data()?;
             }
         }
@@ -87,11 +87,11 @@ impl Appends {
     }
 }
 
-fn joined(thread: thread::ScopedJoinHandle<'_, io::Result<()>>) -> io::Result<()> {
+fn join_thread(thread: thread::ScopedJoinHandle<'_, io::Result<()>>) -> io::Result<()> {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-fn sync_until(ended: &AtomicBool, files: &[File]) -> io::Result<()> {
+fn sync_periodically(ended: &AtomicBool, files: &[File]) -> io::Result<()> {
     loop {
         thread::park_timeout(SYNC_INTERVAL);
         if ended.load(Ordering::Acquire) {
@@ -109,19 +109,19 @@ fn append(file: &mut impl Write, payload: &[u8]) -> io::Result<()> {
 
 /// A file whose blocks are already written. Its syncs are the cheapest, as they need no journal commit.
 #[derive(Debug)]
-pub struct WrittenFile {
+pub struct PrefilledFile {
     file: File,
     path: PathBuf,
 }
 
-impl WrittenFile {
+impl PrefilledFile {
     /// Creates a file of `bytes` zeros in `dir`.
-    pub fn create(dir: &Path, bytes: u64) -> io::Result<WrittenFile> {
+    pub fn create(dir: &Path, bytes: u64) -> io::Result<PrefilledFile> {
         let path = dir.join("written");
         let mut file = File::create(&path)?;
         io::copy(&mut io::repeat(0).take(bytes), &mut file)?;
         file.sync_all()?;
-        Ok(WrittenFile { file: File::options().write(true).open(&path)?, path })
+        Ok(PrefilledFile { file: File::options().write(true).open(&path)?, path })
     }
 
     /// Writes `payload` after the previous write, and syncs it.
@@ -131,7 +131,7 @@ impl WrittenFile {
     }
 }
 
-impl Drop for WrittenFile {
+impl Drop for PrefilledFile {
     fn drop(&mut self) {
         // If this fails, the file is removed with its temporary folder.
         let _ = std::fs::remove_file(&self.path);
@@ -139,7 +139,7 @@ impl Drop for WrittenFile {
 }
 
 /// Times each of `rounds` rounds, in which `threads` threads append `payload` to `files` files and sync them.
-pub fn flush_rounds(
+pub fn time_flush_rounds(
     dir: &Path,
     payload: &[u8],
     files: usize,
@@ -172,14 +172,14 @@ pub fn flush_rounds(
                 start.elapsed()
             })
             .collect();
-        flushers.into_iter().try_for_each(joined)?;
+        flushers.into_iter().try_for_each(join_thread)?;
         Ok(took)
     })
 }
 
 /// Reads the files sequentially, and returns their total size and the time taken.
 pub fn read_all(files: &[PathBuf]) -> io::Result<(u64, Duration)> {
-    let mut buffer = vec![0; READ_BYTES];
+    let mut buffer = vec![0; READ_BUFFER_BYTES];
     let (start, mut total) = (Instant::now(), 0);
     for path in files {
         let mut file = File::open(path)?;
@@ -194,7 +194,7 @@ pub fn read_all(files: &[PathBuf]) -> io::Result<(u64, Duration)> {
     Ok((total, start.elapsed()))
 }
 
-const READ_BYTES: usize = 1 << 20;
+const READ_BUFFER_BYTES: usize = 1 << 20;
 
 #[cfg(test)]
 mod tests {
@@ -203,8 +203,8 @@ mod tests {
     #[test]
     fn every_file_is_written_and_removed() {
         let dir = tempfile::tempdir().expect("a folder");
-        for (files, synced) in [(1, Synced::No), (3, Synced::Each), (8, Synced::EverySecond)] {
-            let appends = Appends { payload: Bytes::from_static(b"bare"), count: 24, files, synced };
+        for (files, synced) in [(1, SyncPolicy::No), (3, SyncPolicy::Each), (8, SyncPolicy::EverySecond)] {
+            let appends = AppendWorkload { payload: Bytes::from_static(b"bare"), count: 24, files, synced };
             assert!(appends.run(dir.path()).expect("space") > Duration::ZERO);
             assert_eq!(std::fs::read_dir(dir.path()).expect("it is there").count(), 0);
         }
@@ -213,7 +213,7 @@ mod tests {
     #[test]
     fn a_round_flushes_every_file_once() {
         let dir = tempfile::tempdir().expect("a folder");
-        let rounds = flush_rounds(dir.path(), b"bare", 10, 3, 4).expect("space");
+        let rounds = time_flush_rounds(dir.path(), b"bare", 10, 3, 4).expect("space");
         assert_eq!(rounds.len(), 4);
     }
 

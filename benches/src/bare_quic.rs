@@ -18,7 +18,7 @@ use socket2::{Domain, Protocol, Socket, Type};
 use tokio::task::JoinSet;
 
 use crate::child::{self, Child, Role};
-use crate::payload::incompressible;
+use crate::payload::incompressible_bytes;
 
 const ALPN: &[u8] = b"bare";
 /// A request is a direction byte and a 64-bit byte count.
@@ -108,10 +108,10 @@ impl BareQuic {
             .with_no_client_auth();
         tls.alpn_protocols = vec![ALPN.to_vec()];
         let mut client = quinn::ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls)?));
-        client.transport_config(Arc::new(tuning.transport()?));
+        client.transport_config(Arc::new(tuning.transport_config()?));
         let endpoint = tuning.endpoint(None)?;
         let connection = endpoint.connect_with(client, info.address, "localhost")?.await?;
-        let payload = incompressible(tuning.write_bytes, 3);
+        let payload = incompressible_bytes(tuning.write_bytes, 3);
         Ok(BareQuic { connection, payload, _endpoint: endpoint, _child: child })
     }
 
@@ -148,12 +148,12 @@ async fn request_transfer(
     send.write_all(&request).await?;
     let moved = match direction {
         Direction::Up => {
-            fill(&mut send, bytes, payload).await?;
+            send_payload(&mut send, bytes, payload).await?;
             let mut counted = [0; 8];
             receive.read_exact(&mut counted).await?;
             u64::from_le_bytes(counted)
         }
-        Direction::Down => drain(&mut receive).await?,
+        Direction::Down => drain_stream(&mut receive).await?,
     };
     ensure!(moved == bytes, "{moved} of {bytes} bytes arrived");
     Ok(())
@@ -168,18 +168,18 @@ async fn serve_transfer(
     receive.read_exact(&mut request).await?;
     let bytes = u64::from_le_bytes(request[1..].try_into()?);
     if request[0] == Direction::Up as u8 {
-        let counted = drain(&mut receive).await?;
+        let counted = drain_stream(&mut receive).await?;
         send.write_all(&counted.to_le_bytes()).await?;
         send.finish()?;
     } else {
-        fill(&mut send, bytes, &payload).await?;
+        send_payload(&mut send, bytes, &payload).await?;
     }
     // Wait until the peer has acknowledged everything.
     send.stopped().await?;
     Ok(())
 }
 
-async fn fill(send: &mut quinn::SendStream, bytes: u64, payload: &Bytes) -> Result<()> {
+async fn send_payload(send: &mut quinn::SendStream, bytes: u64, payload: &Bytes) -> Result<()> {
     let mut left = bytes;
     while left > 0 {
         let now = left.min(payload.len() as u64);
@@ -189,7 +189,7 @@ async fn fill(send: &mut quinn::SendStream, bytes: u64, payload: &Bytes) -> Resu
     Ok(send.finish()?)
 }
 
-async fn drain(receive: &mut quinn::RecvStream) -> Result<u64> {
+async fn drain_stream(receive: &mut quinn::RecvStream) -> Result<u64> {
     let mut chunks = vec![Bytes::new(); 64];
     let mut total = 0;
     while let Some(count) = receive.read_chunks(&mut chunks).await? {
@@ -209,16 +209,16 @@ pub(crate) async fn serve(tuning: &Tuning) -> Result<()> {
         .with_single_cert(vec![identity.cert.der().clone()], key)?;
     tls.alpn_protocols = vec![ALPN.to_vec()];
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls)?));
-    server.transport_config(Arc::new(tuning.transport()?));
+    server.transport_config(Arc::new(tuning.transport_config()?));
     let endpoint = tuning.endpoint(Some(server))?;
     let info = ServerInfo { address: endpoint.local_addr()?, certificate_pem: identity.cert.pem() };
-    let payload = incompressible(tuning.write_bytes, 5);
+    let payload = incompressible_bytes(tuning.write_bytes, 5);
     let serving = tokio::spawn(async move {
         while let Some(incoming) = endpoint.accept().await {
             tokio::spawn(serve_connection(incoming, payload.clone()));
         }
     });
-    child::ready(&info).await?;
+    child::report_ready_and_wait(&info).await?;
     serving.abort();
     Ok(())
 }
@@ -246,7 +246,7 @@ impl Tuning {
         Ok(quire_quic::endpoint(config, server, quire_quic::socket(socket.into())?)?)
     }
 
-    fn transport(&self) -> Result<quinn::TransportConfig> {
+    fn transport_config(&self) -> Result<quinn::TransportConfig> {
         let mut congestion = quinn::congestion::CubicConfig::default();
         congestion.initial_window(self.congestion_window_bytes);
         let mut discovery = quinn::MtuDiscoveryConfig::default();

@@ -48,7 +48,7 @@ impl BrokerProcess {
         self.cluster.nodes()[0].process().context("the broker does not run")
     }
 
-    pub(crate) fn target(&self) -> Result<Target> {
+    pub(crate) fn bench_target(&self) -> Result<Target> {
         let probe = Probe::new(vec![BrokerProbe { process: Some(self.pid()?), admin: None }]);
         Ok(Target::running(self.cluster.profile()?, probe))
     }

@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 use crate::bare_quic::{self, Tuning};
 
 /// The environment variable that holds a child's role as JSON.
-const ROLE_VARIABLE: &str = "QUIRE_BENCH_ROLE";
+const ROLE_ENV_VAR: &str = "QUIRE_BENCH_ROLE";
 
 /// The job of a child process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,7 +33,7 @@ impl Child {
     /// Starts a child, waits until it is ready, and returns the line that it printed, parsed.
     pub fn start<T: DeserializeOwned>(role: &Role) -> Result<(Child, T)> {
         let process = Command::new(std::env::current_exe()?)
-            .env(ROLE_VARIABLE, serde_json::to_string(role)?)
+            .env(ROLE_ENV_VAR, serde_json::to_string(role)?)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
@@ -63,7 +63,7 @@ pub fn serve_if_child() -> Result<bool> {
     if words == ["broker", "--stop-on-eof"] || words == ["bench", "hold"] {
         std::process::exit(quire::run(quire::args::parse()) as i32);
     }
-    let Ok(role) = std::env::var(ROLE_VARIABLE) else { return Ok(false) };
+    let Ok(role) = std::env::var(ROLE_ENV_VAR) else { return Ok(false) };
     match serde_json::from_str(&role)? {
         Role::BareQuic(tuning) => runtime(tuning.single_thread)?.block_on(bare_quic::serve(&tuning))?,
     }
@@ -71,7 +71,7 @@ pub fn serve_if_child() -> Result<bool> {
 }
 
 /// Prints this child's address for the parent, and waits until standard input closes.
-pub(crate) async fn ready(how: &impl Serialize) -> Result<()> {
+pub(crate) async fn report_ready_and_wait(how: &impl Serialize) -> Result<()> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{}", serde_json::to_string(how)?)?;
     drop(out);

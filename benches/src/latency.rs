@@ -22,7 +22,11 @@ pub fn distribution(times: Vec<Duration>) -> Result<Latency> {
 ///
 /// # Errors
 /// The first error of `operation`.
-pub fn paced(period: Duration, time: Duration, mut operation: impl FnMut() -> Result<()>) -> Result<Latency> {
+pub fn run_at_fixed_rate(
+    period: Duration,
+    time: Duration,
+    mut operation: impl FnMut() -> Result<()>,
+) -> Result<Latency> {
     let mut latencies = Vec::new();
     let start = Instant::now();
     let mut due = start;
@@ -43,7 +47,7 @@ mod tests {
     fn stall_adds_latency_to_later_operations() {
         let stall = Duration::from_millis(20);
         let mut is_first = true;
-        let latencies = paced(Duration::from_millis(1), Duration::from_millis(10), || {
+        let latencies = run_at_fixed_rate(Duration::from_millis(1), Duration::from_millis(10), || {
             if std::mem::take(&mut is_first) {
                 thread::sleep(stall);
             }

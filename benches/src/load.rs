@@ -18,7 +18,7 @@ use crate::broker::{BrokerProcess, TOPIC};
 
 /// A topic and connected producers, ready to be measured.
 #[derive(Debug)]
-pub struct Load {
+pub struct PreparedBenchmark {
     plan: Plan,
     contents: Arc<Contents>,
     clock: Clock,
@@ -27,23 +27,28 @@ pub struct Load {
 
 #[derive(Parser)]
 #[command(no_binary_name = true)]
-struct Flags {
+struct BenchFlags {
     #[command(flatten)]
     load: LoadArgs,
 }
 
-impl Load {
+impl PreparedBenchmark {
     /// Creates the topic, and fills it if the scenario consumes.
     ///
     /// # Errors
     /// If the flags are invalid, or the broker rejects the topic.
-    pub async fn prepare(broker: &BrokerProcess, scenario: Scenario, flags: &str) -> Result<Load> {
-        let args = Flags::try_parse_from(flags.split_whitespace())?.load;
+    pub async fn prepare(
+        broker: &BrokerProcess,
+        scenario: Scenario,
+        flags: &str,
+    ) -> Result<PreparedBenchmark> {
+        let args = BenchFlags::try_parse_from(flags.split_whitespace())?.load;
         let plan = args.plans(scenario, None)?.pop().context("flags make a plan")?;
         let (contents, clock) = (Arc::new(Contents::new(&plan.contents)), Clock::start());
-        let bench = Bench { plan: &plan, target: &broker.target()?, contents: Arc::clone(&contents), clock };
-        let prepared = bench.prepare(TOPIC, &progress(&plan)).await?;
-        Ok(Load { plan, contents, clock, prepared })
+        let bench =
+            Bench { plan: &plan, target: &broker.bench_target()?, contents: Arc::clone(&contents), clock };
+        let prepared = bench.prepare(TOPIC, &progress_line(&plan)).await?;
+        Ok(PreparedBenchmark { plan, contents, clock, prepared })
     }
 
     /// Measures once.
@@ -51,9 +56,10 @@ impl Load {
     /// # Errors
     /// If a record fails or does not arrive.
     pub async fn run(&mut self, broker: &BrokerProcess) -> Result<Run> {
-        let Load { plan, contents, clock, prepared } = self;
-        let bench = Bench { plan, target: &broker.target()?, contents: Arc::clone(contents), clock: *clock };
-        let run = bench.repeat(prepared, &progress(plan)).await?;
+        let PreparedBenchmark { plan, contents, clock, prepared } = self;
+        let bench =
+            Bench { plan, target: &broker.bench_target()?, contents: Arc::clone(contents), clock: *clock };
+        let run = bench.repeat(prepared, &progress_line(plan)).await?;
         ensure!(run.failed == 0, "{} records failed", run.failed);
         Ok(run)
     }
@@ -62,10 +68,10 @@ impl Load {
 /// Measures once, on a new broker with its data in `dir`.
 ///
 /// # Errors
-/// As [`Load::prepare`] and [`Load::run`].
-pub async fn once(dir: &Path, scenario: Scenario, flags: &str) -> Result<Run> {
+/// As [`PreparedBenchmark::prepare`] and [`PreparedBenchmark::run`].
+pub async fn run_on_new_broker(dir: &Path, scenario: Scenario, flags: &str) -> Result<Run> {
     let broker = BrokerProcess::start(dir).await?;
-    Load::prepare(&broker, scenario, flags).await?.run(&broker).await
+    PreparedBenchmark::prepare(&broker, scenario, flags).await?.run(&broker).await
 }
 
 /// Returns a run's latency distribution of this kind.
@@ -77,13 +83,13 @@ pub fn latency(run: &Run, kind: LatencyKind) -> Result<&Latency> {
 }
 
 /// Formats the median CPU time of these runs.
-pub fn costs(runs: &[Run]) -> String {
+pub fn format_cpu_costs(runs: &[Run]) -> String {
     let summary = summary::of(runs);
     let [client, broker] = [summary.client_cpu_seconds_per_gb, summary.broker_cpu_seconds_per_gb]
         .map(|spread| spread.map_or(f64::NAN, |spread| spread.median));
     format!("processor time a GB: client {client:.2} s, broker {broker:.2} s")
 }
 
-fn progress(plan: &Plan) -> ProgressLine {
+fn progress_line(plan: &Plan) -> ProgressLine {
     ProgressLine::new("", plan.duration.map_or(Goal::Records(plan.settings.count.unwrap_or(0)), Goal::Time))
 }

@@ -8,15 +8,15 @@ use quire::bench::warm_up;
 pub use quire::bench::warm_up::WarmMemory;
 
 /// Memory beyond a run's own bytes, for framing and buffers.
-const SPARE_BYTES: u64 = 1 << 30;
+const SPARE_MEMORY_BYTES: u64 = 1 << 30;
 
 /// Writes back dirty pages, and pre-faults memory for a run of `bytes` as `quire bench` does.
 ///
 /// # Errors
 /// If the helper process does not start.
-pub async fn settle(bytes: u64) -> Result<WarmMemory> {
+pub async fn prepare_for_run(bytes: u64) -> Result<WarmMemory> {
     rustix::fs::sync();
-    Ok(warm_up::memory(bytes + SPARE_BYTES.min(bytes)).await?)
+    Ok(warm_up::memory(bytes + SPARE_MEMORY_BYTES.min(bytes)).await?)
 }
 
 /// Writes back dirty pages and evicts every unmapped page from the page cache.
@@ -32,17 +32,17 @@ pub fn drop_all() -> Result<()> {
 ///
 /// # Errors
 /// If the kernel does not count them, or there is no such process.
-pub fn read_from_disk(pid: u32) -> Result<u64> {
+pub fn disk_bytes_read(pid: u32) -> Result<u64> {
     let path = format!("/proc/{pid}/io");
-    number(Path::new(&path), "read_bytes:")
+    read_proc_value(Path::new(&path), "read_bytes:")
 }
 
-fn number(path: &Path, key: &str) -> Result<u64> {
+fn read_proc_value(path: &Path, key: &str) -> Result<u64> {
     let text = std::fs::read_to_string(path).with_context(|| path.display().to_string())?;
-    parse(&text, key).with_context(|| format!("{} lacks {key}", path.display()))
+    parse_proc_value(&text, key).with_context(|| format!("{} lacks {key}", path.display()))
 }
 
-fn parse(text: &str, key: &str) -> Option<u64> {
+fn parse_proc_value(text: &str, key: &str) -> Option<u64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(key))?;
     rest.split_whitespace().next()?.parse().ok()
 }
@@ -54,7 +54,7 @@ mod tests {
     #[test]
     fn parse_finds_a_value_by_its_key() {
         let meminfo = "MemTotal:       24000000 kB\nMemFree:        100 kB\n";
-        assert_eq!(parse(meminfo, "MemFree:"), Some(100));
-        assert_eq!(parse(meminfo, "MemAvailable:"), None);
+        assert_eq!(parse_proc_value(meminfo, "MemFree:"), Some(100));
+        assert_eq!(parse_proc_value(meminfo, "MemAvailable:"), None);
     }
 }

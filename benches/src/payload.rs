@@ -4,28 +4,31 @@ use bytes::Bytes;
 use quire_client::Record;
 
 /// Returns `len` incompressible bytes.
-pub fn incompressible(len: usize, seed: u64) -> Bytes {
+pub fn incompressible_bytes(len: usize, seed: u64) -> Bytes {
     quire::random::incompressible(len, seed).into()
 }
 
 /// Generates records whose values are different slices of one incompressible buffer.
 #[derive(Debug)]
-pub struct Records {
+pub struct RecordGenerator {
     pool: Bytes,
     value_bytes: usize,
 }
 
-impl Records {
+impl RecordGenerator {
     const POOL_BYTES: usize = 1 << 20;
 
     /// Creates a generator of values of `value_bytes` each.
-    pub fn new(value_bytes: usize) -> Records {
-        Records { pool: incompressible(Records::POOL_BYTES + value_bytes, 5), value_bytes }
+    pub fn new(value_bytes: usize) -> RecordGenerator {
+        RecordGenerator {
+            pool: incompressible_bytes(RecordGenerator::POOL_BYTES + value_bytes, 5),
+            value_bytes,
+        }
     }
 
     /// Returns the record with this index.
     pub fn record(&self, number: u64) -> Record {
-        let at = number.wrapping_mul(4099) as usize % Records::POOL_BYTES;
+        let at = number.wrapping_mul(4099) as usize % RecordGenerator::POOL_BYTES;
         Record { value: Some(self.pool.slice(at..at + self.value_bytes)), ..Record::default() }
     }
 }

@@ -7,7 +7,7 @@ use crate::unit::Unit;
 
 /// A performance goal.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Bar {
+pub enum Goal {
     /// The median ratio to the baseline is at least this.
     AtLeastOfBare(f64),
     /// The median ratio to the baseline is at most this.
@@ -20,32 +20,32 @@ pub enum Bar {
     Below(f64),
 }
 
-impl Bar {
+impl Goal {
     /// Returns whether the goal was met; `None` if nothing was measured.
-    pub fn reached(self, pairs: &Pairs) -> Option<bool> {
+    pub fn is_met(self, pairs: &Pairs) -> Option<bool> {
         Some(match self {
-            Bar::AtLeastOfBare(bar) => pairs.ratio()?.median >= bar,
-            Bar::AtMostOfBare(bar) => pairs.ratio()?.median <= bar,
-            Bar::AtMostAboveBare(bar) => pairs.difference()?.median <= bar,
-            Bar::AtLeast(bar) => pairs.quire()?.median >= bar,
-            Bar::Below(bar) => pairs.quire()?.median < bar,
+            Goal::AtLeastOfBare(bar) => pairs.ratio()?.median >= bar,
+            Goal::AtMostOfBare(bar) => pairs.ratio()?.median <= bar,
+            Goal::AtMostAboveBare(bar) => pairs.difference()?.median <= bar,
+            Goal::AtLeast(bar) => pairs.quire()?.median >= bar,
+            Goal::Below(bar) => pairs.quire()?.median < bar,
         })
     }
 
     fn show(self, unit: Unit) -> String {
         match self {
-            Bar::AtLeastOfBare(bar) => format!("≥ {bar:.2} of bare"),
-            Bar::AtMostOfBare(bar) => format!("≤ {bar:.2} of bare"),
-            Bar::AtMostAboveBare(bar) => format!("≤ bare + {}", unit.show(bar)),
-            Bar::AtLeast(bar) => format!("≥ {}", unit.show(bar)),
-            Bar::Below(bar) => format!("< {}", unit.show(bar)),
+            Goal::AtLeastOfBare(bar) => format!("≥ {bar:.2} of bare"),
+            Goal::AtMostOfBare(bar) => format!("≤ {bar:.2} of bare"),
+            Goal::AtMostAboveBare(bar) => format!("≤ bare + {}", unit.show(bar)),
+            Goal::AtLeast(bar) => format!("≥ {}", unit.show(bar)),
+            Goal::Below(bar) => format!("< {}", unit.show(bar)),
         }
     }
 }
 
 /// The result of one benchmark.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Row {
+pub struct ResultRow {
     /// The name that command-line filters match.
     pub name: String,
     /// A description with every relevant setting.
@@ -57,15 +57,15 @@ pub struct Row {
     /// The measurements.
     pub pairs: Pairs,
     /// The goal.
-    pub bar: Bar,
+    pub bar: Goal,
     /// Further observations, one line each.
     pub notes: Vec<String>,
 }
 
-impl Row {
+impl ResultRow {
     /// Returns `reached`, `MISSED` or `not measured`.
-    pub fn verdict(&self) -> &'static str {
-        match self.bar.reached(&self.pairs) {
+    pub fn goal_status(&self) -> &'static str {
+        match self.bar.is_met(&self.pairs) {
             Some(true) => "reached",
             Some(false) => "MISSED",
             None => "not measured",
@@ -73,37 +73,37 @@ impl Row {
     }
 
     /// Formats the result as two lines and the notes.
-    pub fn text(&self) -> String {
+    pub fn to_text(&self) -> String {
         let notes: String = self.notes.iter().map(|note| format!("\n    {note}")).collect();
         format!(
             "{}: {}; {} pairs\n    quire {}   bare {} ({})   {}   bar {}   {}{notes}",
             self.name,
             self.title,
             self.pairs.len(),
-            self.spread(self.pairs.quire()),
-            self.spread(self.pairs.bare()),
+            self.format_spread(self.pairs.quire()),
+            self.format_spread(self.pairs.bare()),
             self.bare,
-            self.comparison(),
+            self.format_comparison(),
             self.bar.show(self.unit),
-            self.verdict(),
+            self.goal_status(),
         )
     }
 
     /// Formats the result as a table row under [`TABLE_HEAD`].
-    pub fn markdown(&self) -> String {
+    pub fn to_markdown(&self) -> String {
         format!(
             "| `{}` | {} | {} | {} | {} | {} |",
             self.name,
-            self.spread(self.pairs.quire()),
-            self.spread(self.pairs.bare()),
-            self.comparison(),
+            self.format_spread(self.pairs.quire()),
+            self.format_spread(self.pairs.bare()),
+            self.format_comparison(),
             self.bar.show(self.unit),
-            self.verdict(),
+            self.goal_status(),
         )
     }
 
     /// Returns the result as JSON, with figures in base units.
-    pub fn json(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         let spread = |spread: Option<Spread>| {
             spread.map(|s| json!({ "median": s.median, "low": s.min, "high": s.max }))
         };
@@ -118,14 +118,14 @@ impl Row {
             "ratio": spread(self.pairs.ratio()),
             "difference": spread(self.pairs.difference()),
             "bar": self.bar.show(self.unit),
-            "reached": self.bar.reached(&self.pairs),
+            "reached": self.bar.is_met(&self.pairs),
             "notes": self.notes,
         })
     }
 
-    fn comparison(&self) -> String {
+    fn format_comparison(&self) -> String {
         match self.bar {
-            Bar::AtMostAboveBare(_) => {
+            Goal::AtMostAboveBare(_) => {
                 let Some(Spread { median, min, max }) = self.pairs.difference() else {
                     return String::new();
                 };
@@ -139,14 +139,14 @@ impl Row {
         }
     }
 
-    fn spread(&self, spread: Option<Spread>) -> String {
+    fn format_spread(&self, spread: Option<Spread>) -> String {
         let Some(Spread { median, min, max }) = spread else { return "none".to_owned() };
         let show = |value| self.unit.show(value);
         format!("{} ({} to {})", show(median), show(min), show(max))
     }
 }
 
-/// The header for the rows of [`Row::markdown`].
+/// The header for the rows of [`ResultRow::to_markdown`].
 pub const TABLE_HEAD: &str = "| bar | Quire | bare | Quire to bare | to reach | |\n|---|---|---|---|---|---|";
 
 #[cfg(test)]
@@ -162,24 +162,24 @@ mod tests {
     fn goal_is_compared_with_the_median() {
         let pairs = pairs(&[(7.0, 10.0), (6.0, 10.0), (9.0, 10.0)]);
         for (bar, reached) in [
-            (Bar::AtLeastOfBare(0.7), true),
-            (Bar::AtLeastOfBare(0.71), false),
-            (Bar::AtMostOfBare(0.7), true),
-            (Bar::AtMostOfBare(0.69), false),
-            (Bar::AtMostAboveBare(-3.0), true),
-            (Bar::AtMostAboveBare(-3.1), false),
-            (Bar::AtLeast(7.0), true),
-            (Bar::AtLeast(7.1), false),
-            (Bar::Below(7.1), true),
-            (Bar::Below(7.0), false),
+            (Goal::AtLeastOfBare(0.7), true),
+            (Goal::AtLeastOfBare(0.71), false),
+            (Goal::AtMostOfBare(0.7), true),
+            (Goal::AtMostOfBare(0.69), false),
+            (Goal::AtMostAboveBare(-3.0), true),
+            (Goal::AtMostAboveBare(-3.1), false),
+            (Goal::AtLeast(7.0), true),
+            (Goal::AtLeast(7.1), false),
+            (Goal::Below(7.1), true),
+            (Goal::Below(7.0), false),
         ] {
-            assert_eq!(bar.reached(&pairs), Some(reached), "{bar:?}");
-            assert_eq!(bar.reached(&Pairs::default()), None, "{bar:?}");
+            assert_eq!(bar.is_met(&pairs), Some(reached), "{bar:?}");
+            assert_eq!(bar.is_met(&Pairs::default()), None, "{bar:?}");
         }
     }
 
-    fn row(bar: Bar) -> Row {
-        Row {
+    fn row(bar: Goal) -> ResultRow {
+        ResultRow {
             name: "produce".to_owned(),
             title: "produce, 1 KiB records".to_owned(),
             bare: "one quinn stream".to_owned(),
@@ -192,26 +192,26 @@ mod tests {
 
     #[test]
     fn row_shows_result_baseline_ratio_goal_and_verdict() {
-        let row = row(Bar::AtLeastOfBare(0.7));
+        let row = row(Goal::AtLeastOfBare(0.7));
         assert_eq!(
-            row.text(),
+            row.to_text(),
             "produce: produce, 1 KiB records; 3 pairs\n    quire 1.00 GB/s (900 MB/s to 1.10 GB/s)   bare 2.00 GB/s \
              (1.00 GB/s to 2.00 GB/s) (one quinn stream)   ratio 0.50 (0.45 to 1.10)   bar ≥ 0.70 of bare   MISSED\n    \
              broker 1.2 s of CPU a GB"
         );
         assert_eq!(
-            row.markdown(),
+            row.to_markdown(),
             "| `produce` | 1.00 GB/s (900 MB/s to 1.10 GB/s) | 2.00 GB/s (1.00 GB/s to 2.00 GB/s) | \
              ratio 0.50 (0.45 to 1.10) | ≥ 0.70 of bare | MISSED |"
         );
-        assert_eq!(row.json()["ratio"]["median"], 0.5);
-        assert_eq!(row.json()["reached"], false);
+        assert_eq!(row.to_json()["ratio"]["median"], 0.5);
+        assert_eq!(row.to_json()["reached"], false);
     }
 
     #[test]
     fn goal_above_the_baseline_shows_the_difference() {
-        let row = row(Bar::AtMostAboveBare(0.5e9));
-        assert!(row.text().contains("difference -1000 MB/s"), "{}", row.text());
-        assert_eq!(row.verdict(), "reached");
+        let row = row(Goal::AtMostAboveBare(0.5e9));
+        assert!(row.to_text().contains("difference -1000 MB/s"), "{}", row.to_text());
+        assert_eq!(row.goal_status(), "reached");
     }
 }

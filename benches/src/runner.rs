@@ -8,7 +8,7 @@ use bytesize::ByteSize;
 use clap::Parser;
 use tempfile::TempDir;
 
-use crate::row::{Row, TABLE_HEAD};
+use crate::row::{ResultRow, TABLE_HEAD};
 
 /// Measures every bar beside the bare operation that bounds it.
 ///
@@ -71,25 +71,25 @@ pub struct Measurement {
     run: Box<Measure>,
 }
 
-type Measure = dyn Fn(&Settings) -> Result<Vec<Row>>;
+type Measure = dyn Fn(&Settings) -> Result<Vec<ResultRow>>;
 
 impl Measurement {
     /// Creates a benchmark whose `run` yields rows with these names.
     pub fn new(
         names: impl IntoIterator<Item = impl Into<String>>,
-        run: impl Fn(&Settings) -> Result<Vec<Row>> + 'static,
+        run: impl Fn(&Settings) -> Result<Vec<ResultRow>> + 'static,
     ) -> Measurement {
         Measurement { names: names.into_iter().map(Into::into).collect(), run: Box::new(run) }
     }
 
-    fn is_chosen(&self, filters: &[String]) -> bool {
+    fn matches_filters(&self, filters: &[String]) -> bool {
         let matches = |filter: &String| self.names.iter().any(|name| name.contains(filter.as_str()));
         filters.is_empty() || filters.iter().any(matches)
     }
 }
 
-const TEST_BYTES: u64 = 8 << 20;
-const TEST_TIME: Duration = Duration::from_millis(100);
+const SMOKE_TEST_BYTES: u64 = 8 << 20;
+const SMOKE_TEST_TIME: Duration = Duration::from_millis(100);
 
 /// Runs the benchmarks that the command line selects.
 ///
@@ -97,7 +97,7 @@ const TEST_TIME: Duration = Duration::from_millis(100);
 /// If one of them cannot run. A missed goal is a result, not an error.
 pub fn run(measurements: &[Measurement]) -> Result<()> {
     let options = Options::parse();
-    let chosen = || measurements.iter().filter(|measurement| measurement.is_chosen(&options.filters));
+    let chosen = || measurements.iter().filter(|measurement| measurement.matches_filters(&options.filters));
     if options.list {
         chosen().flat_map(|measurement| &measurement.names).for_each(|name| println!("{name}"));
         return Ok(());
@@ -110,10 +110,10 @@ pub fn run(measurements: &[Measurement]) -> Result<()> {
         for row in rows {
             match (options.test, options.json) {
                 (true, _) => println!("{}: can be measured", row.name),
-                (false, true) => println!("{}", row.json()),
-                (false, false) => println!("{}\n", row.text()),
+                (false, true) => println!("{}", row.to_json()),
+                (false, false) => println!("{}\n", row.to_text()),
             }
-            table.push(row.markdown());
+            table.push(row.to_markdown());
         }
     }
     if !options.json && !options.test && !table.is_empty() {
@@ -128,7 +128,7 @@ fn settings(options: &Options) -> Result<Settings> {
     std::fs::create_dir_all(&parent)?;
     let dir = tempfile::Builder::new().prefix("bench-").tempdir_in(parent)?;
     Ok(match options.test {
-        true => Settings { dir, bytes: TEST_BYTES, time: TEST_TIME, pairs: 1 },
+        true => Settings { dir, bytes: SMOKE_TEST_BYTES, time: SMOKE_TEST_TIME, pairs: 1 },
         false => Settings {
             dir,
             bytes: options.bytes.as_u64(),
@@ -163,7 +163,7 @@ mod tests {
             (vec!["produce", "p50"], true),
         ] {
             let filters: Vec<_> = filters.into_iter().map(str::to_owned).collect();
-            assert_eq!(measurement.is_chosen(&filters), is_chosen, "{filters:?}");
+            assert_eq!(measurement.matches_filters(&filters), is_chosen, "{filters:?}");
         }
     }
 

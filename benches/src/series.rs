@@ -3,7 +3,7 @@
 pub use quire::bench::report::Spread;
 
 /// Returns the median, minimum and maximum; `None` if there are no values.
-pub fn spread(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
+pub fn median_and_range(values: impl IntoIterator<Item = f64>) -> Option<Spread> {
     quire::bench::summary::spread(&Vec::from_iter(values))
 }
 
@@ -45,22 +45,22 @@ impl Pairs {
 
     /// Returns the spread of Quire's results.
     pub fn quire(&self) -> Option<Spread> {
-        spread(self.0.iter().map(|pair| pair.quire))
+        median_and_range(self.0.iter().map(|pair| pair.quire))
     }
 
     /// Returns the spread of the baseline's results.
     pub fn bare(&self) -> Option<Spread> {
-        spread(self.0.iter().filter_map(|pair| pair.bare))
+        median_and_range(self.0.iter().filter_map(|pair| pair.bare))
     }
 
     /// Returns the spread of each pair's ratio of Quire to baseline. Noise common to both runs cancels out.
     pub fn ratio(&self) -> Option<Spread> {
-        spread(self.0.iter().filter_map(|pair| Some(pair.quire / pair.bare?)))
+        median_and_range(self.0.iter().filter_map(|pair| Some(pair.quire / pair.bare?)))
     }
 
     /// Returns the spread of each pair's difference, Quire minus baseline.
     pub fn difference(&self) -> Option<Spread> {
-        spread(self.0.iter().filter_map(|pair| Some(pair.quire - pair.bare?)))
+        median_and_range(self.0.iter().filter_map(|pair| Some(pair.quire - pair.bare?)))
     }
 }
 
@@ -80,10 +80,10 @@ mod tests {
 
     #[test]
     fn median_of_odd_and_even_counts() {
-        assert_eq!(spread([]), None);
-        assert_eq!(spread([3.0]), Some(Spread { median: 3.0, min: 3.0, max: 3.0 }));
-        assert_eq!(spread([9.0, 1.0, 2.0]), Some(Spread { median: 2.0, min: 1.0, max: 9.0 }));
-        assert_eq!(spread([9.0, 1.0, 2.0, 4.0]), Some(Spread { median: 3.0, min: 1.0, max: 9.0 }));
+        assert_eq!(median_and_range([]), None);
+        assert_eq!(median_and_range([3.0]), Some(Spread { median: 3.0, min: 3.0, max: 3.0 }));
+        assert_eq!(median_and_range([9.0, 1.0, 2.0]), Some(Spread { median: 2.0, min: 1.0, max: 9.0 }));
+        assert_eq!(median_and_range([9.0, 1.0, 2.0, 4.0]), Some(Spread { median: 3.0, min: 1.0, max: 9.0 }));
     }
 
     #[test]

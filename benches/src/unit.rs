@@ -22,7 +22,7 @@ impl Unit {
         match self {
             Unit::BytesPerSecond if value >= 1e9 => format!("{:.2} GB/s", value / 1e9),
             Unit::BytesPerSecond => format!("{:.0} MB/s", value / 1e6),
-            Unit::RecordsPerSecond => format!("{} records/s", grouped(value)),
+            Unit::RecordsPerSecond => format!("{} records/s", format_thousands(value)),
             Unit::Seconds => format!("{:.3} ms", value * 1e3),
             Unit::CpuSecondsPerRecord => format!("{:.0} ns/record", value * 1e9),
         }
@@ -30,7 +30,7 @@ impl Unit {
 }
 
 /// Formats a count: `1 partition`, `8 partitions`.
-pub fn counted(count: u64, what: &str) -> String {
+pub fn format_count(count: u64, what: &str) -> String {
     match count {
         1 => format!("1 {what}"),
         _ => format!("{count} {what}s"),
@@ -38,7 +38,7 @@ pub fn counted(count: u64, what: &str) -> String {
 }
 
 /// Rounds to three significant digits and adds thousands separators.
-fn grouped(value: f64) -> String {
+fn format_thousands(value: f64) -> String {
     let step = 10f64.powi((value.abs().max(1.0).log10().floor() as i32 - 2).max(0));
     let digits = format!("{:.0}", (value / step).round() * step);
     let mut out = String::new();
@@ -57,8 +57,8 @@ mod tests {
 
     #[test]
     fn one_is_singular() {
-        assert_eq!(counted(1, "stream"), "1 stream");
-        assert_eq!(counted(8, "stream"), "8 streams");
+        assert_eq!(format_count(1, "stream"), "1 stream");
+        assert_eq!(format_count(8, "stream"), "8 streams");
     }
 
     #[test]

@@ -27,7 +27,7 @@ const FLAG_DIGEST_BLAKE3: u8 = 0b0000_0001;
 const FLAG_COMPACTED: u8 = 0b0000_0010;
 const FLAGS_KNOWN: u8 = FLAG_DIGEST_BLAKE3 | FLAG_COMPACTED;
 /// Header bytes that the chain covers: all before the chain itself.
-const CHAINED_LEN: usize = 52;
+const HASHED_HEADER_LEN: usize = 52;
 const CRC_AT: usize = 84;
 
 /// A hash chain value, which identifies a partition's whole history up to one frame.
@@ -216,7 +216,7 @@ impl FrameHeader {
             max_timestamp: header.max_timestamp,
             ..*self
         };
-        assert!(frame.check_agreement(header).is_ok(), "compaction moves no batch");
+        assert!(frame.check_matches_batch(header).is_ok(), "compaction moves no batch");
         frame.crc = frame.compute_crc(seed, batch);
         frame
     }
@@ -283,15 +283,15 @@ impl FrameHeader {
         let frame = FrameHeader {
             digest: if flags & FLAG_DIGEST_BLAKE3 == 0 { Digest::Crc32c } else { Digest::Blake3 },
             is_compacted: flags & FLAG_COMPACTED != 0,
-            batch_len: u32::from_le_bytes(chunk(header, 8)),
-            base_offset: Offset(u64::from_le_bytes(chunk(header, 12))),
-            last_offset_delta: u32::from_le_bytes(chunk(header, 20)),
-            leader_epoch: LeaderEpoch(u32::from_le_bytes(chunk(header, 24))),
-            append_time: Timestamp(i64::from_le_bytes(chunk(header, 28))),
-            max_timestamp: Timestamp(i64::from_le_bytes(chunk(header, 36))),
-            durable_floor: Offset(u64::from_le_bytes(chunk(header, 44))),
-            chain: Chain(chunk(header, 52)),
-            crc: u32::from_le_bytes(chunk(header, CRC_AT)),
+            batch_len: u32::from_le_bytes(bytes_at(header, 8)),
+            base_offset: Offset(u64::from_le_bytes(bytes_at(header, 12))),
+            last_offset_delta: u32::from_le_bytes(bytes_at(header, 20)),
+            leader_epoch: LeaderEpoch(u32::from_le_bytes(bytes_at(header, 24))),
+            append_time: Timestamp(i64::from_le_bytes(bytes_at(header, 28))),
+            max_timestamp: Timestamp(i64::from_le_bytes(bytes_at(header, 36))),
+            durable_floor: Offset(u64::from_le_bytes(bytes_at(header, 44))),
+            chain: Chain(bytes_at(header, 52)),
+            crc: u32::from_le_bytes(bytes_at(header, CRC_AT)),
         };
         if !(batch::HEADER_LEN..=limits::BATCH_BYTES_MAX).contains(&(frame.batch_len as usize)) {
             return Err(FrameError::Field("batch length"));
@@ -321,9 +321,9 @@ impl FrameHeader {
         frame.check_crc(seed, batch)?;
         let batch = BatchHeader::check_stored(batch)?;
         if !frame.is_compacted {
-            batch.check_as_sent()?;
+            batch.check_producer_batch()?;
         }
-        frame.check_agreement(&batch)?;
+        frame.check_matches_batch(&batch)?;
         Ok(frame)
     }
 
@@ -331,7 +331,7 @@ impl FrameHeader {
     pub fn chain_after(&self, previous: &Chain, batch: &[u8]) -> Chain {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&previous.0);
-        hasher.update(&self.encode()[..CHAINED_LEN]);
+        hasher.update(&self.encode()[..HASHED_HEADER_LEN]);
         match self.digest {
             Digest::Crc32c => hasher.update(&batch[batch::CRC_AT..batch::CRC_AT + 4]),
             Digest::Blake3 => hasher.update(blake3::hash(batch).as_bytes()),
@@ -347,7 +347,7 @@ impl FrameHeader {
         Ok(())
     }
 
-    fn check_agreement(&self, batch: &BatchHeader) -> Result<(), FrameError> {
+    fn check_matches_batch(&self, batch: &BatchHeader) -> Result<(), FrameError> {
         let agreements = [
             (batch.base_offset == self.base_offset, "base offset"),
             (batch.last_offset_delta == self.last_offset_delta, "last offset"),
@@ -368,7 +368,7 @@ impl FrameHeader {
     }
 }
 
-fn chunk<const N: usize>(header: &[u8; HEADER_LEN], at: usize) -> [u8; N] {
+fn bytes_at<const N: usize>(header: &[u8; HEADER_LEN], at: usize) -> [u8; N] {
     let mut out = [0; N];
     out.copy_from_slice(&header[at..at + N]);
     out
@@ -380,11 +380,11 @@ mod tests {
     use crate::batch::{BatchBuilder, Compression, Record};
     use crate::ids::{PartitionIndex, TopicId};
 
-    fn seed(partition: u32) -> FrameSeed {
+    fn test_seed(partition: u32) -> FrameSeed {
         FrameSeed::new(TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(partition) })
     }
 
-    fn frame(digest: Digest) -> Vec<u8> {
+    fn sample_frame(digest: Digest) -> Vec<u8> {
         let mut builder = BatchBuilder::new(Compression::None);
         let record = Record { value: Some("departed".into()), ..Record::default() };
         builder.push(&record, Timestamp(5)).expect("a small record fits");
@@ -397,15 +397,15 @@ mod tests {
             durable_floor: Offset(40),
             digest,
         };
-        let frame = FrameHeader::seal(seed(0), &Chain::START, placement, &header, &mut batch);
+        let frame = FrameHeader::seal(test_seed(0), &Chain::START, placement, &header, &mut batch);
         [frame.encode().as_slice(), &batch].concat()
     }
 
     #[test]
     fn sealed_frame_is_valid_and_has_its_placement() {
         for digest in [Digest::Crc32c, Digest::Blake3] {
-            let bytes = frame(digest);
-            let header = FrameHeader::check(seed(0), &bytes).expect("intact");
+            let bytes = sample_frame(digest);
+            let header = FrameHeader::check(test_seed(0), &bytes).expect("intact");
             assert_eq!((header.base_offset, header.next_offset()), (Offset(42), Offset(43)));
             assert_eq!((header.max_timestamp, header.append_time), (Timestamp(5), Timestamp(9)));
             assert_eq!(header.chain, header.chain_after(&Chain::START, &bytes[HEADER_LEN..]));
@@ -413,42 +413,42 @@ mod tests {
     }
 
     /// Compacts the only record out of the frame from [`frame`].
-    fn emptied(original: &[u8]) -> (FrameHeader, Vec<u8>) {
-        let frame = FrameHeader::check(seed(0), original).expect("intact");
+    fn compact_to_empty(original: &[u8]) -> (FrameHeader, Vec<u8>) {
+        let frame = FrameHeader::check(test_seed(0), original).expect("intact");
         let batch = &original[HEADER_LEN..];
         let header = BatchHeader::check(batch).expect("intact");
         let opened = batch::Compactable::open(&header, batch).expect("well formed");
         let emptied = opened.retain(None, |_| false).expect("small");
         let header = BatchHeader::check_stored(&emptied).expect("just made");
-        (frame.compacted(seed(0), &header, &emptied), emptied)
+        (frame.compacted(test_seed(0), &header, &emptied), emptied)
     }
 
     #[test]
     fn only_compacted_frames_may_lack_records() {
         for digest in [Digest::Crc32c, Digest::Blake3] {
-            let original = frame(digest);
-            let before = FrameHeader::check(seed(0), &original).expect("intact");
-            let (header, batch) = emptied(&original);
+            let original = sample_frame(digest);
+            let before = FrameHeader::check(test_seed(0), &original).expect("intact");
+            let (header, batch) = compact_to_empty(&original);
             let bytes = [header.encode().as_slice(), &batch].concat();
-            assert_eq!(FrameHeader::check(seed(0), &bytes), Ok(header));
+            assert_eq!(FrameHeader::check(test_seed(0), &bytes), Ok(header));
             let expected = FrameHeader { is_compacted: true, batch_len: 61, crc: header.crc, ..before };
             assert_eq!(header, expected, "it keeps its place, its times and its chain");
             for bit in 0..bytes.len() * 8 {
                 let mut damaged = bytes.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);
-                assert!(FrameHeader::check(seed(0), &damaged).is_err(), "bit {bit} went unnoticed");
+                assert!(FrameHeader::check(test_seed(0), &damaged).is_err(), "bit {bit} went unnoticed");
             }
             let mut unflagged = FrameHeader { is_compacted: false, ..header };
-            unflagged.crc = unflagged.compute_crc(seed(0), &batch);
+            unflagged.crc = unflagged.compute_crc(test_seed(0), &batch);
             let bytes = [unflagged.encode().as_slice(), &batch].concat();
-            let refused = FrameHeader::check(seed(0), &bytes);
+            let refused = FrameHeader::check(test_seed(0), &bytes);
             assert!(matches!(refused, Err(FrameError::Batch(BatchError::Count { records: 0, .. }))));
         }
     }
 
     #[test]
     fn only_compacted_frames_may_follow_a_gap() {
-        let whole = FrameHeader::check(seed(0), &frame(Digest::Crc32c)).expect("intact");
+        let whole = FrameHeader::check(test_seed(0), &sample_frame(Digest::Crc32c)).expect("intact");
         let compacted = FrameHeader { is_compacted: true, ..whole };
         let follows = |frame: FrameHeader| [41, 42, 43].map(|next| frame.follows(Offset(next)));
         assert_eq!(follows(whole), [false, true, false]);
@@ -457,21 +457,21 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_is_found() {
-        let bytes = frame(Digest::Crc32c);
+        let bytes = sample_frame(Digest::Crc32c);
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            assert!(FrameHeader::check(seed(0), &damaged).is_err(), "bit {bit} went unnoticed");
+            assert!(FrameHeader::check(test_seed(0), &damaged).is_err(), "bit {bit} went unnoticed");
         }
     }
 
     #[test]
     fn a_frame_of_another_partition_or_cut_short_does_not_parse() {
-        let bytes = frame(Digest::Crc32c);
-        assert!(matches!(FrameHeader::check(seed(1), &bytes), Err(FrameError::Crc { .. })));
+        let bytes = sample_frame(Digest::Crc32c);
+        assert!(matches!(FrameHeader::check(test_seed(1), &bytes), Err(FrameError::Crc { .. })));
         for len in 0..bytes.len() {
-            assert!(FrameHeader::check(seed(0), &bytes[..len]).is_err());
+            assert!(FrameHeader::check(test_seed(0), &bytes[..len]).is_err());
         }
-        assert_eq!(FrameHeader::check(seed(0), &[0; 256]), Err(FrameError::Unwritten));
+        assert_eq!(FrameHeader::check(test_seed(0), &[0; 256]), Err(FrameError::Unwritten));
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 const SECOND_NANOS: u128 = 1_000_000_000;
 
 /// The time units, in nanoseconds. Months and years are missing because they have no fixed length.
-const TIMES: &[(&[&str], u128)] = &[
+const TIME_UNITS: &[(&[&str], u128)] = &[
     (&["ns", "nanosecond", "nanoseconds"], 1),
     (&["us", "µs", "μs", "microsecond", "microseconds"], 1_000),
     (&["ms", "msec", "msecs", "millis", "millisecond", "milliseconds"], 1_000_000),
@@ -18,10 +18,10 @@ const TIMES: &[(&[&str], u128)] = &[
 ];
 
 /// The size prefixes: powers of 1000, or of 1024 if an `i` follows.
-const SIZES: [char; 6] = ['k', 'm', 'g', 't', 'p', 'e'];
+const SIZE_PREFIXES: [char; 6] = ['k', 'm', 'g', 't', 'p', 'e'];
 
 /// The separators in a setting's name: `retention.ms`, `session_ms`.
-const SEPARATORS: [char; 2] = ['.', '_'];
+const NAME_SEPARATORS: [char; 2] = ['.', '_'];
 
 /// The unit of a setting's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub enum Unit {
 impl Unit {
     /// The unit in a setting's name: milliseconds for `retention.ms` and `clock_offset_ms_max`, bytes for `segment.bytes`.
     pub fn of(setting: &str) -> Option<Unit> {
-        setting.split(SEPARATORS).find_map(|part| match part {
+        setting.split(NAME_SEPARATORS).find_map(|part| match part {
             "ms" => Some(Unit::Milliseconds),
             "bytes" => Some(Unit::Bytes),
             _ => None,
@@ -45,7 +45,7 @@ impl Unit {
     /// Guesses the unit from the last part of a mistyped name: milliseconds for `retention.hours`, bytes for
     /// `retention.gb`.
     pub fn meant_by(setting: &str) -> Option<Unit> {
-        let (_, unit) = setting.rsplit_once(SEPARATORS).filter(|(_, unit)| !unit.is_empty())?;
+        let (_, unit) = setting.rsplit_once(NAME_SEPARATORS).filter(|(_, unit)| !unit.is_empty())?;
         let one = format!("1{unit}");
         [Unit::Milliseconds, Unit::Bytes].into_iter().find(|kind| kind.count(&one).is_some())
     }
@@ -70,9 +70,9 @@ pub fn in_known_unit<'a>(
     known: impl IntoIterator<Item = &'a str, IntoIter: Clone>,
 ) -> Option<(&'a str, u64)> {
     let known = known.into_iter();
-    let (stem, unit) = name.rsplit_once(SEPARATORS).unwrap_or((name, ""));
+    let (stem, unit) = name.rsplit_once(NAME_SEPARATORS).unwrap_or((name, ""));
     let readings = [(stem, format!("{value}{unit}")), (name, value.to_owned())];
-    let is_unit = |rest: &str| matches!(rest.strip_prefix(SEPARATORS), Some("ms" | "bytes"));
+    let is_unit = |rest: &str| matches!(rest.strip_prefix(NAME_SEPARATORS), Some("ms" | "bytes"));
     // A number without a unit does not show which setting was meant.
     let mut readings = readings.iter().filter(|(_, value)| value.trim_end().ends_with(char::is_alphabetic));
     readings.find_map(|(stem, value)| {
@@ -84,12 +84,12 @@ pub fn in_known_unit<'a>(
 /// Parses a non-negative number: `10`, `0.5`, `0,5`, `3,600` (thousands, since three digits follow) or
 /// `3_600`.
 pub fn number(text: &str) -> Option<f64> {
-    plain_number(text.trim())?.parse().ok()
+    normalize_number(text.trim())?.parse().ok()
 }
 
 /// Parses a non-negative integer, with or without thousands separators: `18422`, `18,422`.
 pub fn whole(text: &str) -> Option<u64> {
-    let plain = plain_number(text.trim())?;
+    let plain = normalize_number(text.trim())?;
     plain.parse().ok()
 }
 
@@ -97,16 +97,16 @@ pub fn whole(text: &str) -> Option<u64> {
 /// without `bare`, only 0 is accepted.
 pub fn duration(text: &str, bare: Option<Duration>) -> Option<Duration> {
     let mut rest = text.trim();
-    if let Some(number) = Decimal::read(rest) {
+    if let Some(number) = Decimal::parse(rest) {
         let unit = bare.map(|unit| unit.as_nanos()).or_else(|| (number.digits == 0).then_some(1))?;
-        return from_nanos(number.times(unit)?);
+        return from_nanos(number.multiply(unit)?);
     }
     let mut total = 0u128;
     while !rest.is_empty() {
         let (number, after) = split_number(rest);
         let unit_end = after.find(|c: char| !c.is_alphabetic()).unwrap_or(after.len());
         let (unit, after) = after.split_at(unit_end);
-        total = total.checked_add(Decimal::read(number)?.times(nanos_of(unit)?)?)?;
+        total = total.checked_add(Decimal::parse(number)?.multiply(unit_nanos(unit)?)?)?;
         rest = after.trim_start();
     }
     from_nanos(Some(total).filter(|_| !text.trim().is_empty())?)
@@ -115,17 +115,17 @@ pub fn duration(text: &str, bare: Option<Duration>) -> Option<Duration> {
 /// Reads a size in bytes: `4096`, `64KiB`, `1.5 GiB`; `2GB` and `2G` are powers of ten.
 pub fn bytes(text: &str) -> Option<u64> {
     let (number, unit) = split_number(text.trim());
-    u64::try_from(Decimal::read(number)?.times(bytes_of(unit)?)?).ok()
+    u64::try_from(Decimal::parse(number)?.multiply(unit_bytes(unit)?)?).ok()
 }
 
 /// Returns a time unit in nanoseconds. Rejects `M`, which may mean months.
-fn nanos_of(unit: &str) -> Option<u128> {
+fn unit_nanos(unit: &str) -> Option<u128> {
     let lower = unit.to_lowercase();
-    let named = TIMES.iter().find(|(names, _)| names.contains(&lower.as_str()));
+    let named = TIME_UNITS.iter().find(|(names, _)| names.contains(&lower.as_str()));
     named.filter(|_| unit != "M").map(|(_, nanos)| *nanos)
 }
 
-fn bytes_of(unit: &str) -> Option<u128> {
+fn unit_bytes(unit: &str) -> Option<u128> {
     let lower = unit.to_lowercase();
     if matches!(lower.as_str(), "" | "b" | "byte" | "bytes") {
         return Some(1);
@@ -135,7 +135,7 @@ fn bytes_of(unit: &str) -> Option<u128> {
         Some(letter) => (letter, 1024u128),
         None => (prefix, 1000),
     };
-    let power = SIZES.iter().position(|size| letter.chars().eq([*size]))?;
+    let power = SIZE_PREFIXES.iter().position(|size| letter.chars().eq([*size]))?;
     Some(base.pow(power as u32 + 1))
 }
 
@@ -158,27 +158,27 @@ struct Decimal {
 }
 
 impl Decimal {
-    fn read(text: &str) -> Option<Decimal> {
-        let text = plain_number(text)?;
+    fn parse(text: &str) -> Option<Decimal> {
+        let text = normalize_number(text)?;
         let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
         let digits = format!("{whole}{fraction}").parse().ok()?;
         Some(Decimal { digits, decimals: fraction.len() as u32 })
     }
 
-    fn times(&self, unit: u128) -> Option<u128> {
+    fn multiply(&self, unit: u128) -> Option<u128> {
         Some(self.digits.checked_mul(unit)? / 10u128.checked_pow(self.decimals)?)
     }
 }
 
 /// Normalizes a number to digits and at most one decimal point. A comma is a decimal point unless it
 /// separates thousands.
-fn plain_number(text: &str) -> Option<String> {
+fn normalize_number(text: &str) -> Option<String> {
     let text = text.replace('_', "");
     let plain = match text.rsplit_once(',') {
         None => text,
-        Some(_) if has_thousands(&text, ',') => text.replace(',', ""),
+        Some(_) if groups_thousands(&text, ',') => text.replace(',', ""),
         Some((whole, fraction)) if !whole.contains([',', '.']) => format!("{whole}.{fraction}"),
-        Some((whole, fraction)) if has_thousands(whole, '.') => {
+        Some((whole, fraction)) if groups_thousands(whole, '.') => {
             format!("{}.{fraction}", whole.replace('.', ""))
         }
         Some(_) => return None,
@@ -195,7 +195,7 @@ fn plain_number(text: &str) -> Option<String> {
 }
 
 /// Returns whether `separator` groups thousands, as in `3,600` and `1,000,000.5` but not in `0,500`.
-fn has_thousands(text: &str, separator: char) -> bool {
+fn groups_thousands(text: &str, separator: char) -> bool {
     let whole = if separator == ',' { text.split('.').next().unwrap_or(text) } else { text };
     let mut groups = whole.split(separator);
     let first = groups.next().unwrap_or_default();

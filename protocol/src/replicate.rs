@@ -13,7 +13,7 @@ use crate::error_code::ErrorCode;
 use crate::frame::Chain;
 use crate::ids::{LeaderEpoch, Offset, TopicPartition};
 use crate::limits;
-use crate::stream::{Fields, Frames, StreamError, encode_partition, epoch_or_none};
+use crate::stream::{FieldReader, Frames, StreamError, encode_optional_epoch, encode_partition};
 
 /// A follower's message.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -180,7 +180,7 @@ impl FollowerMessage {
         if tag != TAG_PROGRESS {
             return Ok(0);
         }
-        let length = (Fields(body).u32()? as usize).saturating_mul(Progress::LEN);
+        let length = (FieldReader(body).u32()? as usize).saturating_mul(Progress::LEN);
         let limit = limits::PROGRESS_ENTRIES_MAX * Progress::LEN;
         if length > limit {
             return Err(StreamError::TooLong { what: "progress vector", length, limit });
@@ -193,7 +193,7 @@ impl FollowerMessage {
     /// # Errors
     /// If a field is invalid or bytes are missing.
     pub fn decode(tag: u8, body: &[u8], entries: &[u8]) -> Result<FollowerMessage, StreamError> {
-        let mut fields = Fields(body);
+        let mut fields = FieldReader(body);
         Ok(match tag {
             TAG_FOLLOW => FollowerMessage::Follow(Follow {
                 slot: fields.u32()?,
@@ -224,7 +224,7 @@ impl FollowerMessage {
                 encode_partition(follow.partition, out);
                 out.extend_from_slice(&follow.leader_epoch.0.to_le_bytes());
                 out.extend_from_slice(&follow.broker_epoch.to_le_bytes());
-                out.extend_from_slice(&epoch_or_none(follow.last_epoch).to_le_bytes());
+                out.extend_from_slice(&encode_optional_epoch(follow.last_epoch).to_le_bytes());
                 out.extend_from_slice(&follow.end.0.to_le_bytes());
                 out.extend_from_slice(&follow.credit.to_le_bytes());
             }
@@ -256,7 +256,7 @@ fn decode_entries(length: usize, entries: &[u8]) -> Result<Vec<Progress>, Stream
     }
     let (chunks, _) = entries.as_chunks::<{ Progress::LEN }>();
     let decode = |chunk: &[u8; Progress::LEN]| {
-        let mut fields = Fields(chunk);
+        let mut fields = FieldReader(chunk);
         Ok(Progress {
             slot: fields.u32()?,
             credit: fields.u32()?,
@@ -300,7 +300,7 @@ impl LeaderMessage {
     /// # Errors
     /// If a field is invalid or bytes are missing.
     pub fn decode(tag: u8, body: &[u8]) -> Result<LeaderMessage, StreamError> {
-        let mut fields = Fields(body);
+        let mut fields = FieldReader(body);
         Ok(match tag {
             TAG_ACCEPTED => LeaderMessage::Accepted {
                 slot: fields.u32()?,
@@ -315,7 +315,7 @@ impl LeaderMessage {
             },
             TAG_FRAMES => LeaderMessage::Frames {
                 slot: fields.u32()?,
-                length: frames_length(fields.u32()?)?,
+                length: check_frames_length(fields.u32()?)?,
                 high_watermark: fields.offset()?,
                 log_start: fields.offset()?,
             },
@@ -400,7 +400,7 @@ fn encode_offsets(offsets: &[Offset], out: &mut Vec<u8>) {
     offsets.iter().for_each(|offset| out.extend_from_slice(&offset.0.to_le_bytes()));
 }
 
-fn frames_length(length: u32) -> Result<u32, StreamError> {
+fn check_frames_length(length: u32) -> Result<u32, StreamError> {
     let limit = Frames::LENGTH_MAX;
     match length as usize {
         0 => Err(StreamError::Field("length of frames")),

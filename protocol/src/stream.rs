@@ -165,7 +165,7 @@ impl ProduceHeader {
     /// # Errors
     /// If a field is invalid.
     pub fn decode(bytes: &[u8; Self::LEN]) -> Result<ProduceHeader, StreamError> {
-        ProduceHeader::decode_fields(&mut Fields(bytes))
+        ProduceHeader::decode_fields(&mut FieldReader(bytes))
     }
 
     /// Decodes one message of version 2.
@@ -173,7 +173,7 @@ impl ProduceHeader {
     /// # Errors
     /// If a field is invalid.
     pub fn decode_numbered(bytes: &[u8; Self::NUMBERED_LEN]) -> Result<ProduceHeader, StreamError> {
-        let mut fields = Fields(bytes);
+        let mut fields = FieldReader(bytes);
         let header = ProduceHeader::decode_fields(&mut fields)?;
         let (id, epoch) = (ProducerId(fields.u64()?), ProducerEpoch(fields.u16()?));
         if id.0 > i64::MAX as u64 || epoch > ProducerEpoch::MAX {
@@ -182,7 +182,7 @@ impl ProduceHeader {
         Ok(ProduceHeader { producer: Some(ProducerIdentity { id, epoch }), ..header })
     }
 
-    fn decode_fields(fields: &mut Fields<'_>) -> Result<ProduceHeader, StreamError> {
+    fn decode_fields(fields: &mut FieldReader<'_>) -> Result<ProduceHeader, StreamError> {
         Ok(ProduceHeader {
             partition: fields.partition()?,
             leader_epoch: LeaderEpoch(fields.u32()?),
@@ -258,7 +258,7 @@ impl ConsumeHeader {
         out.extend_from_slice(&value.to_le_bytes());
         out.extend_from_slice(&self.credit.to_le_bytes());
         if let Start::After { last_epoch, .. } = self.start {
-            out.extend_from_slice(&epoch_or_none(last_epoch).to_le_bytes());
+            out.extend_from_slice(&encode_optional_epoch(last_epoch).to_le_bytes());
         }
     }
 
@@ -270,7 +270,7 @@ impl ConsumeHeader {
         let (header, last_epoch) = bytes.split_first_chunk().ok_or(StreamError::Short)?;
         let header = ConsumeHeader::decode(header)?;
         let Start::Offset(offset) = header.start else { return Err(StreamError::Field("start")) };
-        let last_epoch = Fields(last_epoch).epoch()?;
+        let last_epoch = FieldReader(last_epoch).epoch()?;
         Ok(ConsumeHeader { start: Start::After { offset, last_epoch }, ..header })
     }
 
@@ -279,7 +279,7 @@ impl ConsumeHeader {
     /// # Errors
     /// If a field is invalid.
     pub fn decode(bytes: &[u8; Self::LEN]) -> Result<ConsumeHeader, StreamError> {
-        let mut fields = Fields(bytes);
+        let mut fields = FieldReader(bytes);
         let partition = fields.partition()?;
         let (tag, value) = (fields.u8()?, fields.u64()?);
         let start = match tag {
@@ -447,7 +447,7 @@ impl Answer {
     /// # Errors
     /// If a field is invalid or bytes are missing.
     pub fn decode(tag: u8, body: &[u8], text: &[u8]) -> Result<Answer, StreamError> {
-        let mut fields = Fields(body);
+        let mut fields = FieldReader(body);
         Ok(match tag {
             TAG_OPENED => Answer::Opened(Opened {
                 leader_epoch: LeaderEpoch(fields.u32()?),
@@ -466,7 +466,7 @@ impl Answer {
                 chain: Chain(fields.take()?),
             }),
             TAG_FRAMES => Answer::Frames(Frames {
-                length: frames_length(fields.u32()?)?,
+                length: check_frames_length(fields.u32()?)?,
                 high_watermark: Offset(fields.u64()?),
                 log_start: Offset(fields.u64()?),
             }),
@@ -519,7 +519,7 @@ impl Answer {
             Answer::Diverging(diverging) => {
                 out.push(TAG_DIVERGING);
                 out.extend_from_slice(&diverging.leader_epoch.0.to_le_bytes());
-                out.extend_from_slice(&epoch_or_none(diverging.epoch).to_le_bytes());
+                out.extend_from_slice(&encode_optional_epoch(diverging.epoch).to_le_bytes());
                 out.extend_from_slice(&diverging.epoch_start.0.to_le_bytes());
                 out.extend_from_slice(&diverging.end.0.to_le_bytes());
                 out.extend_from_slice(&diverging.log_start.0.to_le_bytes());
@@ -529,7 +529,7 @@ impl Answer {
     }
 }
 
-fn frames_length(length: u32) -> Result<u32, StreamError> {
+fn check_frames_length(length: u32) -> Result<u32, StreamError> {
     let limit = Frames::LENGTH_MAX;
     if length as usize > limit {
         return Err(StreamError::TooLong { what: "announcement of frames", length: length as usize, limit });
@@ -556,14 +556,14 @@ pub(crate) fn encode_partition(partition: TopicPartition, out: &mut Vec<u8>) {
 }
 
 /// Encodes a leader epoch that may be unknown.
-pub(crate) fn epoch_or_none(epoch: Option<LeaderEpoch>) -> u32 {
+pub(crate) fn encode_optional_epoch(epoch: Option<LeaderEpoch>) -> u32 {
     epoch.map_or(NO_EPOCH, |epoch| epoch.0)
 }
 
 /// Takes fixed-width fields off the front of a message.
-pub(crate) struct Fields<'a>(pub(crate) &'a [u8]);
+pub(crate) struct FieldReader<'a>(pub(crate) &'a [u8]);
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     pub(crate) fn take<const N: usize>(&mut self) -> Result<[u8; N], StreamError> {
         let (field, rest) = self.0.split_first_chunk::<N>().ok_or(StreamError::Short)?;
         self.0 = rest;

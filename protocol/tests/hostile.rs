@@ -23,53 +23,53 @@ use quire_protocol::{batch, frame, limits};
 static ALLOCATOR: Cap<System> = Cap::new(System, usize::MAX);
 
 /// Mutated inputs per target, unless its time runs out first.
-const MUTATIONS: u64 = 100_000;
+const MUTATIONS_PER_TARGET: u64 = 100_000;
 /// Bounds one target's share of the test's time on a slow machine.
-const TIME_MAX: Duration = Duration::from_secs(4);
+const TARGET_TIME_MAX: Duration = Duration::from_secs(4);
 const INPUT_BYTES_MAX: usize = 4096;
 
 /// The memory that a target may allocate for an input of a given length.
-type Budget = fn(usize) -> usize;
+type MemoryBudget = fn(usize) -> usize;
 
 /// The budget of most decoders.
-const PROPORTIONAL: Budget = |input| 4 * input + 1024 * 1024;
+const PROPORTIONAL_BUDGET: MemoryBudget = |input| 4 * input + 1024 * 1024;
 /// The budget of decompression: its limit, a buffer doubling on the way there, and the codec's window.
-const DECOMPRESSION: Budget =
+const DECOMPRESSION_BUDGET: MemoryBudget =
     |input| 4 * input + 2 * limits::DECOMPRESSION_BUFFER_BYTES_MAX + 32 * 1024 * 1024;
 
 #[test]
 fn decoders_survive_hostile_input() {
     // One test, since the allocator counts for the whole process.
     let corpus = corpus();
-    attack("batch header", header, PROPORTIONAL, &corpus);
-    attack("frame", frame, PROPORTIONAL, &corpus);
-    attack("records", records, PROPORTIONAL, &corpus);
-    attack("stream messages", stream_messages, PROPORTIONAL, &corpus);
-    attack("replicate messages", replicate_messages, PROPORTIONAL, &corpus);
-    attack("requests", requests, PROPORTIONAL, &corpus);
-    large_requests();
-    long_lists();
-    attack("metadata records", metadata_records, PROPORTIONAL, &corpus);
-    attack("compressed records", compressed_records, DECOMPRESSION, &corpus);
+    fuzz_target("batch header", fuzz_header, PROPORTIONAL_BUDGET, &corpus);
+    fuzz_target("frame", fuzz_frame, PROPORTIONAL_BUDGET, &corpus);
+    fuzz_target("records", fuzz_records, PROPORTIONAL_BUDGET, &corpus);
+    fuzz_target("stream messages", fuzz_streams, PROPORTIONAL_BUDGET, &corpus);
+    fuzz_target("replicate messages", fuzz_replication, PROPORTIONAL_BUDGET, &corpus);
+    fuzz_target("requests", fuzz_requests, PROPORTIONAL_BUDGET, &corpus);
+    check_large_requests();
+    check_long_lists();
+    fuzz_target("metadata records", fuzz_metadata, PROPORTIONAL_BUDGET, &corpus);
+    fuzz_target("compressed records", fuzz_compressed, DECOMPRESSION_BUDGET, &corpus);
 }
 
-fn header(input: &[u8]) {
+fn fuzz_header(input: &[u8]) {
     let _ = BatchHeader::parse(input);
     let _ = BatchHeader::check(input);
 }
 
-fn frame(input: &[u8]) {
+fn fuzz_frame(input: &[u8]) {
     let partition = TopicPartition { topic: TopicId([0x10; 16]), partition: PartitionIndex(5) };
     let _ = FrameHeader::parse(input);
     let _ = FrameHeader::check(FrameSeed::new(partition), input);
 }
 
 /// Reads the body as uncompressed records, whatever the header says.
-fn records(input: &[u8]) {
+fn fuzz_records(input: &[u8]) {
     read_records(input, Some(Compression::None));
 }
 
-fn compressed_records(input: &[u8]) {
+fn fuzz_compressed(input: &[u8]) {
     read_records(input, None);
     for number in 1..=4 {
         let compression = Compression::from_number(number).expect("Kafka's four");
@@ -80,7 +80,7 @@ fn compressed_records(input: &[u8]) {
 fn read_records(input: &[u8], compression: Option<Compression>) {
     let Ok(mut header) = BatchHeader::parse(input) else { return };
     header.compression = compression.unwrap_or(header.compression);
-    validated_records_are_read(header, input);
+    check_valid_is_readable(header, input);
     let Ok(records) = Records::open(&header, &Bytes::copy_from_slice(input)) else { return };
     for record in records {
         let Ok(record) = record else { return };
@@ -89,7 +89,7 @@ fn read_records(input: &[u8], compression: Option<Compression>) {
 }
 
 /// Asserts that consumers and compaction can read every batch that validation accepts.
-fn validated_records_are_read(header: BatchHeader, input: &[u8]) {
+fn check_valid_is_readable(header: BatchHeader, input: &[u8]) {
     let mut batch = BytesMut::from(input);
     batch[8..12].copy_from_slice(&(input.len() as u32 - 12).to_be_bytes());
     batch[22] = header.compression.number();
@@ -104,7 +104,7 @@ fn validated_records_are_read(header: BatchHeader, input: &[u8]) {
     }
 }
 
-fn stream_messages(input: &[u8]) {
+fn fuzz_streams(input: &[u8]) {
     let Some((&tag, rest)) = input.split_first() else { return };
     if let Ok(length) = Answer::body_len(tag) {
         let body = rest.get(..length).unwrap_or(rest);
@@ -120,7 +120,7 @@ fn stream_messages(input: &[u8]) {
     let _ = input.first_chunk().map(ConsumeHeader::decode_after);
 }
 
-fn replicate_messages(input: &[u8]) {
+fn fuzz_replication(input: &[u8]) {
     let Some((&tag, rest)) = input.split_first() else { return };
     if let Ok(length) = FollowerMessage::body_len(tag) {
         let body = rest.get(..length).unwrap_or(rest);
@@ -134,12 +134,12 @@ fn replicate_messages(input: &[u8]) {
     }
 }
 
-fn requests(input: &[u8]) {
+fn fuzz_requests(input: &[u8]) {
     let _ = decode_request(input);
 }
 
 /// A body of empty elements, two bytes each, as many as are allowed and as many as fit.
-fn large_requests() {
+fn check_large_requests() {
     const NAMES: (u8, u8) = (0x1a, 0x0a);
     const POSITIONS: (u8, u8) = (0x3a, 0x12);
     for (request, element) in [NAMES, POSITIONS] {
@@ -147,14 +147,19 @@ fn large_requests() {
             let mut input = vec![request];
             prost::encoding::encode_varint(2 * count as u64, &mut input);
             input.extend([element, 0].repeat(count));
-            run(&format!("field {request:#x} with {count} elements"), requests, PROPORTIONAL, &input);
+            run_within_budget(
+                &format!("field {request:#x} with {count} elements"),
+                fuzz_requests,
+                PROPORTIONAL_BUDGET,
+                &input,
+            );
             assert_eq!(decode_request(&input).is_ok(), count < limits::RPC_REQUEST_ITEMS_MAX);
         }
     }
 }
 
 /// Lists of numbers, packed and not, as long as is allowed and as long as fit.
-fn long_lists() {
+fn check_long_lists() {
     let fields = |number: u32, body: &[u8]| {
         let mut out = Vec::new();
         prost::encoding::encode_key(number, prost::encoding::WireType::LengthDelimited, &mut out);
@@ -170,7 +175,12 @@ fn long_lists() {
             let each = [*last as u8 * 8, 1].repeat(count);
             for (list, is_packed) in [(packed, true), (each, false)] {
                 let input = outer.iter().rev().fold(list, |body, number| fields(*number, &body));
-                run(&format!("{count} numbers at {path:?}"), requests, PROPORTIONAL, &input);
+                run_within_budget(
+                    &format!("{count} numbers at {path:?}"),
+                    fuzz_requests,
+                    PROPORTIONAL_BUDGET,
+                    &input,
+                );
                 // Unpacked numbers directly in the body count as ordinary fields.
                 let fits = count <= max && (is_packed || path.len() > 2);
                 assert_eq!(decode_request(&input).is_ok(), fits, "{count} numbers at {path:?}, {is_packed}");
@@ -179,23 +189,27 @@ fn long_lists() {
     }
 }
 
-fn metadata_records(input: &[u8]) {
+fn fuzz_metadata(input: &[u8]) {
     let _ = MetadataRecord::decode(input);
 }
 
 /// Runs a target over the corpus and seeded mutations of it, and checks every run against the budget.
-fn attack(name: &str, target: fn(&[u8]), budget: Budget, corpus: &[(String, Vec<u8>)]) {
+fn fuzz_target(name: &str, target: fn(&[u8]), budget: MemoryBudget, corpus: &[(String, Vec<u8>)]) {
     for (file, input) in corpus {
-        run(&format!("{name}: {file}"), target, budget, input);
+        run_within_budget(&format!("{name}: {file}"), target, budget, input);
     }
     let start = Instant::now();
-    let mutations = if std::env::var_os("QUIRE_CHAOS").is_some() { MUTATIONS } else { MUTATIONS / 10 };
+    let mutations = if std::env::var_os("QUIRE_CHAOS").is_some() {
+        MUTATIONS_PER_TARGET
+    } else {
+        MUTATIONS_PER_TARGET / 10
+    };
     for seed in 0..mutations {
         let mut random = Random(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) + 1);
         let input = mutate(&mut random, corpus);
-        run(&format_args!("{name}: seed {seed}"), target, budget, &input);
-        if seed % 64 == 0 && start.elapsed() > TIME_MAX {
-            println!("{name}: {seed} mutated inputs in {TIME_MAX:?}");
+        run_within_budget(&format_args!("{name}: seed {seed}"), target, budget, &input);
+        if seed % 64 == 0 && start.elapsed() > TARGET_TIME_MAX {
+            println!("{name}: {seed} mutated inputs in {TARGET_TIME_MAX:?}");
             return;
         }
     }
@@ -204,7 +218,7 @@ fn attack(name: &str, target: fn(&[u8]), budget: Budget, corpus: &[(String, Vec<
 
 /// The allocator reports only its all-time peak, so usage below that is invisible. That hides no violation as
 /// long as budgets grow from target to target.
-fn run(name: &dyn std::fmt::Display, target: fn(&[u8]), budget: Budget, input: &[u8]) {
+fn run_within_budget(name: &dyn std::fmt::Display, target: fn(&[u8]), budget: MemoryBudget, input: &[u8]) {
     let (before, mark) = (ALLOCATOR.allocated(), ALLOCATOR.max_allocated());
     target(input);
     let peak = ALLOCATOR.max_allocated();

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use quire_benches::bare_disk::{Appends, Synced};
-use quire_benches::payload::incompressible;
-use quire_benches::row::{Bar, Row};
+use quire_benches::bare_disk::{AppendWorkload, SyncPolicy};
+use quire_benches::payload::incompressible_bytes;
+use quire_benches::row::{Goal, ResultRow};
 use quire_benches::runner::{Measurement, Settings};
 use quire_benches::series::{Pair, Pairs};
 use quire_benches::unit::Unit;
@@ -16,7 +16,7 @@ use quire_benches::{child, page_cache};
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
 use quire_protocol::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::disk::OsDisk;
-use quire_storage::{AppendContext, AppendErrorKind, Log, LogOptions, NewBatch, Want};
+use quire_storage::{AppendContext, AppendErrorKind, JobOptions, Log, LogOptions, NewBatch};
 
 const KIB: usize = 1024;
 /// The approximate size of a one-record batch, without the value.
@@ -27,10 +27,10 @@ pub fn measurements() -> Vec<Measurement> {
         Measurement::new([name], move |settings| measure(settings, name, batch_bytes, synced, part, bar))
     };
     vec![
-        of("append-64k", 64 * KIB, Synced::No, 1.0, 0.7),
+        of("append-64k", 64 * KIB, SyncPolicy::No, 1.0, 0.7),
         // A sync of 64 KiB costs nearly as much as one of 1 MiB, so the full size would take too long.
-        of("append-64k-synced", 64 * KIB, Synced::Each, 1.0 / 16.0, 0.8),
-        of("append-1m-synced", KIB * KIB, Synced::Each, 0.5, 0.8),
+        of("append-64k-synced", 64 * KIB, SyncPolicy::Each, 1.0 / 16.0, 0.8),
+        of("append-1m-synced", KIB * KIB, SyncPolicy::Each, 0.5, 0.8),
     ]
 }
 
@@ -38,30 +38,31 @@ fn measure(
     settings: &Settings,
     name: &str,
     batch_bytes: usize,
-    synced: Synced,
+    synced: SyncPolicy,
     part: f64,
     bar: f64,
-) -> Result<Vec<Row>> {
+) -> Result<Vec<ResultRow>> {
     let count = (settings.bytes as f64 * part) as u64 / batch_bytes as u64;
     let bytes = count * batch_bytes as u64;
-    let (header, batch) = batch(batch_bytes)?;
+    let (header, batch) = batch_of_len(batch_bytes)?;
     let runtime = child::runtime(true)?;
     let mut pairs = Pairs::default();
     for _ in 0..settings.pairs {
-        let warm = runtime.block_on(page_cache::settle(bytes))?;
-        let quire = append(settings.dir.path(), header, &batch, count, synced)?;
+        let warm = runtime.block_on(page_cache::prepare_for_run(bytes))?;
+        let quire = time_appends(settings.dir.path(), header, &batch, count, synced)?;
         drop(warm);
-        let warm = runtime.block_on(page_cache::settle(bytes))?;
-        let bare = Appends { payload: batch.clone(), count, files: 1, synced }.run(settings.dir.path())?;
+        let warm = runtime.block_on(page_cache::prepare_for_run(bytes))?;
+        let bare =
+            AppendWorkload { payload: batch.clone(), count, files: 1, synced }.run(settings.dir.path())?;
         drop(warm);
         let rate = |took: Duration| bytes as f64 / took.as_secs_f64();
         pairs.push(Pair { quire: rate(quire), bare: Some(rate(bare)) });
     }
     let (sync, bare) = match synced {
-        Synced::Each => ("a sync each", "pwritev and fdatasync each"),
+        SyncPolicy::Each => ("a sync each", "pwritev and fdatasync each"),
         _ => ("no sync", "pwritev"),
     };
-    Ok(vec![Row {
+    Ok(vec![ResultRow {
         name: name.to_owned(),
         title: format!(
             "append, batches of {}, {sync}, 1 log, 1 thread, {} a run",
@@ -71,16 +72,16 @@ fn measure(
         bare: bare.to_owned(),
         unit: Unit::BytesPerSecond,
         pairs,
-        bar: Bar::AtLeastOfBare(bar),
+        bar: Goal::AtLeastOfBare(bar),
         notes: Vec::new(),
     }])
 }
 
 /// Builds a one-record batch of exactly `len` bytes.
-fn batch(len: usize) -> Result<(BatchHeader, Bytes)> {
+fn batch_of_len(len: usize) -> Result<(BatchHeader, Bytes)> {
     let of_value = |value_bytes| {
         let mut builder = BatchBuilder::new(Compression::None);
-        let value = incompressible(value_bytes, 11);
+        let value = incompressible_bytes(value_bytes, 11);
         builder.push(&Record { value: Some(value), ..Record::default() }, Timestamp(0))?;
         anyhow::Ok(builder.finish()?)
     };
@@ -92,7 +93,13 @@ fn batch(len: usize) -> Result<(BatchHeader, Bytes)> {
 }
 
 /// Appends `count` batches to a new log in `dir`, as a shard does but on one thread, and removes the log.
-fn append(dir: &Path, header: BatchHeader, bytes: &Bytes, count: u64, synced: Synced) -> Result<Duration> {
+fn time_appends(
+    dir: &Path,
+    header: BatchHeader,
+    bytes: &Bytes,
+    count: u64,
+    synced: SyncPolicy,
+) -> Result<Duration> {
     let partition = TopicPartition { topic: TopicId([9; 16]), partition: PartitionIndex(0) };
     let dir = dir.join("log");
     let (mut log, _) = Log::open(Arc::new(OsDisk), &dir, partition, LogOptions::default())?;
@@ -112,7 +119,7 @@ fn append(dir: &Path, header: BatchHeader, bytes: &Bytes, count: u64, synced: Sy
             batches = refused.batches;
             run_jobs(&mut log, false);
         }
-        if synced == Synced::Each {
+        if synced == SyncPolicy::Each {
             run_jobs(&mut log, true);
         }
     }
@@ -123,7 +130,7 @@ fn append(dir: &Path, header: BatchHeader, bytes: &Bytes, count: u64, synced: Sy
 }
 
 fn run_jobs(log: &mut Log, sync: bool) {
-    while let Some(job) = log.next_job(Want { sync }) {
+    while let Some(job) = log.next_job(JobOptions { sync }) {
         log.complete(job.run());
     }
 }

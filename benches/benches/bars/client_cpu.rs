@@ -6,8 +6,8 @@
 use anyhow::Result;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::broker::{BrokerProcess, TOPIC};
-use quire_benches::payload::Records;
-use quire_benches::row::{Bar, Row};
+use quire_benches::payload::RecordGenerator;
+use quire_benches::row::{Goal, ResultRow};
 use quire_benches::runner::{Measurement, Settings};
 use quire_benches::series::{Pair, Pairs};
 use quire_benches::unit::Unit;
@@ -21,14 +21,20 @@ pub fn measurements() -> Vec<Measurement> {
     vec![of("client-cpu-1k", 1024, 4, 1e-6), of("client-cpu-100b", 100, 16, 300e-9)]
 }
 
-fn measure(settings: &Settings, name: &str, record_bytes: u64, part: u64, above: f64) -> Result<Vec<Row>> {
+fn measure(
+    settings: &Settings,
+    name: &str,
+    record_bytes: u64,
+    part: u64,
+    above: f64,
+) -> Result<Vec<ResultRow>> {
     let count = settings.bytes / part / record_bytes;
     let bytes = count * record_bytes;
     let mut pairs = Pairs::default();
     child::runtime(false)?.block_on(async {
         let quic = BareQuic::start(&Tuning::default()).await?;
         for _ in 0..settings.pairs {
-            let quire = run(settings, record_bytes, count).await?;
+            let quire = measure_client_cpu(settings, record_bytes, count).await?;
             let before = cpu_seconds();
             quic.transfer(Direction::Up, bytes, 1).await?;
             let bare = cpu_seconds() - before;
@@ -37,7 +43,7 @@ fn measure(settings: &Settings, name: &str, record_bytes: u64, part: u64, above:
         }
         anyhow::Ok(())
     })?;
-    Ok(vec![Row {
+    Ok(vec![ResultRow {
         name: name.to_owned(),
         title: format!(
             "processor time of a producing process, records of {record_bytes} B, default batching, sync = always, 1 partition, \
@@ -46,18 +52,18 @@ fn measure(settings: &Settings, name: &str, record_bytes: u64, part: u64, above:
         bare: "a process that sends the same bytes over bare quinn".to_owned(),
         unit: Unit::CpuSecondsPerRecord,
         pairs,
-        bar: Bar::AtMostAboveBare(above),
+        bar: Goal::AtMostAboveBare(above),
         notes: Vec::new(),
     }])
 }
 
 /// Does not use `quire bench`, whose timing of each record would count as client CPU time.
-async fn run(settings: &Settings, record_bytes: u64, count: u64) -> Result<f64> {
+async fn measure_client_cpu(settings: &Settings, record_bytes: u64, count: u64) -> Result<f64> {
     let broker = BrokerProcess::start(settings.dir.path()).await?;
     let producer = broker.client_with_topic(1).await?.producer().build();
-    let records = Records::new(record_bytes as usize);
+    let records = RecordGenerator::new(record_bytes as usize);
     producer.send(TOPIC, records.record(0)).await?;
-    let _warm = page_cache::settle(count * record_bytes).await?;
+    let _warm = page_cache::prepare_for_run(count * record_bytes).await?;
     let before = cpu_seconds();
     for number in 0..count {
         let _delivery = producer.enqueue_to(TOPIC, PartitionIndex(0), records.record(number)).await?;

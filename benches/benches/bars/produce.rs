@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use quire_benches::bare_disk::{Appends, Synced};
+use quire_benches::bare_disk::{AppendWorkload, SyncPolicy};
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::broker::BrokerProcess;
-use quire_benches::load::{self, Load, Run, Scenario};
-use quire_benches::payload::incompressible;
-use quire_benches::row::{Bar, Row};
+use quire_benches::load::{self, PreparedBenchmark, Run, Scenario};
+use quire_benches::payload::incompressible_bytes;
+use quire_benches::row::{Goal, ResultRow};
 use quire_benches::runner::{Measurement, Settings};
 use quire_benches::series::{Pair, Pairs};
-use quire_benches::unit::{Unit, counted};
+use quire_benches::unit::{Unit, format_count};
 use quire_benches::{child, page_cache};
 use quire_protocol::limits::BATCH_BYTES_TARGET;
 
@@ -25,7 +25,7 @@ struct Produce {
     part: f64,
     baseline: Baseline,
     unit: Unit,
-    bar: Bar,
+    bar: Goal,
 }
 
 /// The bare operation that a benchmark is compared with.
@@ -48,7 +48,7 @@ pub fn measurements() -> Vec<Measurement> {
         part: 1.0,
         baseline: Baseline::QuicOrDisk,
         unit: Unit::BytesPerSecond,
-        bar: Bar::AtLeastOfBare(0.7),
+        bar: Goal::AtLeastOfBare(0.7),
     };
     let always = |name: &str, record_bytes, part, bar| Produce {
         name: name.to_owned(),
@@ -58,7 +58,7 @@ pub fn measurements() -> Vec<Measurement> {
         part,
         baseline: Baseline::Quic,
         unit: Unit::RecordsPerSecond,
-        bar: Bar::AtLeast(bar),
+        bar: Goal::AtLeast(bar),
     };
     let large = |partitions| Produce {
         name: format!("produce-always-64k-{partitions}"),
@@ -68,7 +68,7 @@ pub fn measurements() -> Vec<Measurement> {
         part: 1.0,
         baseline: Baseline::Disk,
         unit: Unit::BytesPerSecond,
-        bar: Bar::AtLeastOfBare(0.7),
+        bar: Goal::AtLeastOfBare(0.7),
     };
     [
         interval(1),
@@ -84,7 +84,7 @@ pub fn measurements() -> Vec<Measurement> {
 }
 
 impl Produce {
-    fn measure(&self, settings: &Settings) -> Result<Vec<Row>> {
+    fn measure(&self, settings: &Settings) -> Result<Vec<ResultRow>> {
         let count = (settings.bytes as f64 * self.part) as u64 / self.record_bytes as u64;
         let bytes = count * self.record_bytes as u64;
         let mut pairs = Pairs::default();
@@ -96,7 +96,7 @@ impl Produce {
                 let run = self.run(settings, count).await?;
                 let took = Duration::from_secs_f64(run.seconds);
                 runs.push(run);
-                let (bare, what) = self.run_bare(settings, &quic, bytes).await?;
+                let (bare, what) = self.run_baseline(settings, &quic, bytes).await?;
                 lower.push(what);
                 let rate = |took: Duration| match self.unit {
                     Unit::RecordsPerSecond => count as f64 / took.as_secs_f64(),
@@ -106,14 +106,14 @@ impl Produce {
             }
             anyhow::Ok(())
         })?;
-        let mut notes = vec![load::costs(&runs)];
+        let mut notes = vec![load::format_cpu_costs(&runs)];
         if self.baseline == Baseline::QuicOrDisk {
             notes.push(format!("the lower one was: {}", lower.join(", ")));
         }
-        Ok(vec![Row {
+        Ok(vec![ResultRow {
             name: self.name.clone(),
             title: self.title(bytes),
-            bare: self.bare_is().to_owned(),
+            bare: self.baseline_description().to_owned(),
             unit: self.unit,
             pairs,
             bar: self.bar,
@@ -128,12 +128,12 @@ impl Produce {
             self.sync,
             bytesize::ByteSize(self.record_bytes as u64),
             bytesize::ByteSize(BATCH_BYTES_TARGET as u64),
-            counted(self.partitions.into(), "partition"),
+            format_count(self.partitions.into(), "partition"),
             bytesize::ByteSize(bytes),
         )
     }
 
-    fn bare_is(&self) -> &'static str {
+    fn baseline_description(&self) -> &'static str {
         match self.baseline {
             Baseline::Quic => "bare quinn",
             Baseline::Disk => "a write and fdatasync for each batch, a thread a partition",
@@ -147,30 +147,30 @@ impl Produce {
             "--sync {sync} --record-size {record_bytes} --partitions {partitions} --count {count} --warm-up 10ms"
         );
         let broker = BrokerProcess::start(settings.dir.path()).await?;
-        let mut load = Load::prepare(&broker, Scenario::Produce, &flags).await?;
-        let _warm = page_cache::settle(count * self.record_bytes as u64).await?;
+        let mut load = PreparedBenchmark::prepare(&broker, Scenario::Produce, &flags).await?;
+        let _warm = page_cache::prepare_for_run(count * self.record_bytes as u64).await?;
         load.run(&broker).await
     }
 
     /// Runs the baseline, and returns the time and name of its slower operation.
-    async fn run_bare(
+    async fn run_baseline(
         &self,
         settings: &Settings,
         quic: &BareQuic,
         bytes: u64,
     ) -> Result<(Duration, &'static str)> {
-        let _warm = page_cache::settle(bytes).await?;
+        let _warm = page_cache::prepare_for_run(bytes).await?;
         let over_quic = match self.baseline {
             Baseline::Disk => Duration::ZERO,
             _ => quic.transfer(Direction::Up, bytes, u64::from(self.partitions)).await?,
         };
         let synced = match self.baseline {
             Baseline::Quic => return Ok((over_quic, "quinn")),
-            Baseline::Disk => Synced::Each,
-            Baseline::QuicOrDisk => Synced::EverySecond,
+            Baseline::Disk => SyncPolicy::Each,
+            Baseline::QuicOrDisk => SyncPolicy::EverySecond,
         };
-        let appends = Appends {
-            payload: incompressible(BATCH_BYTES_TARGET, 3),
+        let appends = AppendWorkload {
+            payload: incompressible_bytes(BATCH_BYTES_TARGET, 3),
             count: bytes / BATCH_BYTES_TARGET as u64,
             files: self.partitions as usize,
             synced,

@@ -3,10 +3,10 @@
 use anyhow::Result;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::child;
-use quire_benches::row::{Bar, Row};
+use quire_benches::row::{Goal, ResultRow};
 use quire_benches::runner::{Measurement, Settings};
 use quire_benches::series::{Pair, Pairs};
-use quire_benches::unit::{Unit, counted};
+use quire_benches::unit::{Unit, format_count};
 
 pub fn measurements() -> Vec<Measurement> {
     let of = |streams: u64| {
@@ -16,7 +16,7 @@ pub fn measurements() -> Vec<Measurement> {
     vec![of(1), of(8)]
 }
 
-fn measure(settings: &Settings, streams: u64, names: &[String]) -> Result<Vec<Row>> {
+fn measure(settings: &Settings, streams: u64, names: &[String]) -> Result<Vec<ResultRow>> {
     let tuning = Tuning::default();
     let bytes = settings.bytes;
     let (mut up, mut down) = (Pairs::default(), Pairs::default());
@@ -30,18 +30,18 @@ fn measure(settings: &Settings, streams: u64, names: &[String]) -> Result<Vec<Ro
         }
         anyhow::Ok(())
     })?;
-    let row = |name: &String, way: &str, pairs| Row {
+    let row = |name: &String, way: &str, pairs| ResultRow {
         name: name.clone(),
         title: format!(
             "bare quinn {way}, {}, TLS 1.3 AES-128-GCM, {}-byte datagrams, {} a run",
-            counted(streams, "stream"),
+            format_count(streams, "stream"),
             tuning.datagram_bytes,
             bytesize::ByteSize(bytes),
         ),
         bare: "it is bare itself".to_owned(),
         unit: Unit::BytesPerSecond,
         pairs,
-        bar: Bar::AtLeast(1.5e9),
+        bar: Goal::AtLeast(1.5e9),
         notes: Vec::new(),
     };
     Ok(vec![row(&names[0], "to the child", up), row(&names[1], "from the child", down)])

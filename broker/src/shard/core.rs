@@ -10,8 +10,8 @@ use quire_engine::replication::{Health, Mandate, Progress, Proposal, Trust};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
-    AppendErrorKind, CompactionSettings, Completed, JobDone, JobKind, Log, LogOptions, MergeSettings,
-    Retained, RetentionClocks, Shortage, Want,
+    AppendErrorKind, CompactionSettings, DeletedRange, JobDone, JobEffects, JobKind, JobOptions, Log,
+    LogOptions, MergeSettings, ResourceShortage, RetentionClocks,
 };
 
 use super::assignment::{Assignment, Election};
@@ -58,7 +58,7 @@ pub(super) struct PartitionCore {
     /// Idempotent producer state, kept in step with the log.
     pub(super) producers: ProducerStates,
     pub(super) metrics: Arc<ShardMetrics>,
-    pub(super) health: Health<RequestError, Shortage>,
+    pub(super) health: Health<RequestError, ResourceShortage>,
     /// Messages for other brokers and the controller, sent at the end of each round.
     pub(super) outbound: Vec<Outbound>,
     /// The log start offset or the high watermark changed since they were last published.
@@ -131,7 +131,7 @@ impl PartitionCore {
         shared: Arc<SharedPartition>,
         config: Arc<TopicConfig>,
         log: Log,
-        health: Health<RequestError, Shortage>,
+        health: Health<RequestError, ResourceShortage>,
         metrics: Arc<ShardMetrics>,
     ) -> PartitionCore {
         PartitionCore {
@@ -203,8 +203,8 @@ impl PartitionCore {
                 tracing::info!(target: RESOLVED_TARGET, partition = %self.shared, "this replica has caught up and is no longer suspect");
             }
         }
-        if self.health.trust() == Trust::Trusted && self.log.suspicion().is_any() {
-            self.log.trust();
+        if self.health.trust() == Trust::Trusted && self.log.suspicion().is_suspect() {
+            self.log.clear_suspicion();
         }
     }
 
@@ -286,7 +286,7 @@ impl PartitionCore {
 
     /// Handles a failed write or sync. Returns the error that rejects writes from now on.
     pub(super) fn on_write_failure(&mut self, why: &str) -> RequestError {
-        let what = self.log.poisoned().map_or_else(|| why.to_owned(), ToString::to_string);
+        let what = self.log.poison_reason().map_or_else(|| why.to_owned(), ToString::to_string);
         let lack = self.log.poisoning_shortage();
         // Logged once, however often reopening the log fails.
         let is_reported = lack.is_some() && matches!(*self.shared.state(), PartitionState::Failed { .. });
@@ -321,10 +321,10 @@ impl PartitionCore {
     }
 
     /// Applies the result of a log job.
-    pub(super) fn on_job_done(&mut self, done: JobDone) -> Completed {
+    pub(super) fn on_job_done(&mut self, done: JobDone) -> JobEffects {
         self.jobs_under_way -= 1;
         let completed = self.shared.span().in_scope(|| self.log.complete(done));
-        if let Some(Retained { from, to, reason }) = completed.retained {
+        if let Some(DeletedRange { from, to, reason }) = completed.retained {
             tracing::info!(partition = %self.shared, from = from.0, to = to.0, %reason, "records were deleted");
         }
         self.offsets_changed |= completed.log_start.is_some() || completed.cut.is_some();
@@ -374,7 +374,7 @@ impl PartitionCore {
         // An in-sync replica receives fresh records. One that is catching up may receive old ones.
         let is_in_sync = self.shared.is_in_sync(self.broker);
         let is_new = std::mem::replace(&mut self.was_in_sync, is_in_sync) && is_in_sync;
-        self.log.note_growth(retention_clocks(now), is_new);
+        self.log.record_segment_growth(retention_clocks(now), is_new);
         self.log.retain(now.timestamp, None, None);
     }
 
@@ -387,7 +387,7 @@ impl PartitionCore {
                 // Compaction fills its segments itself.
                 self.log.compact(now.timestamp, &compaction_settings(config));
             } else if config.retention.is_some() || config.retention_bytes.is_some() {
-                self.log.merge(now.timestamp, &merging.under_retention());
+                self.log.merge(now.timestamp, &merging.adjust_for_retention());
             } else {
                 self.log.merge(now.timestamp, &merging);
             }
@@ -416,11 +416,11 @@ impl PartitionCore {
     pub(super) fn on_shortage(&mut self, what: &AppendErrorKind) {
         let (shortage, state) = match what {
             AppendErrorKind::Exhausted(what) => {
-                (Some(Shortage::Resources), PartitionState::Exhausted { what: what.clone() })
+                (Some(ResourceShortage::Resources), PartitionState::Exhausted { what: what.clone() })
             }
             // The broker's other partitions are not affected, and another replica would be as full.
             AppendErrorKind::TooManySegments => (None, PartitionState::Exhausted { what: what.to_string() }),
-            _ => (Some(Shortage::Space), PartitionState::DiskFull),
+            _ => (Some(ResourceShortage::Space), PartitionState::DiskFull),
         };
         self.health.on_shortage(shortage);
         if *self.shared.state() != state {
@@ -440,7 +440,7 @@ impl PartitionCore {
     /// Checks whether a shortage has ended. No append finds that out if another broker leads by now.
     pub(super) fn check_shortage_ended(&mut self) {
         if self.health.awaits_room() {
-            self.log.request_room();
+            self.log.request_allocation();
             self.on_allocation_done();
         }
     }
@@ -450,11 +450,11 @@ impl PartitionCore {
         if !self.health.awaits_room() {
             return;
         }
-        if self.log.has_room() {
+        if self.log.has_allocated_space() {
             self.health.on_shortage(None);
             self.publish_writable();
         } else if !self.log.has_allocation_failed() {
-            self.log.request_room();
+            self.log.request_allocation();
         }
     }
 
@@ -466,7 +466,7 @@ impl PartitionCore {
         if self.log.wants_producer_snapshot() {
             self.log.set_producer_snapshot(self.producers.encode().into());
         }
-        while let Some(job) = self.log.next_job(Want { sync }) {
+        while let Some(job) = self.log.next_job(JobOptions { sync }) {
             if job.kind() == JobKind::Sync {
                 self.sync_due = None;
             }

@@ -16,7 +16,7 @@ use quire_engine::replication::{EpochEnd, Follower, FollowerAction, FollowerInpu
 use quire_protocol::frame::{self, Chain};
 use quire_protocol::replicate::{LeaderMessage, Progress};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset};
-use quire_storage::{AppendErrorKind, AppendFramesErrorKind, Completed, Residency};
+use quire_storage::{AppendErrorKind, AppendFramesErrorKind, JobEffects, Residency};
 
 use super::assignment::Assignment;
 use super::core::{Outbound, PartitionCore};
@@ -287,7 +287,7 @@ impl FollowerRole {
     }
 
     /// Handles a completed log job.
-    pub(super) fn on_job_done(&mut self, core: &mut PartitionCore, now: Now, completed: Completed) {
+    pub(super) fn on_job_done(&mut self, core: &mut PartitionCore, now: Now, completed: JobEffects) {
         if completed.space {
             self.awaits_space = false;
         }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use quire_engine::Time;
 use quire_protocol::{TopicPartition, limits};
-use quire_storage::Shortage;
+use quire_storage::ResourceShortage;
 
 use crate::metadata_log::Metadata;
 
@@ -34,11 +34,11 @@ impl WriteBlocker {
     }
 }
 
-impl From<Shortage> for WriteBlocker {
-    fn from(lack: Shortage) -> WriteBlocker {
+impl From<ResourceShortage> for WriteBlocker {
+    fn from(lack: ResourceShortage) -> WriteBlocker {
         match lack {
-            Shortage::Space => WriteBlocker::DiskFull,
-            Shortage::Resources => WriteBlocker::Exhausted,
+            ResourceShortage::Space => WriteBlocker::DiskFull,
+            ResourceShortage::Resources => WriteBlocker::Exhausted,
         }
     }
 }

@@ -23,7 +23,7 @@ use quire_protocol::replicate::{self, LeaderMessage};
 use quire_protocol::stream::{Ack, Acks};
 use quire_protocol::topic_config::{MessageTimestampType, Sync};
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset, limits};
-use quire_storage::{AppendContext, AppendError, AppendErrorKind, Completed, NewBatch};
+use quire_storage::{AppendContext, AppendError, AppendErrorKind, JobEffects, NewBatch};
 use tokio::sync::mpsc;
 
 use super::assignment::Assignment;
@@ -300,7 +300,7 @@ impl LeaderRole {
     }
 
     /// Handles a completed log job.
-    pub(super) fn on_job_done(&mut self, core: &mut PartitionCore, now: Now, completed: Completed) {
+    pub(super) fn on_job_done(&mut self, core: &mut PartitionCore, now: Now, completed: JobEffects) {
         if completed.space {
             self.awaits_space = false;
         }
@@ -337,8 +337,8 @@ impl LeaderRole {
 
     /// Lets the log drop the tombstones that every replica has, and followers drop those that the log has dropped.
     pub(super) fn release_tombstones(&mut self, core: &mut PartitionCore) {
-        let (everywhere, gone) = (self.leader.end_on_every_disk(), core.log.tombstones_gone_to());
-        core.log.tombstones_may_go_to(everywhere);
+        let (everywhere, gone) = (self.leader.end_on_every_disk(), core.log.tombstones_removed_to());
+        core.log.allow_tombstone_removal(everywhere);
         let end = if gone <= everywhere { gone } else { Offset::ZERO };
         let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
         for sent in self.followers.values_mut().filter(|sent| sent.link.reads_tombstones()) {

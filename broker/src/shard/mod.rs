@@ -53,7 +53,7 @@ use quire_engine::Time;
 use quire_engine::replication::{Progress, Trust};
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
-use quire_storage::{CloseError, OpenError, RecoveryReport, Shortage};
+use quire_storage::{CloseError, OpenError, RecoveryReport, ResourceShortage};
 use tokio::sync::oneshot;
 
 use crate::error::RequestError;
@@ -113,7 +113,7 @@ pub struct Shard {
     /// When partitions must be processed even if no event arrives.
     deadlines: BTreeSet<(Time, TopicPartition)>,
     /// The resource that each blocked log is short of. Outlives a reopening of the log.
-    shortages: BTreeMap<TopicPartition, Shortage>,
+    shortages: BTreeMap<TopicPartition, ResourceShortage>,
     retention_interval: Duration,
     retention_due: Time,
     scrubbing: Option<ScrubSchedule>,

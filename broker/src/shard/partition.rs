@@ -16,7 +16,7 @@ use quire_engine::replication::{Health, Trust, Writes};
 use quire_protocol::replicate::{Follow, LeaderMessage, Progress};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
-use quire_storage::{Completed, JobDone, Log, LogReader, PoisonReason, ReadError, Shortage};
+use quire_storage::{JobDone, JobEffects, Log, LogReader, PoisonReason, ReadError, ResourceShortage};
 
 use super::assignment::Assignment;
 use super::core::{Limits, Outbound, PartitionCore, log_options};
@@ -57,7 +57,7 @@ pub(super) struct OpenedPartition {
     pub(super) producers: ProducerStates,
     pub(super) trust: Trust,
     /// The shortage that failed the log before it was reopened. It counts against the broker until it ends.
-    pub(super) shortage: Option<Shortage>,
+    pub(super) shortage: Option<ResourceShortage>,
 }
 
 #[derive(Debug)]
@@ -123,7 +123,7 @@ impl Partition {
         partition.apply_role(now);
         partition.core.publish_offsets();
         partition.core.shared.publish_reader(reader);
-        if let Some(reason) = partition.core.log.poisoned().cloned() {
+        if let Some(reason) = partition.core.log.poison_reason().cloned() {
             partition.enter_read_only(now, reason);
             return partition;
         }
@@ -138,7 +138,7 @@ impl Partition {
 
     /// Handles a log that could only be opened for reading, for lack of room.
     fn enter_read_only(&mut self, now: Now, reason: PoisonReason) {
-        let failed = Completed { poisoned: Some(reason), ..Completed::default() };
+        let failed = JobEffects { poisoned: Some(reason), ..JobEffects::default() };
         match &mut self.role {
             Role::Leading(leading) => leading.on_job_done(&mut self.core, now, failed),
             Role::Following(following) => following.on_job_done(&mut self.core, now, failed),
@@ -156,7 +156,7 @@ impl Partition {
     }
 
     /// Returns the resource that the log is short of.
-    pub(super) fn shortage(&self) -> Option<Shortage> {
+    pub(super) fn shortage(&self) -> Option<ResourceShortage> {
         self.core.health.shortage()
     }
 
@@ -405,7 +405,7 @@ impl Partition {
             }
             Role::Idle => {}
         }
-        if let Some(error) = self.core.log.take_damage() {
+        if let Some(error) = self.core.log.take_compaction_error() {
             self.on_compaction_error(now, &error);
         }
     }
@@ -456,9 +456,9 @@ impl Partition {
             match &mut self.role {
                 Role::Leading(leading) => leading.release_tombstones(&mut self.core),
                 Role::Following(following) => {
-                    self.core.log.follow_tombstones_to(following.tombstone_drop_limit())
+                    self.core.log.follow_tombstone_removal(following.tombstone_drop_limit())
                 }
-                Role::Idle => self.core.log.tombstones_may_go_to(Offset::ZERO),
+                Role::Idle => self.core.log.allow_tombstone_removal(Offset::ZERO),
             }
         }
         match &mut self.role {

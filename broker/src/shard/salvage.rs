@@ -59,7 +59,8 @@ impl SharedPartition {
             ));
         }
         let end = reader.as_ref().map(|reader| reader.end_offset());
-        let surveyed = quire_storage::survey(&*store.disk, &store.partition_dir(self.id), self.id, end);
+        let surveyed =
+            quire_storage::survey_intact_ranges(&*store.disk, &store.partition_dir(self.id), self.id, end);
         let mut contents = surveyed.map_err(|error| RequestError::storage_failed(&error.to_string()))?;
         contents.is_damaged |= is_marked;
         let known = reader.map(|reader| reader.high_watermark());

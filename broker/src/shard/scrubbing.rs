@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
-use quire_storage::{Scrub, Scrubbed};
+use quire_storage::{Scrub, ScrubStepResult};
 
 use super::handle::is_damage;
 use super::task::{SCRUB_STEP_BYTES, ScrubDone, ScrubStep};
@@ -114,7 +114,7 @@ impl Shard {
     pub(super) fn on_scrubbed(&mut self, now: Now, done: ScrubDone) {
         let ScrubDone { partition: id, result } = done;
         let (bytes, rest) = match &result {
-            Ok(Scrubbed { bytes, rest }) => (*bytes, *rest),
+            Ok(ScrubStepResult { bytes, rest }) => (*bytes, *rest),
             Err(_) => (SCRUB_STEP_BYTES, None),
         };
         self.metrics.scrubbed_bytes.increment(if result.is_ok() { bytes } else { 0 });

@@ -9,7 +9,7 @@ use quire_protocol::TopicPartition;
 use quire_storage::disk::Disk;
 use quire_storage::{
     CloseError, Job, JobDone, JobKind, Log, LogOptions, LogReader, OpenError, ReadError, RecoveryReport,
-    Scrub, Scrubbed, probe_disk_space, set_log_aside,
+    Scrub, ScrubStepResult, probe_disk_space, set_log_aside,
 };
 
 use super::producers;
@@ -106,7 +106,7 @@ impl Task {
         match self {
             Task::Open { disk, dir, partition, is_held, options, readers } => {
                 let open = |()| match (&readers, is_held) {
-                    (Some(_), _) => Log::open_failed(disk.clone(), &dir, partition, options),
+                    (Some(_), _) => Log::reopen_after_failure(disk.clone(), &dir, partition, options),
                     (None, true) => Log::open_existing(disk.clone(), &dir, partition, options),
                     (None, false) => Log::open(disk.clone(), &dir, partition, options),
                 };
@@ -167,7 +167,7 @@ pub struct ScrubStep {
 #[derive(Debug)]
 pub struct ScrubDone {
     pub(super) partition: TopicPartition,
-    pub(super) result: Result<Scrubbed, ReadError>,
+    pub(super) result: Result<ScrubStepResult, ReadError>,
 }
 
 impl ScrubStep {

@@ -16,7 +16,7 @@ use crate::retention::ignore_not_found;
 use crate::suspicion::{self, Suspicion};
 
 /// The end offset used for a segment whose end no manifest records.
-pub(crate) const OPEN_END: Offset = Offset(i64::MAX as u64);
+pub(crate) const UNKNOWN_END_OFFSET: Offset = Offset(i64::MAX as u64);
 
 /// A file of frames, and its valid offsets. Frames outside them were deleted or truncated.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,54 +26,54 @@ pub(crate) struct FrameFile {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct AsideFile {
+pub(crate) struct SetAsideFile {
     /// Counts the resets. The files of one generation were one log.
     pub(crate) generation: u32,
     pub(crate) file: FrameFile,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Aside {
+pub(crate) struct SetAsideFiles {
     /// Sorted by their ends.
-    files: Vec<AsideFile>,
+    files: Vec<SetAsideFile>,
     /// Once the log is durable up to here it holds every committed record, and no file is needed.
     complete_at: Option<Offset>,
 }
 
 /// Whether this is the name of a segment that was set aside.
 pub fn is_aside_file(name: &str) -> bool {
-    AsideFile::parse(name).is_some()
+    SetAsideFile::parse(name).is_some()
 }
 
-impl AsideFile {
-    fn new(segment: &str, generation: u32, offsets: Range<Offset>) -> AsideFile {
+impl SetAsideFile {
+    fn new(segment: &str, generation: u32, offsets: Range<Offset>) -> SetAsideFile {
         let name = format!("{segment}.{generation}-{}-{}.aside", offsets.start.0, offsets.end.0);
-        AsideFile { generation, file: FrameFile { name, offsets } }
+        SetAsideFile { generation, file: FrameFile { name, offsets } }
     }
 
-    fn parse(name: &str) -> Option<AsideFile> {
+    fn parse(name: &str) -> Option<SetAsideFile> {
         let (segment, numbers) = name.strip_suffix(".aside")?.rsplit_once('.')?;
         let mut numbers = numbers.split('-');
         let generation = numbers.next()?.parse().ok()?;
         let offsets = Offset(numbers.next()?.parse().ok()?)..Offset(numbers.next()?.parse().ok()?);
-        Some(AsideFile::new(segment, generation, offsets)).filter(|aside| aside.file.name == name)
+        Some(SetAsideFile::new(segment, generation, offsets)).filter(|aside| aside.file.name == name)
     }
 
     /// The file's original segment name.
-    fn segment(&self) -> &str {
+    fn segment_name(&self) -> &str {
         self.file.name.rsplitn(3, '.').last().unwrap_or_default()
     }
 }
 
-impl Aside {
+impl SetAsideFiles {
     /// Finds the files among the names in a log's directory.
-    pub(crate) fn among(names: &[String]) -> Aside {
-        let mut files = Vec::from_iter(names.iter().filter_map(|name| AsideFile::parse(name)));
+    pub(crate) fn from_file_names(names: &[String]) -> SetAsideFiles {
+        let mut files = Vec::from_iter(names.iter().filter_map(|name| SetAsideFile::parse(name)));
         files.sort_by_key(|aside| aside.file.offsets.end);
-        Aside { files, complete_at: None }
+        SetAsideFiles { files, complete_at: None }
     }
 
-    pub(crate) fn files(&self) -> &[AsideFile] {
+    pub(crate) fn files(&self) -> &[SetAsideFile] {
         &self.files
     }
 
@@ -83,12 +83,12 @@ impl Aside {
     }
 
     /// Records that the log holds every committed record before `end`, and that there are no others.
-    pub(crate) fn log_is_complete_at(&mut self, end: Offset) {
+    pub(crate) fn mark_log_complete_at(&mut self, end: Offset) {
         self.complete_at.get_or_insert(end);
     }
 
     /// Takes the files that a log with this durable end has replaced.
-    pub(crate) fn take_replaced(&mut self, durable_end: Offset) -> Option<Vec<AsideFile>> {
+    pub(crate) fn take_replaced(&mut self, durable_end: Offset) -> Option<Vec<SetAsideFile>> {
         let count = match self.complete_at {
             Some(end) if end <= durable_end => self.files.len(),
             _ => self.files.partition_point(|aside| aside.file.offsets.end <= durable_end),
@@ -113,7 +113,7 @@ pub(crate) fn unlisted_segments(names: &[String]) -> Vec<FrameFile> {
     let mut segments =
         Vec::from_iter(parsed.filter(|(_, file)| *file == SegmentFile::Log).map(|(name, _)| name));
     segments.sort();
-    let ends = segments.iter().skip(1).map(|next| next.base_offset).chain([OPEN_END]);
+    let ends = segments.iter().skip(1).map(|next| next.base_offset).chain([UNKNOWN_END_OFFSET]);
     let file = |(name, end): (&SegmentName, Offset)| FrameFile {
         name: name.file(SegmentFile::Log),
         offsets: name.base_offset..end,
@@ -122,33 +122,34 @@ pub(crate) fn unlisted_segments(names: &[String]) -> Vec<FrameFile> {
 }
 
 /// Renames the segments, durably, as a new generation. Returns all files that are set aside in `dir`.
-pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path, segments: &[FrameFile]) -> io::Result<Aside> {
-    let before = Aside::among(&disk.list(dir)?);
+pub(crate) fn set_aside(disk: &dyn Disk, dir: &Path, segments: &[FrameFile]) -> io::Result<SetAsideFiles> {
+    let before = SetAsideFiles::from_file_names(&disk.list(dir)?);
     if segments.is_empty() || deletes_before_refetch() {
         return Ok(before);
     }
     let generation = before.files.iter().map(|aside| aside.generation.saturating_add(1)).max().unwrap_or(0);
     for segment in segments {
-        let aside = AsideFile::new(&segment.name, generation, segment.offsets.clone());
+        let aside = SetAsideFile::new(&segment.name, generation, segment.offsets.clone());
         ignore_not_found(disk.rename(&dir.join(&segment.name), &dir.join(aside.file.name)))?;
     }
     disk.sync_dir(dir)?;
-    Ok(Aside::among(&disk.list(dir)?))
+    Ok(SetAsideFiles::from_file_names(&disk.list(dir)?))
 }
 
 /// Undoes a reset that stopped before it replaced the manifest: the segments that it still lists get their names back. `names` are the
 /// directory's sorted entries, and are brought up to date.
 pub(crate) fn undo_interrupted_reset(disk: &dyn Disk, dir: &Path, names: &mut Vec<String>) -> io::Result<()> {
-    let aside = Aside::among(names);
+    let aside = SetAsideFiles::from_file_names(names);
     let Some(newest) = aside.files.iter().map(|aside| aside.generation).max() else { return Ok(()) };
     let Ok(manifest) = Manifest::load(disk, dir) else { return Ok(()) };
     let is_missing = |segment: &str| {
-        SegmentName::parse(segment).is_some_and(|(name, _)| manifest.lists(name))
+        SegmentName::parse(segment).is_some_and(|(name, _)| manifest.lists_segment(name))
             && names.binary_search_by(|name| name.as_str().cmp(segment)).is_err()
     };
-    for aside in aside.files.iter().filter(|aside| aside.generation == newest && is_missing(aside.segment()))
+    for aside in
+        aside.files.iter().filter(|aside| aside.generation == newest && is_missing(aside.segment_name()))
     {
-        disk.rename(&dir.join(&aside.file.name), &dir.join(aside.segment()))?;
+        disk.rename(&dir.join(&aside.file.name), &dir.join(aside.segment_name()))?;
     }
     *names = disk.list(dir)?;
     Ok(())
@@ -170,7 +171,7 @@ pub fn set_log_aside(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         Suspicion::UNCLEAN.store(disk, dir)?;
     }
     let stays = |name: &str| {
-        AsideFile::parse(name).is_some() || (name == suspicion::FILE_NAME && !aside.files.is_empty())
+        SetAsideFile::parse(name).is_some() || (name == suspicion::FILE_NAME && !aside.files.is_empty())
     };
     // The manifest goes last, so that a half-emptied directory fails to open instead of looking empty.
     for name in names.iter().filter(|name| !stays(name) && *name != manifest::FILE_NAME) {

@@ -17,13 +17,13 @@ use crate::manifest::SEGMENT_LEN_MAX;
 use crate::small_file::{self, Format, LoadError};
 
 pub const FILE_NAME: &str = "checkpoint";
-pub const CLEAN_FILE_NAME: &str = "clean";
+pub const CLEAN_MARKER_NAME: &str = "clean";
 
 const BODY_LEN: usize = 73;
 const FORMAT: Format = Format { magic: *b"QCKP", version: 1, body_len_max: BODY_LEN };
-const CLEAN_FORMAT: Format = Format { magic: *b"QCLN", version: 1, body_len_max: BODY_LEN };
+const CLEAN_MARKER_FORMAT: Format = Format { magic: *b"QCLN", version: 1, body_len_max: BODY_LEN };
 const FLAG_SYNCED: u8 = 1;
-const FLAG_BEHIND: u8 = 2;
+const FLAG_REPLICA_BEHIND: u8 = 2;
 
 /// A point of a log below which everything was synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,13 +68,13 @@ impl Checkpoint {
     }
 
     /// Marks the log as cleanly closed at this point. This must be the last write to the log.
-    pub fn mark_clean(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        small_file::replace(disk, dir, CLEAN_FILE_NAME, CLEAN_FORMAT, &self.encode())
+    pub fn write_clean_marker(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+        small_file::replace(disk, dir, CLEAN_MARKER_NAME, CLEAN_MARKER_FORMAT, &self.encode())
     }
 
     /// Reads the clean marker without removing it. A damaged marker counts as missing.
-    pub fn peek_clean(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Checkpoint>> {
-        match small_file::load(disk, dir, CLEAN_FILE_NAME, CLEAN_FORMAT) {
+    pub fn read_clean_marker(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Checkpoint>> {
+        match small_file::load(disk, dir, CLEAN_MARKER_NAME, CLEAN_MARKER_FORMAT) {
             Ok(body) => Ok(Checkpoint::decode(&body).ok()),
             Err(LoadError::Missing | LoadError::Damaged(_) | LoadError::Version { .. }) => Ok(None),
             Err(LoadError::Io(error)) => Err(error),
@@ -82,9 +82,9 @@ impl Checkpoint {
     }
 
     /// Reads the clean marker and durably removes it. This must precede any other change to the log.
-    pub fn take_clean(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Checkpoint>> {
-        let clean = Checkpoint::peek_clean(disk, dir)?;
-        small_file::remove(disk, dir, CLEAN_FILE_NAME)?;
+    pub fn take_clean_marker(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Checkpoint>> {
+        let clean = Checkpoint::read_clean_marker(disk, dir)?;
+        small_file::remove(disk, dir, CLEAN_MARKER_NAME)?;
         Ok(clean)
     }
 
@@ -97,7 +97,8 @@ impl Checkpoint {
         out[52..60].copy_from_slice(&self.last_append_time.0.to_le_bytes());
         out[60..64].copy_from_slice(&self.leader_epoch.0.to_le_bytes());
         out[64..72].copy_from_slice(&self.high_watermark.0.to_le_bytes());
-        out[72] = if self.is_synced { FLAG_SYNCED } else { 0 } | if self.is_behind { FLAG_BEHIND } else { 0 };
+        out[72] = if self.is_synced { FLAG_SYNCED } else { 0 }
+            | if self.is_behind { FLAG_REPLICA_BEHIND } else { 0 };
         out
     }
 
@@ -113,10 +114,10 @@ impl Checkpoint {
         let leader_epoch = LeaderEpoch(body.get_u32_le());
         let high_watermark = Offset(body.get_u64_le());
         let flags = body.get_u8();
-        if flags & !(FLAG_SYNCED | FLAG_BEHIND) != 0 {
+        if flags & !(FLAG_SYNCED | FLAG_REPLICA_BEHIND) != 0 {
             return Err("unknown flags");
         }
-        let (is_synced, is_behind) = (flags & FLAG_SYNCED != 0, flags & FLAG_BEHIND != 0);
+        let (is_synced, is_behind) = (flags & FLAG_SYNCED != 0, flags & FLAG_REPLICA_BEHIND != 0);
         if next_offset > Offset::MAX || high_watermark > Offset::MAX {
             return Err("an impossible offset");
         }
@@ -168,7 +169,7 @@ mod tests {
         }
     }
 
-    fn root() -> &'static Path {
+    fn test_dir() -> &'static Path {
         Path::new("/")
     }
 
@@ -176,11 +177,11 @@ mod tests {
         #[test]
         fn checkpoint_round_trips_through_its_file(checkpoint in any_checkpoint()) {
             let disk = SimDisk::new(0);
-            checkpoint.store(&disk, root()).expect("room");
-            checkpoint.mark_clean(&disk, root()).expect("room");
+            checkpoint.store(&disk, test_dir()).expect("room");
+            checkpoint.write_clean_marker(&disk, test_dir()).expect("room");
             disk.crash(&CrashOptions::default());
-            prop_assert_eq!(Checkpoint::load(&disk, root()).expect("intact"), checkpoint);
-            prop_assert_eq!(Checkpoint::take_clean(&disk, root()).expect("readable"), Some(checkpoint));
+            prop_assert_eq!(Checkpoint::load(&disk, test_dir()).expect("intact"), checkpoint);
+            prop_assert_eq!(Checkpoint::take_clean_marker(&disk, test_dir()).expect("readable"), Some(checkpoint));
         }
 
         #[test]
@@ -208,20 +209,20 @@ mod tests {
     fn a_clean_marker_is_taken_once_and_a_crash_does_not_bring_it_back() {
         let checkpoint = Checkpoint::decode(&[0; BODY_LEN]).expect("all zeros is the start of a log");
         let disk = SimDisk::new(0);
-        checkpoint.mark_clean(&disk, root()).expect("room");
-        assert_eq!(Checkpoint::peek_clean(&disk, root()).expect("readable"), Some(checkpoint));
-        assert_eq!(Checkpoint::take_clean(&disk, root()).expect("readable"), Some(checkpoint));
+        checkpoint.write_clean_marker(&disk, test_dir()).expect("room");
+        assert_eq!(Checkpoint::read_clean_marker(&disk, test_dir()).expect("readable"), Some(checkpoint));
+        assert_eq!(Checkpoint::take_clean_marker(&disk, test_dir()).expect("readable"), Some(checkpoint));
         disk.crash(&CrashOptions::default());
-        assert_eq!(Checkpoint::take_clean(&disk, root()).expect("none"), None);
+        assert_eq!(Checkpoint::take_clean_marker(&disk, test_dir()).expect("none"), None);
     }
 
     #[test]
     fn damaged_clean_marker_is_ignored_and_removed() {
         let checkpoint = Checkpoint::decode(&[0; BODY_LEN]).expect("all zeros is the start of a log");
         let disk = SimDisk::new(0);
-        checkpoint.mark_clean(&disk, root()).expect("room");
-        disk.flip_bit(&root().join(CLEAN_FILE_NAME), 20, 3);
-        assert_eq!(Checkpoint::take_clean(&disk, root()).expect("readable"), None);
-        assert_eq!(disk.list(root()).expect("the root"), Vec::<String>::new());
+        checkpoint.write_clean_marker(&disk, test_dir()).expect("room");
+        disk.flip_bit(&test_dir().join(CLEAN_MARKER_NAME), 20, 3);
+        assert_eq!(Checkpoint::take_clean_marker(&disk, test_dir()).expect("readable"), None);
+        assert_eq!(disk.list(test_dir()).expect("the root"), Vec::<String>::new());
     }
 }

@@ -143,13 +143,13 @@ impl EpochCache {
 
     /// Removes the epochs that start at or after `end`, after a truncation. Returns whether there were any.
     pub fn truncate(&mut self, end: Offset) -> bool {
-        self.keep_front(|entry| entry.start_offset < end)
+        self.truncate_while(|entry| entry.start_offset < end)
     }
 
     /// Removes the epochs that start after `end`, after recovery. Unlike a truncation, this keeps an empty
     /// epoch at `end`. Returns whether any was removed.
     pub fn recover(&mut self, end: Offset) -> bool {
-        self.keep_front(|entry| entry.start_offset <= end)
+        self.truncate_while(|entry| entry.start_offset <= end)
     }
 
     /// Removes the epochs with no records from `log_start` on, and moves the first remaining one's start
@@ -223,7 +223,7 @@ impl EpochCache {
         Ok(EpochCache { entries })
     }
 
-    fn keep_front(&mut self, keep: impl Fn(&EpochStart) -> bool) -> bool {
+    fn truncate_while(&mut self, keep: impl Fn(&EpochStart) -> bool) -> bool {
         let kept = self.entries.partition_point(keep);
         let dropped = kept < self.entries.len();
         self.entries.truncate(kept);
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
     use crate::disk::SimDisk;
 
-    fn cache(entries: &[(u32, u64)]) -> EpochCache {
+    fn cache_of(entries: &[(u32, u64)]) -> EpochCache {
         let mut cache = EpochCache::new();
         for (epoch, start_offset) in entries {
             cache.assign(LeaderEpoch(*epoch), Offset(*start_offset)).expect("in order");
@@ -246,7 +246,7 @@ mod tests {
         cache
     }
 
-    fn pairs(cache: &EpochCache) -> Vec<(u32, u64)> {
+    fn epoch_offset_pairs(cache: &EpochCache) -> Vec<(u32, u64)> {
         cache.entries().iter().map(|entry| (entry.epoch.0, entry.start_offset.0)).collect()
     }
 
@@ -258,7 +258,7 @@ mod tests {
         Forget(u64),
     }
 
-    fn step() -> impl Strategy<Value = Step> {
+    fn any_step() -> impl Strategy<Value = Step> {
         prop_oneof![
             5 => (0u32..20, 0u64..100).prop_map(|(epoch, offset)| Step::Assign(epoch, offset)),
             1 => (0u64..100).prop_map(Step::Truncate),
@@ -270,7 +270,7 @@ mod tests {
     proptest! {
         /// Epochs and offsets stay strictly monotonic under any operations, and survive a store and load.
         #[test]
-        fn it_is_always_strictly_monotonic(steps in proptest::collection::vec(step(), 0..40)) {
+        fn it_is_always_strictly_monotonic(steps in proptest::collection::vec(any_step(), 0..40)) {
             let mut cache = EpochCache::new();
             for step in steps {
                 let before = cache.clone();
@@ -315,27 +315,27 @@ mod tests {
 
     #[test]
     fn an_epoch_without_writes_is_there_until_the_next_begins() {
-        let mut cache = cache(&[(1, 0), (4, 10)]);
+        let mut cache = cache_of(&[(1, 0), (4, 10)]);
         assert_eq!(cache.assign(LeaderEpoch(4), Offset(12)), Ok(false), "already known");
         assert_eq!(cache.assign(LeaderEpoch(6), Offset(10)), Ok(true));
-        assert_eq!(pairs(&cache), [(1, 0), (6, 10)]);
+        assert_eq!(epoch_offset_pairs(&cache), [(1, 0), (6, 10)]);
         assert!(cache.assign(LeaderEpoch(5), Offset(20)).is_err());
         assert!(cache.assign(LeaderEpoch(7), Offset(9)).is_err());
     }
 
     #[test]
     fn recovery_keeps_an_empty_last_epoch_and_truncation_drops_it() {
-        let mut recovered = cache(&[(1, 0), (2, 10), (3, 20)]);
+        let mut recovered = cache_of(&[(1, 0), (2, 10), (3, 20)]);
         let mut truncated = recovered.clone();
         assert!(recovered.recover(Offset(10)) && truncated.truncate(Offset(10)));
-        assert_eq!(pairs(&recovered), [(1, 0), (2, 10)]);
-        assert_eq!(pairs(&truncated), [(1, 0)]);
+        assert_eq!(epoch_offset_pairs(&recovered), [(1, 0), (2, 10)]);
+        assert_eq!(epoch_offset_pairs(&truncated), [(1, 0)]);
         assert!(!truncated.truncate(Offset(5)));
     }
 
     #[test]
     fn end_offset_for_returns_the_epoch_end() {
-        let cache = cache(&[(1, 0), (3, 10), (5, 30)]);
+        let cache = cache_of(&[(1, 0), (3, 10), (5, 30)]);
         let end_of =
             |epoch| cache.end_offset_for(LeaderEpoch(epoch), Offset(42)).map(|(epoch, end)| (epoch.0, end.0));
         assert_eq!(end_of(0), None);
@@ -346,7 +346,7 @@ mod tests {
 
     #[test]
     fn divergence_from_a_reader_is_located() {
-        let cache = cache(&[(2, 100), (3, 110), (5, 130)]);
+        let cache = cache_of(&[(2, 100), (3, 110), (5, 130)]);
         let parts = |last, position| {
             let divergence = cache.divergence(LeaderEpoch(last), Offset(position), Offset(142));
             divergence.map(|divergence| {

@@ -8,11 +8,11 @@ use quire_protocol::frame::{self, FrameError, FrameHeader, FrameSeed};
 /// Bytes read at once when searching for the next intact frame.
 const SEARCH_WINDOW_BYTES: u64 = 256 * 1024;
 /// Zeros are skipped in blocks of this size (bytes).
-const BLOCK_BYTES: usize = 1024;
+const ZERO_BLOCK_BYTES: usize = 1024;
 /// The bytes needed to verify a frame header's CRC.
-const SEAL_LEN: u64 = (frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
+const HEADER_CRC_SPAN_LEN: u64 = (frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
 
-pub(crate) trait FrameBytes {
+pub(crate) trait FrameSource {
     type Error;
 
     /// Reads `range`, or less if the file ends inside it.
@@ -33,7 +33,7 @@ pub(crate) enum WalkError<E> {
 pub(crate) type WholeFrame = (u64, FrameHeader, Bytes);
 
 /// A cursor over consecutive frames.
-pub(crate) struct Walk<'a, B: FrameBytes> {
+pub(crate) struct FrameCursor<'a, B: FrameSource> {
     source: &'a B,
     position: u64,
     /// No frame reaches beyond this.
@@ -45,10 +45,10 @@ pub(crate) struct Walk<'a, B: FrameBytes> {
     window_start: u64,
 }
 
-impl<'a, B: FrameBytes> Walk<'a, B> {
-    pub(crate) fn new(source: &'a B, range: Range<u64>, window_len: u64) -> Walk<'a, B> {
+impl<'a, B: FrameSource> FrameCursor<'a, B> {
+    pub(crate) fn new(source: &'a B, range: Range<u64>, window_len: u64) -> FrameCursor<'a, B> {
         let Range { start: position, end } = range;
-        Walk { source, position, end, window_len, window: Bytes::new(), window_start: position }
+        FrameCursor { source, position, end, window_len, window: Bytes::new(), window_start: position }
     }
 
     /// Returns the next frame's position and unchecked header: enough for seeking, but not for serving.
@@ -59,7 +59,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         }
         let bytes = self.peek(frame::HEADER_LEN as u64)?;
         let header = FrameHeader::parse(bytes).map_err(|error| WalkError::Frame { position, error })?;
-        self.step(&header)?;
+        self.skip_frame(&header)?;
         Ok(Some((position, header)))
     }
 
@@ -69,7 +69,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         if position >= self.end {
             return Ok(None);
         }
-        let mut checked = FrameHeader::check(seed, self.peek(SEAL_LEN)?);
+        let mut checked = FrameHeader::check(seed, self.peek(HEADER_CRC_SPAN_LEN)?);
         if let Err(FrameError::Short { need, .. }) = checked
             && position + need as u64 <= self.end
         {
@@ -78,7 +78,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         let header = checked.map_err(|error| WalkError::Frame { position, error })?;
         let start = (position - self.window_start) as usize;
         let bytes = self.window.slice(start..start + header.frame_len());
-        self.step(&header)?;
+        self.skip_frame(&header)?;
         Ok(Some((position, header, bytes)))
     }
 
@@ -98,7 +98,7 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
         Ok(&self.window[(self.position - self.window_start) as usize..])
     }
 
-    fn step(&mut self, header: &FrameHeader) -> Result<(), WalkError<B::Error>> {
+    fn skip_frame(&mut self, header: &FrameHeader) -> Result<(), WalkError<B::Error>> {
         let next = self.position + header.frame_len() as u64;
         if next > self.end {
             let (have, need) = ((self.end - self.position) as usize, header.frame_len());
@@ -112,35 +112,35 @@ impl<'a, B: FrameBytes> Walk<'a, B> {
 
 /// Where to [`search`] after the bad frame at the start of `range`. If its header is intact and `is_in_place`, that is its end: a
 /// producer chose the bytes inside, and they may look like frames.
-pub(crate) fn skip_bad_frame<B: FrameBytes>(
+pub(crate) fn skip_bad_frame<B: FrameSource>(
     source: &B,
     seed: FrameSeed,
     range: Range<u64>,
     is_in_place: impl FnOnce(&FrameHeader) -> bool,
 ) -> Result<u64, B::Error> {
-    if range.start + SEAL_LEN > range.end {
+    if range.start + HEADER_CRC_SPAN_LEN > range.end {
         return Ok(range.start + 1);
     }
-    let seal = source.bytes(range.start..range.start + SEAL_LEN)?;
+    let seal = source.bytes(range.start..range.start + HEADER_CRC_SPAN_LEN)?;
     // With this many bytes, the check returns `Short` only if the header's CRC is right.
-    let is_intact = seal.len() as u64 == SEAL_LEN
+    let is_intact = seal.len() as u64 == HEADER_CRC_SPAN_LEN
         && matches!(FrameHeader::check(seed, &seal), Err(FrameError::Short { .. }));
     let header = FrameHeader::parse(&seal).ok().filter(|header| is_intact && is_in_place(header));
     Ok(range.start + header.map_or(1, |header| header.frame_len() as u64))
 }
 
 /// Returns the position and header of the first intact frame that starts at any byte of `range`.
-pub(crate) fn search<B: FrameBytes>(
+pub(crate) fn find_intact_frame<B: FrameSource>(
     source: &B,
     seed: FrameSeed,
     range: Range<u64>,
 ) -> Result<Option<(u64, FrameHeader)>, B::Error> {
     let mut start = range.start;
-    while start + SEAL_LEN <= range.end {
+    while start + HEADER_CRC_SPAN_LEN <= range.end {
         // Windows overlap, so the next one finds a magic number that straddles this one's end.
         let window_end = (start + SEARCH_WINDOW_BYTES).min(range.end);
         let window = source.bytes(start..window_end)?;
-        for at in magics(&window) {
+        for at in magic_positions(&window) {
             let position = start + at as u64;
             if let Some(header) = frame_at(source, seed, position, range.end)? {
                 return Ok(Some((position, header)));
@@ -155,13 +155,13 @@ pub(crate) fn search<B: FrameBytes>(
 }
 
 /// Returns the position after the last non-zero byte of `range`, if there is one.
-pub(crate) fn end_of_content<B: FrameBytes>(source: &B, range: Range<u64>) -> Result<Option<u64>, B::Error> {
+pub(crate) fn end_of_content<B: FrameSource>(source: &B, range: Range<u64>) -> Result<Option<u64>, B::Error> {
     let mut end = range.end;
     while end > range.start {
         let start = end.saturating_sub(SEARCH_WINDOW_BYTES).max(range.start);
         let window = source.bytes(start..end)?;
         let zeros: usize =
-            window.rchunks(BLOCK_BYTES).take_while(|block| is_zeros(block)).map(<[u8]>::len).sum();
+            window.rchunks(ZERO_BLOCK_BYTES).take_while(|block| is_zeros(block)).map(<[u8]>::len).sum();
         if let Some(last) = window[..window.len() - zeros].iter().rposition(|byte| *byte != 0) {
             return Ok(Some(start + last as u64 + 1));
         }
@@ -171,13 +171,13 @@ pub(crate) fn end_of_content<B: FrameBytes>(source: &B, range: Range<u64>) -> Re
 }
 
 /// The header of the intact frame that begins at `position`, if one does.
-fn frame_at<B: FrameBytes>(
+fn frame_at<B: FrameSource>(
     source: &B,
     seed: FrameSeed,
     position: u64,
     end: u64,
 ) -> Result<Option<FrameHeader>, B::Error> {
-    let mut walk = Walk::new(source, position..end, SEAL_LEN);
+    let mut walk = FrameCursor::new(source, position..end, HEADER_CRC_SPAN_LEN);
     match walk.next_frame(seed) {
         Ok(frame) => Ok(frame.map(|(_, header, _)| header)),
         Err(WalkError::Read(error)) => Err(error),
@@ -185,14 +185,15 @@ fn frame_at<B: FrameBytes>(
     }
 }
 
-fn magics(bytes: &[u8]) -> impl Iterator<Item = usize> + '_ {
-    let blocks = bytes.chunks(BLOCK_BYTES).enumerate().filter(|(_, block)| !is_zeros(block));
-    let places = blocks.flat_map(|(number, block)| number * BLOCK_BYTES..number * BLOCK_BYTES + block.len());
+fn magic_positions(bytes: &[u8]) -> impl Iterator<Item = usize> + '_ {
+    let blocks = bytes.chunks(ZERO_BLOCK_BYTES).enumerate().filter(|(_, block)| !is_zeros(block));
+    let places =
+        blocks.flat_map(|(number, block)| number * ZERO_BLOCK_BYTES..number * ZERO_BLOCK_BYTES + block.len());
     places.filter(|at| bytes[*at..].first_chunk() == Some(&frame::MAGIC))
 }
 
 /// A fast path, because most searched bytes are preallocated zeros.
 fn is_zeros(block: &[u8]) -> bool {
-    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    static ZEROS: [u8; ZERO_BLOCK_BYTES] = [0; ZERO_BLOCK_BYTES];
     *block == ZEROS[..block.len()]
 }

@@ -15,12 +15,14 @@ use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, OpenMode, SimDisk};
 use crate::epochs::{self, EpochCache};
 use crate::index::SegmentIndex;
-use crate::manifest::{self, Compacted, Manifest, Sealed, SegmentEntry, SegmentFile, SegmentName};
+use crate::manifest::{
+    self, CompactionProgress, Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName,
+};
 use crate::producers::{self, ProducerSnapshot};
 use crate::suspicion::{self, Suspicion};
 
-const SEALED_NAME: SegmentName = SegmentName { base_offset: Offset(1000), serial: 3 };
-const SEALED: Sealed = Sealed {
+const SEGMENT_NAME: SegmentName = SegmentName { base_offset: Offset(1000), serial: 3 };
+const SEALED_BOUNDS: SealedBounds = SealedBounds {
     end_offset: Offset(1300),
     len: 70_000,
     last_append_time: Timestamp(1_357_034_400_500),
@@ -39,21 +41,21 @@ fn manifest() {
         next_serial: 6,
         compacted: None,
         segments: vec![
-            SegmentEntry { name: SEALED_NAME, sealed: Some(SEALED), is_compacted: false },
+            SegmentEntry { name: SEGMENT_NAME, sealed: Some(SEALED_BOUNDS), is_compacted: false },
             SegmentEntry { name: active, sealed: None, is_compacted: false },
         ],
     };
     let mut compacted = manifest.clone();
     compacted.segments[0].is_compacted = true;
-    compacted.compacted = Some(Compacted { next_horizon: None });
+    compacted.compacted = Some(CompactionProgress { next_horizon: None });
     let next_horizon = Some(Timestamp(1_357_120_800_000));
-    let tombstones = Manifest { compacted: Some(Compacted { next_horizon }), ..compacted.clone() };
+    let tombstones = Manifest { compacted: Some(CompactionProgress { next_horizon }), ..compacted.clone() };
     let manifests =
         [("manifest", manifest), ("manifest-compacted", compacted), ("manifest-tombstones", tombstones)];
     for (name, manifest) in manifests {
-        let written = written(|disk| manifest.store(disk, root()));
-        let disk = frozen([(name, manifest::FILE_NAME)], &written);
-        same(Manifest::load(&disk, root()), &manifest);
+        let written = disk_written_by(|disk| manifest.store(disk, test_dir()));
+        let disk = load_golden_files([(name, manifest::FILE_NAME)], &written);
+        assert_reads_back(Manifest::load(&disk, test_dir()), &manifest);
     }
 }
 
@@ -70,12 +72,13 @@ fn checkpoint_and_clean_marker() {
         is_synced: true,
         is_behind: false,
     };
-    let written =
-        written(|disk| checkpoint.store(disk, root()).and_then(|()| checkpoint.mark_clean(disk, root())));
-    let names = [("checkpoint", checkpoint::FILE_NAME), ("clean", checkpoint::CLEAN_FILE_NAME)];
-    let disk = frozen(names, &written);
-    same(Checkpoint::load(&disk, root()), &checkpoint);
-    same(Checkpoint::peek_clean(&disk, root()), &Some(checkpoint));
+    let written = disk_written_by(|disk| {
+        checkpoint.store(disk, test_dir()).and_then(|()| checkpoint.write_clean_marker(disk, test_dir()))
+    });
+    let names = [("checkpoint", checkpoint::FILE_NAME), ("clean", checkpoint::CLEAN_MARKER_NAME)];
+    let disk = load_golden_files(names, &written);
+    assert_reads_back(Checkpoint::load(&disk, test_dir()), &checkpoint);
+    assert_reads_back(Checkpoint::read_clean_marker(&disk, test_dir()), &Some(checkpoint));
 }
 
 #[test]
@@ -84,41 +87,45 @@ fn leader_epochs() {
     for (epoch, start_offset) in [(0, 0), (1, 900), (7, 1342)] {
         epochs.assign(LeaderEpoch(epoch), Offset(start_offset)).expect("in order");
     }
-    let written = written(|disk| epochs.store(disk, root()));
-    let disk = frozen([("epochs", epochs::FILE_NAME)], &written);
-    same(EpochCache::load(&disk, root()), &epochs);
+    let written = disk_written_by(|disk| epochs.store(disk, test_dir()));
+    let disk = load_golden_files([("epochs", epochs::FILE_NAME)], &written);
+    assert_reads_back(EpochCache::load(&disk, test_dir()), &epochs);
 }
 
 #[test]
 fn producer_snapshot() {
     let known = ProducerSnapshot { covers: Offset(1342), bytes: Bytes::from_static(&[1, 0, 0, 0, 0]) };
-    let written = written(|disk| known.store(disk, root()));
-    let disk = frozen([("producers", producers::FILE_NAME)], &written);
-    same(ProducerSnapshot::load(&disk, root()), &Some(known));
+    let written = disk_written_by(|disk| known.store(disk, test_dir()));
+    let disk = load_golden_files([("producers", producers::FILE_NAME)], &written);
+    assert_reads_back(ProducerSnapshot::load(&disk, test_dir()), &Some(known));
 }
 
 #[test]
 fn suspicion_file() {
     let why = Suspicion { is_unclean: true, has_lost_writes: false, is_damaged: true };
-    let written = written(|disk| why.add(disk, root()).map(drop));
-    let disk = frozen([("suspect", suspicion::FILE_NAME)], &written);
-    same(Suspicion::load(&disk, root()), &why);
+    let written = disk_written_by(|disk| why.add(disk, test_dir()).map(drop));
+    let disk = load_golden_files([("suspect", suspicion::FILE_NAME)], &written);
+    assert_reads_back(Suspicion::load(&disk, test_dir()), &why);
 }
 
 #[test]
 fn indexes() {
-    let mut index = SegmentIndex::new(SEALED_NAME.base_offset);
+    let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
     for frame in 0..3u32 {
-        let base_offset = Offset(SEALED_NAME.base_offset.0 + u64::from(frame) * 100);
-        index.note(&header(base_offset, SEALED.max_timestamp), u64::from(frame) * 20_000, 16 * 1024);
+        let base_offset = Offset(SEGMENT_NAME.base_offset.0 + u64::from(frame) * 100);
+        index.add_frame(
+            &frame_header(base_offset, SEALED_BOUNDS.max_timestamp),
+            u64::from(frame) * 20_000,
+            16 * 1024,
+        );
     }
-    let written = written(|disk| index.store(disk, root(), SEALED_NAME, &SEALED));
-    let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].map(|file| SEALED_NAME.file(file));
-    let disk = frozen([("index", &files[0]), ("timeindex", &files[1])], &written);
-    same(SegmentIndex::load(&disk, root(), SEALED_NAME, &SEALED), &index);
+    let written = disk_written_by(|disk| index.store(disk, test_dir(), SEGMENT_NAME, &SEALED_BOUNDS));
+    let files = [SegmentFile::OffsetIndex, SegmentFile::TimeIndex].map(|file| SEGMENT_NAME.file(file));
+    let disk = load_golden_files([("index", &files[0]), ("timeindex", &files[1])], &written);
+    assert_reads_back(SegmentIndex::load(&disk, test_dir(), SEGMENT_NAME, &SEALED_BOUNDS), &index);
 }
 
-fn header(base_offset: Offset, max_timestamp: Timestamp) -> FrameHeader {
+fn frame_header(base_offset: Offset, max_timestamp: Timestamp) -> FrameHeader {
     FrameHeader {
         digest: Digest::Crc32c,
         is_compacted: false,
@@ -126,7 +133,7 @@ fn header(base_offset: Offset, max_timestamp: Timestamp) -> FrameHeader {
         base_offset,
         last_offset_delta: 99,
         leader_epoch: LeaderEpoch(0),
-        append_time: SEALED.last_append_time,
+        append_time: SEALED_BOUNDS.last_append_time,
         max_timestamp,
         durable_floor: Offset(0),
         chain: Chain::START,
@@ -134,42 +141,42 @@ fn header(base_offset: Offset, max_timestamp: Timestamp) -> FrameHeader {
     }
 }
 
-fn root() -> &'static Path {
+fn test_dir() -> &'static Path {
     Path::new("/")
 }
 
-fn written(store: impl FnOnce(&SimDisk) -> std::io::Result<()>) -> SimDisk {
+fn disk_written_by(store: impl FnOnce(&SimDisk) -> std::io::Result<()>) -> SimDisk {
     let disk = SimDisk::new(0);
     store(&disk).expect("room");
     disk
 }
 
-fn same<T: Debug + PartialEq, E: Debug>(read: Result<T, E>, written: &T) {
+fn assert_reads_back<T: Debug + PartialEq, E: Debug>(read: Result<T, E>, written: &T) {
     assert_eq!(&read.expect("a released file is read"), written);
 }
 
 /// Returns a disk with the frozen files, each `(name in testdata, name on the disk)`, after checking that
 /// they equal those `written`.
-fn frozen<const COUNT: usize>(names: [(&str, &str); COUNT], written: &SimDisk) -> SimDisk {
+fn load_golden_files<const COUNT: usize>(names: [(&str, &str); COUNT], written: &SimDisk) -> SimDisk {
     let disk = SimDisk::new(0);
     for (name, file_name) in names {
-        let today = read(written, file_name);
-        let bytes = frozen_bytes(name, &today);
+        let today = read_file(written, file_name);
+        let bytes = golden_bytes(name, &today);
         assert_eq!(today, bytes, "{name} is written as it was released");
-        let file = disk.open(&root().join(file_name), OpenMode::CreateNew).expect("new");
+        let file = disk.open(&test_dir().join(file_name), OpenMode::CreateNew).expect("new");
         file.write_at(0, &[IoSlice::new(&bytes)]).expect("room");
     }
     disk
 }
 
-fn read(disk: &SimDisk, file_name: &str) -> Vec<u8> {
-    let file = disk.open(&root().join(file_name), OpenMode::Read).expect("just written");
+fn read_file(disk: &SimDisk, file_name: &str) -> Vec<u8> {
+    let file = disk.open(&test_dir().join(file_name), OpenMode::Read).expect("just written");
     let mut bytes = vec![0; file.len().expect("open") as usize];
     file.read_exact_at(0, &mut bytes).expect("all of it");
     bytes
 }
 
-fn frozen_bytes(name: &str, today: &[u8]) -> Vec<u8> {
+fn golden_bytes(name: &str, today: &[u8]) -> Vec<u8> {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name).with_extension("hex");
     if !path.exists() && std::env::var_os("QUIRE_FREEZE").is_some() {
         let line = |line: &[u8]| line.iter().map(|byte| format!("{byte:02x}")).collect::<String>() + "\n";

@@ -1,7 +1,7 @@
 //! The sparse offset and time indexes of one segment, which map to frame positions.
 //!
 //! The active segment's indexes are on the heap. A sealed segment's are loaded whole when a read needs them.
-//! Missing or damaged ones are rebuilt from the frames with [`SegmentIndex::note`]. An index is never ahead
+//! Missing or damaged ones are rebuilt from the frames with [`SegmentIndex::add_frame`]. An index is never ahead
 //! of the log: a file that points past its segment's end counts as damaged. See `FORMAT.md`.
 
 use std::io;
@@ -13,7 +13,7 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 
 use crate::disk::Disk;
-use crate::manifest::{Sealed, SegmentFile, SegmentName};
+use crate::manifest::{SealedBounds, SegmentFile, SegmentName};
 use crate::small_file::{self, Format, LoadError};
 
 /// The file header identifies the indexed segment: serial, base offset, end offset and length.
@@ -72,7 +72,7 @@ impl SegmentIndex {
 
     /// Adds the next frame, at `position` (bytes). It gets an entry if the last one is at least `interval`
     /// bytes back. Frames must be added in order.
-    pub fn note(&mut self, frame: &FrameHeader, position: u64, interval: u64) {
+    pub fn add_frame(&mut self, frame: &FrameHeader, position: u64, interval: u64) {
         let max_timestamp =
             self.max_timestamp.map_or(frame.max_timestamp, |max| max.max(frame.max_timestamp));
         self.max_timestamp = Some(max_timestamp);
@@ -90,13 +90,13 @@ impl SegmentIndex {
         }
     }
 
-    /// The largest record timestamp, if any. After [`SegmentIndex::up_to`] it may be a dropped frame's.
+    /// The largest record timestamp, if any. After [`SegmentIndex::prefix_below`] it may be a dropped frame's.
     pub fn max_timestamp(&self) -> Option<Timestamp> {
         self.max_timestamp
     }
 
     /// Returns the index of only the frames that start below `position` (bytes).
-    pub fn up_to(&self, position: u64) -> SegmentIndex {
+    pub fn prefix_below(&self, position: u64) -> SegmentIndex {
         let offsets = self.offsets.partition_point(|entry| u64::from(entry.position) < position);
         let times = self.times.partition_point(|entry| u64::from(entry.position) < position);
         SegmentIndex {
@@ -110,7 +110,7 @@ impl SegmentIndex {
 
     /// Prepares a loaded index for more frames, taking the largest timestamp from its last entry. Returns the
     /// position (bytes) from which frames must be added again.
-    pub fn resume(&mut self) -> u64 {
+    pub fn resume_appending(&mut self) -> u64 {
         let last = self.times.last();
         self.max_timestamp = last.map(|entry| entry.max_timestamp);
         last.map_or(0, |entry| u64::from(entry.position))
@@ -121,8 +121,8 @@ impl SegmentIndex {
         let relative = offset.since(self.base_offset);
         let after = self.offsets.partition_point(|entry| u64::from(entry.relative_offset) <= relative);
         match after.checked_sub(1).map(|at| self.offsets[at]) {
-            Some(entry) => self.point(entry.relative_offset, entry.position),
-            None => self.point(0, 0),
+            Some(entry) => self.index_point(entry.relative_offset, entry.position),
+            None => self.index_point(0, 0),
         }
     }
 
@@ -130,8 +130,8 @@ impl SegmentIndex {
     pub fn find_position(&self, position: u64) -> IndexPoint {
         let after = self.offsets.partition_point(|entry| u64::from(entry.position) <= position);
         match after.checked_sub(1).map(|at| self.offsets[at]) {
-            Some(entry) => self.point(entry.relative_offset, entry.position),
-            None => self.point(0, 0),
+            Some(entry) => self.index_point(entry.relative_offset, entry.position),
+            None => self.index_point(0, 0),
         }
     }
 
@@ -140,13 +140,19 @@ impl SegmentIndex {
     pub fn find_timestamp(&self, timestamp: Timestamp) -> IndexPoint {
         let after = self.times.partition_point(|entry| entry.max_timestamp < timestamp);
         match after.checked_sub(1).map(|at| self.times[at]) {
-            Some(entry) => self.point(entry.relative_offset, entry.position),
-            None => self.point(0, 0),
+            Some(entry) => self.index_point(entry.relative_offset, entry.position),
+            None => self.index_point(0, 0),
         }
     }
 
     /// Writes both files of a sealed segment, durably.
-    pub fn store(&self, disk: &dyn Disk, dir: &Path, name: SegmentName, sealed: &Sealed) -> io::Result<()> {
+    pub fn store(
+        &self,
+        disk: &dyn Disk,
+        dir: &Path,
+        name: SegmentName,
+        sealed: &SealedBounds,
+    ) -> io::Result<()> {
         let (offsets, times) = self.encode(name, sealed);
         small_file::replace(disk, dir, &name.file(SegmentFile::OffsetIndex), OFFSET_FORMAT, &offsets)?;
         small_file::replace(disk, dir, &name.file(SegmentFile::TimeIndex), TIME_FORMAT, &times)
@@ -160,7 +166,7 @@ impl SegmentIndex {
         disk: &dyn Disk,
         dir: &Path,
         name: SegmentName,
-        sealed: &Sealed,
+        sealed: &SealedBounds,
     ) -> Result<SegmentIndex, LoadError> {
         let offsets = small_file::load(disk, dir, &name.file(SegmentFile::OffsetIndex), OFFSET_FORMAT)?;
         let times = small_file::load(disk, dir, &name.file(SegmentFile::TimeIndex), TIME_FORMAT)?;
@@ -168,7 +174,7 @@ impl SegmentIndex {
     }
 
     /// Encodes the bodies of the offset index file and the time index file.
-    pub fn encode(&self, name: SegmentName, sealed: &Sealed) -> (Vec<u8>, Vec<u8>) {
+    pub fn encode(&self, name: SegmentName, sealed: &SealedBounds) -> (Vec<u8>, Vec<u8>) {
         let head = encode_head(name, sealed);
         let mut offsets = Vec::with_capacity(HEAD_LEN + OFFSET_ENTRY_LEN * self.offsets.len());
         offsets.extend_from_slice(&head);
@@ -189,7 +195,7 @@ impl SegmentIndex {
     /// Decodes the bodies of both files, or describes their defect.
     pub fn decode(
         name: SegmentName,
-        sealed: &Sealed,
+        sealed: &SealedBounds,
         offsets: &[u8],
         times: &[u8],
     ) -> Result<SegmentIndex, &'static str> {
@@ -218,7 +224,7 @@ impl SegmentIndex {
         Ok(SegmentIndex { base_offset: name.base_offset, offsets, times, max_timestamp })
     }
 
-    fn point(&self, relative_offset: u32, position: u32) -> IndexPoint {
+    fn index_point(&self, relative_offset: u32, position: u32) -> IndexPoint {
         IndexPoint {
             offset: Offset(self.base_offset.0 + u64::from(relative_offset)),
             position: u64::from(position),
@@ -226,7 +232,7 @@ impl SegmentIndex {
     }
 }
 
-fn encode_head(name: SegmentName, sealed: &Sealed) -> [u8; HEAD_LEN] {
+fn encode_head(name: SegmentName, sealed: &SealedBounds) -> [u8; HEAD_LEN] {
     let mut head = [0; HEAD_LEN];
     head[..4].copy_from_slice(&name.serial.to_le_bytes());
     head[4..12].copy_from_slice(&name.base_offset.0.to_le_bytes());
@@ -252,7 +258,7 @@ fn decode_entries<const LEN: usize, T>(
 fn check_order(
     mut entries: impl Iterator<Item = (u32, u32)>,
     name: SegmentName,
-    sealed: &Sealed,
+    sealed: &SealedBounds,
 ) -> Result<(), &'static str> {
     let mut last = (0, 0);
     if !entries.by_ref().all(|entry| {
@@ -279,7 +285,7 @@ mod tests {
     use super::*;
     use crate::disk::SimDisk;
 
-    const NAME: SegmentName = SegmentName { base_offset: Offset(1000), serial: 4 };
+    const SEGMENT_NAME: SegmentName = SegmentName { base_offset: Offset(1000), serial: 4 };
 
     #[derive(Debug, Clone, Copy)]
     struct Frame {
@@ -288,12 +294,15 @@ mod tests {
         len: u64,
     }
 
-    fn frames() -> impl Strategy<Value = Vec<Frame>> {
+    fn any_frames() -> impl Strategy<Value = Vec<Frame>> {
         proptest::collection::vec((0u32..50, 149u64..5000, -5i64..100), 1..60).prop_map(|frames| {
-            let (mut base_offset, mut position) = (NAME.base_offset, 0);
+            let (mut base_offset, mut position) = (SEGMENT_NAME.base_offset, 0);
             let place = |(last_offset_delta, len, max_timestamp)| {
-                let frame =
-                    Frame { header: header(base_offset, last_offset_delta, max_timestamp), position, len };
+                let frame = Frame {
+                    header: frame_header(base_offset, last_offset_delta, max_timestamp),
+                    position,
+                    len,
+                };
                 base_offset = frame.header.next_offset();
                 position += len;
                 frame
@@ -302,7 +311,7 @@ mod tests {
         })
     }
 
-    fn header(base_offset: Offset, last_offset_delta: u32, max_timestamp: i64) -> FrameHeader {
+    fn frame_header(base_offset: Offset, last_offset_delta: u32, max_timestamp: i64) -> FrameHeader {
         FrameHeader {
             digest: Digest::Crc32c,
             is_compacted: false,
@@ -319,18 +328,18 @@ mod tests {
     }
 
     fn index_of(frames: &[Frame], interval: u64) -> SegmentIndex {
-        let mut index = SegmentIndex::new(NAME.base_offset);
+        let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
         for frame in frames {
-            index.note(&frame.header, frame.position, interval);
+            index.add_frame(&frame.header, frame.position, interval);
         }
         index
     }
 
-    fn sealed(frames: &[Frame]) -> Sealed {
+    fn sealed_bounds(frames: &[Frame]) -> SealedBounds {
         let last = frames.last().expect("at least one");
         let max_timestamp =
             frames.iter().map(|frame| frame.header.max_timestamp).max().expect("at least one");
-        Sealed {
+        SealedBounds {
             end_offset: last.header.next_offset(),
             len: last.position + last.len,
             last_append_time: Timestamp(0),
@@ -340,7 +349,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_offset_is_found_at_most_an_interval_back(frames in frames(), interval in 1u64..20_000) {
+        fn an_offset_is_found_at_most_an_interval_back(frames in any_frames(), interval in 1u64..20_000) {
             let index = index_of(&frames, interval);
             for frame in &frames {
                 for offset in [frame.header.base_offset, frame.header.last_offset()] {
@@ -354,7 +363,7 @@ mod tests {
         }
 
         #[test]
-        fn a_position_is_found_at_most_an_interval_back(frames in frames(), interval in 1u64..20_000) {
+        fn a_position_is_found_at_most_an_interval_back(frames in any_frames(), interval in 1u64..20_000) {
             let index = index_of(&frames, interval);
             for frame in &frames {
                 for position in [frame.position, frame.position + frame.len - 1] {
@@ -368,7 +377,7 @@ mod tests {
 
         #[test]
         fn no_record_before_the_point_found_is_late_enough(
-            frames in frames(),
+            frames in any_frames(),
             interval in 1u64..20_000,
             timestamp in -10i64..110,
         ) {
@@ -384,81 +393,85 @@ mod tests {
         }
 
         #[test]
-        fn index_round_trips_through_its_files(frames in frames(), interval in 1u64..20_000) {
-            let (index, sealed) = (index_of(&frames, interval), sealed(&frames));
+        fn index_round_trips_through_its_files(frames in any_frames(), interval in 1u64..20_000) {
+            let (index, sealed) = (index_of(&frames, interval), sealed_bounds(&frames));
             let disk = SimDisk::new(0);
-            index.store(&disk, Path::new("/"), NAME, &sealed).expect("room");
-            let loaded = SegmentIndex::load(&disk, Path::new("/"), NAME, &sealed).expect("intact");
+            index.store(&disk, Path::new("/"), SEGMENT_NAME, &sealed).expect("room");
+            let loaded = SegmentIndex::load(&disk, Path::new("/"), SEGMENT_NAME, &sealed).expect("intact");
             prop_assert_eq!(&loaded, &index);
-            let cut = Sealed { len: sealed.len - 1, ..sealed };
-            prop_assert!(SegmentIndex::load(&disk, Path::new("/"), NAME, &cut).is_err(), "newer than the log");
-            let other = SegmentName { serial: NAME.serial + 1, ..NAME };
+            let cut = SealedBounds { len: sealed.len - 1, ..sealed };
+            prop_assert!(SegmentIndex::load(&disk, Path::new("/"), SEGMENT_NAME, &cut).is_err(), "newer than the log");
+            let other = SegmentName { serial: SEGMENT_NAME.serial + 1, ..SEGMENT_NAME };
             prop_assert!(SegmentIndex::load(&disk, Path::new("/"), other, &sealed).is_err(), "another segment's");
         }
 
         #[test]
         fn an_index_up_to_a_frame_is_that_of_the_frames_before(
-            frames in frames(),
+            frames in any_frames(),
             interval in 1u64..20_000,
             count in any::<prop::sample::Index>(),
         ) {
             let count = count.index(frames.len());
-            let (cut, short) = (index_of(&frames, interval).up_to(frames[count].position), index_of(&frames[..count], interval));
+            let (cut, short) = (index_of(&frames, interval).prefix_below(frames[count].position), index_of(&frames[..count], interval));
             prop_assert_eq!((cut.offsets, cut.times), (short.offsets, short.times));
         }
 
         #[test]
         fn resumed_index_equals_an_uninterrupted_one(
-            frames in frames(),
+            frames in any_frames(),
             interval in 0u64..20_000,
             count in any::<prop::sample::Index>(),
         ) {
             let front = &frames[..=count.index(frames.len())];
-            let sealed = sealed(front);
-            let (offsets, times) = index_of(front, interval).encode(NAME, &sealed);
-            let mut index = SegmentIndex::decode(NAME, &sealed, &offsets, &times).expect("intact");
-            let from = index.resume();
+            let sealed = sealed_bounds(front);
+            let (offsets, times) = index_of(front, interval).encode(SEGMENT_NAME, &sealed);
+            let mut index = SegmentIndex::decode(SEGMENT_NAME, &sealed, &offsets, &times).expect("intact");
+            let from = index.resume_appending();
             for frame in frames.iter().filter(|frame| frame.position >= from) {
-                index.note(&frame.header, frame.position, interval);
+                index.add_frame(&frame.header, frame.position, interval);
             }
             prop_assert_eq!(index, index_of(&frames, interval));
         }
 
         #[test]
         fn damaged_bytes_are_rejected_or_round_trip(
-            frames in frames(),
+            frames in any_frames(),
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
             is_time in any::<bool>(),
         ) {
-            let sealed = sealed(&frames);
-            let (mut offsets, mut times) = index_of(&frames, 1).encode(NAME, &sealed);
+            let sealed = sealed_bounds(&frames);
+            let (mut offsets, mut times) = index_of(&frames, 1).encode(SEGMENT_NAME, &sealed);
             let body = if is_time { &mut times } else { &mut offsets };
             let at = at.index(body.len());
             body[at] = byte;
-            if let Ok(index) = SegmentIndex::decode(NAME, &sealed, &offsets, &times) {
-                prop_assert_eq!(index.encode(NAME, &sealed), (offsets, times));
+            if let Ok(index) = SegmentIndex::decode(SEGMENT_NAME, &sealed, &offsets, &times) {
+                prop_assert_eq!(index.encode(SEGMENT_NAME, &sealed), (offsets, times));
             }
         }
 
         #[test]
         fn arbitrary_entries_do_not_panic(entries in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let sealed = Sealed { end_offset: Offset(u64::MAX), len: u64::MAX, ..sealed(&[Frame { header: header(NAME.base_offset, 0, 0), position: 0, len: 149 }]) };
-            let body = [encode_head(NAME, &sealed).as_slice(), &entries].concat();
-            let head = encode_head(NAME, &sealed);
-            let _ = SegmentIndex::decode(NAME, &sealed, &body, &head);
-            let _ = SegmentIndex::decode(NAME, &sealed, &head, &body);
-            let _ = SegmentIndex::decode(NAME, &sealed, &entries, &entries);
+            let sealed = SealedBounds { end_offset: Offset(u64::MAX), len: u64::MAX, ..sealed_bounds(&[Frame { header: frame_header(SEGMENT_NAME.base_offset, 0, 0), position: 0, len: 149 }]) };
+            let body = [encode_head(SEGMENT_NAME, &sealed).as_slice(), &entries].concat();
+            let head = encode_head(SEGMENT_NAME, &sealed);
+            let _ = SegmentIndex::decode(SEGMENT_NAME, &sealed, &body, &head);
+            let _ = SegmentIndex::decode(SEGMENT_NAME, &sealed, &head, &body);
+            let _ = SegmentIndex::decode(SEGMENT_NAME, &sealed, &entries, &entries);
         }
     }
 
     #[test]
     fn an_indexed_frame_is_found_itself() {
-        let mut index = SegmentIndex::new(NAME.base_offset);
+        let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
         for frame in 0..3 {
-            index.note(&header(Offset(NAME.base_offset.0 + frame * 10), 9, 1), frame * 500, 1);
+            index.add_frame(
+                &frame_header(Offset(SEGMENT_NAME.base_offset.0 + frame * 10), 9, 1),
+                frame * 500,
+                1,
+            );
         }
-        let second = IndexPoint { offset: Offset(NAME.base_offset.0 + 10), position: 500 };
+        let second = IndexPoint { offset: Offset(SEGMENT_NAME.base_offset.0 + 10), position: 500 };
         for offset in [second.offset, Offset(second.offset.0 + 9)] {
             assert_eq!(index.find_offset(offset), second);
         }
@@ -466,14 +479,14 @@ mod tests {
 
     #[test]
     fn entries_past_the_segment_end_are_rejected() {
-        let mut index = SegmentIndex::new(NAME.base_offset);
-        index.note(&header(Offset(NAME.base_offset.0 + 10), 9, 1), 500, 1);
+        let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
+        index.add_frame(&frame_header(Offset(SEGMENT_NAME.base_offset.0 + 10), 9, 1), 500, 1);
         let decode = |records: u64, len: u64| {
-            let end_offset = Offset(NAME.base_offset.0 + records);
+            let end_offset = Offset(SEGMENT_NAME.base_offset.0 + records);
             let (last_append_time, max_timestamp) = (Timestamp(0), Timestamp(1));
-            let sealed = Sealed { end_offset, len, last_append_time, max_timestamp };
-            let (offsets, times) = index.encode(NAME, &sealed);
-            SegmentIndex::decode(NAME, &sealed, &offsets, &times)
+            let sealed = SealedBounds { end_offset, len, last_append_time, max_timestamp };
+            let (offsets, times) = index.encode(SEGMENT_NAME, &sealed);
+            SegmentIndex::decode(SEGMENT_NAME, &sealed, &offsets, &times)
         };
         assert_eq!(decode(11, 501).as_ref(), Ok(&index));
         assert!(decode(10, 501).is_err() && decode(11, 500).is_err());
@@ -481,10 +494,13 @@ mod tests {
 
     #[test]
     fn offset_beyond_32_bits_is_found_from_an_earlier_entry() {
-        let mut index = SegmentIndex::new(NAME.base_offset);
-        let far = header(Offset(NAME.base_offset.0 + (1 << 32)), 0, 1);
-        index.note(&header(NAME.base_offset, 0, 1), 0, 1);
-        index.note(&far, 500, 1);
-        assert_eq!(index.find_offset(far.base_offset), IndexPoint { offset: NAME.base_offset, position: 0 });
+        let mut index = SegmentIndex::new(SEGMENT_NAME.base_offset);
+        let far = frame_header(Offset(SEGMENT_NAME.base_offset.0 + (1 << 32)), 0, 1);
+        index.add_frame(&frame_header(SEGMENT_NAME.base_offset, 0, 1), 0, 1);
+        index.add_frame(&far, 500, 1);
+        assert_eq!(
+            index.find_offset(far.base_offset),
+            IndexPoint { offset: SEGMENT_NAME.base_offset, position: 0 }
+        );
     }
 }

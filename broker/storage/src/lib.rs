@@ -50,13 +50,15 @@ pub use error::{
     AppendError, AppendErrorKind, AppendFramesError, AppendFramesErrorKind, CloseError, OpenError, ReadError,
 };
 pub use jobs::{Job, JobDone, JobKind, shortage_of};
-pub use log::{AppendContext, CompactionSettings, Completed, Log, LogOptions, MergeSettings, NewBatch, Want};
-pub use mmap::HeldMemory;
-pub use poison::{PoisonReason, Shortage};
+pub use log::{
+    AppendContext, CompactionSettings, JobEffects, JobOptions, Log, LogOptions, MergeSettings, NewBatch,
+};
+pub use mmap::PrefaultedMemory;
+pub use poison::{PoisonReason, ResourceShortage};
 pub use producers::ProducerSnapshot;
-pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, Scrubbed, Slice};
+pub use reader::{Frames, LogReader, ReadAhead, Residency, Scrub, ScrubStepResult, Slice};
 pub use recovery::{Corruption, RecoveryReport, TornTail};
-pub use retention::{Retained, RetentionClocks, RetentionReason, remove_log};
+pub use retention::{DeletedRange, RetentionClocks, RetentionReason, remove_log};
 pub use room::probe_disk_space;
-pub use salvage::{each_frame_with_aside, survey};
+pub use salvage::{each_frame_with_aside, survey_intact_ranges};
 pub use suspicion::Suspicion;

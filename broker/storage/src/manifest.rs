@@ -22,15 +22,19 @@ pub const SEGMENT_LEN_MAX: u64 = limits::SEGMENT_BYTES_MAX + frame::LEN_MAX as u
 
 const HEAD_LEN: usize = 38;
 /// The optional delete horizon after the header.
-const HORIZON_LEN: usize = 8;
+const DELETE_HORIZON_LEN: usize = 8;
 const ENTRY_LEN: usize = 45;
 const FLAG_SEALED: u8 = 0b01;
 const FLAG_COMPACTED: u8 = 0b10;
 /// The placeholder that is encoded for an unsealed segment's bounds.
-const UNSEALED: Sealed =
-    Sealed { end_offset: Offset(0), len: 0, last_append_time: Timestamp(0), max_timestamp: Timestamp(0) };
+const UNSEALED_BOUNDS: SealedBounds = SealedBounds {
+    end_offset: Offset(0),
+    len: 0,
+    last_append_time: Timestamp(0),
+    max_timestamp: Timestamp(0),
+};
 const FORMAT: Format = Format { magic: *b"QMAN", version: 1, body_len_max: BODY_LEN_MAX };
-const BODY_LEN_MAX: usize = HEAD_LEN + HORIZON_LEN + ENTRY_LEN * limits::SEGMENTS_MAX;
+const BODY_LEN_MAX: usize = HEAD_LEN + DELETE_HORIZON_LEN + ENTRY_LEN * limits::SEGMENTS_MAX;
 
 /// A partition's log, segment by segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,14 +45,14 @@ pub struct Manifest {
     /// The serial that the next segment gets; above every one ever used here.
     pub next_serial: u32,
     /// Set if the log may hold compacted frames, its own or its leader's.
-    pub compacted: Option<Compacted>,
+    pub compacted: Option<CompactionProgress>,
     /// In offset order without gaps: each segment but the last is sealed and ends where the next begins.
     pub segments: Vec<SegmentEntry>,
 }
 
 /// The compaction state that a manifest stores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Compacted {
+pub struct CompactionProgress {
     /// The earliest delete horizon of the tombstones in compacted segments; `None` if there are none.
     pub next_horizon: Option<Timestamp>,
 }
@@ -57,14 +61,14 @@ pub struct Compacted {
 pub struct SegmentEntry {
     pub name: SegmentName,
     /// The segment's bounds; `None` while it is active.
-    pub sealed: Option<Sealed>,
+    pub sealed: Option<SealedBounds>,
     /// This segment and all before it are compacted, so they hold at most one record per key.
     pub is_compacted: bool,
 }
 
 /// The bounds of a sealed segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sealed {
+pub struct SealedBounds {
     /// The offset after its last record.
     pub end_offset: Offset,
     /// The valid length of the file (bytes). Later bytes are ignored.
@@ -134,15 +138,15 @@ impl Manifest {
 
     /// Whether no segment can be added.
     pub fn is_full(&self) -> bool {
-        self.segments.len() >= limits::SEGMENTS_MAX || !self.has_serial()
+        self.segments.len() >= limits::SEGMENTS_MAX || !self.has_free_serial()
     }
 
     /// Whether there is a serial for another segment.
-    pub fn has_serial(&self) -> bool {
+    pub fn has_free_serial(&self) -> bool {
         self.next_serial < u32::MAX
     }
 
-    pub fn lists(&self, name: SegmentName) -> bool {
+    pub fn lists_segment(&self, name: SegmentName) -> bool {
         self.segments.iter().any(|segment| segment.name == name)
     }
 
@@ -173,7 +177,7 @@ impl Manifest {
         if let Err(what) = self.check() {
             panic!("a manifest to be written has {what}: {self:?}");
         }
-        let mut out = Vec::with_capacity(HEAD_LEN + HORIZON_LEN + ENTRY_LEN * self.segments.len());
+        let mut out = Vec::with_capacity(HEAD_LEN + DELETE_HORIZON_LEN + ENTRY_LEN * self.segments.len());
         let next_horizon = self.compacted.and_then(|compacted| compacted.next_horizon);
         let version = match (self.compacted, next_horizon) {
             (None, _) => LOG_VERSION,
@@ -211,10 +215,10 @@ impl Manifest {
         // Compaction raises the version, so that older releases reject the log and do not see gaps as damage.
         let compacted = match version {
             LOG_VERSION => None,
-            LOG_VERSION_COMPACTED => Some(Compacted { next_horizon: None }),
+            LOG_VERSION_COMPACTED => Some(CompactionProgress { next_horizon: None }),
             _ => {
                 let next_horizon = Timestamp(entries.try_get_i64_le().map_err(|_| "cut short")?);
-                Some(Compacted { next_horizon: Some(next_horizon) })
+                Some(CompactionProgress { next_horizon: Some(next_horizon) })
             }
         };
         // Check the count against the actual length before allocating for it.
@@ -288,7 +292,7 @@ impl SegmentEntry {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.name.base_offset.0.to_le_bytes());
         out.extend_from_slice(&self.name.serial.to_le_bytes());
-        let sealed = self.sealed.unwrap_or(UNSEALED);
+        let sealed = self.sealed.unwrap_or(UNSEALED_BOUNDS);
         let is_sealed = if self.sealed.is_some() { FLAG_SEALED } else { 0 };
         out.push(is_sealed | if self.is_compacted { FLAG_COMPACTED } else { 0 });
         out.extend_from_slice(&sealed.end_offset.0.to_le_bytes());
@@ -301,7 +305,7 @@ impl SegmentEntry {
     fn decode(bytes: &mut &[u8]) -> Result<SegmentEntry, &'static str> {
         let (base_offset, serial) = (Offset(bytes.get_u64_le()), bytes.get_u32_le());
         let flags = bytes.get_u8();
-        let sealed = Sealed {
+        let sealed = SealedBounds {
             end_offset: Offset(bytes.get_u64_le()),
             len: bytes.get_u64_le(),
             last_append_time: Timestamp(bytes.get_i64_le()),
@@ -309,7 +313,7 @@ impl SegmentEntry {
         };
         let name = SegmentName { base_offset, serial };
         match flags {
-            0 if sealed == UNSEALED => Ok(SegmentEntry { name, sealed: None, is_compacted: false }),
+            0 if sealed == UNSEALED_BOUNDS => Ok(SegmentEntry { name, sealed: None, is_compacted: false }),
             FLAG_SEALED => Ok(SegmentEntry { name, sealed: Some(sealed), is_compacted: false }),
             flags if flags == FLAG_SEALED | FLAG_COMPACTED => {
                 Ok(SegmentEntry { name, sealed: Some(sealed), is_compacted: true })
@@ -326,8 +330,8 @@ mod tests {
     use super::*;
     use crate::disk::SimDisk;
 
-    fn sealed(end_offset: u64) -> Sealed {
-        Sealed {
+    fn bounds_ending_at(end_offset: u64) -> SealedBounds {
+        SealedBounds {
             end_offset: Offset(end_offset),
             len: 100,
             last_append_time: Timestamp(5),
@@ -338,7 +342,7 @@ mod tests {
     fn entry(base_offset: u64, serial: u32, end: Option<u64>) -> SegmentEntry {
         SegmentEntry {
             name: SegmentName { base_offset: Offset(base_offset), serial },
-            sealed: end.map(sealed),
+            sealed: end.map(bounds_ending_at),
             is_compacted: false,
         }
     }
@@ -368,7 +372,7 @@ mod tests {
             let mut segments = Vec::new();
             for (serial, (records, len, append_time, max)) in spans.into_iter().enumerate() {
                 let end_offset = Offset(base_offset.0 + records);
-                let sealed = Sealed {
+                let sealed = SealedBounds {
                     end_offset,
                     len,
                     last_append_time: Timestamp(append_time),
@@ -385,7 +389,7 @@ mod tests {
             let partition = TopicPartition { topic: TopicId(topic), partition: PartitionIndex(partition) };
             let horizon = horizon.or(segments.iter().any(|segment| segment.is_compacted).then_some(None));
             let next_horizon = |at: Option<i32>| at.map(|at| Timestamp(at.into()));
-            let compacted = horizon.map(|at| Compacted { next_horizon: next_horizon(at) });
+            let compacted = horizon.map(|at| CompactionProgress { next_horizon: next_horizon(at) });
             Manifest { partition, log_start, next_serial: 40, compacted, segments }
         }
     }
@@ -454,7 +458,7 @@ mod tests {
         }
         let fine = manifest(5, vec![entry(0, 3, Some(5)), entry(5, 1, None)]);
         assert_eq!(fine.check(), Ok(()));
-        assert!(fine.lists(fine.segments[1].name) && !fine.is_full());
+        assert!(fine.lists_segment(fine.segments[1].name) && !fine.is_full());
     }
 
     /// A log at the segment limit can still be compacted.
@@ -463,9 +467,9 @@ mod tests {
         let segments = (0..limits::SEGMENTS_MAX as u32).map(|serial| entry(0, serial, Some(0))).collect();
         let full = Manifest { next_serial: limits::SEGMENTS_MAX as u32, ..manifest(0, segments) };
         assert_eq!(full.check(), Ok(()));
-        assert!(full.is_full() && full.has_serial());
+        assert!(full.is_full() && full.has_free_serial());
         let used_up = Manifest { next_serial: u32::MAX, ..manifest(0, vec![]) };
-        assert!(used_up.is_full() && !used_up.has_serial());
+        assert!(used_up.is_full() && !used_up.has_free_serial());
     }
 
     #[test]

@@ -26,7 +26,7 @@ use rustix::io::Errno;
 use crate::disk::system;
 
 /// The number of live maps. The kernel's limit (`vm.max_map_count`) applies to the whole process.
-static MAPS: AtomicUsize = AtomicUsize::new(0);
+static LIVE_MAP_COUNT: AtomicUsize = AtomicUsize::new(0);
 
 /// The known length and the borrowed prefix of an open file, shared with its maps.
 #[derive(Debug, Default)]
@@ -46,12 +46,12 @@ impl FileExtent {
     }
 
     /// Marks a file that this process may not write, for which `mincore` reports every page as resident.
-    pub fn hiding_residency(self, hides_residency: bool) -> FileExtent {
+    pub fn with_residency_hidden(self, hides_residency: bool) -> FileExtent {
         FileExtent { hides_residency, ..self }
     }
 
     /// Records that the file is at least `len` bytes long.
-    pub fn reached(&self, len: u64) {
+    pub fn raise_len(&self, len: u64) {
         self.len.fetch_max(len, Ordering::AcqRel);
     }
 
@@ -64,7 +64,7 @@ impl FileExtent {
         position >= self.given_out.load(Ordering::Acquire)
     }
 
-    fn give_out(&self, range: &Range<u64>) -> bool {
+    fn lend_range(&self, range: &Range<u64>) -> bool {
         let is_inside = range.end <= self.len();
         if is_inside {
             self.given_out.fetch_max(range.end, Ordering::AcqRel);
@@ -81,7 +81,7 @@ pub struct Mapping(Arc<Map>);
 struct Map {
     raw: MmapRaw,
     extent: Arc<FileExtent>,
-    _slot: Slot<'static>,
+    _slot: MapPermit<'static>,
 }
 
 impl Mapping {
@@ -91,7 +91,7 @@ impl Mapping {
     /// # Errors
     /// If `mmap` fails for another reason.
     pub fn new(file: &File, len: u64, extent: Arc<FileExtent>) -> io::Result<Option<Mapping>> {
-        let Some(slot) = Slot::take(&MAPS, limits::MAPS_MAX) else {
+        let Some(slot) = MapPermit::take(&LIVE_MAP_COUNT, limits::MAPS_MAX) else {
             return Ok(None);
         };
         let len = usize::try_from(len).map_err(|_| io::ErrorKind::InvalidInput)?;
@@ -129,21 +129,25 @@ impl Mapping {
     ///
     /// Request only bytes that are completely written, because they can never be written again.
     pub fn slice(&self, range: Range<u64>) -> Option<Bytes> {
-        self.give_out(range, Map::populate)
+        self.lend_range(range, Map::populate)
     }
 
     /// Like [`Mapping::slice`], but returns `None` unless every page is cached. Only the last page is
     /// populated, which detects a truncated file without walking every page again.
     pub fn resident_slice(&self, range: Range<u64>) -> Option<Bytes> {
         let populate_last = |map: &Map, range: &Range<usize>| map.populate(&(range.end - 1..range.end));
-        self.is_resident(&range).then(|| self.give_out(range, populate_last))?
+        self.is_resident(&range).then(|| self.lend_range(range, populate_last))?
     }
 
-    fn give_out(&self, range: Range<u64>, read: fn(&Map, &Range<usize>) -> io::Result<()>) -> Option<Bytes> {
+    fn lend_range(
+        &self,
+        range: Range<u64>,
+        read: fn(&Map, &Range<usize>) -> io::Result<()>,
+    ) -> Option<Bytes> {
         if range.is_empty() {
             return (range.start == range.end && range.end <= self.len()).then(Bytes::new);
         }
-        if range.end > self.len() || !self.0.extent.give_out(&range) {
+        if range.end > self.len() || !self.0.extent.lend_range(&range) {
             return None;
         }
         // Both fit: they are at most the map's length, which is a usize.
@@ -176,7 +180,7 @@ impl Map {
             return if is_resident { Ok(()) } else { Err(io::ErrorKind::Unsupported.into()) };
         };
         let start = range.start - range.start % rustix::param::page_size();
-        // SAFETY: `start` is below `raw.len()`, as `Mapping::give_out` checked, so the pointer stays inside the map.
+        // SAFETY: `start` is below `raw.len()`, as `Mapping::lend_range` checked, so the pointer stays inside the map.
         let address = unsafe { self.raw.as_ptr().add(start) };
         // SAFETY: the bytes lie inside a live map, and populating changes none of them.
         unsafe { rustix::mm::madvise(address.cast_mut().cast(), range.end - start, advice) }
@@ -202,7 +206,7 @@ struct Slice {
 
 impl AsRef<[u8]> for Slice {
     fn as_ref(&self) -> &[u8] {
-        // SAFETY: `Mapping::give_out` is the only maker of a `Slice`. It held the range against the length of the map and
+        // SAFETY: `Mapping::lend_range` is the only maker of a `Slice`. It held the range against the length of the map and
         // of the file, which never shrinks, so every byte can be read as long as the map lives, and `self.map` keeps it
         // alive. No byte below `FileExtent::given_out` is written any more, so nothing changes under the reference.
         unsafe { std::slice::from_raw_parts(self.map.raw.as_ptr().add(self.range.start), self.range.len()) }
@@ -212,25 +216,25 @@ impl AsRef<[u8]> for Slice {
 /// Anonymous memory with every page touched, in huge pages if available. Unlike heap memory, it returns to
 /// the kernel as soon as it is dropped.
 #[derive(Debug)]
-pub struct HeldMemory(MmapMut);
+pub struct PrefaultedMemory(MmapMut);
 
-impl HeldMemory {
+impl PrefaultedMemory {
     /// Allocates and touches `bytes` of memory.
     ///
     /// # Errors
     /// If the kernel is out of memory.
-    pub fn take(bytes: usize) -> io::Result<HeldMemory> {
+    pub fn take(bytes: usize) -> io::Result<PrefaultedMemory> {
         let mut map = MmapMut::map_anon(bytes)?;
         if let Some(advice) = system::current().huge_page_advice() {
             // A kernel without huge pages rejects the advice and uses normal pages.
             let _ = map.advise(advice);
         }
         map.iter_mut().step_by(rustix::param::page_size()).for_each(|byte| *byte = 1);
-        Ok(HeldMemory(map))
+        Ok(PrefaultedMemory(map))
     }
 }
 
-impl AsRef<[u8]> for HeldMemory {
+impl AsRef<[u8]> for PrefaultedMemory {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -238,18 +242,18 @@ impl AsRef<[u8]> for HeldMemory {
 
 /// One of a limited number of maps.
 #[derive(Debug)]
-struct Slot<'a>(&'a AtomicUsize);
+struct MapPermit<'a>(&'a AtomicUsize);
 
-impl<'a> Slot<'a> {
-    fn take(count: &'a AtomicUsize, max: usize) -> Option<Slot<'a>> {
+impl<'a> MapPermit<'a> {
+    fn take(count: &'a AtomicUsize, max: usize) -> Option<MapPermit<'a>> {
         count
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |live| (live < max).then_some(live + 1))
             .ok()
-            .map(|_| Slot(count))
+            .map(|_| MapPermit(count))
     }
 }
 
-impl Drop for Slot<'_> {
+impl Drop for MapPermit<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::AcqRel);
     }
@@ -261,7 +265,7 @@ mod tests {
 
     use super::*;
 
-    fn mapped(content: &[u8], len: u64) -> (File, Arc<FileExtent>, Mapping) {
+    fn mapped_file(content: &[u8], len: u64) -> (File, Arc<FileExtent>, Mapping) {
         let mut file = tempfile::tempfile().expect("a temporary file");
         file.write_all(content).expect("room for a few bytes");
         let extent = Arc::new(FileExtent::new(content.len() as u64));
@@ -271,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_slice_outlives_its_mapping_and_its_file() {
-        let (file, _, map) = mapped(b"departed arrived", 16);
+        let (file, _, map) = mapped_file(b"departed arrived", 16);
         let slice = map.slice(9..16).expect("inside");
         drop((file, map));
         assert_eq!(slice, "arrived");
@@ -279,13 +283,13 @@ mod tests {
 
     #[test]
     fn slices_stay_within_the_known_file_length() {
-        let (mut file, extent, map) = mapped(b"one", 1 << 20);
+        let (mut file, extent, map) = mapped_file(b"one", 1 << 20);
         assert_eq!(map.slice(0..4), None);
         file.write_all(b"two").expect("room");
         assert_eq!(map.slice(0..6), None, "the extent was not updated");
-        extent.reached(6);
+        extent.raise_len(6);
         assert_eq!(map.slice(0..6).expect("inside"), "onetwo");
-        extent.reached(1 << 21);
+        extent.raise_len(1 << 21);
         assert_eq!(map.slice(0..(1 << 20) + 1), None, "longer than the map");
         let backwards = Range { start: 2, end: 1 };
         assert_eq!(map.slice(backwards), None);
@@ -294,7 +298,7 @@ mod tests {
 
     #[test]
     fn sliced_bytes_cannot_be_written_again() {
-        let (_file, extent, map) = mapped(b"departed", 8);
+        let (_file, extent, map) = mapped_file(b"departed", 8);
         assert!(extent.permits_write(0));
         let _slice = map.slice(2..4);
         assert!(!extent.permits_write(3));
@@ -303,10 +307,10 @@ mod tests {
 
     #[test]
     fn unreadable_pages_yield_no_slice() {
-        let (_file, extent, map) = mapped(&[7; 10_000], 1 << 20);
+        let (_file, extent, map) = mapped_file(&[7; 10_000], 1 << 20);
         assert_eq!(map.slice(5_000..10_000).expect("there").len(), 5_000);
         // Imitates a failing device: the extent claims pages that cannot be read.
-        extent.reached(1 << 20);
+        extent.raise_len(1 << 20);
         assert_eq!(map.slice(0..1 << 20), None);
         assert_eq!(map.resident_slice(0..1 << 20), None);
     }
@@ -318,13 +322,13 @@ mod tests {
             slices_stay_within_the_known_file_length();
             unreadable_pages_yield_no_slice();
             resident_slice_has_the_same_bounds_and_write_protection();
-            assert_eq!(HeldMemory::take(100_000).expect("there is memory").as_ref()[0], 1);
+            assert_eq!(PrefaultedMemory::take(100_000).expect("there is memory").as_ref()[0], 1);
         });
     }
 
     #[test]
     fn resident_slice_has_the_same_bounds_and_write_protection() {
-        let (_file, extent, map) = mapped(b"abcdef", 1 << 20);
+        let (_file, extent, map) = mapped_file(b"abcdef", 1 << 20);
         assert_eq!(map.resident_slice(2..7), None, "the file ends before");
         assert!(extent.permits_write(0));
         assert_eq!(map.resident_slice(2..5).expect("it was just written"), "cde");
@@ -333,13 +337,13 @@ mod tests {
 
     #[test]
     fn only_written_pages_are_resident() {
-        let (file, extent, map) = mapped(&[7; 10_000], 1 << 20);
+        let (file, extent, map) = mapped_file(&[7; 10_000], 1 << 20);
         assert!(map.is_resident(&(0..10_000)) && map.is_resident(&(9_999..10_000)));
         assert!(!map.is_resident(&(0..10_001)), "the extent was not updated");
-        extent.reached(1 << 20);
+        extent.raise_len(1 << 20);
         assert!(!map.is_resident(&(0..1 << 20)), "its pages were never there");
         assert!(!map.is_resident(&(5..5)) && !map.is_resident(&(0..(1 << 20) + 1)));
-        let hidden = Arc::new(FileExtent::new(10_000).hiding_residency(true));
+        let hidden = Arc::new(FileExtent::new(10_000).with_residency_hidden(true));
         let map = Mapping::new(&file, 10_000, hidden).expect("maps").expect("below the limit");
         assert!(!map.is_resident(&(0..10_000)), "the kernel would say so of any page");
     }
@@ -347,11 +351,11 @@ mod tests {
     #[test]
     fn dropped_map_slot_is_reusable() {
         let count = AtomicUsize::new(0);
-        let first = Slot::take(&count, 2);
-        let second = Slot::take(&count, 2);
+        let first = MapPermit::take(&count, 2);
+        let second = MapPermit::take(&count, 2);
         assert!(first.is_some() && second.is_some());
-        assert!(Slot::take(&count, 2).is_none());
+        assert!(MapPermit::take(&count, 2).is_none());
         drop(first);
-        assert!(Slot::take(&count, 2).is_some());
+        assert!(MapPermit::take(&count, 2).is_some());
     }
 }

@@ -11,13 +11,13 @@ use quire_protocol::ids::{Offset, Timestamp};
 use crate::disk::{Disk, DiskFile, create_fresh};
 use crate::index::SegmentIndex;
 use crate::jobs::Failure;
-use crate::manifest::{Sealed, SegmentEntry, SegmentFile, SegmentName};
+use crate::manifest::{SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::recovery;
 
 /// Bytes written at once.
-const WRITE_BYTES: u64 = 1024 * 1024;
+const WRITE_BUFFER_BYTES: u64 = 1024 * 1024;
 /// Bytes between two syncs, so that the disk never has to flush a whole segment at once.
-const SYNC_BYTES: u64 = 16 * 1024 * 1024;
+const SYNC_INTERVAL_BYTES: u64 = 16 * 1024 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct OutputOptions {
@@ -31,19 +31,19 @@ pub(crate) struct OutputOptions {
 }
 
 #[derive(Debug)]
-pub(crate) struct Outputs {
+pub(crate) struct SegmentWriter {
     options: OutputOptions,
     /// The serial for the next segment.
     pub(crate) spare_serial: Option<u32>,
     /// The offset after the last frame written: where the next segment begins.
     pub(crate) next: Offset,
-    current: Option<Output>,
+    current: Option<OutputSegment>,
     /// The finished segments, durable with their indexes.
     pub(crate) done: Vec<SegmentEntry>,
 }
 
 #[derive(Debug)]
-struct Output {
+struct OutputSegment {
     name: SegmentName,
     file: Arc<dyn DiskFile>,
     /// Bytes that are in the file.
@@ -60,9 +60,9 @@ struct Output {
     is_compacted: bool,
 }
 
-impl Outputs {
-    pub(crate) fn new(options: OutputOptions) -> Outputs {
-        Outputs { options, spare_serial: None, next: Offset::ZERO, current: None, done: Vec::new() }
+impl SegmentWriter {
+    pub(crate) fn new(options: OutputOptions) -> SegmentWriter {
+        SegmentWriter { options, spare_serial: None, next: Offset::ZERO, current: None, done: Vec::new() }
     }
 
     pub(crate) fn start_at(&mut self, base_offset: Offset) {
@@ -85,7 +85,7 @@ impl Outputs {
         if is_taken {
             return Ok(true);
         }
-        self.finish()?;
+        self.finish_segment()?;
         let Some(serial) = self.spare_serial.take() else { return Ok(false) };
         let name = SegmentName { base_offset: self.next, serial };
         self.current = Some(self.create(name, is_compacted)?);
@@ -94,23 +94,23 @@ impl Outputs {
 
     pub(crate) fn push(&mut self, frame: &FrameHeader, bytes: [Bytes; 2]) -> Result<(), Failure> {
         let current = self.current.as_mut().expect("a segment is open");
-        current.index.note(frame, current.position(), self.options.index_interval);
+        current.index.add_frame(frame, current.position(), self.options.index_interval);
         current.first_append_time.get_or_insert(frame.append_time);
         current.last_append_time = frame.append_time;
         current.waiting_bytes += frame.frame_len() as u64;
         current.waiting.extend(bytes);
         self.next = frame.next_offset();
-        if current.waiting_bytes >= WRITE_BYTES { current.flush() } else { Ok(()) }
+        if current.waiting_bytes >= WRITE_BUFFER_BYTES { current.flush() } else { Ok(()) }
     }
 
     /// Writes the buffered frames, to release their memory.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
-        self.current.as_mut().map_or(Ok(()), Output::flush)
+        self.current.as_mut().map_or(Ok(()), OutputSegment::flush)
     }
 
     /// Finishes the last segment and syncs the directory.
-    pub(crate) fn end(&mut self) -> Result<(), Failure> {
-        self.finish()?;
+    pub(crate) fn finish_all(&mut self) -> Result<(), Failure> {
+        self.finish_segment()?;
         let synced = self.options.disk.sync_dir(&self.options.dir);
         synced.map_err(Failure::of_sync("syncing the log's directory"))
     }
@@ -122,10 +122,10 @@ impl Outputs {
         }
     }
 
-    fn create(&self, name: SegmentName, is_compacted: bool) -> Result<Output, Failure> {
+    fn create(&self, name: SegmentName, is_compacted: bool) -> Result<OutputSegment, Failure> {
         let (disk, path) = (&self.options.disk, self.options.dir.join(name.file(SegmentFile::Log)));
         let file = create_fresh(&**disk, &path).map_err(Failure::of("creating a new segment"))?;
-        Ok(Output {
+        Ok(OutputSegment {
             name,
             file,
             written: 0,
@@ -140,11 +140,11 @@ impl Outputs {
     }
 
     /// Finishes the current segment, so that the next frame starts a new one.
-    pub(crate) fn finish(&mut self) -> Result<(), Failure> {
+    pub(crate) fn finish_segment(&mut self) -> Result<(), Failure> {
         let Some(current) = &mut self.current else { return Ok(()) };
         current.flush()?;
         current.sync()?;
-        let sealed = Sealed {
+        let sealed = SealedBounds {
             end_offset: self.next,
             len: current.written,
             last_append_time: current.last_append_time,
@@ -159,7 +159,7 @@ impl Outputs {
     }
 }
 
-impl Output {
+impl OutputSegment {
     fn position(&self) -> u64 {
         self.written + self.waiting_bytes
     }
@@ -180,7 +180,7 @@ impl Output {
         self.unsynced += self.waiting_bytes;
         self.waiting_bytes = 0;
         self.waiting.clear();
-        if self.unsynced >= SYNC_BYTES { self.sync() } else { Ok(()) }
+        if self.unsynced >= SYNC_INTERVAL_BYTES { self.sync() } else { Ok(()) }
     }
 
     fn sync(&mut self) -> Result<(), Failure> {

@@ -15,12 +15,12 @@ pub struct PoisonReason {
     pub error: String,
     /// The exhausted resource that caused the failure, if any. Once it is available, the log can be reopened
     /// as after a crash, without restarting the broker.
-    pub shortage: Option<Shortage>,
+    pub shortage: Option<ResourceShortage>,
 }
 
 /// A resource that ran out and may become available again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shortage {
+pub enum ResourceShortage {
     /// Space on the disk.
     Space,
     /// File descriptors, or memory.

@@ -48,13 +48,13 @@ impl ProducerSnapshot {
                 return Ok(None);
             }
         };
-        Ok(covers(&body).map(|covers| ProducerSnapshot { covers, bytes: body.slice(HEAD_LEN..) }))
+        Ok(snapshot_offset(&body).map(|covers| ProducerSnapshot { covers, bytes: body.slice(HEAD_LEN..) }))
     }
 
     /// Durably removes the file if it is damaged or covers offsets beyond `end`.
     pub(crate) fn remove_beyond(disk: &dyn Disk, dir: &Path, end: Offset) -> io::Result<()> {
         match small_file::load(disk, dir, FILE_NAME, FORMAT) {
-            Ok(body) if covers(&body).is_some_and(|covers| covers <= end) => Ok(()),
+            Ok(body) if snapshot_offset(&body).is_some_and(|covers| covers <= end) => Ok(()),
             Err(LoadError::Missing) => Ok(()),
             Err(LoadError::Io(error)) => Err(error),
             _ => small_file::remove(disk, dir, FILE_NAME).map(drop),
@@ -62,7 +62,7 @@ impl ProducerSnapshot {
     }
 }
 
-fn covers(body: &[u8]) -> Option<Offset> {
+fn snapshot_offset(body: &[u8]) -> Option<Offset> {
     let head = body.first_chunk::<HEAD_LEN>()?;
     Some(Offset(u64::from_le_bytes(*head))).filter(|covers| *covers <= Offset::MAX)
 }

@@ -12,63 +12,63 @@ use quire_protocol::limits;
 /// Bytes written to all logs between two marks of one log.
 const MARK_STEP_BYTES: u64 = limits::RECENT_BYTES / 64;
 /// Bytes written to all logs of this process.
-static WRITTEN_TO_ALL: AtomicU64 = AtomicU64::new(0);
+static BYTES_WRITTEN_TOTAL: AtomicU64 = AtomicU64::new(0);
 
 /// How recent the bytes are that were written to one log since it was opened.
 #[derive(Debug, Default)]
-pub(crate) struct Recency {
+pub(crate) struct WriteRecency {
     /// Oldest first.
-    marks: Mutex<VecDeque<Mark>>,
+    marks: Mutex<VecDeque<WriteMark>>,
     /// The total of written bytes at which the next mark is due.
     due_at: AtomicU64,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Mark {
+struct WriteMark {
     written_to_all: u64,
     written: u64,
 }
 
-impl Recency {
+impl WriteRecency {
     /// Records a write of `bytes` to this log, which had `written` before.
-    pub(crate) fn note(&self, written: u64, bytes: u64) {
-        self.mark(WRITTEN_TO_ALL.fetch_add(bytes, Ordering::Relaxed), written);
+    pub(crate) fn record_write(&self, written: u64, bytes: u64) {
+        self.add_mark(BYTES_WRITTEN_TOTAL.fetch_add(bytes, Ordering::Relaxed), written);
     }
 
     /// Returns the point, in this log's `written` bytes, from which data is likely in the page cache.
     pub(crate) fn recent_from(&self, written: u64) -> u64 {
-        self.recent_from_at(WRITTEN_TO_ALL.load(Ordering::Relaxed), written)
+        self.recent_from_at(BYTES_WRITTEN_TOTAL.load(Ordering::Relaxed), written)
     }
 
     /// Drops all marks, so that nothing written so far counts as recent.
-    pub(crate) fn forget(&self) {
-        *self.marks() = VecDeque::new();
+    pub(crate) fn clear_marks(&self) {
+        *self.lock_marks() = VecDeque::new();
         self.due_at.store(0, Ordering::Relaxed);
     }
 
-    fn mark(&self, written_to_all: u64, written: u64) {
+    fn add_mark(&self, written_to_all: u64, written: u64) {
         if written_to_all < self.due_at.load(Ordering::Relaxed) {
             return;
         }
         self.due_at.store(written_to_all + MARK_STEP_BYTES, Ordering::Relaxed);
-        let mut marks = self.marks();
+        let mut marks = self.lock_marks();
         marks.retain(|mark| mark.is_recent(written_to_all));
-        marks.push_back(Mark { written_to_all, written });
+        marks.push_back(WriteMark { written_to_all, written });
     }
 
     fn recent_from_at(&self, written_to_all: u64, written: u64) -> u64 {
-        let marks = self.marks();
+        let marks = self.lock_marks();
         let oldest = marks.iter().find(|mark| mark.is_recent(written_to_all));
         let from = oldest.map_or(written, |mark| mark.written);
         from.max(written.saturating_sub(limits::LOG_RECENT_BYTES))
     }
 
-    fn marks(&self) -> MutexGuard<'_, VecDeque<Mark>> {
+    fn lock_marks(&self) -> MutexGuard<'_, VecDeque<WriteMark>> {
         self.marks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Mark {
+impl WriteMark {
     fn is_recent(&self, written_to_all: u64) -> bool {
         written_to_all.saturating_sub(self.written_to_all) <= limits::RECENT_BYTES
     }
@@ -80,10 +80,10 @@ mod tests {
 
     #[test]
     fn the_end_of_a_log_written_alone_is_recent_up_to_its_own_bound() {
-        let recency = Recency::default();
+        let recency = WriteRecency::default();
         let mut written = 0;
         while written < 3 * limits::LOG_RECENT_BYTES {
-            recency.mark(written, written);
+            recency.add_mark(written, written);
             written += 1 << 20;
         }
         assert_eq!(recency.recent_from_at(written, written), written - limits::LOG_RECENT_BYTES);
@@ -92,11 +92,11 @@ mod tests {
     #[test]
     fn logs_share_the_budget_of_recent_bytes() {
         const LOGS: u64 = 500;
-        let logs: Vec<Recency> = (0..LOGS).map(|_| Recency::default()).collect();
+        let logs: Vec<WriteRecency> = (0..LOGS).map(|_| WriteRecency::default()).collect();
         let (mut written_to_all, mut written) = (0, 0);
         while written < 16 << 20 {
             for log in &logs {
-                log.mark(written_to_all, written);
+                log.add_mark(written_to_all, written);
                 written_to_all += 64 * 1024;
             }
             written += 64 * 1024;
@@ -105,20 +105,20 @@ mod tests {
         let recent: u64 = recent.sum();
         let most = limits::RECENT_BYTES + MARK_STEP_BYTES;
         assert!((limits::RECENT_BYTES / 2..=most).contains(&recent), "{recent} of {written_to_all}");
-        assert!(logs.iter().all(|log| log.marks().len() <= 66), "a few marks each");
+        assert!(logs.iter().all(|log| log.lock_marks().len() <= 66), "a few marks each");
     }
 
     #[test]
     fn writes_to_other_logs_age_a_log_but_not_its_next_record() {
-        let recency = Recency::default();
-        recency.mark(0, 0);
+        let recency = WriteRecency::default();
+        recency.add_mark(0, 0);
         assert_eq!(recency.recent_from_at(100, 100), 0);
         assert_eq!(recency.recent_from_at(limits::RECENT_BYTES + 1, 100), 100);
-        recency.mark(limits::RECENT_BYTES + 1, 100);
+        recency.add_mark(limits::RECENT_BYTES + 1, 100);
         assert_eq!(recency.recent_from_at(limits::RECENT_BYTES + 51, 150), 100);
-        recency.forget();
+        recency.clear_marks();
         assert_eq!(recency.recent_from_at(limits::RECENT_BYTES + 51, 150), 150);
-        recency.mark(limits::RECENT_BYTES + 51, 150);
+        recency.add_mark(limits::RECENT_BYTES + 51, 150);
         assert_eq!(recency.recent_from_at(limits::RECENT_BYTES + 61, 160), 150);
     }
 }

@@ -36,11 +36,11 @@ impl RetentionClocks {
 }
 
 /// A segment older than the uptime allows by more than this (ms) was stamped by a clock that was behind.
-const BEHIND_MS_MIN: i64 = 60_000;
+const CLOCK_LAG_MS_MIN: i64 = 60_000;
 
 /// A range of records that was deleted from a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Retained {
+pub struct DeletedRange {
     /// The previous log start.
     pub from: Offset,
     /// The new log start.
@@ -88,9 +88,9 @@ impl Log {
         retention_bytes: Option<u64>,
     ) {
         let now = now.into();
-        self.note_growth(now, true);
+        self.record_segment_growth(now, true);
         if retention.is_some() {
-            self.correct_active(now);
+            self.fix_active_append_time(now);
         }
         let (log_start, high_watermark) = (self.start_offset(), self.high_watermark());
         let segments = self.segments();
@@ -103,7 +103,7 @@ impl Log {
                 && last.end() <= high_watermark
                 && (last.end() <= log_start || is_older(segments.len() - 1))
         });
-        if is_last_expired || self.is_active_old(now.wall) {
+        if is_last_expired || self.is_active_expired(now.wall) {
             self.seal_active();
         }
         let mut excess = retention_bytes.map_or(0, |most| self.size_bytes().saturating_sub(most));
@@ -128,39 +128,39 @@ impl Log {
                 (false, true) => RetentionReason::Size,
                 (_, false) => RetentionReason::Time,
             };
-            self.retain_from_segment(offset, reason);
+            self.delete_to_boundary(offset, reason);
         }
     }
 
     /// Records when segments grew, by the monotonic clock. A follower, which may lead later, calls this
     /// periodically instead of [`Log::retain`]. Unless `is_new`, the records that arrived since the last call
     /// age by their append times alone.
-    pub fn note_growth(&mut self, now: RetentionClocks, is_new: bool) {
+    pub fn record_segment_growth(&mut self, now: RetentionClocks, is_new: bool) {
         let Some(uptime_ms) = now.uptime_ms() else { return };
         // The first check comes soon after the log is opened.
         let checked_at_ms = self.record_age_check(uptime_ms).unwrap_or(uptime_ms);
         let checked_at_ms = Some(checked_at_ms).filter(|_| is_new);
         let segments = self.segments();
         let written = segments.iter().rev().filter(|segment| !segment.is_empty());
-        let _ = written.take_while(|segment| segment.note_growth(checked_at_ms)).count();
+        let _ = written.take_while(|segment| segment.check_growth(checked_at_ms)).count();
     }
 
     /// Corrects the active segment's last append time if it came from a clock that was behind, and seals the
     /// segment so that the correction survives a restart.
-    fn correct_active(&mut self, now: RetentionClocks) {
+    fn fix_active_append_time(&mut self, now: RetentionClocks) {
         let segments = self.segments();
         let Some(last) = segments.last().filter(|last| !last.is_empty()) else { return };
         let Some(age_ms_max) = now.uptime_ms().and_then(|uptime_ms| last.age_ms_max(uptime_ms)) else {
             return;
         };
         let appended_at = now.wall.0.saturating_sub(i64::try_from(age_ms_max).unwrap_or(i64::MAX));
-        if appended_at.saturating_sub(last.last_append_time().0) > BEHIND_MS_MIN {
+        if appended_at.saturating_sub(last.last_append_time().0) > CLOCK_LAG_MS_MIN {
             last.set_last_append_time(Timestamp(appended_at));
             self.seal_active();
         }
     }
 
-    fn is_active_old(&self, now: Timestamp) -> bool {
+    fn is_active_expired(&self, now: Timestamp) -> bool {
         let age_ms = i64::try_from(self.segment_age_ms()).unwrap_or(i64::MAX);
         self.oldest_active_append_time().is_some_and(|oldest| now.0.saturating_sub(oldest.0) > age_ms)
     }
@@ -179,7 +179,7 @@ fn age_ms(segments: &[Arc<Segment>], now: RetentionClocks) -> u64 {
         let age_max = uptime_ms.and_then(|uptime_ms| segment.age_ms_max(uptime_ms));
         return age_max.map_or(age, |age_max| age.min(age_max));
     }
-    let known_for = uptime_ms.map_or(0, |uptime_ms| segment.known_for_ms(uptime_ms));
+    let known_for = uptime_ms.map_or(0, |uptime_ms| segment.observed_for_ms(uptime_ms));
     let behind = segments[1..].iter().filter(|behind| !behind.is_empty()).find_map(|behind| since(behind));
     known_for.max(behind.unwrap_or(0))
 }

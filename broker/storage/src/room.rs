@@ -6,8 +6,8 @@ use std::path::Path;
 use crate::disk::{Disk, DiskFile, OpenMode};
 
 /// Recovery removes it after a crash, like every temporary file.
-const FILE_NAME: &str = "room.tmp";
-const PROOF_BYTES: u64 = 1024 * 1024;
+const PROBE_FILE_NAME: &str = "room.tmp";
+const PROBE_BYTES: u64 = 1024 * 1024;
 
 /// Zeros written with one call.
 static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
@@ -18,13 +18,13 @@ static ZEROS: [u8; 64 * 1024] = [0; 64 * 1024];
 /// # Errors
 /// If any step fails.
 pub fn probe_disk_space(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    let path = dir.join(FILE_NAME);
+    let path = dir.join(PROBE_FILE_NAME);
     match disk.remove(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Err(_) | Ok(()) => {}
     }
     let file = disk.open(&path, OpenMode::CreateNew)?;
-    let proof = write_zeros(&*file, 0, PROOF_BYTES).and_then(|()| file.sync_data());
+    let proof = write_zeros(&*file, 0, PROBE_BYTES).and_then(|()| file.sync_data());
     let removed = disk.remove(&path);
     proof.and(removed)
 }

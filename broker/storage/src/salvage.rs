@@ -21,19 +21,19 @@ use quire_protocol::ids::{Offset, TopicPartition};
 use quire_protocol::limits;
 use rustix::io::Errno;
 
-use crate::aside::{self, Aside, FrameFile, OPEN_END};
+use crate::aside::{self, FrameFile, SetAsideFiles, UNKNOWN_END_OFFSET};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, OpenMode};
-use crate::frames::{self, FrameBytes, Walk, WalkError};
+use crate::frames::{self, FrameCursor, FrameSource, WalkError};
 use crate::manifest::Manifest;
 use crate::recovery::FileBytes;
 use crate::retention::ignore_not_found;
 use crate::small_file::LoadError;
 
 /// Bytes read at once.
-const WINDOW_BYTES: u64 = 1024 * 1024;
+const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 /// After a read error, a range is read again in blocks of this size (bytes).
-const BLOCK_BYTES: u64 = 4096;
+const RETRY_BLOCK_BYTES: u64 = 4096;
 
 #[derive(Debug)]
 pub(crate) struct IntactFrame {
@@ -59,7 +59,7 @@ struct Generation<'a> {
     seed: FrameSeed,
     files: VecDeque<FrameFile>,
     /// The first file, once it is open, and its unread range.
-    open: Option<(Readable, Range<u64>)>,
+    open: Option<(ErrorTolerantFile, Range<u64>)>,
     /// Frames that were read and not returned yet.
     ahead: VecDeque<IntactFrame>,
     /// The end of the last frame that was read.
@@ -69,14 +69,14 @@ struct Generation<'a> {
 }
 
 /// A file whose unreadable blocks read as zeros.
-struct Readable(FileBytes);
+struct ErrorTolerantFile(FileBytes);
 
 /// Reads all files of the log in `dir`, and reports the intact ranges. `end` is the log end offset if the log
 /// is open; nothing may be appended meanwhile. Blocks on the disk.
 ///
 /// # Errors
 /// On an I/O error, or if the directory holds another partition's log.
-pub fn survey(
+pub fn survey_intact_ranges(
     disk: &dyn Disk,
     dir: &Path,
     partition: TopicPartition,
@@ -89,7 +89,7 @@ pub fn survey(
         let read = |aside| {
             IntactFrames::new(disk, dir, FrameSeed::new(partition), start, live.clone(), aside).contents()
         };
-        let (aside, none) = (Aside::among(&names), Aside::default());
+        let (aside, none) = (SetAsideFiles::from_file_names(&names), SetAsideFiles::default());
         let mut contents = read(&aside)?;
         if let Ok(checkpoint) = Checkpoint::load(disk, dir) {
             contents.high_watermark = contents.high_watermark.max(checkpoint.high_watermark);
@@ -119,13 +119,13 @@ pub fn each_frame_with_aside(
     each: &mut dyn FnMut(&FrameHeader, Bytes) -> io::Result<()>,
 ) -> io::Result<Option<Offset>> {
     let names = ignore_not_found(disk.list(dir))?;
-    let aside = Aside::among(&names);
+    let aside = SetAsideFiles::from_file_names(&names);
     if aside.files().is_empty() {
         return Ok(None);
     }
     let (start, live) = live_segments(load_manifest(disk, dir, partition)?.as_ref(), &names, None);
     let mut frames = IntactFrames::new(disk, dir, FrameSeed::new(partition), start, live, &aside);
-    let mut end = frames.start();
+    let mut end = frames.start_offset();
     while let Some(IntactFrame { header, bytes, .. }) = frames.next_frame()? {
         each(&header, bytes.slice(frame::HEADER_LEN..))?;
         end = header.next_offset();
@@ -140,7 +140,9 @@ fn live_segments(
     end: Option<Offset>,
 ) -> (Offset, Vec<FrameFile>) {
     match manifest {
-        Some(it) => (it.log_start, aside::listed_segments(it, Offset::ZERO..end.unwrap_or(OPEN_END))),
+        Some(it) => {
+            (it.log_start, aside::listed_segments(it, Offset::ZERO..end.unwrap_or(UNKNOWN_END_OFFSET)))
+        }
         None => (Offset::ZERO, aside::unlisted_segments(names)),
     }
 }
@@ -161,7 +163,7 @@ impl<'a> IntactFrames<'a> {
         seed: FrameSeed,
         log_start: Offset,
         live: Vec<FrameFile>,
-        aside: &Aside,
+        aside: &SetAsideFiles,
     ) -> IntactFrames<'a> {
         let mut older: BTreeMap<u32, Vec<FrameFile>> = BTreeMap::new();
         for it in aside.files() {
@@ -179,7 +181,7 @@ impl<'a> IntactFrames<'a> {
     }
 
     /// The first offset that was neither deleted nor lies before all files.
-    pub(crate) fn start(&self) -> Offset {
+    pub(crate) fn start_offset(&self) -> Offset {
         self.start
     }
 
@@ -189,9 +191,10 @@ impl<'a> IntactFrames<'a> {
         let mut nearest: Option<(Offset, usize)> = None;
         for (at, generation) in self.generations.iter_mut().enumerate() {
             // A frame that begins before the log start was partly deleted.
-            let first = generation.first_after(next)?.map(|frame| frame.header);
+            let first = generation.first_frame_after(next)?.map(|frame| frame.header);
             let partial = first.filter(|first| self.previous.is_none() && first.base_offset < next);
-            let Some(frame) = generation.first_after(partial.map_or(next, |it| it.next_offset()))? else {
+            let Some(frame) = generation.first_frame_after(partial.map_or(next, |it| it.next_offset()))?
+            else {
                 continue;
             };
             if self.previous.is_some_and(|previous| !frame.may_follow(&previous)) {
@@ -247,7 +250,7 @@ impl IntactFrame {
 
 impl Generation<'_> {
     /// Skips to the first intact frame that ends after `offset`.
-    fn first_after(&mut self, offset: Offset) -> io::Result<Option<&IntactFrame>> {
+    fn first_frame_after(&mut self, offset: Offset) -> io::Result<Option<&IntactFrame>> {
         loop {
             while self.ahead.front().is_some_and(|frame| frame.header.next_offset() <= offset) {
                 self.ahead.pop_front();
@@ -285,13 +288,13 @@ impl Generation<'_> {
                 opened => {
                     let file = opened?;
                     let len = file.len()?;
-                    (Readable(FileBytes(file)), 0..len)
+                    (ErrorTolerantFile(FileBytes(file)), 0..len)
                 }
             },
         };
-        let mut walk = Walk::new(&file, unread.clone(), WINDOW_BYTES);
+        let mut walk = FrameCursor::new(&file, unread.clone(), READ_CHUNK_BYTES);
         let mut position = unread.start;
-        while position - unread.start < WINDOW_BYTES {
+        while position - unread.start < READ_CHUNK_BYTES {
             match walk.next_frame(self.seed) {
                 Ok(Some((_, header, bytes))) if header.next_offset() <= offsets.end => {
                     position += bytes.len() as u64;
@@ -305,7 +308,8 @@ impl Generation<'_> {
                 Err(WalkError::Frame { error, .. }) => {
                     self.has_skipped = true;
                     let behind = position + file.damaged_len(position, &error)?;
-                    let Some((found, _)) = frames::search(&file, self.seed, behind..unread.end)? else {
+                    let Some((found, _)) = frames::find_intact_frame(&file, self.seed, behind..unread.end)?
+                    else {
                         return Ok(false);
                     };
                     position = found;
@@ -330,7 +334,7 @@ impl Generation<'_> {
     }
 }
 
-impl Readable {
+impl ErrorTolerantFile {
     /// Returns how many bytes at `position` cannot start a frame. If only the batch is damaged, the whole
     /// frame is skipped, because a record's value may look like a frame.
     fn damaged_len(&self, position: u64, error: &FrameError) -> io::Result<u64> {
@@ -342,7 +346,7 @@ impl Readable {
     }
 }
 
-impl FrameBytes for Readable {
+impl FrameSource for ErrorTolerantFile {
     type Error = io::Error;
 
     fn bytes(&self, range: Range<u64>) -> io::Result<Bytes> {
@@ -354,7 +358,7 @@ impl FrameBytes for Readable {
         let mut bytes = Vec::with_capacity((range.end - range.start) as usize);
         let mut start = range.start;
         while start < range.end {
-            let end = (start + 1).next_multiple_of(BLOCK_BYTES).min(range.end);
+            let end = (start + 1).next_multiple_of(RETRY_BLOCK_BYTES).min(range.end);
             match self.0.bytes(start..end) {
                 Err(error) if is_bad_block(&error) => bytes.resize((end - range.start) as usize, 0),
                 block => bytes.extend_from_slice(&block?),

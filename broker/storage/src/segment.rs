@@ -15,7 +15,7 @@ use quire_protocol::limits;
 
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::index::SegmentIndex;
-use crate::manifest::{Sealed, SegmentEntry, SegmentFile, SegmentName};
+use crate::manifest::{SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::mmap::Mapping;
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) struct Segment {
     end: AtomicU64,
     max_timestamp: AtomicI64,
     /// The timestamps that lookups by time have read, while no batch has a max timestamp.
-    searched: Mutex<Option<Searched>>,
+    searched: Mutex<Option<TimeSearchProgress>>,
     /// The append time of the first frame; `i64::MIN` if unknown.
     first_append_time: AtomicI64,
     last_append_time: AtomicI64,
@@ -39,7 +39,7 @@ pub(crate) struct Segment {
     /// The owner's uptime (ms) at the age check before the last append; `u64::MAX` if unknown.
     aged_from_ms: AtomicU64,
     /// The part written since the log was opened, which may still be in the page cache.
-    recent: Recent,
+    recent: RecentWrites,
     /// `None` until a read needs it, for a segment that was sealed when the log was opened.
     index: RwLock<Option<SegmentIndex>>,
     /// Whether the index files match `index`.
@@ -50,7 +50,7 @@ pub(crate) struct Segment {
 
 /// The part of a segment that a lookup by time has read.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Searched {
+pub(crate) struct TimeSearchProgress {
     /// Where the first unread frame begins.
     pub(crate) position: u64,
     /// The largest record timestamp before that position.
@@ -59,7 +59,7 @@ pub(crate) struct Searched {
 
 /// Relates a segment's positions to the count of bytes written since the log was opened.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Recent {
+pub(crate) struct RecentWrites {
     /// The first position written since the log was opened.
     pub(crate) from: u64,
     /// The log's count of written bytes when `from` was written.
@@ -78,7 +78,7 @@ pub(crate) struct Extent {
 struct OpenFile(Arc<dyn DiskFile>);
 
 impl Extent {
-    pub(crate) fn of(sealed: &Sealed) -> Extent {
+    pub(crate) fn of(sealed: &SealedBounds) -> Extent {
         Extent {
             position: sealed.len,
             end: sealed.end_offset,
@@ -99,29 +99,29 @@ impl Segment {
             max_timestamp: Timestamp(i64::MIN),
             last_append_time: Timestamp(i64::MIN),
         };
-        let recent = Recent { from: 0, written_before: written };
+        let recent = RecentWrites { from: 0, written_before: written };
         let index = Some(SegmentIndex::new(name.base_offset));
-        Segment::with(name, size_limit, index_interval, extent, recent, index)
+        Segment::from_parts(name, size_limit, index_interval, extent, recent, index)
     }
 
     /// Creates a segment for an existing file. Without `index`, the index files are loaded on demand.
-    pub(crate) fn found(
+    pub(crate) fn for_existing_file(
         name: SegmentName,
         size_limit: u64,
         index_interval: u64,
         extent: Extent,
         index: Option<SegmentIndex>,
     ) -> Segment {
-        let recent = Recent { from: extent.position, written_before: 0 };
-        Segment::with(name, size_limit, index_interval, extent, recent, index)
+        let recent = RecentWrites { from: extent.position, written_before: 0 };
+        Segment::from_parts(name, size_limit, index_interval, extent, recent, index)
     }
 
-    fn with(
+    fn from_parts(
         name: SegmentName,
         size_limit: u64,
         index_interval: u64,
         extent: Extent,
-        recent: Recent,
+        recent: RecentWrites,
         index: Option<SegmentIndex>,
     ) -> Segment {
         Segment {
@@ -186,18 +186,18 @@ impl Segment {
             return max_timestamp;
         }
         let lead_ms = limits::UNSET_TIMESTAMP_LEAD_MAX.as_millis() as i64;
-        match self.searched() {
+        match self.time_search_progress() {
             Some(searched) if searched.position >= self.position() => searched.latest,
             _ => Timestamp(self.last_append_time().0.saturating_add(lead_ms)),
         }
     }
 
-    pub(crate) fn searched(&self) -> Option<Searched> {
+    pub(crate) fn time_search_progress(&self) -> Option<TimeSearchProgress> {
         *self.searched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Keeps the result of a lookup that found nothing, if no batch has a max timestamp. Other segments have their index.
-    pub(crate) fn note_searched(&self, searched: Searched) {
+    pub(crate) fn record_time_search(&self, searched: TimeSearchProgress) {
         if self.max_timestamp() == Timestamp::NONE {
             *self.searched.lock().unwrap_or_else(PoisonError::into_inner) = Some(searched);
         }
@@ -223,7 +223,7 @@ impl Segment {
 
     /// Returns whether frames were appended since the last age check. If so, they age from that check's
     /// uptime (ms), or by their append times alone if it is `None`.
-    pub(crate) fn note_growth(&self, checked_at_ms: Option<u64>) -> bool {
+    pub(crate) fn check_growth(&self, checked_at_ms: Option<u64>) -> bool {
         let position = self.position();
         let has_grown = self.aged_position.swap(position, Ordering::Relaxed) != position;
         if has_grown {
@@ -241,7 +241,7 @@ impl Segment {
 
     /// Returns how long (ms) this process has known of a segment whose last append time is in the future. The
     /// first call may start the count.
-    pub(crate) fn known_for_ms(&self, uptime_ms: u64) -> u64 {
+    pub(crate) fn observed_for_ms(&self, uptime_ms: u64) -> u64 {
         let from_ms = self.aged_from_ms.fetch_min(uptime_ms, Ordering::Relaxed);
         uptime_ms.saturating_sub(from_ms)
     }
@@ -265,8 +265,8 @@ impl Segment {
     }
 
     /// Returns the segment's bounds as if it were sealed now.
-    pub(crate) fn sealed(&self) -> Sealed {
-        Sealed {
+    pub(crate) fn sealed_bounds(&self) -> SealedBounds {
+        SealedBounds {
             end_offset: self.end(),
             len: self.position(),
             last_append_time: self.last_append_time(),
@@ -275,7 +275,7 @@ impl Segment {
     }
 
     pub(crate) fn sealed_entry(&self) -> SegmentEntry {
-        SegmentEntry { name: self.name, sealed: Some(self.sealed()), is_compacted: false }
+        SegmentEntry { name: self.name, sealed: Some(self.sealed_bounds()), is_compacted: false }
     }
 
     /// Publishes a frame that was written at the end. Only the owner calls this.
@@ -284,7 +284,7 @@ impl Segment {
         {
             let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
             if let Some(index) = index.as_mut() {
-                index.note(frame, position, self.index_interval);
+                index.add_frame(frame, position, self.index_interval);
             }
         }
         if position == 0 {
@@ -328,11 +328,11 @@ impl Segment {
             return None;
         }
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        index.as_ref().map(|index| index.up_to(position))
+        index.as_ref().map(|index| index.prefix_below(position))
     }
 
     /// Installs a loaded or rebuilt index, unless the segment has one already.
-    pub(crate) fn provide_index(&self, index: SegmentIndex, is_stored: bool) {
+    pub(crate) fn set_index_if_absent(&self, index: SegmentIndex, is_stored: bool) {
         let mut current = self.index.write().unwrap_or_else(PoisonError::into_inner);
         if current.is_none() {
             *current = Some(index);
@@ -341,7 +341,7 @@ impl Segment {
     }
 
     /// Installs the index that later appends extend, and takes the largest timestamp from it.
-    pub(crate) fn continue_index(&self, index: SegmentIndex) {
+    pub(crate) fn set_active_index(&self, index: SegmentIndex) {
         let max_timestamp = index.max_timestamp().unwrap_or(Timestamp(i64::MIN));
         *self.index.write().unwrap_or_else(PoisonError::into_inner) = Some(index);
         self.is_index_stored.store(false, Ordering::Relaxed);
@@ -349,7 +349,7 @@ impl Segment {
     }
 
     /// Records that this sealed segment's index files are on disk.
-    pub(crate) fn index_was_stored(&self) {
+    pub(crate) fn mark_index_stored(&self) {
         self.is_index_stored.store(true, Ordering::Relaxed);
     }
 
@@ -375,7 +375,7 @@ impl Segment {
 
     /// Drops the descriptor, the map, and the index if it is stored. Running reads keep their handles.
     /// Returns whether a file or map was open.
-    pub(crate) fn release(&self) -> bool {
+    pub(crate) fn release_file(&self) -> bool {
         let had_file = self.file.swap(None).is_some();
         let had_map = self.map.swap(None).is_some();
         if self.is_index_stored.load(Ordering::Relaxed) {
@@ -396,7 +396,7 @@ impl Segment {
     }
 
     /// Converts a count of bytes written since the log was opened into a position in this segment.
-    pub(crate) fn recent_from(&self, written: u64) -> u64 {
+    pub(crate) fn recent_position(&self, written: u64) -> u64 {
         self.recent.from + written.saturating_sub(self.recent.written_before)
     }
 }

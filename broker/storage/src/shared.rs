@@ -13,7 +13,7 @@ use quire_protocol::ids::Offset;
 
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
-use crate::recency::Recency;
+use crate::recency::WriteRecency;
 use crate::segment::Segment;
 
 /// Old segments kept open per log: enough for two sequential readers, each reading one segment ahead.
@@ -35,7 +35,7 @@ pub(crate) struct SharedLog {
     epochs: ArcSwap<EpochCache>,
     /// Bytes written since the log was opened.
     written: AtomicU64,
-    recency: Recency,
+    recency: WriteRecency,
     /// Sealed segments that a reader opened, oldest first.
     opened: Mutex<VecDeque<Arc<Segment>>>,
 }
@@ -60,7 +60,7 @@ impl SharedLog {
             size_bytes: AtomicU64::new(size_bytes),
             epochs: ArcSwap::default(),
             written: AtomicU64::new(0),
-            recency: Recency::default(),
+            recency: WriteRecency::default(),
             opened: Mutex::default(),
         }
     }
@@ -93,13 +93,13 @@ impl SharedLog {
         self.epochs.store(Arc::new(epochs.clone()));
     }
 
-    pub(crate) fn written(&self) -> u64 {
+    pub(crate) fn bytes_written(&self) -> u64 {
         self.written.load(Ordering::Acquire)
     }
 
     /// Returns the point, in bytes written since the log opened, from which data is likely in page cache.
     pub(crate) fn recent_from(&self) -> u64 {
-        self.recency.recent_from(self.written())
+        self.recency.recent_from(self.bytes_written())
     }
 
     pub(crate) fn raise_high_watermark(&self, high_watermark: Offset) {
@@ -112,8 +112,8 @@ impl SharedLog {
     }
 
     /// Publishes the new log end, after `bytes` of frames were published in their segment.
-    pub(crate) fn published(&self, end: Offset, bytes: u64) {
-        self.recency.note(self.written(), bytes);
+    pub(crate) fn publish_end(&self, end: Offset, bytes: u64) {
+        self.recency.record_write(self.bytes_written(), bytes);
         self.written.fetch_add(bytes, Ordering::AcqRel);
         self.size_bytes.fetch_add(bytes, Ordering::AcqRel);
         self.end.store(end.0, Ordering::Release);
@@ -123,7 +123,7 @@ impl SharedLog {
         let mut segments = self.segments().to_vec();
         segments.push(segment);
         self.segments.store(Arc::new(segments));
-        self.release_old();
+        self.close_old_segments();
     }
 
     /// Removes the first `count` segments, which all lie before `log_start`.
@@ -133,11 +133,11 @@ impl SharedLog {
         let bytes = segments[..count].iter().map(|segment| segment.position()).sum();
         self.segments.store(Arc::new(segments[count..].to_vec()));
         self.size_bytes.fetch_sub(bytes, Ordering::AcqRel);
-        self.lock_opened().retain(|segment| segment.base_offset() >= log_start);
+        self.lock_open_segments().retain(|segment| segment.base_offset() >= log_start);
     }
 
     /// Replaces segments with their compacted or merged copies. Running reads keep the old ones.
-    pub(crate) fn swap(&self, replaced: Range<usize>, new: Vec<Arc<Segment>>) {
+    pub(crate) fn swap_segments(&self, replaced: Range<usize>, new: Vec<Arc<Segment>>) {
         let mut segments = self.segments().to_vec();
         let size = |segments: &[Arc<Segment>]| segments.iter().map(|segment| segment.position()).sum::<u64>();
         let (before, after) = (size(&segments[replaced.clone()]), size(&new));
@@ -145,11 +145,11 @@ impl SharedLog {
         self.segments.store(Arc::new(segments));
         self.size_bytes.fetch_add(after, Ordering::AcqRel);
         self.size_bytes.fetch_sub(before, Ordering::AcqRel);
-        self.lock_opened().retain(|opened| !old.iter().any(|old| Arc::ptr_eq(old, opened)));
+        self.lock_open_segments().retain(|opened| !old.iter().any(|old| Arc::ptr_eq(old, opened)));
     }
 
     /// Publishes the segments and bounds after a cut. Running reads keep the old segments.
-    pub(crate) fn cut(&self, segments: Vec<Arc<Segment>>, log_start: Offset, end: Offset) {
+    pub(crate) fn publish_truncation(&self, segments: Vec<Arc<Segment>>, log_start: Offset, end: Offset) {
         let bytes = segments.iter().map(|segment| segment.position()).sum();
         // Lower the end first, so that a concurrent reader sees too little and never too much.
         self.end.store(end.0, Ordering::Release);
@@ -158,59 +158,59 @@ impl SharedLog {
         self.log_start.store(log_start.0, Ordering::Release);
         self.segments.store(Arc::new(segments));
         self.size_bytes.store(bytes, Ordering::Release);
-        self.lock_opened().clear();
+        self.lock_open_segments().clear();
     }
 
     /// Takes the contents of `other` after a reopen. The high watermark goes back only with the log end.
     pub(crate) fn replace_with(&self, other: &SharedLog) {
-        self.recency.forget();
-        self.written.store(other.written(), Ordering::Release);
-        self.cut(other.segments().to_vec(), other.log_start(), other.end());
+        self.recency.clear_marks();
+        self.written.store(other.bytes_written(), Ordering::Release);
+        self.publish_truncation(other.segments().to_vec(), other.log_start(), other.end());
         self.epochs.store(other.epochs());
         self.raise_high_watermark(other.high_watermark());
     }
 
     /// Opens a segment for a reader. The one opened longest ago is closed if that makes too many.
-    pub(crate) fn open_old(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn DiskFile>> {
+    pub(crate) fn open_old_segment(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn DiskFile>> {
         let was_open = segment.is_open();
         let file = segment.open(&*self.disk, &self.dir)?;
         if !was_open {
-            let mut opened = self.lock_opened();
+            let mut opened = self.lock_open_segments();
             opened.retain(|other| !Arc::ptr_eq(other, segment));
             opened.push_back(Arc::clone(segment));
             if opened.len() > OPEN_SEGMENTS_MAX
                 && let Some(oldest) = opened.pop_front()
             {
-                oldest.release();
+                oldest.release_file();
             }
         }
         Ok(file)
     }
 
     pub(crate) fn release_files(&self) {
-        self.recency.forget();
-        self.lock_opened().clear();
+        self.recency.clear_marks();
+        self.lock_open_segments().clear();
         for segment in self.segments().iter() {
-            segment.release();
+            segment.release_file();
         }
     }
 
     /// Closes the files of segments that are no longer recent or being read.
-    fn release_old(&self) {
+    fn close_old_segments(&self) {
         let recent_from = self.recent_from();
         let segments = self.segments();
-        let opened = self.lock_opened();
+        let opened = self.lock_open_segments();
         for segment in segments.iter().rev().skip(1) {
-            let is_in_use = segment.recent_from(recent_from) < segment.position()
+            let is_in_use = segment.recent_position(recent_from) < segment.position()
                 || opened.iter().any(|other| Arc::ptr_eq(other, segment));
-            if !is_in_use && !segment.release() {
+            if !is_in_use && !segment.release_file() {
                 // It was already closed, and so are all earlier ones.
                 break;
             }
         }
     }
 
-    fn lock_opened(&self) -> std::sync::MutexGuard<'_, VecDeque<Arc<Segment>>> {
+    fn lock_open_segments(&self) -> std::sync::MutexGuard<'_, VecDeque<Arc<Segment>>> {
         self.opened.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,7 +16,7 @@ use crate::disk::{Disk, OpenMode, create_fresh};
 const HEADER_LEN: usize = 12;
 const CRC_LEN: usize = 4;
 /// Bytes that the header and CRC add to a body.
-pub const SEAL_LEN: usize = HEADER_LEN + CRC_LEN;
+pub const ENVELOPE_LEN: usize = HEADER_LEN + CRC_LEN;
 const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// The magic number, version and size limit of one kind of small file.
@@ -87,7 +87,7 @@ pub fn try_replace(
     format: Format,
     body: &[u8],
 ) -> Result<(), ReplaceError> {
-    let temporary = dir.join(temporary(name));
+    let temporary = dir.join(temporary_name(name));
     let written = write_new(disk, &temporary, &seal(format, body))
         .and_then(|()| disk.rename(&temporary, &dir.join(name)));
     if let Err(error) = written {
@@ -108,7 +108,7 @@ pub fn load(disk: &dyn Disk, dir: &Path, name: &str, format: Format) -> Result<V
         _ => LoadError::Io(error),
     })?;
     let len = file.len().map_err(LoadError::Io)?;
-    if len > (format.body_len_max + SEAL_LEN) as u64 {
+    if len > (format.body_len_max + ENVELOPE_LEN) as u64 {
         return Err(LoadError::Damaged("longer than any such file"));
     }
     let mut bytes = vec![0; len as usize];
@@ -133,7 +133,7 @@ pub fn remove(disk: &dyn Disk, dir: &Path, name: &str) -> io::Result<bool> {
 }
 
 /// Returns the temporary name under which the replacement of `name` is written.
-pub(crate) fn temporary(name: &str) -> String {
+pub(crate) fn temporary_name(name: &str) -> String {
     format!("{name}{TEMPORARY_SUFFIX}")
 }
 
@@ -148,7 +148,7 @@ pub fn is_temporary(name: &str) -> bool {
 /// If the body is longer than the format allows.
 pub fn seal(format: Format, body: &[u8]) -> Vec<u8> {
     assert!(body.len() <= format.body_len_max, "a {} byte body is longer than its format allows", body.len());
-    let mut out = Vec::with_capacity(body.len() + SEAL_LEN);
+    let mut out = Vec::with_capacity(body.len() + ENVELOPE_LEN);
     out.extend_from_slice(&format.magic);
     out.extend_from_slice(&format.version.to_le_bytes());
     out.extend_from_slice(&[0; 2]);
@@ -194,25 +194,25 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::disk::{CrashOptions, Fault, SimDisk, Stopped, Survival};
+    use crate::disk::{CrashOptions, Fault, ProcessStopped, SimDisk, Survival};
 
     const FORMAT: Format = Format { magic: *b"QTST", version: 3, body_len_max: 1000 };
 
     /// A disk that holds the file with this body, durably.
     fn disk_with(body: &[u8]) -> SimDisk {
         let disk = SimDisk::new(1);
-        disk.create_dir_all(dir()).expect("room");
+        disk.create_dir_all(test_dir()).expect("room");
         disk.sync_dir(Path::new("/")).expect("no fault");
-        replace(&disk, dir(), "f", FORMAT, body).expect("room");
+        replace(&disk, test_dir(), "f", FORMAT, body).expect("room");
         disk
     }
 
-    fn dir() -> &'static Path {
+    fn test_dir() -> &'static Path {
         Path::new("/d")
     }
 
-    fn put(disk: &SimDisk, name: &str, bytes: &[u8]) {
-        let file = disk.open(&dir().join(name), OpenMode::CreateNew).expect("new");
+    fn write_raw_file(disk: &SimDisk, name: &str, bytes: &[u8]) {
+        let file = disk.open(&test_dir().join(name), OpenMode::CreateNew).expect("new");
         file.write_at(0, &[IoSlice::new(bytes)]).expect("room");
     }
 
@@ -220,9 +220,9 @@ mod tests {
         #[test]
         fn body_round_trips(body in proptest::collection::vec(any::<u8>(), 0..=1000)) {
             let bytes = seal(FORMAT, &body);
-            prop_assert_eq!(bytes.len(), body.len() + SEAL_LEN);
+            prop_assert_eq!(bytes.len(), body.len() + ENVELOPE_LEN);
             prop_assert_eq!(open(FORMAT, &bytes).expect("intact"), &body);
-            prop_assert_eq!(load(&disk_with(&body), dir(), "f", FORMAT).expect("intact"), body);
+            prop_assert_eq!(load(&disk_with(&body), test_dir(), "f", FORMAT).expect("intact"), body);
         }
 
         #[test]
@@ -259,21 +259,21 @@ mod tests {
     #[test]
     fn a_file_too_long_is_not_read() {
         let disk = disk_with(b"a");
-        put(&disk, "g", &[0; 1000 + SEAL_LEN + 1]);
-        disk.inject(Fault::ReadFails { path: dir().join("g"), range: 0..1 });
-        assert!(matches!(load(&disk, dir(), "g", FORMAT), Err(LoadError::Damaged(_))));
-        assert!(matches!(load(&disk, dir(), "h", FORMAT), Err(LoadError::Missing)));
-        disk.inject(Fault::ReadFails { path: dir().join("f"), range: 0..1 });
-        assert!(matches!(load(&disk, dir(), "f", FORMAT), Err(LoadError::Io(_))));
+        write_raw_file(&disk, "g", &[0; 1000 + ENVELOPE_LEN + 1]);
+        disk.inject(Fault::ReadFails { path: test_dir().join("g"), range: 0..1 });
+        assert!(matches!(load(&disk, test_dir(), "g", FORMAT), Err(LoadError::Damaged(_))));
+        assert!(matches!(load(&disk, test_dir(), "h", FORMAT), Err(LoadError::Missing)));
+        disk.inject(Fault::ReadFails { path: test_dir().join("f"), range: 0..1 });
+        assert!(matches!(load(&disk, test_dir(), "f", FORMAT), Err(LoadError::Io(_))));
     }
 
     #[test]
     fn leftover_temporary_file_does_not_block_a_replace() {
         let disk = disk_with(b"old");
-        put(&disk, "f.tmp", b"half of somethi");
-        replace(&disk, dir(), "f", FORMAT, b"new").expect("room");
-        assert_eq!(load(&disk, dir(), "f", FORMAT).expect("intact"), b"new");
-        assert_eq!(disk.list(dir()).expect("there"), ["f"]);
+        write_raw_file(&disk, "f.tmp", b"half of somethi");
+        replace(&disk, test_dir(), "f", FORMAT, b"new").expect("room");
+        assert_eq!(load(&disk, test_dir(), "f", FORMAT).expect("intact"), b"new");
+        assert_eq!(disk.list(test_dir()).expect("there"), ["f"]);
         assert!(is_temporary("f.tmp") && !is_temporary("f"));
     }
 
@@ -286,11 +286,11 @@ mod tests {
         ] {
             let disk = disk_with(b"old");
             disk.inject(fault.clone());
-            replace(&disk, dir(), "f", FORMAT, b"new").expect_err("a fault");
-            let found = load(&disk, dir(), "f", FORMAT).expect("intact");
+            replace(&disk, test_dir(), "f", FORMAT, b"new").expect_err("a fault");
+            let found = load(&disk, test_dir(), "f", FORMAT).expect("intact");
             assert_eq!(found, if is_replaced { b"new" } else { b"old" }, "{fault:?}");
-            assert_eq!(disk.list(dir()).expect("there"), ["f"], "nothing is left over");
-            replace(&disk, dir(), "f", FORMAT, b"newer").expect("it can be tried again");
+            assert_eq!(disk.list(test_dir()).expect("there"), ["f"], "nothing is left over");
+            replace(&disk, test_dir(), "f", FORMAT, b"newer").expect("it can be tried again");
         }
     }
 
@@ -301,17 +301,17 @@ mod tests {
         for operations in 0..=5 {
             let stopped = disk_with(b"old");
             stopped.inject(Fault::StopsAfter { operations });
-            let replaced = replace(&stopped, dir(), "f", FORMAT, &[7; 900]);
+            let replaced = replace(&stopped, test_dir(), "f", FORMAT, &[7; 900]);
             assert_eq!(
                 replaced.is_ok(),
                 operations == 5,
                 "five operations: create, write, sync, rename, sync"
             );
-            assert!(replaced.as_ref().err().is_none_or(Stopped::is_cause_of));
+            assert!(replaced.as_ref().err().is_none_or(ProcessStopped::is_cause_of));
             for seed in 0..100 {
                 let disk = stopped.fork(seed);
                 disk.crash(&CrashOptions::default());
-                let found = load(&disk, dir(), "f", FORMAT).expect("never damaged, never missing");
+                let found = load(&disk, test_dir(), "f", FORMAT).expect("never damaged, never missing");
                 assert!(
                     found == [7; 900] || replaced.is_err() && found == b"old",
                     "after {operations}: {found:?}"
@@ -324,17 +324,17 @@ mod tests {
     fn a_removal_that_was_not_synced_is_made_durable_by_the_next_attempt() {
         let disk = disk_with(b"old");
         disk.inject(Fault::SyncDirFails { nth: 1 });
-        remove(&disk, dir(), "f").expect_err("a fault");
-        assert!(!remove(&disk, dir(), "f").expect("no fault"));
+        remove(&disk, test_dir(), "f").expect_err("a fault");
+        assert!(!remove(&disk, test_dir(), "f").expect("no fault"));
         disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing });
-        assert!(matches!(load(&disk, dir(), "f", FORMAT), Err(LoadError::Missing)));
+        assert!(matches!(load(&disk, test_dir(), "f", FORMAT), Err(LoadError::Missing)));
     }
 
     #[test]
     fn removing_is_durable_and_may_be_repeated() {
         let disk = disk_with(b"old");
-        assert!(remove(&disk, dir(), "f").expect("there"));
+        assert!(remove(&disk, test_dir(), "f").expect("there"));
         disk.crash(&CrashOptions::default());
-        assert!(!remove(&disk, dir(), "f").expect("gone for good"));
+        assert!(!remove(&disk, test_dir(), "f").expect("gone for good"));
     }
 }

@@ -22,8 +22,8 @@ const FLAG_DAMAGED: u8 = 4;
 
 /// Returns the name of the empty file that shows that a suspicion could not be stored. It need not survive a
 /// power loss, because recovery then finds the lost writes missing.
-pub(crate) fn unwritten_note() -> String {
-    small_file::temporary(FILE_NAME)
+pub(crate) fn fallback_marker_name() -> String {
+    small_file::temporary_name(FILE_NAME)
 }
 
 /// The reasons why a replica must not lead. The default has none.
@@ -47,11 +47,11 @@ impl Suspicion {
         Suspicion { is_unclean: false, has_lost_writes: false, is_damaged: true };
 
     /// Whether any reason is set.
-    pub fn is_any(self) -> bool {
+    pub fn is_suspect(self) -> bool {
         self != Suspicion::default()
     }
 
-    pub(crate) fn and(self, other: Suspicion) -> Suspicion {
+    pub(crate) fn union(self, other: Suspicion) -> Suspicion {
         Suspicion {
             is_unclean: self.is_unclean || other.is_unclean,
             has_lost_writes: self.has_lost_writes || other.has_lost_writes,
@@ -71,12 +71,12 @@ impl Suspicion {
 
     /// Durably adds these reasons to the stored ones, and returns the union.
     pub(crate) fn add(self, disk: &dyn Disk, dir: &Path) -> io::Result<Suspicion> {
-        self.add_in(disk, &SuspicionLock::take(dir))
+        self.add_locked(disk, &SuspicionLock::take(dir))
     }
 
-    fn add_in(self, disk: &dyn Disk, &SuspicionLock(dir): &SuspicionLock<'_>) -> io::Result<Suspicion> {
+    fn add_locked(self, disk: &dyn Disk, &SuspicionLock(dir): &SuspicionLock<'_>) -> io::Result<Suspicion> {
         let before = Suspicion::load(disk, dir)?;
-        let all = before.and(self);
+        let all = before.union(self);
         if all != before {
             small_file::replace(disk, dir, FILE_NAME, FORMAT, &[all.encode()])?;
         }
@@ -84,11 +84,11 @@ impl Suspicion {
     }
 
     /// Like [`Suspicion::add`], for a disk that is already failing. If the write fails, an empty temporary
-    /// file stays, from which the next open infers lost writes ([`unwritten_note`]).
+    /// file stays, from which the next open infers lost writes ([`fallback_marker_name`]).
     pub(crate) fn add_if_possible(self, disk: &dyn Disk, dir: &Path) {
         let lock = SuspicionLock::take(dir);
-        let Err(error) = self.add_in(disk, &lock) else { return };
-        let named = disk.open(&dir.join(unwritten_note()), OpenMode::CreateNew);
+        let Err(error) = self.add_locked(disk, &lock) else { return };
+        let named = disk.open(&dir.join(fallback_marker_name()), OpenMode::CreateNew);
         if named.is_err() {
             tracing::warn!(log = %dir.display(), %error, why = %self, "cannot store that this replica is suspect: a restart forgets it");
         }
@@ -131,13 +131,13 @@ impl Suspicion {
 /// one could rename the other's empty temporary file, which would then read as damage.
 struct SuspicionLock<'a>(&'a Path);
 
-static TAKEN: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
-static FREED: Condvar = Condvar::new();
+static LOCKED_DIRS: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+static LOCK_RELEASED: Condvar = Condvar::new();
 
 impl<'a> SuspicionLock<'a> {
     fn take(dir: &'a Path) -> SuspicionLock<'a> {
-        let taken = TAKEN.lock().unwrap_or_else(PoisonError::into_inner);
-        let taken = FREED.wait_while(taken, |taken| taken.iter().any(|other| other == dir));
+        let taken = LOCKED_DIRS.lock().unwrap_or_else(PoisonError::into_inner);
+        let taken = LOCK_RELEASED.wait_while(taken, |taken| taken.iter().any(|other| other == dir));
         taken.unwrap_or_else(PoisonError::into_inner).push(dir.to_owned());
         SuspicionLock(dir)
     }
@@ -145,8 +145,8 @@ impl<'a> SuspicionLock<'a> {
 
 impl Drop for SuspicionLock<'_> {
     fn drop(&mut self) {
-        TAKEN.lock().unwrap_or_else(PoisonError::into_inner).retain(|dir| dir != self.0);
-        FREED.notify_all();
+        LOCKED_DIRS.lock().unwrap_or_else(PoisonError::into_inner).retain(|dir| dir != self.0);
+        LOCK_RELEASED.notify_all();
     }
 }
 
@@ -168,27 +168,27 @@ mod tests {
     use super::*;
     use crate::disk::{CrashOptions, OsDisk, SimDisk};
 
-    fn root() -> &'static Path {
+    fn test_dir() -> &'static Path {
         Path::new("/")
     }
 
     #[test]
     fn suspicions_are_durable_and_accumulate() {
         let disk = SimDisk::new(1);
-        assert_eq!(Suspicion::load(&disk, root()).expect("none"), Suspicion::default());
+        assert_eq!(Suspicion::load(&disk, test_dir()).expect("none"), Suspicion::default());
         let mut all = Suspicion::default();
         for flags in [FLAG_DAMAGED, FLAG_UNCLEAN, FLAG_LOST_WRITES] {
             let one = Suspicion::decode(&[flags]);
             assert_eq!(one.encode(), flags);
-            all = all.and(one);
-            assert_eq!(one.add(&disk, root()).expect("room"), all);
+            all = all.union(one);
+            assert_eq!(one.add(&disk, test_dir()).expect("room"), all);
             disk.crash(&CrashOptions::default());
-            assert_eq!(Suspicion::load(&disk, root()).expect("intact"), all);
+            assert_eq!(Suspicion::load(&disk, test_dir()).expect("intact"), all);
         }
         assert_eq!(all.encode(), 7);
-        Suspicion::remove(&disk, root()).expect("there");
+        Suspicion::remove(&disk, test_dir()).expect("there");
         disk.crash(&CrashOptions::default());
-        assert!(!Suspicion::load(&disk, root()).expect("none").is_any());
+        assert!(!Suspicion::load(&disk, test_dir()).expect("none").is_suspect());
     }
 
     /// Two jobs of one log hit a full disk at the same moment. They left an empty file, and the intact log
@@ -207,7 +207,7 @@ mod tests {
             });
             assert_eq!(
                 Suspicion::load(&OsDisk, dir.path()).expect("readable"),
-                Suspicion::UNCLEAN.and(Suspicion::LOST_WRITES)
+                Suspicion::UNCLEAN.union(Suspicion::LOST_WRITES)
             );
         }
     }
@@ -215,9 +215,9 @@ mod tests {
     #[test]
     fn damaged_file_counts_as_every_suspicion() {
         let disk = SimDisk::new(1);
-        Suspicion::LOST_WRITES.add(&disk, root()).expect("room");
-        disk.flip_bit(&root().join(FILE_NAME), 12, 0);
-        assert_eq!(Suspicion::load(&disk, root()).expect("readable").encode(), 7);
+        Suspicion::LOST_WRITES.add(&disk, test_dir()).expect("room");
+        disk.flip_bit(&test_dir().join(FILE_NAME), 12, 0);
+        assert_eq!(Suspicion::load(&disk, test_dir()).expect("readable").encode(), 7);
         assert_eq!(Suspicion::decode(&[8]).encode(), 7, "what is not known is not nothing");
     }
 }

@@ -13,15 +13,15 @@ use quire_protocol::ids::Offset;
 use crate::disk::{Disk, OpenMode};
 use crate::small_file;
 
-const PREFIX: &str = "synced-";
+const MARKER_PREFIX: &str = "synced-";
 
 /// Records that everything before `end` is synced. A failure is only logged.
-pub(crate) fn note(disk: &dyn Disk, dir: &Path, end: Offset) {
+pub(crate) fn write_marker(disk: &dyn Disk, dir: &Path, end: Offset) {
     #[cfg(feature = "mutants")]
     if crate::mutant::forgets_synced_end() {
         return;
     }
-    let name = small_file::temporary(&format!("{PREFIX}{end}"));
+    let name = small_file::temporary_name(&format!("{MARKER_PREFIX}{end}"));
     let created = match disk.open(&dir.join(name), OpenMode::CreateNew) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         created => created.map(drop),
@@ -32,22 +32,23 @@ pub(crate) fn note(disk: &dyn Disk, dir: &Path, end: Offset) {
 }
 
 /// Returns the highest synced end among these file names.
-pub(crate) fn noted(names: &[String]) -> Option<Offset> {
+pub(crate) fn highest_marked(names: &[String]) -> Option<Offset> {
     names.iter().filter_map(|name| parse(name)).max()
 }
 
 /// Removes every note, durably. A note is true until the log is cut.
 pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let names = disk.list(dir)?;
-    let mut notes = names.iter().filter(|name| is_note(name));
+    let mut notes = names.iter().filter(|name| is_marker(name));
     notes.try_for_each(|name| small_file::remove(disk, dir, name).map(drop))
 }
 
-pub(crate) fn is_note(name: &str) -> bool {
+pub(crate) fn is_marker(name: &str) -> bool {
     parse(name).is_some()
 }
 
 fn parse(name: &str) -> Option<Offset> {
-    let (end, _) = name.strip_prefix(PREFIX).filter(|_| small_file::is_temporary(name))?.split_once('.')?;
+    let (end, _) =
+        name.strip_prefix(MARKER_PREFIX).filter(|_| small_file::is_temporary(name))?.split_once('.')?;
     end.parse().ok().map(Offset)
 }

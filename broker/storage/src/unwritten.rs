@@ -17,16 +17,16 @@ use crate::epochs;
 use crate::manifest::{Manifest, SegmentFile, SegmentName};
 use crate::small_file;
 
-const PREFIX: &str = "unwritten-";
+const MARKER_PREFIX: &str = "unwritten-";
 const FIRST_SEGMENT: SegmentName = SegmentName { base_offset: Offset::ZERO, serial: 0 };
 
 pub fn file_name(partition: TopicPartition) -> String {
-    format!("{PREFIX}{partition}")
+    format!("{MARKER_PREFIX}{partition}")
 }
 
 /// Parses a marker's file name into its partition.
 pub fn parse(file_name: &str) -> Option<TopicPartition> {
-    let (topic, partition) = file_name.strip_prefix(PREFIX)?.split_once('-')?;
+    let (topic, partition) = file_name.strip_prefix(MARKER_PREFIX)?.split_once('-')?;
     let partition = PartitionIndex(partition.parse().ok()?);
     let partition = TopicPartition { topic: topic.parse().ok()?, partition };
     // Accept only the canonical form: no signs, no capitals.
@@ -48,9 +48,9 @@ pub fn remove(disk: &dyn Disk, dir: &Path, partition: TopicPartition) -> io::Res
 
 /// Returns the empty manifest that the marker implies, given the `names` of all files in `dir`. Returns
 /// `None` without a marker, or if a file shows that the log once had a manifest. Unrelated files are ignored.
-pub fn manifest(disk: &dyn Disk, dir: &Path, names: &[String]) -> io::Result<Option<Manifest>> {
+pub fn implied_manifest(disk: &dyn Disk, dir: &Path, names: &[String]) -> io::Result<Option<Manifest>> {
     let Some(partition) = names.iter().find_map(|name| parse(name)) else { return Ok(None) };
-    let is_contradicted = names.iter().any(|name| needs_manifest(name) && !is_garbage(name));
+    let is_contradicted = names.iter().any(|name| implies_manifest(name) && !is_garbage(name));
     if is_contradicted || has_frames(disk, dir)? {
         return Ok(None);
     }
@@ -58,9 +58,9 @@ pub fn manifest(disk: &dyn Disk, dir: &Path, names: &[String]) -> io::Result<Opt
 }
 
 /// Whether this file shows that the log has, or had, a manifest.
-pub fn needs_manifest(name: &str) -> bool {
+pub fn implies_manifest(name: &str) -> bool {
     SegmentName::parse(name).is_some()
-        || [checkpoint::FILE_NAME, checkpoint::CLEAN_FILE_NAME, epochs::FILE_NAME].contains(&name)
+        || [checkpoint::FILE_NAME, checkpoint::CLEAN_MARKER_NAME, epochs::FILE_NAME].contains(&name)
 }
 
 /// Whether a file next to the marker is left over from an interrupted first roll.

@@ -17,21 +17,22 @@ use rustls::quic::{Algorithm, HeaderProtectionKey, PacketKey, Tag};
 use rustls::{Error, SupportedCipherSuite, Tls13CipherSuite};
 
 /// Packets that one AES-GCM key may protect (RFC 9001, 6.6).
-const PACKETS_MAX: u64 = 1 << 23;
+const PACKETS_PER_KEY_MAX: u64 = 1 << 23;
 /// Packets of one connection that may fail authentication (RFC 9001, 6.6).
 const FORGERIES_MAX: u64 = 1 << 52;
 
-static AES: [RingGcm; 2] = [
+static AES_GCM_SUITES: [RingGcm; 2] = [
     RingGcm { base: &cipher_suite::TLS13_AES_128_GCM_SHA256, aead: &aead::AES_128_GCM },
     RingGcm { base: &cipher_suite::TLS13_AES_256_GCM_SHA384, aead: &aead::AES_256_GCM },
 ];
-static RING_SUITES: LazyLock<[Tls13CipherSuite; 2]> = LazyLock::new(|| AES.each_ref().map(RingGcm::suite));
+static RING_SUITES: LazyLock<[Tls13CipherSuite; 2]> =
+    LazyLock::new(|| AES_GCM_SUITES.each_ref().map(RingGcm::suite));
 
 /// The cipher suites of TLS 1.3 in the order of their speed, AES-128-GCM first.
 pub fn provider() -> CryptoProvider {
     let [aes_128, aes_256] = match is_ring_faster() {
         true => RING_SUITES.each_ref().map(SupportedCipherSuite::Tls13),
-        false => AES.each_ref().map(|aes| *aes.base),
+        false => AES_GCM_SUITES.each_ref().map(|aes| *aes.base),
     };
     let cipher_suites = vec![aes_128, aes_256, cipher_suite::TLS13_CHACHA20_POLY1305_SHA256];
     CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() }
@@ -57,11 +58,11 @@ struct RingGcm {
 
 impl RingGcm {
     fn suite(&'static self) -> Tls13CipherSuite {
-        let base = self.base();
+        let base = self.aws_lc_suite();
         Tls13CipherSuite { common: CipherSuiteCommon { ..base.common }, quic: Some(self), ..*base }
     }
 
-    fn base(&self) -> &'static Tls13CipherSuite {
+    fn aws_lc_suite(&self) -> &'static Tls13CipherSuite {
         self.base.tls13().expect("it is a suite of TLS 1.3")
     }
 }
@@ -73,7 +74,7 @@ impl Algorithm for RingGcm {
     }
 
     fn header_protection_key(&self, key: AeadKey) -> Box<dyn HeaderProtectionKey> {
-        self.base().quic.expect("QUIC has both sizes of AES-GCM").header_protection_key(key)
+        self.aws_lc_suite().quic.expect("QUIC has both sizes of AES-GCM").header_protection_key(key)
     }
 
     fn aead_key_len(&self) -> usize {
@@ -118,7 +119,7 @@ impl PacketKey for RingKey {
     }
 
     fn confidentiality_limit(&self) -> u64 {
-        PACKETS_MAX
+        PACKETS_PER_KEY_MAX
     }
 
     fn integrity_limit(&self) -> u64 {
@@ -134,7 +135,7 @@ mod tests {
     use super::*;
 
     /// For each size of AES the same key in ring and in aws-lc.
-    fn keys() -> impl Iterator<Item = [Box<dyn PacketKey>; 2]> {
+    fn ring_and_aws_lc_keys() -> impl Iterator<Item = [Box<dyn PacketKey>; 2]> {
         let key = |suite: &'static Tls13CipherSuite| {
             suite
                 .quic_suite()
@@ -143,10 +144,10 @@ mod tests {
                 .local
                 .packet
         };
-        RING_SUITES.iter().zip(&AES).map(move |(ring, aes)| [ring, aes.base()].map(key))
+        RING_SUITES.iter().zip(&AES_GCM_SUITES).map(move |(ring, aes)| [ring, aes.aws_lc_suite()].map(key))
     }
 
-    fn sealed(key: &dyn PacketKey, packet: u64, plain: &[u8]) -> Vec<u8> {
+    fn encrypt_packet(key: &dyn PacketKey, packet: u64, plain: &[u8]) -> Vec<u8> {
         let mut bytes = plain.to_vec();
         let tag = key.encrypt_in_place(packet, b"header", &mut bytes).expect("it is short enough");
         bytes.extend_from_slice(tag.as_ref());
@@ -155,11 +156,11 @@ mod tests {
 
     #[test]
     fn ring_and_aws_lc_produce_the_same_packets() {
-        for [ring, aws] in keys() {
+        for [ring, aws] in ring_and_aws_lc_keys() {
             for (packet, len) in [(0, 0), (1, 17), (77, 1452), (1 << 40, 6500)] {
                 let plain: Vec<u8> = (0..=250).cycle().take(len).collect();
-                let mut bytes = sealed(&*aws, packet, &plain);
-                assert_eq!(sealed(&*ring, packet, &plain), bytes);
+                let mut bytes = encrypt_packet(&*aws, packet, &plain);
+                assert_eq!(encrypt_packet(&*ring, packet, &plain), bytes);
                 assert_eq!(ring.decrypt_in_place(packet, b"header", &mut bytes), Ok(&plain[..]));
             }
             let limits =
@@ -170,8 +171,8 @@ mod tests {
 
     #[test]
     fn a_changed_packet_is_rejected() {
-        for [ring, _] in keys() {
-            let bytes = sealed(&*ring, 7, b"a record");
+        for [ring, _] in ring_and_aws_lc_keys() {
+            let bytes = encrypt_packet(&*ring, 7, b"a record");
             assert!(ring.decrypt_in_place(8, b"header", &mut bytes.clone()).is_err());
             assert!(ring.decrypt_in_place(7, b"Header", &mut bytes.clone()).is_err());
             for at in 0..bytes.len() {

@@ -20,7 +20,7 @@ use tokio::io::Interest;
 /// Most bytes that the kernel sends in one call: 64 KiB, less the IP and UDP headers.
 pub(crate) const SEND_BYTES_MAX: usize = 65_487;
 /// Most bytes that the kernel coalesces into one received message.
-const MESSAGE_BYTES_MAX: usize = 64 * 1024;
+const GRO_BYTES_MAX: usize = 64 * 1024;
 /// The smallest socket buffer to ask for (bytes). The default receive buffer of macOS is not much smaller.
 const BUFFER_BYTES_MIN: usize = 1024 * 1024;
 
@@ -56,11 +56,11 @@ struct Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Writable { socket: self, waiting: None })
+        Box::pin(WritablePoller { socket: self, waiting: None })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        send_in_calls(transmit, |call| {
+        send_in_chunks(transmit, |call| {
             self.io.try_io(Interest::WRITABLE, || self.state.send((&self.io).into(), call))
         })
     }
@@ -101,17 +101,17 @@ impl AsyncUdpSocket for Socket {
 
     /// quinn allocates this many maximum-size datagrams for each message that it receives.
     fn max_receive_segments(&self) -> usize {
-        self.state.gro_segments().min(MESSAGE_BYTES_MAX.div_ceil(limits::UDP_PAYLOAD_BYTES_MAX.into()))
+        self.state.gro_segments().min(GRO_BYTES_MAX.div_ceil(limits::UDP_PAYLOAD_BYTES_MAX.into()))
     }
 }
 
 /// Fails only if nothing was sent. If the socket's buffer fills after the first call, the rest is lost as in any full queue. quinn would
 /// otherwise send all of it again, and forever if it never fits at once.
-fn send_in_calls(
+fn send_in_chunks(
     transmit: &Transmit<'_>,
     mut send: impl FnMut(&Transmit<'_>) -> io::Result<()>,
 ) -> io::Result<()> {
-    for (number, call) in calls(transmit).enumerate() {
+    for (number, call) in split_into_sends(transmit).enumerate() {
         match send(&call) {
             Err(error) if number > 0 && error.kind() == io::ErrorKind::WouldBlock => break,
             sent => sent?,
@@ -121,7 +121,7 @@ fn send_in_calls(
 }
 
 /// Splits datagrams into send calls within the kernel's limit.
-fn calls<'a>(transmit: &Transmit<'a>) -> impl Iterator<Item = Transmit<'a>> {
+fn split_into_sends<'a>(transmit: &Transmit<'a>) -> impl Iterator<Item = Transmit<'a>> {
     let Transmit { destination, ecn, contents, segment_size, src_ip } = *transmit;
     let call_bytes = segment_size.map_or(usize::MAX, |size| size * (SEND_BYTES_MAX / size).max(1));
     contents.chunks(call_bytes).map(move |contents| Transmit {
@@ -134,14 +134,14 @@ fn calls<'a>(transmit: &Transmit<'a>) -> impl Iterator<Item = Transmit<'a>> {
 }
 
 /// Lets one connection wait for room in the socket's buffer.
-struct Writable {
+struct WritablePoller {
     socket: Arc<Socket>,
     waiting: Option<Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>>,
 }
 
-impl UdpPoller for Writable {
+impl UdpPoller for WritablePoller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Writable { socket, waiting } = self.get_mut();
+        let WritablePoller { socket, waiting } = self.get_mut();
         if waiting.is_none() && socket.io.try_io(Interest::WRITABLE, || Ok(())).is_ok() {
             return Poll::Ready(Ok(()));
         }
@@ -155,7 +155,7 @@ impl UdpPoller for Writable {
     }
 }
 
-impl fmt::Debug for Writable {
+impl fmt::Debug for WritablePoller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Writable").finish_non_exhaustive()
     }
@@ -168,7 +168,7 @@ mod tests {
 
     use super::*;
 
-    fn bound() -> Arc<dyn AsyncUdpSocket> {
+    fn bind_test_socket() -> Arc<dyn AsyncUdpSocket> {
         socket(std::net::UdpSocket::bind("127.0.0.1:0").expect("a port")).expect("a runtime")
     }
 
@@ -220,7 +220,7 @@ mod tests {
         let divided = |bytes, segment_size| {
             let contents = vec![0; bytes];
             let whole = transmit(to, &contents, segment_size);
-            calls(&whole).map(|call| (call.contents.len(), call.segment_size)).collect::<Vec<_>>()
+            split_into_sends(&whole).map(|call| (call.contents.len(), call.segment_size)).collect::<Vec<_>>()
         };
         assert_eq!(divided(32_000, None), [(32_000, None)]);
         assert_eq!(divided(14_520, Some(1452)), [(14_520, Some(1452))]);
@@ -234,7 +234,7 @@ mod tests {
         let whole = transmit(([127, 0, 0, 1], 1).into(), &contents, Some(32_000));
         let with_room_for = |room: usize| {
             let mut tried = 0;
-            let sent = send_in_calls(&whole, |_| {
+            let sent = send_in_chunks(&whole, |_| {
                 tried += 1;
                 if tried <= room { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) }
             });
@@ -248,7 +248,7 @@ mod tests {
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs the MTU of Linux's loopback")]
     async fn oversized_transmit_arrives_as_separate_datagrams() {
-        let (from, to) = (bound(), bound());
+        let (from, to) = (bind_test_socket(), bind_test_socket());
         for size in [1200, 8950, 13_000, limits::UDP_PAYLOAD_BYTES_MAX.into()] {
             // As many as quinn hands over, and as fit a socket buffer of the default size.
             let count = from.max_transmit_segments().min(10).min(130_000 / size);
@@ -260,7 +260,7 @@ mod tests {
 
     #[tokio::test]
     async fn no_datagram_is_left_in_the_socket() {
-        let (from, to) = (bound(), bound());
+        let (from, to) = (bind_test_socket(), bind_test_socket());
         for burst in [1, BATCH_SIZE - 1, BATCH_SIZE, BATCH_SIZE + 1, 2 * BATCH_SIZE + 1, 1] {
             for number in 0..burst {
                 send(&from, &transmit(to.local_addr().expect("bound"), &[number as u8], None)).await;

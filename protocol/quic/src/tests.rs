@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 /// One end of the wire.
 #[derive(Debug)]
-struct End {
+struct FakeSocket {
     address: SocketAddr,
     to_peer: mpsc::UnboundedSender<(SocketAddr, Vec<u8>)>,
     from_peer: Mutex<mpsc::UnboundedReceiver<(SocketAddr, Vec<u8>)>>,
@@ -32,11 +32,11 @@ struct End {
     is_full: AtomicBool,
 }
 
-fn wire() -> [Arc<End>; 2] {
+fn fake_socket_pair() -> [Arc<FakeSocket>; 2] {
     let ((to_first, at_first), (to_second, at_second)) =
         (mpsc::unbounded_channel(), mpsc::unbounded_channel());
     [(1, to_second, at_first), (2, to_first, at_second)].map(|(port, to_peer, from_peer)| {
-        Arc::new(End {
+        Arc::new(FakeSocket {
             address: ([127, 0, 0, 1], port).into(),
             to_peer,
             from_peer: Mutex::new(from_peer),
@@ -49,7 +49,7 @@ fn wire() -> [Arc<End>; 2] {
     })
 }
 
-impl AsyncUdpSocket for End {
+impl AsyncUdpSocket for FakeSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         if self.is_tight.load(Ordering::Relaxed) && !self.has_room.swap(false, Ordering::Relaxed) {
             self.is_full.store(true, Ordering::Relaxed);
@@ -94,7 +94,7 @@ impl AsyncUdpSocket for End {
 }
 
 #[derive(Debug)]
-struct WritablePoller(Arc<End>);
+struct WritablePoller(Arc<FakeSocket>);
 
 impl UdpPoller for WritablePoller {
     fn poll_writable(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -108,21 +108,21 @@ impl UdpPoller for WritablePoller {
 }
 
 /// A connection with Quire's settings.
-struct Link {
+struct TestConnection {
     sender: Connection,
     receiver: Connection,
-    senders_end: Arc<End>,
+    senders_end: Arc<FakeSocket>,
 }
 
-impl Link {
-    async fn new(datagram_bytes: u16) -> Link {
-        let [senders_end, receivers_end] = wire();
+impl TestConnection {
+    async fn new(datagram_bytes: u16) -> TestConnection {
+        let [senders_end, receivers_end] = fake_socket_pair();
         let mut transport = crate::transport(senders_end.address.ip());
         transport
             .mtu_discovery_config(None)
             .initial_mtu(datagram_bytes)
             .max_concurrent_uni_streams(9u8.into());
-        let (transport, (mut client, mut server)) = (Arc::new(transport), tls());
+        let (transport, (mut client, mut server)) = (Arc::new(transport), tls_configs());
         client.transport_config(Arc::clone(&transport));
         server.transport_config(transport);
         let mut config = EndpointConfig::default();
@@ -137,11 +137,11 @@ impl Link {
         // Lets the handshake's last timers expire.
         tokio::time::sleep(Duration::from_millis(100)).await;
         senders_end.calls.lock().expect("no panic").clear();
-        Link { sender, receiver, senders_end }
+        TestConnection { sender, receiver, senders_end }
     }
 
     /// Sends these chunks, and checks what arrives. Returns how long both ends waited for timers.
-    async fn carry(&self, mut chunks: Vec<Bytes>) -> Duration {
+    async fn transfer_chunks(&self, mut chunks: Vec<Bytes>) -> Duration {
         let (began, sent) = (Instant::now(), chunks.concat());
         let sending = async {
             let mut stream = self.sender.open_uni().await.expect("it is open");
@@ -156,12 +156,12 @@ impl Link {
         began.elapsed()
     }
 
-    fn calls(&self) -> Vec<usize> {
+    fn take_send_calls(&self) -> Vec<usize> {
         std::mem::take(&mut self.senders_end.calls.lock().expect("no panic"))
     }
 }
 
-fn tls() -> (ClientConfig, ServerConfig) {
+fn tls_configs() -> (ClientConfig, ServerConfig) {
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).expect("a certificate");
     let mut roots = rustls::RootCertStore::empty();
     roots.add(identity.cert.der().clone()).expect("it is well formed");
@@ -186,25 +186,25 @@ fn payload(len: usize) -> Bytes {
 
 #[tokio::test(start_paused = true)]
 async fn small_datagrams_are_sent_forty_per_call_without_delay() {
-    let link = Link::new(1400).await;
-    assert_eq!(link.carry(vec![payload(250_000)]).await, Duration::ZERO);
-    assert_eq!(link.calls()[..4], [40; 4]);
+    let link = TestConnection::new(1400).await;
+    assert_eq!(link.transfer_chunks(vec![payload(250_000)]).await, Duration::ZERO);
+    assert_eq!(link.take_send_calls()[..4], [40; 4]);
 }
 
 /// The lengths end a burst after each number of datagrams, also where quinn's task has nothing more to send.
 #[tokio::test(start_paused = true)]
 async fn blocked_burst_is_sent_when_the_socket_is_writable() {
-    let link = Link::new(1400).await;
+    let link = TestConnection::new(1400).await;
     link.senders_end.is_tight.store(true, Ordering::Relaxed);
     for datagrams in 1..=90 {
         assert_eq!(
-            link.carry(vec![payload(datagrams * 1350)]).await,
+            link.transfer_chunks(vec![payload(datagrams * 1350)]).await,
             Duration::ZERO,
             "{datagrams} datagrams"
         );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(link.calls().contains(&40));
+    assert!(link.take_send_calls().contains(&40));
 }
 
 #[tokio::test(start_paused = true)]
@@ -212,9 +212,9 @@ async fn a_sender_of_pieces_never_waits_for_a_delayed_acknowledgement() {
     const WINDOW_BYTES: usize = 1024 * 1024;
     let chunks = || std::iter::repeat_n(payload(WINDOW_BYTES), 8);
     let waited = async |chunks| {
-        let link = Link::new(limits::UDP_PAYLOAD_BYTES_MAX).await;
+        let link = TestConnection::new(limits::UDP_PAYLOAD_BYTES_MAX).await;
         link.sender.set_send_window(WINDOW_BYTES as u64);
-        link.carry(chunks).await
+        link.transfer_chunks(chunks).await
     };
     assert_eq!(waited(chunks().flat_map(crate::pieces).collect()).await, Duration::ZERO);
     assert!(waited(chunks().collect()).await > Duration::ZERO, "expected whole chunks to wait");

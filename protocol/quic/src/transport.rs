@@ -18,7 +18,7 @@ const ACK_DELAY_MAX: Duration = Duration::from_millis(5);
 /// The UDP payload of an Ethernet jumbo frame over IPv4 (bytes).
 const JUMBO_PAYLOAD_BYTES: u16 = 8_972;
 /// On loopback, the search for the largest datagram ends at steps below this (bytes): after three probes, and not eleven.
-const LOOPBACK_STEP_BYTES_MIN: u16 = 4_000;
+const LOOPBACK_MTU_STEP_MIN: u16 = 4_000;
 
 /// The settings of a connection to this address, on which the other side may open no streams.
 pub fn transport(peer: IpAddr) -> TransportConfig {
@@ -37,7 +37,7 @@ pub fn transport(peer: IpAddr) -> TransportConfig {
         .receive_window(VarInt::from_u32(limits::CONNECTION_WINDOW_BYTES))
         .send_window(limits::SEND_WINDOW_BYTES_MIN)
         .initial_rtt(limits::RTT_INITIAL)
-        .mtu_discovery_config(Some(discovery(peer)))
+        .mtu_discovery_config(Some(mtu_discovery_config(peer)))
         .congestion_controller_factory(Arc::new(congestion))
         .ack_frequency_config(Some(acknowledgements))
         .datagram_receive_buffer_size(None)
@@ -48,10 +48,10 @@ pub fn transport(peer: IpAddr) -> TransportConfig {
 
 /// Configures path MTU discovery. Probes are costly: the receiver parses their padding byte by byte, and an
 /// oversized one is lost three times.
-fn discovery(peer: IpAddr) -> MtuDiscoveryConfig {
+fn mtu_discovery_config(peer: IpAddr) -> MtuDiscoveryConfig {
     let mut discovery = MtuDiscoveryConfig::default();
     match peer.to_canonical().is_loopback() {
-        true => discovery.upper_bound(limits::UDP_PAYLOAD_BYTES_MAX).minimum_change(LOOPBACK_STEP_BYTES_MIN),
+        true => discovery.upper_bound(limits::UDP_PAYLOAD_BYTES_MAX).minimum_change(LOOPBACK_MTU_STEP_MIN),
         false => discovery.upper_bound(JUMBO_PAYLOAD_BYTES),
     };
     discovery

@@ -10,12 +10,12 @@ use crate::ids::Timestamp;
 use crate::limits;
 
 use super::compression::Encoder;
-use super::header::{self, BatchHeader, HEADER_LEN, Rewritten, TimestampType};
+use super::header::{self, BatchHeader, HEADER_LEN, RewrittenFields, TimestampType};
 use super::raw::{self, RawRecord};
 use super::{Compression, CompressionError, RecordsError};
 
 /// Bytes of kept records that are compressed at once.
-const WRITE_BYTES: usize = 1024 * 1024;
+const COMPRESS_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// A batch that is opened for compaction.
 #[derive(Debug)]
@@ -53,13 +53,13 @@ impl<'a> Compactable<'a> {
                 Some(records) => (records?.into(), Compression::None),
             };
         let opened = Compactable { header: *header, batch, records, compression };
-        opened.walk(|_, _| Ok(()))?;
+        opened.visit_records(|_, _| Ok(()))?;
         Ok(opened)
     }
 
     /// Passes each record's key to `each`, in offset order.
     pub fn each_key(&self, mut each: impl FnMut(RecordKey<'_>)) {
-        let walked = self.walk(|key, _| {
+        let walked = self.visit_records(|key, _| {
             each(key);
             Ok(())
         });
@@ -82,7 +82,7 @@ impl<'a> Compactable<'a> {
         let mut out = self.batch[..HEADER_LEN].to_vec();
         let mut encoder = Encoder::new(header.compression, &mut out).ok()?;
         let (mut kept, mut kept_len, mut record_count, mut latest) = (Vec::new(), 0, 0, None);
-        let walked = self.walk(|key, mut record| {
+        let walked = self.visit_records(|key, mut record| {
             if !is_kept(&key) {
                 return Ok(());
             }
@@ -100,7 +100,7 @@ impl<'a> Compactable<'a> {
             kept_len += kept.len() - start;
             let mut fits = kept.len() - start <= limits::DECOMPRESSION_BUFFER_BYTES_MAX
                 && kept_len <= limits::BATCH_DECOMPRESSED_BYTES_MAX;
-            if kept.len() >= WRITE_BYTES {
+            if kept.len() >= COMPRESS_CHUNK_BYTES {
                 fits &= encoder.write(&kept).is_ok_and(|len| len <= limits::BATCH_BYTES_MAX);
                 kept.clear();
             }
@@ -119,12 +119,13 @@ impl<'a> Compactable<'a> {
             TimestampType::LogAppendTime => header.max_timestamp,
         };
         let is_compressed = record_count > 0 && header.compression != Compression::None;
-        let new = Rewritten { is_compressed, delete_horizon, base_timestamp, max_timestamp, record_count };
+        let new =
+            RewrittenFields { is_compressed, delete_horizon, base_timestamp, max_timestamp, record_count };
         header::rewrite(&mut out, &new);
         Some(out)
     }
 
-    fn walk(
+    fn visit_records(
         &self,
         mut each: impl FnMut(RecordKey<'_>, RawRecord<'_>) -> Result<(), &'static str>,
     ) -> Result<usize, RecordsError> {
@@ -135,7 +136,7 @@ impl<'a> Compactable<'a> {
             &self.records,
             limits::BATCH_DECOMPRESSED_BYTES_MAX,
             |_, record| {
-                let offset_delta = record.checked_delta(&header, delta_min)?;
+                let offset_delta = record.checked_offset_delta(&header, delta_min)?;
                 delta_min = offset_delta + 1;
                 each(
                     RecordKey { offset_delta, key: record.key, is_tombstone: record.value.is_none() },
@@ -182,13 +183,13 @@ mod tests {
     use super::*;
     use crate::batch::{BatchBuilder, Record, RecordView, Records};
 
-    fn batch(records: &[Record], compression: Compression) -> Vec<u8> {
+    fn build_batch(records: &[Record], compression: Compression) -> Vec<u8> {
         let mut builder = BatchBuilder::new(compression);
         records.iter().for_each(|record| builder.push(record, Timestamp(7)).expect("small records fit"));
         builder.finish().expect("it compresses").to_vec()
     }
 
-    fn read(batch: &[u8]) -> (BatchHeader, Vec<RecordView>) {
+    fn decode_batch(batch: &[u8]) -> (BatchHeader, Vec<RecordView>) {
         let header = BatchHeader::check_stored(batch).expect("sealed");
         let records = Records::open(&header, &Bytes::copy_from_slice(batch)).expect("restored");
         (header, records.collect::<Result<_, _>>().expect("well formed"))
@@ -213,8 +214,8 @@ mod tests {
             horizon in proptest::option::of(-5i64..1 << 40),
         ) {
             let compression = Compression::from_number(compression).expect("one of five");
-            let original = batch(&records, compression);
-            let (header, before) = read(&original);
+            let original = build_batch(&records, compression);
+            let (header, before) = decode_batch(&original);
             let opened = Compactable::open(&header, &original).expect("well formed");
             let mut keys = Vec::new();
             opened.each_key(|key| keys.push((key.key.map(Bytes::copy_from_slice), key.is_tombstone)));
@@ -222,7 +223,7 @@ mod tests {
             prop_assert_eq!(keys, expected);
             let is_kept = |key: &RecordKey<'_>| kept[key.offset_delta as usize];
             let rewritten = opened.retain(horizon.map(Timestamp), is_kept).expect("small");
-            let (after, left) = read(&rewritten);
+            let (after, left) = decode_batch(&rewritten);
             let expected: Vec<_> =
                 before.iter().filter(|record| kept[record.offset.0 as usize]).cloned().collect();
             prop_assert_eq!(&left, &expected);
@@ -236,7 +237,7 @@ mod tests {
             // Compact the result again.
             let again = Compactable::open(&after, &rewritten).expect("well formed");
             let emptied = again.retain(Some(Timestamp(99)), |_| false).expect("small");
-            let (header, left) = read(&emptied);
+            let (header, left) = decode_batch(&emptied);
             prop_assert!(left.is_empty() && emptied.len() == HEADER_LEN);
             prop_assert_eq!(header.delete_horizon, horizon.map(Timestamp).or(Some(Timestamp(99))));
         }
@@ -244,7 +245,7 @@ mod tests {
         #[test]
         fn compaction_opens_every_readable_batch(body in vec(any::<u8>(), 0..60), count in 1u32..4) {
             let record = Record { value: Some("v".into()), ..Record::default() };
-            let mut forged = batch(&vec![record; count as usize], Compression::None);
+            let mut forged = build_batch(&vec![record; count as usize], Compression::None);
             forged.truncate(HEADER_LEN);
             forged.extend_from_slice(&body);
             let header = BatchHeader { len: forged.len(), record_count: count, ..read_header(&forged) };

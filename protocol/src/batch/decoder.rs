@@ -20,7 +20,7 @@ use super::compression::{XERIAL_HEADER_LEN, XERIAL_MAGIC};
 use super::{Compression, CompressionError, raw};
 
 /// First allocation for decompressed records (bytes).
-const READ_BYTES_MIN: usize = 4 * 1024;
+const INITIAL_BUFFER_BYTES: usize = 4 * 1024;
 const GZIP_MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
 const LZ4_MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
 const LZ4_INDEPENDENT_BLOCKS: u8 = 0x20;
@@ -60,7 +60,7 @@ impl<B: AsRef<[u8]>> Decoder<B> {
             Compression::Lz4 => Codec::Lz4(lz4_flex::frame::FrameDecoder::new(Cursor::new(input))),
             Compression::Zstd => Codec::Zstd(
                 zstd::stream::read::Decoder::with_buffer(Cursor::new(input))
-                    .map_err(|error| damaged(compression, error))?,
+                    .map_err(|error| corruption_error(compression, error))?,
             ),
         };
         Ok(Decoder { compression, codec: Some(Box::new(codec)), len: 0, len_max })
@@ -77,9 +77,13 @@ impl<B: AsRef<[u8]>> Decoder<B> {
 
     /// Appends to `records`, which starts with a record, until it holds `window` bytes and that whole record,
     /// or the input ends.
-    pub(super) fn fill(&mut self, records: &mut Vec<u8>, window: usize) -> Result<(), CompressionError> {
+    pub(super) fn fill_window(
+        &mut self,
+        records: &mut Vec<u8>,
+        window: usize,
+    ) -> Result<(), CompressionError> {
         self.append(records, window)?;
-        let needed = raw::needed_len(records);
+        let needed = raw::first_record_len(records);
         if needed > limits::DECOMPRESSION_BUFFER_BYTES_MAX && !self.is_at_end() {
             return Err(CompressionError::TooLarge);
         }
@@ -94,17 +98,17 @@ impl<B: AsRef<[u8]>> Decoder<B> {
             let (start, allowed) = (out.len(), self.len_max.saturating_sub(self.len));
             // Read one byte beyond the limit, to detect an excess.
             let missing = (len - start).min(allowed.saturating_add(1));
-            let growth = start.max(READ_BYTES_MIN).min(missing);
+            let growth = start.max(INITIAL_BUFFER_BYTES).min(missing);
             let wanted = if out.capacity() > start { missing.min(out.capacity() - start) } else { growth };
-            let failed = |error| damaged(self.compression, error);
+            let failed = |error| corruption_error(self.compression, error);
             let has_ended = match codec {
-                Codec::None(input) => read(input, out, wanted).map_err(failed)?,
-                Codec::Gzip(member) => read(member, out, wanted).map_err(failed)?,
+                Codec::None(input) => read_up_to(input, out, wanted).map_err(failed)?,
+                Codec::Gzip(member) => read_up_to(member, out, wanted).map_err(failed)?,
                 Codec::Snappy { input, position } => {
                     append_snappy(input.as_ref(), position, out, allowed, growth)?
                 }
-                Codec::Lz4(frame) => read(frame, out, wanted).map_err(failed)?,
-                Codec::Zstd(frames) => read(frames, out, wanted).map_err(failed)?,
+                Codec::Lz4(frame) => read_up_to(frame, out, wanted).map_err(failed)?,
+                Codec::Zstd(frames) => read_up_to(frames, out, wanted).map_err(failed)?,
             };
             self.len += out.len() - start;
             if self.len > self.len_max {
@@ -130,7 +134,7 @@ impl<B: AsRef<[u8]>> fmt::Debug for Decoder<B> {
 /// Rejects the LZ4 frames that [`Decoder`] reads and Kafka's Java client does not: legacy frames, linked
 /// blocks, no end mark.
 pub(super) fn check_lz4_frame(input: &[u8]) -> Result<(), CompressionError> {
-    let refused = |why| damaged(Compression::Lz4, why);
+    let refused = |why| corruption_error(Compression::Lz4, why);
     let flags = input
         .strip_prefix(&LZ4_MAGIC)
         .and_then(<[u8]>::first)
@@ -154,7 +158,7 @@ pub(super) fn check_lz4_frame(input: &[u8]) -> Result<(), CompressionError> {
 }
 
 /// Appends up to `len` bytes. Returns whether the reader has ended.
-fn read(reader: &mut impl Read, out: &mut Vec<u8>, len: usize) -> io::Result<bool> {
+fn read_up_to(reader: &mut impl Read, out: &mut Vec<u8>, len: usize) -> io::Result<bool> {
     out.reserve_exact(len);
     Ok(reader.take(len as u64).read_to_end(out)? < len)
 }
@@ -175,7 +179,7 @@ fn append_snappy(
     allowed: usize,
     growth: usize,
 ) -> Result<bool, CompressionError> {
-    let refused = |why: &dyn fmt::Display| damaged(Compression::Snappy, why);
+    let refused = |why: &dyn fmt::Display| corruption_error(Compression::Snappy, why);
     let mut rest = &input[*position..];
     let block = if input.starts_with(&XERIAL_MAGIC) {
         while rest.starts_with(&XERIAL_MAGIC) {
@@ -206,6 +210,6 @@ fn append_snappy(
     Ok(rest.is_empty())
 }
 
-fn damaged(compression: Compression, why: impl fmt::Display) -> CompressionError {
+fn corruption_error(compression: Compression, why: impl fmt::Display) -> CompressionError {
     CompressionError::Damaged(compression, why.to_string())
 }

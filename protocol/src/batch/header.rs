@@ -4,7 +4,7 @@ use crate::ids::{LeaderEpoch, Offset, Sequence, Timestamp};
 use crate::limits;
 
 use super::Compression;
-use super::numbering::{self, PRODUCER_AT, ProducerIdentity};
+use super::numbering::{self, PRODUCER_ID_AT, ProducerIdentity};
 
 /// Length of the header (bytes).
 pub const HEADER_LEN: usize = 61;
@@ -19,7 +19,7 @@ const BASE_TIMESTAMP_AT: usize = 27;
 const MAX_TIMESTAMP_AT: usize = 35;
 const RECORD_COUNT_AT: usize = 57;
 /// Bytes that the batch length does not count: base offset and the length itself.
-const LENGTH_EXCLUDES: usize = 12;
+const LOG_OVERHEAD_LEN: usize = 12;
 const MAGIC: u8 = 2;
 
 const ATTRIBUTE_COMPRESSION: i16 = 0b0000_0111;
@@ -149,7 +149,7 @@ impl BatchHeader {
             return Err(BatchError::Short { have: bytes.len(), need: HEADER_LEN });
         };
         let length = i32_at(header, LENGTH_AT);
-        let len = usize::try_from(length).ok().map(|len| len + LENGTH_EXCLUDES);
+        let len = usize::try_from(length).ok().map(|len| len + LOG_OVERHEAD_LEN);
         let Some(len) = len.filter(|len| (HEADER_LEN..=limits::BATCH_BYTES_MAX).contains(len)) else {
             return Err(BatchError::Length(length.into()));
         };
@@ -161,12 +161,12 @@ impl BatchHeader {
             .filter(|_| attributes & !ATTRIBUTES_KNOWN == 0)
             .ok_or(BatchError::Attributes(attributes))?;
         let (last_offset_delta, record_count) = parse_counts(header)?;
-        let (base_offset, leader_epoch) = parse_position(header)?;
+        let (base_offset, leader_epoch) = parse_offset_and_epoch(header)?;
         Ok(BatchHeader {
             base_offset,
             len,
             leader_epoch,
-            crc: u32::from_be_bytes(chunk(header, CRC_AT)),
+            crc: u32::from_be_bytes(bytes_at(header, CRC_AT)),
             compression,
             timestamp_type: match attributes & ATTRIBUTE_APPEND_TIME {
                 0 => TimestampType::CreateTime,
@@ -177,8 +177,8 @@ impl BatchHeader {
             last_offset_delta,
             base_timestamp: Timestamp(i64_at(header, BASE_TIMESTAMP_AT)),
             max_timestamp: Timestamp(i64_at(header, MAX_TIMESTAMP_AT)),
-            producer_id: i64_at(header, PRODUCER_AT),
-            producer_epoch: i16::from_be_bytes(chunk(header, 51)),
+            producer_id: i64_at(header, PRODUCER_ID_AT),
+            producer_epoch: i16::from_be_bytes(bytes_at(header, 51)),
             base_sequence: i32_at(header, 53),
             delete_horizon: (attributes & ATTRIBUTE_DELETE_HORIZON != 0)
                 .then(|| Timestamp(i64_at(header, BASE_TIMESTAMP_AT))),
@@ -193,7 +193,7 @@ impl BatchHeader {
     /// As [`BatchHeader::check_stored`], and if the batch looks compacted.
     pub fn check(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         let header = BatchHeader::check_stored(bytes)?;
-        header.check_as_sent().map(|()| header)
+        header.check_producer_batch().map(|()| header)
     }
 
     /// Parses the header and checks the CRC over the whole batch, which must be exactly `bytes`. Accepts
@@ -223,7 +223,7 @@ impl BatchHeader {
 
     /// # Errors
     /// If records are missing, or a delete horizon is set: only compaction does either.
-    pub(crate) fn check_as_sent(&self) -> Result<(), BatchError> {
+    pub(crate) fn check_producer_batch(&self) -> Result<(), BatchError> {
         if self.delete_horizon.is_some() {
             return Err(BatchError::Attributes(ATTRIBUTE_DELETE_HORIZON));
         }
@@ -258,14 +258,14 @@ pub fn stamp(batch: &mut [u8], base_offset: Offset, leader_epoch: LeaderEpoch) {
 pub fn clear_ignored_fields(batch: &mut [u8]) {
     let header = batch.first_chunk().expect("the caller has checked its length");
     let (attributes, producer_id) =
-        (i16::from_be_bytes(chunk(header, ATTRIBUTES_AT)), i64_at(header, PRODUCER_AT));
+        (i16::from_be_bytes(bytes_at(header, ATTRIBUTES_AT)), i64_at(header, PRODUCER_ID_AT));
     let kept = attributes & (ATTRIBUTE_COMPRESSION | ATTRIBUTE_TRANSACTIONAL | ATTRIBUTE_CONTROL);
     let is_clear = kept == attributes && producer_id >= -1;
-    if is_clear || crc32c(&batch[ATTRIBUTES_AT..]) != u32::from_be_bytes(chunk(header, CRC_AT)) {
+    if is_clear || crc32c(&batch[ATTRIBUTES_AT..]) != u32::from_be_bytes(bytes_at(header, CRC_AT)) {
         return;
     }
     batch[ATTRIBUTES_AT..ATTRIBUTES_AT + 2].copy_from_slice(&kept.to_be_bytes());
-    batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&producer_id.max(-1).to_be_bytes());
+    batch[PRODUCER_ID_AT..PRODUCER_ID_AT + 8].copy_from_slice(&producer_id.max(-1).to_be_bytes());
     seal(batch);
 }
 
@@ -301,7 +301,7 @@ pub(super) struct NewHeader {
 
 /// Writes the header and its CRC over the first [`HEADER_LEN`] bytes of an otherwise complete `batch`.
 pub(super) fn write(batch: &mut [u8], new: &NewHeader) {
-    let length = (batch.len() - LENGTH_EXCLUDES) as i32;
+    let length = (batch.len() - LOG_OVERHEAD_LEN) as i32;
     batch[..8].fill(0);
     batch[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_be_bytes());
     batch[EPOCH_AT..EPOCH_AT + 4].fill(0);
@@ -311,18 +311,18 @@ pub(super) fn write(batch: &mut [u8], new: &NewHeader) {
     batch[23..27].copy_from_slice(&(new.record_count - 1).to_be_bytes());
     batch[BASE_TIMESTAMP_AT..35].copy_from_slice(&new.base_timestamp.to_be_bytes());
     batch[MAX_TIMESTAMP_AT..43].copy_from_slice(&new.max_timestamp.to_be_bytes());
-    batch[PRODUCER_AT..51].copy_from_slice(&(-1i64).to_be_bytes());
+    batch[PRODUCER_ID_AT..51].copy_from_slice(&(-1i64).to_be_bytes());
     batch[51..53].copy_from_slice(&(-1i16).to_be_bytes());
     batch[53..57].copy_from_slice(&(-1i32).to_be_bytes());
     if let Some((producer, base_sequence)) = new.numbering {
-        numbering::put(batch, producer, base_sequence);
+        numbering::put_producer_fields(batch, producer, base_sequence);
     }
     batch[RECORD_COUNT_AT..61].copy_from_slice(&new.record_count.to_be_bytes());
     seal(batch);
 }
 
 /// The header fields that compaction or a repair changes.
-pub(super) struct Rewritten {
+pub(super) struct RewrittenFields {
     pub is_compressed: bool,
     pub delete_horizon: Option<Timestamp>,
     pub base_timestamp: Timestamp,
@@ -331,8 +331,8 @@ pub(super) struct Rewritten {
 }
 
 /// Updates the original header at the front of `batch`, and its CRC, to match the rewritten records.
-pub(super) fn rewrite(batch: &mut [u8], new: &Rewritten) {
-    let length = (batch.len() - LENGTH_EXCLUDES) as i32;
+pub(super) fn rewrite(batch: &mut [u8], new: &RewrittenFields) {
+    let length = (batch.len() - LOG_OVERHEAD_LEN) as i32;
     batch[LENGTH_AT..LENGTH_AT + 4].copy_from_slice(&length.to_be_bytes());
     let attributes = &mut batch[ATTRIBUTES_AT + 1];
     if !new.is_compressed {
@@ -359,7 +359,7 @@ fn parse_counts(header: &[u8; HEADER_LEN]) -> Result<(u32, u32), BatchError> {
     Ok((delta as u32, records as u32))
 }
 
-fn parse_position(header: &[u8; HEADER_LEN]) -> Result<(Offset, LeaderEpoch), BatchError> {
+fn parse_offset_and_epoch(header: &[u8; HEADER_LEN]) -> Result<(Offset, LeaderEpoch), BatchError> {
     let (base_offset, leader_epoch) = (i64_at(header, 0), i32_at(header, EPOCH_AT));
     // Kafka's producers send -1 for "no epoch yet".
     if base_offset < 0 || leader_epoch < -1 {
@@ -372,16 +372,16 @@ fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
 }
 
-fn chunk<const N: usize>(header: &[u8; HEADER_LEN], at: usize) -> [u8; N] {
+fn bytes_at<const N: usize>(header: &[u8; HEADER_LEN], at: usize) -> [u8; N] {
     let mut out = [0; N];
     out.copy_from_slice(&header[at..at + N]);
     out
 }
 
 fn i32_at(header: &[u8; HEADER_LEN], at: usize) -> i32 {
-    i32::from_be_bytes(chunk(header, at))
+    i32::from_be_bytes(bytes_at(header, at))
 }
 
 fn i64_at(header: &[u8; HEADER_LEN], at: usize) -> i64 {
-    i64::from_be_bytes(chunk(header, at))
+    i64::from_be_bytes(bytes_at(header, at))
 }

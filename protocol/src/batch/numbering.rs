@@ -5,7 +5,7 @@ use crate::ids::{ProducerEpoch, ProducerId, Sequence};
 use super::header::{self, BatchError, BatchHeader, HEADER_LEN};
 
 /// The position of producer id, producer epoch and base sequence in a batch.
-pub(super) const PRODUCER_AT: usize = 43;
+pub(super) const PRODUCER_ID_AT: usize = 43;
 
 /// A producer id and epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -61,16 +61,16 @@ impl BatchHeader {
 /// If `batch` is shorter than a header: the caller has built it.
 pub fn number(batch: &mut [u8], producer: ProducerIdentity, base_sequence: Sequence) {
     assert!(batch.len() >= HEADER_LEN, "only a finished batch is numbered");
-    put(batch, producer, base_sequence);
+    put_producer_fields(batch, producer, base_sequence);
     header::seal(batch);
 }
 
 /// Writes the fields without updating the CRC.
-pub(super) fn put(batch: &mut [u8], producer: ProducerIdentity, base_sequence: Sequence) {
+pub(super) fn put_producer_fields(batch: &mut [u8], producer: ProducerIdentity, base_sequence: Sequence) {
     debug_assert!(producer.epoch <= ProducerEpoch::MAX && base_sequence <= Sequence::MAX);
-    batch[PRODUCER_AT..PRODUCER_AT + 8].copy_from_slice(&producer.id.0.to_be_bytes());
-    batch[PRODUCER_AT + 8..PRODUCER_AT + 10].copy_from_slice(&producer.epoch.0.to_be_bytes());
-    batch[PRODUCER_AT + 10..PRODUCER_AT + 14].copy_from_slice(&base_sequence.0.to_be_bytes());
+    batch[PRODUCER_ID_AT..PRODUCER_ID_AT + 8].copy_from_slice(&producer.id.0.to_be_bytes());
+    batch[PRODUCER_ID_AT + 8..PRODUCER_ID_AT + 10].copy_from_slice(&producer.epoch.0.to_be_bytes());
+    batch[PRODUCER_ID_AT + 10..PRODUCER_ID_AT + 14].copy_from_slice(&base_sequence.0.to_be_bytes());
 }
 
 #[cfg(test)]
@@ -81,7 +81,7 @@ mod tests {
 
     const PRODUCER: ProducerIdentity = ProducerIdentity { id: ProducerId(7000), epoch: ProducerEpoch(3) };
 
-    fn builder(records: usize) -> BatchBuilder {
+    fn builder_with_records(records: usize) -> BatchBuilder {
         let mut builder = BatchBuilder::new(Compression::None);
         let record = Record { value: Some("v".into()), ..Record::default() };
         (0..records).for_each(|_| builder.push(&record, Timestamp(1)).expect("a small record fits"));
@@ -90,13 +90,14 @@ mod tests {
 
     #[test]
     fn sequence_can_be_set_at_finish_or_later() {
-        let plain = builder(3).finish().expect("nothing to compress");
+        let plain = builder_with_records(3).finish().expect("nothing to compress");
         assert_eq!(BatchHeader::check(&plain).expect("intact").numbering(), Ok(None));
         let expected = Numbering { producer: PRODUCER, base_sequence: Sequence(41), count: 3 };
         let mut later = plain.to_vec();
         number(&mut later, PRODUCER, Sequence(41));
-        let at_once =
-            builder(3).finish_numbered(Some((PRODUCER, Sequence(41)))).expect("nothing to compress");
+        let at_once = builder_with_records(3)
+            .finish_numbered(Some((PRODUCER, Sequence(41))))
+            .expect("nothing to compress");
         assert_eq!(later, at_once);
         let header = BatchHeader::check(&later).expect("its CRC is updated");
         assert_eq!(header.numbering(), Ok(Some(expected)));
@@ -105,7 +106,8 @@ mod tests {
 
     #[test]
     fn incomplete_producer_fields_are_rejected() {
-        let header = BatchHeader::check(&builder(1).finish().expect("nothing to compress")).expect("intact");
+        let header = BatchHeader::check(&builder_with_records(1).finish().expect("nothing to compress"))
+            .expect("intact");
         for (producer_id, producer_epoch, base_sequence) in
             [(-2, 0, 0), (0, -1, 0), (0, 0, -1), (i64::MIN, 0, 0)]
         {

@@ -10,7 +10,7 @@ use super::header::BatchHeader;
 use super::{Compression, RecordsError, varint};
 
 /// Bytes that [`each_record`] decompresses at once: they stay in the processor's cache.
-const WINDOW_BYTES: usize = 128 * 1024;
+const DECOMPRESS_CHUNK_BYTES: usize = 128 * 1024;
 
 /// One record. Its offset and its headers are not checked yet.
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +77,11 @@ impl<'a> RawRecord<'a> {
     /// it is the record's index, whatever the record says, because Kafka and earlier releases store any
     /// value.
     #[inline(always)]
-    pub(super) fn checked_delta(&self, header: &BatchHeader, delta_min: u32) -> Result<u32, &'static str> {
+    pub(super) fn checked_offset_delta(
+        &self,
+        header: &BatchHeader,
+        delta_min: u32,
+    ) -> Result<u32, &'static str> {
         if header.is_whole() {
             return Ok(delta_min);
         }
@@ -117,12 +121,12 @@ pub(super) fn each_record<const IS_STRICT: bool>(
     loop {
         let (mut rest, is_last) = match &mut decoder {
             Some(decoder) => {
-                decoder.fill(&mut window, WINDOW_BYTES)?;
+                decoder.fill_window(&mut window, DECOMPRESS_CHUNK_BYTES)?;
                 (window.as_slice(), decoder.is_at_end())
             }
             None => (body, true),
         };
-        while index < header.record_count && (is_last || needed_len(rest) <= rest.len()) {
+        while index < header.record_count && (is_last || first_record_len(rest) <= rest.len()) {
             let malformed = |what| RecordsError::Malformed { base_offset: header.base_offset, index, what };
             let record = RawRecord::parse::<IS_STRICT>(rest).map_err(malformed)?;
             each(index, record).map_err(malformed)?;
@@ -147,7 +151,7 @@ pub(super) fn is_compressed(header: &BatchHeader) -> bool {
 
 /// How long `records` must be before its first record can be parsed, or found malformed.
 #[inline(always)]
-pub(super) fn needed_len(records: &[u8]) -> usize {
+pub(super) fn first_record_len(records: &[u8]) -> usize {
     let mut rest = records;
     match varint::take_int::<false>(&mut rest) {
         Some(length) => (records.len() - rest.len()).saturating_add(usize::try_from(length).unwrap_or(0)),

@@ -11,7 +11,7 @@ use super::header::{BatchHeader, HEADER_LEN, TimestampType};
 use super::raw::{self, RawRecord};
 
 /// Bytes that are decompressed at once. Most batches fit, and then no decoder is kept while their records are read.
-const WINDOW_BYTES: usize = 4 * 1024 * 1024;
+const DECOMPRESS_CHUNK_BYTES: usize = 4 * 1024 * 1024;
 
 /// A named value carried beside a record. Names may repeat; their order is kept.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -132,7 +132,7 @@ impl Records {
         is_wanted: impl FnOnce(Offset, Timestamp) -> bool,
     ) -> Result<Option<RecordView>, &'static str> {
         let record = RawRecord::parse::<false>(&self.rest)?;
-        let offset_delta = record.checked_delta(&self.header, self.delta_min)?;
+        let offset_delta = record.checked_offset_delta(&self.header, self.delta_min)?;
         let offset = Offset(self.header.base_offset.0 + u64::from(offset_delta));
         let timestamp = match self.header.timestamp_type {
             TimestampType::CreateTime => {
@@ -158,9 +158,9 @@ impl Records {
     /// Decompresses more, unless `rest` holds the next record.
     fn decompress(&mut self) -> Result<(), CompressionError> {
         let Some(decoder) = &mut self.decoder else { return Ok(()) };
-        if raw::needed_len(&self.rest) > self.rest.len() {
+        if raw::first_record_len(&self.rest) > self.rest.len() {
             let mut window = std::mem::take(&mut self.rest).to_vec();
-            decoder.fill(&mut window, WINDOW_BYTES)?;
+            decoder.fill_window(&mut window, DECOMPRESS_CHUNK_BYTES)?;
             self.rest = window.into();
             self.decoder.take_if(|decoder| decoder.is_at_end());
         }

@@ -11,7 +11,7 @@ use bytes::BytesMut;
 use crate::ids::Timestamp;
 use crate::limits;
 
-use super::header::{self, BatchHeader, HEADER_LEN, Rewritten};
+use super::header::{self, BatchHeader, HEADER_LEN, RewrittenFields};
 use super::{Compression, CompressionError, RecordsError, decoder, raw};
 
 /// The rules that a batch must satisfy besides being well-formed.
@@ -77,10 +77,10 @@ pub fn validate(
         return Err(ValidationError::Keyless(keyless));
     }
     if !is_consecutive {
-        *batch = renumbered(header, batch)?;
+        *batch = renumber_offsets(header, batch)?;
     }
     if !is_consecutive || header.max_timestamp.0 != latest {
-        let new = Rewritten {
+        let new = RewrittenFields {
             is_compressed: header.compression != Compression::None,
             delete_horizon: None,
             base_timestamp,
@@ -94,7 +94,7 @@ pub fn validate(
 }
 
 /// Returns a copy of the batch with consecutive offset deltas, and its old header.
-fn renumbered(header: &BatchHeader, batch: &[u8]) -> Result<BytesMut, ValidationError> {
+fn renumber_offsets(header: &BatchHeader, batch: &[u8]) -> Result<BytesMut, ValidationError> {
     if header.compression != Compression::None {
         return Err(ValidationError::Offsets);
     }

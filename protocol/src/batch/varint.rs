@@ -24,7 +24,7 @@ pub(super) fn len(value: i64) -> usize {
 /// Takes one integer off the front of `bytes`; `None` if it is cut short or too long.
 #[inline(always)]
 pub(super) fn take(bytes: &mut &[u8]) -> Option<i64> {
-    take_unsigned(bytes).map(signed)
+    take_unsigned(bytes).map(zigzag_decode)
 }
 
 /// Like [`take`], for a 32-bit field. Kafka drops the excess bits of a fifth byte and rejects a sixth; so
@@ -34,9 +34,9 @@ pub(super) fn take_int<const IS_STRICT: bool>(bytes: &mut &[u8]) -> Option<i64> 
     let before = bytes.len();
     let value = take_unsigned(bytes)?;
     match before - bytes.len() {
-        ..=INT_LEN_MAX => Some(signed(u64::from(value as u32))),
+        ..=INT_LEN_MAX => Some(zigzag_decode(u64::from(value as u32))),
         _ if IS_STRICT => None,
-        _ => Some(signed(value)),
+        _ => Some(zigzag_decode(value)),
     }
 }
 
@@ -59,7 +59,7 @@ fn take_unsigned(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 #[inline(always)]
-fn signed(zigzag: u64) -> i64 {
+fn zigzag_decode(zigzag: u64) -> i64 {
     (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64)
 }
 

@@ -33,7 +33,7 @@ pub fn decode_request(bytes: &[u8]) -> Result<Request, InvalidRequest> {
         return Err(InvalidRequest::TooLong(bytes.len()));
     }
     check_items(bytes, limits::RPC_REQUEST_ITEMS_MAX)?;
-    check_numbers(bytes)?;
+    check_list_lengths(bytes)?;
     Request::decode(bytes).map_err(|error| InvalidRequest::Malformed(error.to_string()))
 }
 
@@ -58,7 +58,7 @@ pub fn check_items(mut request: &[u8], items_max: usize) -> Result<(), InvalidRe
 }
 
 /// The field paths of the lists of numbers in requests.
-const NUMBERS: &[&[u64]] = &[
+const NUMBER_LIST_PATHS: &[&[u64]] = &[
     &[23, 1],     // plan_rebalance.without
     &[24, 3],     // reassign.replicas
     &[31, 13, 2], // group_heartbeat.owned.partitions
@@ -67,9 +67,9 @@ const NUMBERS: &[&[u64]] = &[
 ];
 
 /// Counts the numbers in a request's lists, packed or not.
-fn check_numbers(request: &[u8]) -> Result<(), InvalidRequest> {
+fn check_list_lengths(request: &[u8]) -> Result<(), InvalidRequest> {
     let mut numbers = 0;
-    for path in NUMBERS {
+    for path in NUMBER_LIST_PATHS {
         numbers += count_numbers(request, path)?;
     }
     if numbers > limits::GROUP_PARTITIONS_MAX {
@@ -105,18 +105,19 @@ fn take_field<'a>(message: &mut &'a [u8]) -> Result<&'a [u8], InvalidRequest> {
         1 => (8, true),
         2 => (take_varint(message)?, false),
         5 => (4, true),
-        _ => return Err(malformed("unknown wire type")),
+        _ => return Err(malformed_error("unknown wire type")),
     };
-    let length = usize::try_from(length).map_err(|_| malformed("impossible length"))?;
-    let (content, rest) = message.split_at_checked(length).ok_or_else(|| malformed("field is cut short"))?;
+    let length = usize::try_from(length).map_err(|_| malformed_error("impossible length"))?;
+    let (content, rest) =
+        message.split_at_checked(length).ok_or_else(|| malformed_error("field is cut short"))?;
     *message = rest;
     Ok(if is_number { &[] } else { content })
 }
 
 fn take_varint(bytes: &mut &[u8]) -> Result<u64, InvalidRequest> {
-    prost::encoding::decode_varint(bytes).map_err(|_| malformed("number is cut short"))
+    prost::encoding::decode_varint(bytes).map_err(|_| malformed_error("number is cut short"))
 }
 
-fn malformed(what: &str) -> InvalidRequest {
+fn malformed_error(what: &str) -> InvalidRequest {
     InvalidRequest::Malformed(what.to_owned())
 }

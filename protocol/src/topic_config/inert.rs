@@ -22,44 +22,44 @@ pub struct InertKey {
     pub values: Values,
 }
 
-const fn key(name: &'static str, default: &'static str, values: Values) -> InertKey {
+const fn inert_key(name: &'static str, default: &'static str, values: Values) -> InertKey {
     InertKey { name, default, values }
 }
 
 /// All settings without effect, in alphabetical order.
 pub const KEYS: &[InertKey] = &[
-    key("compression.gzip.level", "-1", Values::Int(-1, 9)),
-    key("compression.lz4.level", "9", Values::Int(1, 17)),
-    key(
+    inert_key("compression.gzip.level", "-1", Values::Int(-1, 9)),
+    inert_key("compression.lz4.level", "9", Values::Int(1, 17)),
+    inert_key(
         "compression.type",
         "producer",
         Values::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
     ),
-    key("compression.zstd.level", "3", Values::Int(-131_072, 22)),
-    key("errors.deadletterqueue.group.enable", "false", Values::Flag),
-    key("file.delete.delay.ms", "60000", Values::Long(0)),
-    key("flush.messages", LONG_MAX, Values::Long(1)),
-    key("flush.ms", LONG_MAX, Values::Long(0)),
-    key("follower.replication.throttled.replicas", "", Values::Replicas),
-    key("index.interval.bytes", "4096", Values::Int(0, i32::MAX)),
-    key(INTERNAL_SEGMENT_BYTES, "0", Values::Int(i32::MIN, i32::MAX)),
-    key("leader.replication.throttled.replicas", "", Values::Replicas),
-    key("local.retention.bytes", "-2", Values::Long(-2)),
-    key("local.retention.ms", "-2", Values::Long(-2)),
-    key("max.decompressed.message.bytes", "2147483639", Values::Int(1, 2_147_483_639)),
-    key("message.downconversion.enable", "true", Values::Flag),
-    key("message.format.version", "3.0-IV1", Values::Text),
-    key("message.timestamp.after.max.ms", LONG_MAX, Values::Long(0)),
-    key("message.timestamp.before.max.ms", LONG_MAX, Values::Long(0)),
-    key("message.timestamp.difference.max.ms", LONG_MAX, Values::Long(0)),
-    key("preallocate", "false", Values::Flag),
-    key("remote.copy.lag.bytes", "-1", Values::Long(-1)),
-    key("remote.copy.lag.ms", "0", Values::Long(-1)),
-    key("remote.log.copy.disable", "false", Values::Flag),
-    key("remote.log.delete.on.disable", "false", Values::Flag),
-    key("remote.storage.enable", "false", Values::Flag),
-    key("segment.index.bytes", "10485760", Values::Int(4, i32::MAX)),
-    key("segment.jitter.ms", "0", Values::Long(0)),
+    inert_key("compression.zstd.level", "3", Values::Int(-131_072, 22)),
+    inert_key("errors.deadletterqueue.group.enable", "false", Values::Flag),
+    inert_key("file.delete.delay.ms", "60000", Values::Long(0)),
+    inert_key("flush.messages", LONG_MAX, Values::Long(1)),
+    inert_key("flush.ms", LONG_MAX, Values::Long(0)),
+    inert_key("follower.replication.throttled.replicas", "", Values::Replicas),
+    inert_key("index.interval.bytes", "4096", Values::Int(0, i32::MAX)),
+    inert_key(INTERNAL_SEGMENT_BYTES, "0", Values::Int(i32::MIN, i32::MAX)),
+    inert_key("leader.replication.throttled.replicas", "", Values::Replicas),
+    inert_key("local.retention.bytes", "-2", Values::Long(-2)),
+    inert_key("local.retention.ms", "-2", Values::Long(-2)),
+    inert_key("max.decompressed.message.bytes", "2147483639", Values::Int(1, 2_147_483_639)),
+    inert_key("message.downconversion.enable", "true", Values::Flag),
+    inert_key("message.format.version", "3.0-IV1", Values::Text),
+    inert_key("message.timestamp.after.max.ms", LONG_MAX, Values::Long(0)),
+    inert_key("message.timestamp.before.max.ms", LONG_MAX, Values::Long(0)),
+    inert_key("message.timestamp.difference.max.ms", LONG_MAX, Values::Long(0)),
+    inert_key("preallocate", "false", Values::Flag),
+    inert_key("remote.copy.lag.bytes", "-1", Values::Long(-1)),
+    inert_key("remote.copy.lag.ms", "0", Values::Long(-1)),
+    inert_key("remote.log.copy.disable", "false", Values::Flag),
+    inert_key("remote.log.delete.on.disable", "false", Values::Flag),
+    inert_key("remote.storage.enable", "false", Values::Flag),
+    inert_key("segment.index.bytes", "10485760", Values::Int(4, i32::MAX)),
+    inert_key("segment.jitter.ms", "0", Values::Long(0)),
 ];
 
 /// Looks up a setting without effect by name.
@@ -76,7 +76,7 @@ impl InertKey {
         let expected = match self.values.read(value) {
             _ if value.len() > VALUE_BYTES_MAX => format!("at most {VALUE_BYTES_MAX} bytes"),
             Some(read) => return Ok(read),
-            None => self.values.expected(),
+            None => self.values.describe_valid(),
         };
         Err(TopicConfigError::Value { key: self.name, value: value.chars().take(64).collect(), expected })
     }

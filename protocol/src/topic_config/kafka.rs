@@ -13,7 +13,7 @@ pub const REQUESTED: &str = ".requested";
 /// The smallest `segment.bytes` of Kafka 4. Kafka 3 accepts smaller ones.
 const SEGMENT_BYTES_MIN_OF_KAFKA_4: i32 = 1024 * 1024;
 /// The settings that Kafka 4 removed.
-const REMOVED: &[&str] =
+const REMOVED_IN_KAFKA_4: &[&str] =
     &["message.downconversion.enable", "message.format.version", "message.timestamp.difference.max.ms"];
 
 /// The values that Kafka 3 or Kafka 4 accepts for a setting; `None` if neither has the setting.
@@ -46,7 +46,7 @@ pub fn read(name: &str, value: &str) -> Result<String, TopicConfigError> {
     values.read(value).ok_or_else(|| TopicConfigError::Value {
         key: key.name,
         value: value.chars().take(64).collect(),
-        expected: values.expected(),
+        expected: values.describe_valid(),
     })
 }
 
@@ -89,7 +89,7 @@ pub fn describe(name: &str, value: &str) -> String {
 pub fn is_portable(name: &str, value: &str) -> bool {
     let values = match name {
         "segment.bytes" => Some(Values::Int(SEGMENT_BYTES_MIN_OF_KAFKA_4, i32::MAX)),
-        _ => values(name).filter(|_| !REMOVED.contains(&name)),
+        _ => values(name).filter(|_| !REMOVED_IN_KAFKA_4.contains(&name)),
     };
     values.is_some_and(|values| values.read(value).is_some())
 }

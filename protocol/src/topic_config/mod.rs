@@ -193,7 +193,7 @@ pub const KEYS: &[Key] = &[
         doc: "The highest rate at which a replica that is not in sync copies a partition; -1 is no limit. At a rate below \
               that of the producers, the replica never gets in sync.",
         set: |c, v| {
-            unlimited(v, limits::CATCH_UP_BYTES_PER_SECOND_MIN, LONG_MAX)
+            parse_or_unlimited(v, limits::CATCH_UP_BYTES_PER_SECOND_MIN, LONG_MAX)
                 .map(|n| c.catch_up_bytes_per_second = n)
         },
         show: |c| c.catch_up_bytes_per_second.map_or("-1".into(), |n| n.to_string()),
@@ -216,20 +216,22 @@ pub const KEYS: &[Key] = &[
         name: "delete.retention.ms",
         doc: "How long a tombstone (a record without a value) is kept after its first compaction. A consumer that starts at \
               the beginning must reach the end within this time, or it can miss deletions.",
-        set: |c, v| number(v, 0, LONG_MAX).map(|n| c.delete_retention = Duration::from_millis(n)),
+        set: |c, v| parse_in_range(v, 0, LONG_MAX).map(|n| c.delete_retention = Duration::from_millis(n)),
         show: |c| c.delete_retention.as_millis().to_string(),
     },
     Key {
         name: "max.compaction.lag.ms",
         doc: "A record is due for compaction this long after its append, whatever the dirty ratio; -1 is no limit.",
-        set: |c, v| unlimited(v, 1, LONG_MAX).map(|n| c.compaction_lag_max = n.map(Duration::from_millis)),
+        set: |c, v| {
+            parse_or_unlimited(v, 1, LONG_MAX).map(|n| c.compaction_lag_max = n.map(Duration::from_millis))
+        },
         show: |c| c.compaction_lag_max.map_or("-1".into(), |d| d.as_millis().to_string()),
     },
     Key {
         name: "max.message.bytes",
         doc: "The largest batch that the topic accepts, after compression. Larger batches cost memory in every client.",
         set: |c, v| {
-            number(v, MESSAGE_BYTES_MIN, limits::BATCH_BYTES_MAX as u64)
+            parse_in_range(v, MESSAGE_BYTES_MIN, limits::BATCH_BYTES_MAX as u64)
                 .map(|n| c.message_bytes_max = n as usize)
         },
         show: |c| c.message_bytes_max.to_string(),
@@ -250,45 +252,50 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "min.cleanable.dirty.ratio",
         doc: "A partition is compacted once this fraction of it has not been compacted yet. Lower values cost more I/O.",
-        set: |c, v| ratio(v).map(|millionths| c.dirty_millionths_min = millionths),
+        set: |c, v| parse_ratio(v).map(|millionths| c.dirty_millionths_min = millionths),
         show: |c| (f64::from(c.dirty_millionths_min) / f64::from(MILLION)).to_string(),
     },
     Key {
         name: "min.compaction.lag.ms",
         doc: "A record is not compacted until this long after its append.",
-        set: |c, v| number(v, 0, LONG_MAX).map(|n| c.compaction_lag_min = Duration::from_millis(n)),
+        set: |c, v| parse_in_range(v, 0, LONG_MAX).map(|n| c.compaction_lag_min = Duration::from_millis(n)),
         show: |c| c.compaction_lag_min.as_millis().to_string(),
     },
     Key {
         name: "min.insync.replicas",
         doc: "With fewer in-sync replicas than this, a partition refuses records with acks=all, and commits none.",
-        set: |c, v| number(v, 1, limits::REPLICAS_MAX as u64).map(|n| c.min_insync_replicas = n as u32),
+        set: |c, v| {
+            parse_in_range(v, 1, limits::REPLICAS_MAX as u64).map(|n| c.min_insync_replicas = n as u32)
+        },
         show: |c| c.min_insync_replicas.to_string(),
     },
     Key {
         name: "retention.bytes",
         doc: "The oldest segments of a partition are deleted when it exceeds this size; -1 is no limit.",
-        set: |c, v| unlimited(v, 0, LONG_MAX).map(|n| c.retention_bytes = n),
+        set: |c, v| parse_or_unlimited(v, 0, LONG_MAX).map(|n| c.retention_bytes = n),
         show: |c| c.retention_bytes.map_or("-1".into(), |n| n.to_string()),
     },
     Key {
         name: "retention.ms",
         doc: "A segment is deleted this long after the append of its newest record; -1 keeps it forever.",
-        set: |c, v| unlimited(v, 0, LONG_MAX).map(|n| c.retention = n.map(Duration::from_millis)),
+        set: |c, v| parse_or_unlimited(v, 0, LONG_MAX).map(|n| c.retention = n.map(Duration::from_millis)),
         show: |c| c.retention.map_or("-1".into(), |d| d.as_millis().to_string()),
     },
     Key {
         name: "segment.bytes",
         doc: "The size at which a segment is sealed. Retention deletes whole segments.",
         set: |c, v| {
-            number(v, limits::SEGMENT_BYTES_MIN, limits::SEGMENT_BYTES_MAX).map(|n| c.segment_bytes = n)
+            parse_in_range(v, limits::SEGMENT_BYTES_MIN, limits::SEGMENT_BYTES_MAX)
+                .map(|n| c.segment_bytes = n)
         },
         show: |c| c.segment_bytes.to_string(),
     },
     Key {
         name: "segment.ms",
         doc: "The age at which a segment is sealed even if it is not full, so that retention and compaction reach it.",
-        set: |c, v| number(v, SEGMENT_MS_MIN, LONG_MAX).map(|n| c.segment_age = Duration::from_millis(n)),
+        set: |c, v| {
+            parse_in_range(v, SEGMENT_MS_MIN, LONG_MAX).map(|n| c.segment_age = Duration::from_millis(n))
+        },
         show: |c| c.segment_age.as_millis().to_string(),
     },
     Key {
@@ -308,7 +315,7 @@ pub const KEYS: &[Key] = &[
     Key {
         name: "sync.interval.ms",
         doc: "The time between syncs with sync=interval.",
-        set: |c, v| number(v, 1, 3_600_000).map(|n| c.sync_interval = Duration::from_millis(n)),
+        set: |c, v| parse_in_range(v, 1, 3_600_000).map(|n| c.sync_interval = Duration::from_millis(n)),
         show: |c| c.sync_interval.as_millis().to_string(),
     },
     Key {
@@ -354,7 +361,8 @@ impl TopicConfig {
     pub fn with_overrides(overrides: &BTreeMap<String, String>) -> Result<TopicConfig, TopicConfigError> {
         let mut config = TopicConfig::default();
         for (name, value) in overrides {
-            let key = KEYS.iter().find(|key| key.name == name).ok_or_else(|| unknown_key(name, value))?;
+            let key =
+                KEYS.iter().find(|key| key.name == name).ok_or_else(|| unknown_key_error(name, value))?;
             (key.set)(&mut config, value).map_err(|expected| TopicConfigError::Value {
                 key: key.name,
                 value: value.chars().take(64).collect(),
@@ -389,7 +397,7 @@ impl TopicConfig {
     }
 }
 
-fn unknown_key(name: &str, value: &str) -> TopicConfigError {
+fn unknown_key_error(name: &str, value: &str) -> TopicConfigError {
     let name: String = name.chars().take(64).collect();
     // Kafka's brokers have some of these settings too, for all topics, with this prefix.
     let normalized = name.strip_prefix("log.").unwrap_or(&name).replace('_', ".");
@@ -402,7 +410,7 @@ fn unknown_key(name: &str, value: &str) -> TopicConfigError {
     TopicConfigError::UnknownKey { key: name, nearest }
 }
 
-fn number(value: &str, min: u64, max: u64) -> Result<u64, String> {
+fn parse_in_range(value: &str, min: u64, max: u64) -> Result<u64, String> {
     let parsed = value.parse().ok().filter(|n| (min..=max).contains(n));
     // The nineteen digits of the upper bound would hide the lower one.
     let is_too_large = || value.parse::<f64>().is_ok_and(|n| n >= max as f64);
@@ -412,25 +420,25 @@ fn number(value: &str, min: u64, max: u64) -> Result<u64, String> {
     })
 }
 
-fn ratio(value: &str) -> Result<u32, String> {
+fn parse_ratio(value: &str) -> Result<u32, String> {
     let parsed = value.parse::<f64>().ok().filter(|ratio| (0.0..=1.0).contains(ratio));
     parsed
         .map(|ratio| (ratio * f64::from(MILLION)).round() as u32)
         .ok_or_else(|| "a number from 0 to 1".into())
 }
 
-fn unlimited(value: &str, min: u64, max: u64) -> Result<Option<u64>, String> {
+fn parse_or_unlimited(value: &str, min: u64, max: u64) -> Result<Option<u64>, String> {
     if value == "-1" {
         return Ok(None);
     }
-    number(value, min, max).map(Some).map_err(|expected| format!("{expected}, or -1 for no limit"))
+    parse_in_range(value, min, max).map(Some).map_err(|expected| format!("{expected}, or -1 for no limit"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn with(key: &str, value: &str) -> Result<TopicConfig, TopicConfigError> {
+    fn config_with(key: &str, value: &str) -> Result<TopicConfig, TopicConfigError> {
         TopicConfig::with_overrides(&BTreeMap::from([(key.to_owned(), value.to_owned())]))
     }
 
@@ -442,17 +450,17 @@ mod tests {
 
     #[test]
     fn a_mistyped_key_suggests_the_nearest() {
-        let error = with("retention.mss", "5").expect_err("no such key");
+        let error = config_with("retention.mss", "5").expect_err("no such key");
         assert_eq!(error.to_string(), "no topic setting \"retention.mss\"; did you mean \"retention.ms\"?");
         for far in ["colour", "foo"] {
-            let error = with(far, "1").expect_err("no such key");
+            let error = config_with(far, "1").expect_err("no such key");
             assert_eq!(error.to_string(), format!("no topic setting \"{far}\""));
         }
     }
 
     #[test]
     fn key_with_wrong_unit_suggests_the_converted_value() {
-        let message = |key: &str, value: &str| with(key, value).expect_err("no such key").to_string();
+        let message = |key: &str, value: &str| config_with(key, value).expect_err("no such key").to_string();
         for (key, value) in [("retention.hours", "168"), ("log.retention.hours", "168"), ("retention", "7d")]
         {
             let expected = format!("no topic setting \"{key}\"; write retention.ms=604800000");
@@ -485,18 +493,18 @@ mod tests {
 
     #[test]
     fn a_value_out_of_range_is_named_with_its_range() {
-        let error = with("sync", "never").expect_err("no such value");
+        let error = config_with("sync", "never").expect_err("no such value");
         assert_eq!(error.to_string(), "sync = \"never\": expected always or interval");
-        assert!(with("segment.bytes", "1").is_err());
-        assert_eq!(with("retention.ms", "-1").map(|c| c.retention), Ok(None));
-        let error = with("min.cleanable.dirty.ratio", "1.5").expect_err("more than all");
+        assert!(config_with("segment.bytes", "1").is_err());
+        assert_eq!(config_with("retention.ms", "-1").map(|c| c.retention), Ok(None));
+        let error = config_with("min.cleanable.dirty.ratio", "1.5").expect_err("more than all");
         assert_eq!(error.to_string(), "min.cleanable.dirty.ratio = \"1.5\": expected a number from 0 to 1");
-        assert!(with("min.cleanable.dirty.ratio", "NaN").is_err());
+        assert!(config_with("min.cleanable.dirty.ratio", "NaN").is_err());
     }
 
     #[test]
     fn range_error_names_the_relevant_bound() {
-        let refusal = |value| with("segment.ms", value).expect_err("out of range").to_string();
+        let refusal = |value| config_with("segment.ms", value).expect_err("out of range").to_string();
         let expected = "segment.ms = \"100\": expected a time such as 7d, or a whole number of at least 1000";
         assert_eq!(refusal("100"), expected);
         assert!(refusal("9223372036854775808").ends_with("from 1000 to 9223372036854775807"));
@@ -504,14 +512,14 @@ mod tests {
 
     #[test]
     fn a_cleanup_policy_is_one_of_two_or_both_in_any_order() {
-        let policy = |value| with("cleanup.policy", value).map(|c| c.cleanup);
+        let policy = |value| config_with("cleanup.policy", value).map(|c| c.cleanup);
         assert_eq!(policy("compact"), Ok(CleanupPolicy::Compact));
         for both in ["compact,delete", "delete,compact", "delete, compact"] {
-            let config = with("cleanup.policy", both).expect("both");
+            let config = config_with("cleanup.policy", both).expect("both");
             assert!(config.cleanup.compacts() && config.cleanup.deletes());
             assert!(config.entries().any(|entry| entry == ("cleanup.policy", "compact,delete".to_owned())));
         }
-        let error = with("cleanup.policy", "compact,compact").expect_err("twice");
+        let error = config_with("cleanup.policy", "compact,compact").expect_err("twice");
         let expected = "cleanup.policy = \"compact,compact\": expected delete, compact or compact,delete";
         assert_eq!(error.to_string(), expected);
         assert!(policy("").is_err() && policy("purge").is_err());
@@ -535,7 +543,7 @@ mod tests {
     #[test]
     fn a_ratio_is_kept_to_a_millionth() {
         for value in ["0", "1", "0.5", "0.000001", "0.123456"] {
-            let config = with("min.cleanable.dirty.ratio", value).expect("a ratio");
+            let config = config_with("min.cleanable.dirty.ratio", value).expect("a ratio");
             assert!(config.entries().any(|entry| entry == ("min.cleanable.dirty.ratio", value.to_owned())));
         }
     }

@@ -32,7 +32,7 @@ impl Values {
         match self {
             Values::Int(min, max) => within(min.into(), max.into()),
             Values::Long(min) => within(min, i64::MAX),
-            Values::Ratio => ratio(value),
+            Values::Ratio => normalize_ratio(value),
             Values::Flag => {
                 ["true", "false"].into_iter().find(|flag| value.eq_ignore_ascii_case(flag)).map(str::to_owned)
             }
@@ -59,7 +59,7 @@ impl Values {
     }
 
     /// Describes the valid values, for an error message.
-    pub(super) fn expected(self) -> String {
+    pub(super) fn describe_valid(self) -> String {
         match self {
             Values::Int(min, max) => format!("a whole number from {min} to {max}"),
             Values::Long(min) => format!("a whole number from {min} to {}", i64::MAX),
@@ -85,12 +85,12 @@ fn trim(text: &str) -> &str {
 }
 
 /// Reads and prints as Java's `Double` does. Kafka's check of the range lets `NaN` pass.
-fn ratio(text: &str) -> Option<String> {
+fn normalize_ratio(text: &str) -> Option<String> {
     if text.strip_prefix(['+', '-']).unwrap_or(text) == "NaN" {
         return Some("NaN".to_owned());
     }
     let text = text.strip_suffix(['d', 'D', 'f', 'F']).unwrap_or(text);
-    let number = text.parse().ok().or_else(|| hexadecimal(text)).filter(|n| (0.0..=1.0).contains(n))?;
+    let number = text.parse().ok().or_else(|| parse_hex_float(text)).filter(|n| (0.0..=1.0).contains(n))?;
     if number == 0.0 || number >= 0.001 {
         return Some(format!("{number:?}"));
     }
@@ -99,7 +99,7 @@ fn ratio(text: &str) -> Option<String> {
 }
 
 /// Reads a number such as `0x1.8p-2`.
-fn hexadecimal(text: &str) -> Option<f64> {
+fn parse_hex_float(text: &str) -> Option<f64> {
     let text = text.strip_prefix('+').unwrap_or(text).to_ascii_lowercase();
     let (digits, exponent) = text.strip_prefix("0x")?.split_once('p')?;
     let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));

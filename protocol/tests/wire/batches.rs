@@ -32,7 +32,7 @@ pub(crate) fn any_compression() -> impl Strategy<Value = Compression> {
     proptest::sample::select(COMPRESSIONS.to_vec())
 }
 
-pub(crate) fn build(compression: Compression, records: &[Record]) -> Bytes {
+pub(crate) fn build_batch(compression: Compression, records: &[Record]) -> Bytes {
     let mut builder = BatchBuilder::new(compression);
     for record in records {
         let before = builder.encoded_len();
@@ -48,12 +48,12 @@ pub(crate) fn compressed(compression: Compression, records: &[u8]) -> Vec<u8> {
     out
 }
 
-pub(crate) fn read(batch: &Bytes) -> Result<Vec<RecordView>, RecordsError> {
+pub(crate) fn read_records(batch: &Bytes) -> Result<Vec<RecordView>, RecordsError> {
     let header = BatchHeader::check(batch).expect("an intact batch");
     Records::open(&header, batch)?.collect()
 }
 
-fn expected(records: &[Record], base_offset: u64) -> Vec<RecordView> {
+fn expected_views(records: &[Record], base_offset: u64) -> Vec<RecordView> {
     let view = |(index, record): (usize, &Record)| RecordView {
         offset: Offset(base_offset + index as u64),
         timestamp: record.timestamp.unwrap_or(NOW),
@@ -65,8 +65,8 @@ fn expected(records: &[Record], base_offset: u64) -> Vec<RecordView> {
 }
 
 /// Builds a batch with a valid header around any `body`, as a hostile producer would.
-pub(crate) fn forged(body: &[u8], compression: Compression, record_count: u32) -> Bytes {
-    let mut batch = build(Compression::None, &[Record::default()])[..batch::HEADER_LEN].to_vec();
+pub(crate) fn forged_batch(body: &[u8], compression: Compression, record_count: u32) -> Bytes {
+    let mut batch = build_batch(Compression::None, &[Record::default()])[..batch::HEADER_LEN].to_vec();
     batch.extend_from_slice(body);
     let length = batch.len() as u32 - 12;
     batch[8..12].copy_from_slice(&length.to_be_bytes());
@@ -88,7 +88,7 @@ proptest! {
         base_offset in 0..(i64::MAX as u64 - 100),
         epoch in 0..i32::MAX as u32,
     ) {
-        let mut batch = build(compression, &records).to_vec();
+        let mut batch = build_batch(compression, &records).to_vec();
         batch::stamp(&mut batch, Offset(base_offset), LeaderEpoch(epoch));
         let batch = Bytes::from(batch);
         let header = BatchHeader::check(&batch).expect("stamping leaves the CRC right");
@@ -97,18 +97,18 @@ proptest! {
         prop_assert_eq!(header.last_offset(), Offset(base_offset + records.len() as u64 - 1));
         let latest = records.iter().map(|r| r.timestamp.unwrap_or(NOW)).max();
         prop_assert_eq!(Some(header.max_timestamp), latest);
-        prop_assert_eq!(read(&batch).expect("well formed"), expected(&records, base_offset));
+        prop_assert_eq!(read_records(&batch).expect("well formed"), expected_views(&records, base_offset));
     }
 
     #[test]
     fn log_append_time_replaces_every_timestamp(records in vec(any_record(), 1..10), time in 0..i64::MAX) {
-        let mut batch = build(Compression::Lz4, &records).to_vec();
+        let mut batch = build_batch(Compression::Lz4, &records).to_vec();
         batch::set_append_time(&mut batch, Timestamp(time));
         let batch = Bytes::from(batch);
         let header = BatchHeader::check(&batch).expect("sealed again");
         prop_assert_eq!(header.timestamp_type, TimestampType::LogAppendTime);
         prop_assert_eq!(header.max_timestamp, Timestamp(time));
-        for record in read(&batch).expect("well formed") {
+        for record in read_records(&batch).expect("well formed") {
             prop_assert_eq!(record.timestamp, Timestamp(time));
         }
     }
@@ -144,7 +144,7 @@ proptest! {
         at: proptest::sample::Index,
         bit in 0..8u32,
     ) {
-        let mut batch = build(compression, &records).to_vec();
+        let mut batch = build_batch(compression, &records).to_vec();
         // Base offset and leader epoch lie outside the batch's CRC; the frame's covers them.
         let covered: Vec<usize> = (8..12).chain(16..batch.len()).collect();
         batch[covered[at.index(covered.len())]] ^= 1 << bit;
@@ -157,12 +157,12 @@ proptest! {
         damage: Option<(proptest::sample::Index, u8)>,
         mut wanted: u32,
     ) {
-        let mut body = build(Compression::None, &records)[61..].to_vec();
+        let mut body = build_batch(Compression::None, &records)[61..].to_vec();
         if let Some((at, byte)) = damage {
             let at = at.index(body.len());
             body[at] = byte;
         }
-        let batch = forged(&body, Compression::None, records.len() as u32);
+        let batch = forged_batch(&body, Compression::None, records.len() as u32);
         let header = BatchHeader::check(&batch).expect("the forged header is consistent");
         let open = || Records::open(&header, &batch).expect("it is not compressed");
         let mut conditional = open();
@@ -182,7 +182,7 @@ proptest! {
         compression in any_compression(),
         count in 1..200u32,
     ) {
-        let batch = forged(&body, compression, count);
+        let batch = forged_batch(&body, compression, count);
         let header = BatchHeader::check(&batch).expect("the forged header is consistent");
         if let Ok(records) = Records::open(&header, &batch) {
             let mut bytes = 0;
@@ -196,7 +196,7 @@ proptest! {
 
 #[test]
 fn a_batch_cut_short_or_continued_is_rejected() {
-    let batch = build(Compression::None, &[Record { value: Some("late".into()), ..Record::default() }]);
+    let batch = build_batch(Compression::None, &[Record { value: Some("late".into()), ..Record::default() }]);
     for len in 0..batch.len() {
         assert!(matches!(BatchHeader::check(&batch[..len]), Err(BatchError::Short { .. })), "{len} bytes");
     }
@@ -272,18 +272,21 @@ fn a_million_empty_records_are_read_and_one_more_is_rejected() {
     assert_eq!(count, limits::BATCH_RECORDS_MAX);
 
     let claims_more =
-        forged(&batch[batch::HEADER_LEN..], Compression::Zstd, limits::BATCH_RECORDS_MAX as u32 + 1);
+        forged_batch(&batch[batch::HEADER_LEN..], Compression::Zstd, limits::BATCH_RECORDS_MAX as u32 + 1);
     assert!(matches!(BatchHeader::parse(&claims_more), Err(BatchError::Count { .. })));
 }
 
 #[test]
 fn counts_that_lie_are_found_while_reading() {
-    let batch = build(Compression::None, &[Record::default(), Record::default()]);
+    let batch = build_batch(Compression::None, &[Record::default(), Record::default()]);
     let body = &batch[batch::HEADER_LEN..];
-    assert!(read(&forged(body, Compression::None, 2)).is_ok());
-    assert!(matches!(read(&forged(body, Compression::None, 1)), Err(RecordsError::LeftOver(_))));
+    assert!(read_records(&forged_batch(body, Compression::None, 2)).is_ok());
     assert!(matches!(
-        read(&forged(body, Compression::None, 3)),
+        read_records(&forged_batch(body, Compression::None, 1)),
+        Err(RecordsError::LeftOver(_))
+    ));
+    assert!(matches!(
+        read_records(&forged_batch(body, Compression::None, 3)),
         Err(RecordsError::Malformed { index: 2, .. })
     ));
 }

@@ -13,7 +13,7 @@ fn request(body: request::Body) -> Request {
     Request { body: Some(body) }
 }
 
-fn hello() -> Request {
+fn hello_request() -> Request {
     request(request::Body::Hello(HelloRequest {
         version_min: PROTOCOL_VERSION,
         version_max: PROTOCOL_VERSION,
@@ -91,9 +91,9 @@ proptest! {
 
 #[test]
 fn hello_round_trips_and_fits_its_limit() {
-    let bytes = hello().encode_to_vec();
+    let bytes = hello_request().encode_to_vec();
     assert!(bytes.len() <= limits::HELLO_BYTES_MAX);
-    assert_eq!(decode_request(&bytes), Ok(hello()));
+    assert_eq!(decode_request(&bytes), Ok(hello_request()));
     let response = Response {
         body: Some(response::Body::Hello(HelloResponse {
             version: PROTOCOL_VERSION,

@@ -29,8 +29,8 @@ const PARTITION: TopicPartition = TopicPartition {
 };
 
 /// Returns the frozen bytes of `name`. With `QUIRE_FREEZE`, first stores `encoded` if the file is missing.
-fn frozen(name: &str, encoded: &[u8]) -> Vec<u8> {
-    let path = testdata(name);
+fn golden_bytes(name: &str, encoded: &[u8]) -> Vec<u8> {
+    let path = testdata_path(name);
     if !path.exists() && std::env::var_os("QUIRE_FREEZE").is_some() {
         fs::write(&path, to_hex(encoded)).expect("testdata is writable");
     }
@@ -38,7 +38,7 @@ fn frozen(name: &str, encoded: &[u8]) -> Vec<u8> {
     from_hex(&text)
 }
 
-fn testdata(name: &str) -> PathBuf {
+fn testdata_path(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name).with_extension("hex")
 }
 
@@ -53,7 +53,7 @@ fn from_hex(text: &str) -> Vec<u8> {
     digits.chunks_exact(2).map(|pair| (pair[0] << 4 | pair[1]) as u8).collect()
 }
 
-fn records() -> Vec<Record> {
+fn sample_records() -> Vec<Record> {
     let departed = Record {
         key: Some("N14228".into()),
         value: Some("{\"carrier\":\"UA\",\"delay_min\":2}".into()),
@@ -80,7 +80,7 @@ fn records() -> Vec<Record> {
 
 fn encode_batch(compression: Compression) -> Vec<u8> {
     let mut builder = BatchBuilder::new(compression);
-    for record in records() {
+    for record in sample_records() {
         builder.push(&record, Timestamp::NONE).expect("small records fit");
     }
     builder.finish().expect("compression in memory succeeds").to_vec()
@@ -112,8 +112,8 @@ fn batches() {
     ];
     for (name, compression) in names {
         let encoded = encode_batch(compression);
-        let bytes = frozen(name, &encoded);
-        assert_eq!(decode_batch(&bytes), records(), "{name}");
+        let bytes = golden_bytes(name, &encoded);
+        assert_eq!(decode_batch(&bytes), sample_records(), "{name}");
         // A compressor's output may change, so only uncompressed bytes are compared.
         if compression == Compression::None {
             assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
@@ -135,7 +135,7 @@ fn frames() {
         };
         let seed = FrameSeed::new(PARTITION);
         let sealed = FrameHeader::seal(seed, &Chain([0xc4; 32]), placement, &header, &mut batch);
-        let bytes = frozen(name, &[sealed.encode().as_slice(), &batch].concat());
+        let bytes = golden_bytes(name, &[sealed.encode().as_slice(), &batch].concat());
         assert_eq!(FrameHeader::check(seed, &bytes), Ok(sealed), "{name}");
         assert_eq!(to_hex(&sealed.encode()), to_hex(&bytes[..frame::HEADER_LEN]), "{name}");
         assert_eq!(to_hex(&batch), to_hex(&bytes[frame::HEADER_LEN..]), "{name}");
@@ -149,7 +149,7 @@ fn compacted_frames() {
     let seed = FrameSeed::new(PARTITION);
     let names = [("frame-compacted", Some(Timestamp(1_357_121_000_000))), ("frame-emptied", None)];
     for (name, horizon) in names {
-        let original = from_hex(&fs::read_to_string(testdata("frame-crc32c")).expect("it is there"));
+        let original = from_hex(&fs::read_to_string(testdata_path("frame-crc32c")).expect("it is there"));
         let (frame, batch) = (FrameHeader::check(seed, &original), &original[frame::HEADER_LEN..]);
         let (frame, header) = (frame.expect("intact"), BatchHeader::check(batch).expect("intact"));
         let opened = Compactable::open(&header, batch).expect("well formed");
@@ -157,7 +157,7 @@ fn compacted_frames() {
         let left = opened.retain(horizon, is_kept).expect("small");
         let left_header = BatchHeader::check_stored(&left).expect("just made");
         let encoded = [frame.compacted(seed, &left_header, &left).encode().as_slice(), &left].concat();
-        let bytes = frozen(name, &encoded);
+        let bytes = golden_bytes(name, &encoded);
         assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
         let read = FrameHeader::check(seed, &bytes).expect("intact");
         assert_eq!((read.chain, read.next_offset()), (frame.chain, frame.next_offset()));
@@ -176,18 +176,18 @@ fn numbered_batch() {
     let producer = ProducerIdentity { id: ProducerId(4000), epoch: ProducerEpoch(2) };
     let mut encoded = encode_batch(Compression::None);
     batch::number(&mut encoded, producer, Sequence(1_000_000));
-    let bytes = frozen("batch-numbered", &encoded);
+    let bytes = golden_bytes("batch-numbered", &encoded);
     assert_eq!(to_hex(&encoded), to_hex(&bytes));
     let numbering = BatchHeader::check(&bytes).expect("intact").numbering();
     assert_eq!(numbering, Ok(Some(Numbering { producer, base_sequence: Sequence(1_000_000), count: 3 })));
-    assert_eq!(decode_batch(&bytes), records());
+    assert_eq!(decode_batch(&bytes), sample_records());
 }
 
 #[test]
 fn append_time_batch() {
     let mut encoded = encode_batch(Compression::None);
     batch::set_append_time(&mut encoded, Timestamp(1_357_034_500_000));
-    let bytes = frozen("batch-append-time", &encoded);
+    let bytes = golden_bytes("batch-append-time", &encoded);
     assert_eq!(to_hex(&encoded), to_hex(&bytes));
     let times: Vec<_> = decode_batch(&bytes).into_iter().map(|record| record.timestamp).collect();
     assert_eq!(times, [Some(Timestamp(1_357_034_500_000)); 3]);
@@ -199,7 +199,7 @@ fn stream_headers() {
         ProduceHeader { partition: PARTITION, leader_epoch: LeaderEpoch(7), acks: Acks::All, producer: None };
     let mut encoded = produce.prefix().to_vec();
     produce.encode(&mut encoded);
-    let bytes = frozen("stream-produce", &encoded);
+    let bytes = golden_bytes("stream-produce", &encoded);
     assert_eq!(to_hex(&encoded), to_hex(&bytes));
     let (prefix, header) = bytes.split_first_chunk().expect("a prefix");
     assert_eq!(StreamKind::from_prefix(*prefix), Ok(StreamKind::Produce));
@@ -209,7 +209,7 @@ fn stream_headers() {
     let numbered = ProduceHeader { producer: Some(producer), ..produce };
     let mut encoded = numbered.prefix().to_vec();
     numbered.encode(&mut encoded);
-    let bytes = frozen("stream-produce-numbered", &encoded);
+    let bytes = golden_bytes("stream-produce-numbered", &encoded);
     assert_eq!(to_hex(&encoded), to_hex(&bytes));
     let (prefix, header) = bytes.split_first_chunk().expect("a prefix");
     assert_eq!(StreamKind::with_version(*prefix), Ok((StreamKind::Produce, PRODUCE_VERSION_NUMBERED)));
@@ -226,7 +226,7 @@ fn stream_headers() {
         let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024 };
         let mut encoded = StreamKind::Consume.prefix().to_vec();
         consume.encode(&mut encoded);
-        let bytes = frozen(name, &encoded);
+        let bytes = golden_bytes(name, &encoded);
         assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
         let (prefix, header) = bytes.split_first_chunk().expect("a prefix");
         assert_eq!(StreamKind::from_prefix(*prefix), Ok(StreamKind::Consume));
@@ -239,7 +239,7 @@ fn stream_headers() {
         let consume = ConsumeHeader { partition: PARTITION, start, credit: 1024 * 1024 };
         let mut encoded = consume.prefix().to_vec();
         consume.encode(&mut encoded);
-        let bytes = frozen(name, &encoded);
+        let bytes = golden_bytes(name, &encoded);
         assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
         let (prefix, header) = bytes.split_first_chunk().expect("a prefix");
         assert_eq!(StreamKind::with_version(*prefix), Ok((StreamKind::Consume, CONSUME_VERSION_AFTER)));
@@ -292,7 +292,7 @@ fn answers() {
     for (name, answer) in answers {
         let mut encoded = Vec::new();
         answer.encode(&mut encoded);
-        let bytes = frozen(name, &encoded);
+        let bytes = golden_bytes(name, &encoded);
         assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
         let (body, text) = bytes[1..].split_at(Answer::body_len(bytes[0]).expect("a known tag"));
         assert_eq!(Answer::text_len(bytes[0], body), Ok(text.len()), "{name}");
@@ -324,7 +324,7 @@ fn replicate_messages() {
     for (name, message) in follower_messages {
         let mut encoded = Vec::new();
         message.encode(&mut encoded);
-        let bytes = frozen(name, &encoded);
+        let bytes = golden_bytes(name, &encoded);
         assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
         let (body, entries) = bytes[1..].split_at(FollowerMessage::body_len(bytes[0]).expect("a known tag"));
         assert_eq!(FollowerMessage::entries_len(bytes[0], body), Ok(entries.len()), "{name}");
@@ -348,7 +348,7 @@ fn replicate_messages() {
     for (name, message) in leader_messages {
         let mut encoded = Vec::new();
         message.encode(&mut encoded);
-        let bytes = frozen(name, &encoded);
+        let bytes = golden_bytes(name, &encoded);
         assert_eq!(to_hex(&encoded), to_hex(&bytes), "{name}");
         assert_eq!(LeaderMessage::decode(bytes[0], &bytes[1..]), Ok(message), "{name}");
     }
@@ -366,7 +366,7 @@ fn control_messages() {
         })),
     };
     let encoded = hello.encode_to_vec();
-    let bytes = frozen("rpc-hello-request", &encoded);
+    let bytes = golden_bytes("rpc-hello-request", &encoded);
     assert_eq!(to_hex(&encoded), to_hex(&bytes));
     assert_eq!(decode_request(&bytes), Ok(hello));
 
@@ -374,7 +374,7 @@ fn control_messages() {
         body: Some(control::response::Body::Error(control::Error::new(ErrorCode::UnknownTopic, "no topic"))),
     };
     let encoded = refused.encode_to_vec();
-    let bytes = frozen("rpc-error-response", &encoded);
+    let bytes = golden_bytes("rpc-error-response", &encoded);
     assert_eq!(to_hex(&encoded), to_hex(&bytes));
     assert_eq!(control::Response::decode(bytes.as_slice()), Ok(refused));
 }
@@ -402,7 +402,7 @@ fn metadata_records() {
         })),
     };
     let encoded = created.encode_to_vec();
-    let bytes = frozen("metadata-topic-created", &encoded);
+    let bytes = golden_bytes("metadata-topic-created", &encoded);
     assert_eq!(to_hex(&encoded), to_hex(&bytes));
     assert_eq!(metadata::MetadataRecord::decode(bytes.as_slice()), Ok(created));
 }

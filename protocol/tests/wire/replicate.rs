@@ -54,7 +54,7 @@ fn any_leader_message() -> impl Strategy<Value = LeaderMessage> {
 }
 
 /// Reads one follower's message the way a peer does: tag, body, entries.
-fn read_follower(bytes: &[u8]) -> Result<(FollowerMessage, &[u8]), StreamError> {
+fn read_follower_message(bytes: &[u8]) -> Result<(FollowerMessage, &[u8]), StreamError> {
     let (&tag, rest) = bytes.split_first().ok_or(StreamError::Short)?;
     let (body, rest) = rest.split_at_checked(FollowerMessage::body_len(tag)?).ok_or(StreamError::Short)?;
     let length = FollowerMessage::entries_len(tag, body)?;
@@ -62,7 +62,7 @@ fn read_follower(bytes: &[u8]) -> Result<(FollowerMessage, &[u8]), StreamError> 
     Ok((FollowerMessage::decode(tag, body, entries)?, rest))
 }
 
-fn read_leader(bytes: &[u8]) -> Result<(LeaderMessage, &[u8]), StreamError> {
+fn read_leader_message(bytes: &[u8]) -> Result<(LeaderMessage, &[u8]), StreamError> {
     let (&tag, rest) = bytes.split_first().ok_or(StreamError::Short)?;
     let (body, rest) = rest.split_at_checked(LeaderMessage::body_len(tag)?).ok_or(StreamError::Short)?;
     Ok((LeaderMessage::decode(tag, body)?, rest))
@@ -79,12 +79,12 @@ proptest! {
         leader_messages.iter().for_each(|message| message.encode(&mut leader_bytes));
         let (mut follower_rest, mut leader_rest) = (follower_bytes.as_slice(), leader_bytes.as_slice());
         for message in follower_messages {
-            let (read, rest) = read_follower(follower_rest).expect("just encoded");
+            let (read, rest) = read_follower_message(follower_rest).expect("just encoded");
             prop_assert_eq!(read, message);
             follower_rest = rest;
         }
         for message in leader_messages {
-            let (read, rest) = read_leader(leader_rest).expect("just encoded");
+            let (read, rest) = read_leader_message(leader_rest).expect("just encoded");
             prop_assert_eq!(read, message);
             leader_rest = rest;
         }
@@ -94,12 +94,12 @@ proptest! {
     #[test]
     fn any_bytes_are_a_message_or_an_error(tag in 0u8..8, bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
         let bytes = [&[tag], bytes.as_slice()].concat();
-        if let Ok((message, rest)) = read_follower(&bytes) {
+        if let Ok((message, rest)) = read_follower_message(&bytes) {
             let mut again = Vec::new();
             message.encode(&mut again);
             prop_assert_eq!(again.as_slice(), &bytes[..bytes.len() - rest.len()]);
         }
-        if let Ok((message, rest)) = read_leader(&bytes) {
+        if let Ok((message, rest)) = read_leader_message(&bytes) {
             let mut again = Vec::new();
             message.encode(&mut again);
             // An unknown error code decodes as `Internal`; everything else round-trips.

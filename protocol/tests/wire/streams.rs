@@ -36,7 +36,7 @@ fn any_start() -> impl Strategy<Value = Start> {
     ]
 }
 
-fn any_answer() -> impl Strategy<Value = Answer> {
+fn any_broker_message() -> impl Strategy<Value = Answer> {
     let opened = (any_epoch(), any::<[u32; 2]>(), any_offset(), any_offset(), any_offset()).prop_map(
         |(leader_epoch, [window, batch_bytes_max], next_offset, log_start, high_watermark)| {
             Answer::Opened(Opened {
@@ -74,7 +74,7 @@ fn any_answer() -> impl Strategy<Value = Answer> {
 }
 
 /// Reads one message the way a client does: tag, body, text.
-fn read_answer(bytes: &[u8]) -> Result<(Answer, &[u8]), StreamError> {
+fn read_broker_message(bytes: &[u8]) -> Result<(Answer, &[u8]), StreamError> {
     let (&tag, rest) = bytes.split_first().ok_or(StreamError::Short)?;
     let (body, rest) = rest.split_at_checked(Answer::body_len(tag)?).ok_or(StreamError::Short)?;
     let (text, rest) = rest.split_at_checked(Answer::text_len(tag, body)?).ok_or(StreamError::Short)?;
@@ -83,12 +83,12 @@ fn read_answer(bytes: &[u8]) -> Result<(Answer, &[u8]), StreamError> {
 
 proptest! {
     #[test]
-    fn broker_messages_round_trip(answers in proptest::collection::vec(any_answer(), 1..8)) {
+    fn broker_messages_round_trip(answers in proptest::collection::vec(any_broker_message(), 1..8)) {
         let mut bytes = Vec::new();
         answers.iter().for_each(|answer| answer.encode(&mut bytes));
         let mut rest = bytes.as_slice();
         for answer in answers {
-            let (read, after) = read_answer(rest).expect("just encoded");
+            let (read, after) = read_broker_message(rest).expect("just encoded");
             prop_assert_eq!(read, answer);
             rest = after;
         }
@@ -132,7 +132,7 @@ proptest! {
 
     #[test]
     fn any_bytes_are_a_message_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
-        if let Ok((answer, rest)) = read_answer(&bytes) {
+        if let Ok((answer, rest)) = read_broker_message(&bytes) {
             let mut again = Vec::new();
             answer.encode(&mut again);
             // Unknown error codes and invalid UTF-8 are replaced; everything else round-trips.
@@ -182,7 +182,7 @@ fn an_error_text_is_cut_at_its_limit_between_characters() {
         Failure { code: ErrorCode::Internal, log_start: Offset(1), high_watermark: Offset(2), message };
     let mut bytes = Vec::new();
     Answer::Failure(failure).encode(&mut bytes);
-    let (answer, rest) = read_answer(&bytes).expect("within the limit");
+    let (answer, rest) = read_broker_message(&bytes).expect("within the limit");
     assert!(rest.is_empty());
     let Answer::Failure(read) = answer else { panic!("a failure was encoded") };
     assert_eq!(read.message, "é".repeat(limits::ERROR_TEXT_BYTES_MAX / 2));

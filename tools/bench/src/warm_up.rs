@@ -17,7 +17,7 @@ use clap::Args;
 use quire_broker::config::cgroup::Cgroup;
 use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::output;
-use quire_storage::HeldMemory;
+use quire_storage::PrefaultedMemory;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, ChildStdin, Command};
 
@@ -117,8 +117,8 @@ pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
 }
 
 /// Allocates and touches `bytes` of memory, in chunks.
-fn take(bytes: u64) -> io::Result<Vec<HeldMemory>> {
-    let chunk = |start: u64| HeldMemory::take((bytes - start).min(CHUNK_BYTES) as usize);
+fn take(bytes: u64) -> io::Result<Vec<PrefaultedMemory>> {
+    let chunk = |start: u64| PrefaultedMemory::take((bytes - start).min(CHUNK_BYTES) as usize);
     (0..bytes).step_by(CHUNK_BYTES as usize).map(chunk).collect()
 }
 

@@ -4,7 +4,7 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Align, Palette, Table, thousands};
 use quire_command::time;
 use quire_storage::disk::Disk;
-use quire_storage::inspect::{FileState, InspectError, LogReport, Point, SegmentReport, inspect};
+use quire_storage::inspect::{FileState, InspectError, LogReport, SegmentReport, SyncedPoint, inspect};
 use serde::Serialize;
 
 use super::directory::FoundLog;
@@ -125,7 +125,7 @@ fn headline(report: &LogReport) -> String {
     parts.join("   ")
 }
 
-fn shown(point: &Point) -> String {
+fn shown(point: &SyncedPoint) -> String {
     format!("offset {}   chain {}", thousands(point.next_offset.0), short_hex(&point.chain))
 }
 
@@ -238,8 +238,8 @@ impl<'a> From<&'a FileState> for StateJson<'a> {
     }
 }
 
-impl From<&Point> for PointJson {
-    fn from(point: &Point) -> PointJson {
+impl From<&SyncedPoint> for PointJson {
+    fn from(point: &SyncedPoint) -> PointJson {
         PointJson {
             next_offset: point.next_offset.0,
             high_watermark: point.high_watermark.0,

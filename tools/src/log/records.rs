@@ -13,7 +13,7 @@ use quire_protocol::frame::FrameHeader;
 use quire_protocol::{Offset, PartitionIndex, Timestamp};
 use quire_storage::disk::Disk;
 use quire_storage::each_frame_with_aside;
-use quire_storage::inspect::{InspectError, LogReport, VerifyReport, inspect, verify_each};
+use quire_storage::inspect::{InspectError, LogReport, VerifyReport, inspect, verify_each_frame};
 
 use super::directory::FoundLog;
 use super::{is_absent, missing, verify};
@@ -204,7 +204,7 @@ impl LogRecords<'_> {
             Some(end_offset) => {
                 Ok(VerifyReport { end_offset, ..quire_storage::inspect::verify(self.disk, path, partition)? })
             }
-            None => verify_each(self.disk, path, partition, each),
+            None => verify_each_frame(self.disk, path, partition, each),
         }
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quire_client::Offset;
 use quire_storage::disk::OsDisk;
 use quire_storage::inspect::inspect;
-use quire_storage::{Log, LogOptions, Want};
+use quire_storage::{JobOptions, Log, LogOptions};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -206,7 +206,7 @@ fn export_reads_the_segments_that_a_reset_has_set_aside() {
     damage(&data);
     let (mut log, _) = Log::open(Arc::new(OsDisk), &dir, partition, LogOptions::default()).expect("a log");
     log.restart_at(Offset::ZERO);
-    log.run_jobs(Want { sync: true });
+    log.run_jobs(JobOptions { sync: true });
     log.close().expect("room");
     assert!(home.stdout_unchecked(&["log", "verify", path(&data)]).contains("set aside"));
     assert_eq!(

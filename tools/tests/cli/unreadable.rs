@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use quire_protocol::batch::{self, BatchBuilder, BatchHeader, Compression, Header, Record, TimestampType};
 use quire_protocol::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::OsDisk;
-use quire_storage::{AppendContext, Log, LogOptions, NewBatch, Want, inspect};
+use quire_storage::{AppendContext, JobOptions, Log, LogOptions, NewBatch, inspect};
 
 use crate::support::{Dev, Home, path, text};
 
@@ -44,10 +44,10 @@ fn append(data: &Path, batches: Vec<NewBatch>) {
     };
     // The first attempt may only request preallocation.
     if let Err(error) = log.append(batches, context) {
-        log.run_jobs(Want { sync: true });
+        log.run_jobs(JobOptions { sync: true });
         log.append(error.batches, context).expect("there is room");
     }
-    log.run_jobs(Want { sync: true });
+    log.run_jobs(JobOptions { sync: true });
     log.set_high_watermark(log.durable_end());
     log.close().expect("the disk is healthy");
 }

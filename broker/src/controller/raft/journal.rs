@@ -22,8 +22,8 @@ use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::rpc::raft as wire;
 use quire_protocol::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 use quire_storage::{
-    AppendContext, AppendErrorKind, CloseError, Log, LogOptions, NewBatch, OpenError, RecoveryReport,
-    Residency, Want, probe_disk_space, shortage_of,
+    AppendContext, AppendErrorKind, CloseError, JobOptions, Log, LogOptions, NewBatch, OpenError,
+    RecoveryReport, Residency, probe_disk_space, shortage_of,
 };
 use tokio::sync::{mpsc, oneshot};
 
@@ -216,7 +216,7 @@ impl LiveRange {
 
 impl Journal {
     fn run(mut self, mut inbox: mpsc::Receiver<Command>) {
-        self.log.run_jobs(Want { sync: true });
+        self.log.run_jobs(JobOptions { sync: true });
         while let Some(first) = inbox.blocking_recv() {
             let (mut records, mut waiting) = (Vec::new(), Vec::new());
             let mut next = Some(first);
@@ -287,7 +287,7 @@ impl Journal {
             lens.truncate(written);
             lens.extend(batches.iter().map(|batch| frame::HEADER_LEN + batch.bytes.len()));
             let appended = self.append(batches, now);
-            self.log.run_jobs(Want { sync: true });
+            self.log.run_jobs(JobOptions { sync: true });
             if self.log.poisoning_shortage().is_some() {
                 self.reopen(synced_end)?;
                 continue;
@@ -296,7 +296,7 @@ impl Journal {
             if self.log.durable_end() == self.log.end_offset() {
                 return Ok(lens);
             }
-            let reason = self.log.poisoned().map(ToString::to_string);
+            let reason = self.log.poison_reason().map(ToString::to_string);
             return Err(reason.unwrap_or_else(|| "it was not synced".to_owned()));
         }
     }
@@ -316,8 +316,9 @@ impl Journal {
                 path: dir.clone(),
                 source,
             });
-            match room.and_then(|()| Log::open_failed(disk.clone(), &dir, METADATA_PARTITION, log_options()))
-            {
+            match room.and_then(|()| {
+                Log::reopen_after_failure(disk.clone(), &dir, METADATA_PARTITION, log_options())
+            }) {
                 Err(OpenError::Io { source, .. }) if shortage_of(&source).is_some() => {}
                 Err(error) => return Err(error.to_string()),
                 Ok((log, _)) if log.poisoning_shortage().is_some() => {}
@@ -341,7 +342,7 @@ impl Journal {
             return Err(format!("it ends at offset {end}, and ended at {synced_end} before a sync failed"));
         }
         tracing::info!(target: RESOLVED_TARGET, "the metadata log is written again");
-        log.trust();
+        log.clear_suspicion();
         self.log = log;
         Ok(())
     }
@@ -366,7 +367,7 @@ impl Journal {
                 return Err(error.kind.to_string());
             }
             batches = error.batches;
-            self.log.run_jobs(Want { sync: true });
+            self.log.run_jobs(JobOptions { sync: true });
             attempts += 1;
             if attempts > 2 {
                 let is_full = matches!(error.kind, AppendErrorKind::NoSpaceYet | AppendErrorKind::DiskFull);
@@ -402,7 +403,7 @@ impl Journal {
     fn checkpoint_and_trim(&mut self) {
         if self.failure.is_none() {
             self.log.retain(self.clock.now().timestamp, None, Some(self.frames.live_bytes()));
-            self.log.run_jobs(Want { sync: true });
+            self.log.run_jobs(JobOptions { sync: true });
             self.reserve.ensure_file();
         }
     }

@@ -79,7 +79,7 @@ mod tests {
     use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record, TimestampType};
     use quire_protocol::{LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
     use quire_storage::disk::SimDisk;
-    use quire_storage::{AppendContext, Log, LogOptions, NewBatch, Want};
+    use quire_storage::{AppendContext, JobOptions, Log, LogOptions, NewBatch};
 
     use super::*;
 
@@ -93,7 +93,7 @@ mod tests {
     fn reopened_log() -> Log {
         let disk = SimDisk::new(1);
         let mut log = open_log(&disk);
-        log.run_jobs(Want { sync: false });
+        log.run_jobs(JobOptions { sync: false });
         let mut builder = BatchBuilder::new(Compression::None);
         builder.push(&Record::default(), Timestamp(5)).expect("it fits");
         let bytes = builder.finish().expect("nothing to compress").to_vec();
@@ -109,9 +109,9 @@ mod tests {
         let mut batches = vec![batch];
         while let Err(error) = log.append(batches, context) {
             batches = error.batches;
-            log.run_jobs(Want { sync: false });
+            log.run_jobs(JobOptions { sync: false });
         }
-        log.run_jobs(Want { sync: true });
+        log.run_jobs(JobOptions { sync: true });
         log.close().expect("a healthy disk");
         open_log(&disk)
     }

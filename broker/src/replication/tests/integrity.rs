@@ -7,7 +7,7 @@ use quire_protocol::LeaderEpoch;
 use quire_protocol::batch::TimestampType;
 use quire_storage::disk::Fault;
 use quire_storage::{
-    AppendContext, AppendError, CompactionSettings, Log, LogOptions, NewBatch, ReadError, Want,
+    AppendContext, AppendError, CompactionSettings, JobOptions, Log, LogOptions, NewBatch, ReadError,
 };
 
 use super::*;
@@ -266,10 +266,10 @@ async fn replica_that_compacted_a_divergent_tail_is_refetched() {
     // By this time the active segment is old enough to be rolled.
     let now = Timestamp(i64::MAX);
     log.retain(now, None, None);
-    let _ = log.run_jobs(Want { sync: true });
+    let _ = log.run_jobs(JobOptions { sync: true });
     let size = log.size_bytes();
     log.compact(now, &CompactionSettings { dirty_millionths_min: 0, ..CompactionSettings::default() });
-    let _ = log.run_jobs(Want { sync: true });
+    let _ = log.run_jobs(JobOptions { sync: true });
     assert!(log.size_bytes() < size - 20_000, "compaction removed records");
     log.close().expect("nothing is under way");
     let before = files_of(&cluster, broker, id);
@@ -305,9 +305,9 @@ fn append_batches(log: &mut Log, leader_epoch: LeaderEpoch, batches: impl Iterat
         };
         while let Err(AppendError { batches: back, .. }) = log.append(std::mem::take(&mut batches), at) {
             batches = back;
-            let _ = log.run_jobs(Want { sync: false });
+            let _ = log.run_jobs(JobOptions { sync: false });
         }
-        let _ = log.run_jobs(Want { sync: true });
+        let _ = log.run_jobs(JobOptions { sync: true });
         log.set_high_watermark(log.end_offset());
     }
 }

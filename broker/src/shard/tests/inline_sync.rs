@@ -1,7 +1,7 @@
 //! Which syncs run inline on the shard's thread.
 
 use quire_protocol::limits;
-use quire_storage::{NewBatch, Want};
+use quire_storage::{JobOptions, NewBatch};
 
 use super::super::run::InlineSyncs;
 use super::*;
@@ -16,10 +16,10 @@ fn sync_task(bytes: usize) -> (TopicPartition, Task) {
     let mut batches = vec![NewBatch { header, bytes: bytes[..].into() }];
     while let Err(refused) = log.append(batches, CONTEXT) {
         batches = refused.batches;
-        let job = log.next_job(Want { sync: false }).expect("a job allocates space");
+        let job = log.next_job(JobOptions { sync: false }).expect("a job allocates space");
         log.complete(job.run());
     }
-    let job = log.next_job(Want { sync: true }).expect("a job syncs the record");
+    let job = log.next_job(JobOptions { sync: true }).expect("a job syncs the record");
     assert_eq!(job.kind(), JobKind::Sync);
     (PARTITION, Task::Job(job))
 }

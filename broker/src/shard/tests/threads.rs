@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use quire_engine::controller::{AlterTopic, CreateTopic, Image, RegisterBroker, Request, Response};
 use quire_protocol::limits;
 use quire_storage::disk::{Disk, OpenMode, Operation};
-use quire_storage::{NewBatch, Want, remove_log};
+use quire_storage::{JobOptions, NewBatch, remove_log};
 
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -344,7 +344,7 @@ fn a_file_job_does_not_wait_behind_a_log_that_is_opened() {
     let header = BatchHeader::check(&bytes).expect("just built");
     let batches = vec![NewBatch { header, bytes: bytes[..].into() }];
     log.append(batches, CONTEXT).expect_err("there is no segment yet");
-    let job = log.next_job(Want { sync: false }).expect("a job creates the segment");
+    let job = log.next_job(JobOptions { sync: false }).expect("a job creates the segment");
     let (events, done) = crossbeam_channel::unbounded();
     queue.submit(PARTITION, Task::Job(job), &back(events));
     let event = done.recv_timeout(Duration::from_secs(20)).expect("the job is done");

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 pub use crate::mmap::Mapping;
 pub use os::OsDisk;
-pub use sim::{Counters, CrashOptions, Event, Fault, Operation, SimDisk, Stopped, Survival};
+pub use sim::{Counters, CrashOptions, Event, Fault, Operation, ProcessStopped, SimDisk, Survival};
 
 /// How a file is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rustix::fs::{Access, AtFlags};
 use rustix::io::Errno;
 
-use super::system::{self, Reserved};
+use super::system::{self, ReserveOutcome};
 use super::{Disk, DiskFile, OpenMode};
 use crate::mmap::{FileExtent, Mapping};
 
@@ -19,7 +19,7 @@ const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
 /// The maximum number of slices in one `pwritev` (`IOV_MAX` on Linux and macOS).
-const SLICES_MAX: usize = 1024;
+const IO_SLICES_MAX: usize = 1024;
 /// Zeros written at once where the file system cannot allocate (bytes).
 const ZEROS_LEN: usize = 64 * 1024;
 
@@ -52,7 +52,7 @@ impl Disk for OsDisk {
         };
         let file = options.open(path)?;
         let extent = FileExtent::new(file.metadata()?.len());
-        let extent = Arc::new(extent.hiding_residency(mode == OpenMode::Read && !is_writable(path)));
+        let extent = Arc::new(extent.with_residency_hidden(mode == OpenMode::Read && !is_writable(path)));
         Ok(Arc::new(OsFile { file, extent }))
     }
 
@@ -106,7 +106,7 @@ struct OsFile {
 impl DiskFile for OsFile {
     fn len(&self) -> io::Result<u64> {
         let len = self.file.metadata()?.len();
-        self.extent.reached(len);
+        self.extent.raise_len(len);
         Ok(len)
     }
 
@@ -120,7 +120,7 @@ impl DiskFile for OsFile {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
         let end = write_all_at(&self.file, position, slices)?;
-        self.extent.reached(end);
+        self.extent.raise_len(end);
         Ok(())
     }
 
@@ -129,10 +129,12 @@ impl DiskFile for OsFile {
         if end <= len {
             return Ok(());
         }
-        if system::current().reserve(&self.file, len..end).map_err(no_space)? == Reserved::Unsupported {
+        if system::current().reserve(&self.file, len..end).map_err(map_quota_error)?
+            == ReserveOutcome::Unsupported
+        {
             write_zeros(&self.file, len..end)?;
         }
-        self.extent.reached(end);
+        self.extent.raise_len(end);
         Ok(())
     }
 
@@ -160,7 +162,7 @@ fn write_all_at(file: &File, mut position: u64, slices: &[IoSlice<'_>]) -> io::R
     // Empty slices at the front would make a call that writes nothing look like a full disk.
     IoSlice::advance_slices(&mut rest, 0);
     while !rest.is_empty() {
-        let now = &rest[..rest.len().min(SLICES_MAX)];
+        let now = &rest[..rest.len().min(IO_SLICES_MAX)];
         match rustix::io::pwritev(file, now, position) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
             Ok(written) => {
@@ -168,7 +170,7 @@ fn write_all_at(file: &File, mut position: u64, slices: &[IoSlice<'_>]) -> io::R
                 IoSlice::advance_slices(&mut rest, written);
             }
             Err(Errno::INTR) => {}
-            Err(errno) => return Err(no_space(errno)),
+            Err(errno) => return Err(map_quota_error(errno)),
         }
     }
     Ok(position)
@@ -186,7 +188,7 @@ fn write_zeros(file: &File, range: Range<u64>) -> io::Result<()> {
 }
 
 /// Maps an exceeded quota to a full disk, because both are retriable.
-fn no_space(errno: Errno) -> io::Error {
+fn map_quota_error(errno: Errno) -> io::Error {
     match errno {
         Errno::DQUOT => io::Error::new(io::ErrorKind::StorageFull, io::Error::from(errno)),
         errno => errno.into(),
@@ -199,7 +201,7 @@ mod tests {
 
     const MIB: u64 = 1024 * 1024;
 
-    fn bytes_of(file: &dyn DiskFile) -> Vec<u8> {
+    fn read_file(file: &dyn DiskFile) -> Vec<u8> {
         let mut bytes = vec![0; file.len().expect("a length") as usize];
         file.read_exact_at(0, &mut bytes).expect("all of it");
         bytes
@@ -213,7 +215,7 @@ mod tests {
         let slices: Vec<_> =
             content.chunks(2).flat_map(|pair| [IoSlice::new(&[]), IoSlice::new(pair)]).collect();
         file.write_at(3, &slices).expect("room");
-        assert_eq!(bytes_of(&*file), [&[0; 3], content.as_slice()].concat());
+        assert_eq!(read_file(&*file), [&[0; 3], content.as_slice()].concat());
         file.write_at(9, &[]).expect("nothing to do");
         file.write_at(9, &[IoSlice::new(&[])]).expect("nothing to do");
     }
@@ -226,7 +228,7 @@ mod tests {
         file.allocate(10_000).expect("room");
         file.allocate(5).expect("already there");
         assert_eq!(file.len().expect("a length"), 10_000);
-        assert_eq!(bytes_of(&*file)[..5], *b"abc\0\0");
+        assert_eq!(read_file(&*file)[..5], *b"abc\0\0");
         let map = file.map(10_000).expect("maps").expect("below the limit");
         assert_eq!(map.slice(0..3).expect("inside"), "abc");
         let error = file.write_at(2, &[IoSlice::new(b"x")]).expect_err("given out");

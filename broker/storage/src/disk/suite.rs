@@ -17,7 +17,7 @@ fn on_each_disk(test: impl Fn(&dyn Disk, &Path)) {
     test(&sim, &dir);
 }
 
-fn kind<T>(result: io::Result<T>) -> Option<io::ErrorKind> {
+fn error_kind<T>(result: io::Result<T>) -> Option<io::ErrorKind> {
     result.err().map(|error| error.kind())
 }
 
@@ -25,7 +25,7 @@ fn write(file: &dyn DiskFile, position: u64, bytes: &[u8]) {
     file.write_at(position, &[IoSlice::new(bytes)]).expect("room");
 }
 
-fn content(disk: &dyn Disk, path: &Path) -> Vec<u8> {
+fn read_file(disk: &dyn Disk, path: &Path) -> Vec<u8> {
     let file = disk.open(path, OpenMode::Read).expect("there");
     let mut bytes = vec![0; file.len().expect("a length") as usize];
     file.read_exact_at(0, &mut bytes).expect("all of it");
@@ -45,13 +45,13 @@ fn bytes_are_read_as_written_and_holes_as_zeros() {
         assert_eq!(&buf, b"\0\0de--rted\x09\x09");
         assert_eq!(file.read_at(1008, &mut buf).expect("at the end"), 0);
         assert_eq!(file.read_at(5000, &mut buf).expect("behind the end"), 0);
-        assert_eq!(kind(file.read_exact_at(1000, &mut buf)), Some(io::ErrorKind::UnexpectedEof));
+        assert_eq!(error_kind(file.read_exact_at(1000, &mut buf)), Some(io::ErrorKind::UnexpectedEof));
         file.allocate(3000).expect("room");
         file.allocate(10).expect("already there");
         assert_eq!(file.len().expect("a length"), 3000);
         file.write_back(1001..1005).expect("a range need not be aligned");
         file.sync_data().expect("synced");
-        let bytes = content(disk, &dir.join("f"));
+        let bytes = read_file(disk, &dir.join("f"));
         assert_eq!((&bytes[1000..1010], bytes.len()), (b"de--rted\0\0".as_slice(), 3000));
     });
 }
@@ -60,16 +60,16 @@ fn bytes_are_read_as_written_and_holes_as_zeros() {
 fn open_modes_are_enforced() {
     on_each_disk(|disk, dir| {
         let path = dir.join("f");
-        assert_eq!(kind(disk.open(&path, OpenMode::Read)), Some(io::ErrorKind::NotFound));
-        assert_eq!(kind(disk.open(&path, OpenMode::ReadWrite)), Some(io::ErrorKind::NotFound));
+        assert_eq!(error_kind(disk.open(&path, OpenMode::Read)), Some(io::ErrorKind::NotFound));
+        assert_eq!(error_kind(disk.open(&path, OpenMode::ReadWrite)), Some(io::ErrorKind::NotFound));
         write(&*disk.open(&path, OpenMode::CreateNew).expect("new"), 0, b"a");
-        assert_eq!(kind(disk.open(&path, OpenMode::CreateNew)), Some(io::ErrorKind::AlreadyExists));
+        assert_eq!(error_kind(disk.open(&path, OpenMode::CreateNew)), Some(io::ErrorKind::AlreadyExists));
         let reader = disk.open(&path, OpenMode::Read).expect("there");
         assert!(reader.write_at(0, &[IoSlice::new(b"b")]).is_err());
         write(&*disk.open(&path, OpenMode::ReadWrite).expect("there"), 1, b"b");
         assert_eq!(reader.len().expect("a length"), 2);
         let orphan = dir.join("missing").join("f");
-        assert_eq!(kind(disk.open(&orphan, OpenMode::CreateNew)), Some(io::ErrorKind::NotFound));
+        assert_eq!(error_kind(disk.open(&orphan, OpenMode::CreateNew)), Some(io::ErrorKind::NotFound));
     });
 }
 
@@ -86,7 +86,7 @@ fn files_and_directories_are_created_renamed_and_removed() {
         disk.rename(&dir.join("a"), &dir.join("z")).expect("replaces");
         disk.sync_dir(dir).expect("synced");
         assert_eq!(
-            (disk.list(dir).expect("there").as_slice(), content(disk, &dir.join("z"))),
+            (disk.list(dir).expect("there").as_slice(), read_file(disk, &dir.join("z"))),
             (["b".to_owned(), "z".to_owned()].as_slice(), b"a".to_vec())
         );
         disk.rename(&dir.join("z"), &dir.join("b/y")).expect("into another directory");
@@ -107,11 +107,11 @@ fn files_and_directories_are_created_renamed_and_removed() {
 fn missing_paths_return_not_found() {
     on_each_disk(|disk, dir| {
         let missing = dir.join("missing");
-        assert_eq!(kind(disk.list(&missing)), Some(io::ErrorKind::NotFound));
-        assert_eq!(kind(disk.remove(&missing)), Some(io::ErrorKind::NotFound));
-        assert_eq!(kind(disk.remove_dir(&missing)), Some(io::ErrorKind::NotFound));
-        assert_eq!(kind(disk.rename(&missing, &dir.join("b"))), Some(io::ErrorKind::NotFound));
-        assert_eq!(kind(disk.sync_dir(&missing)), Some(io::ErrorKind::NotFound));
+        assert_eq!(error_kind(disk.list(&missing)), Some(io::ErrorKind::NotFound));
+        assert_eq!(error_kind(disk.remove(&missing)), Some(io::ErrorKind::NotFound));
+        assert_eq!(error_kind(disk.remove_dir(&missing)), Some(io::ErrorKind::NotFound));
+        assert_eq!(error_kind(disk.rename(&missing, &dir.join("b"))), Some(io::ErrorKind::NotFound));
+        assert_eq!(error_kind(disk.sync_dir(&missing)), Some(io::ErrorKind::NotFound));
         disk.free_bytes(dir).expect("known");
     });
 }
@@ -121,7 +121,7 @@ fn a_lock_has_one_holder() {
     on_each_disk(|disk, dir| {
         let path = dir.join("lock");
         let held = disk.lock(&path).expect("free");
-        assert_eq!(kind(disk.lock(&path)), Some(io::ErrorKind::WouldBlock));
+        assert_eq!(error_kind(disk.lock(&path)), Some(io::ErrorKind::WouldBlock));
         drop(held);
         drop(disk.lock(&path).expect("free again"));
     });

@@ -8,7 +8,7 @@ use std::ops::Range;
 
 /// How [`System::reserve`] ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reserved {
+pub(crate) enum ReserveOutcome {
     Done,
     /// The file system cannot reserve space: the caller writes zeros.
     Unsupported,
@@ -27,8 +27,8 @@ pub(crate) trait System {
     }
 
     /// Extends a file by `range`, from its end. The default reserves nothing: only writes find a full disk.
-    fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<Reserved> {
-        rustix::io::retry_on_intr(|| rustix::fs::ftruncate(file, range.end)).map(|()| Reserved::Done)
+    fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<ReserveOutcome> {
+        rustix::io::retry_on_intr(|| rustix::fs::ftruncate(file, range.end)).map(|()| ReserveOutcome::Done)
     }
 
     /// Writes a range to the disk ahead of a sync. The default leaves it to the sync.
@@ -53,7 +53,7 @@ pub(crate) trait System {
 
 pub(crate) fn current() -> &'static dyn System {
     #[cfg(test)]
-    if portable::IS_CHOSEN.get() {
+    if portable::USE_PORTABLE.get() {
         return &portable::Portable;
     }
     &native::Native
@@ -66,12 +66,12 @@ mod native {
     use rustix::fs::{Advice, FallocateFlags};
     use rustix::io::Errno;
 
-    use super::{File, Range, Reserved, System, io};
+    use super::{File, Range, ReserveOutcome, System, io};
 
     /// Bytes per `fadvise` call. Linux ignores anything beyond its read-ahead size or one device request.
-    const ADVICE_STEP_BYTES: u64 = 128 * 1024;
+    const FADVISE_CHUNK_BYTES: u64 = 128 * 1024;
     /// On a `tmpfs` with less free space than this (bytes), space is reserved as on any disk.
-    const MEMORY_PLENTY_BYTES: u64 = 1024 * 1024 * 1024;
+    const TMPFS_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
 
     pub(super) struct Native;
 
@@ -80,18 +80,18 @@ mod native {
             Ok(rustix::fs::fdatasync(file)?)
         }
 
-        fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<Reserved> {
+        fn reserve(&self, file: &File, range: Range<u64>) -> rustix::io::Result<ReserveOutcome> {
             let len = range.end - range.start;
-            if has_plenty_of_memory(file, len) {
+            if is_roomy_tmpfs(file, len) {
                 let grow = || rustix::fs::ftruncate(file, range.end);
-                return rustix::io::retry_on_intr(grow).map(|()| Reserved::Done);
+                return rustix::io::retry_on_intr(grow).map(|()| ReserveOutcome::Done);
             }
             // Allocate only the new range, because writes wait while the kernel walks it. A write into an
             // earlier hole may hit a full disk.
             let allocate = || rustix::fs::fallocate(file, FallocateFlags::empty(), range.start, len);
             match rustix::io::retry_on_intr(allocate) {
-                Ok(()) => Ok(Reserved::Done),
-                Err(Errno::OPNOTSUPP) => Ok(Reserved::Unsupported),
+                Ok(()) => Ok(ReserveOutcome::Done),
+                Err(Errno::OPNOTSUPP) => Ok(ReserveOutcome::Unsupported),
                 Err(errno) => Err(errno),
             }
         }
@@ -101,8 +101,8 @@ mod native {
         }
 
         fn will_need(&self, file: &File, range: Range<u64>) {
-            for start in range.clone().step_by(ADVICE_STEP_BYTES as usize) {
-                let len = NonZeroU64::new((range.end - start).min(ADVICE_STEP_BYTES));
+            for start in range.clone().step_by(FADVISE_CHUNK_BYTES as usize) {
+                let len = NonZeroU64::new((range.end - start).min(FADVISE_CHUNK_BYTES));
                 if rustix::fs::fadvise(file, start, len, Advice::WillNeed).is_err() {
                     return;
                 }
@@ -120,12 +120,12 @@ mod native {
 
     /// Whether the file is on a `tmpfs` with far more than `bytes` free. Reserving there allocates and clears
     /// memory, which the write does more cheaply and only when needed.
-    fn has_plenty_of_memory(file: &File, bytes: u64) -> bool {
+    fn is_roomy_tmpfs(file: &File, bytes: u64) -> bool {
         let is_tmpfs =
             rustix::fs::fstatfs(file).is_ok_and(|stat| i128::from(stat.f_type) == libc::TMPFS_MAGIC.into());
         let free_bytes =
             || rustix::fs::fstatvfs(file).map_or(0, |stat| stat.f_bavail.saturating_mul(stat.f_frsize));
-        is_tmpfs && free_bytes() > bytes + MEMORY_PLENTY_BYTES
+        is_tmpfs && free_bytes() > bytes + TMPFS_FREE_BYTES_MIN
     }
 
     #[cfg(test)]
@@ -148,7 +148,7 @@ mod native {
             let found = fs::metadata(&path).expect("there");
             assert_eq!(found.len(), 9 * MIB);
             assert!(found.blocks() * 512 < 2 * MIB, "the hole was filled");
-            let is_reserved = !has_plenty_of_memory(&File::open(&path).expect("there"), MIB);
+            let is_reserved = !is_roomy_tmpfs(&File::open(&path).expect("there"), MIB);
             assert_eq!(found.blocks() * 512 >= MIB, is_reserved);
         }
 
@@ -156,13 +156,13 @@ mod native {
         fn memory_is_reserved_only_when_it_is_short() {
             let dir = tempfile::tempdir_in("/dev/shm").expect("this test needs /dev/shm");
             let path = dir.path().join("f");
-            let is_plenty = OsDisk.free_bytes(dir.path()).expect("statvfs") > MEMORY_PLENTY_BYTES + MIB;
+            let is_plenty = OsDisk.free_bytes(dir.path()).expect("statvfs") > TMPFS_FREE_BYTES_MIN + MIB;
             let file = OsDisk.open(&path, OpenMode::CreateNew).expect("created");
             file.allocate(MIB).expect("room");
             let taken = fs::metadata(&path).expect("there").blocks() * 512;
             assert_eq!((fs::read(&path).expect("there"), taken == 0), (vec![0; MIB as usize], is_plenty));
             let all = OsDisk.total_bytes(dir.path()).expect("statvfs");
-            assert!(!has_plenty_of_memory(&File::open(&path).expect("there"), all));
+            assert!(!is_roomy_tmpfs(&File::open(&path).expect("there"), all));
         }
     }
 }
@@ -203,7 +203,7 @@ pub(crate) mod portable {
     use std::cell::Cell;
 
     thread_local! {
-        pub(super) static IS_CHOSEN: Cell<bool> = const { Cell::new(false) };
+        pub(super) static USE_PORTABLE: Cell<bool> = const { Cell::new(false) };
     }
 
     pub(super) struct Portable;
@@ -211,8 +211,8 @@ pub(crate) mod portable {
     impl super::System for Portable {}
 
     pub(crate) fn run(test: impl FnOnce()) {
-        IS_CHOSEN.set(true);
+        USE_PORTABLE.set(true);
         test();
-        IS_CHOSEN.set(false);
+        USE_PORTABLE.set(false);
     }
 }

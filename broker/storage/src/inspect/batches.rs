@@ -10,14 +10,14 @@ use quire_protocol::ids::TopicPartition;
 use super::{InspectError, io_error, verify};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, OpenMode};
-use crate::frames::{Walk, WalkError};
+use crate::frames::{FrameCursor, WalkError};
 use crate::manifest::{Manifest, SegmentFile};
 use crate::recovery::FileBytes;
 use crate::small_file::LoadError;
 use crate::unwritten;
 
 /// Bytes read at once.
-const WINDOW_BYTES: u64 = 256 * 1024;
+const READ_CHUNK_BYTES: u64 = 256 * 1024;
 
 /// Passes every batch of the log in `dir` to `each`, in order, up to the first damaged or out-of-sequence
 /// frame. Returns whether that covered everything known to be synced; `false` if the log is unusable.
@@ -46,7 +46,7 @@ pub fn each_frame(
     let manifest = match Manifest::load(disk, dir) {
         Ok(manifest) => Some(manifest),
         Err(LoadError::Missing) => match disk.list(dir) {
-            Ok(names) => unwritten::manifest(disk, dir, &names).map_err(io_error(dir))?,
+            Ok(names) => unwritten::implied_manifest(disk, dir, &names).map_err(io_error(dir))?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(io_error(dir)(error)),
         },
@@ -55,7 +55,7 @@ pub fn each_frame(
     let Some(manifest) = manifest.filter(|found| found.partition == partition) else {
         return Ok(false);
     };
-    let clean = Checkpoint::peek_clean(disk, dir).map_err(io_error(dir))?;
+    let clean = Checkpoint::read_clean_marker(disk, dir).map_err(io_error(dir))?;
     let point = clean.or_else(|| Checkpoint::load(disk, dir).ok());
     let synced_end = point.map_or(manifest.log_start, |point| point.next_offset);
     let mut expected = manifest.segments.first().map_or(manifest.log_start, |first| first.name.base_offset);
@@ -69,7 +69,7 @@ pub fn each_frame(
         let len = file.len().map_err(io_error(&path))?;
         let bytes = FileBytes(file);
         let end = entry.sealed.map_or(len, |sealed| sealed.len.min(len));
-        let mut walk = Walk::new(&bytes, 0..end, WINDOW_BYTES);
+        let mut walk = FrameCursor::new(&bytes, 0..end, READ_CHUNK_BYTES);
         loop {
             match walk.next_frame(FrameSeed::new(partition)) {
                 Ok(Some((_, header, frame))) if header.follows(expected) => {

@@ -1,6 +1,6 @@
 //! Inspects a log that no broker has open, read-only and without recovery.
 //!
-//! [`inspect`] reads the small files, and [`verify`] reads every frame. [`verify_each`], [`each_batch`] and
+//! [`inspect`] reads the small files, and [`verify`] reads every frame. [`verify_each_frame`], [`each_batch`] and
 //! [`each_frame`] also pass the batches to a callback.
 
 mod batches;
@@ -16,12 +16,12 @@ use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, OpenMode};
 use crate::epochs::{self, EpochCache, EpochStart};
 use crate::index::SegmentIndex;
-use crate::manifest::{self, Manifest, Sealed, SegmentEntry, SegmentFile, SegmentName};
+use crate::manifest::{self, Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
 use crate::small_file::LoadError;
 use crate::unwritten;
 
 pub use batches::{each_batch, each_frame};
-pub use verify::{Finding, FindingKind, SegmentCheck, VerifyReport, verify, verify_each};
+pub use verify::{Finding, FindingKind, SegmentCheck, VerifyReport, verify, verify_each_frame};
 
 /// A log could not be inspected.
 #[derive(Debug, thiserror::Error)]
@@ -71,11 +71,11 @@ pub struct LogReport {
     /// The first offset that may be read.
     pub log_start: Offset,
     /// The point of the clean marker; `None` if the log was not closed cleanly, or has changed since.
-    pub closed_at: Option<Point>,
+    pub closed_at: Option<SyncedPoint>,
     /// The file that holds the recovery point.
     pub checkpoint: FileState,
     /// The recovery point: everything below was synced.
-    pub recovery_point: Option<Point>,
+    pub recovery_point: Option<SyncedPoint>,
     /// The file of leader epochs.
     pub epochs_file: FileState,
     /// The start of each leader epoch, oldest first.
@@ -88,7 +88,7 @@ pub struct LogReport {
 
 /// A point of a log up to which everything was synced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Point {
+pub struct SyncedPoint {
     /// The offset after the last record before the point.
     pub next_offset: Offset,
     /// The serial of the segment that it lies in.
@@ -135,14 +135,14 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<LogReport, InspectError> {
     let (mut loaded, state) = file_state(dir, manifest::FILE_NAME, Manifest::load(disk, dir))?;
     let mut is_unwritten = false;
     if state == FileState::Missing {
-        loaded = unwritten::manifest(disk, dir, &names).map_err(io_error(dir))?;
+        loaded = unwritten::implied_manifest(disk, dir, &names).map_err(io_error(dir))?;
         is_unwritten = loaded.is_some();
         if !is_unwritten && !names.iter().any(|name| SegmentName::parse(name).is_some()) {
             return Err(InspectError::NoLog(dir.to_owned()));
         }
     }
-    let clean =
-        Checkpoint::peek_clean(disk, dir).map_err(io_error(&dir.join(checkpoint::CLEAN_FILE_NAME)))?;
+    let clean = Checkpoint::read_clean_marker(disk, dir)
+        .map_err(io_error(&dir.join(checkpoint::CLEAN_MARKER_NAME)))?;
     let (point, checkpoint) = file_state(dir, checkpoint::FILE_NAME, Checkpoint::load(disk, dir))?;
     let (cache, epochs_file) = file_state(dir, epochs::FILE_NAME, EpochCache::load(disk, dir))?;
     let listed = loaded.as_ref().map_or([].as_slice(), |manifest| &manifest.segments);
@@ -159,9 +159,9 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<LogReport, InspectError> {
         is_unwritten,
         partition: loaded.as_ref().map(|manifest| manifest.partition),
         log_start: loaded.as_ref().map_or(Offset::ZERO, |manifest| manifest.log_start),
-        closed_at: clean.as_ref().map(Point::of),
+        closed_at: clean.as_ref().map(SyncedPoint::of),
         checkpoint,
-        recovery_point: point.as_ref().map(Point::of),
+        recovery_point: point.as_ref().map(SyncedPoint::of),
         epochs_file,
         epochs: cache.map_or(Vec::new(), |cache| cache.entries().to_vec()),
         segments,
@@ -169,9 +169,9 @@ pub fn inspect(disk: &dyn Disk, dir: &Path) -> Result<LogReport, InspectError> {
     })
 }
 
-impl Point {
-    fn of(checkpoint: &Checkpoint) -> Point {
-        Point {
+impl SyncedPoint {
+    fn of(checkpoint: &Checkpoint) -> SyncedPoint {
+        SyncedPoint {
             next_offset: checkpoint.next_offset,
             segment_serial: checkpoint.segment_serial,
             position: checkpoint.position,
@@ -199,7 +199,7 @@ fn segment_report(
     let is_here = |point: &Checkpoint| point.segment_serial == entry.name.serial;
     // The active segment's indexes reach up to the last checkpoint in it.
     let point = clean.or(point).filter(is_here);
-    let covered = entry.sealed.or(point.map(|point| Sealed {
+    let covered = entry.sealed.or(point.map(|point| SealedBounds {
         end_offset: point.next_offset,
         len: point.position,
         last_append_time: point.last_append_time,
@@ -213,7 +213,7 @@ fn segment_report(
         None => FileState::Missing,
     };
     // The last segment of a log that was closed cleanly. If it has no frame yet, the point lies in the one before.
-    let closed = entry.sealed.or(clean.map(|clean| Sealed {
+    let closed = entry.sealed.or(clean.map(|clean| SealedBounds {
         end_offset: clean.next_offset,
         len: if is_here(&clean) { clean.position } else { 0 },
         last_append_time: clean.last_append_time,

@@ -13,7 +13,7 @@ use crate::disk::{Disk, OpenMode};
 use crate::index::SegmentIndex;
 use crate::manifest::{self, Manifest, SegmentEntry, SegmentFile};
 use crate::recovery::Corruption;
-use crate::recovery::scan::{self, Cut, Scan, ScannedSegment, Totals};
+use crate::recovery::scan::{self, Scan, ScanTotals, ScannedSegment, TruncationPoint};
 use crate::{synced_end, unwritten};
 
 /// The result of verifying a whole log.
@@ -107,7 +107,7 @@ pub fn verify(
     dir: &Path,
     partition: Option<TopicPartition>,
 ) -> Result<VerifyReport, InspectError> {
-    verify_each(disk, dir, partition, &mut |_, _| Ok(()))
+    verify_each_frame(disk, dir, partition, &mut |_, _| Ok(()))
 }
 
 /// Like [`verify`], and passes the header and batch of every intact frame to `each`. That includes frames
@@ -115,32 +115,32 @@ pub fn verify(
 ///
 /// # Errors
 /// Also the first error of `each`.
-pub fn verify_each(
+pub fn verify_each_frame(
     disk: &dyn Disk,
     dir: &Path,
     partition: Option<TopicPartition>,
     each: &mut dyn FnMut(&FrameHeader, Bytes) -> io::Result<()>,
 ) -> Result<VerifyReport, InspectError> {
     let log = inspect(disk, dir)?;
-    let unusable = unusable(&log, partition);
+    let unusable = find_open_blocker(&log, partition);
     let manifest = if log.is_unwritten { None } else { Manifest::load(disk, dir).ok() };
     let Some(manifest) = manifest.filter(|_| unusable.is_none()) else {
         return Ok(VerifyReport::without_frames(log, unusable));
     };
-    let clean = Checkpoint::peek_clean(disk, dir).map_err(io_error(dir))?;
+    let clean = Checkpoint::read_clean_marker(disk, dir).map_err(io_error(dir))?;
     let point = clean.or_else(|| Checkpoint::load(disk, dir).ok());
     let mut pieces = Vec::with_capacity(manifest.segments.len());
     for entry in &manifest.segments {
         let path = dir.join(entry.name.file(SegmentFile::Log));
-        pieces.push(piece(disk, &path, *entry).map_err(io_error(&path))?);
+        pieces.push(segment_to_scan(disk, &path, *entry).map_err(io_error(&path))?);
     }
-    let mut scan = whole_log(&manifest, point.as_ref());
-    let noted = synced_end::noted(&disk.list(dir).map_err(io_error(dir))?);
+    let mut scan = scan_from_start(&manifest, point.as_ref());
+    let noted = synced_end::highest_marked(&disk.list(dir).map_err(io_error(dir))?);
     scan.synced_end = scan.synced_end.max(noted.unwrap_or_default());
     let mut corruption = None;
     let cut = scan::run(&mut scan, &mut pieces, &mut corruption, each).map_err(io_error(dir))?;
     if corruption.is_none() && cut.is_none() {
-        corruption = lost_end(&scan, &manifest, &pieces);
+        corruption = find_missing_tail(&scan, &manifest, &pieces);
     }
     let finding = match (corruption, cut) {
         (Some(corruption), _) => {
@@ -148,9 +148,9 @@ pub fn verify_each(
             Some(Finding::corruption(&corruption, is_beyond))
         }
         (None, Some(cut)) => {
-            let is_beyond = clean.is_some_and(|clean| is_end(&scan, &pieces, &cut, &clean));
+            let is_beyond = clean.is_some_and(|clean| is_at_clean_marker(&scan, &pieces, &cut, &clean));
             let torn = torn_tail(&scan, &pieces, cut).map_err(io_error(dir))?;
-            torn.map(|torn| if is_beyond { torn.beyond_end() } else { torn })
+            torn.map(|torn| if is_beyond { torn.into_trailing_bytes() } else { torn })
         }
         (None, None) => None,
     };
@@ -158,7 +158,7 @@ pub fn verify_each(
 }
 
 /// Why the broker would refuse to open the log.
-fn unusable(log: &LogReport, partition: Option<TopicPartition>) -> Option<Finding> {
+fn find_open_blocker(log: &LogReport, partition: Option<TopicPartition>) -> Option<Finding> {
     let what = match (&log.manifest, log.partition, partition) {
         (FileState::Missing, ..) if !log.is_unwritten => "it is missing, but segments exist".to_owned(),
         (FileState::Damaged(what), ..) => what.clone(),
@@ -183,7 +183,11 @@ fn unusable(log: &LogReport, partition: Option<TopicPartition>) -> Option<Findin
     })
 }
 
-fn piece<'a>(disk: &'a dyn Disk, path: &Path, entry: SegmentEntry) -> io::Result<ScannedSegment<'a>> {
+fn segment_to_scan<'a>(
+    disk: &'a dyn Disk,
+    path: &Path,
+    entry: SegmentEntry,
+) -> io::Result<ScannedSegment<'a>> {
     let (len, is_missing) = match disk.open(path, OpenMode::Read) {
         Ok(file) => (file.len()?, false),
         Err(error) if error.kind() == io::ErrorKind::NotFound => (0, true),
@@ -204,7 +208,7 @@ fn piece<'a>(disk: &'a dyn Disk, path: &Path, entry: SegmentEntry) -> io::Result
     })
 }
 
-fn whole_log(manifest: &Manifest, point: Option<&Checkpoint>) -> Scan {
+fn scan_from_start(manifest: &Manifest, point: Option<&Checkpoint>) -> Scan {
     let start = manifest.segments.first().map_or(manifest.log_start, |first| first.name.base_offset);
     Scan {
         seed: FrameSeed::new(manifest.partition),
@@ -216,14 +220,14 @@ fn whole_log(manifest: &Manifest, point: Option<&Checkpoint>) -> Scan {
         leader_epoch: Default::default(),
         floor: Offset::ZERO,
         epoch_starts: Vec::new(),
-        totals: Totals::default(),
+        totals: ScanTotals::default(),
         is_behind: point.is_some_and(|point| point.is_behind),
         is_rewriting: false,
     }
 }
 
 /// Reports records that are missing from the end although the clean marker or the checkpoint covers them.
-fn lost_end(scan: &Scan, manifest: &Manifest, pieces: &[ScannedSegment<'_>]) -> Option<Corruption> {
+fn find_missing_tail(scan: &Scan, manifest: &Manifest, pieces: &[ScannedSegment<'_>]) -> Option<Corruption> {
     let end = scan.synced_end;
     if end <= scan.expected.max(manifest.log_start) {
         return None;
@@ -239,7 +243,12 @@ fn lost_end(scan: &Scan, manifest: &Manifest, pieces: &[ScannedSegment<'_>]) -> 
 }
 
 /// Whether the scan stopped at the point of the clean marker.
-fn is_end(scan: &Scan, pieces: &[ScannedSegment<'_>], cut: &Cut, clean: &Checkpoint) -> bool {
+fn is_at_clean_marker(
+    scan: &Scan,
+    pieces: &[ScannedSegment<'_>],
+    cut: &TruncationPoint,
+    clean: &Checkpoint,
+) -> bool {
     let piece = &pieces[cut.piece];
     let is_marked = clean.segment_serial == piece.entry.name.serial;
     let position = if is_marked { clean.position } else { 0 };
@@ -247,7 +256,11 @@ fn is_end(scan: &Scan, pieces: &[ScannedSegment<'_>], cut: &Cut, clean: &Checkpo
     is_last && scan.expected == clean.next_offset && piece.position == position
 }
 
-fn torn_tail(scan: &Scan, pieces: &[ScannedSegment<'_>], cut: Cut) -> io::Result<Option<Finding>> {
+fn torn_tail(
+    scan: &Scan,
+    pieces: &[ScannedSegment<'_>],
+    cut: TruncationPoint,
+) -> io::Result<Option<Finding>> {
     let Some(torn) = scan.torn_tail(pieces, &cut)? else {
         return Ok(None);
     };
@@ -274,7 +287,7 @@ fn torn_tail(scan: &Scan, pieces: &[ScannedSegment<'_>], cut: Cut) -> io::Result
 
 impl Finding {
     /// Reclassifies the finding as bytes after a cleanly closed end.
-    fn beyond_end(self) -> Finding {
+    fn into_trailing_bytes(self) -> Finding {
         let meaning = format!(
             "The log was closed in order at offset {}, before this byte: no record of it is there. It is harmless: the \
              broker does not read it, and writes over it.",
@@ -329,7 +342,7 @@ impl VerifyReport {
             frames: piece.frames,
             bytes: piece.position,
         });
-        let Totals { frames, records, bytes, links } = scan.totals;
+        let ScanTotals { frames, records, bytes, links } = scan.totals;
         VerifyReport {
             log,
             segments: segments.collect(),

@@ -18,13 +18,13 @@ use quire_protocol::frame::Chain;
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
 use super::{Failure, FailureKind, JobContext, MaintenanceDone};
-use crate::aside::{self, Aside};
+use crate::aside::{self, SetAsideFiles};
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{DiskFile, OpenMode};
 use crate::epochs::EpochCache;
-use crate::frames::{Walk, WalkError};
+use crate::frames::{FrameCursor, WalkError};
 use crate::index::SegmentIndex;
-use crate::manifest::{Manifest, Sealed, SegmentEntry};
+use crate::manifest::{Manifest, SealedBounds, SegmentEntry};
 use crate::producers::ProducerSnapshot;
 use crate::recovery::{self, FileBytes};
 use crate::segment::{Extent, Segment};
@@ -33,20 +33,20 @@ use crate::suspicion::Suspicion;
 use crate::{small_file, synced_end, unwritten};
 
 /// Bytes read at once.
-const WINDOW_BYTES: u64 = 1024 * 1024;
+const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 
 /// The operation's name in errors.
-const RECORDING_RESET: &str = "recording that the replica is reset";
+const RESET_OPERATION_NAME: &str = "recording that the replica is reset";
 
 #[derive(Debug)]
-pub(crate) struct CutWork {
+pub(crate) struct TruncateWork {
     pub(crate) shared: Arc<SharedLog>,
     pub(crate) manifest: Manifest,
     pub(crate) epochs: EpochCache,
     /// Files with unsynced frames. A truncation syncs them.
     pub(crate) unsynced: Vec<Arc<dyn DiskFile>>,
     pub(crate) durable_end: Offset,
-    pub(crate) to: CutTo,
+    pub(crate) to: TruncateTarget,
     pub(crate) index_interval: u64,
     /// The log syncs before it acknowledges.
     pub(crate) is_synced: bool,
@@ -55,7 +55,7 @@ pub(crate) struct CutWork {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CutTo {
+pub(crate) enum TruncateTarget {
     /// Truncate to the last frame boundary at or before this offset.
     End(Offset),
     /// Reset to an empty log at this offset.
@@ -63,7 +63,7 @@ pub(crate) enum CutTo {
 }
 
 #[derive(Debug)]
-pub(crate) struct CutDone {
+pub(crate) struct TruncateDone {
     pub(crate) manifest: Manifest,
     /// All segments that are left, each sealed.
     pub(crate) segments: Vec<Arc<Segment>>,
@@ -75,53 +75,56 @@ pub(crate) struct CutDone {
     /// The log still has only its `unwritten` marker.
     pub(crate) is_new: bool,
     /// After a reset, all files that are set aside.
-    pub(crate) aside: Option<Aside>,
+    pub(crate) aside: Option<SetAsideFiles>,
 }
 
-struct Kept {
+struct LastKeptSegment {
     count: usize,
     segment: Arc<Segment>,
-    sealed: Sealed,
+    sealed: SealedBounds,
     point: Checkpoint,
 }
 
 impl JobContext {
-    pub(super) fn cut(&self, work: CutWork) -> Result<MaintenanceDone, Failure> {
-        let is_reset = matches!(work.to, CutTo::Reset(at) if !(work.is_new && at == Offset::ZERO));
+    pub(super) fn truncate_or_reset(&self, work: TruncateWork) -> Result<MaintenanceDone, Failure> {
+        let is_reset = matches!(work.to, TruncateTarget::Reset(at) if !(work.is_new && at == Offset::ZERO));
         // Mark the replica suspect before removing its records: it must not lead until it has caught up.
         let held = match is_reset {
-            true => Suspicion::UNCLEAN.add(&*self.disk, &self.dir).map_err(fatal(RECORDING_RESET))?,
+            true => {
+                Suspicion::UNCLEAN.add(&*self.disk, &self.dir).map_err(fatal_failure(RESET_OPERATION_NAME))?
+            }
             false => Suspicion::default(),
         };
-        synced_end::remove(&*self.disk, &self.dir).map_err(fatal("removing the note of the synced end"))?;
+        synced_end::remove(&*self.disk, &self.dir)
+            .map_err(fatal_failure("removing the note of the synced end"))?;
         let done = match work.to {
-            CutTo::End(to) => match self.truncate(&work, to)? {
+            TruncateTarget::End(to) => match self.truncate(&work, to)? {
                 Some(done) => done,
                 None => return Ok(MaintenanceDone::CutRefused),
             },
-            CutTo::Reset(at) => self.reset(&work, at)?,
+            TruncateTarget::Reset(at) => self.reset(&work, at)?,
         };
         for entry in &work.manifest.segments {
-            if !done.manifest.lists(entry.name) {
+            if !done.manifest.lists_segment(entry.name) {
                 recovery::remove_segment(&*self.disk, &self.dir, entry.name);
             }
         }
         // Other reasons for suspicion applied to the records that are now gone.
         if is_reset && held != Suspicion::UNCLEAN {
-            Suspicion::UNCLEAN.store(&*self.disk, &self.dir).map_err(fatal(RECORDING_RESET))?;
+            Suspicion::UNCLEAN.store(&*self.disk, &self.dir).map_err(fatal_failure(RESET_OPERATION_NAME))?;
         }
         Ok(MaintenanceDone::Cut(Box::new(done)))
     }
 
     /// Truncates the log. Returns `None`, with the log unchanged, if it cannot be truncated at `to`.
-    fn truncate(&self, work: &CutWork, to: Offset) -> Result<Option<CutDone>, Failure> {
+    fn truncate(&self, work: &TruncateWork, to: Offset) -> Result<Option<TruncateDone>, Failure> {
         if work.manifest.compacted.is_some() && self.is_compacted_beyond(work, to) {
             return Ok(None);
         }
         for file in &work.unsynced {
-            file.sync_data().map_err(fatal("syncing what is left of the log"))?;
+            file.sync_data().map_err(fatal_failure("syncing what is left of the log"))?;
         }
-        let Some(kept) = self.keep(work, to)? else {
+        let Some(kept) = self.find_last_kept(work, to)? else {
             let start = work
                 .manifest
                 .segments
@@ -129,7 +132,7 @@ impl JobContext {
                 .map_or(work.manifest.log_start, |first| first.name.base_offset);
             return match start < work.manifest.log_start {
                 true => Ok(None),
-                false => self.restart(work, start).map(Some),
+                false => self.start_empty_log(work, start).map(Some),
             };
         };
         if kept.sealed.end_offset < work.manifest.log_start {
@@ -142,15 +145,15 @@ impl JobContext {
         let mut epochs = work.epochs.clone();
         epochs.truncate(kept.sealed.end_offset);
         let (disk, dir) = (&*self.disk, self.dir.as_path());
-        kept.point.store(disk, dir).map_err(fatal("writing a checkpoint"))?;
-        epochs.store(disk, dir).map_err(fatal("writing the leader epochs"))?;
+        kept.point.store(disk, dir).map_err(fatal_failure("writing a checkpoint"))?;
+        epochs.store(disk, dir).map_err(fatal_failure("writing the leader epochs"))?;
         ProducerSnapshot::remove_beyond(disk, dir, kept.sealed.end_offset)
-            .map_err(fatal("removing what is known of the producers"))?;
-        manifest.store(disk, dir).map_err(fatal("replacing the manifest"))?;
+            .map_err(fatal_failure("removing what is known of the producers"))?;
+        manifest.store(disk, dir).map_err(fatal_failure("replacing the manifest"))?;
         let mut segments = work.shared.segments()[..kept.count - 1].to_vec();
         segments.push(kept.segment);
         let point = kept.point;
-        Ok(Some(CutDone {
+        Ok(Some(TruncateDone {
             manifest,
             segments,
             epochs,
@@ -163,7 +166,7 @@ impl JobContext {
 
     /// Whether compaction, here or on a leader, may have dropped records in favour of ones beyond `to`. A
     /// leader compacts only committed records.
-    fn is_compacted_beyond(&self, work: &CutWork, to: Offset) -> bool {
+    fn is_compacted_beyond(&self, work: &TruncateWork, to: Offset) -> bool {
         let compacted = work.manifest.segments.iter().rfind(|segment| segment.is_compacted);
         let compacted_end = compacted.and_then(|segment| segment.sealed).map(|sealed| sealed.end_offset);
         if to < work.shared.high_watermark().max(compacted_end.unwrap_or(Offset::ZERO)) {
@@ -178,7 +181,7 @@ impl JobContext {
     fn has_compacted_beyond(&self, segment: &Segment, to: Offset) -> Result<bool, WalkError<io::Error>> {
         let file = self.disk.open(&self.dir.join(segment.file_name()), OpenMode::Read);
         let bytes = FileBytes(file.map_err(WalkError::Read)?);
-        let mut walk = Walk::new(&bytes, 0..segment.position(), WINDOW_BYTES);
+        let mut walk = FrameCursor::new(&bytes, 0..segment.position(), READ_CHUNK_BYTES);
         while let Some((_, header)) = walk.next_header()? {
             if header.is_compacted && header.next_offset() > to {
                 return Ok(true);
@@ -188,11 +191,13 @@ impl JobContext {
     }
 
     /// The last segment with a frame that ends at `to` or before; `None` if there is none.
-    fn keep(&self, work: &CutWork, to: Offset) -> Result<Option<Kept>, Failure> {
+    fn find_last_kept(&self, work: &TruncateWork, to: Offset) -> Result<Option<LastKeptSegment>, Failure> {
         let segments = work.shared.segments();
         let mut count = segments.partition_point(|segment| segment.base_offset() < to);
         while let Some(at) = count.checked_sub(1) {
-            let found = self.scan(work, &segments[at], count, to).map_err(fatal("looking for the cut"))?;
+            let found = self
+                .scan_kept_frames(work, &segments[at], count, to)
+                .map_err(fatal_failure("looking for the cut"))?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -201,22 +206,22 @@ impl JobContext {
         Ok(None)
     }
 
-    fn scan(
+    fn scan_kept_frames(
         &self,
-        work: &CutWork,
+        work: &TruncateWork,
         segment: &Arc<Segment>,
         count: usize,
         to: Offset,
-    ) -> io::Result<Option<Kept>> {
+    ) -> io::Result<Option<LastKeptSegment>> {
         let file = self.disk.open(&self.dir.join(segment.file_name()), OpenMode::Read)?;
         let bytes = FileBytes(file);
-        let mut walk = Walk::new(&bytes, 0..segment.position(), WINDOW_BYTES);
+        let mut walk = FrameCursor::new(&bytes, 0..segment.position(), READ_CHUNK_BYTES);
         let mut index = SegmentIndex::new(segment.base_offset());
         let mut last = None;
         loop {
             match walk.next_frame(work.shared.seed) {
                 Ok(Some((position, header, _))) if header.next_offset() <= to => {
-                    index.note(&header, position, work.index_interval);
+                    index.add_frame(&header, position, work.index_interval);
                     last = Some((position + header.frame_len() as u64, header));
                 }
                 Ok(_) => break,
@@ -225,7 +230,7 @@ impl JobContext {
             }
         }
         let Some((position, header)) = last else { return Ok(None) };
-        let sealed = Sealed {
+        let sealed = SealedBounds {
             end_offset: header.next_offset(),
             len: position,
             last_append_time: header.append_time,
@@ -247,28 +252,35 @@ impl JobContext {
             false => {
                 let size_limit = segment.size_limit();
                 let extent = Extent::of(&sealed);
-                Arc::new(Segment::found(segment.name(), size_limit, work.index_interval, extent, Some(index)))
+                Arc::new(Segment::for_existing_file(
+                    segment.name(),
+                    size_limit,
+                    work.index_interval,
+                    extent,
+                    Some(index),
+                ))
             }
         };
-        Ok(Some(Kept { count, segment, sealed, point }))
+        Ok(Some(LastKeptSegment { count, segment, sealed, point }))
     }
 
     /// Sets the segments aside, and continues with an empty log.
-    fn reset(&self, work: &CutWork, at: Offset) -> Result<CutDone, Failure> {
+    fn reset(&self, work: &TruncateWork, at: Offset) -> Result<TruncateDone, Failure> {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         let segments = aside::listed_segments(&work.manifest, at..work.shared.end());
         if !segments.is_empty() {
             // After a crash the old log may come back without its checkpoint, and its damage must not look
             // like a torn tail.
-            synced_end::note(disk, dir, work.durable_end);
+            synced_end::write_marker(disk, dir, work.durable_end);
         }
-        let aside = aside::set_aside(disk, dir, &segments).map_err(fatal("setting the segments aside"))?;
-        let done = self.restart(work, at)?;
-        synced_end::remove(disk, dir).map_err(fatal("removing the note of the synced end"))?;
-        Ok(CutDone { aside: Some(aside), ..done })
+        let aside =
+            aside::set_aside(disk, dir, &segments).map_err(fatal_failure("setting the segments aside"))?;
+        let done = self.start_empty_log(work, at)?;
+        synced_end::remove(disk, dir).map_err(fatal_failure("removing the note of the synced end"))?;
+        Ok(TruncateDone { aside: Some(aside), ..done })
     }
 
-    fn restart(&self, work: &CutWork, at: Offset) -> Result<CutDone, Failure> {
+    fn start_empty_log(&self, work: &TruncateWork, at: Offset) -> Result<TruncateDone, Failure> {
         let manifest =
             Manifest { log_start: at, compacted: None, segments: Vec::new(), ..work.manifest.clone() };
         let point = Checkpoint {
@@ -283,7 +295,7 @@ impl JobContext {
             is_behind: false,
         };
         let is_new = work.is_new && at == Offset::ZERO;
-        let done = CutDone {
+        let done = TruncateDone {
             manifest,
             segments: Vec::new(),
             epochs: EpochCache::new(),
@@ -298,21 +310,22 @@ impl JobContext {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         if !work.is_new {
             // Without a checkpoint, recovery starts at the first frame and accepts its chain unchecked.
-            small_file::remove(disk, dir, checkpoint::FILE_NAME).map_err(fatal("removing the checkpoint"))?;
-            done.epochs.store(disk, dir).map_err(fatal("writing the leader epochs"))?;
+            small_file::remove(disk, dir, checkpoint::FILE_NAME)
+                .map_err(fatal_failure("removing the checkpoint"))?;
+            done.epochs.store(disk, dir).map_err(fatal_failure("writing the leader epochs"))?;
             ProducerSnapshot::remove_beyond(disk, dir, Offset::ZERO)
-                .map_err(fatal("removing what is known of the producers"))?;
+                .map_err(fatal_failure("removing what is known of the producers"))?;
         }
-        done.manifest.store(disk, dir).map_err(fatal("replacing the manifest"))?;
+        done.manifest.store(disk, dir).map_err(fatal_failure("replacing the manifest"))?;
         if work.is_new {
             unwritten::remove(disk, dir, done.manifest.partition)
-                .map_err(fatal("removing the marker of an unwritten log"))?;
+                .map_err(fatal_failure("removing the marker of an unwritten log"))?;
         }
         Ok(done)
     }
 }
 
 /// Makes every error fatal: an uncut log diverges from its leader, and must accept no more records.
-fn fatal(operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
+fn fatal_failure(operation: &'static str) -> impl FnOnce(io::Error) -> Failure {
     move |error| Failure { operation, error, kind: FailureKind::Fatal }
 }

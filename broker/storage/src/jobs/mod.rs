@@ -11,14 +11,14 @@ use std::sync::Arc;
 use quire_protocol::ids::Offset;
 use rustix::io::Errno;
 
-use crate::aside::AsideFile;
+use crate::aside::SetAsideFile;
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, DiskFile, OpenMode, create_fresh};
 use crate::epochs::EpochCache;
 use crate::error::CloseError;
 use crate::index::SegmentIndex;
-use crate::manifest::{Manifest, Sealed, SegmentEntry, SegmentFile, SegmentName};
-use crate::poison::Shortage;
+use crate::manifest::{Manifest, SealedBounds, SegmentEntry, SegmentFile, SegmentName};
+use crate::poison::ResourceShortage;
 use crate::producers::ProducerSnapshot;
 use crate::recovery;
 use crate::room::write_zeros;
@@ -28,8 +28,10 @@ use crate::small_file::{self, ReplaceError};
 use crate::suspicion::Suspicion;
 use crate::unwritten;
 
-pub(crate) use compact::{Compaction, Plan, SourceSegment, StepError, StepOutcome, SwapWork, Written};
-pub(crate) use cut::{CutDone, CutTo, CutWork};
+pub(crate) use compact::{
+    Compaction, CompactionOutput, Plan, SourceSegment, StepError, StepOutcome, SwapWork,
+};
+pub(crate) use cut::{TruncateDone, TruncateTarget, TruncateWork};
 
 /// File work of one log. If it is dropped without running, the log waits for it forever.
 #[derive(Debug)]
@@ -111,16 +113,16 @@ pub(crate) struct SyncWork {
 
 #[derive(Debug)]
 pub(crate) enum MaintenanceWork {
-    Open(OpenWork),
-    Grow(GrowWork),
+    Open(OpenSegmentWork),
+    Grow(PreallocateWork),
     Roll(RollWork),
-    Retain(RetainWork),
+    Retain(RetentionWork),
     Checkpoint(CheckpointWork),
-    Cut(CutWork),
+    Cut(TruncateWork),
     /// A truncation with nothing to remove.
     CutNothing,
     /// Deletes set-aside segments that the log has replaced.
-    DeleteAside(Vec<AsideFile>),
+    DeleteAside(Vec<SetAsideFile>),
     UpdateSuspicion(SuspicionUpdate),
     Swap(SwapWork),
     /// Stores a manifest whose only change is to allow compacted frames.
@@ -134,13 +136,13 @@ pub(crate) enum SuspicionUpdate {
 }
 
 #[derive(Debug)]
-pub(crate) struct OpenWork {
+pub(crate) struct OpenSegmentWork {
     pub(crate) shared: Arc<SharedLog>,
     pub(crate) segment: Arc<Segment>,
 }
 
 #[derive(Debug)]
-pub(crate) struct GrowWork {
+pub(crate) struct PreallocateWork {
     pub(crate) file_name: String,
     /// The end of the allocated space. Appends stay below it during the job.
     pub(crate) from: u64,
@@ -165,7 +167,7 @@ pub(crate) struct RollWork {
 }
 
 #[derive(Debug)]
-pub(crate) struct RetainWork {
+pub(crate) struct RetentionWork {
     pub(crate) shared: Arc<SharedLog>,
     /// The manifest without the removed segments.
     pub(crate) manifest: Manifest,
@@ -185,7 +187,7 @@ pub(crate) struct CheckpointWork {
 pub(crate) struct IndexToStore {
     pub(crate) segment: Arc<Segment>,
     /// How much of the segment the index covers.
-    pub(crate) sealed: Sealed,
+    pub(crate) sealed: SealedBounds,
     pub(crate) index: SegmentIndex,
     /// Whether the segment gets no more frames.
     pub(crate) is_final: bool,
@@ -198,7 +200,7 @@ pub(crate) enum MaintenanceDone {
     Rolled { manifest: Manifest, name: SegmentName, file: Arc<dyn DiskFile>, writable: u64 },
     Retained { manifest: Manifest, removed: usize },
     Checkpointed { checkpoint: Checkpoint, stored: Vec<Arc<Segment>> },
-    Cut(Box<CutDone>),
+    Cut(Box<TruncateDone>),
     CutNothing,
     CutRefused,
     AsideDeleted,
@@ -243,11 +245,11 @@ impl Job {
         Job { task: Task::Compact(compaction) }
     }
 
-    pub(crate) fn cancel(compaction: Box<Compaction>) -> Job {
+    pub(crate) fn cancel_compaction(compaction: Box<Compaction>) -> Job {
         Job { task: Task::Cancel(compaction) }
     }
 
-    pub(crate) fn remove(context: JobContext, names: Vec<SegmentName>) -> Job {
+    pub(crate) fn remove_segments(context: JobContext, names: Vec<SegmentName>) -> Job {
         Job { task: Task::Remove(context, names) }
     }
 
@@ -272,7 +274,10 @@ impl Job {
 
     /// Whether it resets the whole log.
     pub fn is_reset(&self) -> bool {
-        matches!(&self.task, Task::Maintenance(_, MaintenanceWork::Cut(CutWork { to: CutTo::Reset(_), .. })))
+        matches!(
+            &self.task,
+            Task::Maintenance(_, MaintenanceWork::Cut(TruncateWork { to: TruncateTarget::Reset(_), .. }))
+        )
     }
 
     /// The bytes of frames that the job syncs; 0 for other jobs.
@@ -355,16 +360,16 @@ impl JobDone {
 impl JobContext {
     fn run(&self, work: MaintenanceWork) -> Result<MaintenanceDone, Failure> {
         if self.is_marked_clean {
-            small_file::remove(&*self.disk, &self.dir, checkpoint::CLEAN_FILE_NAME)
+            small_file::remove(&*self.disk, &self.dir, checkpoint::CLEAN_MARKER_NAME)
                 .map_err(Failure::of("removing the clean marker"))?;
         }
         match work {
-            MaintenanceWork::Open(work) => self.open(&work),
-            MaintenanceWork::Grow(work) => self.grow(&work),
-            MaintenanceWork::Roll(work) => self.roll(work),
-            MaintenanceWork::Retain(work) => self.retain(work),
-            MaintenanceWork::Checkpoint(work) => self.checkpoint(work),
-            MaintenanceWork::Cut(work) => self.cut(work),
+            MaintenanceWork::Open(work) => self.open_active_segment(&work),
+            MaintenanceWork::Grow(work) => self.grow_segment(&work),
+            MaintenanceWork::Roll(work) => self.roll_segment(work),
+            MaintenanceWork::Retain(work) => self.apply_retention(work),
+            MaintenanceWork::Checkpoint(work) => self.write_checkpoint(work),
+            MaintenanceWork::Cut(work) => self.truncate_or_reset(work),
             MaintenanceWork::CutNothing => Ok(MaintenanceDone::CutNothing),
             MaintenanceWork::DeleteAside(files) => {
                 for aside in files {
@@ -373,7 +378,7 @@ impl JobContext {
                 Ok(MaintenanceDone::AsideDeleted)
             }
             MaintenanceWork::UpdateSuspicion(suspicion_update) => self.update_suspicion(suspicion_update),
-            MaintenanceWork::Swap(work) => self.swap(work),
+            MaintenanceWork::Swap(work) => self.swap_segments(work),
             MaintenanceWork::MarkCompacted(manifest) => {
                 self.replace_manifest(&manifest)?;
                 Ok(MaintenanceDone::Marked { manifest })
@@ -381,7 +386,7 @@ impl JobContext {
         }
     }
 
-    fn open(&self, work: &OpenWork) -> Result<MaintenanceDone, Failure> {
+    fn open_active_segment(&self, work: &OpenSegmentWork) -> Result<MaintenanceDone, Failure> {
         let failed = Failure::of("opening the active segment");
         recovery::load_active_index(&work.shared, &work.segment)
             .map_err(Failure::of("reading the active segment"))?;
@@ -398,18 +403,18 @@ impl JobContext {
         Ok(MaintenanceDone::Opened { file, writable })
     }
 
-    fn grow(&self, work: &GrowWork) -> Result<MaintenanceDone, Failure> {
+    fn grow_segment(&self, work: &PreallocateWork) -> Result<MaintenanceDone, Failure> {
         let path = self.dir.join(&work.file_name);
         // Uses its own descriptor: a lost write is reported once per open descriptor, and this job must not
         // consume the report that the log's sync needs.
         let file =
             self.disk.open(&path, OpenMode::ReadWrite).map_err(Failure::of("opening the active segment"))?;
-        self.prepare(&*file, work.from, work.needed, work.end, work.is_zeroed)
+        self.preallocate(&*file, work.from, work.needed, work.end, work.is_zeroed)
             .map(|end| MaintenanceDone::Grown { end })
     }
 
     /// Allocates up to `end`, or only up to `needed` on a full disk. Returns the end of the allocated space.
-    fn prepare(
+    fn preallocate(
         &self,
         file: &dyn DiskFile,
         from: u64,
@@ -425,7 +430,7 @@ impl JobContext {
             Ok::<_, Failure>(end)
         };
         let end = match make(end) {
-            Err(failure) if is_full(&failure.error) && from < needed && needed < end => make(needed),
+            Err(failure) if is_disk_full(&failure.error) && from < needed && needed < end => make(needed),
             made => made,
         }?;
         if is_zeroed {
@@ -434,7 +439,7 @@ impl JobContext {
         Ok(end)
     }
 
-    fn roll(&self, work: RollWork) -> Result<MaintenanceDone, Failure> {
+    fn roll_segment(&self, work: RollWork) -> Result<MaintenanceDone, Failure> {
         if work.manifest.is_full() {
             let error = io::Error::other("the log has as many segments as it may have");
             return Err(Failure { operation: "adding a segment", error, kind: FailureKind::TooManySegments });
@@ -451,10 +456,11 @@ impl JobContext {
         manifest.segments.push(SegmentEntry { name, sealed: None, is_compacted: false });
         let path = self.dir.join(name.file(SegmentFile::Log));
         let file = create_fresh(&*self.disk, &path).map_err(Failure::of("creating a segment"))?;
-        let writable = self.prepare(&*file, 0, work.needed, work.end, work.is_zeroed).inspect_err(|_| {
-            // No manifest lists the file yet, so recovery removes it if this fails.
-            let _ = self.disk.remove(&path);
-        })?;
+        let writable =
+            self.preallocate(&*file, 0, work.needed, work.end, work.is_zeroed).inspect_err(|_| {
+                // No manifest lists the file yet, so recovery removes it if this fails.
+                let _ = self.disk.remove(&path);
+            })?;
         // A manifest that lists a segment must not be durable before the segment's name is.
         self.disk.sync_dir(&self.dir).map_err(Failure::of_sync("syncing the log's directory"))?;
         self.replace_manifest(&manifest)?;
@@ -477,8 +483,8 @@ impl JobContext {
         })
     }
 
-    fn retain(&self, work: RetainWork) -> Result<MaintenanceDone, Failure> {
-        let RetainWork { shared, manifest, removed } = work;
+    fn apply_retention(&self, work: RetentionWork) -> Result<MaintenanceDone, Failure> {
+        let RetentionWork { shared, manifest, removed } = work;
         self.replace_manifest(&manifest).or_else(|failure| {
             if failure.kind != FailureKind::DiskFull {
                 return Err(failure);
@@ -495,7 +501,7 @@ impl JobContext {
         Ok(MaintenanceDone::Retained { manifest, removed: removed.len() })
     }
 
-    fn checkpoint(&self, work: CheckpointWork) -> Result<MaintenanceDone, Failure> {
+    fn write_checkpoint(&self, work: CheckpointWork) -> Result<MaintenanceDone, Failure> {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         for IndexToStore { segment, sealed, index, .. } in &work.indexes {
             index.store(disk, dir, segment.name(), sealed).map_err(Failure::of("writing an index"))?;
@@ -539,7 +545,7 @@ impl Failure {
 impl FailureKind {
     fn of(error: &io::Error) -> FailureKind {
         match Errno::from_io_error(error) {
-            _ if is_full(error) => FailureKind::DiskFull,
+            _ if is_disk_full(error) => FailureKind::DiskFull,
             Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM) => FailureKind::Exhausted,
             _ => FailureKind::Fatal,
         }
@@ -547,15 +553,17 @@ impl FailureKind {
 }
 
 /// Returns the exhausted resource that caused `error`, if any.
-pub fn shortage_of(error: &io::Error) -> Option<Shortage> {
+pub fn shortage_of(error: &io::Error) -> Option<ResourceShortage> {
     match FailureKind::of(error) {
-        FailureKind::DiskFull => Some(Shortage::Space),
-        FailureKind::Exhausted => Some(Shortage::Resources),
+        FailureKind::DiskFull => Some(ResourceShortage::Space),
+        FailureKind::Exhausted => Some(ResourceShortage::Resources),
         FailureKind::TooManySegments => None,
-        FailureKind::Fatal => (error.kind() == io::ErrorKind::QuotaExceeded).then_some(Shortage::Space),
+        FailureKind::Fatal => {
+            (error.kind() == io::ErrorKind::QuotaExceeded).then_some(ResourceShortage::Space)
+        }
     }
 }
 
-fn is_full(error: &io::Error) -> bool {
+fn is_disk_full(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::StorageFull
 }

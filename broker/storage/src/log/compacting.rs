@@ -6,14 +6,15 @@ use std::sync::Arc;
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 
-use super::schedule::Completed;
-use super::schedule::state::Due;
+use super::schedule::JobEffects;
+use super::schedule::state::DueJob;
 use super::{Log, MergeSettings};
 use crate::error::ReadError;
 use crate::jobs::{
-    Compaction, Failure, FailureKind, Job, Plan, SourceSegment, StepError, StepOutcome, SwapWork, Written,
+    Compaction, CompactionOutput, Failure, FailureKind, Job, Plan, SourceSegment, StepError, StepOutcome,
+    SwapWork,
 };
-use crate::manifest::{Compacted, SegmentEntry, SegmentName};
+use crate::manifest::{CompactionProgress, SegmentEntry, SegmentName};
 use crate::recovery::DirectoryState;
 use crate::segment::{Extent, Segment};
 
@@ -49,12 +50,12 @@ impl Default for CompactionSettings {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Compacting {
+pub(super) struct CompactionState {
     pub(super) is_running: bool,
     /// The compaction in progress must be abandoned.
     is_cancelled: bool,
     /// The copy that is due, with the settings at the time of the decision.
-    wanted: Option<CopyKind>,
+    wanted: Option<RewriteKind>,
     pub(super) is_merge: bool,
     /// Segments that left the manifest and whose files still exist.
     replaced: Vec<SegmentName>,
@@ -64,7 +65,7 @@ pub(super) struct Compacting {
     /// The compaction in progress, between two steps.
     compaction: Option<Box<Compaction>>,
     /// Output segments that are not in the manifest yet.
-    written: Option<Box<Written>>,
+    written: Option<Box<CompactionOutput>>,
     /// Tombstones below this offset may be removed.
     tombstones_to: Offset,
     /// The leader has removed tombstones since this log last checked for expired ones.
@@ -75,7 +76,7 @@ pub(super) struct Compacting {
     damage: Option<ReadError>,
 }
 
-impl Compacting {
+impl CompactionState {
     /// Whether a compaction has started and is not cleaned up yet.
     pub(super) fn is_busy(&self) -> bool {
         self.is_running || self.compaction.is_some() || self.written.is_some() || !self.replaced.is_empty()
@@ -83,13 +84,13 @@ impl Compacting {
 }
 
 #[derive(Debug, Clone, Copy)]
-enum CopyKind {
+enum RewriteKind {
     Compaction(CompactionSettings),
     Merge(MergeSettings),
 }
 
 /// The leading sealed segments that may be compacted.
-struct Eligible {
+struct EligibleSegments {
     count: usize,
     /// How many of them were compacted before.
     compacted: usize,
@@ -106,10 +107,10 @@ impl Log {
     /// Retention pauses meanwhile. Compaction needs disk space for a copy of its input, and is otherwise
     /// postponed for [`limits::COMPACTION_RETRY_INTERVAL`]. Call this periodically.
     pub fn compact(&mut self, now: Timestamp, settings: &CompactionSettings) {
-        if !self.may_start_copy(now) {
+        if !self.may_start_rewrite(now) {
             return;
         }
-        let eligible = self.eligible(now, settings);
+        let eligible = self.eligible_segments(now, settings);
         if self.should_seal_active(now, settings, &eligible) {
             self.seal_active();
         }
@@ -121,34 +122,34 @@ impl Log {
             && dirty > 0
             && is_older(self.dirty_since(eligible.compacted), now, settings.lag_ms_max);
         let has_expired = eligible.count > 0
-            && self.next_horizon().is_some_and(|at| at <= now)
+            && self.next_delete_horizon().is_some_and(|at| at <= now)
             && (std::mem::take(&mut self.compacting.is_behind_leader)
                 || self.manifest.segments[eligible.count - 1]
                     .sealed
                     .is_some_and(|sealed| sealed.end_offset <= self.compacting.tombstones_to));
         if is_dirty || is_overdue || has_expired {
-            self.schedule_copy(CopyKind::Compaction(*settings), eligible.count, now);
+            self.schedule_rewrite(RewriteKind::Compaction(*settings), eligible.count, now);
         }
     }
 
     /// Schedules merging small old segments into one, if that is due. Frames are copied unchanged; otherwise
     /// a merge works like [`Log::compact`].
     pub fn merge(&mut self, now: Timestamp, settings: &MergeSettings) {
-        let settled = self.sealed_below(self.high_watermark().min(self.durable.next_offset));
-        if self.may_start_copy(now) && settings.choose(&self.manifest, settled, now).is_some() {
-            self.schedule_copy(CopyKind::Merge(*settings), settled, now);
+        let settled = self.count_sealed_below(self.high_watermark().min(self.durable.next_offset));
+        if self.may_start_rewrite(now) && settings.choose_segments(&self.manifest, settled, now).is_some() {
+            self.schedule_rewrite(RewriteKind::Merge(*settings), settled, now);
         }
     }
 
-    fn may_start_copy(&self, now: Timestamp) -> bool {
-        !(self.is_poisoned() || self.is_corrupt() || self.is_cutting() || self.is_compacting())
+    fn may_start_rewrite(&self, now: Timestamp) -> bool {
+        !(self.is_poisoned() || self.is_corrupt() || self.is_truncating() || self.is_compacting())
             && self.compacting.postponed_until.is_none_or(|until| until <= now)
     }
 
     /// Schedules a copy of segments among the first `count`.
-    fn schedule_copy(&mut self, wanted: CopyKind, count: usize, now: Timestamp) {
+    fn schedule_rewrite(&mut self, wanted: RewriteKind, count: usize, now: Timestamp) {
         self.compacting.wanted = Some(wanted);
-        self.compacting.is_merge = matches!(wanted, CopyKind::Merge(_));
+        self.compacting.is_merge = matches!(wanted, RewriteKind::Merge(_));
         self.compacting.decided_at = now;
         self.compacting.postponed_until = None;
         let last = self.manifest.segments[count - 1].sealed;
@@ -156,12 +157,12 @@ impl Log {
         if self.maintenance.directory == DirectoryState::MarkedClean
             || last.is_some_and(|sealed| sealed.end_offset > self.compactable_end())
         {
-            self.maintenance.due.insert(Due::Checkpoint);
+            self.maintenance.due.insert(DueJob::Checkpoint);
         }
     }
 
     /// How many segments end at or before `end`. The last one does not count, because the log continues from it.
-    fn sealed_below(&self, end: Offset) -> usize {
+    fn count_sealed_below(&self, end: Offset) -> usize {
         self.manifest.segments.partition_point(|next| next.name.base_offset <= end).saturating_sub(1)
     }
 
@@ -169,24 +170,24 @@ impl Log {
     /// in sync or not, or zero if it is unknown. A replica that missed a tombstone would keep the deleted
     /// value forever, and serve it as leader. The offset starts at zero; report every change, decreases
     /// included.
-    pub fn tombstones_may_go_to(&mut self, offset: Offset) {
+    pub fn allow_tombstone_removal(&mut self, offset: Offset) {
         self.compacting.tombstones_to = offset;
     }
 
-    /// Like [`Log::tombstones_may_go_to`], for a follower whose leader has removed tombstones up to `offset`.
+    /// Like [`Log::allow_tombstone_removal`], for a follower whose leader has removed tombstones up to `offset`.
     /// Each increase allows one compaction, even if nothing is dirty.
-    pub fn follow_tombstones_to(&mut self, offset: Offset) {
+    pub fn follow_tombstone_removal(&mut self, offset: Offset) {
         self.compacting.is_behind_leader |= offset > self.compacting.tombstones_to;
-        self.tombstones_may_go_to(offset);
+        self.allow_tombstone_removal(offset);
     }
 
     /// The offset up to which tombstones were removed since the log was opened.
-    pub fn tombstones_gone_to(&self) -> Offset {
+    pub fn tombstones_removed_to(&self) -> Offset {
         self.compacting.tombstones_gone_to
     }
 
     /// The earliest delete horizon of the remaining tombstones.
-    fn next_horizon(&self) -> Option<Timestamp> {
+    fn next_delete_horizon(&self) -> Option<Timestamp> {
         self.manifest.compacted.and_then(|compacted| compacted.next_horizon)
     }
 
@@ -222,14 +223,14 @@ impl Log {
     }
 
     /// Takes compaction's read error, if any. Handle it like a reader's, with [`Log::mark_corrupt`].
-    pub fn take_damage(&mut self) -> Option<ReadError> {
+    pub fn take_compaction_error(&mut self) -> Option<ReadError> {
         self.compacting.damage.take()
     }
 
-    fn eligible(&self, now: Timestamp, settings: &CompactionSettings) -> Eligible {
+    fn eligible_segments(&self, now: Timestamp, settings: &CompactionSettings) -> EligibleSegments {
         let committed = self.high_watermark().min(self.durable.next_offset);
         let entries = &self.manifest.segments;
-        let mut eligible = Eligible { count: 0, compacted: 0, compacted_bytes: 0, dirty_bytes: 0 };
+        let mut eligible = EligibleSegments { count: 0, compacted: 0, compacted_bytes: 0, dirty_bytes: 0 };
         let mut dirty_bytes = 0;
         // The last segment is excluded, because the log continues from it.
         for (at, entry) in entries.iter().take(entries.len().saturating_sub(1)).enumerate() {
@@ -267,7 +268,12 @@ impl Log {
     }
 
     /// Whether to seal the active segment early, so that a quiet log is compacted before it fills one.
-    fn should_seal_active(&self, now: Timestamp, settings: &CompactionSettings, eligible: &Eligible) -> bool {
+    fn should_seal_active(
+        &self,
+        now: Timestamp,
+        settings: &CompactionSettings,
+        eligible: &EligibleSegments,
+    ) -> bool {
         let Some(active) = &self.active else { return false };
         let len = active.segment.position();
         let is_large = len >= limits::COMPACTION_SEAL_BYTES_MIN.min(active.segment.size_limit() / 2)
@@ -280,56 +286,56 @@ impl Log {
         if self.compacting.is_running {
             return None;
         }
-        if let Some(job) = self.remove_replaced() {
+        if let Some(job) = self.remove_replaced_job() {
             self.compacting.is_running = true;
             return Some(job);
         }
         if std::mem::take(&mut self.compacting.is_cancelled) {
-            let job = self.cancel_job();
+            let job = self.compaction_cleanup_job();
             self.compacting.is_running |= job.is_some();
             return job;
         }
         if self.compacting.compaction.is_none() {
-            self.compacting.compaction = self.plan().map(|plan| Box::new(Compaction::new(plan)));
+            self.compacting.compaction = self.plan_rewrite().map(|plan| Box::new(Compaction::new(plan)));
         }
         let compaction = self.compacting.compaction.as_mut()?;
-        if compaction.wants_serial() {
+        if compaction.needs_segment_serial() {
             // A running maintenance job returns its own copy of the manifest, which would undo this serial.
             // The segment limit is checked only at the swap, because compaction reduces the count.
-            if self.maintenance.running.is_some() || !self.manifest.has_serial() {
+            if self.maintenance.running.is_some() || !self.manifest.has_free_serial() {
                 return None;
             }
-            compaction.give_serial(self.manifest.next_serial);
+            compaction.set_segment_serial(self.manifest.next_serial);
             self.manifest.next_serial += 1;
         }
         self.compacting.is_running = true;
         self.compacting.compaction.take().map(Job::compact)
     }
 
-    fn remove_replaced(&mut self) -> Option<Job> {
+    fn remove_replaced_job(&mut self) -> Option<Job> {
         let replaced = std::mem::take(&mut self.compacting.replaced);
-        (!replaced.is_empty()).then(|| Job::remove(self.context(), replaced))
+        (!replaced.is_empty()).then(|| Job::remove_segments(self.job_context(), replaced))
     }
 
     /// Records the segments that the compacted ones have replaced in the manifest.
-    pub(super) fn compaction_listed(&mut self, replaced: Vec<SegmentName>) {
+    pub(super) fn on_segments_swapped(&mut self, replaced: Vec<SegmentName>) {
         self.compacting.replaced = replaced;
     }
 
-    fn cancel_job(&mut self) -> Option<Job> {
+    fn compaction_cleanup_job(&mut self) -> Option<Job> {
         if let Some(written) = self.compacting.written.take() {
             let names = written.entries.iter().map(|entry| entry.name).collect();
-            return Some(Job::remove(self.context(), names));
+            return Some(Job::remove_segments(self.job_context(), names));
         }
-        self.compacting.compaction.take().map(Job::cancel)
+        self.compacting.compaction.take().map(Job::cancel_compaction)
     }
 
     /// Plans the due copy, once a checkpoint covers its segments.
-    fn plan(&mut self) -> Option<Plan> {
+    fn plan_rewrite(&mut self) -> Option<Plan> {
         let (now, wanted) = (self.compacting.decided_at, self.compacting.wanted?);
         // Segments that retention is about to delete are not copied.
         let is_early =
-            self.maintenance.due.contains(Due::Checkpoint) || self.maintenance.due.deletion.is_some();
+            self.maintenance.due.contains(DueJob::Checkpoint) || self.maintenance.due.deletion.is_some();
         if self.maintenance.running.is_some() || is_early || self.compacting.written.is_some() {
             return None;
         }
@@ -338,18 +344,19 @@ impl Log {
             return None;
         }
         match wanted {
-            CopyKind::Compaction(settings) => self.plan_compaction(now, &settings),
-            CopyKind::Merge(settings) => self.plan_merge(now, &settings),
+            RewriteKind::Compaction(settings) => self.plan_compaction(now, &settings),
+            RewriteKind::Merge(settings) => self.plan_merge(now, &settings),
         }
     }
 
     fn plan_merge(&self, now: Timestamp, settings: &MergeSettings) -> Option<Plan> {
-        let run = settings.choose(&self.manifest, self.sealed_below(self.compactable_end()), now)?;
+        let run =
+            settings.choose_segments(&self.manifest, self.count_sealed_below(self.compactable_end()), now)?;
         Some(Plan {
             shared: Arc::clone(&self.shared),
             is_merge: true,
             compacted: if self.manifest.segments[run.start].is_compacted { run.len() } else { 0 },
-            sources: self.sources(run),
+            sources: self.source_segments(run),
             log_start: self.start_offset(),
             tombstones_to: Offset::ZERO,
             now,
@@ -361,7 +368,7 @@ impl Log {
         })
     }
 
-    fn sources(&self, range: Range<usize>) -> Vec<SourceSegment> {
+    fn source_segments(&self, range: Range<usize>) -> Vec<SourceSegment> {
         let source = |(entry, segment): (&SegmentEntry, &Arc<Segment>)| {
             assert_eq!(entry.name, segment.name(), "readers see what the manifest lists");
             Some(SourceSegment { segment: Arc::clone(segment), sealed: entry.sealed? })
@@ -374,14 +381,14 @@ impl Log {
     }
 
     fn plan_compaction(&self, now: Timestamp, settings: &CompactionSettings) -> Option<Plan> {
-        let eligible = self.eligible(now, settings);
+        let eligible = self.eligible_segments(now, settings);
         let entries = &self.manifest.segments;
         let end = self.compactable_end();
         let is_covered = |entry: &SegmentEntry| {
             entry.sealed.is_some_and(|sealed| sealed.end_offset <= end && sealed.len > 0)
         };
         let count = entries[..eligible.count].iter().rposition(is_covered).map_or(0, |last| last + 1);
-        let sources = self.sources(0..count);
+        let sources = self.source_segments(0..count);
         (!sources.is_empty()).then(|| Plan {
             shared: Arc::clone(&self.shared),
             is_merge: false,
@@ -398,7 +405,7 @@ impl Log {
         })
     }
 
-    pub(super) fn compaction_stepped(&mut self, result: Result<StepOutcome, StepError>) -> Completed {
+    pub(super) fn on_compaction_step(&mut self, result: Result<StepOutcome, StepError>) -> JobEffects {
         self.compacting.is_running = false;
         match result {
             Ok(StepOutcome::Again(compaction)) => self.compacting.compaction = Some(compaction),
@@ -407,7 +414,7 @@ impl Log {
             Err(StepError::Unreadable(error)) => self.compacting.damage = Some(error),
             Err(StepError::Failed(Failure { operation, error, kind: FailureKind::Fatal })) => {
                 let reason = self.poison(operation, &error);
-                return Completed { poisoned: Some((*reason).clone()), ..Completed::default() };
+                return JobEffects { poisoned: Some((*reason).clone()), ..JobEffects::default() };
             }
             Err(StepError::Failed(Failure { operation, error, .. })) => {
                 tracing::warn!(log = %self.shared.dir.display(), operation, %error, "compacting or merging is postponed");
@@ -415,7 +422,7 @@ impl Log {
             }
         }
         self.compacting.is_cancelled &= self.compacting.is_busy();
-        Completed::default()
+        JobEffects::default()
     }
 
     /// Returns the job that puts the output segments into the manifest, if their sources are still there.
@@ -437,21 +444,21 @@ impl Log {
             self.compacting.is_cancelled = true;
             return None;
         }
-        self.compacting.tombstones_gone_to = self.tombstones_gone_to().max(written.tombstones_gone_to);
+        self.compacting.tombstones_gone_to = self.tombstones_removed_to().max(written.tombstones_gone_to);
         let mut manifest = self.manifest.clone();
         if !written.is_merge {
             // Compacted segments after the sources were not read this time, so their horizon still counts.
             let is_all = manifest.segments.get(count).is_none_or(|next| !next.is_compacted);
-            let before = self.next_horizon().filter(|_| !is_all);
+            let before = self.next_delete_horizon().filter(|_| !is_all);
             let next_horizon = written.next_horizon.into_iter().chain(before).min();
-            manifest.compacted = Some(Compacted { next_horizon });
+            manifest.compacted = Some(CompactionProgress { next_horizon });
         }
         manifest.segments.splice(first..first + count, written.entries.iter().copied());
         let (size_limit, interval) = (self.options.segment_bytes, self.options.index_interval_bytes);
         let segment = |entry: &SegmentEntry| {
             let extent = Extent::of(&entry.sealed.expect("it was written to its end"));
             let limit = size_limit.max(extent.position);
-            let segment = Segment::found(entry.name, limit, interval, extent, None);
+            let segment = Segment::for_existing_file(entry.name, limit, interval, extent, None);
             if written.is_merge {
                 segment.inherit_age(&self.shared.segments()[first..first + count]);
             }
@@ -467,15 +474,15 @@ impl Log {
     }
 
     /// Removes the files of an unfinished compaction before the log closes.
-    pub(super) fn drop_compaction(&mut self) {
+    pub(super) fn discard_compaction(&mut self) {
         self.compacting.wanted = None;
-        for job in self.remove_replaced().into_iter().chain(self.cancel_job()) {
+        for job in self.remove_replaced_job().into_iter().chain(self.compaction_cleanup_job()) {
             let _ = job.run();
         }
     }
 
-    pub(super) fn forget_compaction(&mut self) {
-        self.compacting = Compacting::default();
+    pub(super) fn reset_compaction_state(&mut self) {
+        self.compacting = CompactionState::default();
     }
 }
 

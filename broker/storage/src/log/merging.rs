@@ -14,7 +14,7 @@ use quire_protocol::limits;
 use crate::manifest::{Manifest, SegmentEntry};
 
 /// The maximum number of segments in one merge.
-const SOURCES_MAX: usize = 1024;
+const MERGED_SEGMENTS_MAX: usize = 1024;
 
 /// When the segments of a log are merged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -44,12 +44,17 @@ impl MergeSettings {
     /// Adapts the settings to a log with retention. Its segments expire anyway, so by default merging starts
     /// only at half the segment limit.
     #[must_use]
-    pub fn under_retention(self) -> MergeSettings {
+    pub fn adjust_for_retention(self) -> MergeSettings {
         MergeSettings { segments_min: self.segments_min * 32, ..self }
     }
 
     /// Returns the oldest run worth merging among the first `settled` segments.
-    pub(super) fn choose(&self, manifest: &Manifest, settled: usize, now: Timestamp) -> Option<Range<usize>> {
+    pub(super) fn choose_segments(
+        &self,
+        manifest: &Manifest,
+        settled: usize,
+        now: Timestamp,
+    ) -> Option<Range<usize>> {
         let entries = &manifest.segments;
         if entries.len() < self.segments_min {
             return None;
@@ -70,7 +75,7 @@ impl MergeSettings {
         let bytes_max = self.segment_bytes_max.min(limits::SEGMENT_BYTES_MAX);
         let (mut bytes, mut largest, mut longest) = (0, 0, None);
         let (mut oldest, mut newest) = (i64::MAX, i64::MIN);
-        for (at, entry) in entries.iter().take(SOURCES_MAX).enumerate() {
+        for (at, entry) in entries.iter().take(MERGED_SEGMENTS_MAX).enumerate() {
             let Some(sealed) = entry.sealed.filter(|_| entry.is_compacted == first.is_compacted) else {
                 break;
             };
@@ -111,7 +116,7 @@ mod tests {
     use quire_protocol::ids::{Offset, PartitionIndex, TopicId, TopicPartition};
 
     use super::*;
-    use crate::manifest::{Sealed, SegmentName};
+    use crate::manifest::{SealedBounds, SegmentName};
 
     /// A log of segments with one record each, sealed one millisecond apart.
     fn manifest(lens: impl IntoIterator<Item = u64>) -> Manifest {
@@ -122,7 +127,7 @@ mod tests {
 
     fn entry(at: u32, len: u64) -> SegmentEntry {
         let (time, base_offset) = (Timestamp(at.into()), Offset(at.into()));
-        let sealed = Sealed {
+        let sealed = SealedBounds {
             end_offset: Offset(base_offset.0 + 1),
             len,
             last_append_time: time,
@@ -136,16 +141,16 @@ mod tests {
     }
 
     /// Writes segments and merges on the way, at a tenth of the default scale. Returns how many are left, and how often a byte was copied.
-    fn grow(count: u32, len: impl Fn(u32) -> u64) -> (usize, f64) {
+    fn simulate_growth(count: u32, len: impl Fn(u32) -> u64) -> (usize, f64) {
         let settings = MergeSettings { segments_min: 102, precision: 10, ..MergeSettings::default() };
         let (mut log, mut copied) = (manifest([]), 0);
         for at in 0..count {
             log.segments.push(entry(at, len(at)));
-            if let Some(run) = settings.choose(&log, log.segments.len(), Timestamp(at.into())) {
+            if let Some(run) = settings.choose_segments(&log, log.segments.len(), Timestamp(at.into())) {
                 let sources = &log.segments[run.clone()];
                 let len = sources.iter().map(sealed_len).sum();
                 assert!(len <= limits::SEGMENT_BYTES_MAX);
-                let sealed = sources[run.len() - 1].sealed.map(|last| Sealed { len, ..last });
+                let sealed = sources[run.len() - 1].sealed.map(|last| SealedBounds { len, ..last });
                 let merged = SegmentEntry { sealed, ..sources[0] };
                 log.segments.splice(run, [merged]);
                 copied += len;
@@ -156,14 +161,15 @@ mod tests {
 
     #[test]
     fn segments_of_the_default_size_are_copied_once_into_an_eighth_as_many() {
-        let (left, copies) = grow(2000, |at| limits::SEGMENT_BYTES_DEFAULT - u64::from(at * 7919 % 100_000));
+        let (left, copies) =
+            simulate_growth(2000, |at| limits::SEGMENT_BYTES_DEFAULT - u64::from(at * 7919 % 100_000));
         assert!(left < 2000 / 8 + 110 && copies <= 1.0, "{left} segments, {copies} copies");
     }
 
     #[test]
     fn four_times_as_many_tiny_segments_leave_less_than_twice_as_many() {
         let [(early, _), (left, copies)] =
-            [1000, 4000].map(|count| grow(count, |at| u64::from(at * 7919 % 1000)));
+            [1000, 4000].map(|count| simulate_growth(count, |at| u64::from(at * 7919 % 1000)));
         assert!(left < 2 * early && copies < 2.0, "{early} and {left} segments, {copies} copies");
     }
 
@@ -172,14 +178,22 @@ mod tests {
         let settings =
             MergeSettings { segments_min: 100, growth: 2, precision: 4, ..MergeSettings::default() };
         let (mut log, late) = (manifest([10; 100]), Timestamp(1_000_000));
-        assert_eq!(settings.choose(&log, 99, late), Some(0..20), "a quarter of the 80 that follow");
-        assert_eq!(settings.choose(&log, 99, Timestamp(50)), Some(0..11), "spans 10 ms at an age of 40");
-        assert_eq!(settings.choose(&log, 99, Timestamp(-5)), None, "stamped by a clock that was ahead");
-        assert_eq!(settings.choose(&log, 7, late), Some(0..7));
-        assert_eq!(settings.under_retention().choose(&log, 99, late), None);
+        assert_eq!(settings.choose_segments(&log, 99, late), Some(0..20), "a quarter of the 80 that follow");
+        assert_eq!(
+            settings.choose_segments(&log, 99, Timestamp(50)),
+            Some(0..11),
+            "spans 10 ms at an age of 40"
+        );
+        assert_eq!(
+            settings.choose_segments(&log, 99, Timestamp(-5)),
+            None,
+            "stamped by a clock that was ahead"
+        );
+        assert_eq!(settings.choose_segments(&log, 7, late), Some(0..7));
+        assert_eq!(settings.adjust_for_retention().choose_segments(&log, 99, late), None);
         log.segments[..5].iter_mut().for_each(|entry| entry.is_compacted = true);
-        assert_eq!(settings.choose(&log, 99, late), Some(0..5));
+        assert_eq!(settings.choose_segments(&log, 99, late), Some(0..5));
         log.log_start = Offset(1);
-        assert_eq!(settings.choose(&log, 99, late), Some(1..5));
+        assert_eq!(settings.choose_segments(&log, 99, late), Some(1..5));
     }
 }

@@ -24,31 +24,31 @@ use quire_protocol::frame::{self, Chain, Digest, FrameHeader, Placement};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 use quire_protocol::limits;
 
-use crate::aside::Aside;
+use crate::aside::SetAsideFiles;
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, DiskFile};
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, AppendErrorKind, CloseError, OpenError};
 use crate::jobs::{SuspicionUpdate, shortage_of};
 use crate::manifest::{Manifest, SEGMENT_LEN_MAX};
-use crate::poison::{Poison, PoisonReason, Shortage};
+use crate::poison::{Poison, PoisonReason, ResourceShortage};
 use crate::producers::ProducerSnapshot;
 use crate::reader::LogReader;
-use crate::recovery::{self, Corruption, DirectoryState, IfMissing, Recovered, RecoveryReport};
+use crate::recovery::{self, Corruption, DirectoryState, IfMissing, RecoveredLog, RecoveryReport};
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::suspicion::Suspicion;
 
-use compacting::Compacting;
-use schedule::Flush;
-use schedule::state::{AllocationStatus, Due, Maintenance, SpaceWanted};
+use compacting::CompactionState;
+use schedule::FlushState;
+use schedule::state::{AllocationStatus, DueJob, Maintenance, SpaceJob};
 
 pub use compacting::CompactionSettings;
 pub use merging::MergeSettings;
-pub use schedule::{Completed, Want};
+pub use schedule::{JobEffects, JobOptions};
 
 /// After a full disk, the log is writable again once this many bytes (at most a segment) are allocated.
-const ROOM_BYTES_MIN: u64 = 1024 * 1024;
+const WRITABLE_BYTES_MIN: u64 = 1024 * 1024;
 
 /// The settings of a log. Changes take effect from the next segment on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -113,7 +113,7 @@ pub struct Log {
     /// Equals the manifest on disk, unless the disk was too full for recovery to store it.
     manifest: Manifest,
     /// The last segment, if it is not sealed.
-    active: Option<Active>,
+    active: Option<ActiveSegment>,
     /// The point after the last frame appended.
     tail: Checkpoint,
     /// Whether the chain at `tail` is known. It is not after a reset to the middle of the leader's log.
@@ -125,16 +125,16 @@ pub struct Log {
     /// Frames below this offset may carry a durable floor that was not yet synced here at their append.
     behind_to: Offset,
     epochs: EpochCache,
-    flush: Flush,
+    flush: FlushState,
     maintenance: Maintenance,
-    compacting: Compacting,
+    compacting: CompactionState,
     poison: Poison,
     corruption: Option<Corruption>,
     /// A reader found damage, now or in an earlier process.
     is_marked_corrupt: bool,
     suspicion: Suspicion,
     /// Segments of the log before it was reset, until this log has replaced them.
-    aside: Aside,
+    aside: SetAsideFiles,
     /// The latest producer snapshot. It waits for a checkpoint that covers its offset.
     producers: Option<ProducerSnapshot>,
     /// The offset that the latest producer snapshot covers.
@@ -142,7 +142,7 @@ pub struct Log {
 }
 
 #[derive(Debug)]
-pub(crate) struct Active {
+pub(crate) struct ActiveSegment {
     pub(crate) segment: Arc<Segment>,
     /// `None` while the log is idle.
     pub(crate) file: Option<Arc<dyn DiskFile>>,
@@ -187,7 +187,7 @@ impl Log {
     ///
     /// # Errors
     /// As [`Log::open_existing`].
-    pub fn open_failed(
+    pub fn reopen_after_failure(
         disk: Arc<dyn Disk>,
         dir: &Path,
         partition: TopicPartition,
@@ -197,8 +197,11 @@ impl Log {
         Ok(Log::from_recovered(recovered, options))
     }
 
-    fn from_recovered((recovered, aside): (Recovered, Aside), options: LogOptions) -> (Log, RecoveryReport) {
-        let Recovered {
+    fn from_recovered(
+        (recovered, aside): (RecoveredLog, SetAsideFiles),
+        options: LogOptions,
+    ) -> (Log, RecoveryReport) {
+        let RecoveredLog {
             shared,
             manifest,
             active,
@@ -227,9 +230,9 @@ impl Log {
             acked_unsynced_to: Offset::ZERO,
             behind_to: Offset::ZERO,
             epochs,
-            flush: Flush::default(),
+            flush: FlushState::default(),
             maintenance: Maintenance::new(directory, checkpoint, high_watermark),
-            compacting: Compacting::default(),
+            compacting: CompactionState::default(),
             poison: failure.map(Poison::from).unwrap_or_default(),
             corruption: report.corruption.clone(),
             is_marked_corrupt: report.suspicion.is_damaged && report.corruption.is_none(),
@@ -263,7 +266,7 @@ impl Log {
         }
         let records = batches.iter().map(|batch| u64::from(batch.header.last_offset_delta) + 1).sum();
         let bytes = batches.iter().map(|batch| (frame::HEADER_LEN + batch.bytes.len()) as u64).sum();
-        match self.prepare(bytes, records).and_then(|file| self.write(&*file, &mut batches, &at)) {
+        match self.prepare_append(bytes, records).and_then(|file| self.write(&*file, &mut batches, &at)) {
             Ok(frames) => Ok(frames),
             Err(kind) => Err(AppendError { kind, batches }),
         }
@@ -273,7 +276,7 @@ impl Log {
     pub fn start_epoch(&mut self, leader_epoch: LeaderEpoch) {
         assert!(leader_epoch >= self.tail.leader_epoch, "leader epochs never decrease");
         if self.enter_epoch(leader_epoch, self.tail.next_offset) {
-            self.maintenance.due.insert(Due::Checkpoint);
+            self.maintenance.due.insert(DueJob::Checkpoint);
         }
     }
 
@@ -281,7 +284,7 @@ impl Log {
     /// damage below a checkpoint for a torn tail. A checkpoint costs the syncs of a few small files.
     pub fn request_checkpoint(&mut self) {
         if self.durable.next_offset > self.maintenance.checkpoint.offset {
-            self.maintenance.due.insert(Due::Checkpoint);
+            self.maintenance.due.insert(DueJob::Checkpoint);
         }
     }
 
@@ -304,7 +307,7 @@ impl Log {
     pub fn set_options(&mut self, options: LogOptions) {
         if options.is_synced != self.options.is_synced {
             // Recovery reads from the checkpoint whether acknowledged records can be missing.
-            self.maintenance.due.insert(Due::Checkpoint);
+            self.maintenance.due.insert(DueJob::Checkpoint);
             self.acked_unsynced_to = self.tail.next_offset;
         }
         self.options = options;
@@ -366,18 +369,18 @@ impl Log {
     }
 
     /// Why the log rejects writes, if a write or a sync failed.
-    pub fn poisoned(&self) -> Option<&PoisonReason> {
+    pub fn poison_reason(&self) -> Option<&PoisonReason> {
         self.poison.reason().map(|reason| &**reason)
     }
 
     /// Whether a write or a sync failed.
     pub fn is_poisoned(&self) -> bool {
-        self.poisoned().is_some()
+        self.poison_reason().is_some()
     }
 
     /// The exhausted resource that poisoned the log, if any. Once it is back, reopen as after a crash.
-    pub fn poisoning_shortage(&self) -> Option<Shortage> {
-        self.poisoned().and_then(|reason| reason.shortage)
+    pub fn poisoning_shortage(&self) -> Option<ResourceShortage> {
+        self.poison_reason().and_then(|reason| reason.shortage)
     }
 
     /// Redirects the readers of the partition's previous `Log` here. That log must get no more writes.
@@ -415,17 +418,17 @@ impl Log {
 
     /// Schedules a job that clears the suspicion. Call it once the controller has confirmed that the replica
     /// has every committed record. Only a reset clears damage.
-    pub fn trust(&mut self) {
-        if self.suspicion.is_any() && !self.is_corrupt() {
+    pub fn clear_suspicion(&mut self) {
+        if self.suspicion.is_suspect() && !self.is_corrupt() {
             self.maintenance.due.suspicion_update = Some(SuspicionUpdate::Trusted);
-            self.aside.log_is_complete_at(self.tail.next_offset);
+            self.aside.mark_log_complete_at(self.tail.next_offset);
         }
     }
 
     /// Whether a checkpoint is near and the producer snapshot is stale. A pending snapshot is replaced only
     /// by one that the checkpoint can store: each costs time, and under load the newest is never durable.
     pub fn wants_producer_snapshot(&self) -> bool {
-        let is_storable = self.maintenance.due.contains(Due::Checkpoint)
+        let is_storable = self.maintenance.due.contains(DueJob::Checkpoint)
             && self.durable.next_offset == self.tail.next_offset;
         self.producer_snapshot_offset < self.tail.next_offset
             && self.is_checkpoint_near()
@@ -460,13 +463,13 @@ impl Log {
     }
 
     /// Whether enough space is allocated for the last rejected append, and at least a minimum reserve.
-    pub fn has_room(&self) -> bool {
-        self.space_for(self.room_wanted(), 1).is_ok()
+    pub fn has_allocated_space(&self) -> bool {
+        self.space_for(self.bytes_to_allocate(), 1).is_ok()
     }
 
-    /// Schedules a job to allocate that space although no append waits. [`Completed::space`] signals its end.
-    pub fn request_room(&mut self) {
-        if let Err(wanted) = self.space_for(self.room_wanted(), 1)
+    /// Schedules a job to allocate that space although no append waits. [`JobEffects::space`] signals its end.
+    pub fn request_allocation(&mut self) {
+        if let Err(wanted) = self.space_for(self.bytes_to_allocate(), 1)
             && !self.maintenance.is_rolling()
         {
             if self.has_allocation_failed() {
@@ -481,8 +484,8 @@ impl Log {
         self.maintenance.allocation.status == AllocationStatus::Failed
     }
 
-    fn room_wanted(&self) -> u64 {
-        self.maintenance.allocation.rejected_bytes.max(ROOM_BYTES_MIN.min(self.options.segment_bytes))
+    fn bytes_to_allocate(&self) -> u64 {
+        self.maintenance.allocation.rejected_bytes.max(WRITABLE_BYTES_MIN.min(self.options.segment_bytes))
     }
 
     /// Syncs, writes a checkpoint and the indexes, and marks the log clean. It blocks; readers stay usable.
@@ -493,7 +496,7 @@ impl Log {
         if self.flush.is_running || self.maintenance.running.is_some() || self.compacting.is_running {
             return Err(CloseError::JobUnderWay);
         }
-        self.drop_compaction();
+        self.discard_compaction();
         if let Some(reason) = self.poison.reason() {
             return Err(CloseError::Poisoned(Arc::clone(reason)));
         }
@@ -504,18 +507,18 @@ impl Log {
             }
             return Err(CloseError::Corrupt);
         }
-        self.finish()
+        self.close_cleanly()
     }
 
     /// Returns the file to write to, if `bytes` and `records` can be appended now.
-    fn prepare(&mut self, bytes: u64, records: u64) -> Result<Arc<dyn DiskFile>, AppendErrorKind> {
+    fn prepare_append(&mut self, bytes: u64, records: u64) -> Result<Arc<dyn DiskFile>, AppendErrorKind> {
         if let Some(reason) = self.poison.reason() {
             return Err(AppendErrorKind::Poisoned(Arc::clone(reason)));
         }
         if self.is_corrupt() {
             return Err(AppendErrorKind::Corrupt);
         }
-        if self.is_cutting() {
+        if self.is_truncating() {
             return Err(AppendErrorKind::NoSpaceYet);
         }
         if self.tail.next_offset.checked_add(records).is_none() {
@@ -540,19 +543,19 @@ impl Log {
     }
 
     /// Returns the active file if `bytes` and `records` fit, or else the job that makes them fit.
-    fn space_for(&self, bytes: u64, records: u64) -> Result<Arc<dyn DiskFile>, SpaceWanted> {
+    fn space_for(&self, bytes: u64, records: u64) -> Result<Arc<dyn DiskFile>, SpaceJob> {
         let Some(active) = self.active.as_ref().filter(|_| !self.maintenance.is_rolling()) else {
-            return Err(SpaceWanted::Roll { bytes });
+            return Err(SpaceJob::Roll { bytes });
         };
         let Some(file) = &active.file else {
-            return Err(SpaceWanted::Open);
+            return Err(SpaceJob::Open);
         };
         let position = active.segment.position();
         if position > 0 && !active.segment.fits(bytes, records, self.tail.next_offset) {
-            return Err(SpaceWanted::Roll { bytes });
+            return Err(SpaceJob::Roll { bytes });
         }
         if position + bytes > active.writable {
-            return Err(SpaceWanted::Grow { end: position + bytes });
+            return Err(SpaceJob::Grow { end: position + bytes });
         }
         Ok(Arc::clone(file))
     }
@@ -565,7 +568,7 @@ impl Log {
     ) -> Result<Vec<FrameHeader>, AppendErrorKind> {
         let active = self.active.as_ref().expect("space was found in it");
         let position = active.segment.position();
-        let frames = self.seal(batches, at);
+        let frames = self.frame_batches(batches, at);
         let headers: Vec<_> = frames.iter().map(FrameHeader::encode).collect();
         let slices: Vec<_> = headers
             .iter()
@@ -573,14 +576,14 @@ impl Log {
             .flat_map(|(header, batch)| [IoSlice::new(header), IoSlice::new(&batch.bytes)])
             .collect();
         if let Err(error) = file.write_at(position, &slices) {
-            return Err(self.write_failed(file, position, &error));
+            return Err(self.on_write_error(file, position, &error));
         }
-        self.appended(&frames);
+        self.publish_appended(&frames);
         Ok(frames)
     }
 
     /// Turns the batches into frames that continue the log: assigns offsets, append time and chain.
-    fn seal(&self, batches: &mut [NewBatch], at: &AppendContext) -> Vec<FrameHeader> {
+    fn frame_batches(&self, batches: &mut [NewBatch], at: &AppendContext) -> Vec<FrameHeader> {
         let last = self.tail.last_append_time;
         let lead_ms = last.0.saturating_sub(at.now.0);
         let is_set_back = at.may_set_back && lead_ms > limits::CLOCK_JUMP_MIN.as_millis() as i64;
@@ -610,7 +613,7 @@ impl Log {
 
     /// Handles a failed write. A full disk does not poison the log: bytes after the log end are ignored, and
     /// a later append overwrites them.
-    fn write_failed(&mut self, file: &dyn DiskFile, position: u64, error: &io::Error) -> AppendErrorKind {
+    fn on_write_error(&mut self, file: &dyn DiskFile, position: u64, error: &io::Error) -> AppendErrorKind {
         if error.kind() == io::ErrorKind::StorageFull {
             // Zero the header, so that recovery does not resurrect the rejected frames. If this fails too,
             // the append may survive a crash, like one whose response was lost.
@@ -624,7 +627,7 @@ impl Log {
     }
 
     /// Advances the log end past written frames, and publishes them to readers.
-    fn appended(&mut self, frames: &[FrameHeader]) {
+    fn publish_appended(&mut self, frames: &[FrameHeader]) {
         if frames[0].append_time < self.tail.last_append_time {
             // The clock was set back. Retention can then estimate this segment's age from the next one.
             self.seal_active();
@@ -650,7 +653,7 @@ impl Log {
             ..self.tail
         };
         self.flush.unsynced_bytes += bytes;
-        self.shared.published(last.next_offset(), bytes);
+        self.shared.publish_end(last.next_offset(), bytes);
     }
 
     /// Records the start of a leader epoch, and returns whether the epoch is new.

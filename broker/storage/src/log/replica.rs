@@ -8,10 +8,10 @@ use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::Offset;
 
 use super::Log;
-use super::schedule::state::{Due, Maintenance};
+use super::schedule::state::{DueJob, Maintenance};
 use crate::disk::DiskFile;
 use crate::error::{AppendErrorKind, AppendFramesError, AppendFramesErrorKind};
-use crate::jobs::{CutDone, CutTo, CutWork};
+use crate::jobs::{TruncateDone, TruncateTarget, TruncateWork};
 use crate::poison::Poison;
 use crate::recovery::DirectoryState;
 use crate::retention::RetentionReason;
@@ -35,11 +35,11 @@ impl Log {
             let last = headers.last().expect("not empty");
             let records = last.next_offset().since(self.tail.next_offset);
             let bytes = frames.iter().map(|frame| frame.len() as u64).sum();
-            let file = self.prepare(bytes, records)?;
-            self.require_compacted_mark(&headers)?;
-            self.require_behind_mark(&headers)?;
+            let file = self.prepare_append(bytes, records)?;
+            self.gate_compacted_frames(&headers)?;
+            self.gate_catch_up_frames(&headers)?;
             self.write_frames(&*file, &frames)?;
-            self.appended(&headers);
+            self.publish_appended(&headers);
             self.is_chain_known = true;
             Ok(headers)
         });
@@ -48,7 +48,7 @@ impl Log {
 
     /// Holds back the first compacted frame until the manifest has a newer log version, because older
     /// releases treat compaction gaps as damage.
-    fn require_compacted_mark(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
+    fn gate_compacted_frames(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
         let is_noted = self.manifest.compacted.is_some();
         if is_noted || !headers.iter().any(|header| header.is_compacted) {
             return Ok(());
@@ -57,13 +57,13 @@ impl Log {
         if let Some(refusal) = self.maintenance.allocation.error.take() {
             return Err(refusal);
         }
-        self.maintenance.due.insert(Due::MarkCompacted);
+        self.maintenance.due.insert(DueJob::MarkCompacted);
         Err(AppendErrorKind::NoSpaceYet)
     }
 
     /// Holds back frames whose durable floor is above this replica's durable end until the checkpoint has
     /// `is_behind` set. Otherwise recovery would treat the floor as proof that a torn frame was synced.
-    fn require_behind_mark(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
+    fn gate_catch_up_frames(&mut self, headers: &[FrameHeader]) -> Result<(), AppendErrorKind> {
         let durable = self.durable.next_offset;
         let Some(last) = headers.iter().rfind(|header| header.durable_floor > durable) else {
             return Ok(());
@@ -73,7 +73,7 @@ impl Log {
             if let Some(refusal) = self.maintenance.allocation.error.take() {
                 return Err(refusal);
             }
-            self.maintenance.due.insert(Due::MarkBehind);
+            self.maintenance.due.insert(DueJob::MarkBehind);
             return Err(AppendErrorKind::NoSpaceYet);
         }
         self.behind_to = last.next_offset();
@@ -83,7 +83,7 @@ impl Log {
     fn write_frames(&mut self, file: &dyn DiskFile, frames: &[Bytes]) -> Result<(), AppendErrorKind> {
         let position = self.active.as_ref().expect("space was found in it").segment.position();
         let slices: Vec<_> = frames.iter().map(|frame| IoSlice::new(frame)).collect();
-        file.write_at(position, &slices).map_err(|error| self.write_failed(file, position, &error))
+        file.write_at(position, &slices).map_err(|error| self.on_write_error(file, position, &error))
     }
 
     fn check_frames(&self, frames: &[Bytes]) -> Result<Vec<FrameHeader>, AppendFramesErrorKind> {
@@ -116,25 +116,25 @@ impl Log {
 
     /// Schedules truncation of the log and its derived files to the last frame boundary at or before `to`.
     /// Until a completion reports the cut, appends wait and readers see no change. If it reports
-    /// [`super::Completed::is_cut_refused`], call [`Log::restart_at`] instead.
+    /// [`super::JobEffects::is_cut_refused`], call [`Log::restart_at`] instead.
     ///
     /// # Panics
     /// If `to` is before the log start.
     pub fn truncate(&mut self, to: Offset) {
         assert!(to >= self.start_offset(), "a log is cut within itself");
-        self.maintenance.due.cut = Some(CutTo::End(to));
+        self.maintenance.due.cut = Some(TruncateTarget::End(to));
     }
 
     /// Resets the log: it continues empty at `at`, in new files, without its damage or failed syncs. Its segments are set aside until it has
-    /// passed them again, and the replica is suspect until [`Log::trust`]. Takes effect as [`Log::truncate`] does.
+    /// passed them again, and the replica is suspect until [`Log::clear_suspicion`]. Takes effect as [`Log::truncate`] does.
     pub fn restart_at(&mut self, at: Offset) {
-        self.maintenance.due.cut = Some(CutTo::Reset(at));
+        self.maintenance.due.cut = Some(TruncateTarget::Reset(at));
     }
 
     /// Schedules moving the log start to `to`, and deleting the whole segments below it.
     pub fn advance_log_start(&mut self, to: Offset) {
         if to > self.start_offset() {
-            self.retain_from(to, RetentionReason::LogStart);
+            self.delete_segments_before(to, RetentionReason::LogStart);
         }
     }
 
@@ -146,19 +146,19 @@ impl Log {
             if self.compacting.is_merge {
                 self.cancel_compaction();
             }
-            self.retain_from(to, RetentionReason::Request);
+            self.delete_segments_before(to, RetentionReason::Request);
         }
     }
 
     /// Whether a truncation or reset is pending.
-    pub(super) fn is_cutting(&self) -> bool {
+    pub(super) fn is_truncating(&self) -> bool {
         self.maintenance.due.cut.is_some()
     }
 
-    pub(super) fn cut_work(&self, to: CutTo) -> CutWork {
+    pub(super) fn truncate_work(&self, to: TruncateTarget) -> TruncateWork {
         let sealed = self.flush.sealed.iter().map(|unsynced| Arc::clone(&unsynced.file));
         let active = self.active.as_ref().filter(|active| active.segment.end() > self.durable.next_offset);
-        CutWork {
+        TruncateWork {
             shared: Arc::clone(&self.shared),
             manifest: self.manifest.clone(),
             epochs: self.epochs.clone(),
@@ -172,11 +172,11 @@ impl Log {
     }
 
     /// Applies a completed truncation or reset, and returns the new log end.
-    pub(super) fn apply_cut(&mut self, done: CutDone) -> Offset {
-        let CutDone { manifest, segments, epochs, point, is_chain_known, is_new, aside } = done;
+    pub(super) fn apply_truncation(&mut self, done: TruncateDone) -> Offset {
+        let TruncateDone { manifest, segments, epochs, point, is_chain_known, is_new, aside } = done;
         let end = point.next_offset;
-        let is_reset = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
-        self.shared.cut(segments, manifest.log_start, end);
+        let is_reset = matches!(self.maintenance.due.cut, Some(TruncateTarget::Reset(_)));
+        self.shared.publish_truncation(segments, manifest.log_start, end);
         self.manifest = manifest;
         self.active = None;
         self.tail = point;
@@ -204,7 +204,7 @@ impl Log {
         let directory = if is_new { DirectoryState::Unwritten } else { DirectoryState::InUse };
         self.maintenance = Maintenance::new(directory, end, self.high_watermark());
         self.maintenance.due.suspicion_update = suspicion_update;
-        self.forget_compaction();
+        self.reset_compaction_state();
         end
     }
 }

@@ -9,13 +9,13 @@ use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame;
 use quire_protocol::ids::Offset;
 
-use super::{Log, Want};
+use super::{JobOptions, Log};
 use crate::aside;
 use crate::error::{AppendErrorKind, AppendFramesErrorKind};
 use crate::salvage::{IntactFrame, IntactFrames};
 
 /// Frames are appended and synced in groups of at most this size, or that of a segment (bytes).
-const GROUP_BYTES: u64 = 8 * 1024 * 1024;
+const APPEND_GROUP_BYTES: u64 = 8 * 1024 * 1024;
 
 impl Log {
     /// Whether segments that a reset has set aside may hold committed records beyond the log's end.
@@ -34,15 +34,15 @@ impl Log {
         let (disk, dir, seed) = (&*shared.disk, shared.dir.as_path(), shared.seed);
         let mut committed = self.high_watermark();
         let live = aside::listed_segments(&self.manifest, Offset::ZERO..self.end_offset());
-        let start = IntactFrames::new(disk, dir, seed, self.start_offset(), live, &self.aside).start();
+        let start = IntactFrames::new(disk, dir, seed, self.start_offset(), live, &self.aside).start_offset();
         self.restart_at(start);
-        self.run_synced()?;
+        self.run_jobs_and_sync()?;
 
         let mut frames = IntactFrames::new(disk, dir, seed, start, Vec::new(), &self.aside);
         let (mut gaps, mut next) = (Vec::new(), start);
         let (mut group, mut group_bytes) = (Vec::new(), 0);
         while let Some(intact) = frames.next_frame()? {
-            if group_bytes + intact.bytes.len() as u64 > GROUP_BYTES.min(self.options.segment_bytes) {
+            if group_bytes + intact.bytes.len() as u64 > APPEND_GROUP_BYTES.min(self.options.segment_bytes) {
                 self.append_synced(std::mem::take(&mut group))?;
                 group_bytes = 0;
             }
@@ -50,20 +50,20 @@ impl Log {
             committed = committed.max(intact.header.durable_floor);
             group_bytes += intact.bytes.len() as u64;
             let end = intact.header.next_offset();
-            group.push(self.following(next, intact));
+            group.push(self.frame_for_offset(next, intact));
             next = end;
         }
         self.append_synced(group)?;
         self.set_high_watermark(committed.clamp(start, next));
-        self.aside.log_is_complete_at(next);
+        self.aside.mark_log_complete_at(next);
         self.request_checkpoint();
-        self.run_synced()?;
+        self.run_jobs_and_sync()?;
         Ok(gaps)
     }
 
     /// Returns the frame's bytes for appending at `next`. After a gap it is marked as compacted, because only
     /// such frames may follow one.
-    fn following(&self, next: Offset, intact: IntactFrame) -> Bytes {
+    fn frame_for_offset(&self, next: Offset, intact: IntactFrame) -> Bytes {
         if intact.header.follows(next) {
             return intact.bytes;
         }
@@ -75,7 +75,7 @@ impl Log {
     fn append_synced(&mut self, mut frames: Vec<Bytes>) -> io::Result<()> {
         loop {
             let appended = self.append_frames(frames);
-            self.run_synced()?;
+            self.run_jobs_and_sync()?;
             match appended {
                 Ok(_) => return Ok(()),
                 Err(error)
@@ -88,8 +88,8 @@ impl Log {
         }
     }
 
-    fn run_synced(&mut self) -> io::Result<()> {
-        self.run_jobs(Want { sync: true })
+    fn run_jobs_and_sync(&mut self) -> io::Result<()> {
+        self.run_jobs(JobOptions { sync: true })
             .poisoned
             .map_or(Ok(()), |reason| Err(io::Error::other(reason.to_string())))
     }

@@ -56,7 +56,7 @@ impl LogReader {
         let mut left = bytes;
         // At most two segments: more files would be opened and closed again before they are read.
         for _ in 0..2 {
-            let Some(segment) = self.find(from, self.end_offset())?.filter(|_| left > 0) else {
+            let Some(segment) = self.find_segment(from, self.end_offset())?.filter(|_| left > 0) else {
                 break;
             };
             let source = SegmentView::new(&self.shared, &segment, Residency::Any)?;

@@ -15,35 +15,37 @@ use quire_protocol::ids::{Offset, Timestamp};
 use super::source::SegmentView;
 use crate::error::ReadError;
 use crate::frames::WalkError;
-use crate::segment::Searched;
+use crate::segment::TimeSearchProgress;
 
 impl SegmentView<'_> {
     /// The first record from `log_start` on and below `below` with this timestamp or a later one.
-    pub(super) fn first_at(
+    pub(super) fn first_at_time(
         &self,
         timestamp: Timestamp,
         log_start: Offset,
         below: Offset,
     ) -> Result<Option<(Offset, Timestamp)>, ReadError> {
-        let mut searched = match self.segment.searched() {
+        let mut searched = match self.segment.time_search_progress() {
             Some(searched)
                 if searched.latest < timestamp && self.segment.max_timestamp() == Timestamp::NONE =>
             {
                 searched
             }
-            _ => Searched {
+            _ => TimeSearchProgress {
                 position: self.segment.find_timestamp(timestamp).unwrap_or(0),
                 latest: Timestamp::NONE,
             },
         };
-        let mut walk = self.walk(searched.position);
+        let mut walk = self.cursor_at(searched.position);
         let mut next = self.segment.base_offset();
         loop {
             let (position, header, bytes) = match walk.next_frame(self.shared.seed) {
                 Ok(Some(found)) if found.1.next_offset() <= below => found,
                 Ok(_) => break,
                 Err(WalkError::Read(error)) => return Err(error),
-                Err(WalkError::Frame { position, error }) => return Err(self.corrupt(next, position, error)),
+                Err(WalkError::Frame { position, error }) => {
+                    return Err(self.corruption_error(next, position, error));
+                }
             };
             next = header.next_offset();
             searched.position = position + header.frame_len() as u64;
@@ -58,14 +60,14 @@ impl SegmentView<'_> {
                 Ok(found) => return Ok(found),
                 #[cfg(feature = "mutants")]
                 Err(error) if crate::mutant::treats_records_as_damage() => {
-                    return Err(self.corrupt(header.base_offset, position, error));
+                    return Err(self.corruption_error(header.base_offset, position, error));
                 }
                 // The record may be among the unreadable ones. A consumer that starts there reports them.
                 Err(_) if is_late_enough && unread < next => return Ok(Some((unread, header.max_timestamp))),
                 Err(_) => {}
             }
         }
-        self.segment.note_searched(searched);
+        self.segment.record_time_search(searched);
         Ok(None)
     }
 }

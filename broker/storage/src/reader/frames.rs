@@ -40,7 +40,7 @@ impl LogReader {
 }
 
 impl Frames {
-    fn read(&mut self) -> Result<(), ReadError> {
+    fn fill_buffer(&mut self) -> Result<(), ReadError> {
         let end = self.reader.end_offset();
         if self.next >= end {
             return Ok(());
@@ -63,7 +63,7 @@ impl Iterator for Frames {
     fn next(&mut self) -> Option<Self::Item> {
         if self.ahead.is_empty()
             && !self.has_failed
-            && let Err(error) = self.read()
+            && let Err(error) = self.fill_buffer()
         {
             self.has_failed = true;
             return Some(Err(error));

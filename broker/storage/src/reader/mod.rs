@@ -23,7 +23,7 @@ use crate::shared::SharedLog;
 
 pub use ahead::ReadAhead;
 pub use frames::Frames;
-pub use scrub::{Scrub, Scrubbed};
+pub use scrub::{Scrub, ScrubStepResult};
 use source::SegmentView;
 
 /// Whether a read may wait for the disk.
@@ -108,7 +108,7 @@ impl LogReader {
         residency: Residency,
     ) -> Result<Slice, ReadError> {
         loop {
-            let Some(segment) = self.find(from, below)? else {
+            let Some(segment) = self.find_segment(from, below)? else {
                 return Ok(Slice { frames: Vec::new(), bytes: 0, next_offset: from });
             };
             let read = SegmentView::new(&self.shared, &segment, residency)
@@ -181,7 +181,7 @@ impl LogReader {
                 break;
             }
             let found = SegmentView::new(&self.shared, segment, Residency::Any)
-                .and_then(|source| source.first_at(timestamp, log_start, below));
+                .and_then(|source| source.first_at_time(timestamp, log_start, below));
             match found {
                 // Deleted since the log start was read.
                 Err(ReadError::OutOfRange { .. }) => {}
@@ -199,7 +199,7 @@ impl LogReader {
     }
 
     /// The segment that holds `from`; `None` if there is nothing below `below` yet.
-    fn find(&self, from: Offset, below: Offset) -> Result<Option<Arc<Segment>>, ReadError> {
+    fn find_segment(&self, from: Offset, below: Offset) -> Result<Option<Arc<Segment>>, ReadError> {
         // Load the end first, so that the segment list reaches at least that far.
         let end = self.shared.end();
         let segments = self.shared.segments();

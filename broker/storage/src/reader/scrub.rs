@@ -11,13 +11,13 @@ use quire_protocol::ids::Offset;
 use super::{LogReader, Residency, SegmentView};
 use crate::disk::OpenMode;
 use crate::error::ReadError;
-use crate::frames::{Walk, WalkError};
+use crate::frames::{FrameCursor, WalkError};
 use crate::manifest::SegmentName;
 use crate::recovery::FileBytes;
 use crate::segment::Segment;
 
 /// Bytes read at once.
-const WINDOW_BYTES: u64 = 256 * 1024;
+const READ_CHUNK_BYTES: u64 = 256 * 1024;
 
 /// The progress of one scrub pass.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -32,7 +32,7 @@ pub struct Scrub {
 
 /// The result of a scrub step that found no damage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Scrubbed {
+pub struct ScrubStepResult {
     /// Bytes of frames checked; at least one frame if there was any.
     pub bytes: u64,
     /// Where the next step starts; `None` once all committed frames are checked.
@@ -57,20 +57,20 @@ impl LogReader {
     ///
     /// # Errors
     /// The first damage or I/O error.
-    pub fn scrub(&self, scrub: Scrub, bytes_max: u64) -> Result<Scrubbed, ReadError> {
+    pub fn scrub(&self, scrub: Scrub, bytes_max: u64) -> Result<ScrubStepResult, ReadError> {
         let segments = self.shared.segments();
         let next = scrub.next.max(self.log_start());
         let found = segments.partition_point(|segment| segment.end() <= next);
         // The last segment may be appended to meanwhile, but its committed part never changes.
         let below = (found + 1 == segments.len()).then(|| self.high_watermark());
         let Some(segment) = segments.get(found).filter(|_| below.is_none_or(|below| next < below)) else {
-            return Ok(Scrubbed { bytes: 0, rest: None });
+            return Ok(ScrubStepResult { bytes: 0, rest: None });
         };
         let checked = self.scrub_segment(segment, scrub, below, bytes_max);
         match checked {
             // The segment left the log during the read.
             Err(_) if !self.shared.segments().iter().any(|other| Arc::ptr_eq(other, segment)) => {
-                Ok(Scrubbed { bytes: 0, rest: Some(Scrub { next, place: None, chain: None }) })
+                Ok(ScrubStepResult { bytes: 0, rest: Some(Scrub { next, place: None, chain: None }) })
             }
             checked => checked,
         }
@@ -82,35 +82,39 @@ impl LogReader {
         scrub: Scrub,
         below: Option<Offset>,
         bytes_max: u64,
-    ) -> Result<Scrubbed, ReadError> {
+    ) -> Result<ScrubStepResult, ReadError> {
         let (is_last, below) = (below.is_some(), below.unwrap_or(Offset(u64::MAX)));
         // Loaded after the high watermark, so it covers everything below that.
         let end = segment.position();
-        let source = SegmentView::unmapped(&self.shared, segment, Residency::Any);
+        let source = SegmentView::for_errors(&self.shared, segment, Residency::Any);
         let is_begun = scrub.place.filter(|(name, _)| *name == segment.name());
         let continues = is_begun.is_some() || scrub.next == segment.base_offset();
         let start = is_begun.map_or(0, |(_, position)| position);
         let mut next = if is_begun.is_some() { scrub.next } else { segment.base_offset() };
         let mut chain = scrub.chain.filter(|_| continues);
         let opened = self.shared.disk.open(&self.shared.dir.join(segment.file_name()), OpenMode::Read);
-        let bytes = FileBytes(opened.map_err(|error| source.io(error))?);
-        let mut walk = Walk::new(&bytes, start..end, WINDOW_BYTES);
+        let bytes = FileBytes(opened.map_err(|error| source.io_error(error))?);
+        let mut walk = FrameCursor::new(&bytes, start..end, READ_CHUNK_BYTES);
         let mut position = start;
         // A batch that straddles the high watermark counts as committed.
         while position - start < bytes_max.max(1) && next < below {
             let (at, header, frame) = match walk.next_frame(self.shared.seed) {
                 Ok(Some(found)) => found,
                 Ok(None) => break,
-                Err(WalkError::Read(error)) => return Err(source.io(error)),
+                Err(WalkError::Read(error)) => return Err(source.io_error(error)),
                 Err(WalkError::Frame { position, error }) => {
-                    return Err(source.corrupt(next, position, error));
+                    return Err(source.corruption_error(next, position, error));
                 }
             };
             let batch = &frame[frame::HEADER_LEN..];
             let follows = header.follows(next);
             let links = chain.is_none_or(|before| header.chain_after(&before, batch) == header.chain);
             if !follows || !(links || header.is_compacted) {
-                return Err(source.corrupt(next, at, "the frame there does not continue the one before"));
+                return Err(source.corruption_error(
+                    next,
+                    at,
+                    "the frame there does not continue the one before",
+                ));
             }
             (next, chain) = (header.next_offset(), Some(header.chain));
             position = at + header.frame_len() as u64;
@@ -118,9 +122,9 @@ impl LogReader {
         let is_at_end = position >= end;
         let ends_early = if is_last { next < below } else { next != segment.end() };
         if is_at_end && ends_early {
-            return Err(source.corrupt(next, position, "the segment ends before its last record"));
+            return Err(source.corruption_error(next, position, "the segment ends before its last record"));
         }
         let place = Some((segment.name(), position)).filter(|_| !is_at_end);
-        Ok(Scrubbed { bytes: position - start, rest: Some(Scrub { next, place, chain }) })
+        Ok(ScrubStepResult { bytes: position - start, rest: Some(Scrub { next, place, chain }) })
     }
 }

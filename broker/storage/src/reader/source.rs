@@ -12,7 +12,7 @@ use quire_protocol::ids::Offset;
 use super::{Residency, Slice};
 use crate::disk::DiskFile;
 use crate::error::ReadError;
-use crate::frames::{self, FrameBytes, Walk, WalkError};
+use crate::frames::{self, FrameCursor, FrameSource, WalkError};
 use crate::mmap::Mapping;
 use crate::recovery;
 use crate::segment::Segment;
@@ -20,9 +20,9 @@ use crate::shared::SharedLog;
 
 /// Bytes read at once to find a frame: about one index interval. This limits map accesses too, because the
 /// kernel walks every requested page.
-const WINDOW_BYTES: u64 = 16 * 1024;
+const SEEK_CHUNK_BYTES: u64 = 16 * 1024;
 
-const ENDS_EARLY: &str = "the segment ends before this offset";
+const SHORT_FILE_MESSAGE: &str = "the segment ends before this offset";
 
 pub(super) struct SegmentView<'a> {
     pub(super) shared: &'a SharedLog,
@@ -36,7 +36,7 @@ pub(super) struct SegmentView<'a> {
     pub(super) map: Option<Mapping>,
 }
 
-impl FrameBytes for SegmentView<'_> {
+impl FrameSource for SegmentView<'_> {
     type Error = ReadError;
 
     fn bytes(&self, range: Range<u64>) -> Result<Bytes, ReadError> {
@@ -51,7 +51,7 @@ impl FrameBytes for SegmentView<'_> {
         if let Some(bytes) = map.and_then(|map| map.slice(range.clone())) {
             return Ok(bytes);
         }
-        self.read(range).map_err(|error| self.io(error))
+        self.read(range).map_err(|error| self.io_error(error))
     }
 }
 
@@ -62,28 +62,28 @@ impl<'a> SegmentView<'a> {
         residency: Residency,
     ) -> Result<SegmentView<'a>, ReadError> {
         let end = segment.position();
-        let recent_from = segment.recent_from(shared.recent_from());
+        let recent_from = segment.recent_position(shared.recent_from());
         let mut source = SegmentView { shared, segment, residency, end, recent_from, map: None };
         let is_recent = recent_from < end;
         if residency == Residency::Any && !is_recent {
-            shared.open_old(segment).map_err(|error| source.io(error))?;
+            shared.open_old_segment(segment).map_err(|error| source.io_error(error))?;
         }
         // An old segment is mapped only after a thread that may block has opened it.
         if is_recent || segment.is_open() {
             let map = segment.map(&*shared.disk, &shared.dir, end);
-            source.map = map.map_err(|error| source.io(error))?;
+            source.map = map.map_err(|error| source.io_error(error))?;
         }
         if !segment.has_index() {
             if residency == Residency::Resident {
                 return Err(ReadError::NotResident);
             }
-            recovery::load_index(shared, segment).map_err(|error| source.io(error))?;
+            recovery::load_index(shared, segment).map_err(|error| source.io_error(error))?;
         }
         Ok(source)
     }
 
     /// Creates a view that only builds errors, for bytes that were read elsewhere.
-    pub(super) fn unmapped(
+    pub(super) fn for_errors(
         shared: &'a SharedLog,
         segment: &'a Arc<Segment>,
         residency: Residency,
@@ -101,16 +101,17 @@ impl<'a> SegmentView<'a> {
     ) -> Result<Slice, ReadError> {
         // In the rare case that the index was released since it was loaded, search from the start.
         let start = self.segment.find_offset(from).unwrap_or(0);
-        let found = self.find(start, from).and_then(|(place, header)| match header.base_offset <= from {
-            true => self.take(place, from, max_bytes, below).map(Some),
-            // Either a compaction gap, or damage that looks like one.
-            false => Ok(None),
-        });
+        let found =
+            self.find_frame(start, from).and_then(|(place, header)| match header.base_offset <= from {
+                true => self.read_frames(place, from, max_bytes, below).map(Some),
+                // Either a compaction gap, or damage that looks like one.
+                false => Ok(None),
+            });
         match found {
             // An unchecked, damaged header may have made the search skip an intact frame.
             Ok(None) | Err(ReadError::Corrupt { .. }) => {
-                let place = self.find_checked(start, from)?;
-                self.take(place, from, max_bytes, below)
+                let place = self.find_frame_checked(start, from)?;
+                self.read_frames(place, from, max_bytes, below)
             }
             Ok(Some(slice)) => Ok(slice),
             Err(error) => Err(error),
@@ -118,22 +119,24 @@ impl<'a> SegmentView<'a> {
     }
 
     /// Finds the first frame that reaches `from`, following unchecked headers.
-    fn find(&self, start: u64, from: Offset) -> Result<(u64, FrameHeader), ReadError> {
-        let mut walk = self.walk(start);
+    fn find_frame(&self, start: u64, from: Offset) -> Result<(u64, FrameHeader), ReadError> {
+        let mut walk = self.cursor_at(start);
         loop {
             match walk.next_header() {
                 Ok(Some(found)) if found.1.last_offset() >= from => return Ok(found),
                 Ok(Some(_)) => {}
-                Ok(None) => return Err(self.corrupt(from, self.end, ENDS_EARLY)),
+                Ok(None) => return Err(self.corruption_error(from, self.end, SHORT_FILE_MESSAGE)),
                 Err(WalkError::Read(error)) => return Err(error),
-                Err(WalkError::Frame { position, error }) => return Err(self.corrupt(from, position, error)),
+                Err(WalkError::Frame { position, error }) => {
+                    return Err(self.corruption_error(from, position, error));
+                }
             }
         }
     }
 
     /// Finds the frame that holds `from`, or the one after a compaction gap, following only intact frames.
-    fn find_checked(&self, start: u64, from: Offset) -> Result<u64, ReadError> {
-        let mut walk = self.walk(start);
+    fn find_frame_checked(&self, start: u64, from: Offset) -> Result<u64, ReadError> {
+        let mut walk = self.cursor_at(start);
         let mut damage = None;
         loop {
             match walk.next_frame(self.shared.seed) {
@@ -143,21 +146,31 @@ impl<'a> SegmentView<'a> {
                 Ok(Some((position, header, _))) if header.is_compacted && damage.is_none() => {
                     return Ok(position);
                 }
-                Ok(_) => return Err(damage.unwrap_or_else(|| self.corrupt(from, self.end, ENDS_EARLY))),
+                Ok(_) => {
+                    return Err(
+                        damage.unwrap_or_else(|| self.corruption_error(from, self.end, SHORT_FILE_MESSAGE))
+                    );
+                }
                 Err(WalkError::Read(error)) => return Err(error),
                 Err(WalkError::Frame { position, error }) => {
                     let behind =
                         frames::skip_bad_frame(self, self.shared.seed, position..self.end, |_| true)?;
-                    let next = frames::search(self, self.shared.seed, behind..self.end)?;
+                    let next = frames::find_intact_frame(self, self.shared.seed, behind..self.end)?;
                     walk.seek(next.map_or(self.end, |(intact, _)| intact));
-                    damage = Some(self.corrupt(from, position, error));
+                    damage = Some(self.corruption_error(from, position, error));
                 }
             }
         }
     }
 
     /// Reads whole frames from `start`, the position of the frame that holds `from`.
-    fn take(&self, start: u64, from: Offset, max_bytes: usize, below: Offset) -> Result<Slice, ReadError> {
+    fn read_frames(
+        &self,
+        start: u64,
+        from: Offset,
+        max_bytes: usize,
+        below: Offset,
+    ) -> Result<Slice, ReadError> {
         let want = max_bytes.max(frame::HEADER_LEN + frame::BATCH_PREFIX_LEN) as u64;
         let mut bytes = self.bytes(start..(start + want).min(self.end))?;
         // Read more only if the first frame is incomplete. A complete one is checked once, with the others.
@@ -167,7 +180,7 @@ impl<'a> SegmentView<'a> {
         {
             bytes = self.bytes(start..start + need as u64)?;
         }
-        let (taken, next_offset) = self.check(&bytes, start, from, below)?;
+        let (taken, next_offset) = self.check_frames(&bytes, start, from, below)?;
         bytes.truncate(taken);
         let frames = if taken == 0 { Vec::new() } else { vec![bytes] };
         Ok(Slice { frames, bytes: taken, next_offset })
@@ -180,29 +193,31 @@ impl<'a> SegmentView<'a> {
         if is_resident(range.start) && is_resident(range.end.saturating_sub(1)) {
             return Ok(());
         }
-        let file = self.shared.open_old(self.segment).map_err(|error| self.io(error))?;
+        let file = self.shared.open_old_segment(self.segment).map_err(|error| self.io_error(error))?;
         file.will_need(range);
         Ok(())
     }
 
-    pub(super) fn io(&self, source: io::Error) -> ReadError {
+    pub(super) fn io_error(&self, source: io::Error) -> ReadError {
         let log_start = self.shared.log_start();
         match source.kind() {
             // Retention deleted the segment meanwhile.
             _ if self.segment.end() <= log_start => {
                 ReadError::OutOfRange { log_start, end: self.shared.end() }
             }
-            io::ErrorKind::NotFound => self.corrupt(self.segment.base_offset(), 0, "the file is missing"),
+            io::ErrorKind::NotFound => {
+                self.corruption_error(self.segment.base_offset(), 0, "the file is missing")
+            }
             // The file was truncated during the read.
             io::ErrorKind::UnexpectedEof => {
-                self.corrupt(self.segment.base_offset(), 0, "the file is too short")
+                self.corruption_error(self.segment.base_offset(), 0, "the file is too short")
             }
             _ => ReadError::Io { segment: self.segment.file_name(), source },
         }
     }
 
     /// Returns the length of the leading whole, intact frames below `below`, and the offset after them.
-    fn check(
+    fn check_frames(
         &self,
         bytes: &[u8],
         start: u64,
@@ -216,7 +231,7 @@ impl<'a> SegmentView<'a> {
                 Ok(header) => header,
                 // The frame extends beyond the requested bytes.
                 Err(FrameError::Short { .. }) if taken > 0 => break,
-                Err(error) if taken == 0 => return Err(self.corrupt(next, position, error)),
+                Err(error) if taken == 0 => return Err(self.corruption_error(next, position, error)),
                 // Serve the intact frames first; the next read reports the damage.
                 Err(_) => break,
             };
@@ -226,7 +241,7 @@ impl<'a> SegmentView<'a> {
                 header.follows(next)
             };
             if !follows && taken == 0 {
-                return Err(self.corrupt(next, position, "the frame there holds other offsets"));
+                return Err(self.corruption_error(next, position, "the frame there holds other offsets"));
             }
             if !follows {
                 break;
@@ -244,12 +259,12 @@ impl<'a> SegmentView<'a> {
         Ok((taken, next))
     }
 
-    pub(super) fn walk(&self, start: u64) -> Walk<'_, Self> {
-        Walk::new(self, start..self.end, WINDOW_BYTES)
+    pub(super) fn cursor_at(&self, start: u64) -> FrameCursor<'_, Self> {
+        FrameCursor::new(self, start..self.end, SEEK_CHUNK_BYTES)
     }
 
     fn read(&self, range: Range<u64>) -> io::Result<Bytes> {
-        let file = self.shared.open_old(self.segment)?;
+        let file = self.shared.open_old_segment(self.segment)?;
         match read_all(&*file, range.clone()) {
             // Another process truncated the file. Serve the rest; the cut frame is reported as damaged.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -260,7 +275,7 @@ impl<'a> SegmentView<'a> {
         }
     }
 
-    pub(super) fn corrupt(&self, offset: Offset, position: u64, what: impl Display) -> ReadError {
+    pub(super) fn corruption_error(&self, offset: Offset, position: u64, what: impl Display) -> ReadError {
         ReadError::Corrupt { offset, segment: self.segment.file_name(), position, what: what.to_string() }
     }
 }

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use quire_protocol::ids::Timestamp;
 
-use super::{DirectoryState, OpenContext, Recovered, RecoveryReport, derived};
+use super::{DirectoryState, OpenContext, RecoveredLog, RecoveryReport, derived};
 use crate::checkpoint::Checkpoint;
 use crate::error::OpenError;
 use crate::index::SegmentIndex;
-use crate::log::Active;
+use crate::log::ActiveSegment;
 use crate::manifest::{Manifest, SegmentFile, SegmentName};
 use crate::segment::{Extent, Segment};
 
@@ -16,8 +16,8 @@ pub(super) fn open(
     opening: &OpenContext<'_>,
     manifest: Manifest,
     clean: Checkpoint,
-) -> Result<Recovered, OpenError> {
-    let suspicion = opening.noted_suspicion()?;
+) -> Result<RecoveredLog, OpenError> {
+    let suspicion = opening.load_suspicion()?;
     let mut report = RecoveryReport { was_clean: true, suspicion, ..RecoveryReport::default() };
     let mut segments = Vec::with_capacity(manifest.segments.len());
     let mut active = None;
@@ -34,13 +34,13 @@ pub(super) fn open(
         let index = (extent.position == 0).then(|| SegmentIndex::new(name.base_offset));
         let segment = Arc::new(opening.segment(name, extent, index));
         if entry.sealed.is_none() {
-            active = Some(Active { segment: Arc::clone(&segment), file: None, writable: 0 });
+            active = Some(ActiveSegment { segment: Arc::clone(&segment), file: None, writable: 0 });
         }
         segments.push(segment);
     }
     let epochs = derived::load_epochs(opening, &manifest, &clean, &mut report)?;
-    Ok(Recovered {
-        shared: opening.share(segments, manifest.log_start, &clean),
+    Ok(RecoveredLog {
+        shared: opening.build_shared_log(segments, manifest.log_start, &clean),
         manifest,
         active,
         tail: clean,
@@ -69,5 +69,5 @@ fn missing_indexes(opening: &OpenContext<'_>, name: SegmentName) -> impl Iterato
     [SegmentFile::OffsetIndex, SegmentFile::TimeIndex]
         .map(|file| name.file(file))
         .into_iter()
-        .filter(|file| !opening.has(file))
+        .filter(|file| !opening.has_file(file))
 }

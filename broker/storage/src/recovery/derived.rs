@@ -7,25 +7,25 @@ use std::path::Path;
 use quire_protocol::frame::{FrameHeader, FrameSeed};
 use quire_protocol::ids::{Offset, Timestamp};
 
-use super::{FileBytes, OpenContext, RecoveryReport, log_file};
+use super::{FileBytes, OpenContext, RecoveryReport, segment_file_name};
 use crate::checkpoint::Checkpoint;
 use crate::disk::{Disk, OpenMode};
 use crate::epochs::{self, EpochCache};
 use crate::error::OpenError;
-use crate::frames::{self, Walk, WalkError};
+use crate::frames::{self, FrameCursor, WalkError};
 use crate::index::SegmentIndex;
-use crate::manifest::{Manifest, Sealed, SegmentName};
+use crate::manifest::{Manifest, SealedBounds, SegmentName};
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 use crate::small_file::LoadError;
 
 /// Bytes read at once.
-const WINDOW_BYTES: u64 = 256 * 1024;
+const READ_CHUNK_BYTES: u64 = 256 * 1024;
 
 pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()> {
     let (disk, dir) = (&*shared.disk, shared.dir.as_path());
-    match SegmentIndex::load(disk, dir, segment.name(), &segment.sealed()) {
-        Ok(index) => segment.provide_index(index, true),
+    match SegmentIndex::load(disk, dir, segment.name(), &segment.sealed_bounds()) {
+        Ok(index) => segment.set_index_if_absent(index, true),
         Err(LoadError::Io(error)) => return Err(error),
         Err(error) => {
             tracing::warn!(log = %dir.display(), segment = segment.file_name(), %error, "rebuilding an index");
@@ -34,10 +34,10 @@ pub(crate) fn load_index(shared: &SharedLog, segment: &Segment) -> io::Result<()
             let interval = segment.index_interval();
             // A short file is indexed as far as it goes. A read beyond that reports the damage.
             let end = segment.position().min(bytes.0.len()?);
-            for_each_intact(&bytes, shared.seed, 0..end, |header, position| {
-                index.note(header, position, interval);
+            each_intact_frame(&bytes, shared.seed, 0..end, |header, position| {
+                index.add_frame(header, position, interval);
             })?;
-            segment.provide_index(index, false);
+            segment.set_index_if_absent(index, false);
         }
     }
     Ok(())
@@ -48,20 +48,20 @@ pub(crate) fn load_active_index(shared: &SharedLog, segment: &Segment) -> io::Re
     if segment.max_timestamp() != Segment::TIMESTAMP_UNKNOWN {
         return Ok(());
     }
-    let covered = Covered {
+    let covered = IndexedRange {
         name: segment.name(),
         end: segment.end(),
         len: segment.position(),
         interval: segment.index_interval(),
     };
     let bytes = FileBytes(segment.open(&*shared.disk, &shared.dir)?);
-    let (index, _) = load_or_rebuild(&*shared.disk, &shared.dir, shared.seed, &bytes, covered)?;
-    segment.continue_index(index);
+    let (index, _) = load_or_rebuild_index(&*shared.disk, &shared.dir, shared.seed, &bytes, covered)?;
+    segment.set_active_index(index);
     Ok(())
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Covered {
+pub(super) struct IndexedRange {
     pub(super) name: SegmentName,
     pub(super) end: Offset,
     pub(super) len: u64,
@@ -70,14 +70,14 @@ pub(super) struct Covered {
 }
 
 /// Returns the index of the start of a segment, ready for more frames, and whether its files were valid.
-pub(super) fn load_or_rebuild(
+pub(super) fn load_or_rebuild_index(
     disk: &dyn Disk,
     dir: &Path,
     seed: FrameSeed,
     bytes: &FileBytes,
-    covered: Covered,
+    covered: IndexedRange,
 ) -> io::Result<(SegmentIndex, bool)> {
-    let sealed = Sealed {
+    let sealed = SealedBounds {
         end_offset: covered.end,
         len: covered.len,
         last_append_time: Timestamp(i64::MIN),
@@ -88,21 +88,21 @@ pub(super) fn load_or_rebuild(
         Err(LoadError::Io(error)) => return Err(error),
         Err(_) => (SegmentIndex::new(covered.name.base_offset), covered.len == 0),
     };
-    let from = index.resume();
-    for_each_intact(bytes, seed, from..covered.len, |header, position| {
-        index.note(header, position, covered.interval);
+    let from = index.resume_appending();
+    each_intact_frame(bytes, seed, from..covered.len, |header, position| {
+        index.add_frame(header, position, covered.interval);
     })?;
     Ok((index, is_good))
 }
 
 /// Calls `each` for every intact frame in a range. Damaged frames are skipped and left to readers.
-fn for_each_intact(
+fn each_intact_frame(
     bytes: &FileBytes,
     seed: FrameSeed,
     range: Range<u64>,
     mut each: impl FnMut(&FrameHeader, u64),
 ) -> io::Result<()> {
-    let mut walk = Walk::new(bytes, range.clone(), WINDOW_BYTES);
+    let mut walk = FrameCursor::new(bytes, range.clone(), READ_CHUNK_BYTES);
     loop {
         match walk.next_frame(seed) {
             Ok(Some((position, header, _))) => each(&header, position),
@@ -110,7 +110,7 @@ fn for_each_intact(
             Err(WalkError::Read(error)) => return Err(error),
             Err(WalkError::Frame { position, .. }) => {
                 let behind = frames::skip_bad_frame(bytes, seed, position..range.end, |_| true)?;
-                match frames::search(bytes, seed, behind..range.end)? {
+                match frames::find_intact_frame(bytes, seed, behind..range.end)? {
                     Some((intact, _)) => walk.seek(intact),
                     None => return Ok(()),
                 }
@@ -152,14 +152,14 @@ pub(super) fn rebuild_epochs(
         if entry.name.base_offset >= until.next_offset {
             break;
         }
-        let path = opening.dir.join(log_file(entry.name));
+        let path = opening.dir.join(segment_file_name(entry.name));
         let end = match entry.sealed {
             _ if entry.name.serial == until.segment_serial => until.position,
             Some(sealed) => sealed.len,
             None => break,
         };
         let noted = opening.disk.open(&path, OpenMode::Read).and_then(|file| {
-            for_each_intact(&FileBytes(file), seed, 0..end, |header, _| {
+            each_intact_frame(&FileBytes(file), seed, 0..end, |header, _| {
                 // An epoch out of order is damage that the CRC missed. The scan or a reader reports it.
                 let _ = cache.assign(header.leader_epoch, header.base_offset);
             })

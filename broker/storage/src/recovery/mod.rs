@@ -25,14 +25,14 @@ use bytes::Bytes;
 use quire_protocol::frame::{self, Chain, FrameHeader, FrameSeed};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition};
 
-use crate::aside::{self, Aside};
+use crate::aside::{self, SetAsideFiles};
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::epochs::EpochCache;
 use crate::error::OpenError;
-use crate::frames::FrameBytes;
+use crate::frames::FrameSource;
 use crate::index::SegmentIndex;
-use crate::log::{Active, LogOptions};
+use crate::log::{ActiveSegment, LogOptions};
 use crate::manifest::{self, Manifest, SegmentName};
 use crate::poison::PoisonReason;
 use crate::producers::{self, ProducerSnapshot};
@@ -108,10 +108,10 @@ pub struct Corruption {
 }
 
 /// The result of recovery, from which a `Log` is built.
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredLog {
     pub(crate) shared: Arc<SharedLog>,
     pub(crate) manifest: Manifest,
-    pub(crate) active: Option<Active>,
+    pub(crate) active: Option<ActiveSegment>,
     pub(crate) tail: Checkpoint,
     /// The point up to which everything is durable.
     pub(crate) durable: Checkpoint,
@@ -172,7 +172,7 @@ pub(crate) fn recover(
     options: &LogOptions,
     if_missing: IfMissing,
     has_failed: bool,
-) -> Result<(Recovered, Aside), OpenError> {
+) -> Result<(RecoveredLog, SetAsideFiles), OpenError> {
     let mut names = match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         listed => listed.map_err(OpenError::io("listing", dir))?,
@@ -181,20 +181,20 @@ pub(crate) fn recover(
         .map_err(OpenError::io("restoring segments in", dir))?;
     let opening = OpenContext { disk, dir: dir.to_owned(), partition, options, has_failed, names };
     let mut recovered = opening.recover(if_missing)?;
-    opening.note_first_append_times(&recovered);
+    opening.load_first_append_times(&recovered);
     let report = &mut recovered.report;
     report.suspicion.is_damaged |= report.corruption.is_some();
-    report.is_suspect = report.suspicion.is_any();
-    let mut aside = Aside::among(&opening.names);
+    report.is_suspect = report.suspicion.is_suspect();
+    let mut aside = SetAsideFiles::from_file_names(&opening.names);
     if !report.is_suspect {
         // The replica had caught up, and stopped before it deleted them.
-        aside.log_is_complete_at(recovered.tail.next_offset);
+        aside.mark_log_complete_at(recovered.tail.next_offset);
     }
     Ok((recovered, aside))
 }
 
 impl OpenContext<'_> {
-    fn recover(&self, if_missing: IfMissing) -> Result<Recovered, OpenError> {
+    fn recover(&self, if_missing: IfMissing) -> Result<RecoveredLog, OpenError> {
         let (disk, dir) = (&*self.disk, self.dir.as_path());
         let Some(manifest) = self.load_manifest()? else {
             return match if_missing {
@@ -210,17 +210,17 @@ impl OpenContext<'_> {
             }
             return self.new_log(manifest, self.remove_garbage(unwritten::is_garbage));
         }
-        self.end_unwritten()?;
-        let clean = Checkpoint::peek_clean(disk, dir)
-            .map_err(OpenError::io("reading", dir.join(checkpoint::CLEAN_FILE_NAME)))?;
-        match clean.filter(|clean| self.is_marker_of(&manifest, clean)) {
+        self.finish_first_roll()?;
+        let clean = Checkpoint::read_clean_marker(disk, dir)
+            .map_err(OpenError::io("reading", dir.join(checkpoint::CLEAN_MARKER_NAME)))?;
+        match clean.filter(|clean| self.clean_marker_matches(&manifest, clean)) {
             Some(clean) => clean::open(self, manifest, clean),
             None => unclean::open(self, manifest),
         }
     }
 
-    fn noted_suspicion(&self) -> Result<Suspicion, OpenError> {
-        if !self.has(suspicion::FILE_NAME) {
+    fn load_suspicion(&self) -> Result<Suspicion, OpenError> {
+        if !self.has_file(suspicion::FILE_NAME) {
             return Ok(Suspicion::default());
         }
         Suspicion::load(&*self.disk, &self.dir)
@@ -228,8 +228,8 @@ impl OpenContext<'_> {
     }
 
     /// Removes the producer snapshot if it is newer than the log.
-    fn end_producers_at(&self, end: Offset) -> Result<(), OpenError> {
-        if !self.has(producers::FILE_NAME) {
+    fn drop_snapshot_beyond(&self, end: Offset) -> Result<(), OpenError> {
+        if !self.has_file(producers::FILE_NAME) {
             return Ok(());
         }
         ProducerSnapshot::remove_beyond(&*self.disk, &self.dir, end)
@@ -239,9 +239,9 @@ impl OpenContext<'_> {
     fn load_manifest(&self) -> Result<Option<Manifest>, OpenError> {
         let path = || self.dir.join(manifest::FILE_NAME);
         let damaged = |what: String| OpenError::ManifestDamaged { manifest: path(), what };
-        let loaded = match self.has(manifest::FILE_NAME) {
+        let loaded = match self.has_file(manifest::FILE_NAME) {
             true => Manifest::load(&*self.disk, &self.dir),
-            false => unwritten::manifest(&*self.disk, &self.dir, &self.names)
+            false => unwritten::implied_manifest(&*self.disk, &self.dir, &self.names)
                 .map_err(LoadError::Io)
                 .and_then(|manifest| manifest.ok_or(LoadError::Missing)),
         };
@@ -252,7 +252,8 @@ impl OpenContext<'_> {
                 expected: self.partition.to_string(),
                 found: manifest.partition.to_string(),
             }),
-            Err(LoadError::Missing) => match self.names.iter().find(|name| unwritten::needs_manifest(name)) {
+            Err(LoadError::Missing) => match self.names.iter().find(|name| unwritten::implies_manifest(name))
+            {
                 Some(name) => Err(OpenError::ManifestMissing { manifest: path(), segment: name.clone() }),
                 None => Ok(None),
             },
@@ -264,7 +265,7 @@ impl OpenContext<'_> {
     }
 
     /// Durably creates the directory and the `unwritten` marker. From then on, their absence means data loss.
-    fn create(&self) -> Result<Recovered, OpenError> {
+    fn create(&self) -> Result<RecoveredLog, OpenError> {
         let marker = || self.dir.join(unwritten::file_name(self.partition));
         self.disk.create_dir_all(&self.dir).map_err(OpenError::io("creating", &self.dir))?;
         unwritten::create(&*self.disk, &self.dir, self.partition)
@@ -276,13 +277,13 @@ impl OpenContext<'_> {
     /// Whether the log has only its marker, or only an empty manifest as older releases wrote it.
     fn is_never_written(&self, manifest: &Manifest) -> bool {
         let is_empty = *manifest == Manifest::new(self.partition, Offset::ZERO);
-        is_empty && (!self.has(manifest::FILE_NAME) || self.names == [manifest::FILE_NAME])
+        is_empty && (!self.has_file(manifest::FILE_NAME) || self.names == [manifest::FILE_NAME])
     }
 
     /// Completes an interrupted first roll: makes the manifest durable, then removes the marker.
-    fn end_unwritten(&self) -> Result<(), OpenError> {
+    fn finish_first_roll(&self) -> Result<(), OpenError> {
         let marker = unwritten::file_name(self.partition);
-        if !self.has(&marker) {
+        if !self.has_file(&marker) {
             return Ok(());
         }
         sync_directories(&*self.disk, &self.dir)?;
@@ -296,8 +297,8 @@ impl OpenContext<'_> {
         garbage.filter(|name| unclean::remove_garbage(&*self.disk, &self.dir, name)).cloned().collect()
     }
 
-    fn new_log(&self, manifest: Manifest, removed: Vec<String>) -> Result<Recovered, OpenError> {
-        let suspicion = self.noted_suspicion()?;
+    fn new_log(&self, manifest: Manifest, removed: Vec<String>) -> Result<RecoveredLog, OpenError> {
+        let suspicion = self.load_suspicion()?;
         let tail = Checkpoint {
             segment_serial: 0,
             position: 0,
@@ -309,8 +310,8 @@ impl OpenContext<'_> {
             is_synced: self.options.is_synced,
             is_behind: false,
         };
-        Ok(Recovered {
-            shared: self.share(Vec::new(), Offset::ZERO, &tail),
+        Ok(RecoveredLog {
+            shared: self.build_shared_log(Vec::new(), Offset::ZERO, &tail),
             manifest,
             active: None,
             tail,
@@ -324,7 +325,7 @@ impl OpenContext<'_> {
     }
 
     /// Whether the clean marker was written for the log that the manifest lists.
-    fn is_marker_of(&self, manifest: &Manifest, clean: &Checkpoint) -> bool {
+    fn clean_marker_matches(&self, manifest: &Manifest, clean: &Checkpoint) -> bool {
         let ends_there = match manifest.segments.last() {
             None => clean.next_offset == manifest.log_start,
             Some(last) => match last.sealed {
@@ -334,12 +335,12 @@ impl OpenContext<'_> {
                 }
             },
         };
-        ends_there && manifest.segments.iter().all(|segment| self.has(&log_file(segment.name)))
+        ends_there && manifest.segments.iter().all(|segment| self.has_file(&segment_file_name(segment.name)))
     }
 
     /// Loads the first append times that retention needs for the active segment, and compaction for the first
     /// dirty one.
-    fn note_first_append_times(&self, recovered: &Recovered) {
+    fn load_first_append_times(&self, recovered: &RecoveredLog) {
         let compacted = recovered.manifest.segments.iter().take_while(|entry| entry.is_compacted).count();
         let segments = recovered.shared.segments();
         let dirty = segments.iter().skip(compacted).find(|segment| !segment.is_empty());
@@ -353,23 +354,34 @@ impl OpenContext<'_> {
 
     /// Reads the first frame's append time. Damage is ignored here and left to readers.
     fn first_append_time(&self, segment: &Segment) -> Option<Timestamp> {
-        let path = self.dir.join(log_file(segment.name()));
+        let path = self.dir.join(segment_file_name(segment.name()));
         let file = self.disk.open(&path, OpenMode::Read).ok()?;
         let mut header = [0; frame::HEADER_LEN];
         file.read_exact_at(0, &mut header).ok()?;
         FrameHeader::parse(&header).ok().map(|header| header.append_time)
     }
 
-    fn has(&self, name: &str) -> bool {
+    fn has_file(&self, name: &str) -> bool {
         self.names.binary_search_by(|other| other.as_str().cmp(name)).is_ok()
     }
 
     fn segment(&self, name: SegmentName, extent: Extent, index: Option<SegmentIndex>) -> Segment {
         let LogOptions { segment_bytes, index_interval_bytes, .. } = *self.options;
-        Segment::found(name, segment_bytes.max(extent.position), index_interval_bytes, extent, index)
+        Segment::for_existing_file(
+            name,
+            segment_bytes.max(extent.position),
+            index_interval_bytes,
+            extent,
+            index,
+        )
     }
 
-    fn share(&self, segments: Vec<Arc<Segment>>, log_start: Offset, tail: &Checkpoint) -> Arc<SharedLog> {
+    fn build_shared_log(
+        &self,
+        segments: Vec<Arc<Segment>>,
+        log_start: Offset,
+        tail: &Checkpoint,
+    ) -> Arc<SharedLog> {
         let end = tail.next_offset;
         let high_watermark = tail.high_watermark.clamp(log_start.min(end), end);
         let bounds = Bounds { log_start, high_watermark, end };
@@ -381,7 +393,7 @@ impl OpenContext<'_> {
 #[derive(Debug, Clone)]
 pub(crate) struct FileBytes(pub(crate) Arc<dyn DiskFile>);
 
-impl FrameBytes for FileBytes {
+impl FrameSource for FileBytes {
     type Error = io::Error;
 
     fn bytes(&self, range: Range<u64>) -> io::Result<Bytes> {
@@ -405,6 +417,6 @@ fn sync_directories(disk: &dyn Disk, dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-fn log_file(name: SegmentName) -> String {
+fn segment_file_name(name: SegmentName) -> String {
     name.file(manifest::SegmentFile::Log)
 }

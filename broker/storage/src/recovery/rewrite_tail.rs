@@ -21,14 +21,14 @@ use quire_protocol::limits;
 
 use super::OpenContext;
 use super::scan::ScannedSegment;
-use super::unclean::Start;
+use super::unclean::RecoveryStart;
 use crate::index::SegmentIndex;
 use crate::jobs::Failure;
-use crate::manifest::{Manifest, SEGMENT_LEN_MAX, Sealed, SegmentEntry};
-use crate::output::{OutputOptions, Outputs};
+use crate::manifest::{Manifest, SEGMENT_LEN_MAX, SealedBounds, SegmentEntry};
+use crate::output::{OutputOptions, SegmentWriter};
 
 pub(super) struct TailRewrite {
-    outputs: Outputs,
+    outputs: SegmentWriter,
     /// The segments still to copy, starting with the one that holds the next frame.
     sources: VecDeque<SegmentEntry>,
     next_serial: u32,
@@ -43,10 +43,10 @@ impl TailRewrite {
     pub(super) fn new(
         opening: &OpenContext<'_>,
         manifest: &Manifest,
-        start: &Start,
+        start: &RecoveryStart,
         pieces: &[ScannedSegment<'_>],
     ) -> TailRewrite {
-        let mut outputs = Outputs::new(OutputOptions {
+        let mut outputs = SegmentWriter::new(OutputOptions {
             disk: opening.disk.clone(),
             dir: opening.dir.clone(),
             segment_bytes: SEGMENT_LEN_MAX,
@@ -57,7 +57,7 @@ impl TailRewrite {
         let front = pieces.first().filter(|piece| piece.position > 0).map(|piece| {
             let listed_time =
                 piece.entry.sealed.map_or(Timestamp(i64::MIN), |listed| listed.last_append_time);
-            let sealed = Sealed {
+            let sealed = SealedBounds {
                 end_offset: start.point.next_offset,
                 len: piece.position,
                 // Retention may have corrected the manifest's time to a later one.
@@ -77,13 +77,13 @@ impl TailRewrite {
 
     pub(super) fn push(&mut self, frame: &FrameHeader, batch: Bytes) {
         if self.failure.is_none() {
-            self.failure = self.copy(frame, batch).err();
+            self.failure = self.copy_frame(frame, batch).err();
         }
     }
 
-    fn copy(&mut self, frame: &FrameHeader, batch: Bytes) -> Result<(), Failure> {
+    fn copy_frame(&mut self, frame: &FrameHeader, batch: Bytes) -> Result<(), Failure> {
         while self.sources.get(1).is_some_and(|next| next.name.base_offset <= frame.base_offset) {
-            self.end_source()?;
+            self.finish_source_segment()?;
         }
         if self.outputs.spare_serial.is_none() {
             self.outputs.spare_serial = Some(self.next_serial);
@@ -95,9 +95,9 @@ impl TailRewrite {
         self.outputs.push(frame, [Bytes::copy_from_slice(&frame.encode()), batch])
     }
 
-    fn end_source(&mut self) -> Result<(), Failure> {
+    fn finish_source_segment(&mut self) -> Result<(), Failure> {
         let before = self.outputs.done.len();
-        self.outputs.finish()?;
+        self.outputs.finish_segment()?;
         let listed = self.sources.pop_front().and_then(|source| source.sealed);
         let copy = self.outputs.done.get_mut(before).and_then(|copy| copy.sealed.as_mut());
         // Prefer the manifest's time, which retention may have corrected.
@@ -110,7 +110,7 @@ impl TailRewrite {
     }
 
     /// Syncs the copies and puts them in place of `manifest`'s entries from `start` on. The caller stores it.
-    pub(super) fn list(
+    pub(super) fn swap_into_manifest(
         &mut self,
         opening: &OpenContext<'_>,
         manifest: &mut Manifest,
@@ -119,8 +119,8 @@ impl TailRewrite {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
-        self.end_source()?;
-        self.outputs.end()?;
+        self.finish_source_segment()?;
+        self.outputs.finish_all()?;
         manifest.segments.truncate(start);
         if let Some((entry, index)) = &self.front {
             let sealed = entry.sealed.expect("it ends at the recovery point");

@@ -8,21 +8,21 @@ use quire_protocol::batch::BatchHeader;
 use quire_protocol::frame::{self, Chain, FrameHeader, FrameSeed};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use super::{Corruption, FileBytes, TornTail, log_file};
+use super::{Corruption, FileBytes, TornTail, segment_file_name};
 use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::epochs::EpochStart;
-use crate::frames::{self, FrameBytes, Walk, WalkError};
+use crate::frames::{self, FrameCursor, FrameSource, WalkError};
 use crate::index::SegmentIndex;
-use crate::manifest::{Sealed, SegmentEntry};
+use crate::manifest::{SealedBounds, SegmentEntry};
 
 /// Bytes read at once.
-const WINDOW_BYTES: u64 = 1024 * 1024;
+const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 
 /// The smallest unit that a disk writes.
 const SECTOR_BYTES: u64 = 512;
 
-const WRITTEN_WHOLE: &str = "every sector of the frame was written, and its contents are wrong";
-const FILE_ENDS_INSIDE: &str =
+const NOT_TORN_MESSAGE: &str = "every sector of the frame was written, and its contents are wrong";
+const SHORT_FILE_MESSAGE: &str =
     "the file ends inside the frame, although space is allocated before it is written";
 
 /// A segment that lies wholly or partly after the recovery point.
@@ -58,7 +58,7 @@ pub(crate) struct Scan {
     /// The largest durable floor seen. Everything below it was committed.
     pub(crate) floor: Offset,
     pub(crate) epoch_starts: Vec<EpochStart>,
-    pub(crate) totals: Totals,
+    pub(crate) totals: ScanTotals,
     /// Durable floors prove nothing about this disk: see [`crate::checkpoint::Checkpoint::is_behind`].
     pub(crate) is_behind: bool,
     /// Whether good frames are rewritten in place and synced.
@@ -66,7 +66,7 @@ pub(crate) struct Scan {
 }
 
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Totals {
+pub(crate) struct ScanTotals {
     pub(crate) frames: u64,
     pub(crate) records: u64,
     pub(crate) bytes: u64,
@@ -74,7 +74,7 @@ pub(crate) struct Totals {
     pub(crate) links: u64,
 }
 
-pub(crate) struct Cut {
+pub(crate) struct TruncationPoint {
     /// The index of its segment. Later segments are dropped.
     pub(crate) piece: usize,
     /// A later frame shows that the truncated records were committed, at least on other replicas.
@@ -83,7 +83,7 @@ pub(crate) struct Cut {
 }
 
 /// Receives the header and batch of each good frame. An error ends the scan.
-pub(crate) type Sink<'a> = dyn FnMut(&FrameHeader, Bytes) -> io::Result<()> + 'a;
+pub(crate) type FrameSink<'a> = dyn FnMut(&FrameHeader, Bytes) -> io::Result<()> + 'a;
 
 /// Scans all segments and passes every good frame to `sink`. Stores the first damage to committed records in
 /// `corruption`. Returns where to truncate, unless the frames reach the end of the last segment.
@@ -91,12 +91,12 @@ pub(crate) fn run(
     scan: &mut Scan,
     pieces: &mut [ScannedSegment<'_>],
     corruption: &mut Option<Corruption>,
-    sink: &mut Sink<'_>,
-) -> io::Result<Option<Cut>> {
+    sink: &mut FrameSink<'_>,
+) -> io::Result<Option<TruncationPoint>> {
     // One file is open at a time: a log may have more than there are descriptors.
     let mut at = 0;
     while at < pieces.len() {
-        let Some(bad) = scan.check(&mut pieces[at], sink)? else {
+        let Some(bad) = scan.check_segment(&mut pieces[at], sink)? else {
             at += 1;
             continue;
         };
@@ -104,15 +104,15 @@ pub(crate) fn run(
         if !was_synced {
             let is_committed = scan.is_loss_proven(&pieces[at..], bad.position)?;
             if !is_committed || scan.is_behind {
-                return Ok(Some(Cut { piece: at, is_loss_possible: is_committed, bad }));
+                return Ok(Some(TruncationPoint { piece: at, is_loss_possible: is_committed, bad }));
             }
         }
-        let intact = scan.next_intact(&pieces[at..], bad.position)?;
+        let intact = scan.next_intact_frame(&pieces[at..], bad.position)?;
         let known_end = pieces.iter().map(ScannedSegment::known_end).fold(scan.synced_end, Offset::max);
         let damage = Corruption {
             offset: scan.expected,
             intact_from: intact.map_or(known_end.max(scan.expected), |(.., offset)| offset),
-            segment: log_file(pieces[at].entry.name),
+            segment: segment_file_name(pieces[at].entry.name),
             position: bad.position,
             why: bad.why,
         };
@@ -148,7 +148,11 @@ impl BadFrame {
 
 impl Scan {
     /// Checks frames from the segment's position up to its limit or the first bad frame.
-    fn check(&mut self, piece: &mut ScannedSegment<'_>, sink: &mut Sink<'_>) -> io::Result<Option<BadFrame>> {
+    fn check_segment(
+        &mut self,
+        piece: &mut ScannedSegment<'_>,
+        sink: &mut FrameSink<'_>,
+    ) -> io::Result<Option<BadFrame>> {
         if piece.is_missing {
             return Ok(Some(BadFrame::lost(piece.position, "the file is missing")));
         }
@@ -157,8 +161,8 @@ impl Scan {
         }
         let bytes = piece.open(if self.is_rewriting { OpenMode::ReadWrite } else { OpenMode::Read })?;
         let checked_from = piece.position;
-        let mut rewrite = Rewrite { position: checked_from, frames: Vec::new(), len: 0 };
-        let mut walk = Walk::new(&bytes, piece.position..piece.limit, WINDOW_BYTES);
+        let mut rewrite = RewriteBuffer { position: checked_from, frames: Vec::new(), len: 0 };
+        let mut walk = FrameCursor::new(&bytes, piece.position..piece.limit, READ_CHUNK_BYTES);
         let bad = loop {
             let (position, header, frame) = match walk.next_frame(self.seed) {
                 Ok(Some(frame)) => frame,
@@ -166,10 +170,10 @@ impl Scan {
                 Err(WalkError::Read(error)) => return Err(error),
                 Err(WalkError::Frame { position, error }) => break Some(BadFrame::at(position, error)),
             };
-            if let Err(why) = self.follows(&header, &frame[frame::HEADER_LEN..]) {
+            if let Err(why) = self.check_continuity(&header, &frame[frame::HEADER_LEN..]) {
                 break Some(BadFrame::at(position, why));
             }
-            self.accept(piece, position, &header, &frame[frame::HEADER_LEN..]);
+            self.accept_frame(piece, position, &header, &frame[frame::HEADER_LEN..]);
             sink(&header, frame.slice(frame::HEADER_LEN..))?;
             if self.is_rewriting {
                 rewrite.push(&*bytes.0, frame)?;
@@ -188,7 +192,11 @@ impl Scan {
     }
 
     /// Describes the data that `cut` removes; `None` if it is only unwritten space.
-    pub(crate) fn torn_tail(&self, pieces: &[ScannedSegment<'_>], cut: &Cut) -> io::Result<Option<TornTail>> {
+    pub(crate) fn torn_tail(
+        &self,
+        pieces: &[ScannedSegment<'_>],
+        cut: &TruncationPoint,
+    ) -> io::Result<Option<TornTail>> {
         let (piece, position) = (&pieces[cut.piece], cut.bad.position);
         let content_end = piece.content_end(position)?;
         let is_last = piece.entry.sealed.is_none() && cut.piece + 1 == pieces.len();
@@ -197,12 +205,12 @@ impl Scan {
         }
         Ok(Some(TornTail {
             offset: self.expected,
-            segment: log_file(piece.entry.name),
+            segment: segment_file_name(piece.entry.name),
             position,
             bytes: content_end.map_or(0, |end| end - position),
             why: cut.bad.why.clone(),
             synced_end: if self.is_behind { self.synced_end } else { self.synced_end.max(self.floor) },
-            suspicion: piece.suspicion(position)?,
+            suspicion: piece.corruption_evidence(position)?,
         }))
     }
 
@@ -210,20 +218,20 @@ impl Scan {
     /// committed.
     fn is_loss_proven(&self, pieces: &[ScannedSegment<'_>], position: u64) -> io::Result<bool> {
         let is_proof = |header: &FrameHeader| header.durable_floor > self.expected;
-        self.find(pieces, position, is_proof).map(|found| found.is_some())
+        self.find_frame(pieces, position, is_proof).map(|found| found.is_some())
     }
 
     /// Finds the first intact frame with later offsets, after the bad one at `position` in the first segment.
     /// Returns its segment's index, its position and its offset.
-    fn next_intact(
+    fn next_intact_frame(
         &self,
         pieces: &[ScannedSegment<'_>],
         position: u64,
     ) -> io::Result<Option<(usize, u64, Offset)>> {
-        self.find(pieces, position, |header| header.base_offset > self.expected)
+        self.find_frame(pieces, position, |header| header.base_offset > self.expected)
     }
 
-    fn find(
+    fn find_frame(
         &self,
         pieces: &[ScannedSegment<'_>],
         position: u64,
@@ -239,7 +247,9 @@ impl Scan {
                 0 => frames::skip_bad_frame(&bytes, self.seed, position..piece.limit, is_in_place)?,
                 _ => 0,
             };
-            while let Some((found, header)) = frames::search(&bytes, self.seed, start..piece.limit)? {
+            while let Some((found, header)) =
+                frames::find_intact_frame(&bytes, self.seed, start..piece.limit)?
+            {
                 if is_it(&header) {
                     return Ok(Some((at, found, header.base_offset)));
                 }
@@ -255,7 +265,7 @@ impl Scan {
         self.chain = None;
     }
 
-    fn follows(&self, header: &FrameHeader, batch: &[u8]) -> Result<(), &'static str> {
+    fn check_continuity(&self, header: &FrameHeader, batch: &[u8]) -> Result<(), &'static str> {
         if !header.follows(self.expected) {
             return Err("it has another offset than the one that follows");
         }
@@ -270,7 +280,13 @@ impl Scan {
         Ok(())
     }
 
-    fn accept(&mut self, piece: &mut ScannedSegment<'_>, position: u64, header: &FrameHeader, batch: &[u8]) {
+    fn accept_frame(
+        &mut self,
+        piece: &mut ScannedSegment<'_>,
+        position: u64,
+        header: &FrameHeader,
+        batch: &[u8],
+    ) {
         if header.leader_epoch > self.leader_epoch || self.epoch_starts.is_empty() {
             let start = EpochStart { epoch: header.leader_epoch, start_offset: header.base_offset };
             self.epoch_starts.push(start);
@@ -285,7 +301,7 @@ impl Scan {
         self.totals.records += BatchHeader::parse(batch).map_or(0, |batch| u64::from(batch.record_count));
         self.totals.bytes += header.frame_len() as u64;
         piece.frames += 1;
-        piece.index.note(header, position, self.index_interval);
+        piece.index.add_frame(header, position, self.index_interval);
         piece.position = position + header.frame_len() as u64;
         piece.end = self.expected;
         piece.last_append_time = header.append_time;
@@ -293,17 +309,17 @@ impl Scan {
 }
 
 /// Good frames to rewrite in place. The checked bytes are kept, because a second read might differ.
-struct Rewrite {
+struct RewriteBuffer {
     position: u64,
     frames: Vec<Bytes>,
     len: u64,
 }
 
-impl Rewrite {
+impl RewriteBuffer {
     fn push(&mut self, file: &dyn DiskFile, frame: Bytes) -> io::Result<()> {
         self.len += frame.len() as u64;
         self.frames.push(frame);
-        if self.len >= WINDOW_BYTES { self.flush(file) } else { Ok(()) }
+        if self.len >= READ_CHUNK_BYTES { self.flush(file) } else { Ok(()) }
     }
 
     fn flush(&mut self, file: &dyn DiskFile) -> io::Result<()> {
@@ -334,7 +350,7 @@ impl ScannedSegment<'_> {
 
     /// Returns evidence that the bad frame at `position` is not a torn write. A disk writes sectors in any
     /// order, so a torn write usually leaves one unwritten.
-    fn suspicion(&self, position: u64) -> io::Result<Option<&'static str>> {
+    fn corruption_evidence(&self, position: u64) -> io::Result<Option<&'static str>> {
         if self.is_missing || position + frame::HEADER_LEN as u64 > self.limit {
             return Ok(None);
         }
@@ -343,14 +359,14 @@ impl ScannedSegment<'_> {
         let Ok(header) = header else { return Ok(None) };
         let end = position + header.frame_len() as u64;
         if end > self.limit {
-            return Ok(self.entry.sealed.is_none().then_some(FILE_ENDS_INSIDE));
+            return Ok(self.entry.sealed.is_none().then_some(SHORT_FILE_MESSAGE));
         }
         let frame = bytes.bytes(position..end)?;
         let first = (SECTOR_BYTES - position % SECTOR_BYTES) as usize;
         let (head, rest) = frame.split_at(first.min(frame.len()));
         let mut sectors = std::iter::once(head).chain(rest.chunks(SECTOR_BYTES as usize));
         let is_unwritten = |sector: &[u8]| sector.iter().all(|byte| *byte == 0);
-        Ok((!sectors.any(is_unwritten)).then_some(WRITTEN_WHOLE))
+        Ok((!sectors.any(is_unwritten)).then_some(NOT_TORN_MESSAGE))
     }
 
     /// The segment's end offset according to the manifest.
@@ -359,10 +375,10 @@ impl ScannedSegment<'_> {
     }
 
     /// Returns the segment's entry as if it were sealed where the scan ended.
-    pub(crate) fn sealed(&self) -> Sealed {
+    pub(crate) fn sealed_bounds(&self) -> SealedBounds {
         // Prefer the manifest's time, which retention may have corrected.
         let listed = self.entry.sealed.filter(|listed| listed.end_offset == self.end);
-        Sealed {
+        SealedBounds {
             end_offset: self.end,
             len: self.position,
             last_append_time: listed.map_or(self.last_append_time, |listed| listed.last_append_time),

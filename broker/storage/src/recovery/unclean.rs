@@ -8,11 +8,12 @@ use bytes::Bytes;
 use quire_protocol::frame::{Chain, FrameHeader, FrameSeed};
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use super::derived::{self, Covered};
+use super::derived::{self, IndexedRange};
 use super::rewrite_tail::TailRewrite;
-use super::scan::{self, Cut, Scan, ScannedSegment, Totals};
+use super::scan::{self, Scan, ScanTotals, ScannedSegment, TruncationPoint};
 use super::{
-    Corruption, DirectoryState, FileBytes, OpenContext, Recovered, RecoveryReport, log_file, sync_directories,
+    Corruption, DirectoryState, FileBytes, OpenContext, RecoveredLog, RecoveryReport, segment_file_name,
+    sync_directories,
 };
 use crate::checkpoint::{self, Checkpoint};
 use crate::disk::{Disk, OpenMode};
@@ -20,7 +21,7 @@ use crate::epochs::EpochCache;
 use crate::error::OpenError;
 use crate::index::SegmentIndex;
 use crate::jobs::{Failure, shortage_of};
-use crate::log::Active;
+use crate::log::ActiveSegment;
 use crate::manifest::{Manifest, SegmentEntry, SegmentFile, SegmentName};
 use crate::poison::PoisonReason;
 use crate::segment::{Extent, Segment};
@@ -28,7 +29,7 @@ use crate::small_file::{self, LoadError, ReplaceError};
 use crate::suspicion::{self, Suspicion};
 use crate::synced_end;
 
-pub(super) struct Start {
+pub(super) struct RecoveryStart {
     /// The segment's index in the manifest.
     segment: usize,
     /// The point to continue from: inside that segment, or just before it.
@@ -38,19 +39,20 @@ pub(super) struct Start {
     chain: Option<Chain>,
 }
 
-pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<Recovered, OpenError> {
+pub(super) fn open(opening: &OpenContext<'_>, manifest: Manifest) -> Result<RecoveredLog, OpenError> {
     let (disk, dir) = (&*opening.disk, opening.dir.as_path());
-    Checkpoint::take_clean(disk, dir)
-        .map_err(OpenError::io("removing", dir.join(checkpoint::CLEAN_FILE_NAME)))?;
-    let noted = opening.noted_suspicion()?;
+    Checkpoint::take_clean_marker(disk, dir)
+        .map_err(OpenError::io("removing", dir.join(checkpoint::CLEAN_MARKER_NAME)))?;
+    let noted = opening.load_suspicion()?;
     let mut report = RecoveryReport { suspicion: noted, ..RecoveryReport::default() };
-    report.suspicion.has_lost_writes |= opening.has_failed || opening.has(&suspicion::unwritten_note());
+    report.suspicion.has_lost_writes |=
+        opening.has_failed || opening.has_file(&suspicion::fallback_marker_name());
     let loaded = load_checkpoint(opening, &mut report)?;
     report.suspicion.is_unclean |= !(opening.options.is_synced && loaded.is_none_or(|point| point.is_synced));
-    let start = loaded.and_then(|point| start_at(&manifest, point));
+    let start = loaded.and_then(|point| locate_checkpoint(&manifest, point));
     let start = start.unwrap_or_else(|| start_of_log(&manifest, opening.options.is_synced));
-    report.corruption = missing_segment(opening, &manifest.segments[..start.segment]);
-    let mut pieces = pieces(opening, &manifest, &start, &mut report)?;
+    report.corruption = find_missing_segment(opening, &manifest.segments[..start.segment]);
+    let mut pieces = segments_to_scan(opening, &manifest, &start, &mut report)?;
     if report.suspicion != noted {
         // Stored before anything changes, because the next open may find no evidence left.
         report.suspicion.add_if_possible(disk, dir);
@@ -131,10 +133,10 @@ fn load_checkpoint(
 }
 
 /// Locates the checkpoint in the manifest; `None` if it does not match.
-fn start_at(manifest: &Manifest, point: Checkpoint) -> Option<Start> {
+fn locate_checkpoint(manifest: &Manifest, point: Checkpoint) -> Option<RecoveryStart> {
     let segments = &manifest.segments;
     let reaches = |entry: &SegmentEntry| entry.sealed.is_none_or(|sealed| sealed.len > point.position);
-    let start = |segment, position, chain| Some(Start { segment, point, position, chain });
+    let start = |segment, position, chain| Some(RecoveryStart { segment, point, position, chain });
     if let Some(at) = segments.iter().position(|entry| entry.name.serial == point.segment_serial)
         && reaches(&segments[at])
     {
@@ -152,7 +154,7 @@ fn start_at(manifest: &Manifest, point: Checkpoint) -> Option<Start> {
     if end == point.next_offset { start(next, 0, point.known_chain()) } else { None }
 }
 
-fn start_of_log(manifest: &Manifest, is_synced: bool) -> Start {
+fn start_of_log(manifest: &Manifest, is_synced: bool) -> RecoveryStart {
     let offset = manifest.segments.first().map_or(manifest.log_start, |first| first.name.base_offset);
     let point = Checkpoint {
         segment_serial: manifest.segments.first().map_or(0, |first| first.name.serial),
@@ -166,22 +168,24 @@ fn start_of_log(manifest: &Manifest, is_synced: bool) -> Start {
         is_behind: false,
     };
     let chain = (offset == Offset::ZERO).then_some(Chain::START);
-    Start { segment: 0, point, position: 0, chain }
+    RecoveryStart { segment: 0, point, position: 0, chain }
 }
 
-impl Start {
+impl RecoveryStart {
     fn scan(&self, opening: &OpenContext<'_>, is_rewriting: bool) -> Scan {
         Scan {
             seed: FrameSeed::new(opening.partition),
             index_interval: opening.options.index_interval_bytes,
-            synced_end: synced_end::noted(&opening.names).unwrap_or_default().max(self.point.next_offset),
+            synced_end: synced_end::highest_marked(&opening.names)
+                .unwrap_or_default()
+                .max(self.point.next_offset),
             expected: self.point.next_offset,
             chain: self.chain,
             last_append_time: self.point.last_append_time,
             leader_epoch: self.point.leader_epoch,
             floor: self.point.high_watermark,
             epoch_starts: Vec::new(),
-            totals: Totals::default(),
+            totals: ScanTotals::default(),
             is_behind: self.point.is_behind,
             is_rewriting,
         }
@@ -189,39 +193,39 @@ impl Start {
 }
 
 /// Checks that the segments before the recovery point exist. They are not read.
-fn missing_segment(opening: &OpenContext<'_>, segments: &[SegmentEntry]) -> Option<Corruption> {
-    let missing = segments.iter().find(|entry| !opening.has(&log_file(entry.name)))?;
+fn find_missing_segment(opening: &OpenContext<'_>, segments: &[SegmentEntry]) -> Option<Corruption> {
+    let missing = segments.iter().find(|entry| !opening.has_file(&segment_file_name(entry.name)))?;
     Some(Corruption {
         offset: missing.name.base_offset,
         intact_from: missing.sealed?.end_offset,
-        segment: log_file(missing.name),
+        segment: segment_file_name(missing.name),
         position: 0,
         why: "the file is missing".to_owned(),
     })
 }
 
-fn pieces<'a>(
+fn segments_to_scan<'a>(
     opening: &'a OpenContext<'_>,
     manifest: &Manifest,
-    start: &Start,
+    start: &RecoveryStart,
     report: &mut RecoveryReport,
 ) -> Result<Vec<ScannedSegment<'a>>, OpenError> {
     let mut pieces = Vec::new();
     for (at, entry) in manifest.segments.iter().enumerate().skip(start.segment) {
         let position = if at == start.segment { start.position } else { 0 };
-        let path = opening.dir.join(log_file(entry.name));
-        let piece = piece(opening, &path, *entry, position, start, report);
+        let path = opening.dir.join(segment_file_name(entry.name));
+        let piece = segment_to_scan(opening, &path, *entry, position, start, report);
         pieces.push(piece.map_err(OpenError::io("opening", path))?);
     }
     Ok(pieces)
 }
 
-fn piece<'a>(
+fn segment_to_scan<'a>(
     opening: &'a OpenContext<'_>,
     path: &Path,
     entry: SegmentEntry,
     position: u64,
-    start: &Start,
+    start: &RecoveryStart,
     report: &mut RecoveryReport,
 ) -> io::Result<ScannedSegment<'a>> {
     let file = match opening.disk.open(path, OpenMode::ReadWrite) {
@@ -240,10 +244,12 @@ fn piece<'a>(
     let mut index = SegmentIndex::new(entry.name.base_offset);
     if let Some(bytes) = file.as_ref().filter(|_| position > 0 && position <= limit) {
         let interval = opening.options.index_interval_bytes;
-        let covered = Covered { name: entry.name, end: start.point.next_offset, len: position, interval };
+        let covered =
+            IndexedRange { name: entry.name, end: start.point.next_offset, len: position, interval };
         let seed = FrameSeed::new(opening.partition);
         let is_good;
-        (index, is_good) = derived::load_or_rebuild(&*opening.disk, &opening.dir, seed, bytes, covered)?;
+        (index, is_good) =
+            derived::load_or_rebuild_index(&*opening.disk, &opening.dir, seed, bytes, covered)?;
         if !is_good {
             report.rebuilt.push(entry.name.file(SegmentFile::OffsetIndex));
         }
@@ -274,7 +280,7 @@ fn keeps_failed_files() -> bool {
 struct ScannedLog<'a> {
     opening: &'a OpenContext<'a>,
     manifest: Manifest,
-    start: Start,
+    start: RecoveryStart,
     pieces: Vec<ScannedSegment<'a>>,
     scan: Scan,
     report: RecoveryReport,
@@ -288,11 +294,11 @@ impl ScannedLog<'_> {
 
     /// Opens the log empty at its log start. If the disk is too full for a manifest this fails, which is
     /// harmless: there is no record to serve.
-    fn start_empty(self) -> Result<Recovered, OpenError> {
+    fn start_empty(self) -> Result<RecoveredLog, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         self.report
             .suspicion
-            .and(Suspicion::UNCLEAN)
+            .union(Suspicion::UNCLEAN)
             .add(disk, dir)
             .map_err(OpenError::io("noting a loss in", dir))?;
         let manifest = Manifest { segments: Vec::new(), compacted: None, ..self.manifest };
@@ -305,12 +311,12 @@ impl ScannedLog<'_> {
     }
 
     /// Opens the log without changing it, so that the next open finds the same.
-    fn open_unchanged(mut self) -> Result<Recovered, OpenError> {
-        let tail = self.tail();
+    fn open_unchanged(mut self) -> Result<RecoveredLog, OpenError> {
+        let tail = self.end_checkpoint();
         let epochs = self.epochs(&tail)?;
         let segments = self.segments(false);
-        Ok(Recovered {
-            shared: self.opening.share(segments, self.manifest.log_start, &tail),
+        Ok(RecoveredLog {
+            shared: self.opening.build_shared_log(segments, self.manifest.log_start, &tail),
             manifest: self.manifest,
             active: None,
             tail,
@@ -324,9 +330,9 @@ impl ScannedLog<'_> {
     }
 
     /// Makes the good frames durable, and truncates the rest.
-    fn finish_in_place(mut self, cut: Option<Cut>) -> Result<Recovered, OpenError> {
+    fn finish_in_place(mut self, cut: Option<TruncationPoint>) -> Result<RecoveredLog, OpenError> {
         let on_disk = match cut {
-            Some(cut) => self.cut(cut)?,
+            Some(cut) => self.truncate_at(cut)?,
             None => None,
         };
         self.finish(on_disk)
@@ -336,24 +342,25 @@ impl ScannedLog<'_> {
     /// poisoned: committed records are readable, and it is reopened once there is space.
     fn finish_in_new_files(
         mut self,
-        cut: Option<Cut>,
+        cut: Option<TruncationPoint>,
         mut rewrite: TailRewrite,
-    ) -> Result<Recovered, OpenError> {
+    ) -> Result<RecoveredLog, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         if let Some(cut) = cut {
-            self.end_at(cut)?;
+            self.truncate_in_memory(cut)?;
         }
         let mut manifest = self.manifest.clone();
-        let listed = rewrite.list(self.opening, &mut manifest, self.start.segment).and_then(|()| {
-            match manifest.replace(disk, dir) {
-                Ok(()) => Ok(Ok(())),
-                Err(ReplaceError { error, is_unchanged: true }) => {
-                    Err(Failure::of("replacing the manifest")(error))
+        let listed =
+            rewrite.swap_into_manifest(self.opening, &mut manifest, self.start.segment).and_then(|()| {
+                match manifest.replace(disk, dir) {
+                    Ok(()) => Ok(Ok(())),
+                    Err(ReplaceError { error, is_unchanged: true }) => {
+                        Err(Failure::of("replacing the manifest")(error))
+                    }
+                    // A crash may leave either manifest, so the files of both are kept.
+                    Err(ReplaceError { error, is_unchanged: false }) => Ok(Err(error)),
                 }
-                // A crash may leave either manifest, so the files of both are kept.
-                Err(ReplaceError { error, is_unchanged: false }) => Ok(Err(error)),
-            }
-        });
+            });
         match listed {
             Ok(stored) => stored.map_err(OpenError::io("replacing the manifest in", dir))?,
             Err(failure) => {
@@ -373,36 +380,36 @@ impl ScannedLog<'_> {
     }
 
     /// Opens the log unchanged and read-only.
-    fn open_read_only(self, failure: Failure) -> Result<Recovered, OpenError> {
+    fn open_read_only(self, failure: Failure) -> Result<RecoveredLog, OpenError> {
         let Failure { operation, error, .. } = failure;
         let Some(shortage) = shortage_of(&error) else {
             return Err(OpenError::io(operation, self.opening.dir.as_path())(error));
         };
         let failure = Some(PoisonReason { operation, error: error.to_string(), shortage: Some(shortage) });
-        Ok(Recovered { durable: self.start.point, failure, ..self.open_unchanged()? })
+        Ok(RecoveredLog { durable: self.start.point, failure, ..self.open_unchanged()? })
     }
 
-    fn finish(mut self, on_disk: Option<Manifest>) -> Result<Recovered, OpenError> {
+    fn finish(mut self, on_disk: Option<Manifest>) -> Result<RecoveredLog, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         // The previous process may not have synced its directory changes.
         sync_directories(disk, dir)?;
         self.report.removed = self.remove_unlisted(on_disk.as_ref().unwrap_or(&self.manifest));
-        let tail = self.tail();
-        self.opening.end_producers_at(tail.next_offset)?;
+        let tail = self.end_checkpoint();
+        self.opening.drop_snapshot_beyond(tail.next_offset)?;
         let epochs = self.epochs(&tail)?;
-        let is_stored = self.store_derived(&tail, &epochs)?;
+        let is_stored = self.store_derived_files(&tail, &epochs)?;
         if is_stored {
-            self.report.removed.extend(self.opening.remove_garbage(synced_end::is_note));
+            self.report.removed.extend(self.opening.remove_garbage(synced_end::is_marker));
         }
         let segments = self.segments(is_stored);
         let last = self.manifest.segments.last().filter(|last| last.sealed.is_none());
-        let active = last.and(segments.last()).map(|segment| Active {
+        let active = last.and(segments.last()).map(|segment| ActiveSegment {
             segment: Arc::clone(segment),
             file: None,
             writable: 0,
         });
-        Ok(Recovered {
-            shared: self.opening.share(segments, self.manifest.log_start, &tail),
+        Ok(RecoveredLog {
+            shared: self.opening.build_shared_log(segments, self.manifest.log_start, &tail),
             manifest: self.manifest,
             active,
             tail,
@@ -417,9 +424,9 @@ impl ScannedLog<'_> {
 
     /// Truncates the log at a bad frame, unless only unwritten space follows. Returns the manifest that is
     /// still on disk if the disk is too full for the new one.
-    fn cut(&mut self, cut: Cut) -> Result<Option<Manifest>, OpenError> {
+    fn truncate_at(&mut self, cut: TruncationPoint) -> Result<Option<Manifest>, OpenError> {
         let on_disk = self.manifest.clone();
-        if !self.end_at(cut)? {
+        if !self.truncate_in_memory(cut)? {
             return Ok(None);
         }
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
@@ -433,7 +440,7 @@ impl ScannedLog<'_> {
     }
 
     /// Truncates the log at a bad frame, in memory only. Returns whether anything had been written there.
-    fn end_at(&mut self, cut: Cut) -> Result<bool, OpenError> {
+    fn truncate_in_memory(&mut self, cut: TruncationPoint) -> Result<bool, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         let torn = self.scan.torn_tail(&self.pieces, &cut).map_err(OpenError::io("reading", dir))?;
         if torn.is_none() {
@@ -451,7 +458,7 @@ impl ScannedLog<'_> {
         self.pieces.truncate(at + 1);
         let piece = &mut self.pieces[at];
         if piece.position > 0 {
-            piece.entry.sealed = Some(piece.sealed());
+            piece.entry.sealed = Some(piece.sealed_bounds());
             entries.push(piece.entry);
         } else {
             self.pieces.truncate(at);
@@ -459,7 +466,7 @@ impl ScannedLog<'_> {
         Ok(true)
     }
 
-    fn tail(&self) -> Checkpoint {
+    fn end_checkpoint(&self) -> Checkpoint {
         let point = self.start.point;
         let last = self.pieces.last().filter(|piece| piece.position > 0).or_else(|| {
             // An empty segment at the end: the log ends with the one before.
@@ -502,19 +509,19 @@ impl ScannedLog<'_> {
     /// Removes garbage; returns its names.
     fn remove_unlisted(&self, manifest: &Manifest) -> Vec<String> {
         self.opening.remove_garbage(|name| {
-            (small_file::is_temporary(name) && !synced_end::is_note(name))
-                || SegmentName::parse(name).is_some_and(|(segment, _)| !manifest.lists(segment))
+            (small_file::is_temporary(name) && !synced_end::is_marker(name))
+                || SegmentName::parse(name).is_some_and(|(segment, _)| !manifest.lists_segment(segment))
         })
     }
 
     /// Stores indexes, epochs and a checkpoint to spare the next recovery a scan; `false` on a full disk.
-    fn store_derived(&self, tail: &Checkpoint, epochs: &EpochCache) -> Result<bool, OpenError> {
+    fn store_derived_files(&self, tail: &Checkpoint, epochs: &EpochCache) -> Result<bool, OpenError> {
         let (disk, dir) = (&*self.opening.disk, self.opening.dir.as_path());
         let stored = self
             .pieces
             .iter()
             .filter(|piece| piece.position > 0)
-            .try_for_each(|piece| piece.index.store(disk, dir, piece.entry.name, &piece.sealed()));
+            .try_for_each(|piece| piece.index.store(disk, dir, piece.entry.name, &piece.sealed_bounds()));
         match stored.and_then(|()| epochs.store(disk, dir)).and_then(|()| tail.store(disk, dir)) {
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 tracing::warn!(log = %dir.display(), %error, "no space for a checkpoint");
@@ -534,7 +541,7 @@ impl ScannedLog<'_> {
             }
         }
         for piece in self.pieces.drain(..) {
-            let extent = Extent::of(&piece.sealed());
+            let extent = Extent::of(&piece.sealed_bounds());
             let loads_lazily = is_stored && piece.entry.sealed.is_some() && piece.position > 0;
             let index = (!loads_lazily).then_some(piece.index);
             segments.push(Arc::new(self.opening.segment(piece.entry.name, extent, index)));

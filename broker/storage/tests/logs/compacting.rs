@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use crate::harness::{self, DIR, NO_SYNC, SYNC, next_job};
-use crate::keyed::{KeyedLog, compaction, filled, plain, value};
+use crate::keyed::{KeyedLog, eager_compaction, filled_log, keyed_record, uncompressed_batch};
 use bytes::Bytes;
 use quire_protocol::ids::Offset;
 use quire_storage::disk::{Disk, DiskFile, OpenMode, SimDisk};
@@ -65,9 +65,9 @@ impl Disk for SwapsBeforeOpening {
 
 #[test]
 fn reader_continues_in_the_compacted_segments() {
-    let mut log = filled(1, 3);
+    let mut log = filled_log(1, 3);
     let reader = log.log.reader();
-    log.log.compact(log.now, &compaction());
+    log.log.compact(log.now, &eager_compaction());
     // Run the swap job, but do not complete it yet.
     let done = next_job(&mut log.log, NO_SYNC, JobKind::Swap).run();
     assert_eq!(log.read_with(&reader).expect("intact").len(), 7);
@@ -82,15 +82,16 @@ fn reader_continues_in_the_compacted_segments() {
 #[test]
 fn reader_retries_if_its_segment_is_replaced() {
     for is_by_time in [false, true] {
-        let mut keyed = filled(1, 3);
+        let mut keyed = filled_log(1, 3);
         let last =
             keyed.records.iter().rev().find(|record| record.key == Some(7)).expect("written").timestamp;
         keyed.close();
         let (first, _) = keyed.first_segment();
         let disk = Arc::new(SwapsBeforeOpening { disk: keyed.disk.clone(), first, then: Mutex::default() });
-        let opened = Log::open(disk.clone(), Path::new(DIR), harness::partition(), harness::options());
+        let opened =
+            Log::open(disk.clone(), Path::new(DIR), harness::test_partition(), harness::small_log_options());
         let mut log = opened.expect("intact").0;
-        log.compact(keyed.now, &compaction());
+        log.compact(keyed.now, &eager_compaction());
         let swap = next_job(&mut log, NO_SYNC, JobKind::Swap);
         let reader = log.reader();
         *disk.then.lock().expect("healthy") = Some(swap);
@@ -109,25 +110,25 @@ fn reader_retries_if_its_segment_is_replaced() {
 #[test]
 fn replaced_files_are_removed_concurrently_with_other_jobs() {
     for is_close in [false, true] {
-        let mut log = filled(1, 3);
-        let files = log.segments();
-        log.log.compact(log.now, &compaction());
+        let mut log = filled_log(1, 3);
+        let files = log.segment_count();
+        log.log.compact(log.now, &eager_compaction());
         let swap = next_job(&mut log.log, NO_SYNC, JobKind::Swap);
         let _ = log.log.complete(swap.run());
-        assert_eq!(log.segments(), files + 1, "they are still there");
+        assert_eq!(log.segment_count(), files + 1, "they are still there");
         let removal = log.log.next_job(NO_SYNC).expect("due");
         assert_eq!(removal.kind(), JobKind::Compact);
-        log.append(&plain(vec![value(1, 10)]));
+        log.append(&uncompressed_batch(vec![keyed_record(1, 10)]));
         log.commit();
-        assert_eq!(log.segments(), files + 1);
+        assert_eq!(log.segment_count(), files + 1);
         assert!(log.log.is_compacting());
         log.out.push(removal);
         match is_close {
             true => log.close(),
-            false => log.settle(NO_SYNC),
+            false => log.run_all_jobs(NO_SYNC),
         }
         assert!(!log.log.is_compacting());
-        assert_eq!(log.segments(), 2);
+        assert_eq!(log.segment_count(), 2);
         log.check();
     }
 }
@@ -136,16 +137,16 @@ fn replaced_files_are_removed_concurrently_with_other_jobs() {
 #[test]
 fn compaction_killed_after_a_clean_open_leaves_no_files() {
     for steps in 1..20 {
-        let mut log = filled(1, 3);
+        let mut log = filled_log(1, 3);
         log.close();
-        log.log.compact(log.now, &compaction());
+        log.log.compact(log.now, &eager_compaction());
         for _ in 0..steps {
-            log.hand_out(NO_SYNC);
+            log.defer_next_job(NO_SYNC);
             if log.out.iter().any(|job| job.kind() == JobKind::Swap) {
                 assert!(steps > 2, "{steps} steps");
                 return;
             }
-            log.finish();
+            log.run_deferred_jobs();
         }
         log.restart(SimDisk::kill);
         let report = inspect::inspect(&log.disk, Path::new(DIR)).expect("a log");
@@ -157,32 +158,32 @@ fn compaction_killed_after_a_clean_open_leaves_no_files() {
 /// An older release must reject the log instead of treating it as damaged.
 #[test]
 fn the_manifest_says_that_frames_are_compacted_before_the_first_is_written() {
-    let mut log = filled(1, 3);
+    let mut log = filled_log(1, 3);
     log.compact_all();
     let frames: Vec<_> =
         log.log.reader().frames_since(Offset::ZERO).map(|frame| frame.expect("intact")).collect();
     assert!(frames.iter().any(|(header, _)| header.is_compacted));
     let mut follower = KeyedLog::new(2);
     for (header, frame) in frames {
-        take_frame(&mut follower, frame);
+        replicate_frame(&mut follower, frame);
         let version = follower.log_version();
         assert!(version == 2 || version == 1 && !header.is_compacted, "{version} with {header:?}");
     }
     assert_eq!(follower.log_version(), 2);
 }
 
-fn take_frame(follower: &mut KeyedLog, frame: Bytes) {
+fn replicate_frame(follower: &mut KeyedLog, frame: Bytes) {
     while let Err(refused) = follower.log.append_frames(vec![frame.clone()]) {
         assert!(refused.kind == AppendErrorKind::NoSpaceYet.into());
-        follower.settle(NO_SYNC);
+        follower.run_all_jobs(NO_SYNC);
     }
 }
 
 /// A follower, with these frames of a leader.
-fn following(frames: &[Bytes]) -> KeyedLog {
+fn follower_with(frames: &[Bytes]) -> KeyedLog {
     let mut follower = KeyedLog::new(2);
-    frames.iter().for_each(|frame| take_frame(&mut follower, frame.clone()));
-    follower.settle(SYNC);
+    frames.iter().for_each(|frame| replicate_frame(&mut follower, frame.clone()));
+    follower.run_all_jobs(SYNC);
     follower
 }
 
@@ -191,10 +192,10 @@ fn following(frames: &[Bytes]) -> KeyedLog {
 #[test]
 fn truncation_inside_the_compacted_range_is_rejected() {
     for log_start in [0, 3, 40] {
-        let mut log = filled(1, 4);
+        let mut log = filled_log(1, 4);
         log.compact_all();
         log.log.advance_log_start(Offset(log_start));
-        log.settle(NO_SYNC);
+        log.run_all_jobs(NO_SYNC);
         let (frames, end) = (log.frames(), log.log.end_offset());
         for to in log_start..=end.0 {
             let mut cut = log.fork();
@@ -217,11 +218,11 @@ fn truncation_inside_the_compacted_range_is_rejected() {
 
 #[test]
 fn truncation_inside_the_range_compacted_by_the_leader_is_rejected() {
-    let mut log = filled(1, 3);
+    let mut log = filled_log(1, 3);
     log.compact_all();
     let compacted_end = log.log.end_offset();
     for _ in 0..3 {
-        log.append(&plain(vec![value(1, 40), value(2, 40)]));
+        log.append(&uncompressed_batch(vec![keyed_record(1, 40), keyed_record(2, 40)]));
     }
     log.commit();
     let frames = log.log.reader().frames_since(Offset::ZERO).map(|frame| frame.expect("intact"));
@@ -229,13 +230,13 @@ fn truncation_inside_the_range_compacted_by_the_leader_is_rejected() {
     let flagged_end = headers.iter().rfind(|header| header.is_compacted).expect("one").next_offset();
     assert!(Offset::ZERO < flagged_end && flagged_end <= compacted_end);
     for to in 0..=log.log.end_offset().0 {
-        let mut follower = following(&frames);
+        let mut follower = follower_with(&frames);
         follower.log.truncate(Offset(to));
         let completed = follower.log.run_jobs(NO_SYNC);
         assert_eq!(completed.is_cut_refused, to < flagged_end.0, "at {to}");
         assert_eq!(completed.cut.is_some(), to >= flagged_end.0, "at {to}");
         // A leader compacts only committed records.
-        let mut follower = following(&frames);
+        let mut follower = follower_with(&frames);
         follower.log.set_high_watermark(log.log.end_offset());
         follower.log.truncate(Offset(to));
         assert_eq!(follower.log.run_jobs(NO_SYNC).is_cut_refused, to < log.log.end_offset().0, "at {to}");
@@ -248,11 +249,11 @@ fn truncation_of_the_frame_with_the_log_start_is_rejected() {
     for to in 4..12 {
         let mut log = KeyedLog::new(1);
         for _ in 0..3 {
-            log.append(&plain(vec![value(1, 40); 5]));
+            log.append(&uncompressed_batch(vec![keyed_record(1, 40); 5]));
         }
         log.commit();
         log.log.advance_log_start(Offset(4));
-        log.settle(NO_SYNC);
+        log.run_all_jobs(NO_SYNC);
         log.log.truncate(Offset(to));
         let completed = log.log.run_jobs(NO_SYNC);
         assert_eq!(

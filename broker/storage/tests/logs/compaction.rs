@@ -3,14 +3,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::harness::{self, DIR, NO_SYNC, SYNC, config, is_full_run};
-use crate::keyed::{BatchSpec, KeyedLog, NewRecord, compaction, filled, plain, tombstone, value};
+use crate::harness::{self, DIR, NO_SYNC, SYNC, is_full_run, proptest_cases};
+use crate::keyed::{
+    BatchSpec, KeyedLog, NewRecord, eager_compaction, filled_log, keyed_record, tombstone, uncompressed_batch,
+};
 use proptest::prelude::*;
 use quire_protocol::batch::{Compression, ProducerIdentity};
 use quire_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use quire_protocol::limits;
 use quire_storage::disk::{CrashOptions, Disk, Fault, SimDisk, Survival};
-use quire_storage::{CompactionSettings, JobKind, Residency, Want, inspect};
+use quire_storage::{CompactionSettings, JobKind, JobOptions, Residency, inspect};
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -41,7 +43,7 @@ enum Step {
     Cut,
 }
 
-fn sent() -> impl Strategy<Value = BatchSpec> {
+fn any_batch() -> impl Strategy<Value = BatchSpec> {
     let key = prop_oneof![4 => (0u8..6).prop_map(Some), 1 => Just(None)];
     let record = (key, prop_oneof![3 => Just(true), 1 => Just(false)], 0usize..60);
     let records = prop::collection::vec(record, 1..6);
@@ -52,12 +54,12 @@ fn sent() -> impl Strategy<Value = BatchSpec> {
     })
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn any_steps() -> impl Strategy<Value = Vec<Step>> {
     let survival = prop_oneof![Just(Survival::Random), Just(Survival::Nothing), Just(Survival::Everything)];
     let keys_max = prop_oneof![Just(1usize), Just(3), Just(1000)];
     let compact = (keys_max, 0u64..400_000, 0u64..200_000, prop::option::of(0u64..400_000));
     let step = prop_oneof![
-        12 => prop::collection::vec(sent(), 1..4).prop_map(Step::Append),
+        12 => prop::collection::vec(any_batch(), 1..4).prop_map(Step::Append),
         6 => Just(Step::Commit),
         3 => Just(Step::Roll),
         6 => compact.prop_map(|(keys_max, delete_retention_ms, lag_ms_min, span_ms_max)| Step::Compact {
@@ -79,7 +81,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// Runs one step. Returns `false` if the disk has stopped.
-fn take(log: &mut KeyedLog, step: &Step) -> bool {
+fn run_step(log: &mut KeyedLog, step: &Step) -> bool {
     match step {
         Step::Append(batches) => batches.iter().for_each(|sent| log.append(sent)),
         Step::Commit => log.commit(),
@@ -90,13 +92,13 @@ fn take(log: &mut KeyedLog, step: &Step) -> bool {
                 delete_retention_ms: *delete_retention_ms,
                 lag_ms_min: *lag_ms_min,
                 span_ms_max: *span_ms_max,
-                ..compaction()
+                ..eager_compaction()
             };
             log.log.compact(log.now, &settings);
         }
-        Step::HandOut { sync } => log.hand_out(Want { sync: *sync }),
-        Step::Finish => log.finish(),
-        Step::Maintenance => log.settle(NO_SYNC),
+        Step::HandOut { sync } => log.defer_next_job(JobOptions { sync: *sync }),
+        Step::Finish => log.run_deferred_jobs(),
+        Step::Maintenance => log.run_all_jobs(NO_SYNC),
         Step::Cancel => log.log.cancel_compaction(),
         Step::Retain => log.log.retain(log.now, None, Some(log.log.size_bytes() / 2)),
         Step::Tick { ms } => log.now.0 += ms,
@@ -107,19 +109,19 @@ fn take(log: &mut KeyedLog, step: &Step) -> bool {
             let crash = CrashOptions { data: *survival, names: *survival };
             log.restart(|disk| disk.crash(&crash));
         }
-        Step::Cut => log.cut_uncommitted(),
+        Step::Cut => log.truncate_uncommitted(),
     }
     !log.disk.is_stopped()
 }
 
 proptest! {
-    #![proptest_config(config(300))]
+    #![proptest_config(proptest_cases(300))]
 
     #[test]
-    fn compacted_log_keeps_the_latest_record_of_each_key(seed in any::<u64>(), steps in steps()) {
+    fn compacted_log_keeps_the_latest_record_of_each_key(seed in any::<u64>(), steps in any_steps()) {
         let mut log = KeyedLog::new(seed);
         for step in &steps {
-            take(&mut log, step);
+            run_step(&mut log, step);
         }
         log.check();
         log.compact_all();
@@ -132,20 +134,20 @@ proptest! {
     #[test]
     fn stop_at_any_operation_leaves_the_original_or_the_compacted_log(
         seed in any::<u64>(),
-        steps in steps(),
+        steps in any_steps(),
         operations in 0u64..400,
         is_kill in any::<bool>(),
     ) {
         let mut log = KeyedLog::new(seed);
         log.disk.inject(Fault::StopsAfter { operations });
-        let _all = steps.iter().all(|step| take(&mut log, step));
+        let _all = steps.iter().all(|step| run_step(&mut log, step));
         let stop = |disk: &SimDisk| if is_kill { disk.kill() } else { disk.crash(&CrashOptions::default()) };
         log.restart(stop);
         let first = log.read().expect("intact");
         log.restart(|disk| disk.crash(&CrashOptions { data: Survival::Nothing, names: Survival::Nothing }));
         prop_assert_eq!(log.read().expect("intact"), first, "a second recovery finds the same");
         for step in &steps {
-            take(&mut log, step);
+            run_step(&mut log, step);
         }
         log.compact_all();
         log.check();
@@ -157,10 +159,10 @@ proptest! {
 fn a_batch_that_was_written_whole_as_the_process_stopped_may_be_found() {
     let is_found = |seed| {
         let mut log = KeyedLog::new(seed);
-        log.append(&plain(vec![value(1, 0)]));
+        log.append(&uncompressed_batch(vec![keyed_record(1, 0)]));
         log.disk.inject(Fault::StopsAfter { operations: 0 });
-        log.append(&plain(vec![value(2, 0)]));
-        log.append(&plain(vec![value(3, 0)]));
+        log.append(&uncompressed_batch(vec![keyed_record(2, 0)]));
+        log.append(&uncompressed_batch(vec![keyed_record(3, 0)]));
         log.restart(SimDisk::kill);
         log.log.end_offset() == Offset(2)
     };
@@ -169,33 +171,33 @@ fn a_batch_that_was_written_whole_as_the_process_stopped_may_be_found() {
 
 #[test]
 fn only_the_last_record_of_each_key_is_left_and_segments_become_one() {
-    let mut log = filled(1, 6);
-    assert_eq!(log.segments(), 7);
+    let mut log = filled_log(1, 6);
+    assert_eq!(log.segment_count(), 7);
     let size = log.log.size_bytes();
     log.compact_all();
     log.check();
-    let keys = keys(&log);
+    let keys = record_keys(&log);
     let mut unique = keys.clone();
     unique.sort_unstable();
     unique.dedup();
     assert_eq!((keys.len(), unique.len()), (7, 7), "each key once");
     assert!(log.log.size_bytes() < size / 3);
-    assert_eq!(log.segments(), 2, "the rest of all, and the active one");
+    assert_eq!(log.segment_count(), 2, "the rest of all, and the active one");
     let again = log.log.size_bytes();
-    assert!(!log.start_compaction(&compaction()), "nothing is dirty");
+    assert!(!log.start_compaction(&eager_compaction()), "nothing is dirty");
     log.restart(SimDisk::kill);
-    assert!(!log.start_compaction(&compaction()), "the manifest says so");
+    assert!(!log.start_compaction(&eager_compaction()), "the manifest says so");
     assert_eq!(log.log.size_bytes(), again);
 }
 
 #[test]
 fn uncommitted_and_young_records_are_not_compacted() {
-    let mut log = filled(1, 2);
-    log.append(&plain(vec![value(1, 10), value(2, 10)]));
-    log.settle(SYNC);
+    let mut log = filled_log(1, 2);
+    log.append(&uncompressed_batch(vec![keyed_record(1, 10), keyed_record(2, 10)]));
+    log.run_all_jobs(SYNC);
     log.roll();
     let before = log.frames();
-    let young = CompactionSettings { lag_ms_min: 1, ..compaction() };
+    let young = CompactionSettings { lag_ms_min: 1, ..eager_compaction() };
     log.compact(&young);
     assert_eq!(log.frames(), before, "appended right now");
     log.compact_all();
@@ -209,17 +211,17 @@ fn uncommitted_and_young_records_are_not_compacted() {
 /// inside a compaction gap, and readers that reached it repeated the same read forever.
 #[test]
 fn no_stop_finds_the_high_watermark_before_the_end_of_what_was_compacted() {
-    let mut log = filled(1, 1);
+    let mut log = filled_log(1, 1);
     for _ in 0..6 {
-        log.append(&plain(vec![value(1, 300), value(7, 200)]));
+        log.append(&uncompressed_batch(vec![keyed_record(1, 300), keyed_record(7, 200)]));
     }
-    log.settle(SYNC);
+    log.run_all_jobs(SYNC);
     log.log.request_checkpoint();
-    log.settle(NO_SYNC);
+    log.run_all_jobs(NO_SYNC);
     let (committed, end) = (log.log.high_watermark(), log.log.end_offset());
     assert!(committed < end);
     log.commit_and_roll();
-    log.compact(&compaction());
+    log.compact(&eager_compaction());
     let gap = log.frames().windows(2).any(|pair| pair[0].0.next_offset() < pair[1].0.base_offset);
     assert!(gap, "some frames are gone");
     log.restart(SimDisk::kill);
@@ -228,7 +230,7 @@ fn no_stop_finds_the_high_watermark_before_the_end_of_what_was_compacted() {
 
 #[test]
 fn read_limited_inside_a_gap_advances_to_the_limit() {
-    let mut log = filled(1, 3);
+    let mut log = filled_log(1, 3);
     log.compact_all();
     let (reader, frames) = (log.log.reader(), log.frames());
     let mut gaps = 0;
@@ -246,10 +248,10 @@ fn read_limited_inside_a_gap_advances_to_the_limit() {
 
 #[test]
 fn a_log_is_compacted_once_enough_of_it_is_dirty_or_for_too_long() {
-    let mut log = filled(1, 3);
+    let mut log = filled_log(1, 3);
     log.compact_all();
-    let settings = CompactionSettings { dirty_millionths_min: 900_000, ..compaction() };
-    log.append(&plain(vec![value(1, 100)]));
+    let settings = CompactionSettings { dirty_millionths_min: 900_000, ..eager_compaction() };
+    log.append(&uncompressed_batch(vec![keyed_record(1, 100)]));
     log.commit_and_roll();
     assert!(!log.start_compaction(&settings), "a little is dirty");
     log.now.0 += 5000;
@@ -257,7 +259,7 @@ fn a_log_is_compacted_once_enough_of_it_is_dirty_or_for_too_long() {
     assert!(!log.start_compaction(&lagging));
     log.now.0 += 2000;
     assert!(log.start_compaction(&lagging), "for too long");
-    log.settle(NO_SYNC);
+    log.run_all_jobs(NO_SYNC);
     log.check();
 }
 
@@ -265,16 +267,16 @@ fn a_log_is_compacted_once_enough_of_it_is_dirty_or_for_too_long() {
 #[test]
 fn max_lag_counts_from_the_first_dirty_record() {
     let settings =
-        CompactionSettings { dirty_millionths_min: 1_000_001, lag_ms_max: Some(6000), ..compaction() };
+        CompactionSettings { dirty_millionths_min: 1_000_001, lag_ms_max: Some(6000), ..eager_compaction() };
     let reopened: [fn(&mut KeyedLog); 3] = [|_| (), KeyedLog::close, |log| log.restart(SimDisk::kill)];
     for reopen in reopened {
         let mut log = KeyedLog::new(1);
         for _ in 0..3 {
             // Nothing happens for a day.
             log.now.0 += 24 * 3600 * 1000;
-            log.append(&plain(vec![value(1, 100)]));
+            log.append(&uncompressed_batch(vec![keyed_record(1, 100)]));
             log.now.0 += 4000;
-            log.append(&plain(vec![value(2, 100)]));
+            log.append(&uncompressed_batch(vec![keyed_record(2, 100)]));
             log.commit_and_roll();
             reopen(&mut log);
             log.commit();
@@ -282,7 +284,7 @@ fn max_lag_counts_from_the_first_dirty_record() {
             assert!(!log.start_compaction(&settings), "six seconds");
             log.now.0 += 1;
             assert!(log.start_compaction(&settings));
-            log.settle(NO_SYNC);
+            log.run_all_jobs(NO_SYNC);
             log.check();
         }
     }
@@ -291,62 +293,62 @@ fn max_lag_counts_from_the_first_dirty_record() {
 #[test]
 fn an_active_segment_is_sealed_when_it_is_old_or_large_beside_the_rest() {
     let mut log = KeyedLog::new(1);
-    log.append(&plain(vec![value(1, 100)]));
+    log.append(&uncompressed_batch(vec![keyed_record(1, 100)]));
     log.commit();
-    let settings = CompactionSettings { lag_ms_max: Some(1000), ..compaction() };
+    let settings = CompactionSettings { lag_ms_max: Some(1000), ..eager_compaction() };
     log.compact(&settings);
-    assert_eq!(log.segments(), 1, "young and small");
+    assert_eq!(log.segment_count(), 1, "young and small");
     log.now.0 += 1001;
     log.compact(&settings);
-    assert_eq!(log.segments(), 2, "old");
-    log.append(&plain(vec![value(1, 2500)]));
+    assert_eq!(log.segment_count(), 2, "old");
+    log.append(&uncompressed_batch(vec![keyed_record(1, 2500)]));
     log.commit();
-    log.compact(&compaction());
+    log.compact(&eager_compaction());
     // Half a segment, and larger than the rest: it is sealed, and compacted with the earlier segment.
-    assert_eq!((log.segments(), log.frames().len()), (2, 2));
+    assert_eq!((log.segment_count(), log.frames().len()), (2, 2));
     assert_eq!(log.read().expect("intact").len(), 1);
     log.check();
 }
 
 /// A sealed log of three keys, with a tombstone for the first.
-fn with_a_tombstone() -> KeyedLog {
+fn log_with_tombstone() -> KeyedLog {
     let mut log = KeyedLog::new(1);
-    log.append(&plain(vec![value(1, 10), value(2, 10)]));
-    log.append(&plain(vec![tombstone(1), value(3, 10)]));
+    log.append(&uncompressed_batch(vec![keyed_record(1, 10), keyed_record(2, 10)]));
+    log.append(&uncompressed_batch(vec![tombstone(1), keyed_record(3, 10)]));
     log.commit_and_roll();
     log
 }
 
-fn keys(log: &KeyedLog) -> Vec<Option<u8>> {
+fn record_keys(log: &KeyedLog) -> Vec<Option<u8>> {
     log.read().expect("intact").iter().map(|record| record.key).collect()
 }
 
 #[test]
 fn tombstone_expires_after_its_delete_horizon() {
-    let mut log = with_a_tombstone();
-    let settings = CompactionSettings { delete_retention_ms: 1000, ..compaction() };
+    let mut log = log_with_tombstone();
+    let settings = CompactionSettings { delete_retention_ms: 1000, ..eager_compaction() };
     // The delay counts from the compaction, not from the append.
     log.now.0 += 10_000;
     log.compact(&settings);
-    assert_eq!(keys(&log), [Some(2), Some(1), Some(3)], "consumers see the tombstone");
+    assert_eq!(record_keys(&log), [Some(2), Some(1), Some(3)], "consumers see the tombstone");
     log.check();
     log.now.0 += 999;
     assert!(!log.start_compaction(&settings));
     log.now.0 += 1;
     assert!(log.start_compaction(&settings), "it is time, though nothing is dirty");
-    log.settle(NO_SYNC);
-    assert_eq!(keys(&log), [Some(2), Some(3)]);
+    log.run_all_jobs(NO_SYNC);
+    assert_eq!(record_keys(&log), [Some(2), Some(3)]);
     log.check();
     // The delete horizon is stored in the batch, so it survives a restart.
-    log.append(&plain(vec![tombstone(2), value(4, 10)]));
+    log.append(&uncompressed_batch(vec![tombstone(2), keyed_record(4, 10)]));
     log.commit_and_roll();
     log.compact(&settings);
     log.restart(SimDisk::kill);
     log.now.0 += 1000;
-    log.append(&plain(vec![value(4, 20)]));
+    log.append(&uncompressed_batch(vec![keyed_record(4, 20)]));
     log.commit_and_roll();
     log.compact(&settings);
-    assert_eq!(keys(&log), [Some(3), Some(4)]);
+    assert_eq!(record_keys(&log), [Some(3), Some(4)]);
     log.check();
 }
 
@@ -354,11 +356,11 @@ fn tombstone_expires_after_its_delete_horizon() {
 /// idle log kept its tombstones forever.
 #[test]
 fn delete_horizon_survives_restarts_and_failed_swaps() {
-    let settings = CompactionSettings { delete_retention_ms: 1000, ..compaction() };
+    let settings = CompactionSettings { delete_retention_ms: 1000, ..eager_compaction() };
     for is_close in [false, true] {
-        let mut log = with_a_tombstone();
+        let mut log = log_with_tombstone();
         assert!(log.start_compaction(&settings));
-        log.settle(NO_SYNC);
+        log.run_all_jobs(NO_SYNC);
         match is_close {
             true => log.close(),
             false => log.restart(SimDisk::kill),
@@ -368,18 +370,18 @@ fn delete_horizon_survives_restarts_and_failed_swaps() {
         log.now.0 += 1;
         assert!(log.start_compaction(&settings), "it is time, though nothing was written since");
         while !log.out.iter().any(|job| job.kind() == JobKind::Swap) {
-            log.finish();
-            log.hand_out(NO_SYNC);
+            log.run_deferred_jobs();
+            log.defer_next_job(NO_SYNC);
         }
         // The manifest change fails.
         log.disk.set_capacity(Some(0));
-        log.finish();
+        log.run_deferred_jobs();
         log.disk.set_capacity(None);
-        log.settle(NO_SYNC);
+        log.run_all_jobs(NO_SYNC);
         assert_eq!(log.read().expect("intact").len(), 3);
         log.now.0 += 3_600_000;
         assert!(log.start_compaction(&settings), "it is not done");
-        log.settle(NO_SYNC);
+        log.run_all_jobs(NO_SYNC);
         assert_eq!(log.read().expect("intact").len(), 2);
         log.check();
         assert!(!log.start_compaction(&settings));
@@ -390,21 +392,25 @@ fn delete_horizon_survives_restarts_and_failed_swaps() {
 #[test]
 fn retention_by_time_deletes_old_records_of_a_compacted_log() {
     for (span_ms_max, left) in [(Some(1000), 5), (None, 10)] {
-        let settings = CompactionSettings { span_ms_max, ..compaction() };
+        let settings = CompactionSettings { span_ms_max, ..eager_compaction() };
         let mut log = KeyedLog::new(1);
         for day in 0..10 {
-            log.append(&plain(vec![value(day, 30), value(100, 30)]));
+            log.append(&uncompressed_batch(vec![keyed_record(day, 30), keyed_record(100, 30)]));
             log.now.0 += 500;
-            log.append(&plain(vec![value(day, 20), value(100, 30)]));
+            log.append(&uncompressed_batch(vec![keyed_record(day, 20), keyed_record(100, 30)]));
             log.commit_and_roll();
             log.compact(&settings);
             log.check();
             log.now.0 += 9500;
         }
         assert_eq!(log.frames().len(), 11, "one of each day, and the start of the leader epoch");
-        assert_eq!(log.segments(), if span_ms_max.is_some() { 11 } else { 2 }, "nor more than are needed");
+        assert_eq!(
+            log.segment_count(),
+            if span_ms_max.is_some() { 11 } else { 2 },
+            "nor more than are needed"
+        );
         log.log.retain(log.now, Some(Duration::from_secs(55)), None);
-        log.settle(NO_SYNC);
+        log.run_all_jobs(NO_SYNC);
         let days = log.read().expect("intact").iter().filter(|record| record.key != Some(100)).count();
         assert_eq!(days, left);
         log.check();
@@ -413,21 +419,21 @@ fn retention_by_time_deletes_old_records_of_a_compacted_log() {
 
 #[test]
 fn a_tombstone_stays_until_every_replica_has_it() {
-    let mut log = with_a_tombstone();
-    let settings = CompactionSettings { delete_retention_ms: 0, ..compaction() };
+    let mut log = log_with_tombstone();
+    let settings = CompactionSettings { delete_retention_ms: 0, ..eager_compaction() };
     // One replica lacks the last record.
-    log.log.tombstones_may_go_to(Offset(3));
+    log.log.allow_tombstone_removal(Offset(3));
     log.compact(&settings);
     assert!(!log.start_compaction(&settings), "it would change nothing, again and again");
-    assert_eq!(keys(&log), [Some(2), Some(1), Some(3)]);
-    log.append(&plain(vec![value(4, 10)]));
+    assert_eq!(record_keys(&log), [Some(2), Some(1), Some(3)]);
+    log.append(&uncompressed_batch(vec![keyed_record(4, 10)]));
     log.commit_and_roll();
     log.compact(&settings);
-    assert_eq!(keys(&log), [Some(2), Some(1), Some(3), Some(4)], "in its time, and not everywhere");
+    assert_eq!(record_keys(&log), [Some(2), Some(1), Some(3), Some(4)], "in its time, and not everywhere");
 
     // All replicas have it, but one resets at some step: output without the tombstone is then discarded.
     for steps in 1.. {
-        log.log.tombstones_may_go_to(Offset(5));
+        log.log.allow_tombstone_removal(Offset(5));
         assert!(log.start_compaction(&settings));
         let mut is_swapped = false;
         for _ in 0..steps {
@@ -439,28 +445,28 @@ fn a_tombstone_stays_until_every_replica_has_it() {
             assert!(steps > 2, "it was noted and written before");
             break;
         }
-        log.log.tombstones_may_go_to(Offset::ZERO);
-        log.settle(NO_SYNC);
-        assert_eq!(keys(&log), [Some(2), Some(1), Some(3), Some(4)]);
+        log.log.allow_tombstone_removal(Offset::ZERO);
+        log.run_all_jobs(NO_SYNC);
+        assert_eq!(record_keys(&log), [Some(2), Some(1), Some(3), Some(4)]);
         log.check();
     }
-    log.settle(NO_SYNC);
-    assert_eq!(keys(&log), [Some(2), Some(3), Some(4)]);
+    log.run_all_jobs(NO_SYNC);
+    assert_eq!(record_keys(&log), [Some(2), Some(3), Some(4)]);
     log.check();
 }
 
 #[test]
 fn keys_that_do_not_fit_are_compacted_a_part_at_a_time() {
-    let mut log = filled(1, 4);
+    let mut log = filled_log(1, 4);
     for round in 0..40 {
-        if !log.start_compaction(&CompactionSettings { keys_max: 1, ..compaction() }) {
+        if !log.start_compaction(&CompactionSettings { keys_max: 1, ..eager_compaction() }) {
             assert!(round > 4, "{round} rounds");
             let keys = log.read().expect("intact").len();
             assert_eq!(keys, 7, "in the end each key once");
             log.check();
             return;
         }
-        log.settle(NO_SYNC);
+        log.run_all_jobs(NO_SYNC);
         log.check();
     }
     panic!("it makes no progress");
@@ -471,11 +477,14 @@ fn compaction_keeps_the_last_frames_of_producers() {
     let mut log = KeyedLog::new(1);
     for _ in 0..3 {
         for producer in 0..2 {
-            let sent = BatchSpec { producer: Some(producer), ..plain(vec![value(1, 30), value(2, 30)]) };
+            let sent = BatchSpec {
+                producer: Some(producer),
+                ..uncompressed_batch(vec![keyed_record(1, 30), keyed_record(2, 30)])
+            };
             log.append(&sent);
         }
     }
-    log.append(&plain(vec![value(1, 10), value(2, 10)]));
+    log.append(&uncompressed_batch(vec![keyed_record(1, 10), keyed_record(2, 10)]));
     log.commit_and_roll();
     log.compact_all();
     assert_eq!(log.read().expect("intact").len(), 2);
@@ -483,7 +492,7 @@ fn compaction_keeps_the_last_frames_of_producers() {
     log.check();
     // After ten minutes only each producer's last frame stays, and after a day none.
     log.now.0 += 600_000;
-    log.append(&plain(vec![value(1, 10)]));
+    log.append(&uncompressed_batch(vec![keyed_record(1, 10)]));
     log.commit_and_roll();
     log.compact_all();
     // The first frame of the leader epoch always stays.
@@ -494,7 +503,7 @@ fn compaction_keeps_the_last_frames_of_producers() {
     assert_eq!(found, [(identity(0), 6), (identity(1), 6)]);
     log.check();
     log.now.0 += 24 * 3600 * 1000;
-    log.append(&plain(vec![value(1, 10)]));
+    log.append(&uncompressed_batch(vec![keyed_record(1, 10)]));
     log.commit_and_roll();
     log.compact_all();
     assert!(log.frames().iter().skip(1).all(|(_, batch)| batch.producer_id == -1));
@@ -506,7 +515,7 @@ fn compaction_keeps_the_start_of_each_leader_epoch() {
     let mut log = KeyedLog::new(1);
     for epoch in 0..4 {
         log.epoch = LeaderEpoch(epoch * 2);
-        (0..3).for_each(|_| log.append(&plain(vec![value(1, 30)])));
+        (0..3).for_each(|_| log.append(&uncompressed_batch(vec![keyed_record(1, 30)])));
     }
     log.commit_and_roll();
     log.compact_all();
@@ -519,17 +528,17 @@ fn compaction_keeps_the_start_of_each_leader_epoch() {
 
 #[test]
 fn appends_rolls_and_retention_work_during_compaction() {
-    let mut log = filled(1, 4);
-    log.log.compact(log.now, &compaction());
+    let mut log = filled_log(1, 4);
+    log.log.compact(log.now, &eager_compaction());
     for round in 0..3 {
-        log.hand_out(NO_SYNC);
-        log.append(&plain(vec![value(1, 3000)]));
-        log.append(&plain(vec![value(round, 3000)]));
-        log.finish();
+        log.defer_next_job(NO_SYNC);
+        log.append(&uncompressed_batch(vec![keyed_record(1, 3000)]));
+        log.append(&uncompressed_batch(vec![keyed_record(round, 3000)]));
+        log.run_deferred_jobs();
         log.log.retain(log.now, None, Some(4000));
     }
     log.commit();
-    log.settle(SYNC);
+    log.run_all_jobs(SYNC);
     log.check();
     assert!(log.log.start_offset() > Offset::ZERO, "deleted once the compaction was over");
 }
@@ -539,24 +548,24 @@ fn cancelled_or_closed_compaction_leaves_no_files() {
     for is_close in [false, true] {
         let mut cases = 0;
         'cases: for steps in 1..20 {
-            let mut log = filled(1, 3);
+            let mut log = filled_log(1, 3);
             let names = log.disk.list(Path::new(DIR)).expect("there");
             let before = log.frames();
-            log.log.compact(log.now, &compaction());
+            log.log.compact(log.now, &eager_compaction());
             for _ in 0..steps {
-                log.hand_out(NO_SYNC);
+                log.defer_next_job(NO_SYNC);
                 if log.out.iter().any(|job| job.kind() == JobKind::Swap) {
                     // From here on it cannot be cancelled.
                     break 'cases;
                 }
-                log.finish();
+                log.run_deferred_jobs();
             }
             cases = steps;
             match is_close {
                 true => log.close(),
                 false => {
                     log.log.cancel_compaction();
-                    log.settle(NO_SYNC);
+                    log.run_all_jobs(NO_SYNC);
                 }
             }
             assert!(!log.log.is_compacting());
@@ -571,12 +580,12 @@ fn cancelled_or_closed_compaction_leaves_no_files() {
 
 #[test]
 fn full_disk_postpones_compaction() {
-    let mut log = filled(1, 3);
+    let mut log = filled_log(1, 3);
     log.log.request_checkpoint();
-    log.settle(NO_SYNC);
+    log.run_all_jobs(NO_SYNC);
     let before = log.frames();
     log.disk.set_capacity(Some(0));
-    log.compact(&compaction());
+    log.compact(&eager_compaction());
     assert!(!log.log.is_compacting() && !log.log.is_poisoned());
     assert_eq!(log.frames(), before);
     log.disk.set_capacity(None);
@@ -593,13 +602,13 @@ fn full_disk_postpones_compaction() {
 fn compaction_leaves_disk_space_for_appends() {
     let most = 30_000 + limits::COMPACTION_DISK_RESERVE_BYTES;
     for (capacity, is_room) in [(30_000, false), (most - 20_000, false), (most + 60_000, true)] {
-        let mut log = filled(1, 6);
+        let mut log = filled_log(1, 6);
         log.log.request_checkpoint();
-        log.settle(NO_SYNC);
+        log.run_all_jobs(NO_SYNC);
         log.disk.set_capacity(Some(capacity));
         let names = log.disk.list(Path::new(DIR)).expect("there");
         let free = log.disk.free_bytes(Path::new(DIR)).expect("known");
-        log.log.compact(log.now, &compaction());
+        log.log.compact(log.now, &eager_compaction());
         while let Some(job) = log.log.next_job(NO_SYNC) {
             let kind = job.kind();
             let _ = log.log.complete(job.run());
@@ -608,7 +617,7 @@ fn compaction_leaves_disk_space_for_appends() {
                 assert_eq!(log.disk.free_bytes(Path::new(DIR)).expect("known"), free);
             }
         }
-        assert_eq!(log.segments() == 2, is_room, "with {capacity} bytes");
+        assert_eq!(log.segment_count() == 2, is_room, "with {capacity} bytes");
     }
 }
 
@@ -618,15 +627,15 @@ fn a_power_loss_at_every_operation_of_a_compaction_loses_nothing() {
     for operations in 0.. {
         let mut went_through = false;
         for seed in 0..6 {
-            let mut log = filled(seed, 3);
-            log.append(&plain(vec![tombstone(7), value(6, 50)]));
+            let mut log = filled_log(seed, 3);
+            log.append(&uncompressed_batch(vec![tombstone(7), keyed_record(6, 50)]));
             log.commit_and_roll();
-            log.settle(SYNC);
+            log.run_all_jobs(SYNC);
             log.disk.inject(Fault::StopsAfter { operations });
-            log.compact(&compaction());
+            log.compact(&eager_compaction());
             went_through = !log.disk.is_stopped();
             log.restart(|disk| disk.crash(&CrashOptions::default()));
-            let report = inspect::verify(&log.disk, Path::new(DIR), Some(harness::partition()));
+            let report = inspect::verify(&log.disk, Path::new(DIR), Some(harness::test_partition()));
             assert!(report.expect("a log").finding.is_none());
             log.compact_all();
             assert_eq!(log.read().expect("intact").iter().filter(|record| record.key == Some(7)).count(), 1);
@@ -641,9 +650,9 @@ fn a_power_loss_at_every_operation_of_a_compaction_loses_nothing() {
 
 #[test]
 fn every_flipped_bit_of_a_compacted_segment_is_found() {
-    let mut log = filled(1, 3);
-    log.append(&BatchSpec { producer: Some(1), ..plain(vec![value(6, 5)]) });
-    log.append(&plain(vec![value(6, 5), tombstone(5)]));
+    let mut log = filled_log(1, 3);
+    log.append(&BatchSpec { producer: Some(1), ..uncompressed_batch(vec![keyed_record(6, 5)]) });
+    log.append(&uncompressed_batch(vec![keyed_record(6, 5), tombstone(5)]));
     log.commit_and_roll();
     log.compact_all();
     let good = log.read().expect("intact");
@@ -651,11 +660,11 @@ fn every_flipped_bit_of_a_compacted_segment_is_found() {
     // Only every 17th bit outside a full run.
     for bit in (0..len * 8).step_by(if is_full_run() { 1 } else { 17 }) {
         let mut damaged = log.fork();
-        damaged.flip(&path, bit);
+        damaged.flip_bit(&path, bit);
         // A read from any offset returns the right records or an error, never wrong or silently missing ones.
         for from in 0..damaged.log.end_offset().0 {
             let expected: Vec<_> = good.iter().filter(|record| record.offset.0 >= from).collect();
-            let (found, is_whole) = damaged.read_some(Offset(from));
+            let (found, is_whole) = damaged.read_until_damage(Offset(from));
             assert!(
                 found.len() <= expected.len() && found.iter().eq(expected[..found.len()].iter().copied())
             );
@@ -671,15 +680,15 @@ fn every_flipped_bit_of_a_compacted_segment_is_found() {
 
 #[test]
 fn compaction_reports_damage_and_changes_nothing() {
-    let mut log = filled(1, 3);
+    let mut log = filled_log(1, 3);
     let (path, len) = log.first_segment();
-    log.flip(&path, len * 4);
-    log.log.compact(log.now, &compaction());
+    log.flip_bit(&path, len * 4);
+    log.log.compact(log.now, &eager_compaction());
     while let Some(job) = log.log.next_job(NO_SYNC) {
         let _ = log.log.complete(job.run());
     }
-    let damage = log.log.take_damage().expect("the damage is reported");
+    let damage = log.log.take_compaction_error().expect("the damage is reported");
     assert!(matches!(damage, quire_storage::ReadError::Corrupt { .. }), "{damage}");
-    assert!(log.log.take_damage().is_none(), "once");
-    assert_eq!(log.segments(), 4);
+    assert!(log.log.take_compaction_error().is_none(), "once");
+    assert_eq!(log.segment_count(), 4);
 }

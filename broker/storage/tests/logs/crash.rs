@@ -6,10 +6,12 @@ use std::time::Duration;
 use proptest::prelude::*;
 use quire_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
-use quire_storage::{CompactionSettings, JobKind, MergeSettings, Want};
+use quire_storage::{CompactionSettings, JobKind, JobOptions, MergeSettings};
 
-use crate::harness::{Harness, NO_SYNC, SYNC, config, new_batch, open, options, read_all, rounds};
-use crate::merging::EAGER;
+use crate::harness::{
+    Harness, NO_SYNC, SYNC, new_batch, open, proptest_cases, read_all, scaled_rounds, small_log_options,
+};
+use crate::merging::EAGER_MERGE;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -44,7 +46,7 @@ enum Step {
     },
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn any_steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         10 => prop::collection::vec((1usize..5, 0usize..400), 1..5).prop_map(|batches| Step::Append { batches }),
         1 => (1usize..3, 3000usize..9000).prop_map(|batch| Step::Append { batches: vec![batch] }),
@@ -68,12 +70,12 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-fn crash(survival: Survival) -> CrashOptions {
+fn crash_options(survival: Survival) -> CrashOptions {
     CrashOptions { data: survival, names: survival }
 }
 
 /// Runs one step. Returns `false` if the disk has stopped.
-fn take(harness: &mut Harness, step: &Step, tag: u8) -> bool {
+fn run_step(harness: &mut Harness, step: &Step, tag: u8) -> bool {
     match step {
         Step::Append { batches } => {
             let timestamp = Timestamp(harness.now.0 - i64::from(tag % 7) * 10);
@@ -84,9 +86,9 @@ fn take(harness: &mut Harness, step: &Step, tag: u8) -> bool {
             }
         }
         Step::Commit => harness.commit(),
-        Step::Maintenance => drop(harness.settle(NO_SYNC)),
-        Step::HandOut { sync } => harness.hand_out(Want { sync: *sync }),
-        Step::Finish => harness.finish(),
+        Step::Maintenance => drop(harness.run_all_jobs(NO_SYNC)),
+        Step::HandOut { sync } => harness.defer_next_job(JobOptions { sync: *sync }),
+        Step::Finish => harness.run_deferred_jobs(),
         Step::Retain { retention_ms, bytes } => {
             harness.log.retain(harness.now, retention_ms.map(Duration::from_millis), *bytes);
         }
@@ -94,13 +96,13 @@ fn take(harness: &mut Harness, step: &Step, tag: u8) -> bool {
             let settings = CompactionSettings { dirty_millionths_min: 0, ..CompactionSettings::default() };
             harness.log.compact(harness.now, &settings);
         }
-        Step::Merge => harness.log.merge(harness.now, &MergeSettings { growth: 1, ..EAGER }),
+        Step::Merge => harness.log.merge(harness.now, &MergeSettings { growth: 1, ..EAGER_MERGE }),
         Step::Tick { ms } => harness.now.0 += ms,
         Step::Epoch => harness.epoch = LeaderEpoch(harness.epoch.0 + 1),
         Step::Rest => harness.log.close_idle_files(),
         Step::Close => close(harness),
         Step::Kill => drop(harness.restart(SimDisk::kill)),
-        Step::Crash(survival) => drop(harness.restart(|disk| disk.crash(&crash(*survival)))),
+        Step::Crash(survival) => drop(harness.restart(|disk| disk.crash(&crash_options(*survival)))),
         Step::Read { at, max_bytes } => {
             let (from, below) = (at.index(harness.end().0 as usize + 2), harness.log.end_offset());
             if !harness.disk.is_stopped() {
@@ -112,7 +114,7 @@ fn take(harness: &mut Harness, step: &Step, tag: u8) -> bool {
 }
 
 fn close(harness: &mut Harness) {
-    harness.finish();
+    harness.run_deferred_jobs();
     let (fresh, _) = open(&SimDisk::new(0), &harness.options).expect("an empty disk");
     let log = std::mem::replace(&mut harness.log, fresh);
     if log.close().is_err() {
@@ -124,17 +126,17 @@ fn close(harness: &mut Harness) {
         opened => opened.expect("closed cleanly"),
     };
     assert!(report.was_clean && report.rebuilt.is_empty(), "{report:?}");
-    harness.reopened(log, &report);
+    harness.check_reopened(log, &report);
 }
 
 proptest! {
-    #![proptest_config(config(200))]
+    #![proptest_config(proptest_cases(200))]
 
     #[test]
-    fn log_matches_its_model(seed in any::<u64>(), steps in steps()) {
-        let mut harness = Harness::new(SimDisk::new(seed), options());
+    fn log_matches_its_model(seed in any::<u64>(), steps in any_steps()) {
+        let mut harness = Harness::new(SimDisk::new(seed), small_log_options());
         for (tag, step) in steps.iter().enumerate() {
-            take(&mut harness, step, tag as u8);
+            run_step(&mut harness, step, tag as u8);
         }
         harness.check();
     }
@@ -142,23 +144,23 @@ proptest! {
     #[test]
     fn a_stop_at_any_operation_loses_nothing_durable(
         seed in any::<u64>(),
-        steps in steps(),
+        steps in any_steps(),
         operations in 0u64..300,
         is_kill in any::<bool>(),
     ) {
-        let mut harness = Harness::new(SimDisk::new(seed), options());
+        let mut harness = Harness::new(SimDisk::new(seed), small_log_options());
         harness.disk.inject(Fault::StopsAfter { operations });
-        let _all = steps.iter().enumerate().all(|(tag, step)| take(&mut harness, step, tag as u8));
-        stop(&harness.disk, is_kill);
+        let _all = steps.iter().enumerate().all(|(tag, step)| run_step(&mut harness, step, tag as u8));
+        kill_or_crash(&harness.disk, is_kill);
         recover_with_stops(&mut harness, seed, is_kill);
         for (tag, step) in steps.iter().enumerate() {
-            take(&mut harness, step, tag as u8 | 0x80);
+            run_step(&mut harness, step, tag as u8 | 0x80);
         }
         harness.check();
     }
 }
 
-fn stop(disk: &SimDisk, is_kill: bool) {
+fn kill_or_crash(disk: &SimDisk, is_kill: bool) {
     if is_kill { disk.kill() } else { disk.crash(&CrashOptions::default()) }
 }
 
@@ -178,7 +180,7 @@ fn recover_with_stops(harness: &mut Harness, seed: u64, is_kill: bool) {
             break;
         }
         drop(opened);
-        stop(&disk, is_kill);
+        kill_or_crash(&disk, is_kill);
         let (log, report) = open(&disk, &harness.options).expect("recovery can be repeated");
         assert_eq!(report.corruption, None, "{report:?}");
         if let Some(undisturbed) = undisturbed {
@@ -187,17 +189,17 @@ fn recover_with_stops(harness: &mut Harness, seed: u64, is_kill: bool) {
         assert!(log.end_offset() >= harness.durable_end);
     }
     let (log, report) = open(&harness.disk, &harness.options).expect("nothing is damaged");
-    harness.reopened(log, &report);
+    harness.check_reopened(log, &report);
     let reader = harness.log.reader();
     let first = read_all(&reader, harness.log_start, harness.end()).expect("intact");
-    let again = harness.restart(|disk| disk.crash(&crash(Survival::Nothing)));
+    let again = harness.restart(|disk| disk.crash(&crash_options(Survival::Nothing)));
     assert_eq!(again.torn_tail, None, "what recovery kept is durable, what it cut stays cut");
     let reader = harness.log.reader();
     assert_eq!(read_all(&reader, harness.log_start, harness.end()).expect("intact"), first);
 }
 
 /// A script that fills segments, seals by age, deletes, closes idle files, and reopens.
-fn script() -> Vec<Step> {
+fn lifecycle_steps() -> Vec<Step> {
     let append = |records, len| Step::Append { batches: vec![(records, len), (1, 40)] };
     let mut steps = Vec::new();
     for round in 0..3 {
@@ -228,17 +230,17 @@ fn a_stop_at_every_operation_of_a_script_loses_nothing_durable() {
     for operations in 0.. {
         let mut went_through = false;
         // A kill, and power losses.
-        for variant in 0..=u64::from(rounds(7)) {
-            let mut harness = Harness::new(SimDisk::new(variant), options());
+        for variant in 0..=u64::from(scaled_rounds(7)) {
+            let mut harness = Harness::new(SimDisk::new(variant), small_log_options());
             harness.disk.inject(Fault::StopsAfter { operations });
-            let steps = script();
-            went_through = steps.iter().zip(0..).all(|(step, tag)| take(&mut harness, step, tag));
-            stop(&harness.disk, variant == 0);
+            let steps = lifecycle_steps();
+            went_through = steps.iter().zip(0..).all(|(step, tag)| run_step(&mut harness, step, tag));
+            kill_or_crash(&harness.disk, variant == 0);
             let (log, report) = open(&harness.disk, &harness.options).expect("nothing is damaged");
-            harness.reopened(log, &report);
+            harness.check_reopened(log, &report);
             harness.append(vec![new_batch(1, 100, 0xff, Timestamp(5))]).expect("a healthy disk");
             harness.commit();
-            harness.restart(|disk| disk.crash(&crash(Survival::Nothing)));
+            harness.restart(|disk| disk.crash(&crash_options(Survival::Nothing)));
         }
         if went_through {
             assert!(operations > 100, "the script does {operations} operations");
@@ -251,7 +253,7 @@ fn a_stop_at_every_operation_of_a_script_loses_nothing_durable() {
 fn a_stop_within_a_roll_leaves_the_old_manifest_or_all_that_the_new_one_lists() {
     for seed in 0..100 {
         for operations in 0..12 {
-            let mut harness = Harness::new(SimDisk::new(seed), options());
+            let mut harness = Harness::new(SimDisk::new(seed), small_log_options());
             harness.commit_batch(new_batch(1, 3000, 1, Timestamp(5)));
             let refused = harness.try_append(vec![new_batch(1, 3000, 2, Timestamp(5))]);
             assert!(refused.is_err(), "it belongs into another segment");
@@ -266,11 +268,11 @@ fn a_stop_within_a_roll_leaves_the_old_manifest_or_all_that_the_new_one_lists() 
 
 #[test]
 fn a_synced_record_survives_a_power_loss_and_an_unsynced_one_may_not() {
-    let mut harness = Harness::new(SimDisk::new(1), options());
+    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
     harness.append(vec![new_batch(2, 100, 1, Timestamp(5))]).expect("room");
-    harness.settle(SYNC);
+    harness.run_all_jobs(SYNC);
     harness.append(vec![new_batch(2, 100, 2, Timestamp(6))]).expect("room");
-    let report = harness.restart(|disk| disk.crash(&crash(Survival::Nothing)));
+    let report = harness.restart(|disk| disk.crash(&crash_options(Survival::Nothing)));
     assert!(!report.was_clean);
     assert_eq!(harness.end(), Offset(2));
 }

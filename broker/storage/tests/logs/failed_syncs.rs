@@ -6,22 +6,23 @@ use std::sync::Arc;
 
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_storage::disk::{CrashOptions, Fault, SimDisk, Survival};
-use quire_storage::{AppendErrorKind, Log, LogOptions, Shortage};
+use quire_storage::{AppendErrorKind, Log, LogOptions, ResourceShortage};
 
 use crate::harness::{
-    DIR, Harness, NO_SYNC, SYNC, files, new_batch, open, options, partition, read_all, rounds,
+    DIR, Harness, NO_SYNC, SYNC, files_with_suffix, new_batch, open, read_all, scaled_rounds,
+    small_log_options, test_partition,
 };
 
-const NOTHING: CrashOptions = CrashOptions { data: Survival::Nothing, names: Survival::Nothing };
+const LOSE_UNSYNCED: CrashOptions = CrashOptions { data: Survival::Nothing, names: Survival::Nothing };
 
 /// Options with segments large enough to be allocated in several steps.
-fn large_segments() -> LogOptions {
-    LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 200_000, ..options() }
+fn large_segment_options() -> LogOptions {
+    LogOptions { segment_bytes: 1 << 20, checkpoint_interval_bytes: 200_000, ..small_log_options() }
 }
 
 /// A log with committed records, followed by some whose sync hit a full disk.
-fn failed(seed: u64) -> Harness {
-    let mut harness = Harness::new(SimDisk::new(seed), large_segments());
+fn log_with_failed_sync(seed: u64) -> Harness {
+    let mut harness = Harness::new(SimDisk::new(seed), large_segment_options());
     for tag in 0..6 {
         harness.commit_batch(new_batch(2, 7_000, tag, Timestamp(5)));
     }
@@ -29,8 +30,8 @@ fn failed(seed: u64) -> Harness {
         .append(vec![new_batch(2, 7_000, 6, Timestamp(5)), new_batch(1, 9_000, 7, Timestamp(5))])
         .expect("room");
     harness.disk.set_full_when_synced(true);
-    harness.settle(SYNC);
-    assert_eq!(harness.log.poisoning_shortage(), Some(Shortage::Space));
+    harness.run_all_jobs(SYNC);
+    assert_eq!(harness.log.poisoning_shortage(), Some(ResourceShortage::Space));
     harness
 }
 
@@ -40,15 +41,16 @@ fn check_accepts_appends(harness: &mut Harness) {
         harness.commit_batch(new_batch(3, 9_000, 0x80 | tag, Timestamp(9)));
     }
     let end = harness.end();
-    harness.restart(|disk| disk.crash(&NOTHING));
+    harness.restart(|disk| disk.crash(&LOSE_UNSYNCED));
     assert_eq!(harness.end(), end);
 }
 
 #[test]
 fn unsynced_frames_are_copied_to_new_files_after_a_failed_sync() {
     for seed in 0..20 {
-        let mut harness = failed(seed);
-        let (durable, end, before) = (harness.durable_end, harness.end(), files(&harness.disk, ".log"));
+        let mut harness = log_with_failed_sync(seed);
+        let (durable, end, before) =
+            (harness.durable_end, harness.end(), files_with_suffix(&harness.disk, ".log"));
         harness.disk.set_full_when_synced(false);
         let report = harness.open_failed();
         assert!(report.suspicion.has_lost_writes && durable < end);
@@ -68,7 +70,7 @@ fn unsynced_frames_are_copied_to_new_files_after_a_failed_sync() {
 #[test]
 fn frames_evicted_after_a_failed_sync_are_truncated_and_synced_ones_stay() {
     for seed in 0..20 {
-        let mut harness = failed(seed);
+        let mut harness = log_with_failed_sync(seed);
         harness.disk.set_full_when_synced(false);
         harness.disk.drop_caches();
         harness.open_failed();
@@ -80,7 +82,7 @@ fn frames_evicted_after_a_failed_sync_are_truncated_and_synced_ones_stay() {
 #[test]
 fn failed_sync_is_detected_after_a_restart() {
     for seed in 0..20 {
-        let mut harness = failed(seed);
+        let mut harness = log_with_failed_sync(seed);
         harness.disk.kill();
         harness.disk.set_full_when_synced(false);
         let report = harness.restart(|_| ());
@@ -91,9 +93,9 @@ fn failed_sync_is_detected_after_a_restart() {
 
 #[test]
 fn a_failed_log_without_room_for_new_files_is_read_and_not_written() {
-    let mut harness = failed(1);
+    let mut harness = log_with_failed_sync(1);
     let (committed, durable, before) =
-        (harness.log.high_watermark(), harness.durable_end, files(&harness.disk, ".log"));
+        (harness.log.high_watermark(), harness.durable_end, files_with_suffix(&harness.disk, ".log"));
     for stop in [SimDisk::kill, |disk: &SimDisk| disk.crash(&CrashOptions::default()), SimDisk::kill] {
         stop(&harness.disk);
         let (mut log, report) = open(&harness.disk, &harness.options).expect("it can be read");
@@ -101,12 +103,12 @@ fn a_failed_log_without_room_for_new_files_is_read_and_not_written() {
             // After a power loss, reads show only what the device has.
             continue;
         }
-        assert_eq!(log.poisoning_shortage(), Some(Shortage::Space));
+        assert_eq!(log.poisoning_shortage(), Some(ResourceShortage::Space));
         assert!(log.durable_end() <= durable && log.end_offset() >= durable);
         assert!(log.high_watermark() > Offset::ZERO && log.high_watermark() <= committed);
         read_all(&log.reader(), Offset::ZERO, log.high_watermark()).expect("what is committed is served");
         assert!(log.next_job(SYNC).is_none(), "nothing is changed");
-        assert_eq!(files(&harness.disk, ".log"), before);
+        assert_eq!(files_with_suffix(&harness.disk, ".log"), before);
     }
     harness.disk.set_full_when_synced(false);
     harness.open_failed();
@@ -119,11 +121,12 @@ fn a_stop_at_every_operation_while_a_failed_log_is_opened_loses_nothing_durable(
     for operations in 0.. {
         let mut went_through = false;
         for variant in 0..6 {
-            let mut harness = failed(variant);
+            let mut harness = log_with_failed_sync(variant);
             harness.disk.set_full_when_synced(false);
             harness.disk.inject(Fault::StopsAfter { operations });
             let disk = Arc::new(harness.disk.clone());
-            let opened = Log::open_failed(disk, Path::new(DIR), partition(), harness.options.clone());
+            let opened =
+                Log::reopen_after_failure(disk, Path::new(DIR), test_partition(), harness.options.clone());
             went_through = !harness.disk.is_stopped();
             drop(opened);
             match variant % 2 {
@@ -151,7 +154,7 @@ impl Random {
 /// Runs a log through random kills, power losses, and syncs that hit a full disk.
 fn run_with_random_faults(seed: u64) {
     let mut random = Random(seed);
-    let mut harness = Harness::new(SimDisk::new(seed), large_segments());
+    let mut harness = Harness::new(SimDisk::new(seed), large_segment_options());
     for tag in 0..30 {
         let is_full = random.below(4) == 0;
         harness.disk.set_full_when_synced(is_full);
@@ -162,7 +165,7 @@ fn run_with_random_faults(seed: u64) {
             Err(other) => panic!("{other}"),
         }
         match random.below(5) {
-            0 => drop(harness.settle(NO_SYNC)),
+            0 => drop(harness.run_all_jobs(NO_SYNC)),
             _ => harness.commit(),
         }
         harness.disk.set_full_when_synced(false);
@@ -173,12 +176,12 @@ fn run_with_random_faults(seed: u64) {
             (false, _) => {}
         }
     }
-    harness.restart(|disk| disk.crash(&NOTHING));
+    harness.restart(|disk| disk.crash(&LOSE_UNSYNCED));
 }
 
 #[test]
 fn a_log_whose_syncs_fail_for_a_lack_of_space_loses_nothing_durable() {
-    (0..u64::from(rounds(60))).for_each(run_with_random_faults);
+    (0..u64::from(scaled_rounds(60))).for_each(run_with_random_faults);
 }
 
 #[cfg(feature = "mutants")]

@@ -12,11 +12,11 @@ use quire_storage::disk::OsDisk;
 use quire_storage::inspect::{self, FindingKind};
 use quire_storage::{Log, LogOptions, LogReader, NewBatch, ReadAhead, ReadError, RecoveryReport, Residency};
 
-use crate::harness::{NO_SYNC, SYNC, append_to, context, frames, new_batch, partition, read_all};
+use crate::harness::{NO_SYNC, SYNC, append_to, context, new_batch, read_all, split_frames, test_partition};
 
 fn open(dir: &Path, segment_bytes: u64) -> (Log, RecoveryReport) {
     let options = LogOptions { segment_bytes, ..LogOptions::default() };
-    Log::open(Arc::new(OsDisk), &dir.join("log"), partition(), options).expect("a healthy disk")
+    Log::open(Arc::new(OsDisk), &dir.join("log"), test_partition(), options).expect("a healthy disk")
 }
 
 fn append(log: &mut Log, batches: Vec<NewBatch>) -> Vec<FrameHeader> {
@@ -47,7 +47,7 @@ fn recent_reads_are_zero_copy_and_old_ones_need_a_blocking_read() {
     let slice = reader.read(Offset(5), 300_000, end, Residency::Resident).expect("just written");
     let again = reader.read(Offset(5), 300_000, end, Residency::Resident).expect("just written");
     assert_eq!(slice.frames[0].as_ptr(), again.frames[0].as_ptr(), "both are the map");
-    assert_eq!(frames(&slice.frames[0])[0].header.base_offset, Offset(4));
+    assert_eq!(split_frames(&slice.frames[0])[0].header.base_offset, Offset(4));
     let all = read_all(&reader, Offset::ZERO, end).expect("intact");
     log.close().expect("healthy");
     let (log, report) = open(dir.path(), 1 << 20);
@@ -71,7 +71,7 @@ fn readers_follow_the_writer_through_rolls_and_never_see_a_mixed_frame() {
     let readers: Vec<_> = (0..3)
         .map(|_| {
             let (reader, is_done) = (log.reader(), Arc::clone(&is_done));
-            thread::spawn(move || follow(&reader, &is_done))
+            thread::spawn(move || tail_log(&reader, &is_done))
         })
         .collect();
     for tag in 0..1500u32 {
@@ -91,13 +91,13 @@ fn readers_follow_the_writer_through_rolls_and_never_see_a_mixed_frame() {
 }
 
 /// Reads until the writer is done and the log is exhausted, and returns the end offset.
-fn follow(reader: &LogReader, is_done: &AtomicBool) -> Offset {
-    let seed = FrameSeed::new(partition());
+fn tail_log(reader: &LogReader, is_done: &AtomicBool) -> Offset {
+    let seed = FrameSeed::new(test_partition());
     let (mut next, mut chain) = (Offset::ZERO, None);
     loop {
         let was_done = is_done.load(Ordering::Acquire);
         let slice = reader.read(next, 64 * 1024, reader.high_watermark(), Residency::Any).expect("intact");
-        for frame in slice.frames.iter().flat_map(|bytes| frames(bytes)) {
+        for frame in slice.frames.iter().flat_map(|bytes| split_frames(bytes)) {
             let header = FrameHeader::check(seed, &frame.bytes).expect("intact");
             assert_eq!(header.base_offset, next);
             if let Some(previous) = chain {
@@ -161,20 +161,20 @@ fn idle_log_holds_no_descriptor_and_no_map() {
     append(&mut log, vec![new_batch(1, 100, 1, Timestamp(5))]);
     commit(&mut log);
     read_all(&log.reader(), Offset::ZERO, log.end_offset()).expect("intact");
-    assert!(open_handles(dir.path()) > 0);
+    assert!(count_open_handles(dir.path()) > 0);
     log.close_idle_files();
-    assert_eq!(open_handles(dir.path()), 0);
+    assert_eq!(count_open_handles(dir.path()), 0);
     append(&mut log, vec![new_batch(1, 100, 2, Timestamp(5))]);
     commit(&mut log);
-    assert_eq!(frames(&read_all(&log.reader(), Offset::ZERO, Offset(2)).expect("intact")).len(), 2);
+    assert_eq!(split_frames(&read_all(&log.reader(), Offset::ZERO, Offset(2)).expect("intact")).len(), 2);
     log.close().expect("healthy");
     let (log, _) = open(dir.path(), 1 << 20);
-    assert_eq!(open_handles(dir.path()), 0);
+    assert_eq!(count_open_handles(dir.path()), 0);
     drop(log);
 }
 
 /// Counts this process's descriptors and maps of files under `dir`.
-fn open_handles(dir: &Path) -> usize {
+fn count_open_handles(dir: &Path) -> usize {
     let descriptors = std::fs::read_dir("/proc/self/fd").expect("Linux");
     let open = descriptors.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
     let maps = std::fs::read_to_string("/proc/self/maps").expect("Linux");
@@ -182,7 +182,7 @@ fn open_handles(dir: &Path) -> usize {
     open.filter(|path| path.starts_with(dir)).count() + maps.lines().filter(|line| line.contains(dir)).count()
 }
 
-fn segments(dir: &Path) -> Vec<PathBuf> {
+fn segment_files(dir: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir.join("log")).expect("there");
     let paths = entries.map(|entry| entry.expect("listed").path());
     let mut logs: Vec<_> =
@@ -211,7 +211,7 @@ fn a_log_that_is_shorter_than_its_marker_or_its_checkpoint_says_is_damaged() {
                 std::fs::remove_file(clean).expect("there");
             }
             let position = header.frame_len() as u64 * cut;
-            truncate(&segments(dir.path())[0], position);
+            truncate(&segment_files(dir.path())[0], position);
             let report = inspect::verify(&OsDisk, &dir.path().join("log"), None).expect("readable");
             assert!(!report.is_intact());
             let finding = report.finding.expect("damaged");
@@ -233,7 +233,7 @@ fn intact_prefix_of_a_truncated_segment_file_is_served() {
         }
         let end = log.end_offset();
         log.close().expect("a healthy disk");
-        let first = &segments(dir.path())[0];
+        let first = &segment_files(dir.path())[0];
         let len = 100_000;
         truncate(first, len);
         if !has_index {
@@ -251,7 +251,7 @@ fn intact_prefix_of_a_truncated_segment_file_is_served() {
         let (log, _) = open(dir.path(), 200_000);
         let reader = log.reader();
         let served = read_all(&reader, Offset::ZERO, intact).expect("the file has it");
-        assert_eq!(frames(&served).len() as u64 * 2, intact.0);
+        assert_eq!(split_frames(&served).len() as u64 * 2, intact.0);
         let error = reader.read(intact, 100_000, end, Residency::Any).expect_err("cut off");
         assert!(
             matches!(&error, ReadError::Corrupt { offset, position, .. }
@@ -287,17 +287,17 @@ impl UncachedLog {
             commit(&mut log);
         }
         log.close().expect("a healthy disk");
-        assert_eq!(segments(dir.path()).len(), 3);
+        assert_eq!(segment_files(dir.path()).len(), 3);
         let (log, report) = open(dir.path(), UncachedLog::SEGMENT_BYTES);
         assert!(report.was_clean);
         let cold = UncachedLog { dir, log, frame_len, second };
-        cold.drop_pages();
+        cold.evict_page_cache();
         cold
     }
 
     /// Evicts the unmapped pages of all segments from the page cache.
-    fn drop_pages(&self) {
-        for path in segments(self.dir.path()) {
+    fn evict_page_cache(&self) {
+        for path in segment_files(self.dir.path()) {
             let file = std::fs::File::open(path).expect("there");
             file.sync_all().expect("a healthy disk");
             #[cfg(target_os = "linux")]
@@ -313,7 +313,7 @@ impl UncachedLog {
             let cold = UncachedLog::new();
             // This may cache more than it reads.
             cold.read(Offset(0), Residency::Any).expect("intact");
-            cold.drop_pages();
+            cold.evict_page_cache();
             let offsets = [Offset(cold.second.0 / 2), Offset(cold.second.0 - 1), cold.second];
             let is_out = |offset: &Offset| {
                 matches!(cold.read(*offset, Residency::Resident), Err(ReadError::NotResident))
@@ -373,11 +373,11 @@ fn read_ahead_stops_at_recent_data() {
 fn damage_that_comes_from_the_disk_is_found() {
     let cold = UncachedLog::new();
     let damaged = Offset(cold.second.0 / 2);
-    let path = &segments(cold.dir.path())[0];
+    let path = &segment_files(cold.dir.path())[0];
     let file = std::fs::File::options().write(true).open(path).expect("there");
     let position = damaged.0 * cold.frame_len + 40_000;
     std::os::unix::fs::FileExt::write_all_at(&file, b"damage", position).expect("room");
-    cold.drop_pages();
+    cold.evict_page_cache();
     let reader = cold.log.reader();
     reader.read_ahead(Offset(0), ReadAhead::due_at(Offset(0))).expect("nothing is looked at yet");
     cold.read(Offset(damaged.0 - 1), Residency::Any).expect("intact");
@@ -389,7 +389,7 @@ fn damage_that_comes_from_the_disk_is_found() {
 #[test]
 fn missing_segment_is_corruption_for_reads_and_read_ahead() {
     let cold = UncachedLog::new();
-    std::fs::remove_file(&segments(cold.dir.path())[1]).expect("there");
+    std::fs::remove_file(&segment_files(cold.dir.path())[1]).expect("there");
     let error = cold.read(cold.second, Residency::Any).expect_err("missing");
     assert!(matches!(&error, ReadError::Corrupt { offset, .. } if *offset == cold.second), "{error}");
     let ahead = cold.log.reader().read_ahead(Offset(0), ReadAhead::due_at(Offset(0)));

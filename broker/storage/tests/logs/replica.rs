@@ -11,8 +11,8 @@ use quire_storage::epochs::EpochCache;
 use quire_storage::{AppendErrorKind, AppendFramesErrorKind, JobKind, Log};
 
 /// Frames of a leader in epochs 0, 1, 2 …, one batch each; as many as there are lengths.
-pub fn leader(lens: &[usize]) -> Harness {
-    let mut leader = Harness::new(SimDisk::new(1), options());
+pub fn leader_log(lens: &[usize]) -> Harness {
+    let mut leader = Harness::new(SimDisk::new(1), small_log_options());
     for (number, len) in lens.iter().enumerate() {
         leader.epoch = LeaderEpoch(number as u32 / 3);
         leader.append(vec![new_batch(1 + number % 3, *len, number as u8, Timestamp(5))]).expect("room");
@@ -21,8 +21,8 @@ pub fn leader(lens: &[usize]) -> Harness {
     leader
 }
 
-fn follower(seed: u64) -> Harness {
-    Harness::new(SimDisk::new(seed), options())
+fn empty_follower(seed: u64) -> Harness {
+    Harness::new(SimDisk::new(seed), small_log_options())
 }
 
 /// Appends frames unchanged, allocating space as needed.
@@ -41,28 +41,28 @@ pub fn append_frames(log: &mut Log, frames: &[ModelFrame]) -> Result<(), AppendF
 }
 
 /// Appends the leader's frames to the follower and to its model.
-fn take(follower: &mut Harness, frames: &[ModelFrame]) {
+fn replicate_frames(follower: &mut Harness, frames: &[ModelFrame]) {
     for frame in frames {
         append_frames(&mut follower.log, std::slice::from_ref(frame)).expect("they continue the log");
         follower.frames.push(frame.clone());
     }
 }
 
-fn cut(follower: &mut Harness) -> Option<Offset> {
+fn run_truncation(follower: &mut Harness) -> Option<Offset> {
     follower.log.run_jobs(NO_SYNC).cut
 }
 
 /// The end of the last frame that ends at `to` or before.
-fn boundary(frames: &[ModelFrame], to: Offset) -> Offset {
+fn frame_boundary(frames: &[ModelFrame], to: Offset) -> Offset {
     let mut ends = frames.iter().map(|frame| frame.header.next_offset());
     ends.rfind(|end| *end <= to).unwrap_or(Offset::ZERO)
 }
 
 #[test]
 fn a_follower_has_its_leaders_bytes() {
-    let leader = leader(&[300, 1500, 40, 2500, 700, 900, 100]);
-    let mut follower = follower(2);
-    take(&mut follower, &leader.frames);
+    let leader = leader_log(&[300, 1500, 40, 2500, 700, 900, 100]);
+    let mut follower = empty_follower(2);
+    replicate_frames(&mut follower, &leader.frames);
     follower.commit();
     assert_eq!(follower.log.chain(), leader.log.chain());
     assert_eq!(follower.log.epochs(), leader.log.epochs());
@@ -74,19 +74,19 @@ fn a_follower_has_its_leaders_bytes() {
 
 #[test]
 fn frames_that_do_not_continue_the_log_are_rejected() {
-    let leader = leader(&[100, 100, 100, 100]);
-    let mut other = Harness::new(SimDisk::new(3), options());
+    let leader = leader_log(&[100, 100, 100, 100]);
+    let mut other = Harness::new(SimDisk::new(3), small_log_options());
     for number in 0..4 {
         other.append(vec![new_batch(1 + number % 3, 100, 0x77, Timestamp(5))]).expect("room");
     }
-    let mut follower = follower(2);
+    let mut follower = empty_follower(2);
     let refusal =
         |log: &mut Log, frames: &[ModelFrame]| append_frames(log, frames).expect_err("it does not fit");
     assert!(matches!(
         refusal(&mut follower.log, &leader.frames[1..]),
         AppendFramesErrorKind::Unfitting { what: "another offset than the one that follows", .. }
     ));
-    take(&mut follower, &leader.frames[..1]);
+    replicate_frames(&mut follower, &leader.frames[..1]);
     assert!(matches!(
         refusal(&mut follower.log, &other.frames[1..2]),
         AppendFramesErrorKind::Unfitting {
@@ -102,21 +102,21 @@ fn frames_that_do_not_continue_the_log_are_rejected() {
         leader.frames[0].header.next_offset(),
         "nothing of it was appended"
     );
-    take(&mut follower, &leader.frames[1..]);
+    replicate_frames(&mut follower, &leader.frames[1..]);
 }
 
 /// The checkpoint that a lagging follower needs before it appends also hits the full disk. The append must
 /// fail, and retention must get to run.
 #[test]
 fn lagging_follower_gets_disk_full_until_retention_frees_space() {
-    let mut leader = leader(&[3000, 3000, 3000, 3000, 40]);
+    let mut leader = leader_log(&[3000, 3000, 3000, 3000, 40]);
     for _ in 0..2 {
         leader.commit_batch(new_batch(1, 40, 9, Timestamp(5)));
     }
     let (old, new) = leader.frames.split_at(5);
-    let mut follower = follower(2);
+    let mut follower = empty_follower(2);
     for frame in old {
-        take(&mut follower, std::slice::from_ref(frame));
+        replicate_frames(&mut follower, std::slice::from_ref(frame));
         follower.commit();
     }
     let size = 1 << 40;
@@ -138,17 +138,17 @@ fn lagging_follower_gets_disk_full_until_retention_frees_space() {
 /// recovery would have treated their torn remains as corruption.
 #[test]
 fn frames_from_behind_wait_while_a_caught_up_checkpoint_is_written() {
-    let mut leader = leader(&[40]);
+    let mut leader = leader_log(&[40]);
     for len in [40, 40, 3000, 3000, 40, 40] {
         leader.commit_batch(new_batch(1, len, 9, Timestamp(5)));
     }
     let pairs: Vec<_> = leader.frames[1..].chunks(2).collect();
-    let mut follower = follower(2);
-    take(&mut follower, &leader.frames[..1]);
+    let mut follower = empty_follower(2);
+    replicate_frames(&mut follower, &leader.frames[..1]);
     follower.commit();
     // The follower falls behind, records that once, and catches up until another checkpoint is due.
-    take(&mut follower, pairs[0]);
-    take(&mut follower, pairs[1]);
+    replicate_frames(&mut follower, pairs[0]);
+    replicate_frames(&mut follower, pairs[1]);
     let sync = follower.log.next_job(SYNC).expect("there is something to sync");
     assert_eq!(sync.kind(), JobKind::Sync);
     follower.log.complete(sync.run());
@@ -157,13 +157,13 @@ fn frames_from_behind_wait_while_a_caught_up_checkpoint_is_written() {
     let refused = follower.log.append_frames(frames).expect_err("it needs a new checkpoint");
     assert_eq!(refused.kind, AppendErrorKind::NoSpaceYet.into());
     follower.log.complete(checkpoint.run());
-    take(&mut follower, pairs[2]);
+    replicate_frames(&mut follower, pairs[2]);
     let report = follower.restart(|disk| disk.crash(&CrashOptions::default()));
     assert_eq!(report.corruption, None);
 }
 
 proptest! {
-    #![proptest_config(config(200))]
+    #![proptest_config(proptest_cases(200))]
 
     /// A truncated log ends with the last whole frame before the cut, takes more, and survives power loss.
     #[test]
@@ -174,20 +174,20 @@ proptest! {
         is_closed: bool,
         seed: u64,
     ) {
-        let leader = leader(&lens);
-        let mut follower = follower(seed);
-        take(&mut follower, &leader.frames);
+        let leader = leader_log(&lens);
+        let mut follower = empty_follower(seed);
+        replicate_frames(&mut follower, &leader.frames);
         if is_synced {
             follower.commit();
         }
         let to = Offset(to.min(follower.end().0));
-        let end = boundary(&leader.frames, to);
+        let end = frame_boundary(&leader.frames, to);
         follower.log.truncate(to);
         prop_assert_eq!(
             append_frames(&mut follower.log, &leader.frames[..1]).is_err(), true,
             "nothing is appended before it is cut, and then this is not what follows, unless all is gone"
         );
-        let cut_at = cut(&mut follower).or(Some(follower.log.end_offset()));
+        let cut_at = run_truncation(&mut follower).or(Some(follower.log.end_offset()));
         prop_assert_eq!(cut_at, Some(end));
         follower.frames.retain(|frame| frame.header.next_offset() <= end);
         prop_assert_eq!(follower.log.end_offset(), end);
@@ -213,7 +213,7 @@ proptest! {
             follower.restart(|disk| disk.crash(&CrashOptions::default()));
         }
         let kept = follower.frames.len();
-        take(&mut follower, &leader.frames[kept..]);
+        replicate_frames(&mut follower, &leader.frames[kept..]);
         follower.commit();
         prop_assert_eq!(follower.log.chain(), leader.log.chain());
         follower.restart(|disk| disk.crash(&CrashOptions::default()));
@@ -225,15 +225,15 @@ fn a_stop_at_any_operation_of_a_cut_leaves_the_log_whole_or_cut() {
     let lens = [300, 1500, 40, 2500, 700, 900, 100, 3000];
     for to in [0, 2, 6, 9, 14] {
         for operations in 0.. {
-            let leader = leader(&lens);
-            let mut follower = follower(operations);
-            take(&mut follower, &leader.frames);
+            let leader = leader_log(&lens);
+            let mut follower = empty_follower(operations);
+            replicate_frames(&mut follower, &leader.frames);
             snapshot_producers(&mut follower);
             follower.commit();
             follower.log.request_checkpoint();
-            follower.settle(SYNC);
+            follower.run_all_jobs(SYNC);
             assert!(follower.log.reader().producers().expect("readable").is_some());
-            let end = boundary(&leader.frames, Offset(to));
+            let end = frame_boundary(&leader.frames, Offset(to));
             follower.log.truncate(Offset(to));
             let job = follower.log.next_job(NO_SYNC).expect("the cut");
             follower.disk.inject(Fault::StopsAfter { operations });
@@ -247,7 +247,7 @@ fn a_stop_at_any_operation_of_a_cut_leaves_the_log_whole_or_cut() {
                 found == end || found == leader.end(),
                 "cut to {end} after {operations}: ends at {found}"
             );
-            check_derived(&follower, &leader);
+            check_derived_files(&follower, &leader);
             if went_through {
                 assert!(operations > 3, "a cut does {operations} operations");
                 break;
@@ -258,16 +258,16 @@ fn a_stop_at_any_operation_of_a_cut_leaves_the_log_whole_or_cut() {
 
 #[test]
 fn stop_at_any_operation_of_a_reset_leaves_the_log_unchanged_or_empty() {
-    let leader = leader(&[300, 1500, 40, 2500, 700, 900]);
+    let leader = leader_log(&[300, 1500, 40, 2500, 700, 900]);
     for (held, from) in [(0, 0), (0, 3), (2, 4), (6, 2), (6, 0)] {
         let at = leader.frames[from].header.base_offset;
         for operations in 0.. {
-            let mut follower = follower(operations);
-            take(&mut follower, &leader.frames[..held]);
+            let mut follower = empty_follower(operations);
+            replicate_frames(&mut follower, &leader.frames[..held]);
             snapshot_producers(&mut follower);
             follower.commit();
             follower.log.request_checkpoint();
-            follower.settle(SYNC);
+            follower.run_all_jobs(SYNC);
             follower.log.mark_corrupt();
             follower.log.restart_at(at);
             let job = follower.log.next_job(NO_SYNC).expect("the cut");
@@ -283,7 +283,7 @@ fn stop_at_any_operation_of_a_reset_leaves_the_log_unchanged_or_empty() {
             assert!(!went_through || found == (at, at));
             follower.frames.truncate(if is_whole { held } else { 0 });
             follower.log = log;
-            check_derived(&follower, &leader);
+            check_derived_files(&follower, &leader);
             if went_through {
                 break;
             }
@@ -298,7 +298,7 @@ fn snapshot_producers(follower: &mut Harness) {
 }
 
 /// Checks that the leader epochs and the producer snapshot match the frames in the log.
-fn check_derived(follower: &Harness, leader: &Harness) {
+fn check_derived_files(follower: &Harness, leader: &Harness) {
     let mut epochs = EpochCache::new();
     for frame in &follower.frames {
         epochs.assign(frame.header.leader_epoch, frame.header.base_offset).expect("in order");
@@ -320,14 +320,14 @@ fn check_derived(follower: &Harness, leader: &Harness) {
 
 #[test]
 fn reset_log_accepts_frames_from_its_new_start() {
-    let leader = leader(&[300, 1500, 40, 2500, 700, 900]);
+    let leader = leader_log(&[300, 1500, 40, 2500, 700, 900]);
     for (held, from) in [(0, 0), (0, 3), (2, 4), (6, 2), (6, 0)] {
-        let mut follower = follower(7);
-        take(&mut follower, &leader.frames[..held]);
-        follower.settle(SYNC);
+        let mut follower = empty_follower(7);
+        replicate_frames(&mut follower, &leader.frames[..held]);
+        follower.run_all_jobs(SYNC);
         let at = leader.frames[from].header.base_offset;
         follower.log.restart_at(at);
-        assert_eq!(cut(&mut follower), Some(at));
+        assert_eq!(run_truncation(&mut follower), Some(at));
         follower.frames.clear();
         (follower.durable_end, follower.log_start) = (at, at);
         follower.check();
@@ -336,8 +336,8 @@ fn reset_log_accepts_frames_from_its_new_start() {
             follower.restart(|disk| disk.crash(&CrashOptions::default()));
             assert_eq!((follower.log.start_offset(), follower.log.high_watermark()), (at, at));
             if follower.frames.is_empty() {
-                take(&mut follower, &leader.frames[from..]);
-                follower.settle(SYNC);
+                replicate_frames(&mut follower, &leader.frames[from..]);
+                follower.run_all_jobs(SYNC);
             }
         }
         assert_eq!(follower.log.chain(), leader.log.chain(), "{held} frames held, from frame {from}");
@@ -370,7 +370,7 @@ enum Step {
     },
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn any_steps() -> impl Strategy<Value = Vec<Step>> {
     let step = prop_oneof![
         6 => (0usize..1500, prop::bool::weighted(0.2))
             .prop_map(|(bytes, is_new_epoch)| Step::Lead { bytes, is_new_epoch }),
@@ -394,20 +394,20 @@ fn reconcile(follower: &mut Harness, leader: &Harness) {
         same.take_while(|(mine, theirs)| mine == theirs).map(|(mine, _)| mine.header.next_offset()).last();
     if follower.end() < leader.log_start || (same.is_none() && follower.end() > follower.log_start) {
         follower.log.restart_at(leader.log_start);
-        assert_eq!(cut(follower), Some(leader.log_start));
+        assert_eq!(run_truncation(follower), Some(leader.log_start));
         follower.frames.clear();
         (follower.durable_end, follower.log_start) = (leader.log_start, leader.log_start);
         return;
     }
     let to = same.unwrap_or(follower.log_start);
     follower.log.truncate(to);
-    assert_eq!(cut(follower), Some(to));
+    assert_eq!(run_truncation(follower), Some(to));
     follower.frames.retain(|frame| frame.header.next_offset() <= to);
     follower.durable_end = follower.log.durable_end();
     assert!(follower.durable_end <= to);
 }
 
-fn step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
+fn run_step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
     match step {
         Step::Lead { bytes, is_new_epoch } => {
             leader.epoch.0 += u32::from(*is_new_epoch);
@@ -418,7 +418,7 @@ fn step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
             let end = follower.end();
             let missing = leader.frames.iter().filter(|frame| frame.header.base_offset >= end).take(*frames);
             let missing: Vec<_> = missing.cloned().collect();
-            take(follower, &missing);
+            replicate_frames(follower, &missing);
         }
         Step::Diverge { bytes } => {
             // An epoch has only one leader, so the next leader gets a later one.
@@ -428,11 +428,11 @@ fn step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
         }
         Step::Commit => {
             snapshot_producers(follower);
-            follower.settle(SYNC);
+            follower.run_all_jobs(SYNC);
         }
         Step::Checkpoint => {
             follower.log.request_checkpoint();
-            follower.settle(NO_SYNC);
+            follower.run_all_jobs(NO_SYNC);
         }
         Step::Crash => {
             let report = follower.restart(|disk| disk.crash(&CrashOptions::default()));
@@ -453,25 +453,25 @@ fn step(follower: &mut Harness, leader: &mut Harness, step: &Step, tag: u8) {
             let Some(to) = to.filter(|to| *to > leader.log_start) else { return };
             (leader.is_trimmed, follower.is_trimmed) = (true, true);
             leader.log.advance_log_start(to);
-            leader.settle(SYNC);
+            leader.run_all_jobs(SYNC);
             if to <= follower.log.high_watermark() {
                 follower.log.advance_log_start(to);
-                follower.settle(SYNC);
+                follower.run_all_jobs(SYNC);
             }
         }
     }
 }
 
 proptest! {
-    #![proptest_config(config(300))]
+    #![proptest_config(proptest_cases(300))]
 
     /// After any divergence, cuts and stops, a follower that has caught up has its leader's bytes, chain and
     /// leader epochs, and no derived state of another history.
     #[test]
-    fn caught_up_follower_equals_its_leader(seed: u64, steps in steps()) {
-        let (mut leader, mut follower) = (leader(&[100]), follower(seed));
+    fn caught_up_follower_equals_its_leader(seed: u64, steps in any_steps()) {
+        let (mut leader, mut follower) = (leader_log(&[100]), empty_follower(seed));
         for (tag, each) in steps.iter().enumerate() {
-            step(&mut follower, &mut leader, each, tag as u8);
+            run_step(&mut follower, &mut leader, each, tag as u8);
             follower.check();
             if let Some(known) = follower.log.reader().producers().expect("readable") {
                 let frames = &mut follower.frames.iter();
@@ -481,7 +481,7 @@ proptest! {
                 }
             }
         }
-        step(&mut follower, &mut leader, &Step::Follow { frames: usize::MAX }, 0);
+        run_step(&mut follower, &mut leader, &Step::Follow { frames: usize::MAX }, 0);
         prop_assert_eq!(follower.log.chain(), leader.log.chain());
         let start = leader.log_start.max(follower.log_start);
         let of = |harness: &Harness| read_all(&harness.log.reader(), start, harness.end()).expect("intact");
@@ -495,9 +495,9 @@ proptest! {
 
 #[test]
 fn reset_clears_corruption() {
-    let leader = leader(&[300, 1500, 40]);
-    let mut follower = follower(7);
-    take(&mut follower, &leader.frames);
+    let leader = leader_log(&[300, 1500, 40]);
+    let mut follower = empty_follower(7);
+    replicate_frames(&mut follower, &leader.frames);
     follower.commit();
     follower.log.mark_corrupt();
     let job = follower.log.next_job(SYNC).expect("the damage is noted");
@@ -505,16 +505,16 @@ fn reset_clears_corruption() {
     let _ = follower.log.complete(job.run());
     assert!(follower.log.next_job(SYNC).is_none(), "nothing more is done to what is damaged");
     follower.log.restart_at(Offset::ZERO);
-    assert_eq!(cut(&mut follower), Some(Offset::ZERO));
+    assert_eq!(run_truncation(&mut follower), Some(Offset::ZERO));
     assert!(!follower.log.is_corrupt());
-    take(&mut follower, &leader.frames);
+    replicate_frames(&mut follower, &leader.frames);
 }
 
 #[test]
 fn a_log_start_moves_without_a_segment_to_delete() {
-    let leader = leader(&[100, 100, 100]);
-    let mut follower = follower(7);
-    take(&mut follower, &leader.frames);
+    let leader = leader_log(&[100, 100, 100]);
+    let mut follower = empty_follower(7);
+    replicate_frames(&mut follower, &leader.frames);
     follower.commit();
     let start = leader.frames[1].header.base_offset;
     follower.log.advance_log_start(start);
@@ -529,9 +529,9 @@ fn a_log_start_moves_without_a_segment_to_delete() {
 /// for the cut until the broker restarted.
 #[test]
 fn pending_truncation_completes_although_damage_is_found() {
-    let leader = leader(&[100, 200, 300]);
-    let mut follower = follower(2);
-    take(&mut follower, &leader.frames);
+    let leader = leader_log(&[100, 200, 300]);
+    let mut follower = empty_follower(2);
+    replicate_frames(&mut follower, &leader.frames);
     let sync = next_job(&mut follower.log, SYNC, JobKind::Sync);
     follower.log.truncate(leader.frames[1].header.next_offset());
     assert!(follower.log.next_job(SYNC).is_none(), "the cut waits for the sync");

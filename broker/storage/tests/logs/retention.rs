@@ -4,20 +4,20 @@ use std::time::Duration;
 
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_storage::disk::SimDisk;
-use quire_storage::{Retained, RetentionClocks, RetentionReason};
+use quire_storage::{DeletedRange, RetentionClocks, RetentionReason};
 
-use crate::harness::{Harness, SYNC, new_batch, options};
-use crate::maintenance::segments;
+use crate::harness::{Harness, SYNC, new_batch, small_log_options};
+use crate::maintenance::segment_count;
 
 const DAY_MS: u64 = 24 * 3600 * 1000;
 const WEEK: Duration = Duration::from_millis(7 * DAY_MS);
 
 /// Appends a record that fills a segment.
-fn append(harness: &mut Harness) {
+fn append_full_segment(harness: &mut Harness) {
     harness.commit_batch(new_batch(1, 3000, 1, Timestamp(5)));
 }
 
-fn retain(harness: &mut Harness, days_up: u64, bytes: Option<u64>) -> Option<Retained> {
+fn run_retention(harness: &mut Harness, days_up: u64, bytes: Option<u64>) -> Option<DeletedRange> {
     let uptime = Some(Duration::from_millis(days_up * DAY_MS));
     let clocks = RetentionClocks { wall: harness.now, uptime };
     harness.log.retain(clocks, Some(WEEK), bytes);
@@ -26,14 +26,14 @@ fn retain(harness: &mut Harness, days_up: u64, bytes: Option<u64>) -> Option<Ret
 
 #[test]
 fn deleted_range_is_reported_with_its_reason() {
-    let mut harness = Harness::new(SimDisk::new(1), options());
-    (0..3).for_each(|_| append(&mut harness));
-    let reported = |from, to, reason| Some(Retained { from: Offset(from), to: Offset(to), reason });
-    assert_eq!(retain(&mut harness, 0, None), None);
-    assert_eq!(retain(&mut harness, 0, Some(5000)), reported(0, 1, RetentionReason::Size));
+    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    (0..3).for_each(|_| append_full_segment(&mut harness));
+    let reported = |from, to, reason| Some(DeletedRange { from: Offset(from), to: Offset(to), reason });
+    assert_eq!(run_retention(&mut harness, 0, None), None);
+    assert_eq!(run_retention(&mut harness, 0, Some(5000)), reported(0, 1, RetentionReason::Size));
     harness.now.0 += 8 * DAY_MS as i64;
-    append(&mut harness);
-    assert_eq!(retain(&mut harness, 8, None), reported(1, 3, RetentionReason::Time));
+    append_full_segment(&mut harness);
+    assert_eq!(run_retention(&mut harness, 8, None), reported(1, 3, RetentionReason::Time));
     harness.log.advance_log_start(Offset(4));
     assert_eq!(harness.log.run_jobs(SYNC).retained, reported(3, 4, RetentionReason::LogStart));
 }
@@ -41,15 +41,15 @@ fn deleted_range_is_reported_with_its_reason() {
 /// All records of a topic without retention were deleted on request, and its active segment stayed on the disk.
 #[test]
 fn a_segment_before_the_log_start_is_deleted_without_any_limit() {
-    let mut harness = Harness::new(SimDisk::new(1), options());
-    (0..2).for_each(|_| append(&mut harness));
+    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    (0..2).for_each(|_| append_full_segment(&mut harness));
     harness.log.delete_before(Offset(2));
     harness.log.run_jobs(SYNC);
     assert!(harness.log.size_bytes() > 3000);
     harness.log.retain(harness.now, None, None);
     harness.log.run_jobs(SYNC);
     // The leader's next log start arrives before the sealed segment is deleted.
-    append(&mut harness);
+    append_full_segment(&mut harness);
     harness.log.advance_log_start(Offset(3));
     for _ in 0..3 {
         harness.log.retain(harness.now, None, None);
@@ -61,53 +61,56 @@ fn a_segment_before_the_log_start_is_deleted_without_any_limit() {
 /// The clock was ten years ahead for one record, and nothing is written after it.
 #[test]
 fn a_record_from_the_future_is_kept_no_longer_than_others_from_when_it_was_found() {
-    let mut harness = Harness::new(SimDisk::new(1), options());
-    append(&mut harness);
+    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    append_full_segment(&mut harness);
     let noon = harness.now;
     harness.now.0 += 3650 * DAY_MS as i64;
-    append(&mut harness);
+    append_full_segment(&mut harness);
     harness.now = noon;
-    assert_eq!(retain(&mut harness, 1, None), None);
+    assert_eq!(run_retention(&mut harness, 1, None), None);
     harness.now.0 += 6 * DAY_MS as i64;
-    assert_eq!(retain(&mut harness, 7, None), None);
+    assert_eq!(run_retention(&mut harness, 7, None), None);
     harness.now.0 += 2 * DAY_MS as i64;
     let deleted =
-        |from, to| Some(Retained { from: Offset(from), to: Offset(to), reason: RetentionReason::Time });
+        |from, to| Some(DeletedRange { from: Offset(from), to: Offset(to), reason: RetentionReason::Time });
     // The last segment is sealed first.
-    assert_eq!(retain(&mut harness, 9, None), deleted(0, 1));
-    assert_eq!(retain(&mut harness, 9, None), deleted(1, 2));
+    assert_eq!(run_retention(&mut harness, 9, None), deleted(0, 1));
+    assert_eq!(run_retention(&mut harness, 9, None), deleted(1, 2));
 }
 
 /// A broker with a clock ten years behind accepted records, and deleted them once the clock was corrected.
 #[test]
 fn records_appended_while_the_clock_was_behind_are_no_older_than_they_are() {
-    let mut harness = Harness::new(SimDisk::new(1), options());
-    assert_eq!(retain(&mut harness, 0, None), None);
-    append(&mut harness);
+    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
+    assert_eq!(run_retention(&mut harness, 0, None), None);
+    append_full_segment(&mut harness);
     harness.now.0 += 3650 * DAY_MS as i64;
-    assert_eq!(retain(&mut harness, 1, None), None);
+    assert_eq!(run_retention(&mut harness, 1, None), None);
 
     // The correction survives a restart.
     harness.restart(SimDisk::kill);
     harness.commit();
     harness.now.0 += 6 * DAY_MS as i64;
-    assert_eq!(retain(&mut harness, 0, None), None);
+    assert_eq!(run_retention(&mut harness, 0, None), None);
     harness.now.0 += 2 * DAY_MS as i64;
     let reason = RetentionReason::Time;
-    assert_eq!(retain(&mut harness, 2, None), Some(Retained { from: Offset(0), to: Offset(1), reason }));
+    assert_eq!(
+        run_retention(&mut harness, 2, None),
+        Some(DeletedRange { from: Offset(0), to: Offset(1), reason })
+    );
 }
 
 /// The first record of a segment came from ten years ahead, and the segment was never old enough to be sealed.
 #[test]
 fn a_segment_ends_where_append_times_are_set_back() {
-    let mut harness = Harness::new(SimDisk::new(1), options());
+    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
     harness.may_set_back = true;
     let mut append = |ahead_ms: i64| {
         harness.now.0 += ahead_ms;
         harness.commit_batch(new_batch(1, 10, 1, Timestamp(5)));
         harness.now.0 -= ahead_ms;
         harness.log.run_jobs(SYNC);
-        segments(&harness.disk)
+        segment_count(&harness.disk)
     };
     assert_eq!([append(3650 * DAY_MS as i64), append(0), append(0)], [1, 2, 2]);
 }
@@ -115,15 +118,16 @@ fn a_segment_ends_where_append_times_are_set_back() {
 /// A replica that was copied today kept records of last week for another week once it led.
 #[test]
 fn records_replicated_while_catching_up_age_by_append_time() {
-    let mut harness = Harness::new(SimDisk::new(1), options());
+    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
     let clocks = |harness: &Harness, days_up: u64| {
         let uptime = Some(Duration::from_millis(days_up * DAY_MS));
         RetentionClocks { wall: harness.now, uptime }
     };
-    harness.log.note_growth(clocks(&harness, 0), false);
-    (0..2).for_each(|_| append(&mut harness));
+    harness.log.record_segment_growth(clocks(&harness, 0), false);
+    (0..2).for_each(|_| append_full_segment(&mut harness));
     harness.now.0 += 8 * DAY_MS as i64;
-    harness.log.note_growth(clocks(&harness, 1), false);
-    let deleted = |from, to| Retained { from: Offset(from), to: Offset(to), reason: RetentionReason::Time };
-    assert_eq!(retain(&mut harness, 1, None), Some(deleted(0, 1)));
+    harness.log.record_segment_growth(clocks(&harness, 1), false);
+    let deleted =
+        |from, to| DeletedRange { from: Offset(from), to: Offset(to), reason: RetentionReason::Time };
+    assert_eq!(run_retention(&mut harness, 1, None), Some(deleted(0, 1)));
 }

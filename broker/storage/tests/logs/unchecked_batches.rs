@@ -8,57 +8,60 @@ use quire_protocol::ids::{Offset, Timestamp};
 use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{NewBatch, Scrub, inspect};
 
-use crate::harness::{DIR, Harness, NO_SYNC, SYNC, files, new_batch, open, options, partition, read_all};
-use crate::keyed::compaction;
+use crate::harness::{
+    DIR, Harness, NO_SYNC, SYNC, files_with_suffix, new_batch, open, read_all, small_log_options,
+    test_partition,
+};
+use crate::keyed::eager_compaction;
 
 const ATTRIBUTES_AT: usize = 21;
 const MAX_TIMESTAMP_AT: usize = 35;
 
 /// Three records with the timestamps `first` to `first + 2`, changed and sealed again.
-fn forged(first: i64, change: impl FnOnce(&mut [u8])) -> NewBatch {
+fn forged_batch(first: i64, change: impl FnOnce(&mut [u8])) -> NewBatch {
     let mut batch = new_batch(3, 10, 1, Timestamp(first));
     change(&mut batch.bytes);
     batch::seal(&mut batch.bytes);
     NewBatch { header: BatchHeader::check(&batch.bytes).expect("its header is right"), ..batch }
 }
 
-fn false_gzip(first: i64) -> NewBatch {
-    forged(first, |bytes| bytes[ATTRIBUTES_AT + 1] = Compression::Gzip.number())
+fn mislabeled_gzip_batch(first: i64) -> NewBatch {
+    forged_batch(first, |bytes| bytes[ATTRIBUTES_AT + 1] = Compression::Gzip.number())
 }
 
-fn last_record_malformed(first: i64) -> NewBatch {
+fn batch_with_bad_tail(first: i64) -> NewBatch {
     // Corrupt the last record's header count.
-    forged(first, |bytes| bytes[bytes.len() - 1] = 2)
+    forged_batch(first, |bytes| bytes[bytes.len() - 1] = 2)
 }
 
-fn max_timestamp_unset(first: i64) -> NewBatch {
-    forged(first, |bytes| bytes[MAX_TIMESTAMP_AT..][..8].fill(0xff))
+fn batch_without_max_time(first: i64) -> NewBatch {
+    forged_batch(first, |bytes| bytes[MAX_TIMESTAMP_AT..][..8].fill(0xff))
 }
 
 fn log_of(batches: impl IntoIterator<Item = NewBatch>) -> Harness {
-    let mut harness = Harness::new(SimDisk::new(1), options());
+    let mut harness = Harness::new(SimDisk::new(1), small_log_options());
     for batch in batches {
         harness.commit_batch(batch);
     }
     harness
 }
 
-fn at_time(harness: &Harness, time: i64) -> Option<(u64, i64)> {
+fn lookup_by_time(harness: &Harness, time: i64) -> Option<(u64, i64)> {
     let found =
         harness.log.reader().offset_at_time(Timestamp(time), harness.end()).expect("nothing is damaged");
     found.map(|(offset, timestamp)| (offset.0, timestamp.0))
 }
 
-fn with_malformed_batches() -> Harness {
+fn log_with_bad_batches() -> Harness {
     let good = |first| new_batch(3, 10, 1, Timestamp(first));
-    log_of([good(10), false_gzip(20), last_record_malformed(30), good(40)])
+    log_of([good(10), mislabeled_gzip_batch(20), batch_with_bad_tail(30), good(40)])
 }
 
 /// One lookup by time reported such a batch as damage on every replica, and two of three deleted their logs.
 #[test]
 fn a_lookup_by_time_stops_at_the_first_unreadable_record_that_may_be_late_enough() {
-    let harness = with_malformed_batches();
-    let found = [11, 21, 23, 31, 32, 33, 43].map(|time| at_time(&harness, time));
+    let harness = log_with_bad_batches();
+    let found = [11, 21, 23, 31, 32, 33, 43].map(|time| lookup_by_time(&harness, time));
     let expected =
         [Some((1, 11)), Some((3, 22)), Some((6, 30)), Some((7, 31)), Some((8, 32)), Some((9, 40)), None];
     assert_eq!(found, expected);
@@ -67,7 +70,7 @@ fn a_lookup_by_time_stops_at_the_first_unreadable_record_that_may_be_late_enough
 #[cfg(feature = "mutants")]
 #[test]
 fn without_the_rule_a_lookup_by_time_reports_damage() {
-    let harness = with_malformed_batches();
+    let harness = log_with_bad_batches();
     quire_storage::mutant::treat_records_as_damage(true);
     let found = harness.log.reader().offset_at_time(Timestamp(21), harness.end());
     quire_storage::mutant::treat_records_as_damage(false);
@@ -76,27 +79,27 @@ fn without_the_rule_a_lookup_by_time_reports_damage() {
 
 #[test]
 fn recovery_scrubbing_verifying_and_compaction_keep_malformed_batches() {
-    let mut harness = with_malformed_batches();
+    let mut harness = log_with_bad_batches();
     harness.restart(SimDisk::kill);
     harness.commit();
     let later = Timestamp(harness.now.0 + 10_000_000);
     harness.log.retain(later, None, None);
-    harness.settle(NO_SYNC);
-    harness.log.compact(later, &compaction());
-    harness.settle(NO_SYNC);
+    harness.run_all_jobs(NO_SYNC);
+    harness.log.compact(later, &eager_compaction());
+    harness.run_all_jobs(NO_SYNC);
     assert!(!harness.log.is_corrupt() && !harness.log.is_poisoned());
     harness.check();
     let mut scrub = Some(Scrub::new());
     while let Some(rest) = scrub {
         scrub = harness.log.reader().scrub(rest, 1).expect("nothing is damaged").rest;
     }
-    let report = inspect::verify(&harness.disk, Path::new(DIR), Some(partition())).expect("readable");
+    let report = inspect::verify(&harness.disk, Path::new(DIR), Some(test_partition())).expect("readable");
     assert!(report.is_intact(), "{report:?}");
-    for path in files(&harness.disk, "index") {
+    for path in files_with_suffix(&harness.disk, "index") {
         harness.disk.remove(&path).expect("there");
     }
     harness.restart(SimDisk::kill);
-    assert_eq!(at_time(&harness, 21), Some((3, 22)), "with rebuilt indexes");
+    assert_eq!(lookup_by_time(&harness, 21), Some((3, 22)), "with rebuilt indexes");
 }
 
 /// Recovery searched the torn frame for later frames, and took the record's value for proof that committed records were lost.
@@ -110,11 +113,11 @@ fn a_frame_inside_a_record_does_not_turn_a_torn_tail_into_damage() {
     let mut harness = log_of([new_batch(1, 10, 0, Timestamp(5))]);
     let header = BatchHeader::check(&bytes).expect("just built");
     harness.append(vec![NewBatch { header, bytes: bytes[..].into() }]).expect("room");
-    harness.settle(SYNC);
-    let active = files(&harness.disk, ".log").pop().expect("a segment");
+    harness.run_all_jobs(SYNC);
+    let active = files_with_suffix(&harness.disk, ".log").pop().expect("a segment");
     let disk = harness.disk.fork(1);
     disk.flip_bit(&active, harness.log.size_bytes() - 1, 0);
-    let (log, report) = open(&disk, &options()).expect("a torn tail is cut");
+    let (log, report) = open(&disk, &small_log_options()).expect("a torn tail is cut");
     assert_eq!((report.corruption, log.end_offset()), (None, Offset(1)));
     assert_eq!(read_all(&log.reader(), Offset(0), Offset(1)).expect("intact"), harness.frames[0].bytes);
 }
@@ -123,7 +126,7 @@ fn a_frame_inside_a_record_does_not_turn_a_torn_tail_into_damage() {
 #[test]
 fn batches_without_a_max_timestamp_are_found_by_their_records() {
     let batch = |number: i64| match number {
-        ..55 => max_timestamp_unset(number * 10),
+        ..55 => batch_without_max_time(number * 10),
         _ => new_batch(3, 10, 1, Timestamp(number * 10)),
     };
     let mut harness = log_of((0..60).map(batch));
@@ -132,8 +135,8 @@ fn batches_without_a_max_timestamp_are_found_by_their_records() {
         // Backwards too, because a search caches its progress for the next one.
         for number in (0..60).chain((0..60).rev()) {
             let (offset, time) = (3 * number as u64, 10 * number);
-            assert_eq!(at_time(&harness, time + 1), Some((offset + 1, time + 1)));
-            assert_eq!(at_time(&harness, time + 3), (number < 59).then_some((offset + 3, time + 10)));
+            assert_eq!(lookup_by_time(&harness, time + 1), Some((offset + 1, time + 1)));
+            assert_eq!(lookup_by_time(&harness, time + 3), (number < 59).then_some((offset + 3, time + 10)));
         }
         harness.restart(SimDisk::kill);
     }
@@ -141,9 +144,9 @@ fn batches_without_a_max_timestamp_are_found_by_their_records() {
 
 #[test]
 fn the_max_timestamp_of_a_log_covers_batches_without_one() {
-    let harness = log_of([max_timestamp_unset(500)]);
+    let harness = log_of([batch_without_max_time(500)]);
     assert!(harness.log.reader().max_timestamp() >= Some(Timestamp(502)));
-    assert_eq!(at_time(&harness, 503), None);
+    assert_eq!(lookup_by_time(&harness, 503), None);
     assert_eq!(
         harness.log.reader().max_timestamp(),
         Some(Timestamp(502)),

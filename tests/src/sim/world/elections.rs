@@ -48,8 +48,13 @@ impl World {
         self.wait("the elected replica leads", |world| {
             world.handle(leader, partition).is_some_and(|handle| handle.role().is_leading)
         })?;
-        let has = quire_storage::survey(&self.brokers[&leader].disk, &log_dir(partition), partition, None)
-            .expect("it leads");
+        let has = quire_storage::survey_intact_ranges(
+            &self.brokers[&leader].disk,
+            &log_dir(partition),
+            partition,
+            None,
+        )
+        .expect("it leads");
         let wrong = |what: String| Err(Violation::Election { partition, leader, what });
         let (kept, planned) = (has.ranges(), logs[&leader].ranges());
         // Retention continues meanwhile.

@@ -70,7 +70,7 @@ pub enum Fault {
         range: Range<u64>,
     },
     /// The process stops after this many more operations. The next one is done partly or not at all. It and
-    /// all later ones return [`Stopped`], until [`SimDisk::crash`](super::SimDisk::crash) or
+    /// all later ones return [`ProcessStopped`], until [`SimDisk::crash`](super::SimDisk::crash) or
     /// [`SimDisk::kill`](super::SimDisk::kill).
     StopsAfter {
         /// How many succeed.
@@ -82,15 +82,15 @@ pub enum Fault {
 /// [`SimDisk::crash`](super::SimDisk::crash).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the simulated process has stopped")]
-pub struct Stopped;
+pub struct ProcessStopped;
 
-impl Stopped {
+impl ProcessStopped {
     /// Whether this is why an operation failed.
     pub fn is_cause_of(error: &io::Error) -> bool {
-        error.get_ref().is_some_and(|inner| inner.is::<Stopped>())
+        error.get_ref().is_some_and(|inner| inner.is::<ProcessStopped>())
     }
 
     pub(super) fn error() -> io::Error {
-        io::Error::other(Stopped)
+        io::Error::other(ProcessStopped)
     }
 }

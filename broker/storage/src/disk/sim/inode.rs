@@ -20,7 +20,7 @@ pub(super) struct Inode {
     /// The sectors on the device.
     stored: Sectors,
     /// Every content a sector had since it was last clean, in write order: the device may hold any of them.
-    dirty: Vec<Version>,
+    dirty: Vec<SectorVersion>,
     /// Every length the file had since its length was last clean.
     dirty_lens: Vec<(WriteOrder, u64)>,
     /// Sectors unmapped by a failed write-back. Later writes to them are lost too, although syncs succeed.
@@ -37,7 +37,7 @@ pub(super) struct Inode {
 
 /// The content that one write gave a sector.
 #[derive(Debug, Clone)]
-struct Version {
+struct SectorVersion {
     number: u64,
     order: WriteOrder,
     sector: Sector,
@@ -66,7 +66,7 @@ impl Inode {
         if self.unreadable.iter().any(|bad| bad.start < range.end && range.start < bad.end) {
             return None;
         }
-        for (number, within, part) in sectors(&range) {
+        for (number, within, part) in sectors_in_range(&range) {
             let to = &mut buf[part];
             match self.cached.get(number) {
                 Some(sector) => to.copy_from_slice(&sector.bytes()[within]),
@@ -78,12 +78,12 @@ impl Inode {
 
     pub(super) fn write(&mut self, position: u64, bytes: &[u8], order: &mut WriteOrder) {
         let range = position..position + bytes.len() as u64;
-        for (number, within, part) in sectors(&range) {
+        for (number, within, part) in sectors_in_range(&range) {
             let sector = self.cached.entry(number);
             sector.write(within, &bytes[part]);
             let written = order.next();
             if !self.misplaced.contains(&number) {
-                self.dirty.push(Version { number, order: written, sector: sector.clone() });
+                self.dirty.push(SectorVersion { number, order: written, sector: sector.clone() });
             }
         }
         if !bytes.is_empty() {
@@ -116,7 +116,7 @@ impl Inode {
         self.failures += 1;
         self.is_failure_reported = false;
         let dirty: Vec<u64> = self.dirty.iter().map(|version| version.number).collect();
-        self.store_dirty(|versions| versions.last().filter(|_| rng.coin()).cloned());
+        self.persist_dirty_sectors(|versions| versions.last().filter(|_| rng.coin()).cloned());
         self.misplaced
             .append(&mut dirty.into_iter().filter(|number| self.stored.get(*number).is_none()).collect());
     }
@@ -138,7 +138,7 @@ impl Inode {
     /// Evicts clean sectors from the page cache, so that reads see the device.
     pub(super) fn evict(&mut self) {
         let cached = std::mem::replace(&mut self.cached, self.stored.clone());
-        for Version { number, .. } in &self.dirty {
+        for SectorVersion { number, .. } in &self.dirty {
             *self.cached.entry(*number) = cached.get(*number).cloned().unwrap_or_default();
         }
     }
@@ -157,8 +157,8 @@ impl Inode {
         match survival {
             Survival::Nothing => self.dirty.clear(),
             Survival::Everything => self.sync(),
-            Survival::Random if rng.coin() => self.keep_prefix(rng),
-            Survival::Random => self.keep_subset(rng),
+            Survival::Random if rng.coin() => self.keep_write_prefix(rng),
+            Survival::Random => self.keep_random_sectors(rng),
         }
         self.dirty_lens.clear();
         self.len = self.stored_len;
@@ -170,7 +170,7 @@ impl Inode {
     }
 
     /// Flips a bit, wherever the byte is held.
-    pub(super) fn flip(&mut self, position: u64, bit: u8) {
+    pub(super) fn flip_bit(&mut self, position: u64, bit: u8) {
         let (number, within) = (position / SECTOR_LEN as u64, (position % SECTOR_LEN as u64) as usize);
         for sectors in [&mut self.cached, &mut self.stored] {
             sectors.entry(number).bytes_mut()[within] ^= 1 << bit;
@@ -189,23 +189,25 @@ impl Inode {
     }
 
     /// Keeps a random prefix of the writes, in write order.
-    fn keep_prefix(&mut self, rng: &mut SplitMix64) {
+    fn keep_write_prefix(&mut self, rng: &mut SplitMix64) {
         let orders = self.dirty.iter().map(|version| version.order);
         let orders: Vec<_> = orders.chain(self.dirty_lens.iter().map(|(order, _)| *order)).collect();
         let (Some(first), Some(last)) = (orders.iter().min(), orders.iter().max()) else {
             return;
         };
         let cut = WriteOrder(first.0 - 1 + rng.below(last.0 - first.0 + 2));
-        self.store_dirty(|versions| versions.iter().rev().find(|version| version.order <= cut).cloned());
+        self.persist_dirty_sectors(|versions| {
+            versions.iter().rev().find(|version| version.order <= cut).cloned()
+        });
         if let Some((_, len)) = self.dirty_lens.iter().rev().find(|(order, _)| *order <= cut) {
             self.stored_len = *len;
         }
     }
 
     /// Keeps a random subset of the sectors, each in any version it had.
-    fn keep_subset(&mut self, rng: &mut SplitMix64) {
+    fn keep_random_sectors(&mut self, rng: &mut SplitMix64) {
         let odds = rng.below(9);
-        self.store_dirty(|versions| {
+        self.persist_dirty_sectors(|versions| {
             let is_kept = rng.below(8) < odds;
             versions.get(rng.below(versions.len() as u64) as usize).filter(|_| is_kept).cloned()
         });
@@ -216,7 +218,7 @@ impl Inode {
     }
 
     /// Stores, for each dirty sector, the version that `choose` returns.
-    fn store_dirty(&mut self, mut choose: impl FnMut(&[Version]) -> Option<Version>) {
+    fn persist_dirty_sectors(&mut self, mut choose: impl FnMut(&[SectorVersion]) -> Option<SectorVersion>) {
         let mut dirty = std::mem::take(&mut self.dirty);
         dirty.sort_by_key(|version| version.number);
         for version in dirty.chunk_by(|one, next| one.number == next.number).filter_map(&mut choose) {
@@ -226,7 +228,7 @@ impl Inode {
 }
 
 /// The sectors that a range touches: number, bytes within the sector, bytes within the range.
-fn sectors(range: &Range<u64>) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> + use<> {
+fn sectors_in_range(range: &Range<u64>) -> impl Iterator<Item = (u64, Range<usize>, Range<usize>)> + use<> {
     let Range { start, end } = *range;
     let len = SECTOR_LEN as u64;
     (start / len..end.div_ceil(len)).filter(move |_| start < end).map(move |number| {

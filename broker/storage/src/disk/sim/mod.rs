@@ -6,7 +6,7 @@
 //! ```
 //! [`SimDisk::crash`] is a loss of power: of what was not synced, any sectors and any directory changes survive, in any
 //! order. [`SimDisk::kill`] is the end of the process alone: the page cache survives. Either way locks are released, and
-//! the handles of the dead process return [`Stopped`]. Everything random comes from one seed; a run that uses one
+//! the handles of the dead process return [`ProcessStopped`]. Everything random comes from one seed; a run that uses one
 //! thread can be repeated exactly. Files are never mapped.
 
 mod fault;
@@ -28,11 +28,11 @@ use quire_protocol::rng::SplitMix64;
 use rustix::io::Errno;
 
 use self::inode::{Inode, WriteOrder};
-use self::names::{InodeId, Names};
+use self::names::{InodeId, Namespace};
 use super::{Disk, DiskFile, OpenMode};
 use crate::mmap::Mapping;
 
-pub use self::fault::{CrashOptions, Fault, Stopped, Survival};
+pub use self::fault::{CrashOptions, Fault, ProcessStopped, Survival};
 pub use self::trace::{Counters, Event, Operation};
 
 /// The simulated disk. Clones are handles of the same disk.
@@ -50,7 +50,7 @@ impl std::fmt::Debug for SimDisk {
 #[derive(Debug, Clone)]
 struct State {
     rng: SplitMix64,
-    names: Names,
+    names: Namespace,
     inodes: BTreeMap<InodeId, Arc<Inode>>,
     /// The number of open handles per file in the current process.
     open: BTreeMap<InodeId, u64>,
@@ -63,7 +63,7 @@ struct State {
     is_full_when_synced: bool,
     /// The number of the current process. Handles of an earlier process are dead.
     process: u64,
-    failing: Failing,
+    failing: FaultSchedule,
     is_stopped: bool,
     counters: Counters,
     trace: Vec<Event>,
@@ -71,7 +71,7 @@ struct State {
 
 /// The counter values at which operations of each kind fail.
 #[derive(Debug, Clone, Default)]
-struct Failing {
+struct FaultSchedule {
     syncs: BTreeSet<u64>,
     dir_syncs: BTreeSet<u64>,
     writes: BTreeSet<u64>,
@@ -85,7 +85,7 @@ impl SimDisk {
     pub fn new(seed: u64) -> SimDisk {
         SimDisk::from_state(State {
             rng: SplitMix64::new(seed),
-            names: Names::default(),
+            names: Namespace::default(),
             inodes: BTreeMap::new(),
             open: BTreeMap::new(),
             next_inode: 0,
@@ -95,7 +95,7 @@ impl SimDisk {
             capacity: None,
             is_full_when_synced: false,
             process: 0,
-            failing: Failing::default(),
+            failing: FaultSchedule::default(),
             is_stopped: false,
             counters: Counters::default(),
             trace: Vec::new(),
@@ -105,7 +105,7 @@ impl SimDisk {
     /// Returns an independent copy, page cache included, with no open handles and its own seed. Tests use it
     /// to explore many outcomes of one state.
     pub fn fork(&self, seed: u64) -> SimDisk {
-        let mut state = self.state().clone();
+        let mut state = self.lock_state().clone();
         state.rng = SplitMix64::new(seed);
         state.trace.clear();
         state.end_process();
@@ -114,13 +114,13 @@ impl SimDisk {
 
     /// Sets the capacity in bytes; `None` is unlimited. Files may already exceed it.
     pub fn set_capacity(&self, bytes: Option<u64>) {
-        self.state().capacity = bytes;
+        self.lock_state().capacity = bytes;
     }
 
     /// Sets whether the disk accepts writes but is full at sync time, as NFS can be. Such a sync fails with
     /// ENOSPC, and otherwise acts like [`Fault::SyncFails`].
     pub fn set_full_when_synced(&self, is_full: bool) {
-        self.state().is_full_when_synced = is_full;
+        self.lock_state().is_full_when_synced = is_full;
     }
 
     /// Injects a fault.
@@ -128,12 +128,12 @@ impl SimDisk {
     /// # Panics
     /// If the fault names a file that does not exist.
     pub fn inject(&self, fault: Fault) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let state = &mut *state;
         let counters = state.counters;
         match fault {
             Fault::WriteBackFails { path } => {
-                let inode = state.linked(&path);
+                let inode = state.inode_at(&path);
                 state.fail_write_back(inode);
             }
             Fault::SyncFails { nth } => state.failing.syncs.extend([counters.syncs + nth]),
@@ -144,7 +144,7 @@ impl SimDisk {
             }
             Fault::FewDescriptors { count } => state.failing.descriptors = Some(count),
             Fault::ReadFails { path, range } => {
-                let inode = state.linked(&path);
+                let inode = state.inode_at(&path);
                 state.inode_mut(inode).make_unreadable(range);
             }
             Fault::StopsAfter { operations } => {
@@ -155,8 +155,8 @@ impl SimDisk {
 
     /// Cancels all pending faults, and makes all bytes readable.
     pub fn heal(&self) {
-        let mut state = self.state();
-        state.failing = Failing::default();
+        let mut state = self.lock_state();
+        state.failing = FaultSchedule::default();
         for inode in state.inodes.values_mut() {
             Arc::make_mut(inode).make_readable();
         }
@@ -164,9 +164,9 @@ impl SimDisk {
 
     /// Simulates a power loss. Only synced data is certain to survive.
     pub fn crash(&self, options: &CrashOptions) {
-        let mut state = self.state();
+        let mut state = self.lock_state();
         let state = &mut *state;
-        state.forget_unreachable();
+        state.collect_inodes();
         state.names.lose_power(options.names, &mut state.rng);
         for inode in state.inodes.values_mut().filter(|inode| !inode.is_clean()) {
             Arc::make_mut(inode).lose_power(options.data, &mut state.rng);
@@ -176,12 +176,12 @@ impl SimDisk {
 
     /// Kills the process. Its writes stay in the page cache, unsynced.
     pub fn kill(&self) {
-        self.state().end_process();
+        self.lock_state().end_process();
     }
 
     /// Evicts clean pages, so that reads see the device. After a failed sync, that is less than was written.
     pub fn drop_caches(&self) {
-        for inode in self.state().inodes.values_mut() {
+        for inode in self.lock_state().inodes.values_mut() {
             Arc::make_mut(inode).evict();
         }
     }
@@ -192,52 +192,60 @@ impl SimDisk {
     /// If there is no such file, byte or bit.
     pub fn flip_bit(&self, path: &Path, position: u64, bit: u8) {
         assert!(bit < 8, "a byte has 8 bits");
-        let mut state = self.state();
-        let inode = state.linked(path);
+        let mut state = self.lock_state();
+        let inode = state.inode_at(path);
         let inode = state.inode_mut(inode);
         assert!(position < inode.len(), "{} has no byte {position}", path.display());
-        inode.flip(position, bit);
+        inode.flip_bit(position, bit);
     }
 
     /// Returns the operation counts so far.
     pub fn counters(&self) -> Counters {
-        self.state().counters
+        self.lock_state().counters
     }
 
     /// The operations since the last call, in order.
     pub fn take_trace(&self) -> Vec<Event> {
-        std::mem::take(&mut self.state().trace)
+        std::mem::take(&mut self.lock_state().trace)
     }
 
     /// Whether [`Fault::StopsAfter`] has happened.
     pub fn is_stopped(&self) -> bool {
-        self.state().is_stopped
+        self.lock_state().is_stopped
     }
 
     fn from_state(state: State) -> SimDisk {
         SimDisk { state: Arc::new(Mutex::new(state)) }
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn lock_state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs a directory operation. If the process stops during it, it takes effect fully or not at all.
-    fn change(
+    fn run_dir_operation(
         &self,
         operation: Operation,
         apply: impl FnOnce(&mut State) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut state = self.state();
-        let ran = match state.begin()? {
-            Step::Whole => apply(&mut state),
-            Step::Interrupted if state.rng.coin() => apply(&mut state).and(Err(Stopped::error())),
-            Step::Interrupted => Err(Stopped::error()),
+        let mut state = self.lock_state();
+        let ran = match state.start_operation()? {
+            OperationFate::Whole => apply(&mut state),
+            OperationFate::Interrupted if state.rng.coin() => {
+                apply(&mut state).and(Err(ProcessStopped::error()))
+            }
+            OperationFate::Interrupted => Err(ProcessStopped::error()),
         };
-        state.record(operation, ran)
+        state.trace_operation(operation, ran)
     }
 
-    fn handle(&self, state: &mut State, inode: InodeId, path: &Path, mode: OpenMode) -> Arc<dyn DiskFile> {
+    fn open_handle(
+        &self,
+        state: &mut State,
+        inode: InodeId,
+        path: &Path,
+        mode: OpenMode,
+    ) -> Arc<dyn DiskFile> {
         *state.open.entry(inode).or_default() += 1;
         let is_writable = mode != OpenMode::Read;
         let failures_reported = AtomicU64::new(state.inode(inode).failures_reported_at_open());
@@ -248,62 +256,62 @@ impl SimDisk {
 
 impl Disk for SimDisk {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        self.change(Operation::CreateDir(dir.to_owned()), |state| state.names.create_dir_all(dir))
+        self.run_dir_operation(Operation::CreateDir(dir.to_owned()), |state| state.names.create_dir_all(dir))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        let state = self.state();
+        let state = self.lock_state();
         state.check_running()?;
-        state.check_descriptors()?;
+        state.check_fd_limit()?;
         state.names.list(dir)
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
-        self.state().check_descriptors()?;
+        self.lock_state().check_fd_limit()?;
         if mode == OpenMode::CreateNew {
-            self.change(Operation::Create(path.to_owned()), |state| state.create_file(path))?;
+            self.run_dir_operation(Operation::Create(path.to_owned()), |state| state.create_file(path))?;
         }
-        let mut state = self.state();
+        let mut state = self.lock_state();
         state.check_running()?;
-        let inode = state.names.file(path)?;
-        Ok(self.handle(&mut state, inode, path, mode))
+        let inode = state.names.inode_of(path)?;
+        Ok(self.open_handle(&mut state, inode, path, mode))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let operation = Operation::Rename(from.to_owned(), to.to_owned());
-        self.change(operation, |state| state.names.rename(from, to))
+        self.run_dir_operation(operation, |state| state.names.rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.change(Operation::Remove(path.to_owned()), |state| state.names.remove_file(path))
+        self.run_dir_operation(Operation::Remove(path.to_owned()), |state| state.names.remove_file(path))
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        self.change(Operation::RemoveDir(dir.to_owned()), |state| state.names.remove_dir(dir))
+        self.run_dir_operation(Operation::RemoveDir(dir.to_owned()), |state| state.names.remove_dir(dir))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.change(Operation::SyncDir(dir.to_owned()), |state| {
-            state.check_descriptors()?;
+        self.run_dir_operation(Operation::SyncDir(dir.to_owned()), |state| {
+            state.check_fd_limit()?;
             state.counters.dir_syncs += 1;
             if state.failing.dir_syncs.contains(&state.counters.dir_syncs) {
                 return Err(Errno::IO.into());
             }
             state.names.sync_dir(dir)?;
-            state.forget_many_unreachable();
+            state.collect_inodes_if_due();
             Ok(())
         })
     }
 
     fn free_bytes(&self, _dir: &Path) -> io::Result<u64> {
-        let state = self.state();
+        let state = self.lock_state();
         state.check_running()?;
-        Ok(state.free())
+        Ok(state.free_bytes())
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
-        self.change(Operation::Lock(path.to_owned()), |state| {
-            if state.names.file(path).is_err() {
+        self.run_dir_operation(Operation::Lock(path.to_owned()), |state| {
+            if state.names.inode_of(path).is_err() {
                 state.create_file(path)?;
             }
             match state.locks.insert(path.to_owned()) {
@@ -311,13 +319,13 @@ impl Disk for SimDisk {
                 false => Err(io::ErrorKind::WouldBlock.into()),
             }
         })?;
-        let process = self.state().process;
+        let process = self.lock_state().process;
         Ok(Box::new(SimLock { disk: self.clone(), path: path.to_owned(), process }))
     }
 }
 
 /// Whether an operation runs to completion.
-enum Step {
+enum OperationFate {
     Whole,
     /// The process stops in the middle of it.
     Interrupted,
@@ -325,10 +333,10 @@ enum Step {
 
 impl State {
     fn check_running(&self) -> io::Result<()> {
-        if self.is_stopped { Err(Stopped::error()) } else { Ok(()) }
+        if self.is_stopped { Err(ProcessStopped::error()) } else { Ok(()) }
     }
 
-    fn check_descriptors(&self) -> io::Result<()> {
+    fn check_fd_limit(&self) -> io::Result<()> {
         let in_use: u64 = self.open.values().sum();
         match self.failing.descriptors {
             Some(count) if in_use >= count => Err(Errno::MFILE.into()),
@@ -336,14 +344,14 @@ impl State {
         }
     }
 
-    fn begin(&mut self) -> io::Result<Step> {
+    fn start_operation(&mut self) -> io::Result<OperationFate> {
         self.check_running()?;
         self.counters.operations += 1;
         self.is_stopped = self.failing.stop_at == Some(self.counters.operations);
-        Ok(if self.is_stopped { Step::Interrupted } else { Step::Whole })
+        Ok(if self.is_stopped { OperationFate::Interrupted } else { OperationFate::Whole })
     }
 
-    fn record(&mut self, operation: Operation, ran: io::Result<()>) -> io::Result<()> {
+    fn trace_operation(&mut self, operation: Operation, ran: io::Result<()>) -> io::Result<()> {
         self.trace.push(Event { operation, succeeded: ran.is_ok() });
         ran
     }
@@ -354,7 +362,7 @@ impl State {
         self.failing.stop_at = None;
         self.locks.clear();
         self.open.clear();
-        self.forget_unreachable();
+        self.collect_inodes();
     }
 
     fn create_file(&mut self, path: &Path) -> io::Result<()> {
@@ -373,8 +381,8 @@ impl State {
         Arc::make_mut(self.inodes.get_mut(&inode).expect("a file that is open or has a name is kept"))
     }
 
-    fn linked(&self, path: &Path) -> InodeId {
-        self.names.file(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
+    fn inode_at(&self, path: &Path) -> InodeId {
+        self.names.inode_of(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
     }
 
     fn fail_write_back(&mut self, inode: InodeId) {
@@ -384,16 +392,16 @@ impl State {
     }
 
     /// Bytes that still fit.
-    fn free(&self) -> u64 {
+    fn free_bytes(&self) -> u64 {
         let Some(capacity) = self.capacity else {
             return u64::MAX;
         };
-        capacity.saturating_sub(self.names.linked().map(|inode| self.inode(inode).len()).sum())
+        capacity.saturating_sub(self.names.linked_inodes().map(|inode| self.inode(inode).len()).sum())
     }
 
     /// The largest possible length of the file: its current length plus the free space.
-    fn end_max(&self, inode: InodeId) -> u64 {
-        self.inode(inode).len().saturating_add(self.free())
+    fn file_len_max(&self, inode: InodeId) -> u64 {
+        self.inode(inode).len().saturating_add(self.free_bytes())
     }
 
     fn write(&mut self, inode: InodeId, position: u64, bytes: &[u8]) {
@@ -409,15 +417,15 @@ impl State {
     }
 
     /// Collects unreachable inodes whenever the inode count has doubled.
-    fn forget_many_unreachable(&mut self) {
+    fn collect_inodes_if_due(&mut self) {
         if self.inodes.len() >= self.collect_at_inode_count {
-            self.forget_unreachable();
+            self.collect_inodes();
             self.collect_at_inode_count = self.inodes.len() * 2 + 8;
         }
     }
 
-    fn forget_unreachable(&mut self) {
-        let reachable: BTreeSet<_> = self.names.reachable().collect();
+    fn collect_inodes(&mut self) {
+        let reachable: BTreeSet<_> = self.names.reachable_inodes().collect();
         self.inodes.retain(|inode, _| reachable.contains(inode) || self.open.contains_key(inode));
     }
 }
@@ -434,24 +442,24 @@ struct SimFile {
 }
 
 impl SimFile {
-    fn state(&self) -> io::Result<MutexGuard<'_, State>> {
-        let state = self.disk.state();
+    fn lock_state(&self) -> io::Result<MutexGuard<'_, State>> {
+        let state = self.disk.lock_state();
         state.check_running()?;
-        if state.process == self.process { Ok(state) } else { Err(Stopped::error()) }
+        if state.process == self.process { Ok(state) } else { Err(ProcessStopped::error()) }
     }
 
-    fn writable_state(&self) -> io::Result<MutexGuard<'_, State>> {
-        if self.is_writable { self.state() } else { Err(Errno::BADF.into()) }
+    fn lock_for_write(&self) -> io::Result<MutexGuard<'_, State>> {
+        if self.is_writable { self.lock_state() } else { Err(Errno::BADF.into()) }
     }
 }
 
 impl DiskFile for SimFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.state()?.inode(self.inode).len())
+        Ok(self.lock_state()?.inode(self.inode).len())
     }
 
     fn read_at(&self, position: u64, buf: &mut [u8]) -> io::Result<usize> {
-        self.state()?.inode(self.inode).read(position, buf).ok_or_else(|| Errno::IO.into())
+        self.lock_state()?.inode(self.inode).read(position, buf).ok_or_else(|| Errno::IO.into())
     }
 
     fn write_at(&self, position: u64, slices: &[IoSlice<'_>]) -> io::Result<()> {
@@ -460,54 +468,54 @@ impl DiskFile for SimFile {
             _ => Cow::Owned(slices.iter().map(|slice| &**slice).collect::<Vec<_>>().concat()),
         };
         let len = bytes.len() as u64;
-        let mut state = self.writable_state()?;
-        let step = state.begin()?;
+        let mut state = self.lock_for_write()?;
+        let step = state.start_operation()?;
         state.counters.writes += 1;
         state.counters.bytes_written += len;
         let (kept, ran) = match step {
-            Step::Interrupted => (state.rng.below(len + 1), Err(Stopped::error())),
-            Step::Whole if state.failing.writes.contains(&state.counters.writes) => {
+            OperationFate::Interrupted => (state.rng.below(len + 1), Err(ProcessStopped::error())),
+            OperationFate::Whole if state.failing.writes.contains(&state.counters.writes) => {
                 (state.rng.below(len), Err(Errno::IO.into()))
             }
-            Step::Whole if state.failing.spaceless_writes.contains(&state.counters.writes) => {
+            OperationFate::Whole if state.failing.spaceless_writes.contains(&state.counters.writes) => {
                 (state.rng.below(len), Err(Errno::NOSPC.into()))
             }
-            Step::Whole => match state.end_max(self.inode).saturating_sub(position) {
+            OperationFate::Whole => match state.file_len_max(self.inode).saturating_sub(position) {
                 room if room < len => (room, Err(Errno::NOSPC.into())),
                 _ => (len, Ok(())),
             },
         };
         state.write(self.inode, position, &bytes[..kept as usize]);
-        state.record(Operation::Write(self.path.clone(), position..position + len), ran)
+        state.trace_operation(Operation::Write(self.path.clone(), position..position + len), ran)
     }
 
     fn allocate(&self, end: u64) -> io::Result<()> {
-        let mut state = self.writable_state()?;
-        let ran = match state.begin()? {
-            Step::Whole if end > state.end_max(self.inode) => Err(Errno::NOSPC.into()),
-            Step::Whole => {
+        let mut state = self.lock_for_write()?;
+        let ran = match state.start_operation()? {
+            OperationFate::Whole if end > state.file_len_max(self.inode) => Err(Errno::NOSPC.into()),
+            OperationFate::Whole => {
                 state.extend(self.inode, end);
                 Ok(())
             }
-            Step::Interrupted => {
-                if state.rng.coin() && end <= state.end_max(self.inode) {
+            OperationFate::Interrupted => {
+                if state.rng.coin() && end <= state.file_len_max(self.inode) {
                     state.extend(self.inode, end);
                 }
-                Err(Stopped::error())
+                Err(ProcessStopped::error())
             }
         };
-        state.record(Operation::Allocate(self.path.clone(), end), ran)
+        state.trace_operation(Operation::Allocate(self.path.clone(), end), ran)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        let mut state = self.state()?;
+        let mut state = self.lock_state()?;
         let state = &mut *state;
         // An interrupted sync guarantees nothing, so it has no effect.
-        let step = state.begin()?;
+        let step = state.start_operation()?;
         state.counters.syncs += 1;
         let ran = match step {
-            Step::Interrupted => Err(Stopped::error()),
-            Step::Whole => {
+            OperationFate::Interrupted => Err(ProcessStopped::error()),
+            OperationFate::Whole => {
                 let is_spaceless = state.is_full_when_synced && state.inode(self.inode).is_dirty();
                 if is_spaceless || state.failing.syncs.contains(&state.counters.syncs) {
                     state.fail_write_back(self.inode);
@@ -524,12 +532,12 @@ impl DiskFile for SimFile {
                 }
             }
         };
-        state.record(Operation::Sync(self.path.clone()), ran)
+        state.trace_operation(Operation::Sync(self.path.clone()), ran)
     }
 
     /// Consumes a pending error report, as the kernel does, and makes nothing durable.
     fn write_back(&self, _range: std::ops::Range<u64>) -> io::Result<()> {
-        let mut state = self.state()?;
+        let mut state = self.lock_state()?;
         let mut reported = self.failures_reported.load(Ordering::Relaxed);
         let has_failed = state.inode_mut(self.inode).report_failures(&mut reported);
         self.failures_reported.store(reported, Ordering::Relaxed);
@@ -543,7 +551,7 @@ impl DiskFile for SimFile {
 
 impl Drop for SimFile {
     fn drop(&mut self) {
-        let mut state = self.disk.state();
+        let mut state = self.disk.lock_state();
         if state.process != self.process {
             return;
         }
@@ -551,7 +559,7 @@ impl Drop for SimFile {
             *count -= 1;
             if *count == 0 {
                 state.open.remove(&self.inode);
-                if !state.names.reachable().any(|inode| inode == self.inode) {
+                if !state.names.reachable_inodes().any(|inode| inode == self.inode) {
                     state.inodes.remove(&self.inode);
                 }
             }
@@ -567,7 +575,7 @@ struct SimLock {
 
 impl Drop for SimLock {
     fn drop(&mut self) {
-        let mut state = self.disk.state();
+        let mut state = self.disk.lock_state();
         if state.process == self.process {
             state.locks.remove(&self.path);
         }

@@ -14,12 +14,12 @@ pub(super) struct InodeId(pub(super) u64);
 
 /// Every name on the disk. The root, `/` and the empty path, is always there. No result depends on the order of the maps.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Names {
+pub(super) struct Namespace {
     live: HashMap<PathBuf, Entry>,
     /// The entries that are certain to survive a power loss.
     stored: HashMap<PathBuf, Entry>,
     /// Unsynced changes, in order.
-    pending: Vec<Pending>,
+    pending: Vec<UnsyncedChange>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ enum Entry {
 
 /// A change and the directories whose sync it still waits for.
 #[derive(Debug, Clone)]
-struct Pending {
+struct UnsyncedChange {
     change: Change,
     dirs: Vec<PathBuf>,
 }
@@ -42,21 +42,21 @@ enum Change {
     Remove { path: PathBuf, entry: Entry },
 }
 
-impl Names {
+impl Namespace {
     pub(super) fn create_dir_all(&mut self, dir: &Path) -> io::Result<()> {
         if is_root(dir) || self.live.get(dir) == Some(&Entry::Dir) {
             return Ok(());
         }
         self.create_dir_all(parent(dir))?;
-        self.add(dir, Entry::Dir)
+        self.add_entry(dir, Entry::Dir)
     }
 
     pub(super) fn create_file(&mut self, path: &Path, inode: InodeId) -> io::Result<()> {
         self.check_dir(parent(path))?;
-        self.add(path, Entry::File(inode))
+        self.add_entry(path, Entry::File(inode))
     }
 
-    pub(super) fn file(&self, path: &Path) -> io::Result<InodeId> {
+    pub(super) fn inode_of(&self, path: &Path) -> io::Result<InodeId> {
         match self.live.get(path) {
             Some(Entry::File(inode)) => Ok(*inode),
             Some(Entry::Dir) => Err(io::ErrorKind::IsADirectory.into()),
@@ -73,7 +73,7 @@ impl Names {
     }
 
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let inode = self.file(from)?;
+        let inode = self.inode_of(from)?;
         self.check_dir(parent(to))?;
         if from == to {
             return Ok(());
@@ -84,13 +84,13 @@ impl Names {
         let mut dirs = vec![parent(from).to_owned(), parent(to).to_owned()];
         dirs.dedup();
         let entry = Entry::File(inode);
-        self.change(Change::Rename { from: from.to_owned(), to: to.to_owned(), entry }, dirs);
+        self.record_change(Change::Rename { from: from.to_owned(), to: to.to_owned(), entry }, dirs);
         Ok(())
     }
 
     pub(super) fn remove_file(&mut self, path: &Path) -> io::Result<()> {
-        let entry = Entry::File(self.file(path)?);
-        self.change(Change::Remove { path: path.to_owned(), entry }, vec![parent(path).to_owned()]);
+        let entry = Entry::File(self.inode_of(path)?);
+        self.record_change(Change::Remove { path: path.to_owned(), entry }, vec![parent(path).to_owned()]);
         Ok(())
     }
 
@@ -100,30 +100,30 @@ impl Names {
             return Err(io::ErrorKind::DirectoryNotEmpty.into());
         }
         let change = Change::Remove { path: dir.to_owned(), entry: Entry::Dir };
-        self.change(change, vec![parent(dir).to_owned()]);
+        self.record_change(change, vec![parent(dir).to_owned()]);
         Ok(())
     }
 
     pub(super) fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
         self.check_dir(dir)?;
-        self.store(dir);
+        self.persist_changes(dir);
         Ok(())
     }
 
     /// Stores the changes that wait for this directory alone.
-    fn store(&mut self, dir: &Path) {
+    fn persist_changes(&mut self, dir: &Path) {
         for pending in std::mem::take(&mut self.pending) {
-            let Pending { change, mut dirs } = pending;
+            let UnsyncedChange { change, mut dirs } = pending;
             dirs.retain(|waited_for| waited_for != dir);
             if !dirs.is_empty() {
-                self.pending.push(Pending { change, dirs });
+                self.pending.push(UnsyncedChange { change, dirs });
                 continue;
             }
             // A durably removed directory is never synced again, so store the removal of its entries too.
             if let Change::Remove { path, entry: Entry::Dir } = &change {
-                self.store(path);
+                self.persist_changes(path);
             }
-            apply(&mut self.stored, &change);
+            apply_change(&mut self.stored, &change);
         }
     }
 
@@ -138,9 +138,9 @@ impl Names {
             Survival::Random if rng.coin() => (rng.below(count + 1), 0),
             Survival::Random => (0, rng.below(9)),
         };
-        for (at, Pending { change, .. }) in pending.into_iter().enumerate() {
+        for (at, UnsyncedChange { change, .. }) in pending.into_iter().enumerate() {
             if (at as u64) < prefix || rng.below(8) < odds {
-                apply(&mut self.stored, &change);
+                apply_change(&mut self.stored, &change);
             }
         }
         // A lost directory loses its contents, even synced ones. Parents sort before children.
@@ -153,27 +153,27 @@ impl Names {
         self.live = self.stored.clone();
     }
 
-    pub(super) fn linked(&self) -> impl Iterator<Item = InodeId> {
+    pub(super) fn linked_inodes(&self) -> impl Iterator<Item = InodeId> {
         self.live.values().filter_map(Entry::inode)
     }
 
     /// Files that have a name now, or may have one after a loss of power.
-    pub(super) fn reachable(&self) -> impl Iterator<Item = InodeId> {
+    pub(super) fn reachable_inodes(&self) -> impl Iterator<Item = InodeId> {
         let pending = self.pending.iter().filter_map(|pending| pending.change.entry().inode());
-        self.linked().chain(self.stored.values().filter_map(Entry::inode)).chain(pending)
+        self.linked_inodes().chain(self.stored.values().filter_map(Entry::inode)).chain(pending)
     }
 
-    fn add(&mut self, path: &Path, entry: Entry) -> io::Result<()> {
+    fn add_entry(&mut self, path: &Path, entry: Entry) -> io::Result<()> {
         if is_root(path) || self.live.contains_key(path) {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
-        self.change(Change::Add { path: path.to_owned(), entry }, vec![parent(path).to_owned()]);
+        self.record_change(Change::Add { path: path.to_owned(), entry }, vec![parent(path).to_owned()]);
         Ok(())
     }
 
-    fn change(&mut self, change: Change, dirs: Vec<PathBuf>) {
-        apply(&mut self.live, &change);
-        self.pending.push(Pending { change, dirs });
+    fn record_change(&mut self, change: Change, dirs: Vec<PathBuf>) {
+        apply_change(&mut self.live, &change);
+        self.pending.push(UnsyncedChange { change, dirs });
     }
 
     fn check_dir(&self, dir: &Path) -> io::Result<()> {
@@ -208,7 +208,7 @@ impl Change {
 }
 
 /// Applies a change, unless the entry that it depends on is missing.
-fn apply(names: &mut HashMap<PathBuf, Entry>, change: &Change) {
+fn apply_change(names: &mut HashMap<PathBuf, Entry>, change: &Change) {
     match change {
         Change::Add { path, entry } => {
             names.entry(path.clone()).or_insert(*entry);

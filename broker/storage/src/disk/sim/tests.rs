@@ -4,11 +4,11 @@ use proptest::prelude::*;
 
 use super::*;
 
-const RANDOM: CrashOptions = CrashOptions { data: Survival::Random, names: Survival::Random };
-const CRUEL: CrashOptions = CrashOptions { data: Survival::Nothing, names: Survival::Nothing };
-const KIND: CrashOptions = CrashOptions { data: Survival::Everything, names: Survival::Everything };
+const LOSE_RANDOM: CrashOptions = CrashOptions { data: Survival::Random, names: Survival::Random };
+const LOSE_UNSYNCED: CrashOptions = CrashOptions { data: Survival::Nothing, names: Survival::Nothing };
+const KEEP_UNSYNCED: CrashOptions = CrashOptions { data: Survival::Everything, names: Survival::Everything };
 
-fn create(disk: &SimDisk, path: &str) -> Arc<dyn DiskFile> {
+fn create_file(disk: &SimDisk, path: &str) -> Arc<dyn DiskFile> {
     disk.open(Path::new(path), OpenMode::CreateNew).expect("new")
 }
 
@@ -16,7 +16,7 @@ fn write(file: &dyn DiskFile, position: u64, bytes: &[u8]) -> io::Result<()> {
     file.write_at(position, &[IoSlice::new(bytes)])
 }
 
-fn content(disk: &SimDisk, path: &str) -> Option<Vec<u8>> {
+fn read_file(disk: &SimDisk, path: &str) -> Option<Vec<u8>> {
     let file = disk.open(Path::new(path), OpenMode::Read).ok()?;
     let mut bytes = vec![0; file.len().expect("open") as usize];
     file.read_exact_at(0, &mut bytes).expect("readable");
@@ -28,10 +28,10 @@ fn sync_root(disk: &SimDisk) {
 }
 
 /// Counts how many of `count` random power losses leave a state that satisfies `holds`.
-fn outcomes(disk: &SimDisk, count: u64, holds: impl Fn(&SimDisk) -> bool) -> u64 {
+fn count_crash_outcomes(disk: &SimDisk, count: u64, holds: impl Fn(&SimDisk) -> bool) -> u64 {
     let after = (0..count).map(|seed| {
         let fork = disk.fork(seed);
-        fork.crash(&RANDOM);
+        fork.crash(&LOSE_RANDOM);
         fork
     });
     after.filter(|disk| holds(disk)).count() as u64
@@ -49,7 +49,7 @@ enum Step {
     FailSync,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (0u64..3000, 0usize..2000, 1u8..).prop_map(|(position, len, fill)| Step::Write { position, len, fill }),
         1 => (0u64..6000).prop_map(Step::Allocate),
@@ -63,11 +63,11 @@ proptest! {
     /// too. Without a failed sync that is never older than the last sync.
     #[test]
     fn after_a_crash_a_sector_is_one_that_was_written(
-        steps in proptest::collection::vec(step(), 1..20),
+        steps in proptest::collection::vec(any_step(), 1..20),
         seed in any::<u64>(),
     ) {
         let disk = SimDisk::new(seed);
-        let file = create(&disk, "/f");
+        let file = create_file(&disk, "/f");
         sync_root(&disk);
         let mut now = Vec::new();
         // Every content the file had since the last successful sync that followed no failed one.
@@ -100,10 +100,10 @@ proptest! {
                 }
             }
             possible.push(now.clone());
-            prop_assert_eq!(content(&disk, "/f"), Some(now.clone()));
+            prop_assert_eq!(read_file(&disk, "/f"), Some(now.clone()));
         }
-        disk.crash(&RANDOM);
-        let found = content(&disk, "/f").expect("its name was synced");
+        disk.crash(&LOSE_RANDOM);
+        let found = read_file(&disk, "/f").expect("its name was synced");
         prop_assert!(possible.iter().any(|state| state.len() == found.len()), "length {}", found.len());
         for at in (0..found.len()).step_by(512) {
             let sector = &found[at..found.len().min(at + 512)];
@@ -117,10 +117,10 @@ proptest! {
     }
 
     #[test]
-    fn a_seed_replays_a_run_exactly(steps in proptest::collection::vec(step(), 1..20), seed in any::<u64>()) {
+    fn a_seed_replays_a_run_exactly(steps in proptest::collection::vec(any_step(), 1..20), seed in any::<u64>()) {
         let run = || {
             let disk = SimDisk::new(seed);
-            let file = create(&disk, "/f");
+            let file = create_file(&disk, "/f");
             for step in &steps {
                 match step {
                     Step::Write { position, len, fill } => {
@@ -134,8 +134,8 @@ proptest! {
                     }
                 }
             }
-            disk.crash(&RANDOM);
-            (content(&disk, "/f"), disk.take_trace(), disk.counters())
+            disk.crash(&LOSE_RANDOM);
+            (read_file(&disk, "/f"), disk.take_trace(), disk.counters())
         };
         prop_assert_eq!(run(), run());
     }
@@ -144,58 +144,62 @@ proptest! {
 #[test]
 fn synced_data_survives_and_unsynced_data_may() {
     let disk = SimDisk::new(7);
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     write(&*file, 0, &[1; 2048]).expect("room");
     file.sync_data().expect("no fault");
     sync_root(&disk);
     write(&*file, 512, &[2; 2048]).expect("room");
     let all = |disk: &SimDisk, byte| {
-        content(disk, "/f")
+        read_file(disk, "/f")
             .is_some_and(|found| found.get(512..).is_some_and(|rest| rest.iter().all(|found| *found == byte)))
     };
     assert_eq!(
-        outcomes(&disk, 300, |disk| content(disk, "/f").is_some_and(|found| found[..512] == [1; 512])),
+        count_crash_outcomes(&disk, 300, |disk| read_file(disk, "/f")
+            .is_some_and(|found| found[..512] == [1; 512])),
         300
     );
-    assert!(outcomes(&disk, 300, |disk| all(disk, 1)) > 0, "all of the second write may be lost");
-    assert!(outcomes(&disk, 300, |disk| all(disk, 2)) > 0, "or survive");
-    assert!(outcomes(&disk, 300, |disk| !all(disk, 1) && !all(disk, 2)) > 100, "it is mostly torn");
+    assert!(count_crash_outcomes(&disk, 300, |disk| all(disk, 1)) > 0, "all of the second write may be lost");
+    assert!(count_crash_outcomes(&disk, 300, |disk| all(disk, 2)) > 0, "or survive");
+    assert!(
+        count_crash_outcomes(&disk, 300, |disk| !all(disk, 1) && !all(disk, 2)) > 100,
+        "it is mostly torn"
+    );
     let (cruel, kind) = (disk.fork(0), disk.fork(0));
-    cruel.crash(&CRUEL);
-    kind.crash(&KIND);
-    assert_eq!(content(&cruel, "/f"), Some(vec![1; 2048]));
-    assert_eq!(content(&kind, "/f"), Some([[1; 512].as_slice(), &[2; 2048]].concat()));
+    cruel.crash(&LOSE_UNSYNCED);
+    kind.crash(&KEEP_UNSYNCED);
+    assert_eq!(read_file(&cruel, "/f"), Some(vec![1; 2048]));
+    assert_eq!(read_file(&kind, "/f"), Some([[1; 512].as_slice(), &[2; 2048]].concat()));
 }
 
 #[test]
 fn sectors_survive_in_any_order() {
     let disk = SimDisk::new(7);
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     file.allocate(1024).expect("room");
     file.sync_data().expect("no fault");
     sync_root(&disk);
     write(&*file, 0, &[1; 512]).expect("room");
     write(&*file, 512, &[2; 512]).expect("room");
-    let later_alone = |disk: &SimDisk| content(disk, "/f") == Some([[0; 512], [2; 512]].concat());
-    assert!(outcomes(&disk, 300, later_alone) > 0);
+    let later_alone = |disk: &SimDisk| read_file(disk, "/f") == Some([[0; 512], [2; 512]].concat());
+    assert!(count_crash_outcomes(&disk, 300, later_alone) > 0);
 }
 
 #[test]
 fn failed_sync_loses_data_and_the_next_one_succeeds() {
     let disk = SimDisk::new(7);
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     sync_root(&disk);
     write(&*file, 0, &[1; 4096]).expect("room");
     disk.inject(Fault::SyncFails { nth: 1 });
     assert!(is_io_error(file.sync_data()));
-    assert_eq!(content(&disk, "/f"), Some(vec![1; 4096]), "the page cache still shows it");
+    assert_eq!(read_file(&disk, "/f"), Some(vec![1; 4096]), "the page cache still shows it");
     file.sync_data().expect("as Linux does");
     disk.drop_caches();
-    let found = content(&disk, "/f").expect("synced");
+    let found = read_file(&disk, "/f").expect("synced");
     assert_eq!(found.len(), 4096);
     assert!(found.contains(&0) && found.contains(&1), "part of it is gone");
-    disk.crash(&KIND);
-    assert_eq!(content(&disk, "/f"), Some(found));
+    disk.crash(&KEEP_UNSYNCED);
+    assert_eq!(read_file(&disk, "/f"), Some(found));
 }
 
 /// The kernel reports a failure once per handle, and not to a handle that is opened later. So a log must sync
@@ -204,7 +208,7 @@ fn failed_sync_loses_data_and_the_next_one_succeeds() {
 fn failed_write_back_is_reported_once_per_handle() {
     let disk = SimDisk::new(7);
     let [first, second] =
-        [create(&disk, "/f"), disk.open(Path::new("/f"), OpenMode::ReadWrite).expect("there")];
+        [create_file(&disk, "/f"), disk.open(Path::new("/f"), OpenMode::ReadWrite).expect("there")];
     write(&*first, 0, &[1; 4096]).expect("room");
     disk.inject(Fault::WriteBackFails { path: "/f".into() });
     assert!(is_io_error(first.sync_data()) && is_io_error(second.sync_data()));
@@ -213,13 +217,13 @@ fn failed_write_back_is_reported_once_per_handle() {
         file.sync_data().expect("as Linux does");
     }
     disk.drop_caches();
-    assert!(content(&disk, "/f").is_some_and(|found| found.contains(&0)), "part of it is gone");
+    assert!(read_file(&disk, "/f").is_some_and(|found| found.contains(&0)), "part of it is gone");
 }
 
 #[test]
 fn unreported_write_back_failure_goes_to_the_next_handle() {
     let disk = SimDisk::new(7);
-    write(&*create(&disk, "/f"), 0, &[1; 4096]).expect("room");
+    write(&*create_file(&disk, "/f"), 0, &[1; 4096]).expect("room");
     disk.inject(Fault::WriteBackFails { path: "/f".into() });
     disk.kill();
     for is_reported in [true, false] {
@@ -231,79 +235,79 @@ fn unreported_write_back_failure_goes_to_the_next_handle() {
 #[test]
 fn a_file_whose_name_was_not_synced_may_be_lost() {
     let disk = SimDisk::new(7);
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     write(&*file, 0, b"a").expect("room");
     file.sync_data().expect("no fault");
-    let survivals = outcomes(&disk, 100, |disk| content(disk, "/f") == Some(b"a".to_vec()));
+    let survivals = count_crash_outcomes(&disk, 100, |disk| read_file(disk, "/f") == Some(b"a".to_vec()));
     assert!(survivals > 0);
-    assert_eq!(outcomes(&disk, 100, |disk| content(disk, "/f").is_none()), 100 - survivals);
+    assert_eq!(count_crash_outcomes(&disk, 100, |disk| read_file(disk, "/f").is_none()), 100 - survivals);
     assert!(survivals < 100);
     sync_root(&disk);
-    assert_eq!(outcomes(&disk, 100, |disk| content(disk, "/f") == Some(b"a".to_vec())), 100);
+    assert_eq!(count_crash_outcomes(&disk, 100, |disk| read_file(disk, "/f") == Some(b"a".to_vec())), 100);
 }
 
 #[test]
 fn a_rename_leaves_the_old_file_or_the_new_one() {
     let disk = SimDisk::new(7);
     for (name, byte) in [("/f", b"a"), ("/f.tmp", b"b")] {
-        let file = create(&disk, name);
+        let file = create_file(&disk, name);
         write(&*file, 0, byte).expect("room");
         file.sync_data().expect("no fault");
     }
     sync_root(&disk);
     disk.rename(Path::new("/f.tmp"), Path::new("/f")).expect("there");
-    let old = outcomes(&disk, 100, |disk| content(disk, "/f") == Some(b"a".to_vec()));
-    let new = outcomes(&disk, 100, |disk| content(disk, "/f") == Some(b"b".to_vec()));
+    let old = count_crash_outcomes(&disk, 100, |disk| read_file(disk, "/f") == Some(b"a".to_vec()));
+    let new = count_crash_outcomes(&disk, 100, |disk| read_file(disk, "/f") == Some(b"b".to_vec()));
     assert_eq!(old + new, 100);
     assert!(old > 0 && new > 0);
-    assert_eq!(outcomes(&disk, 100, |disk| content(disk, "/f.tmp").is_some()), old);
+    assert_eq!(count_crash_outcomes(&disk, 100, |disk| read_file(disk, "/f.tmp").is_some()), old);
 }
 
 #[test]
 fn a_removed_file_may_come_back_until_its_directory_is_synced() {
     let disk = SimDisk::new(7);
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     write(&*file, 0, b"a").expect("room");
     file.sync_data().expect("no fault");
     sync_root(&disk);
     drop(file);
     disk.remove(Path::new("/f")).expect("there");
-    let back = outcomes(&disk, 100, |disk| content(disk, "/f") == Some(b"a".to_vec()));
+    let back = count_crash_outcomes(&disk, 100, |disk| read_file(disk, "/f") == Some(b"a".to_vec()));
     assert!(back > 0 && back < 100);
     sync_root(&disk);
-    assert_eq!(outcomes(&disk, 100, |disk| content(disk, "/f").is_none()), 100);
+    assert_eq!(count_crash_outcomes(&disk, 100, |disk| read_file(disk, "/f").is_none()), 100);
 }
 
 #[test]
 fn a_lost_directory_takes_its_files_along() {
     let disk = SimDisk::new(7);
     disk.create_dir_all(Path::new("/a/b")).expect("room");
-    create(&disk, "/a/b/f");
+    create_file(&disk, "/a/b/f");
     disk.sync_dir(Path::new("/a/b")).expect("there");
     disk.sync_dir(Path::new("/a")).expect("there");
     let fork = disk.fork(0);
-    fork.crash(&CRUEL);
+    fork.crash(&LOSE_UNSYNCED);
     assert_eq!(fork.list(Path::new("/")).expect("the root"), Vec::<String>::new());
     sync_root(&disk);
-    disk.crash(&CRUEL);
-    assert!(content(&disk, "/a/b/f").is_some());
+    disk.crash(&LOSE_UNSYNCED);
+    assert!(read_file(&disk, "/a/b/f").is_some());
 }
 
 #[test]
 fn a_kill_keeps_the_page_cache_and_ends_handles_and_locks() {
     let disk = SimDisk::new(7);
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     let lock = disk.lock(Path::new("/lock")).expect("free");
     write(&*file, 0, b"a").expect("room");
     disk.kill();
-    assert!(file.sync_data().is_err_and(|error| Stopped::is_cause_of(&error)));
+    assert!(file.sync_data().is_err_and(|error| ProcessStopped::is_cause_of(&error)));
     let held = disk.lock(Path::new("/lock")).expect("the holder is dead");
     drop(lock);
     assert!(disk.lock(Path::new("/lock")).is_err(), "a dead holder cannot give back another's lock");
     drop(held);
-    assert_eq!(content(&disk, "/f"), Some(b"a".to_vec()));
-    disk.crash(&CRUEL);
-    assert_eq!(content(&disk, "/f"), None);
+    assert_eq!(read_file(&disk, "/f"), Some(b"a".to_vec()));
+    disk.crash(&LOSE_UNSYNCED);
+    assert_eq!(read_file(&disk, "/f"), None);
 }
 
 #[test]
@@ -319,14 +323,14 @@ fn a_process_stops_after_so_many_operations() {
         };
         disk.inject(Fault::StopsAfter { operations });
         let error = run().expect_err("it stops at every one of five operations");
-        assert!(Stopped::is_cause_of(&error) && disk.is_stopped());
+        assert!(ProcessStopped::is_cause_of(&error) && disk.is_stopped());
         assert!(disk.list(Path::new("/")).is_err(), "every operation fails");
         let trace = disk.take_trace();
         assert_eq!(trace.len() as u64, operations + 1);
         assert!(trace.iter().take(operations as usize).all(|event| event.succeeded));
         disk.kill();
         assert!(disk.list(Path::new("/")).is_ok());
-        disk.crash(&CRUEL);
+        disk.crash(&LOSE_UNSYNCED);
         let names = disk.list(Path::new("/")).expect("the root");
         assert_eq!(names.len(), usize::from(operations >= 4), "synced after the fourth");
     }
@@ -336,9 +340,9 @@ fn a_process_stops_after_so_many_operations() {
 fn full_disk_rejects_writes_until_a_file_is_removed() {
     let disk = SimDisk::new(7);
     disk.set_capacity(Some(1000));
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     file.allocate(600).expect("room");
-    let other = create(&disk, "/g");
+    let other = create_file(&disk, "/g");
     let full = |result: io::Result<()>| result.is_err_and(|error| error.kind() == io::ErrorKind::StorageFull);
     assert!(full(other.allocate(401)));
     assert!(full(write(&*other, 0, &[1; 401])));
@@ -353,7 +357,7 @@ fn full_disk_rejects_writes_until_a_file_is_removed() {
 #[test]
 fn faults_happen_once_and_where_they_were_asked_for() {
     let disk = SimDisk::new(7);
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     disk.inject(Fault::WriteFails { nth: 2 });
     write(&*file, 0, b"aaaa").expect("the first");
     assert!(is_io_error(write(&*file, 4, b"bbbb")));
@@ -369,13 +373,13 @@ fn faults_happen_once_and_where_they_were_asked_for() {
     disk.heal();
     file.read_exact_at(1, &mut buf).expect("healed");
     disk.flip_bit(Path::new("/f"), 0, 1);
-    assert_eq!(content(&disk, "/f"), Some(b"caaabbbb".to_vec()));
+    assert_eq!(read_file(&disk, "/f"), Some(b"caaabbbb".to_vec()));
 }
 
 #[test]
 fn trace_lists_every_operation_in_order() {
     let disk = SimDisk::new(7);
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     write(&*file, 3, b"abc").expect("room");
     file.sync_data().expect("no fault");
     assert!(disk.remove(Path::new("/g")).is_err());
@@ -395,11 +399,11 @@ fn trace_lists_every_operation_in_order() {
 #[test]
 fn unreachable_inodes_are_freed() {
     let disk = SimDisk::new(7);
-    let file = create(&disk, "/f");
+    let file = create_file(&disk, "/f");
     sync_root(&disk);
     disk.remove(Path::new("/f")).expect("there");
     sync_root(&disk);
-    assert_eq!(disk.state().inodes.len(), 1, "still open");
+    assert_eq!(disk.lock_state().inodes.len(), 1, "still open");
     drop(file);
-    assert_eq!(disk.state().inodes.len(), 0);
+    assert_eq!(disk.lock_state().inodes.len(), 0);
 }

@@ -45,7 +45,7 @@ impl Hasher for IdentityHasher {
 
 impl OffsetMap {
     pub(super) fn new(keys_max: usize) -> OffsetMap {
-        OffsetMap { hasher: KeyHasher::new(seed()), last: HashMap::default(), keys_max }
+        OffsetMap { hasher: KeyHasher::new(random_seed()), last: HashMap::default(), keys_max }
     }
 
     /// Whether the keys of `records` more records might not fit. The first batch always fits.
@@ -53,7 +53,7 @@ impl OffsetMap {
         !self.last.is_empty() && self.last.len() + records as usize > self.keys_max
     }
 
-    pub(super) fn note(&mut self, header: &BatchHeader, batch: &[u8]) {
+    pub(super) fn add_batch(&mut self, header: &BatchHeader, batch: &[u8]) {
         if header.is_control || header.is_transactional {
             return;
         }
@@ -68,13 +68,13 @@ impl OffsetMap {
     }
 
     /// Whether the map has a record with this key after `offset`.
-    pub(super) fn has_later(&self, key: &[u8], offset: Offset) -> bool {
+    pub(super) fn has_later_record(&self, key: &[u8], offset: Offset) -> bool {
         self.last.get(&KeyHash(self.hasher.hash(key))).is_some_and(|last| *last > offset)
     }
 }
 
 /// Returns a random seed from the standard library's hash map keys.
-fn seed() -> [u8; 32] {
+fn random_seed() -> [u8; 32] {
     let mut seed = [0; 32];
     for (number, word) in seed.chunks_exact_mut(8).enumerate() {
         word.copy_from_slice(&RandomState::new().hash_one(number).to_le_bytes());

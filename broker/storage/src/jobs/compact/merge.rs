@@ -15,7 +15,7 @@ impl Compaction {
     }
 
     /// Writes a frame unchanged. Returns `false` if a new segment serial is needed first.
-    pub(super) fn copy(&mut self, header: &FrameHeader, frame: Bytes) -> Result<bool, Failure> {
+    pub(super) fn copy_frame(&mut self, header: &FrameHeader, frame: Bytes) -> Result<bool, Failure> {
         if !self.outputs.ensure_segment(header, self.plan.compacted > 0)? {
             return Ok(false);
         }
@@ -24,7 +24,7 @@ impl Compaction {
     }
 
     /// Gives the result the time of its youngest source. Retention may have corrected that, so the frames do not show it.
-    pub(super) fn end_merge(&mut self) {
+    pub(super) fn set_merged_time(&mut self) {
         let filled = self.plan.sources.iter().filter(|source| source.sealed.len > 0);
         let Some(youngest) = filled.map(|source| source.segment.last_append_time()).max() else { return };
         for sealed in self.outputs.done.iter_mut().filter_map(|entry| entry.sealed.as_mut()) {

@@ -34,20 +34,20 @@ use quire_protocol::limits;
 use super::{Failure, FailureKind};
 use crate::disk::OpenMode;
 use crate::error::ReadError;
-use crate::frames::{Walk, WalkError};
-use crate::manifest::{Sealed, SegmentEntry, SegmentName};
-use crate::output::{OutputOptions, Outputs};
+use crate::frames::{FrameCursor, WalkError};
+use crate::manifest::{SealedBounds, SegmentEntry, SegmentName};
+use crate::output::{OutputOptions, SegmentWriter};
 use crate::recovery::{self, FileBytes};
 use crate::segment::Segment;
 use crate::shared::SharedLog;
 
 use keys::OffsetMap;
-use producers::Producers;
+use producers::ActiveProducers;
 
 /// Bytes of segments that one step reads; the last frame may exceed it.
 const STEP_BYTES: u64 = 4 * 1024 * 1024;
 /// Bytes read at once.
-const WINDOW_BYTES: u64 = 1024 * 1024;
+const READ_CHUNK_BYTES: u64 = 1024 * 1024;
 
 #[derive(Debug)]
 pub(crate) struct Plan {
@@ -74,20 +74,20 @@ pub(crate) struct Plan {
 #[derive(Debug)]
 pub(crate) struct SourceSegment {
     pub(crate) segment: Arc<Segment>,
-    pub(crate) sealed: Sealed,
+    pub(crate) sealed: SealedBounds,
 }
 
 #[derive(Debug)]
 pub(crate) struct Compaction {
     plan: Plan,
     keys: OffsetMap,
-    producers: Producers,
+    producers: ActiveProducers,
     cursor: Cursor,
     /// The offset map covers the dirty records below this offset.
     mapped_to: Offset,
     /// `None` while the offset map is built; then the number of sources to rewrite.
     covered: Option<usize>,
-    outputs: Outputs,
+    outputs: SegmentWriter,
     /// The earliest delete horizon of the tombstones that are kept.
     next_horizon: Option<Timestamp>,
     /// The end of the last batch whose expired tombstones were removed.
@@ -111,14 +111,14 @@ struct Cursor {
 pub(crate) enum StepOutcome {
     Again(Box<Compaction>),
     /// The output is durable, and waits for the manifest change.
-    Written(Box<Written>),
+    Written(Box<CompactionOutput>),
     /// The compaction ended and left no files.
     Finished,
 }
 
 /// Output segments, and the sources that they replace.
 #[derive(Debug)]
-pub(crate) struct Written {
+pub(crate) struct CompactionOutput {
     pub(crate) is_merge: bool,
     pub(crate) sources: Vec<SegmentName>,
     pub(crate) entries: Vec<SegmentEntry>,
@@ -142,12 +142,12 @@ enum FrameAction {
 
 impl Compaction {
     pub(crate) fn new(plan: Plan) -> Compaction {
-        let producers = Producers::new(plan.now);
+        let producers = ActiveProducers::new(plan.now);
         // Compacted segments that hold only expired producers need not be read.
         let is_old = |source: &SourceSegment| producers.is_expired(source.sealed.last_append_time);
         let old = plan.sources.iter().take_while(|source| is_old(source)).count();
         let first = old.min(plan.compacted).min(plan.sources.len() - 1);
-        let outputs = Outputs::new(OutputOptions {
+        let outputs = SegmentWriter::new(OutputOptions {
             disk: Arc::clone(&plan.shared.disk),
             dir: plan.shared.dir.clone(),
             segment_bytes: plan.segment_bytes,
@@ -172,12 +172,12 @@ impl Compaction {
     }
 
     /// Whether the next step needs the serial of a new segment.
-    pub(crate) fn wants_serial(&self) -> bool {
+    pub(crate) fn needs_segment_serial(&self) -> bool {
         self.outputs.spare_serial.is_none()
     }
 
     /// Provides a serial that no other segment of the log will get.
-    pub(crate) fn give_serial(&mut self, serial: u32) {
+    pub(crate) fn set_segment_serial(&mut self, serial: u32) {
         self.outputs.spare_serial = Some(serial);
     }
 
@@ -191,13 +191,13 @@ impl Compaction {
         let done = match self.covered {
             None => self.build_offset_map().map(|()| false),
             Some(covered) if self.plan.is_merge => {
-                self.check_room(self.cursor.source).and_then(|()| self.write(covered))
+                self.check_disk_space(self.cursor.source).and_then(|()| self.write_step(covered))
             }
-            Some(covered) => self.write(covered),
+            Some(covered) => self.write_step(covered),
         };
         match done {
             Ok(false) => Ok(StepOutcome::Again(self)),
-            Ok(true) => Ok(StepOutcome::Written(Box::new(self.written()))),
+            Ok(true) => Ok(StepOutcome::Written(Box::new(self.into_output()))),
             Err(error) => {
                 self.outputs.discard();
                 Err(error)
@@ -209,13 +209,13 @@ impl Compaction {
         self.outputs.discard();
     }
 
-    fn written(mut self) -> Written {
+    fn into_output(mut self) -> CompactionOutput {
         if self.plan.is_merge {
-            self.end_merge();
+            self.set_merged_time();
         }
         let covered = &self.plan.sources[..self.covered.expect("it was written")];
         let sources = covered.iter().map(|source| source.segment.name()).collect();
-        Written {
+        CompactionOutput {
             is_merge: self.plan.is_merge,
             sources,
             entries: self.outputs.done,
@@ -225,7 +225,7 @@ impl Compaction {
     }
 
     /// Checks for disk space for a full copy of the sources from `first` on, plus a reserve for appends.
-    fn check_room(&self, first: usize) -> Result<(), StepError> {
+    fn check_disk_space(&self, first: usize) -> Result<(), StepError> {
         let shared = &self.plan.shared;
         let free = shared.disk.free_bytes(&shared.dir).map_err(Failure::of("looking for free space"));
         let free = free.map_err(StepError::Failed)?;
@@ -241,16 +241,16 @@ impl Compaction {
     }
 
     fn build_offset_map(&mut self) -> Result<(), StepError> {
-        self.check_room(0)?;
+        self.check_disk_space(0)?;
         let mut left = STEP_BYTES;
         while left > 0 {
             let at = self.cursor.source;
-            let Some(bytes) = self.open(at, self.plan.sources.len())? else {
+            let Some(bytes) = self.open_source(at, self.plan.sources.len())? else {
                 self.finish_offset_map(None);
                 return Ok(());
             };
             let end = self.plan.sources[at].sealed.len;
-            let mut walk = Walk::new(&bytes, self.cursor.position..end, WINDOW_BYTES);
+            let mut walk = FrameCursor::new(&bytes, self.cursor.position..end, READ_CHUNK_BYTES);
             while left > 0 && self.cursor.source == at {
                 let Some((header, frame, cursor)) = self.next_frame(&mut walk)? else { continue };
                 let Ok(batch) = BatchHeader::parse(&frame[frame::HEADER_LEN..]) else { unreachable_batch() };
@@ -259,9 +259,9 @@ impl Compaction {
                         self.finish_offset_map(Some(header.base_offset));
                         return Ok(());
                     }
-                    self.keys.note(&batch, &frame[frame::HEADER_LEN..]);
+                    self.keys.add_batch(&batch, &frame[frame::HEADER_LEN..]);
                 }
-                self.producers.note(&header, &batch);
+                self.producers.record_batch(&header, &batch);
                 left = left.saturating_sub(header.frame_len() as u64);
                 self.cursor = cursor;
             }
@@ -288,20 +288,20 @@ impl Compaction {
     }
 
     /// Runs one step of the second pass, and returns whether the output is complete.
-    fn write(&mut self, covered: usize) -> Result<bool, StepError> {
+    fn write_step(&mut self, covered: usize) -> Result<bool, StepError> {
         let mut left = STEP_BYTES;
         while left > 0 {
             let at = self.cursor.source;
-            let Some(bytes) = self.open(at, covered)? else {
-                self.outputs.end().map_err(StepError::Failed)?;
+            let Some(bytes) = self.open_source(at, covered)? else {
+                self.outputs.finish_all().map_err(StepError::Failed)?;
                 return Ok(true);
             };
             let end = self.plan.sources[at].sealed.len;
-            let mut walk = Walk::new(&bytes, self.cursor.position..end, WINDOW_BYTES);
+            let mut walk = FrameCursor::new(&bytes, self.cursor.position..end, READ_CHUNK_BYTES);
             while left > 0 && self.cursor.source == at {
                 let Some((header, frame, cursor)) = self.next_frame(&mut walk)? else { continue };
                 let is_last = at + 1 == covered && cursor.position == end;
-                if !self.put(&header, frame, is_last).map_err(StepError::Failed)? {
+                if !self.write_retained(&header, frame, is_last).map_err(StepError::Failed)? {
                     return Ok(false);
                 }
                 left = left.saturating_sub(header.frame_len() as u64);
@@ -313,9 +313,9 @@ impl Compaction {
     }
 
     /// Writes the retained part of a frame. Returns `false` if a new segment serial is needed first.
-    fn put(&mut self, header: &FrameHeader, frame: Bytes, is_last: bool) -> Result<bool, Failure> {
+    fn write_retained(&mut self, header: &FrameHeader, frame: Bytes, is_last: bool) -> Result<bool, Failure> {
         if self.plan.is_merge {
-            return self.copy(header, frame);
+            return self.copy_frame(header, frame);
         }
         let batch = frame.slice(frame::HEADER_LEN..);
         let Ok(batch_header) = BatchHeader::parse(&batch) else { unreachable_batch() };
@@ -385,7 +385,7 @@ impl Compaction {
             let offset = Offset(header.base_offset.0 + u64::from(record.offset_delta));
             let is_tombstone = record.is_tombstone && record.key.is_some();
             let is_kept = !(is_tombstone && are_tombstones_due)
-                && record.key.is_none_or(|key| !self.keys.has_later(key, offset));
+                && record.key.is_none_or(|key| !self.keys.has_later_record(key, offset));
             tombstones += u32::from(is_kept && is_tombstone);
             kept.push(is_kept);
         });
@@ -410,37 +410,37 @@ impl Compaction {
     }
 
     /// Opens source `at`; `None` if it is not among the first `sources`.
-    fn open(&self, at: usize, sources: usize) -> Result<Option<FileBytes>, StepError> {
+    fn open_source(&self, at: usize, sources: usize) -> Result<Option<FileBytes>, StepError> {
         let Some(source) = self.plan.sources[..sources].get(at) else { return Ok(None) };
         let path = self.plan.shared.dir.join(source.segment.file_name());
         let file = self.plan.shared.disk.open(&path, OpenMode::Read);
-        file.map(|file| Some(FileBytes(file))).map_err(|error| self.unreadable(error))
+        file.map(|file| Some(FileBytes(file))).map_err(|error| self.read_error(error))
     }
 
     /// Returns the next frame and the position after it, or `None` when it moves on to the next source.
     fn next_frame(
         &mut self,
-        walk: &mut Walk<'_, FileBytes>,
+        walk: &mut FrameCursor<'_, FileBytes>,
     ) -> Result<Option<(FrameHeader, Bytes, Cursor)>, StepError> {
         let Cursor { source, next, chain, .. } = self.cursor;
         let (position, header, frame) = match walk.next_frame(self.plan.shared.seed) {
             Ok(Some(found)) => found,
             Ok(None) if next != self.plan.sources[source].sealed.end_offset => {
-                return Err(self.damaged("the segment ends before its last record"));
+                return Err(self.corruption_error("the segment ends before its last record"));
             }
             Ok(None) => {
                 self.cursor.source += 1;
                 self.cursor.position = 0;
                 return Ok(None);
             }
-            Err(WalkError::Read(error)) => return Err(self.unreadable(error)),
-            Err(WalkError::Frame { error, .. }) => return Err(self.damaged(error)),
+            Err(WalkError::Read(error)) => return Err(self.read_error(error)),
+            Err(WalkError::Frame { error, .. }) => return Err(self.corruption_error(error)),
         };
         let batch = &frame[frame::HEADER_LEN..];
         let is_linked = header.is_compacted
             || chain.is_none_or(|before| header.chain_after(&before, batch) == header.chain);
         if !header.follows(next) || !is_linked {
-            return Err(self.damaged("the frame there does not continue the one before"));
+            return Err(self.corruption_error("the frame there does not continue the one before"));
         }
         let is_in_log = header.next_offset() > self.plan.log_start;
         let cursor = Cursor {
@@ -453,16 +453,16 @@ impl Compaction {
         Ok(Some((header, frame, cursor)))
     }
 
-    fn damaged(&self, what: impl ToString) -> StepError {
+    fn corruption_error(&self, what: impl ToString) -> StepError {
         let Cursor { source, position, next, .. } = self.cursor;
         let segment = self.plan.sources[source].segment.file_name();
         StepError::Unreadable(ReadError::Corrupt { offset: next, segment, position, what: what.to_string() })
     }
 
-    fn unreadable(&self, error: io::Error) -> StepError {
+    fn read_error(&self, error: io::Error) -> StepError {
         match error.kind() {
-            io::ErrorKind::NotFound => self.damaged("the file is missing"),
-            io::ErrorKind::UnexpectedEof => self.damaged("the file is too short"),
+            io::ErrorKind::NotFound => self.corruption_error("the file is missing"),
+            io::ErrorKind::UnexpectedEof => self.corruption_error("the file is too short"),
             _ if FailureKind::of(&error) != FailureKind::Fatal => {
                 StepError::Failed(Failure::of("reading a segment to compact it")(error))
             }
@@ -495,7 +495,7 @@ pub(crate) struct SwapWork {
 }
 
 impl super::JobContext {
-    pub(super) fn swap(&self, work: SwapWork) -> Result<super::MaintenanceDone, Failure> {
+    pub(super) fn swap_segments(&self, work: SwapWork) -> Result<super::MaintenanceDone, Failure> {
         let SwapWork { shared, manifest, segments, first, replaced } = work;
         if let Err(failure) = self.replace_manifest(&manifest) {
             if failure.kind != FailureKind::Fatal {
@@ -506,7 +506,7 @@ impl super::JobContext {
             return Err(failure);
         }
         // Before any file is deleted, so that a reader that misses one finds its replacement.
-        shared.swap(first..first + replaced.len(), segments);
+        shared.swap_segments(first..first + replaced.len(), segments);
         Ok(super::MaintenanceDone::Compacted { manifest, replaced })
     }
 }

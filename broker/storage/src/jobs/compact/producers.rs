@@ -8,11 +8,11 @@ use quire_protocol::frame::FrameHeader;
 use quire_protocol::ids::{Offset, ProducerId, Timestamp};
 use quire_protocol::limits;
 
-const WINDOW: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
+const RETRY_WINDOW_BATCHES: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 
 /// The producers of a log that have not expired.
 #[derive(Debug)]
-pub(super) struct Producers {
+pub(super) struct ActiveProducers {
     now: Timestamp,
     /// The base offsets of each producer's last frames, oldest first.
     frames: HashMap<ProducerId, VecDeque<Offset>>,
@@ -20,9 +20,9 @@ pub(super) struct Producers {
     by_last: BTreeMap<Offset, ProducerId>,
 }
 
-impl Producers {
-    pub(super) fn new(now: Timestamp) -> Producers {
-        Producers { now, frames: HashMap::new(), by_last: BTreeMap::new() }
+impl ActiveProducers {
+    pub(super) fn new(now: Timestamp) -> ActiveProducers {
+        ActiveProducers { now, frames: HashMap::new(), by_last: BTreeMap::new() }
     }
 
     /// Whether a producer that last wrote at this time has expired.
@@ -30,7 +30,7 @@ impl Producers {
         self.age_ms(append_time) >= limits::PRODUCER_EXPIRY.as_millis() as i64
     }
 
-    pub(super) fn note(&mut self, frame: &FrameHeader, batch: &BatchHeader) {
+    pub(super) fn record_batch(&mut self, frame: &FrameHeader, batch: &BatchHeader) {
         let Ok(Some(numbering)) = batch.numbering() else { return };
         if self.is_expired(frame.append_time) {
             return;
@@ -40,7 +40,7 @@ impl Producers {
         if let Some(last) = frames.back() {
             self.by_last.remove(last);
         }
-        if frames.len() == WINDOW {
+        if frames.len() == RETRY_WINDOW_BATCHES {
             frames.pop_front();
         }
         frames.push_back(frame.base_offset);

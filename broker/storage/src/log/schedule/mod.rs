@@ -12,29 +12,30 @@ use std::sync::Arc;
 use quire_protocol::ids::{Offset, Timestamp};
 use quire_protocol::limits;
 
-use self::state::{AllocationStatus, Deletion, Due, SpaceWanted};
-use super::{Active, Log};
-use crate::checkpoint::{CLEAN_FILE_NAME, Checkpoint};
+use self::state::{AllocationStatus, Deletion, DueJob, SpaceJob};
+use super::{ActiveSegment, Log};
+use crate::checkpoint::{CLEAN_MARKER_NAME, Checkpoint};
 use crate::disk::DiskFile;
 use crate::error::{AppendErrorKind, CloseError};
 use crate::jobs::{
-    CheckpointWork, CutTo, Failure, FailureKind, GrowWork, IndexToStore, Job, JobContext, JobDone,
-    MaintenanceDone, MaintenanceWork, OpenWork, Outcome, RetainWork, RollWork, SuspicionUpdate, SyncWork,
+    CheckpointWork, Failure, FailureKind, IndexToStore, Job, JobContext, JobDone, MaintenanceDone,
+    MaintenanceWork, OpenSegmentWork, Outcome, PreallocateWork, RetentionWork, RollWork, SuspicionUpdate,
+    SyncWork, TruncateTarget,
 };
-use crate::manifest::{Compacted, Manifest, Sealed, SegmentEntry, SegmentName};
+use crate::manifest::{CompactionProgress, Manifest, SealedBounds, SegmentEntry, SegmentName};
 use crate::poison::PoisonReason;
 use crate::recovery::DirectoryState;
-use crate::retention::{Retained, RetentionReason};
+use crate::retention::{DeletedRange, RetentionReason};
 use crate::segment::Segment;
 use crate::suspicion::Suspicion;
 use crate::{small_file, synced_end};
 
 /// The first allocation for a segment, and so the disk usage of a log with a few records (bytes).
-const FIRST_STEP_BYTES: u64 = 64 * 1024;
+const FIRST_ALLOCATION_BYTES: u64 = 64 * 1024;
 /// The largest preallocation step while the disk keeps up (bytes).
-const STEP_BYTES_MAX: u64 = 16 * 1024 * 1024;
+const ALLOCATION_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The largest preallocation step that is filled with zeros (bytes).
-const ZERO_STEP_BYTES_MAX: u64 = 4 * 1024 * 1024;
+const ZERO_FILL_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// If the average sync is smaller than this (bytes), preallocated space is filled with zeros: syncing blocks
 /// that were written before needs no journal commit. Throughput relative to bare synced writes, with and
 /// without zeros: 1.1 and 0.8 for 64 KiB batches, equal for 256 KiB, 0.6 and 0.9 for 1 MiB, since everything
@@ -43,20 +44,20 @@ const SMALL_SYNC_BYTES: u64 = 128 * 1024;
 
 /// The caller's options for [`Log::next_job`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Want {
+pub struct JobOptions {
     /// Whether to sync everything appended so far.
     pub sync: bool,
 }
 
 /// The effects of a completed job.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Completed {
+pub struct JobEffects {
     /// The durable end, if it moved.
     pub durable_end: Option<Offset>,
     /// The log start, if it moved.
     pub log_start: Option<Offset>,
     /// The records that were deleted, if any were.
-    pub retained: Option<Retained>,
+    pub retained: Option<DeletedRange>,
     /// Why the log accepts no more records, if this job failed fatally.
     pub poisoned: Option<PoisonReason>,
     /// Whether an allocation has ended. Retry appends that got `NoSpaceYet`: they now succeed or fail.
@@ -71,20 +72,20 @@ pub struct Completed {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Flush {
+pub(super) struct FlushState {
     pub(super) is_running: bool,
     pub(super) unsynced_bytes: u64,
     /// Moving average of the bytes that a sync covers; 0 before the first.
     average_bytes: u64,
     /// Sealed segments with unsynced frames, in order.
-    pub(super) sealed: Vec<Unsynced>,
+    pub(super) sealed: Vec<UnsyncedSegment>,
     /// During a sync in pieces, the bytes written back after the durable end.
     pub(super) written_back: Option<u64>,
 }
 
 /// The file of a sealed segment that still needs a sync.
 #[derive(Debug)]
-pub(super) struct Unsynced {
+pub(super) struct UnsyncedSegment {
     pub(super) file: Arc<dyn DiskFile>,
     /// The point after its last frame.
     end: Checkpoint,
@@ -94,29 +95,29 @@ impl Log {
     /// Returns the next due job. Run it on a thread that may block, and pass its result to [`Log::complete`].
     /// After appends and completions, call this until it returns `None`. At most one sync, one maintenance
     /// job and one compaction step are outstanding at a time.
-    pub fn next_job(&mut self, want: Want) -> Option<Job> {
+    pub fn next_job(&mut self, want: JobOptions) -> Option<Job> {
         // A reset replaces damaged files and those whose I/O failed, so it runs on a poisoned log too.
-        let is_reset = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
+        let is_reset = matches!(self.maintenance.due.cut, Some(TruncateTarget::Reset(_)));
         if self.is_poisoned() && !is_reset {
             // A compaction holds memory, and other logs wait for it to end.
             self.cancel_compaction();
             return self.next_compaction();
         }
-        if self.is_cutting() || self.is_corrupt() {
+        if self.is_truncating() || self.is_corrupt() {
             self.cancel_compaction();
         }
         // The owner waits for a requested cut, so it runs even on a corrupt log.
-        if self.is_corrupt() && !self.is_cutting() {
+        if self.is_corrupt() && !self.is_truncating() {
             return self.next_suspicion_update().or_else(|| self.next_compaction());
         }
         if (want.sync || self.flush.written_back.is_some())
-            && !self.is_cutting()
-            && let Some(job) = self.next_piece().or_else(|| self.next_sync().map(Job::sync))
+            && !self.is_truncating()
+            && let Some(job) = self.next_partial_sync().or_else(|| self.next_sync().map(Job::sync))
         {
             return Some(job);
         }
         // A cut waits for the running sync and a cancelled compaction. It syncs the other frames itself.
-        let is_waiting = self.is_cutting() && (self.flush.is_running || self.compacting.is_busy());
+        let is_waiting = self.is_truncating() && (self.flush.is_running || self.compacting.is_busy());
         if self.maintenance.running.is_none()
             && !is_waiting
             && let Some(work) = self.next_maintenance()
@@ -136,12 +137,12 @@ impl Log {
     }
 
     fn maintenance_job(&mut self, work: MaintenanceWork) -> Job {
-        let job = Job::maintenance(self.context(), work);
+        let job = Job::maintenance(self.job_context(), work);
         self.maintenance.running = Some(job.kind());
         job
     }
 
-    pub(super) fn context(&self) -> JobContext {
+    pub(super) fn job_context(&self) -> JobContext {
         JobContext {
             disk: Arc::clone(&self.shared.disk),
             dir: self.shared.dir.clone(),
@@ -150,18 +151,18 @@ impl Log {
     }
 
     /// Applies the result of a job.
-    pub fn complete(&mut self, done: JobDone) -> Completed {
+    pub fn complete(&mut self, done: JobDone) -> JobEffects {
         match done.outcome {
-            Outcome::Synced { point, bytes, result } => self.synced(point, bytes, result),
-            Outcome::WrittenBack { result } => self.sync_ended(result).unwrap_or_default(),
-            Outcome::Maintenance { result } => self.maintenance_ended(result),
-            Outcome::Compacted { result } => self.compaction_stepped(result),
+            Outcome::Synced { point, bytes, result } => self.on_sync_result(point, bytes, result),
+            Outcome::WrittenBack { result } => self.end_sync(result).unwrap_or_default(),
+            Outcome::Maintenance { result } => self.on_maintenance_result(result),
+            Outcome::Compacted { result } => self.on_compaction_step(result),
         }
     }
 
     /// Runs every due job on this thread, for owners that may block.
-    pub fn run_jobs(&mut self, want: Want) -> Completed {
-        let mut all = Completed::default();
+    pub fn run_jobs(&mut self, want: JobOptions) -> JobEffects {
+        let mut all = JobEffects::default();
         while let Some(job) = self.next_job(want) {
             let completed = self.complete(job.run());
             all.durable_end = completed.durable_end.or(all.durable_end);
@@ -190,22 +191,22 @@ impl Log {
     }
 
     /// Schedules the deletion of the segments before `offset`.
-    pub(crate) fn retain_from(&mut self, offset: Offset, reason: RetentionReason) {
+    pub(crate) fn delete_segments_before(&mut self, offset: Offset, reason: RetentionReason) {
         // Recovery starts at the checkpoint, and needs its segment or the next one.
         if offset > self.maintenance.checkpoint.offset {
-            self.maintenance.due.insert(Due::Checkpoint);
+            self.maintenance.due.insert(DueJob::Checkpoint);
         }
         self.maintenance.due.deletion = Some(Deletion { before: offset, is_segment_end: false });
         self.maintenance.retention_reason = Some(reason);
     }
 
-    /// Like [`Log::retain_from`], for a segment boundary. Does nothing if compaction removes it first.
-    pub(crate) fn retain_from_segment(&mut self, offset: Offset, reason: RetentionReason) {
+    /// Like [`Log::delete_segments_before`], for a segment boundary. Does nothing if compaction removes it first.
+    pub(crate) fn delete_to_boundary(&mut self, offset: Offset, reason: RetentionReason) {
         // A requested log start that deletes more is not replaced, because the request may not come again.
         if self.maintenance.due.deletion.is_some_and(|due| !due.is_segment_end && due.before >= offset) {
             return;
         }
-        self.retain_from(offset, reason);
+        self.delete_segments_before(offset, reason);
         self.maintenance.due.deletion = Some(Deletion { before: offset, is_segment_end: true });
     }
 
@@ -215,7 +216,7 @@ impl Log {
     }
 
     pub(crate) fn seal_active(&mut self) {
-        self.maintenance.due.insert(Due::Seal);
+        self.maintenance.due.insert(DueJob::Seal);
     }
 
     /// Forces the next open to run recovery, even if nothing was written since the last close.
@@ -223,18 +224,18 @@ impl Log {
         if self.maintenance.directory != DirectoryState::MarkedClean {
             return Ok(());
         }
-        small_file::remove(&*self.shared.disk, &self.shared.dir, CLEAN_FILE_NAME)
+        small_file::remove(&*self.shared.disk, &self.shared.dir, CLEAN_MARKER_NAME)
             .map(drop)
             .map_err(|source| CloseError::Io { operation: "removing the clean marker", source })
     }
 
-    pub(super) fn finish(mut self) -> Result<(), CloseError> {
+    pub(super) fn close_cleanly(mut self) -> Result<(), CloseError> {
         if let Some(suspicion_update) = self.maintenance.due.suspicion_update.take() {
             self.maintenance_job(MaintenanceWork::UpdateSuspicion(suspicion_update)).run().into_result()?;
             self.maintenance.directory.leave(DirectoryState::MarkedClean);
         }
         let is_untouched = self.maintenance.directory == DirectoryState::MarkedClean
-            && !self.maintenance.due.contains(Due::Checkpoint);
+            && !self.maintenance.due.contains(DueJob::Checkpoint);
         if is_untouched || self.maintenance.directory == DirectoryState::Unwritten {
             return Ok(());
         }
@@ -244,20 +245,21 @@ impl Log {
                 return Err(CloseError::Poisoned(Arc::new(reason)));
             }
         }
-        let stored = self.store_end();
+        let stored = self.write_final_checkpoint();
         let (disk, dir) = (&*self.shared.disk, self.shared.dir.as_path());
-        let checkpoint = stored.inspect_err(|_| synced_end::note(disk, dir, self.durable.next_offset))?;
+        let checkpoint =
+            stored.inspect_err(|_| synced_end::write_marker(disk, dir, self.durable.next_offset))?;
         // A clean open removes nothing, and an older release would keep the note when it truncates the log.
         synced_end::remove(disk, dir)
             .map_err(|source| CloseError::Io { operation: "removing the note of the synced end", source })?;
         checkpoint
-            .mark_clean(disk, dir)
+            .write_clean_marker(disk, dir)
             .map_err(|source| CloseError::Io { operation: "marking the log clean", source })
     }
 
     /// Writes the checkpoint of a log that is synced to its end.
-    fn store_end(&mut self) -> Result<Checkpoint, CloseError> {
-        let context = self.context();
+    fn write_final_checkpoint(&mut self) -> Result<Checkpoint, CloseError> {
+        let context = self.job_context();
         if self.maintenance.directory == DirectoryState::StaleManifest {
             self.manifest
                 .store(&*context.disk, &context.dir)
@@ -288,8 +290,10 @@ impl Log {
 
     fn next_maintenance(&mut self) -> Option<MaintenanceWork> {
         match self.maintenance.due.cut {
-            Some(CutTo::End(to)) if self.is_nothing_beyond(to) => return Some(MaintenanceWork::CutNothing),
-            Some(to) => return Some(MaintenanceWork::Cut(self.cut_work(to))),
+            Some(TruncateTarget::End(to)) if self.is_truncation_noop(to) => {
+                return Some(MaintenanceWork::CutNothing);
+            }
+            Some(to) => return Some(MaintenanceWork::Cut(self.truncate_work(to))),
             None => {}
         }
         if let Some(suspicion_update) = self.maintenance.due.suspicion_update.take() {
@@ -302,28 +306,28 @@ impl Log {
         self.maintenance.allocation.is_for_append = wanted.is_some();
         if let Some(wanted) = wanted {
             return Some(match wanted {
-                SpaceWanted::Open => self.open_work()?,
-                SpaceWanted::Grow { end } => self.grow_work(end)?,
-                SpaceWanted::Roll { bytes } => self.roll_work(bytes),
+                SpaceJob::Open => self.open_work()?,
+                SpaceJob::Grow { end } => self.preallocate_work(end)?,
+                SpaceJob::Roll { bytes } => self.roll_work(bytes),
             });
         }
-        if self.maintenance.due.remove(Due::MarkCompacted) {
+        if self.maintenance.due.remove(DueJob::MarkCompacted) {
             self.maintenance.allocation.is_for_append = true;
-            let compacted = self.manifest.compacted.or(Some(Compacted::default()));
+            let compacted = self.manifest.compacted.or(Some(CompactionProgress::default()));
             return Some(MaintenanceWork::MarkCompacted(Manifest { compacted, ..self.manifest.clone() }));
         }
         // Tried once per waiting append, so that jobs that free space can run in between.
         if self.maintenance.directory != DirectoryState::Unwritten
-            && self.maintenance.due.remove(Due::MarkBehind)
+            && self.maintenance.due.remove(DueJob::MarkBehind)
         {
             self.maintenance.allocation.is_for_append = true;
             return Some(MaintenanceWork::Checkpoint(self.checkpoint_work(true)));
         }
-        if self.maintenance.due.remove(Due::Seal) && self.has_active_frames() {
+        if self.maintenance.due.remove(DueJob::Seal) && self.has_active_frames() {
             return Some(self.roll_work(0));
         }
         if self.is_growth_due() {
-            return self.grow_work(0);
+            return self.preallocate_work(0);
         }
         if let Some(work) = self.swap_work() {
             return Some(MaintenanceWork::Swap(work));
@@ -332,14 +336,14 @@ impl Log {
         // more. It does wait for a running compaction.
         if let Some(Deletion { before, .. }) = self.maintenance.due.deletion
             && (before <= self.maintenance.checkpoint.offset
-                || self.maintenance.checkpoint.is_overdue && self.survives_to(before))
+                || self.maintenance.checkpoint.is_overdue && self.is_durable_to(before))
             && !self.compacting.is_busy()
         {
             self.maintenance.due.deletion = None;
-            return self.retain_work(before);
+            return self.retention_work(before);
         }
         if self.maintenance.directory != DirectoryState::Unwritten
-            && self.maintenance.due.remove(Due::Checkpoint)
+            && self.maintenance.due.remove(DueJob::Checkpoint)
         {
             self.maintenance.checkpoint.is_overdue = true;
             return Some(MaintenanceWork::Checkpoint(self.checkpoint_work(false)));
@@ -348,7 +352,7 @@ impl Log {
     }
 
     /// Whether the log reaches this offset after a power loss, once the segments before it are deleted.
-    fn survives_to(&self, offset: Offset) -> bool {
+    fn is_durable_to(&self, offset: Offset) -> bool {
         let is_boundary = |entry: &SegmentEntry| {
             entry.name.base_offset == offset || entry.sealed.is_some_and(|sealed| sealed.end_offset == offset)
         };
@@ -357,7 +361,7 @@ impl Log {
 
     /// Whether truncating at `to` would only seal a segment. Doing that at every leader change would give a
     /// quiet log many segments. An empty leader epoch at the log end does need truncating.
-    fn is_nothing_beyond(&self, to: Offset) -> bool {
+    fn is_truncation_noop(&self, to: Offset) -> bool {
         let end = self.tail.next_offset;
         to >= end && self.epochs.latest().is_none_or(|latest| latest.start_offset < end)
     }
@@ -369,7 +373,7 @@ impl Log {
 
     fn open_work(&self) -> Option<MaintenanceWork> {
         let active = self.active.as_ref().filter(|active| active.file.is_none())?;
-        Some(MaintenanceWork::Open(OpenWork {
+        Some(MaintenanceWork::Open(OpenSegmentWork {
             shared: Arc::clone(&self.shared),
             segment: Arc::clone(&active.segment),
         }))
@@ -380,17 +384,17 @@ impl Log {
         let Some(active) = self.active.as_ref().filter(|active| active.file.is_some()) else {
             return false;
         };
-        let last_step = self.step(active.writable / 2);
+        let last_step = self.allocation_step(active.writable / 2);
         let left = active.writable.saturating_sub(active.segment.position());
         !self.has_allocation_failed() && active.writable < active.segment.size_limit() && left < last_step / 2
     }
 
     /// Returns the job that extends the active segment by one step, and at least to `needed` (bytes).
-    fn grow_work(&self, needed: u64) -> Option<MaintenanceWork> {
+    fn preallocate_work(&self, needed: u64) -> Option<MaintenanceWork> {
         let active = self.active.as_ref().filter(|active| active.writable < needed || needed == 0)?;
-        let step = self.step(active.writable);
+        let step = self.allocation_step(active.writable);
         let end = (active.writable + step).min(active.segment.size_limit()).max(needed);
-        Some(MaintenanceWork::Grow(GrowWork {
+        Some(MaintenanceWork::Grow(PreallocateWork {
             file_name: active.segment.file_name(),
             from: active.writable,
             needed,
@@ -403,7 +407,7 @@ impl Log {
         let size_limit = self.options.segment_bytes;
         // A log that filled a segment will fill the next; one that is sealed by age stays small.
         let filled = self.active.as_ref().map_or(0, |active| active.segment.position());
-        let first = self.step(filled / 8).min(size_limit).max(bytes);
+        let first = self.allocation_step(filled / 8).min(size_limit).max(bytes);
         MaintenanceWork::Roll(RollWork {
             shared: Arc::clone(&self.shared),
             manifest: self.manifest.clone(),
@@ -416,20 +420,20 @@ impl Log {
         })
     }
 
-    fn retain_work(&self, from: Offset) -> Option<MaintenanceWork> {
+    fn retention_work(&self, from: Offset) -> Option<MaintenanceWork> {
         let mut manifest = self.manifest.clone();
-        let is_gone = |sealed: Option<Sealed>| sealed.is_some_and(|sealed| sealed.end_offset <= from);
+        let is_gone = |sealed: Option<SealedBounds>| sealed.is_some_and(|sealed| sealed.end_offset <= from);
         let gone = manifest.segments.iter().take_while(|entry| is_gone(entry.sealed)).count();
         let removed: Vec<SegmentName> = manifest.segments.drain(..gone).map(|entry| entry.name).collect();
         if removed.is_empty() && from <= manifest.log_start {
             return None;
         }
         manifest.log_start = manifest.log_start.max(from);
-        Some(MaintenanceWork::Retain(RetainWork { shared: Arc::clone(&self.shared), manifest, removed }))
+        Some(MaintenanceWork::Retain(RetentionWork { shared: Arc::clone(&self.shared), manifest, removed }))
     }
 
     pub(super) fn is_checkpoint_near(&self) -> bool {
-        self.maintenance.due.contains(Due::Checkpoint)
+        self.maintenance.due.contains(DueJob::Checkpoint)
             || self.maintenance.checkpoint.bytes_synced_since >= self.options.checkpoint_interval_bytes / 2
     }
 
@@ -459,7 +463,7 @@ impl Log {
         let mut indexes = Vec::new();
         for segment in self.shared.segments().iter() {
             let is_active = self.active.as_ref().is_some_and(|active| Arc::ptr_eq(&active.segment, segment));
-            let mut sealed = segment.sealed();
+            let mut sealed = segment.sealed_bounds();
             if self.durable.segment_serial == segment.name().serial {
                 (sealed.end_offset, sealed.len) = (self.durable.next_offset, self.durable.position);
             } else if segment.end() > self.durable.next_offset || segment.position() == 0 {
@@ -474,20 +478,20 @@ impl Log {
     }
 
     /// Ends a sync or a piece of one. On failure, poisons the log and returns that completion.
-    fn sync_ended(&mut self, result: io::Result<()>) -> Option<Completed> {
+    fn end_sync(&mut self, result: io::Result<()>) -> Option<JobEffects> {
         self.flush.is_running = false;
         let reason = self.poison("sync", &result.err()?);
-        Some(Completed { poisoned: Some((*reason).clone()), ..Completed::default() })
+        Some(JobEffects { poisoned: Some((*reason).clone()), ..JobEffects::default() })
     }
 
-    fn synced(&mut self, point: Checkpoint, bytes: u64, result: io::Result<()>) -> Completed {
-        if let Some(failed) = self.sync_ended(result) {
+    fn on_sync_result(&mut self, point: Checkpoint, bytes: u64, result: io::Result<()>) -> JobEffects {
+        if let Some(failed) = self.end_sync(result) {
             return failed;
         }
         assert!(point.next_offset > self.durable.next_offset, "a sync covers what was unsynced");
         if self.durable.next_offset < self.acked_unsynced_to && self.acked_unsynced_to <= point.next_offset {
             // Every acknowledged record is synced now, so the checkpoint can set `is_synced` again.
-            self.maintenance.due.insert(Due::Checkpoint);
+            self.maintenance.due.insert(DueJob::Checkpoint);
         }
         self.durable = point;
         self.flush.unsynced_bytes -= bytes;
@@ -498,26 +502,26 @@ impl Log {
         self.flush.sealed.retain(|unsynced| unsynced.end.next_offset > point.next_offset);
         self.maintenance.checkpoint.bytes_synced_since += bytes;
         if self.maintenance.checkpoint.bytes_synced_since >= self.options.checkpoint_interval_bytes {
-            self.maintenance.due.insert(Due::Checkpoint);
+            self.maintenance.due.insert(DueJob::Checkpoint);
         }
-        Completed { durable_end: Some(point.next_offset), ..Completed::default() }
+        JobEffects { durable_end: Some(point.next_offset), ..JobEffects::default() }
     }
 
-    fn maintenance_ended(&mut self, result: Result<MaintenanceDone, Failure>) -> Completed {
+    fn on_maintenance_result(&mut self, result: Result<MaintenanceDone, Failure>) -> JobEffects {
         let is_fatal = result.as_ref().is_err_and(|failure| failure.kind == FailureKind::Fatal);
         self.maintenance.is_roll_abandoned = is_fatal && self.maintenance.is_rolling();
         self.maintenance.running = None;
         match result {
             Ok(done) => {
                 self.maintenance.directory.leave(DirectoryState::MarkedClean);
-                self.maintenance_done(done)
+                self.on_maintenance_done(done)
             }
-            Err(failure) => self.maintenance_failed(failure),
+            Err(failure) => self.on_maintenance_failed(failure),
         }
     }
 
-    fn maintenance_done(&mut self, done: MaintenanceDone) -> Completed {
-        let mut completed = Completed::default();
+    fn on_maintenance_done(&mut self, done: MaintenanceDone) -> JobEffects {
+        let mut completed = JobEffects::default();
         match done {
             MaintenanceDone::Opened { file, writable } => {
                 let active = self.active.as_mut().expect("the job opened it");
@@ -534,46 +538,46 @@ impl Log {
             }
             MaintenanceDone::Grown { end } => {
                 self.active.as_mut().expect("the job grew the active segment").writable = end;
-                self.space_allocated();
+                self.on_space_allocated();
                 completed.space = true;
             }
             MaintenanceDone::Rolled { manifest, name, file, writable } => {
-                self.manifest_stored(manifest);
+                self.on_manifest_stored(manifest);
                 // If a log acknowledges before it syncs, its checkpoint must say so from the first record on.
                 if self.maintenance.directory.leave(DirectoryState::Unwritten) && !self.options.is_synced {
-                    self.maintenance.due.insert(Due::Checkpoint);
+                    self.maintenance.due.insert(DueJob::Checkpoint);
                 }
-                self.maintenance.due.remove(Due::Seal);
-                self.rolled(name, file, writable);
-                self.space_allocated();
+                self.maintenance.due.remove(DueJob::Seal);
+                self.on_segment_rolled(name, file, writable);
+                self.on_space_allocated();
                 completed.space = true;
             }
             MaintenanceDone::Retained { manifest, removed } => {
                 let (from, to) = (self.manifest.log_start, manifest.log_start);
                 let reason = self.maintenance.retention_reason.unwrap_or(RetentionReason::LogStart);
-                completed.retained = (from < to).then_some(Retained { from, to, reason });
+                completed.retained = (from < to).then_some(DeletedRange { from, to, reason });
                 self.shared.drop_segments(removed, manifest.log_start);
                 if self.epochs.forget_before(manifest.log_start) {
                     self.shared.publish_epochs(&self.epochs);
                 }
                 completed.log_start = Some(manifest.log_start);
-                self.manifest_stored(manifest);
+                self.on_manifest_stored(manifest);
             }
             MaintenanceDone::Compacted { manifest, replaced } => {
-                self.manifest_stored(manifest);
-                self.compaction_listed(replaced);
+                self.on_manifest_stored(manifest);
+                self.on_segments_swapped(replaced);
                 // If no segment ends there any more, retention chooses again.
                 let is_boundary =
                     |offset| self.manifest.segments.iter().any(|entry| entry.name.base_offset == offset);
                 self.maintenance.due.deletion.take_if(|due| due.is_segment_end && !is_boundary(due.before));
             }
             MaintenanceDone::Marked { manifest } => {
-                self.manifest_stored(manifest);
+                self.on_manifest_stored(manifest);
                 completed.space = true;
             }
             MaintenanceDone::Cut(done) => {
-                completed.is_reset = matches!(self.maintenance.due.cut, Some(CutTo::Reset(_)));
-                completed.cut = Some(self.apply_cut(*done));
+                completed.is_reset = matches!(self.maintenance.due.cut, Some(TruncateTarget::Reset(_)));
+                completed.cut = Some(self.apply_truncation(*done));
                 completed.space = true;
             }
             MaintenanceDone::AsideDeleted => {}
@@ -588,13 +592,13 @@ impl Log {
                 completed.space = true;
             }
             MaintenanceDone::SuspicionUpdated(SuspicionUpdate::Suspect(why)) => {
-                self.suspicion = self.suspicion.and(why)
+                self.suspicion = self.suspicion.union(why)
             }
             MaintenanceDone::SuspicionUpdated(SuspicionUpdate::Trusted) => {
                 self.suspicion = Suspicion::default()
             }
             MaintenanceDone::Checkpointed { checkpoint, stored } => {
-                stored.iter().for_each(|segment| segment.index_was_stored());
+                stored.iter().for_each(|segment| segment.mark_index_stored());
                 self.maintenance.checkpoint.offset = checkpoint.next_offset;
                 self.maintenance.checkpoint.high_watermark = checkpoint.high_watermark;
                 self.maintenance.checkpoint.is_overdue = false;
@@ -606,12 +610,12 @@ impl Log {
         completed
     }
 
-    fn manifest_stored(&mut self, manifest: Manifest) {
+    fn on_manifest_stored(&mut self, manifest: Manifest) {
         self.manifest = manifest;
         self.maintenance.directory.leave(DirectoryState::StaleManifest);
     }
 
-    fn space_allocated(&mut self) {
+    fn on_space_allocated(&mut self) {
         // Waiting appends request space again if the new space is not enough.
         self.maintenance.due.space = None;
         let allocation = &mut self.maintenance.allocation;
@@ -623,23 +627,23 @@ impl Log {
             if is_recovering { AllocationStatus::Recovering } else { AllocationStatus::Healthy };
     }
 
-    fn rolled(&mut self, name: SegmentName, file: Arc<dyn DiskFile>, writable: u64) {
-        if let Some(Active { segment, file: Some(file), .. }) = self.active.take()
+    fn on_segment_rolled(&mut self, name: SegmentName, file: Arc<dyn DiskFile>, writable: u64) {
+        if let Some(ActiveSegment { segment, file: Some(file), .. }) = self.active.take()
             && segment.end() > self.durable.next_offset
         {
-            self.flush.sealed.push(Unsynced { file, end: self.tail });
+            self.flush.sealed.push(UnsyncedSegment { file, end: self.tail });
         }
         let options = &self.options;
-        let written = self.shared.written();
+        let written = self.shared.bytes_written();
         let segment =
             Segment::new(name, options.segment_bytes.max(writable), options.index_interval_bytes, written);
         let segment = Arc::new(segment);
         segment.set_file(&file);
         self.shared.push_segment(Arc::clone(&segment));
-        self.active = Some(Active { segment, file: Some(file), writable });
+        self.active = Some(ActiveSegment { segment, file: Some(file), writable });
     }
 
-    fn maintenance_failed(&mut self, failure: Failure) -> Completed {
+    fn on_maintenance_failed(&mut self, failure: Failure) -> JobEffects {
         let Failure { operation, error, kind } = failure;
         let refusal = match kind {
             FailureKind::DiskFull => {
@@ -653,7 +657,11 @@ impl Log {
                 let reason = self.poison(operation, &error);
                 // A failed cut leaves the files in an unknown state, so it is not retried.
                 self.maintenance.due.cut = None;
-                return Completed { poisoned: Some((*reason).clone()), space: true, ..Completed::default() };
+                return JobEffects {
+                    poisoned: Some((*reason).clone()),
+                    space: true,
+                    ..JobEffects::default()
+                };
             }
         };
         // Logged once per shortage, however often jobs are retried.
@@ -665,7 +673,7 @@ impl Log {
         self.maintenance.allocation.status = AllocationStatus::Failed;
         // Retry the checkpoint only after another interval.
         self.maintenance.checkpoint.bytes_synced_since = 0;
-        Completed { space: true, ..Completed::default() }
+        JobEffects { space: true, ..JobEffects::default() }
     }
 
     fn has_small_syncs(&self) -> bool {
@@ -674,12 +682,12 @@ impl Log {
     }
 
     /// Returns the size of the next preallocation step (bytes).
-    fn step(&self, wanted: u64) -> u64 {
+    fn allocation_step(&self, wanted: u64) -> u64 {
         // This log is written faster than the disk syncs, and its space must last through a checkpoint.
-        if !self.options.is_synced && self.flush.unsynced_bytes > STEP_BYTES_MAX {
+        if !self.options.is_synced && self.flush.unsynced_bytes > ALLOCATION_BYTES_MAX {
             return self.flush.unsynced_bytes.min(limits::SEGMENT_BYTES_DEFAULT);
         }
-        let step_max = if self.has_small_syncs() { ZERO_STEP_BYTES_MAX } else { STEP_BYTES_MAX };
-        wanted.clamp(FIRST_STEP_BYTES, step_max)
+        let step_max = if self.has_small_syncs() { ZERO_FILL_BYTES_MAX } else { ALLOCATION_BYTES_MAX };
+        wanted.clamp(FIRST_ALLOCATION_BYTES, step_max)
     }
 }

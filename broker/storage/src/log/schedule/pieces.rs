@@ -12,14 +12,17 @@ use crate::jobs::{Job, SyncWork};
 use crate::log::Log;
 
 /// The smallest piece, and so the most that another sync waits behind while the disk keeps up (bytes).
-const PIECE_BYTES: u64 = 4 * 1024 * 1024;
+const SYNC_CHUNK_BYTES_MIN: u64 = 4 * 1024 * 1024;
 /// Each piece costs a flush. Pieces grow with the backlog, so that a disk with slow flushes still reaches its full bandwidth.
-const PIECES_MAX: u64 = 64;
+const SYNC_CHUNKS_MAX: u64 = 64;
 
 impl Log {
     /// The next piece of the oldest unsynced segment, or the sync that completes a sealed one. `None` if an ordinary sync does the rest.
-    pub(super) fn next_piece(&mut self) -> Option<Job> {
-        if self.options.is_synced || self.flush.is_running || self.flush.unsynced_bytes <= PIECE_BYTES {
+    pub(super) fn next_partial_sync(&mut self) -> Option<Job> {
+        if self.options.is_synced
+            || self.flush.is_running
+            || self.flush.unsynced_bytes <= SYNC_CHUNK_BYTES_MIN
+        {
             return None;
         }
         let (file, end) = match self.flush.sealed.first() {
@@ -28,9 +31,9 @@ impl Log {
         };
         let start = if self.durable.segment_serial == end.segment_serial { self.durable.position } else { 0 };
         let from = start + self.flush.written_back.unwrap_or(0);
-        let to = from + PIECE_BYTES.max(self.flush.unsynced_bytes / PIECES_MAX);
+        let to = from + SYNC_CHUNK_BYTES_MIN.max(self.flush.unsynced_bytes / SYNC_CHUNKS_MAX);
         let (job, written_back) = if to < end.position {
-            (Job::write_back(self.context(), file, from..to), to - start)
+            (Job::write_back(self.job_context(), file, from..to), to - start)
         } else if end.next_offset < self.tail.next_offset {
             let shared = Arc::clone(&self.shared);
             (Job::sync(SyncWork { shared, files: vec![file], point: end, bytes: end.position - start }), 0)

@@ -3,7 +3,7 @@
 use quire_protocol::ids::Offset;
 
 use crate::error::AppendErrorKind;
-use crate::jobs::{CutTo, JobKind, SuspicionUpdate};
+use crate::jobs::{JobKind, SuspicionUpdate, TruncateTarget};
 use crate::recovery::DirectoryState;
 use crate::retention::RetentionReason;
 
@@ -40,17 +40,17 @@ impl Maintenance {
 #[derive(Debug, Default)]
 pub(crate) struct DueJobs {
     /// Stays set, and blocks appends, until the cut is complete.
-    pub(crate) cut: Option<CutTo>,
+    pub(crate) cut: Option<TruncateTarget>,
     pub(crate) suspicion_update: Option<SuspicionUpdate>,
-    pub(crate) space: Option<SpaceWanted>,
+    pub(crate) space: Option<SpaceJob>,
     pub(crate) deletion: Option<Deletion>,
-    /// One bit for each [`Due`].
+    /// One bit for each [`DueJob`].
     bits: u8,
 }
 
 /// A job without arguments.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Due {
+pub(crate) enum DueJob {
     /// An append waits for a manifest that allows compacted frames.
     MarkCompacted,
     /// An append waits for a checkpoint with `is_behind` set.
@@ -60,16 +60,16 @@ pub(crate) enum Due {
 }
 
 impl DueJobs {
-    pub(crate) fn insert(&mut self, job: Due) {
+    pub(crate) fn insert(&mut self, job: DueJob) {
         self.bits |= 1 << job as u8;
     }
 
-    pub(crate) fn contains(&self, job: Due) -> bool {
+    pub(crate) fn contains(&self, job: DueJob) -> bool {
         self.bits & (1 << job as u8) != 0
     }
 
     /// Removes `job`, and returns whether it was due.
-    pub(crate) fn remove(&mut self, job: Due) -> bool {
+    pub(crate) fn remove(&mut self, job: DueJob) -> bool {
         let was_due = self.contains(job);
         self.bits &= !(1 << job as u8);
         was_due
@@ -78,7 +78,7 @@ impl DueJobs {
 
 /// The job that an append needs before it can write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SpaceWanted {
+pub(crate) enum SpaceJob {
     /// Open the active segment's file.
     Open,
     /// Allocate the active segment's file up to `end` (bytes).
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn each_job_is_due_once_and_independently_of_the_others() {
-        let jobs = [Due::MarkCompacted, Due::MarkBehind, Due::Seal, Due::Checkpoint];
+        let jobs = [DueJob::MarkCompacted, DueJob::MarkBehind, DueJob::Seal, DueJob::Checkpoint];
         for subset in 0..16 {
             let wanted = [1, 2, 4, 8].map(|bit| subset & bit != 0);
             let mut due = DueJobs::default();

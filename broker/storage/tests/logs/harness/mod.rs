@@ -10,15 +10,15 @@ use quire_protocol::frame::{self, FrameHeader};
 use quire_protocol::ids::{LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 use quire_storage::disk::{Disk, SimDisk};
 use quire_storage::{
-    AppendContext, AppendError, AppendErrorKind, Completed, Job, JobKind, Log, LogOptions, LogReader,
-    NewBatch, OpenError, ReadError, RecoveryReport, Residency, Want,
+    AppendContext, AppendError, AppendErrorKind, Job, JobEffects, JobKind, JobOptions, Log, LogOptions,
+    LogReader, NewBatch, OpenError, ReadError, RecoveryReport, Residency,
 };
 
 pub const DIR: &str = "/topics/t/0";
-pub const SYNC: Want = Want { sync: true };
-pub const NO_SYNC: Want = Want { sync: false };
+pub const SYNC: JobOptions = JobOptions { sync: true };
+pub const NO_SYNC: JobOptions = JobOptions { sync: false };
 
-pub fn partition() -> TopicPartition {
+pub fn test_partition() -> TopicPartition {
     TopicPartition { topic: TopicId([3; 16]), partition: PartitionIndex(7) }
 }
 
@@ -28,19 +28,21 @@ pub fn is_full_run() -> bool {
 }
 
 /// Returns all rounds in a full run, and a tenth otherwise.
-pub fn rounds(all: u32) -> u32 {
+pub fn scaled_rounds(all: u32) -> u32 {
     if is_full_run() { all } else { all.div_ceil(10) }
 }
 
 /// How many cases a property test runs: `QUIRE_CASES` overrides.
-pub fn config(default: u32) -> ProptestConfig {
-    let cases =
-        std::env::var("QUIRE_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(rounds(default));
+pub fn proptest_cases(default: u32) -> ProptestConfig {
+    let cases = std::env::var("QUIRE_CASES")
+        .ok()
+        .and_then(|cases| cases.parse().ok())
+        .unwrap_or(scaled_rounds(default));
     ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
 }
 
 /// Small, so that a few records fill segments and need checkpoints.
-pub fn options() -> LogOptions {
+pub fn small_log_options() -> LogOptions {
     LogOptions {
         segment_bytes: 4096,
         index_interval_bytes: 512,
@@ -106,11 +108,11 @@ pub struct Harness {
 }
 
 pub fn open(disk: &SimDisk, options: &LogOptions) -> Result<(Log, RecoveryReport), OpenError> {
-    Log::open(Arc::new(disk.clone()), Path::new(DIR), partition(), options.clone())
+    Log::open(Arc::new(disk.clone()), Path::new(DIR), test_partition(), options.clone())
 }
 
 /// The paths of the log's files whose names end with `suffix`, in order.
-pub fn files(disk: &SimDisk, suffix: &str) -> Vec<PathBuf> {
+pub fn files_with_suffix(disk: &SimDisk, suffix: &str) -> Vec<PathBuf> {
     let names = disk.list(Path::new(DIR)).expect("the directory");
     names.iter().filter(|name| name.ends_with(suffix)).map(|name| Path::new(DIR).join(name)).collect()
 }
@@ -133,7 +135,7 @@ pub fn append_to(log: &mut Log, mut batches: Vec<NewBatch>, context: AppendConte
 }
 
 /// Returns the first job of this kind, after running those due before it.
-pub fn next_job(log: &mut Log, want: Want, kind: JobKind) -> Job {
+pub fn next_job(log: &mut Log, want: JobOptions, kind: JobKind) -> Job {
     loop {
         match log.next_job(want).expect("such a job is due") {
             job if job.kind() == kind => return job,
@@ -202,34 +204,34 @@ impl Harness {
             }
             let job = self.log.next_job(NO_SYNC).or_else(|| self.out.pop()).expect("something makes space");
             let completed = self.log.complete(job.run());
-            self.note(&completed);
+            self.record_effects(&completed);
         }
         panic!("the log makes no progress towards space");
     }
 
     /// Takes the next job, to run it later.
-    pub fn hand_out(&mut self, want: Want) {
+    pub fn defer_next_job(&mut self, want: JobOptions) {
         self.out.extend(self.log.next_job(want));
     }
 
-    pub fn finish(&mut self) {
+    pub fn run_deferred_jobs(&mut self) {
         for job in std::mem::take(&mut self.out) {
             let completed = self.log.complete(job.run());
-            self.note(&completed);
+            self.record_effects(&completed);
         }
     }
 
     /// Runs every outstanding or due job.
-    pub fn settle(&mut self, want: Want) -> Completed {
-        self.finish();
+    pub fn run_all_jobs(&mut self, want: JobOptions) -> JobEffects {
+        self.run_deferred_jobs();
         let completed = self.log.run_jobs(want);
-        self.note(&completed);
+        self.record_effects(&completed);
         completed
     }
 
     /// Syncs everything and moves the high watermark to it.
     pub fn commit(&mut self) {
-        self.settle(SYNC);
+        self.run_all_jobs(SYNC);
         if !self.log.is_poisoned() {
             self.log.set_high_watermark(self.log.durable_end());
         }
@@ -242,13 +244,13 @@ impl Harness {
         self.commit();
     }
 
-    pub fn note(&mut self, completed: &Completed) {
+    pub fn record_effects(&mut self, completed: &JobEffects) {
         if let Some(end) = completed.durable_end {
             assert!(end > self.durable_end, "the durable end moves forward");
             self.durable_end = end;
         }
         if let Some(log_start) = completed.log_start {
-            self.dropped_before(log_start);
+            self.trim_model(log_start);
         }
         assert_eq!(self.log.durable_end(), self.durable_end);
     }
@@ -257,31 +259,31 @@ impl Harness {
     pub fn restart(&mut self, stop: impl FnOnce(&SimDisk)) -> RecoveryReport {
         stop(&self.disk);
         let (log, report) = open(&self.disk, &self.options).expect("nothing is damaged");
-        self.reopened(log, &report);
+        self.check_reopened(log, &report);
         report
     }
 
     /// Reopens the log in the same process, after a failed sync.
     pub fn open_failed(&mut self) -> RecoveryReport {
         let (disk, dir) = (Arc::new(self.disk.clone()), Path::new(DIR));
-        let opened = Log::open_failed(disk, dir, partition(), self.options.clone());
+        let opened = Log::reopen_after_failure(disk, dir, test_partition(), self.options.clone());
         let (log, report) = opened.expect("nothing is damaged");
-        self.reopened(log, &report);
+        self.check_reopened(log, &report);
         report
     }
 
     /// Checks a reopened log against the model, and updates the model to it.
-    pub fn reopened(&mut self, log: Log, report: &RecoveryReport) {
+    pub fn check_reopened(&mut self, log: Log, report: &RecoveryReport) {
         assert_eq!(report.corruption, None, "nothing is damaged: {report:?}");
         self.log = log;
         self.out.clear();
         let (start, end) = (self.log.start_offset(), self.log.end_offset());
         assert!(end >= self.durable_end, "durable to {}, found {end}: {report:?}", self.durable_end);
-        self.resolve_doubt(end);
+        self.adopt_in_doubt_frames(end);
         assert!(end <= self.end(), "written to {}, found {end}", self.end());
         assert_eq!(self.log.durable_end(), end, "what is kept was made durable");
         assert!(start >= self.log_start, "the log start never moves back");
-        self.dropped_before(start);
+        self.trim_model(start);
         self.frames.retain(|frame| frame.header.next_offset() <= end);
         assert_eq!(self.end().max(start), end, "the log ends with a whole frame");
         let last = self.frames.last().map(|frame| frame.header);
@@ -294,13 +296,13 @@ impl Harness {
     }
 
     /// Adds the frames that an interrupted write left in the log to the model, after checking their contents.
-    fn resolve_doubt(&mut self, end: Offset) {
+    fn adopt_in_doubt_frames(&mut self, end: Offset) {
         let in_doubt = std::mem::take(&mut self.in_doubt);
         if end <= self.end() {
             return;
         }
         let found = read_all(&self.log.reader(), self.end(), end).expect("intact");
-        let found = frames(&found);
+        let found = split_frames(&found);
         assert!(found.len() <= in_doubt.len(), "nothing is invented");
         for (frame, batch) in found.into_iter().zip(in_doubt) {
             assert_eq!(frame.bytes[frame::HEADER_LEN..], batch, "what was to be written");
@@ -316,9 +318,9 @@ impl Harness {
         let end = self.log.end_offset();
         assert_eq!(
             read_all(&reader, self.log_start, end).expect("intact"),
-            self.expected_from(self.log_start)
+            self.expected_bytes_from(self.log_start)
         );
-        let (size, expected) = (self.log.size_bytes(), self.expected_from(self.log_start).len() as u64);
+        let (size, expected) = (self.log.size_bytes(), self.expected_bytes_from(self.log_start).len() as u64);
         assert!(size == expected || self.is_trimmed && size > expected, "{size} bytes, expected {expected}");
     }
 
@@ -350,12 +352,12 @@ impl Harness {
         }
     }
 
-    pub fn dropped_before(&mut self, log_start: Offset) {
+    pub fn trim_model(&mut self, log_start: Offset) {
         self.log_start = log_start;
         self.frames.retain(|frame| frame.header.base_offset >= log_start);
     }
 
-    fn expected_from(&self, from: Offset) -> Vec<u8> {
+    fn expected_bytes_from(&self, from: Offset) -> Vec<u8> {
         let frames = self.frames.iter().filter(|frame| frame.header.last_offset() >= from);
         frames.flat_map(|frame| frame.bytes.iter().copied()).collect()
     }
@@ -374,7 +376,7 @@ pub fn read_all(reader: &LogReader, mut from: Offset, end: Offset) -> Result<Vec
 }
 
 /// Splits `bytes` into frames.
-pub fn frames(mut bytes: &[u8]) -> Vec<ModelFrame> {
+pub fn split_frames(mut bytes: &[u8]) -> Vec<ModelFrame> {
     let mut frames = Vec::new();
     while !bytes.is_empty() {
         let header = FrameHeader::parse(bytes).expect("a frame");

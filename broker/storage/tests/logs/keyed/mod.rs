@@ -12,13 +12,16 @@ use quire_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequen
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
 use quire_storage::epochs::EpochCache;
 use quire_storage::{
-    AppendErrorKind, CompactionSettings, Job, Log, LogReader, NewBatch, ReadError, Residency, Want, inspect,
+    AppendErrorKind, CompactionSettings, Job, JobOptions, Log, LogReader, NewBatch, ReadError, Residency,
+    inspect,
 };
 
-use crate::harness::{DIR, Harness, NO_SYNC, SYNC, context, files, open, options, partition};
+use crate::harness::{
+    DIR, Harness, NO_SYNC, SYNC, context, files_with_suffix, open, small_log_options, test_partition,
+};
 
 /// Settings that compact at any dirty ratio.
-pub fn compaction() -> CompactionSettings {
+pub fn eager_compaction() -> CompactionSettings {
     CompactionSettings { dirty_millionths_min: 0, ..CompactionSettings::default() }
 }
 
@@ -66,12 +69,12 @@ pub struct KeyedLog {
 
 impl KeyedLog {
     pub fn new(seed: u64) -> KeyedLog {
-        let Harness { disk, log, .. } = Harness::new(SimDisk::new(seed), options());
-        KeyedLog::with(disk, log)
+        let Harness { disk, log, .. } = Harness::new(SimDisk::new(seed), small_log_options());
+        KeyedLog::from_log(disk, log)
     }
 
-    fn with(disk: SimDisk, mut log: Log) -> KeyedLog {
-        log.tombstones_may_go_to(Offset::MAX);
+    fn from_log(disk: SimDisk, mut log: Log) -> KeyedLog {
+        log.allow_tombstone_removal(Offset::MAX);
         KeyedLog {
             disk,
             log,
@@ -90,8 +93,8 @@ impl KeyedLog {
 
     pub fn fork(&mut self) -> KeyedLog {
         let disk = self.disk.fork(1);
-        let (log, _) = open(&disk, &options()).expect("intact");
-        KeyedLog::with(disk, log)
+        let (log, _) = open(&disk, &small_log_options()).expect("intact");
+        KeyedLog::from_log(disk, log)
     }
 
     /// Appends a batch, unless the disk has stopped: the previous batch may be in the log after all.
@@ -99,12 +102,12 @@ impl KeyedLog {
         if self.disk.is_stopped() {
             return;
         }
-        let batch = self.build(sent);
+        let batch = self.build_batch(sent);
         let context = context(&self.log, self.epoch, self.now);
         let mut batches = vec![batch];
         for _ in 0..20 {
             let error = match self.log.append(batches, context) {
-                Ok(frames) => return self.starts_with(&frames[0]),
+                Ok(frames) => return self.record_epoch_start(&frames[0]),
                 Err(error) => error,
             };
             match error.kind {
@@ -119,11 +122,11 @@ impl KeyedLog {
         assert!(self.disk.is_stopped(), "the log makes no progress towards space");
     }
 
-    fn starts_with(&mut self, frame: &FrameHeader) {
+    fn record_epoch_start(&mut self, frame: &FrameHeader) {
         self.starts.assign(frame.leader_epoch, frame.base_offset).expect("epochs and offsets increase");
     }
 
-    fn build(&mut self, sent: &BatchSpec) -> NewBatch {
+    fn build_batch(&mut self, sent: &BatchSpec) -> NewBatch {
         let mut builder = BatchBuilder::new(sent.compression);
         let base = self.log.end_offset();
         self.records.truncate(base.0 as usize);
@@ -159,11 +162,11 @@ impl KeyedLog {
         NewBatch { header: BatchHeader::check(&bytes).expect("just built"), bytes: bytes[..].into() }
     }
 
-    pub fn hand_out(&mut self, want: Want) {
+    pub fn defer_next_job(&mut self, want: JobOptions) {
         self.out.extend(self.log.next_job(want));
     }
 
-    pub fn finish(&mut self) {
+    pub fn run_deferred_jobs(&mut self) {
         for job in std::mem::take(&mut self.out) {
             self.complete(job);
         }
@@ -172,18 +175,18 @@ impl KeyedLog {
     fn complete(&mut self, job: Job) {
         let completed = self.log.complete(job.run());
         self.durable_end = completed.durable_end.unwrap_or(self.durable_end);
-        assert!(self.log.take_damage().is_none() || self.disk.is_stopped(), "nothing is damaged");
+        assert!(self.log.take_compaction_error().is_none() || self.disk.is_stopped(), "nothing is damaged");
     }
 
-    pub fn settle(&mut self, want: Want) {
-        self.finish();
+    pub fn run_all_jobs(&mut self, want: JobOptions) {
+        self.run_deferred_jobs();
         while let Some(job) = self.log.next_job(want) {
             self.complete(job);
         }
     }
 
     pub fn commit(&mut self) {
-        self.settle(SYNC);
+        self.run_all_jobs(SYNC);
         if !self.log.is_poisoned() {
             self.log.set_high_watermark(self.log.durable_end());
             self.committed = self.log.high_watermark();
@@ -194,7 +197,7 @@ impl KeyedLog {
     pub fn roll(&mut self) {
         let later = Timestamp(self.now.0 + 10_000_000);
         self.log.retain(later, None, None);
-        self.settle(NO_SYNC);
+        self.run_all_jobs(NO_SYNC);
     }
 
     pub fn commit_and_roll(&mut self) {
@@ -211,56 +214,56 @@ impl KeyedLog {
     /// Runs a compaction to its end, if one is due.
     pub fn compact(&mut self, settings: &CompactionSettings) {
         self.log.compact(self.now, settings);
-        self.settle(NO_SYNC);
+        self.run_all_jobs(NO_SYNC);
     }
 
     /// Commits and seals everything, and compacts it fully.
     pub fn compact_all(&mut self) {
-        self.compact_by_keys(compaction().keys_max);
+        self.compact_by_keys(eager_compaction().keys_max);
     }
 
     /// Like [`KeyedLog::compact_all`], in three rounds of at most `keys_max` keys.
     pub fn compact_by_keys(&mut self, keys_max: usize) {
         self.commit_and_roll();
         for _ in 0..3 {
-            self.compact(&CompactionSettings { keys_max, ..compaction() });
+            self.compact(&CompactionSettings { keys_max, ..eager_compaction() });
         }
     }
 
     pub fn close(&mut self) {
-        self.finish();
-        let (fresh, _) = open(&SimDisk::new(0), &options()).expect("an empty disk");
+        self.run_deferred_jobs();
+        let (fresh, _) = open(&SimDisk::new(0), &small_log_options()).expect("an empty disk");
         let end = self.log.end_offset();
         if std::mem::replace(&mut self.log, fresh).close().is_ok() {
             self.durable_end = end;
         }
-        match open(&self.disk, &options()) {
+        match open(&self.disk, &small_log_options()) {
             Err(_) if self.disk.is_stopped() => {}
-            opened => self.reopened(opened.expect("nothing is damaged").0),
+            opened => self.check_reopened(opened.expect("nothing is damaged").0),
         }
     }
 
     pub fn restart(&mut self, stop: impl FnOnce(&SimDisk)) {
         stop(&self.disk);
-        let (log, report) = open(&self.disk, &options()).expect("nothing is damaged");
+        let (log, report) = open(&self.disk, &small_log_options()).expect("nothing is damaged");
         assert_eq!(report.corruption, None, "{report:?}");
-        self.reopened(log);
+        self.check_reopened(log);
     }
 
-    fn reopened(&mut self, log: Log) {
+    fn check_reopened(&mut self, log: Log) {
         self.log = log;
         // There is no other replica.
-        self.log.tombstones_may_go_to(Offset::MAX);
+        self.log.allow_tombstone_removal(Offset::MAX);
         self.out.clear();
         let end = self.log.end_offset();
         assert!(end >= self.durable_end, "durable to {}, found {end}", self.durable_end);
         assert!(end.0 <= self.records.len() as u64, "nothing is invented");
-        self.forget_from(end);
+        self.truncate_model(end);
         self.durable_end = end;
         self.check();
     }
 
-    fn forget_from(&mut self, end: Offset) {
+    fn truncate_model(&mut self, end: Offset) {
         self.records.truncate(end.0 as usize);
         self.sent.retain(|(offset, ..)| *offset < end);
         self.starts.truncate(end);
@@ -271,25 +274,25 @@ impl KeyedLog {
     }
 
     /// Truncates like a follower whose leader lacks the uncommitted records.
-    pub fn cut_uncommitted(&mut self) {
-        self.finish();
+    pub fn truncate_uncommitted(&mut self) {
+        self.run_deferred_jobs();
         // A restarted log's high watermark may be behind, but every leader has all committed records.
         let committed = self.committed.max(self.log.high_watermark());
         // Once the truncation is requested, later records may or may not survive.
         self.durable_end = self.durable_end.min(committed);
         self.log.truncate(committed);
-        self.settle(NO_SYNC);
+        self.run_all_jobs(NO_SYNC);
         let end = self.log.end_offset();
         if !self.disk.is_stopped() {
             assert_eq!(end, committed, "what is committed ends with a frame");
-            self.forget_from(end);
+            self.truncate_model(end);
             self.durable_end = end;
             self.check();
         }
     }
 
-    pub fn segments(&self) -> usize {
-        files(&self.disk, ".log").len()
+    pub fn segment_count(&self) -> usize {
+        files_with_suffix(&self.disk, ".log").len()
     }
 
     /// The file of the first segment that the manifest lists, and its frames' length (bytes).
@@ -306,7 +309,7 @@ impl KeyedLog {
         u16::from_le_bytes([head[12], head[13]])
     }
 
-    pub fn flip(&mut self, path: &Path, bit: u64) {
+    pub fn flip_bit(&mut self, path: &Path, bit: u64) {
         self.disk.flip_bit(path, bit / 8, (bit % 8) as u8);
     }
 
@@ -332,7 +335,7 @@ impl KeyedLog {
     }
 
     /// Reads records from `from` up to the first damage, and returns whether that reached the end.
-    pub fn read_some(&self, mut from: Offset) -> (Vec<ModelRecord>, bool) {
+    pub fn read_until_damage(&self, mut from: Offset) -> (Vec<ModelRecord>, bool) {
         let (reader, start, mut found) = (self.log.reader(), from, Vec::new());
         while from < reader.end_offset() {
             match read_slice(&reader, from, 5000, &mut found) {
@@ -386,7 +389,7 @@ impl KeyedLog {
     /// Checks that the frames still hold everything needed to rebuild leader epochs and producer state.
     fn check_frames(&self, start: Offset) {
         let frames = self.frames();
-        for (producer, (base, numbering)) in self.last_sent(start) {
+        for (producer, (base, numbering)) in self.last_producer_batches(start) {
             let found = frames.iter().rfind(|(_, batch)| batch.producer_id == producer.id.0 as i64);
             let (frame, batch) = found.expect("its last batch stays");
             assert_eq!((frame.base_offset, batch.numbering()), (base, Ok(Some(numbering))));
@@ -401,7 +404,7 @@ impl KeyedLog {
     }
 
     /// The last batch of each producer that has not expired, which takes a day.
-    fn last_sent(&self, start: Offset) -> BTreeMap<ProducerIdentity, (Offset, Numbering)> {
+    fn last_producer_batches(&self, start: Offset) -> BTreeMap<ProducerIdentity, (Offset, Numbering)> {
         let is_there = |base: &Offset| {
             let record = &self.records[base.0 as usize];
             *base >= start && self.now.0 - record.timestamp.0 < 24 * 3600 * 1000 - 10
@@ -430,38 +433,38 @@ impl KeyedLog {
         if self.log.start_offset() == Offset::ZERO {
             assert_eq!(self.log.epochs().entries(), epochs.entries());
         }
-        let report = inspect::verify(&self.disk, Path::new(DIR), Some(partition())).expect("a log");
+        let report = inspect::verify(&self.disk, Path::new(DIR), Some(test_partition())).expect("a log");
         assert!(report.finding.is_none(), "{:?}", report.finding);
     }
 
     /// Checks that a follower, and that follower's follower, stay correct however they compact their copies.
     pub fn check_follower(&mut self) {
-        for keys_max in [1, 3, compaction().keys_max] {
+        for keys_max in [1, 3, eager_compaction().keys_max] {
             self.check_follower_by_keys(keys_max);
         }
     }
 
     fn check_follower_by_keys(&mut self, keys_max: usize) {
         self.commit();
-        let mut follower = self.follow();
+        let mut follower = self.new_follower();
         assert_eq!(follower.read().expect("intact"), self.read().expect("intact"));
         assert_eq!(follower.log.known_chain(), self.log.known_chain());
         follower.compact_by_keys(keys_max);
         follower.check();
         follower.restart(SimDisk::kill);
-        let mut next = follower.follow();
+        let mut next = follower.new_follower();
         next.check();
-        next.append(&plain(vec![value(1, 3)]));
+        next.append(&uncompressed_batch(vec![keyed_record(1, 3)]));
         next.commit();
         next.check();
     }
 
-    fn follow(&self) -> KeyedLog {
+    fn new_follower(&self) -> KeyedLog {
         let mut follower = KeyedLog::new(77);
         let start = self.log.start_offset();
         if start > Offset::ZERO {
             follower.log.restart_at(start);
-            follower.settle(NO_SYNC);
+            follower.run_all_jobs(NO_SYNC);
         }
         let reader = self.log.reader();
         let first = reader.read(start, 1, reader.end_offset(), Residency::Any).expect("intact");
@@ -469,7 +472,7 @@ impl KeyedLog {
         if first.is_some_and(|first| first.base_offset < start) {
             // The log start is inside a frame, and a leader sends only whole frames.
             follower.log.restart_at(first.expect("looked at").base_offset);
-            follower.settle(NO_SYNC);
+            follower.run_all_jobs(NO_SYNC);
         }
         for frame in reader.frames_since(start) {
             let mut frames = vec![frame.expect("intact").1];
@@ -493,7 +496,7 @@ impl KeyedLog {
     }
 }
 
-pub fn value(key: u8, len: usize) -> NewRecord {
+pub fn keyed_record(key: u8, len: usize) -> NewRecord {
     NewRecord { key: Some(key), has_value: true, len }
 }
 
@@ -501,17 +504,21 @@ pub fn tombstone(key: u8) -> NewRecord {
     NewRecord { key: Some(key), has_value: false, len: 0 }
 }
 
-pub fn plain(records: Vec<NewRecord>) -> BatchSpec {
+pub fn uncompressed_batch(records: Vec<NewRecord>) -> BatchSpec {
     BatchSpec { records, compression: Compression::None, producer: None }
 }
 
 /// Segments with four batches of a few keys each, committed; the last is empty.
-pub fn filled(seed: u64, segments: usize) -> KeyedLog {
+pub fn filled_log(seed: u64, segments: usize) -> KeyedLog {
     let mut log = KeyedLog::new(seed);
     for segment in 0..segments {
         for batch in 0..4 {
             let key = (segment + batch) as u8 % 5;
-            log.append(&plain(vec![value(key, 40), value(key + 1, 300), value(7, 200)]));
+            log.append(&uncompressed_batch(vec![
+                keyed_record(key, 40),
+                keyed_record(key + 1, 300),
+                keyed_record(7, 200),
+            ]));
         }
         log.commit_and_roll();
     }
