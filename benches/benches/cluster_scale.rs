@@ -112,7 +112,7 @@ async fn measure_failover(cluster: &mut Cluster, what: &str, victim: usize) -> R
     println!("  bar: elsewhere within {:.0} s of being fenced   {verdict}", FAILOVER_TIME_GOAL.as_secs_f64());
 
     cluster.nodes_mut()[victim].start()?;
-    let ready_in = cluster.nodes_mut()[victim].ready().await?;
+    let ready_in = cluster.nodes_mut()[victim].wait_ready().await?;
     print_result("ready again, with every partition open", ready_in.as_secs_f64(), "s");
     let started = Instant::now();
     wait_for_status(&client, |status| status.under_replicated == 0).await.context("it does not catch up")?;
@@ -191,7 +191,7 @@ async fn client_of(node: &Node) -> Result<Client> {
 
 /// Returns resident memory, mapped files included.
 fn memory_mib(node: &Node) -> Result<f64> {
-    let usage = node.process().and_then(usage_of_process).context("it has ended")?;
+    let usage = node.pid().and_then(usage_of_process).context("it has ended")?;
     Ok(usage.memory_bytes as f64 / 1024.0 / 1024.0)
 }
 

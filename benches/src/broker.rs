@@ -45,12 +45,12 @@ impl BrokerProcess {
 
     /// The broker's process id.
     pub fn pid(&self) -> Result<u32> {
-        self.cluster.nodes()[0].process().context("the broker does not run")
+        self.cluster.nodes()[0].pid().context("the broker does not run")
     }
 
     pub(crate) fn bench_target(&self) -> Result<Target> {
         let probe = Probe::new(vec![BrokerProbe { process: Some(self.pid()?), admin: None }]);
-        Ok(Target::running(self.cluster.profile()?, probe))
+        Ok(Target::existing(self.cluster.profile()?, probe))
     }
 
     /// Returns every segment file, sorted by path.

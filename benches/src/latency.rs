@@ -14,7 +14,7 @@ use quire::bench::report::{Latency, LatencyKind};
 pub fn distribution(times: Vec<Duration>) -> Result<Latency> {
     let mut histogram = measure::new_histogram();
     times.into_iter().try_for_each(|time| histogram.record(nanos(time)))?;
-    measure::latency(LatencyKind::Acknowledgement, true, &histogram).context("nothing was measured")
+    measure::summarize_latency(LatencyKind::Acknowledgement, true, &histogram).context("nothing was measured")
 }
 
 /// Runs `operation` sequentially once every `period`, for `time`. A late operation starts at once, and its

@@ -7,8 +7,8 @@ use anyhow::{Context, Result, ensure};
 use clap::Parser;
 use quire::bench::args::{LoadArgs, Plan};
 use quire::bench::measure::Clock;
-use quire::bench::payload::Contents;
-use quire::bench::progress::{Goal, ProgressLine};
+use quire::bench::payload::RecordContents;
+use quire::bench::progress::{ProgressLine, RunLength};
 use quire::bench::run::{Bench, PreparedTopic};
 use quire::bench::summary;
 
@@ -20,7 +20,7 @@ use crate::broker::{BrokerProcess, TOPIC};
 #[derive(Debug)]
 pub struct PreparedBenchmark {
     plan: Plan,
-    contents: Arc<Contents>,
+    contents: Arc<RecordContents>,
     clock: Clock,
     prepared: PreparedTopic,
 }
@@ -44,7 +44,7 @@ impl PreparedBenchmark {
     ) -> Result<PreparedBenchmark> {
         let args = BenchFlags::try_parse_from(flags.split_whitespace())?.load;
         let plan = args.plans(scenario, None)?.pop().context("flags make a plan")?;
-        let (contents, clock) = (Arc::new(Contents::new(&plan.contents)), Clock::start());
+        let (contents, clock) = (Arc::new(RecordContents::new(&plan.contents)), Clock::start());
         let bench =
             Bench { plan: &plan, target: &broker.bench_target()?, contents: Arc::clone(&contents), clock };
         let prepared = bench.prepare(TOPIC, &progress_line(&plan)).await?;
@@ -59,7 +59,7 @@ impl PreparedBenchmark {
         let PreparedBenchmark { plan, contents, clock, prepared } = self;
         let bench =
             Bench { plan, target: &broker.bench_target()?, contents: Arc::clone(contents), clock: *clock };
-        let run = bench.repeat(prepared, &progress_line(plan)).await?;
+        let run = bench.run_repetition(prepared, &progress_line(plan)).await?;
         ensure!(run.failed == 0, "{} records failed", run.failed);
         Ok(run)
     }
@@ -84,12 +84,15 @@ pub fn latency(run: &Run, kind: LatencyKind) -> Result<&Latency> {
 
 /// Formats the median CPU time of these runs.
 pub fn format_cpu_costs(runs: &[Run]) -> String {
-    let summary = summary::of(runs);
+    let summary = summary::summarize(runs);
     let [client, broker] = [summary.client_cpu_seconds_per_gb, summary.broker_cpu_seconds_per_gb]
         .map(|spread| spread.map_or(f64::NAN, |spread| spread.median));
     format!("processor time a GB: client {client:.2} s, broker {broker:.2} s")
 }
 
 fn progress_line(plan: &Plan) -> ProgressLine {
-    ProgressLine::new("", plan.duration.map_or(Goal::Records(plan.settings.count.unwrap_or(0)), Goal::Time))
+    ProgressLine::new(
+        "",
+        plan.duration.map_or(RunLength::Records(plan.settings.count.unwrap_or(0)), RunLength::Time),
+    )
 }

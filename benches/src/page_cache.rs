@@ -16,7 +16,7 @@ const SPARE_MEMORY_BYTES: u64 = 1 << 30;
 /// If the helper process does not start.
 pub async fn prepare_for_run(bytes: u64) -> Result<WarmMemory> {
     rustix::fs::sync();
-    Ok(warm_up::memory(bytes + SPARE_MEMORY_BYTES.min(bytes)).await?)
+    Ok(warm_up::prefault_memory(bytes + SPARE_MEMORY_BYTES.min(bytes)).await?)
 }
 
 /// Writes back dirty pages and evicts every unmapped page from the page cache.

@@ -138,7 +138,7 @@ impl FakeClock {
 /// # Errors
 /// If the binary is missing.
 pub fn node_setup(folder: &Path, id: u32, first_start: FirstStart) -> Result<NodeSetup> {
-    Ok(ClusterSetup::new(&quire_binary()?, folder, 1).of(BrokerId(id), first_start))
+    Ok(ClusterSetup::new(&quire_binary()?, folder, 1).node_setup(BrokerId(id), first_start))
 }
 
 /// Starts a standalone broker on `data`, behind the command words of `wrapper` (`strace …`). Its log is beside the data.

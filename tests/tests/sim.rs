@@ -12,10 +12,10 @@ use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const SWEEP_FROM: u64 = 100_000;
+const SWEEP_FIRST_SEED: u64 = 100_000;
 const SWEEP_SECONDS: u64 = 5;
 
-fn run(seed: u64) -> Coverage {
+fn run_seed(seed: u64) -> Coverage {
     outcome(seed).unwrap_or_else(|what| panic!("{what}\n`sweep {seed:#x}` prints the trace"))
 }
 
@@ -26,7 +26,7 @@ fn nothing_acknowledged_is_lost_whatever_fails() {
     let mut with_election_under_way = 0;
     let seeds = 200;
     for seed in 0..seeds {
-        let coverage = run(seed);
+        let coverage = run_seed(seed);
         with_election_under_way += u64::from(coverage.elections_under_way > 0);
         sum.add(&coverage);
     }
@@ -78,11 +78,11 @@ fn nothing_is_lost_in_as_many_seeds_as_there_is_time_for() {
         Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} = {text}: expected a number")),
         Err(_) => default,
     };
-    let from = number("QUIRE_SIM_FROM", SWEEP_FROM);
+    let from = number("QUIRE_SIM_FROM", SWEEP_FIRST_SEED);
     let end = Instant::now() + Duration::from_secs(number("QUIRE_SIM_SECONDS", SWEEP_SECONDS));
     let mut seed = from;
     while Instant::now() < end {
-        run(seed);
+        run_seed(seed);
         seed += 1;
     }
     println!("{} seeds from {from}: clean", seed - from);
@@ -144,7 +144,7 @@ fn seeds_that_failed_once_are_clean() {
         0x4c_665d,
     ];
     for seed in seeds {
-        run(seed);
+        run_seed(seed);
     }
 }
 
@@ -211,7 +211,9 @@ fn voters_are_not_replaced_without_a_majority() {
 #[test]
 #[ignore = "slow"]
 fn a_leader_that_was_put_back_needs_a_witness() {
-    run(mutants::kill(Mutant::WitnessFirst, 500).expect("without witnesses some run loses records").seed);
+    run_seed(
+        mutants::kill(Mutant::WitnessFirst, 500).expect("without witnesses some run loses records").seed,
+    );
 }
 
 /// The most that a broker may keep, however old the cluster is.

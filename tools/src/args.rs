@@ -4,7 +4,7 @@ use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quire_bench as bench;
-use quire_command::choice::{Choice, GLOBAL};
+use quire_command::choice::{ClusterChoice, GLOBAL_HEADING};
 use quire_drill as drill;
 
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
 pub struct Cli {
     /// What every command takes.
     #[command(flatten)]
-    pub common: Common,
+    pub common: GlobalArgs,
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
@@ -27,12 +27,12 @@ pub struct Cli {
 
 /// What every command takes.
 #[derive(Debug, Clone, Args)]
-pub struct Common {
+pub struct GlobalArgs {
     /// The cluster to use.
     #[command(flatten)]
-    pub choice: Choice,
+    pub choice: ClusterChoice,
     /// Log more on standard error; twice for everything (RUST_LOG chooses in detail)
-    #[arg(short, long, global = true, action = clap::ArgAction::Count, help_heading = GLOBAL)]
+    #[arg(short, long, global = true, action = clap::ArgAction::Count, help_heading = GLOBAL_HEADING)]
     pub verbose: u8,
 }
 
@@ -92,20 +92,20 @@ pub enum Command {
 
 /// Returns the clap command with its help pages.
 pub fn command() -> clap::Command {
-    help::complete(Cli::command())
+    help::add_help_pages(Cli::command())
 }
 
 /// Commands that neither read nor write a profile.
-const WITHOUT_PROFILE: &[&str] = &["demo", "broker", "health", "log", "completions", "man-pages"];
+const COMMANDS_WITHOUT_PROFILE: &[&str] = &["demo", "broker", "health", "log", "completions", "man-pages"];
 
 /// Parses the process's arguments. Exits on a usage error, `--help` or `--version`.
 pub fn parse() -> Cli {
     let matches = command().get_matches();
-    if let Some(name) = ignoring_profile(&matches) {
+    if let Some(name) = command_ignoring_profile(&matches) {
         let what = format!("'quire {name}' uses no profile: leave out --profile");
         command().error(ErrorKind::ArgumentConflict, what).exit();
     }
-    if let Some(name) = ignoring_broker(&matches) {
+    if let Some(name) = command_ignoring_broker(&matches) {
         let what = format!("'quire {name}' connects to no broker: leave out --broker");
         command().error(ErrorKind::ArgumentConflict, what).exit();
     }
@@ -113,14 +113,14 @@ pub fn parse() -> Cli {
 }
 
 /// Returns the command's name if it would ignore `--profile`. A profile in the environment is no error.
-fn ignoring_profile(matches: &ArgMatches) -> Option<&str> {
+fn command_ignoring_profile(matches: &ArgMatches) -> Option<&str> {
     let is_given = matches.value_source("profile") == Some(ValueSource::CommandLine);
-    matches.subcommand_name().filter(|name| is_given && WITHOUT_PROFILE.contains(name))
+    matches.subcommand_name().filter(|name| is_given && COMMANDS_WITHOUT_PROFILE.contains(name))
 }
 
 /// Returns the command's name if it would ignore `--broker`.
-fn ignoring_broker(matches: &ArgMatches) -> Option<&str> {
-    let is_local = |name: &&str| WITHOUT_PROFILE.contains(name) || ["dev", "profile"].contains(name);
+fn command_ignoring_broker(matches: &ArgMatches) -> Option<&str> {
+    let is_local = |name: &&str| COMMANDS_WITHOUT_PROFILE.contains(name) || ["dev", "profile"].contains(name);
     matches.subcommand_name().filter(is_local).filter(|_| matches.contains_id("broker_address"))
 }
 
@@ -150,7 +150,7 @@ mod tests {
     fn unused_profile_flag_is_rejected() {
         let ignoring = |line: &str| {
             let matches = command().try_get_matches_from(line.split(' ')).expect("valid");
-            ignoring_profile(&matches).map(str::to_owned)
+            command_ignoring_profile(&matches).map(str::to_owned)
         };
         for line in [
             "quire log verify /data --profile p",

@@ -12,7 +12,7 @@ use quire_broker::{Broker, ClientAddresses, Config, InvalidToken, JoinToken, Sta
 use quire_client::Profile;
 use quire_command::embedded::{self, CLIENT_PROFILE};
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::path;
+use quire_command::flags::path_parser;
 use quire_command::output;
 use quire_command::signals::{self, StopSignals};
 use quire_protocol::limits;
@@ -22,7 +22,7 @@ use crate::cluster;
 use crate::secret_file;
 
 /// The file in a data directory with the token for the second broker of a cluster.
-const JOIN_TOKEN: &str = "join-token";
+const JOIN_TOKEN_FILE: &str = "join-token";
 /// The most bytes read from a token or secret file.
 const TOKEN_BYTES_MAX: u64 = 4096;
 
@@ -47,10 +47,10 @@ config/quire.toml in the sources lists every option. SIGTERM and Ctrl-C stop the
 it is ready and when it stops (Type=notify). Exit code 5 asks for a restart: the metadata log has failed.")]
 pub struct BrokerArgs {
     /// The configuration file [default: the defaults, with --data]
-    #[arg(short, long, value_name = "FILE", value_parser = path())]
+    #[arg(short, long, value_name = "FILE", value_parser = path_parser())]
     config: Option<PathBuf>,
     /// Keep data here; overrides the file
-    #[arg(long, value_name = "DIR", value_parser = path())]
+    #[arg(long, value_name = "DIR", value_parser = path_parser())]
     data: Option<PathBuf>,
     /// Listen for clients here; overrides the file
     #[arg(long, value_name = "ADDRESS:PORT", value_parser = listen_address)]
@@ -77,13 +77,13 @@ pub struct BrokerArgs {
     #[arg(long, env = "QUIRE_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
     /// Read the token from this file; overrides --token
-    #[arg(long, value_name = "FILE", requires = "join", value_parser = path())]
+    #[arg(long, value_name = "FILE", requires = "join", value_parser = path_parser())]
     token_file: Option<PathBuf>,
     /// Found or join the cluster of these brokers; each entry is a broker's network.advertise
     #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',', conflicts_with_all = ["init", "join"])]
     members: Vec<HostPort>,
     /// Read the members' shared secret, at least 32 characters, from this file [default: the variable QUIRE_JOIN_SECRET]
-    #[arg(long, value_name = "FILE", requires = "members", value_parser = path())]
+    #[arg(long, value_name = "FILE", requires = "members", value_parser = path_parser())]
     secret_file: Option<PathBuf>,
     /// Only check the configuration
     #[arg(long)]
@@ -202,12 +202,12 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let mut stop = StopSignals::listen()?;
     signals::ignore_hangup()?;
     let (data, advertised) = (config.data_dir.clone(), config.network.advertise.clone());
-    let is_new = embedded::is_new(&data);
+    let is_new = embedded::is_new_data_dir(&data);
     let progress = StartProgress::default();
     let starting = Broker::from_config_with_progress(config, progress.clone());
     let started = tokio::select! {
         started = embedded::start(starting, &mut stop) => started?,
-        never = report_start(&progress) => match never {},
+        never = report_start_progress(&progress) => match never {},
     };
     let Some(broker) = started else { return Ok(Exit::Done) };
     if is_new {
@@ -217,7 +217,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     let address = advertised
         .map_or_else(|| embedded::connect_address(broker.address()).to_string(), |at| at.to_string());
     let profile = LocalProfile::save(&broker, &data, &address);
-    announce(args, &broker, &data, &address).await?;
+    print_ready(args, &broker, &data, &address).await?;
     if let Some(kafka) = broker.kafka_address() {
         output::note(&format!(
             "Kafka's clients are served on {kafka}; 'quire acl add' gives them permissions"
@@ -228,13 +228,13 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
     tokio::select! {
         why = broker.failed() => failure = Some(why),
         () = stop.stop() => {}
-        () = end_of_input(), if args.stop_on_eof => {}
-        () = LocalProfile::keep(profile) => {}
+        () = wait_for_stdin_eof(), if args.stop_on_eof => {}
+        () = LocalProfile::keep_updated(profile) => {}
     }
     notify_systemd(&[NotifyState::Stopping]);
-    stop.force_on_next();
+    stop.exit_on_next_ctrl_c();
     let report = broker.shutdown().await;
-    output::note(&embedded::stopping(&report));
+    output::note(&embedded::format_shutdown(&report));
     if let Some(why) = failure {
         output::note(&format!(
             "error: the metadata log failed: {why}\n  check the disk, and start the broker again"
@@ -245,7 +245,7 @@ pub async fn run(args: &BrokerArgs) -> Result<Exit, Failure> {
 }
 
 /// Reports a slow start to systemd and extends its timeout: a restart speeds up neither recovery nor quorum.
-async fn report_start(progress: &StartProgress) -> Infallible {
+async fn report_start_progress(progress: &StartProgress) -> Infallible {
     const INTERVAL: Duration = Duration::from_secs(2);
     const EXTENSION_MICROS: u32 = 30_000_000;
     loop {
@@ -256,7 +256,7 @@ async fn report_start(progress: &StartProgress) -> Infallible {
 }
 
 /// Discards standard input until it ends or a read fails.
-async fn end_of_input() {
+async fn wait_for_stdin_eof() {
     let _ = tokio::io::copy(&mut tokio::io::stdin(), &mut tokio::io::sink()).await;
 }
 
@@ -291,7 +291,7 @@ impl LocalProfile {
     }
 
     /// Rewrites the file whenever the brokers' addresses change. Never returns.
-    async fn keep(mut kept: LocalProfile) {
+    async fn keep_updated(mut kept: LocalProfile) {
         loop {
             kept.written = kept.addresses.others_than(&kept.written).await;
             kept.write();
@@ -300,7 +300,7 @@ impl LocalProfile {
 }
 
 /// Prints the broker's id and address. For a new cluster, saves a join token and prints the join command.
-async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str) -> Result<(), Failure> {
+async fn print_ready(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str) -> Result<(), Failure> {
     let id = broker.id();
     if !args.init && args.members.len() < 2 && broker.client_addresses().now().len() < 2 {
         output::note(&format!("standalone broker {id} serves clients on {address}"));
@@ -311,7 +311,7 @@ async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str
     if !args.init {
         return Ok(());
     }
-    let file = data.join(JOIN_TOKEN);
+    let file = data.join(JOIN_TOKEN_FILE);
     if file.exists() {
         output::note("--init did its work at the first start; 'quire cluster token' makes a join token");
         return Ok(());
@@ -323,7 +323,7 @@ async fn announce(args: &BrokerArgs, broker: &Broker, data: &Path, address: &str
     // Output that is not a terminal is probably logged, so it must not contain the token.
     let with = match std::io::stderr().is_terminal() {
         true => format!("--token {token}"),
-        false => format!("--token-file {}", output::quoted(&file.to_string_lossy())),
+        false => format!("--token-file {}", output::shell_quote(&file.to_string_lossy())),
     };
     output::note(&format!(
         "the next broker joins within {} hours with: quire broker --join {address} {with} --data DIR",

@@ -17,7 +17,7 @@ use quire_command::signals::StopSignals;
 use quire_command::time;
 use serde::Serialize;
 
-use crate::flights::{self, Tally, Totals};
+use crate::flights::{self, CarrierTotals, Tally};
 use crate::progress::{self, Progress};
 use crate::record_input::{LineFormat, RecordInput};
 
@@ -47,7 +47,7 @@ pub async fn run(args: &DemoArgs) -> Result<Exit, Failure> {
         outcome = run_steps(args, &broker) => outcome,
         () = stop.stop() => Ok(Exit::Interrupted),
     };
-    stop.force_and_remove(Some(folder.path().to_owned()));
+    stop.remove_and_exit_on_ctrl_c(Some(folder.path().to_owned()));
     broker.shutdown().await;
     outcome
 }
@@ -58,8 +58,8 @@ pub fn sample() -> Box<dyn BufRead + Send> {
 }
 
 async fn run_steps(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
-    let ready = time::show_took(broker.ready_in());
-    step(
+    let ready = time::format_elapsed(broker.ready_in());
+    print_step(
         "broker",
         &format!(
             "ready in {ready}   TLS 1.3 on {}   (data in a temporary folder, removed at the end)",
@@ -69,26 +69,31 @@ async fn run_steps(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
     let client = Client::connect_with(embedded::profile(broker)).await?;
     let topic = client.admin().create_topic(NewTopic::new(TOPIC).partitions(PARTITIONS)).await?;
     let sync = topic.config.get("sync").map_or("-", String::as_str);
-    step("topic", &format!("{TOPIC}, {PARTITIONS} partitions, sync = {sync}"));
+    print_step("topic", &format!("{TOPIC}, {PARTITIONS} partitions, sync = {sync}"));
 
     let produced = produce(&client, sample_records()?).await?;
     let all_on_disk = produced.replicas_on_disk_min > 0;
-    step_done(
+    print_step_done(
         "produce",
         produced.records,
         produced.took,
         if all_on_disk { "all on disk" } else { "NOT all on disk" },
     );
     let consumed = consume(&client).await?;
-    step_done("consume", consumed.totals.all().departures, consumed.took, "checksums and chain verified");
-    let one_day = one_day(&client).await?;
+    print_step_done(
+        "consume",
+        consumed.totals.all().departures,
+        consumed.took,
+        "checksums and chain verified",
+    );
+    let one_day = replay_one_day(&client).await?;
     client.close().await;
 
     let result = DemoJson::new(&produced, &consumed, &one_day);
     if args.output.json {
         output::print_json(&result)?;
     } else {
-        output::print(&page(&consumed.totals, &one_day, Palette::stdout()))?;
+        output::print(&format_results(&consumed.totals, &one_day, Palette::stdout()))?;
     }
     if !(result.as_expected && all_on_disk) {
         return Err(Failure::failed(format!(
@@ -107,16 +112,16 @@ async fn run_steps(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn step(name: &str, text: &str) {
+fn print_step(name: &str, text: &str) {
     output::note(&format!("{}{text}", Palette::stderr().bold(&format!("{name:<9}"))));
 }
 
 /// Prints the line that replaces a finished progress bar.
-fn step_done(name: &str, records: u64, took: Duration, remark: &str) {
+fn print_step_done(name: &str, records: u64, took: Duration, remark: &str) {
     let expected = thousands(flights::SAMPLE.departures);
     let bar = Palette::stderr().good(&progress::full_bar()).into_owned();
     let took = format!("{:.2} s", took.as_secs_f64());
-    step(name, &format!("{bar} {} / {expected}   {took}   {remark}", thousands(records)));
+    print_step(name, &format!("{bar} {} / {expected}   {took}   {remark}", thousands(records)));
 }
 
 fn sample_records() -> Result<Vec<Record>, Failure> {
@@ -133,7 +138,7 @@ struct Produced {
 }
 
 async fn produce(client: &Client, records: Vec<Record>) -> Result<Produced, Failure> {
-    let progress = Progress::counting("produce", records.len() as u64);
+    let progress = Progress::with_total("produce", records.len() as u64);
     let started = Instant::now();
     let producer = client.producer().build();
     let mut deliveries = FuturesUnordered::new();
@@ -145,7 +150,7 @@ async fn produce(client: &Client, records: Vec<Record>) -> Result<Produced, Fail
         produced.replicas_on_disk_min = produced.replicas_on_disk_min.min(delivered?.replicas_on_disk);
         produced.records += 1;
         if produced.records.is_multiple_of(RECORDS_PER_STEP) {
-            progress.at(produced.records);
+            progress.set_position(produced.records);
         }
     }
     produced.took = started.elapsed();
@@ -154,44 +159,44 @@ async fn produce(client: &Client, records: Vec<Record>) -> Result<Produced, Fail
 }
 
 struct Consumed {
-    totals: Totals,
+    totals: CarrierTotals,
     took: Duration,
 }
 
 async fn consume(client: &Client) -> Result<Consumed, Failure> {
-    let progress = Progress::counting("consume", flights::SAMPLE.departures);
+    let progress = Progress::with_total("consume", flights::SAMPLE.departures);
     let started = Instant::now();
     let mut consumer =
         client.consumer().topic(TOPIC).from(Position::Beginning).until(Position::End).build().await?;
-    let mut totals = Totals::default();
+    let mut totals = CarrierTotals::default();
     while let Some(record) = consumer.next().await {
         let record = record?;
         totals.add(record.value.as_deref().unwrap_or_default()).map_err(|error| {
             Failure::failed(format!("partition {} offset {}: {error}", record.partition, record.offset))
         })?;
         if totals.all().departures.is_multiple_of(RECORDS_PER_STEP) {
-            progress.at(totals.all().departures);
+            progress.set_position(totals.all().departures);
         }
     }
     progress.clear();
     Ok(Consumed { totals, took: started.elapsed() })
 }
 
-struct OneDay {
+struct DayReplay {
     departures: u64,
     /// Whether all timestamps are within the day and never decrease.
     in_order: bool,
 }
 
-impl OneDay {
+impl DayReplay {
     fn is_as_expected(&self) -> bool {
         self.departures == flights::ONE_DAY_DEPARTURES && self.in_order
     }
 }
 
 /// Finds a day by timestamp in every partition and reads it merged by time.
-async fn one_day(client: &Client) -> Result<OneDay, Failure> {
-    let day = day();
+async fn replay_one_day(client: &Client) -> Result<DayReplay, Failure> {
+    let day = demo_day_range();
     let mut consumer = client
         .consumer()
         .topic(TOPIC)
@@ -200,7 +205,7 @@ async fn one_day(client: &Client) -> Result<OneDay, Failure> {
         .merge_by_time(true)
         .build()
         .await?;
-    let mut found = OneDay { departures: 0, in_order: true };
+    let mut found = DayReplay { departures: 0, in_order: true };
     let mut latest = day.start;
     while let Some(record) = consumer.next().await {
         let timestamp = record?.timestamp;
@@ -211,12 +216,12 @@ async fn one_day(client: &Client) -> Result<OneDay, Failure> {
     Ok(found)
 }
 
-fn day() -> Range<Timestamp> {
+fn demo_day_range() -> Range<Timestamp> {
     let start = time::parse(flights::ONE_DAY).expect("the constant is a date");
     start..Timestamp(start.0 + 24 * 60 * 60 * 1000)
 }
 
-fn page(totals: &Totals, one_day: &OneDay, palette: Palette) -> String {
+fn format_results(totals: &CarrierTotals, one_day: &DayReplay, palette: Palette) -> String {
     let mut table = Table::new(&[
         ("carrier", Align::Left),
         ("departures", Align::Right),
@@ -226,7 +231,7 @@ fn page(totals: &Totals, one_day: &OneDay, palette: Palette) -> String {
     for (index, (carrier, tally)) in totals.by_departures().into_iter().enumerate() {
         let unit = if index == 0 { "min" } else { "   " };
         let remark =
-            flights::remark(tally).map(|remark| palette.warning(&format!("← {remark}")).into_owned());
+            flights::outlier_caveat(tally).map(|remark| palette.warning(&format!("← {remark}")).into_owned());
         table.row(vec![
             carrier.to_owned(),
             thousands(tally.departures),
@@ -242,7 +247,7 @@ fn page(totals: &Totals, one_day: &OneDay, palette: Palette) -> String {
         format!(
             "{} minutes in total   {}",
             thousands_signed(all.delay_min),
-            verdict(is_sample(all), palette)
+            format_check_mark(matches_sample_totals(all), palette)
         ),
     ]);
     let found = format!(
@@ -254,11 +259,11 @@ fn page(totals: &Totals, one_day: &OneDay, palette: Palette) -> String {
     format!("\n{}\n{name}{}, {found}   {mark}\n", table.render(palette), flights::ONE_DAY)
 }
 
-fn is_sample(all: Tally) -> bool {
+fn matches_sample_totals(all: Tally) -> bool {
     flights::SAMPLE.is_met_by(all)
 }
 
-fn verdict(as_expected: bool, palette: Palette) -> String {
+fn format_check_mark(as_expected: bool, palette: Palette) -> String {
     if as_expected { palette.good("✓ as expected") } else { palette.bad("✗ NOT as expected") }.into_owned()
 }
 
@@ -290,7 +295,7 @@ struct OneDayJson {
 }
 
 impl DemoJson {
-    fn new(produced: &Produced, consumed: &Consumed, one_day: &OneDay) -> DemoJson {
+    fn new(produced: &Produced, consumed: &Consumed, one_day: &DayReplay) -> DemoJson {
         let all = consumed.totals.all();
         let carriers = consumed.totals.by_departures().into_iter();
         DemoJson {
@@ -305,7 +310,7 @@ impl DemoJson {
             produce_seconds: produced.took.as_secs_f64(),
             consume_seconds: consumed.took.as_secs_f64(),
             replicas_on_disk: produced.replicas_on_disk_min,
-            as_expected: is_sample(all) && one_day.is_as_expected(),
+            as_expected: matches_sample_totals(all) && one_day.is_as_expected(),
         }
     }
 }
@@ -325,8 +330,8 @@ impl CarrierJson {
 mod tests {
     use super::*;
 
-    fn sample_totals() -> Totals {
-        let mut totals = Totals::default();
+    fn sample_totals() -> CarrierTotals {
+        let mut totals = CarrierTotals::default();
         for record in sample_records().expect("the sample is well-formed") {
             totals.add(record.value.as_deref().expect("a value")).expect("a departure");
         }
@@ -335,8 +340,8 @@ mod tests {
 
     #[test]
     fn the_page_has_every_carrier_and_the_verdicts() {
-        let one_day = OneDay { departures: 908, in_order: true };
-        let page = page(&sample_totals(), &one_day, Palette::PLAIN);
+        let one_day = DayReplay { departures: 908, in_order: true };
+        let page = format_results(&sample_totals(), &one_day, Palette::PLAIN);
         let lines: Vec<&str> = page.lines().collect();
         assert_eq!(lines[1], " carrier  departures  mean delay");
         assert_eq!(lines[2], " UA            1,918     7.3 min");
@@ -348,10 +353,10 @@ mod tests {
 
     #[test]
     fn wrong_day_or_total_is_detected() {
-        assert!(!OneDay { departures: 907, in_order: true }.is_as_expected());
-        assert!(!OneDay { departures: 908, in_order: false }.is_as_expected());
-        let short = Totals::default();
-        let shown = page(&short, &OneDay { departures: 0, in_order: true }, Palette::PLAIN);
+        assert!(!DayReplay { departures: 907, in_order: true }.is_as_expected());
+        assert!(!DayReplay { departures: 908, in_order: false }.is_as_expected());
+        let short = CarrierTotals::default();
+        let shown = format_results(&short, &DayReplay { departures: 0, in_order: true }, Palette::PLAIN);
         assert!(shown.contains("✗ NOT as expected"), "{shown}");
     }
 }

@@ -46,7 +46,7 @@ impl Election {
         Ok(Election { topic: topic.to_owned(), partition, plan })
     }
 
-    pub async fn carry_out(&self, client: &Client) -> Result<(), Error> {
+    pub async fn execute(&self, client: &Client) -> Result<(), Error> {
         match &self.plan {
             Some(plan) => client.admin().elect_as_planned(plan).await,
             None => client.admin().elect_unclean_leader(&self.topic, self.partition).await,
@@ -66,13 +66,13 @@ impl Election {
             ("offsets", Align::Left),
             ("log", Align::Left),
         ]);
-        plan.replicas.iter().for_each(|replica| table.row(row(replica)));
+        plan.replicas.iter().for_each(|replica| table.row(candidate_row(replica)));
         let loss = match plan.lost.is_empty() {
             true => "no record is known to be lost".to_owned(),
             false => format!(
                 "{} would be lost (offsets {})",
-                counted(count(&plan.lost), "record"),
-                listed(&plan.lost)
+                counted(count_offsets(&plan.lost), "record"),
+                format_ranges(&plan.lost)
             ),
         };
         let is_unknown = |replica: &ElectionCandidate| {
@@ -82,7 +82,8 @@ impl Election {
             true => "; replicas that are lost or were not read may have had more",
             false => "",
         };
-        let warnings = String::from_iter(plan.replicas.iter().filter_map(|replica| warning(plan, replica)));
+        let warnings =
+            String::from_iter(plan.replicas.iter().filter_map(|replica| truncation_warning(plan, replica)));
         format!(
             "{name}: broker {} would lead, and {loss}{unread}\n{}{warnings}",
             plan.leader,
@@ -118,7 +119,7 @@ impl Election {
 }
 
 /// Explains how to save the records that this replica would truncate when it follows the new leader.
-fn warning(plan: &ElectionPlan, replica: &ElectionCandidate) -> Option<String> {
+fn truncation_warning(plan: &ElectionPlan, replica: &ElectionCandidate) -> Option<String> {
     let broker = replica.broker;
     if replica.error.is_some() {
         return Some(format!(
@@ -132,7 +133,7 @@ fn warning(plan: &ElectionPlan, replica: &ElectionCandidate) -> Option<String> {
     })
 }
 
-fn row(replica: &ElectionCandidate) -> Vec<String> {
+fn candidate_row(replica: &ElectionCandidate) -> Vec<String> {
     let (intact, state) = match &replica.error {
         Some(error) => ("-".to_owned(), format!("not read: {}", output::one_line(error))),
         None => {
@@ -142,18 +143,18 @@ fn row(replica: &ElectionCandidate) -> Vec<String> {
                 (false, true) => "empty",
                 (false, false) => "intact",
             };
-            (output::thousands(count(&replica.intact)), state.to_owned())
+            (output::thousands(count_offsets(&replica.intact)), state.to_owned())
         }
     };
-    vec![replica.broker.to_string(), intact, listed(&replica.intact), state]
+    vec![replica.broker.to_string(), intact, format_ranges(&replica.intact), state]
 }
 
-fn count(ranges: &[Range<Offset>]) -> u64 {
+fn count_offsets(ranges: &[Range<Offset>]) -> u64 {
     ranges.iter().map(|range| range.end.since(range.start)).sum()
 }
 
 /// `0 to 9, 12`, with the last offset of each range included.
-fn listed(ranges: &[Range<Offset>]) -> String {
+fn format_ranges(ranges: &[Range<Offset>]) -> String {
     let one = |range: &Range<Offset>| match range.end.since(range.start) {
         1 => range.start.to_string(),
         _ => format!("{} to {}", range.start, range.end.0 - 1),

@@ -39,12 +39,12 @@ impl Tally {
 
 /// Tallies of every carrier seen.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Totals {
+pub struct CarrierTotals {
     carriers: BTreeMap<String, Tally>,
     all: Tally,
 }
 
-impl Totals {
+impl CarrierTotals {
     /// Counts one departure, given its record's value.
     ///
     /// # Errors
@@ -80,23 +80,25 @@ impl Totals {
 /// Below this many departures, a carrier's mean is unreliable.
 const FEW_DEPARTURES: u64 = 20;
 /// The delay in minutes from which a flight counts as an outlier.
-const VERY_LATE_MIN: i64 = 180;
+const OUTLIER_DELAY_MINUTES: i64 = 180;
 
 /// Returns a caveat if one outlier among few departures dominates the mean.
-pub fn remark(tally: Tally) -> Option<String> {
+pub fn outlier_caveat(tally: Tally) -> Option<String> {
     let few = tally.departures < FEW_DEPARTURES;
-    let one_decides = tally.delay_min_max >= VERY_LATE_MIN && tally.delay_min_max * 2 > tally.delay_min;
-    (few && one_decides)
-        .then(|| format!("{} flights, one of them {} late", tally.departures, hours(tally.delay_min_max)))
+    let one_decides =
+        tally.delay_min_max >= OUTLIER_DELAY_MINUTES && tally.delay_min_max * 2 > tally.delay_min;
+    (few && one_decides).then(|| {
+        format!("{} flights, one of them {} late", tally.departures, format_hours(tally.delay_min_max))
+    })
 }
 
-fn hours(minutes: i64) -> String {
+fn format_hours(minutes: i64) -> String {
     format!("{} h {} min", minutes / 60, minutes % 60)
 }
 
 /// The expected totals of a data set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
-pub struct Expected {
+pub struct ExpectedTotals {
     /// Departures.
     pub departures: u64,
     /// Minutes of delay, summed.
@@ -104,13 +106,13 @@ pub struct Expected {
 }
 
 /// `config/samples/flights.ndjson.gz`
-pub const SAMPLE: Expected = Expected { departures: 11_045, delay_min: 72_532 };
+pub const SAMPLE: ExpectedTotals = ExpectedTotals { departures: 11_045, delay_min: 72_532 };
 /// Departures of the sample on [`ONE_DAY`].
 pub const ONE_DAY_DEPARTURES: u64 = 908;
 /// The day that the demo finds by time (UTC).
 pub const ONE_DAY: &str = "2013-01-08";
 
-impl Expected {
+impl ExpectedTotals {
     /// Returns whether `tally` matches these totals.
     pub fn is_met_by(&self, tally: Tally) -> bool {
         tally.departures == self.departures && tally.delay_min == self.delay_min
@@ -130,7 +132,7 @@ mod tests {
 
     #[test]
     fn carriers_are_ordered_by_departures_then_name() {
-        let mut totals = Totals::default();
+        let mut totals = CarrierTotals::default();
         for (carrier, delay) in [("UA", 3), ("AA", -5), ("UA", 4), ("DL", 0)] {
             totals.add(value(carrier, delay).as_bytes()).expect("a departure");
         }
@@ -144,16 +146,16 @@ mod tests {
     #[test]
     fn only_few_flights_with_one_very_late_get_a_remark() {
         let late = Tally { departures: 13, delay_min: 1492, delay_min_max: 1301 };
-        assert_eq!(remark(late).as_deref(), Some("13 flights, one of them 21 h 41 min late"));
-        assert_eq!(remark(Tally { departures: 500, ..late }), None);
-        assert_eq!(remark(Tally { departures: 14, delay_min: 28, delay_min_max: 102 }), None);
+        assert_eq!(outlier_caveat(late).as_deref(), Some("13 flights, one of them 21 h 41 min late"));
+        assert_eq!(outlier_caveat(Tally { departures: 500, ..late }), None);
+        assert_eq!(outlier_caveat(Tally { departures: 14, delay_min: 28, delay_min_max: 102 }), None);
     }
 
     #[test]
     fn the_embedded_sample_adds_up_to_what_the_demo_expects() {
         let input = RecordInput::new("sample".into(), LineFormat::Ndjson, demo::sample());
         let day = time::parse(ONE_DAY).expect("a date").0;
-        let (mut totals, mut on_the_day) = (Totals::default(), 0);
+        let (mut totals, mut on_the_day) = (CarrierTotals::default(), 0);
         for record in input {
             let record = record.expect("every line of the sample is a record").record;
             totals.add(record.value.as_deref().expect("a value")).expect("a departure");

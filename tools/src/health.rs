@@ -12,7 +12,7 @@ use quire_command::failure::{Exit, Failure, describe_io};
 use quire_command::output;
 
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(3);
-const CHECK_ADDRESS: &str = "check that the broker runs, and that --admin names its admin address";
+const CHECK_ADDRESS_HINT: &str = "check that the broker runs, and that --admin names its admin address";
 
 /// Check that the broker on this machine is ready for clients.
 #[derive(Debug, Args)]
@@ -34,10 +34,10 @@ pub async fn run(args: &HealthArgs) -> Result<Exit, Failure> {
     let admin = connect_address(args.admin);
     match get(admin, "/readyz", RESPONSE_TIME_MAX).await {
         Ok(response) => check(admin, response.status().as_u16(), response.body())?,
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(not_a_broker(admin)),
+        Err(error) if error.kind() == io::ErrorKind::InvalidData => return Err(not_a_broker_failure(admin)),
         Err(error) => {
             let what = format!("no answer from http://{admin}: {}", describe_io(&error));
-            return Err(Failure::failed(what).hint(CHECK_ADDRESS));
+            return Err(Failure::failed(what).hint(CHECK_ADDRESS_HINT));
         }
     }
     output::print("ready\n")?;
@@ -49,12 +49,12 @@ fn check(admin: SocketAddr, status: u16, body: &str) -> Result<(), Failure> {
         (200, "ready") => Ok(()),
         (503, why) => Err(Failure::failed(format!("the broker is not ready: {why}"))
             .hint("see the broker's log, and: quire cluster status")),
-        _ => Err(not_a_broker(admin)),
+        _ => Err(not_a_broker_failure(admin)),
     }
 }
 
-fn not_a_broker(admin: SocketAddr) -> Failure {
-    Failure::failed(format!("http://{admin} is not a broker's admin server")).hint(CHECK_ADDRESS)
+fn not_a_broker_failure(admin: SocketAddr) -> Failure {
+    Failure::failed(format!("http://{admin} is not a broker's admin server")).hint(CHECK_ADDRESS_HINT)
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ const INDENT: usize = 15;
 pub const EXIT_CODES: &str = "0 done, 1 failed, 2 usage, 3 unreachable, 4 refused, 130 interrupted";
 
 /// The order in which the first page shows the commands.
-const GROUPS: &[(&str, &[&str])] = &[
+const COMMAND_GROUPS: &[(&str, &[&str])] = &[
     ("Start here", &["demo", "dev"]),
     ("Events", &["produce", "consume", "replay", "topic", "group"]),
     (
@@ -39,29 +39,29 @@ const GROUPS: &[(&str, &[&str])] = &[
 const TEMPLATE: &str = "{before-help}{about-with-newline}\n{usage-heading} {usage}\n\n{all-args}\n\n";
 
 /// Adds help pages that fit the terminal's width.
-pub fn complete(command: Command) -> Command {
+pub fn add_help_pages(command: Command) -> Command {
     let width = output::line_width().unwrap_or(WIDTH_DEFAULT).min(WIDTH_MAX);
-    let first_page = first_page(&command, width);
-    with_text_below(command, width).override_help(first_page)
+    let first_page = top_level_help(&command, width);
+    with_after_help(command, width).override_help(first_page)
 }
 
-fn with_text_below(command: Command, width: usize) -> Command {
-    let command = command.mut_subcommands(|command| with_text_below(command, width));
+fn with_after_help(command: Command, width: usize) -> Command {
+    let command = command.mut_subcommands(|command| with_after_help(command, width));
     match command.get_after_help().map(ToString::to_string) {
-        Some(text) => command.help_template(format!("{TEMPLATE}{}", filled(&text, width))),
+        Some(text) => command.help_template(format!("{TEMPLATE}{}", wrap_paragraphs(&text, width))),
         None => command,
     }
 }
 
-fn first_page(command: &Command, width: usize) -> String {
-    let idea = wrapped("Quire: an event log whose acknowledgements are on disk.", width).join("\n");
+fn top_level_help(command: &Command, width: usize) -> String {
+    let idea = wrap_words("Quire: an event log whose acknowledgements are on disk.", width).join("\n");
     let mut page = format!("{idea}\n\nUsage: quire <COMMAND>\n");
-    for (title, names) in GROUPS {
+    for (title, names) in COMMAND_GROUPS {
         page.push_str(&format!("\n{title}\n"));
         for name in *names {
             let about = command.find_subcommand(name).and_then(|found| found.get_about());
             let about = about.map(ToString::to_string).unwrap_or_default();
-            let about = wrapped(&about, width.saturating_sub(INDENT)).join(&format!("\n{:INDENT$}", ""));
+            let about = wrap_words(&about, width.saturating_sub(INDENT)).join(&format!("\n{:INDENT$}", ""));
             page.push_str(&format!("  {name:<12} {about}\n"));
         }
     }
@@ -70,14 +70,14 @@ fn first_page(command: &Command, width: usize) -> String {
         "Everywhere: --profile NAME, --broker HOST:PORT, -v, --help; --json where the answer is data",
         &format!("Exit codes: {EXIT_CODES}"),
     ] {
-        page.push_str(&format!("{}\n", wrapped(line, width).join("\n")));
+        page.push_str(&format!("{}\n", wrap_words(line, width).join("\n")));
     }
     page.push_str("\nNew here?  quire demo\n");
     page
 }
 
 /// Wraps paragraphs to `width`. Lines that start with a space are examples and stay unchanged.
-fn filled(text: &str, width: usize) -> String {
+fn wrap_paragraphs(text: &str, width: usize) -> String {
     let mut lines = Vec::new();
     let mut paragraph = String::new();
     for line in text.lines().chain([""]) {
@@ -87,14 +87,14 @@ fn filled(text: &str, width: usize) -> String {
             paragraph.push(' ');
             continue;
         }
-        lines.extend(wrapped(&std::mem::take(&mut paragraph), width));
+        lines.extend(wrap_words(&std::mem::take(&mut paragraph), width));
         lines.push(line.to_owned());
     }
     lines.join("\n")
 }
 
 /// Wraps words to `width`. A longer word gets its own line.
-fn wrapped(text: &str, width: usize) -> Vec<String> {
+fn wrap_words(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match lines.last_mut() {
@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn every_command_is_in_one_help_group() {
-        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
+        let mut grouped: Vec<&str> =
+            COMMAND_GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         grouped.sort_unstable();
         let command = Cli::command();
         let mut known: Vec<&str> = command.get_subcommands().map(Command::get_name).collect();
@@ -127,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_first_page_begins_with_where_to_start_and_fits() {
-        let page = first_page(&Cli::command(), 100);
+        let page = top_level_help(&Cli::command(), 100);
         assert!(page.starts_with(
             "Quire: an event log whose acknowledgements are on disk.\n\n\
              Usage: quire <COMMAND>\n\n\
@@ -135,7 +136,7 @@ mod tests {
              demo         produce, consume and replay 11,045 real departures on a throwaway broker\n"
         ));
         for width in [50, 80] {
-            let page = first_page(&Cli::command(), width);
+            let page = top_level_help(&Cli::command(), width);
             assert!(page.lines().all(|line| line.chars().count() <= width), "{page}");
         }
     }
@@ -145,8 +146,8 @@ mod tests {
         let text = "One two three\nfour five.\n\nExamples:\n  quire produce t --key-separator : < users.txt";
         let narrow =
             "One two\nthree four\nfive.\n\nExamples:\n  quire produce t --key-separator : < users.txt\n";
-        assert_eq!(filled(text, 10), narrow);
-        assert_eq!(filled(text, 100).lines().next(), Some("One two three four five."));
+        assert_eq!(wrap_paragraphs(text, 10), narrow);
+        assert_eq!(wrap_paragraphs(text, 100).lines().next(), Some("One two three four five."));
     }
 
     /// Braces in an example must not be read as template tags.
@@ -155,13 +156,13 @@ mod tests {
         fn check(command: &mut Command) {
             if let Some(text) = command.get_after_help().map(ToString::to_string) {
                 let page = command.render_help().to_string();
-                for line in filled(&text, 60).lines() {
+                for line in wrap_paragraphs(&text, 60).lines() {
                     assert!(page.contains(line), "{line:?} is missing in {page}");
                 }
             }
             command.get_subcommands_mut().for_each(check);
         }
-        let mut command = with_text_below(Cli::command(), 60);
+        let mut command = with_after_help(Cli::command(), 60);
         command.build();
         check(&mut command);
     }

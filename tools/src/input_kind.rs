@@ -6,7 +6,7 @@ use quire_command::output;
 
 /// An input format that another program must convert first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct NonText {
+pub struct NonTextFormat {
     /// The format's description, worded to follow "it is".
     pub what: &'static str,
     /// The command that converts a named file, if a common one exists.
@@ -15,72 +15,76 @@ pub struct NonText {
     of_pipe: Option<&'static str>,
 }
 
-const fn filter(what: &'static str, program: &'static str) -> NonText {
-    NonText { what, of_file: Some(program), of_pipe: Some(program) }
+const fn filtered_format(what: &'static str, program: &'static str) -> NonTextFormat {
+    NonTextFormat { what, of_file: Some(program), of_pipe: Some(program) }
 }
 
-const fn archive(what: &'static str, of_file: &'static str, of_pipe: Option<&'static str>) -> NonText {
-    NonText { what, of_file: Some(of_file), of_pipe }
+const fn archive_format(
+    what: &'static str,
+    of_file: &'static str,
+    of_pipe: Option<&'static str>,
+) -> NonTextFormat {
+    NonTextFormat { what, of_file: Some(of_file), of_pipe }
 }
 
-const fn document(what: &'static str) -> NonText {
-    NonText { what, of_file: None, of_pipe: None }
+const fn document_format(what: &'static str) -> NonTextFormat {
+    NonTextFormat { what, of_file: None, of_pipe: None }
 }
 
 /// Magic numbers of non-text formats. Longer ones precede their prefixes.
-const MAGIC_NUMBERS: &[(&[u8], NonText)] = &[
-    (b"\xfd7zXZ\0", filter("compressed with xz", "xzcat")),
-    (b"\x5d\0\0", filter("compressed with lzma", "xzcat")),
-    (b"\x04\x22\x4d\x18", filter("compressed with lz4", "lz4 -dc")),
-    (b"\x02\x21\x4c\x18", filter("compressed with lz4", "lz4 -dc")),
-    (b"\xff\x06\0\0sNaPpY", filter("compressed with snappy", "snzip -dc")),
-    (b"LZIP\x01", filter("compressed with lzip", "lzip -dc")),
-    (b"\x1f\x9d", filter("compressed with compress", "zcat")),
-    (b"\x1f\x8b", filter("compressed with gzip", "zcat")),
-    (b"\x28\xb5\x2f\xfd", filter("compressed with zstd", "zstdcat")),
-    (b"PK\x03\x04", archive("a zip archive", "unzip -p", Some("funzip"))),
-    (b"PK\x05\x06", document("an empty zip archive")),
-    (b"7z\xbc\xaf\x27\x1c", archive("a 7z archive", "7z x -so", None)),
-    (b"Rar!\x1a\x07", archive("a rar archive", "unrar p -inul", None)),
-    (b"PAR1\x15", document("a Parquet file")),
-    (b"Obj\x01", document("an Avro file")),
-    (b"SQLite format 3\0", document("an SQLite database")),
-    (b"%PDF-", document("a PDF file")),
-    (b"\xff\xfe\0\0", filter("text in UTF-32, not UTF-8", "iconv -f UTF-32 -t UTF-8")),
-    (b"\0\0\xfe\xff", filter("text in UTF-32, not UTF-8", "iconv -f UTF-32 -t UTF-8")),
-    (b"\xff\xfe", filter("text in UTF-16, not UTF-8", "iconv -f UTF-16 -t UTF-8")),
-    (b"\xfe\xff", filter("text in UTF-16, not UTF-8", "iconv -f UTF-16 -t UTF-8")),
+const MAGIC_NUMBERS: &[(&[u8], NonTextFormat)] = &[
+    (b"\xfd7zXZ\0", filtered_format("compressed with xz", "xzcat")),
+    (b"\x5d\0\0", filtered_format("compressed with lzma", "xzcat")),
+    (b"\x04\x22\x4d\x18", filtered_format("compressed with lz4", "lz4 -dc")),
+    (b"\x02\x21\x4c\x18", filtered_format("compressed with lz4", "lz4 -dc")),
+    (b"\xff\x06\0\0sNaPpY", filtered_format("compressed with snappy", "snzip -dc")),
+    (b"LZIP\x01", filtered_format("compressed with lzip", "lzip -dc")),
+    (b"\x1f\x9d", filtered_format("compressed with compress", "zcat")),
+    (b"\x1f\x8b", filtered_format("compressed with gzip", "zcat")),
+    (b"\x28\xb5\x2f\xfd", filtered_format("compressed with zstd", "zstdcat")),
+    (b"PK\x03\x04", archive_format("a zip archive", "unzip -p", Some("funzip"))),
+    (b"PK\x05\x06", document_format("an empty zip archive")),
+    (b"7z\xbc\xaf\x27\x1c", archive_format("a 7z archive", "7z x -so", None)),
+    (b"Rar!\x1a\x07", archive_format("a rar archive", "unrar p -inul", None)),
+    (b"PAR1\x15", document_format("a Parquet file")),
+    (b"Obj\x01", document_format("an Avro file")),
+    (b"SQLite format 3\0", document_format("an SQLite database")),
+    (b"%PDF-", document_format("a PDF file")),
+    (b"\xff\xfe\0\0", filtered_format("text in UTF-32, not UTF-8", "iconv -f UTF-32 -t UTF-8")),
+    (b"\0\0\xfe\xff", filtered_format("text in UTF-32, not UTF-8", "iconv -f UTF-32 -t UTF-8")),
+    (b"\xff\xfe", filtered_format("text in UTF-16, not UTF-8", "iconv -f UTF-16 -t UTF-8")),
+    (b"\xfe\xff", filtered_format("text in UTF-16, not UTF-8", "iconv -f UTF-16 -t UTF-8")),
 ];
 const TAR_MAGIC_AT: usize = 257;
 /// The number of bytes examined to detect UTF-16 without a byte-order mark.
 const SAMPLE_BYTES: usize = 1024;
 
-impl NonText {
+impl NonTextFormat {
     /// Detects the format from the first bytes. Returns `None` if they may be text in an 8-bit encoding.
-    pub fn of_bytes(head: &[u8]) -> Option<NonText> {
+    pub fn detect(head: &[u8]) -> Option<NonTextFormat> {
         // Text could start with "BZh", so check the block magic too.
         if head.starts_with(b"BZh") && head.get(4..10) == Some(b"1AY&SY") {
-            return Some(filter("compressed with bzip2", "bzcat"));
+            return Some(filtered_format("compressed with bzip2", "bzcat"));
         }
         if head.get(TAR_MAGIC_AT..).is_some_and(|rest| rest.starts_with(b"ustar")) {
-            return Some(archive("a tar archive", "tar -xOf", Some("tar -xO")));
+            return Some(archive_format("a tar archive", "tar -xOf", Some("tar -xO")));
         }
         let known = MAGIC_NUMBERS.iter().find(|(beginning, _)| head.starts_with(beginning));
-        known.map(|(_, format)| *format).or_else(|| unmarked_utf16(head))
+        known.map(|(_, format)| *format).or_else(|| detect_utf16_without_bom(head))
     }
 }
 
 /// Detects UTF-16 without a byte-order mark. In mostly ASCII text, every second byte is zero.
-fn unmarked_utf16(head: &[u8]) -> Option<NonText> {
+fn detect_utf16_without_bom(head: &[u8]) -> Option<NonTextFormat> {
     let units = head.len().min(SAMPLE_BYTES) / 2;
     let zeros = |at: usize| head.iter().skip(at).step_by(2).take(units).filter(|byte| **byte == 0).count();
     let is_most = |zeros: usize| units >= 2 && zeros * 2 > units;
     let sample = &head[..units * 2];
     if zeros(0) == 0 && is_most(zeros(1)) || has_utf16_lines(sample, u16::from_le_bytes) {
-        return Some(filter("text in UTF-16, not UTF-8", "iconv -f UTF-16LE -t UTF-8"));
+        return Some(filtered_format("text in UTF-16, not UTF-8", "iconv -f UTF-16LE -t UTF-8"));
     }
     let is_big_endian = zeros(1) == 0 && is_most(zeros(0)) || has_utf16_lines(sample, u16::from_be_bytes);
-    is_big_endian.then_some(filter("text in UTF-16, not UTF-8", "iconv -f UTF-16BE -t UTF-8"))
+    is_big_endian.then_some(filtered_format("text in UTF-16, not UTF-8", "iconv -f UTF-16BE -t UTF-8"))
 }
 
 /// Detects non-Latin UTF-16, which has few zero bytes: it is printable as UTF-16 but not as UTF-8.
@@ -105,7 +109,7 @@ pub struct Invocation {
 
 impl Invocation {
     /// Splits the typed command line into its file, its input format and the rest.
-    pub fn typed(path: Option<&Path>, words: impl IntoIterator<Item = String>) -> Invocation {
+    pub fn from_words(path: Option<&Path>, words: impl IntoIterator<Item = String>) -> Invocation {
         let mut typed = Invocation {
             path: path.filter(|path| *path != Path::new("-")).map(Path::to_owned),
             command: "quire".to_owned(),
@@ -131,48 +135,52 @@ impl Invocation {
     }
 
     /// Returns the command with `program` piped in: `xzcat app.log.xz | quire produce flights`.
-    pub fn through(&self, program: &str) -> String {
+    pub fn piped_from(&self, program: &str) -> String {
         // `tr` takes no file argument.
         let redirect = if program.starts_with("tr ") { "< " } else { "" };
         let before = match &self.path {
-            Some(path) => format!("{program} {redirect}{}", output::quoted(&path.display().to_string())),
+            Some(path) => format!("{program} {redirect}{}", output::shell_quote(&path.display().to_string())),
             None => format!("… | {program}"),
         };
         format!("{before} | {}{}", self.command, self.input)
     }
 
     /// Returns the command with its format replaced: `quire produce flights --file own.ndjson --input lines`.
-    pub fn as_lines(&self) -> String {
-        let path = self.path.as_ref().map(|path| output::quoted(&path.display().to_string()));
+    pub fn with_lines_format(&self) -> String {
+        let path = self.path.as_ref().map(|path| output::shell_quote(&path.display().to_string()));
         let file = path.map(|path| format!(" --file {path}")).unwrap_or_default();
         format!("{}{file} --input lines", self.command)
     }
 
     /// Suggests how to convert a non-text input. `unpacked` is the decompressor to run first, if any.
-    pub fn advice(&self, format: NonText, unpacked: Option<&str>) -> String {
+    pub fn conversion_hint(&self, format: NonTextFormat, unpacked: Option<&str>) -> String {
         let program = match (unpacked, &self.path) {
             (None, Some(_)) => format.of_file.map(str::to_owned),
             (None, None) => format.of_pipe.map(str::to_owned),
             (Some(first), None) => format.of_pipe.map(|then| format!("{first} | {then}")),
             (Some(first), Some(path)) => {
-                let path = output::quoted(&path.display().to_string());
+                let path = output::shell_quote(&path.display().to_string());
                 let piped = format
                     .of_pipe
                     .map(|then| format!("{first} {path} | {then} | {}{}", self.command, self.input));
-                return piped.unwrap_or_else(|| UNREADABLE.to_owned());
+                return piped.unwrap_or_else(|| SAVE_AS_TEXT_HINT.to_owned());
             }
         };
-        program.map_or_else(|| UNREADABLE.to_owned(), |program| self.through(&program))
+        program.map_or_else(|| SAVE_AS_TEXT_HINT.to_owned(), |program| self.piped_from(&program))
     }
 }
 
 /// Quotes a word for the shell. Unlike `output::quoted`, it leaves flags unquoted.
 fn quoted_word(word: &str) -> String {
     let flag = word.trim_start_matches('-');
-    if !flag.is_empty() && output::quoted(flag) == flag { word.to_owned() } else { output::quoted(word) }
+    if !flag.is_empty() && output::shell_quote(flag) == flag {
+        word.to_owned()
+    } else {
+        output::shell_quote(word)
+    }
 }
 
-const UNREADABLE: &str = "save what is in it as lines of text first, or as one JSON object a line";
+const SAVE_AS_TEXT_HINT: &str = "save what is in it as lines of text first, or as one JSON object a line";
 
 #[cfg(test)]
 mod tests {
@@ -184,7 +192,7 @@ mod tests {
 
     #[test]
     fn non_text_is_detected_by_magic_number() {
-        let what = |head: &[u8]| NonText::of_bytes(head).map(|format| format.what);
+        let what = |head: &[u8]| NonTextFormat::detect(head).map(|format| format.what);
         assert_eq!(what(b"\xfd7zXZ\0\0\x04"), Some("compressed with xz"));
         assert_eq!(what(b"BZh91AY&SY\0"), Some("compressed with bzip2"));
         assert_eq!(what(b"PK\x03\x04\x14"), Some("a zip archive"));
@@ -202,11 +210,12 @@ mod tests {
     fn utf16_without_bom_is_detected_in_any_script() {
         for text in ["Привет мир\n", "日本語のテキスト\r\n二行目", "the number 一 größer\n"]
         {
-            let program = |bytes| NonText::of_bytes(&utf16(text, bytes)).and_then(|format| format.of_pipe);
+            let program =
+                |bytes| NonTextFormat::detect(&utf16(text, bytes)).and_then(|format| format.of_pipe);
             assert_eq!(program(u16::to_le_bytes), Some("iconv -f UTF-16LE -t UTF-8"), "{text}");
             assert_eq!(program(u16::to_be_bytes), Some("iconv -f UTF-16BE -t UTF-8"), "{text}");
         }
-        assert_eq!(NonText::of_bytes(b"ab\0\ncd\0\n"), None, "lines that end with a zero byte");
+        assert_eq!(NonTextFormat::detect(b"ab\0\ncd\0\n"), None, "lines that end with a zero byte");
     }
 
     #[test]
@@ -222,7 +231,7 @@ mod tests {
             b"7z",
         ];
         for text in texts {
-            assert_eq!(NonText::of_bytes(text), None, "{text:?}");
+            assert_eq!(NonTextFormat::detect(text), None, "{text:?}");
         }
     }
 
@@ -230,7 +239,7 @@ mod tests {
     fn a_command_line_is_shown_again_without_its_file() {
         let typed = |line: &str| {
             let words = line.split(' ').map(str::to_owned);
-            Invocation::typed(Some(Path::new("a.xz")), words).through("xzcat")
+            Invocation::from_words(Some(Path::new("a.xz")), words).piped_from("xzcat")
         };
         for line in [
             "/bin/quire produce t --file a.xz --partition 3 --input ndjson",
@@ -239,21 +248,22 @@ mod tests {
         ] {
             assert_eq!(typed(line), "xzcat a.xz | quire produce t --partition 3 --input ndjson");
         }
-        let piped = Invocation::typed(Some(Path::new("-")), ["quire", "produce", "t v"].map(str::to_owned));
-        assert_eq!(piped.through("zcat"), "… | zcat | quire produce 't v'");
+        let piped =
+            Invocation::from_words(Some(Path::new("-")), ["quire", "produce", "t v"].map(str::to_owned));
+        assert_eq!(piped.piped_from("zcat"), "… | zcat | quire produce 't v'");
     }
 
     #[test]
     fn the_advice_is_a_command_to_copy() {
-        let xz = NonText::of_bytes(b"\xfd7zXZ\0").expect("xz");
-        let tar = archive("a tar archive", "tar -xOf", Some("tar -xO"));
+        let xz = NonTextFormat::detect(b"\xfd7zXZ\0").expect("xz");
+        let tar = archive_format("a tar archive", "tar -xOf", Some("tar -xO"));
         let piped = Invocation { command: "quire produce t".into(), ..Invocation::default() };
-        assert_eq!(piped.advice(xz, None), "… | xzcat | quire produce t");
-        assert_eq!(piped.advice(tar, Some("zcat")), "… | zcat | tar -xO | quire produce t");
+        assert_eq!(piped.conversion_hint(xz, None), "… | xzcat | quire produce t");
+        assert_eq!(piped.conversion_hint(tar, Some("zcat")), "… | zcat | tar -xO | quire produce t");
         let file = Invocation { path: Some("my app.xz".into()), ..piped };
-        assert_eq!(file.advice(xz, None), "xzcat 'my app.xz' | quire produce t");
-        assert_eq!(file.through("tr a b"), "tr a b < 'my app.xz' | quire produce t");
-        assert_eq!(file.advice(tar, Some("zcat")), "zcat 'my app.xz' | tar -xO | quire produce t");
-        assert_eq!(file.as_lines(), "quire produce t --file 'my app.xz' --input lines");
+        assert_eq!(file.conversion_hint(xz, None), "xzcat 'my app.xz' | quire produce t");
+        assert_eq!(file.piped_from("tr a b"), "tr a b < 'my app.xz' | quire produce t");
+        assert_eq!(file.conversion_hint(tar, Some("zcat")), "zcat 'my app.xz' | tar -xO | quire produce t");
+        assert_eq!(file.with_lines_format(), "quire produce t --file 'my app.xz' --input lines");
     }
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quire_command::failure::Failure;
 
-use crate::input_kind::{Invocation, NonText};
+use crate::input_kind::{Invocation, NonTextFormat};
 
 const BUFFER_BYTES: usize = 256 * 1024;
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
@@ -53,12 +53,12 @@ impl InputSource {
 
     fn detect(origin: Origin, stored: impl Read + Send + 'static) -> Result<InputSource, Failure> {
         let stored_bytes_read = Arc::new(AtomicU64::new(0));
-        let counted = Counted { inner: stored, bytes: stored_bytes_read.clone() };
-        let counted = with_whole_head(counted).map_err(|error| origin.unreadable(&error))?;
+        let counted = CountingReader { inner: stored, bytes: stored_bytes_read.clone() };
+        let counted = buffer_magic_bytes(counted).map_err(|error| origin.read_failure(&error))?;
         let mut stored = BufReader::with_capacity(BUFFER_BYTES, counted);
-        let head = stored.fill_buf().map_err(|error| origin.unreadable(&error))?;
-        let found = Compression::of_bytes(head);
-        origin.check_name(found, head.is_empty())?;
+        let head = stored.fill_buf().map_err(|error| origin.read_failure(&error))?;
+        let found = Compression::from_magic(head);
+        origin.check_extension(found, head.is_empty())?;
         if found == Compression::None {
             origin.check_text(found, head)?;
         }
@@ -67,11 +67,11 @@ impl InputSource {
             Compression::Gzip => buffered(flate2::bufread::MultiGzDecoder::new(stored)),
             Compression::Zstd => buffered(
                 zstd::stream::read::Decoder::with_buffer(stored)
-                    .map_err(|error| origin.unreadable(&error))?,
+                    .map_err(|error| origin.read_failure(&error))?,
             ),
         };
         if found != Compression::None {
-            let head = reader.fill_buf().map_err(|error| origin.unreadable(&error))?;
+            let head = reader.fill_buf().map_err(|error| origin.read_failure(&error))?;
             origin.check_text(found, head)?;
         }
         Ok(InputSource { name: origin.name(), stored_bytes: origin.stored_bytes, stored_bytes_read, reader })
@@ -80,11 +80,13 @@ impl InputSource {
 
 /// Buffers enough bytes to detect the format, since a pipe may deliver them one by one. Stops at the first
 /// newline, so it delays no record.
-fn with_whole_head(mut input: impl Read) -> io::Result<impl Read> {
+fn buffer_magic_bytes(mut input: impl Read) -> io::Result<impl Read> {
     const HEAD_BYTES: usize = 512;
     let (mut head, mut length) = (vec![0; BUFFER_BYTES], 0);
     let is_enough = |head: &[u8]| {
-        head.len() >= HEAD_BYTES || head.contains(&b'\n') || Compression::of_bytes(head) != Compression::None
+        head.len() >= HEAD_BYTES
+            || head.contains(&b'\n')
+            || Compression::from_magic(head) != Compression::None
     };
     let mut rest = u64::MAX;
     while rest > 0 && !is_enough(&head[..length]) {
@@ -115,13 +117,13 @@ impl Origin {
         self.path.as_ref().map_or_else(|| "standard input".to_owned(), |path| path.display().to_string())
     }
 
-    fn unreadable(&self, error: &io::Error) -> Failure {
+    fn read_failure(&self, error: &io::Error) -> Failure {
         Failure::file(Path::new(&self.name()), error)
     }
 
     /// Rejects non-text input, whose fragments would otherwise become records.
     fn check_text(&self, unpacked: Compression, head: &[u8]) -> Result<(), Failure> {
-        let Some(format) = NonText::of_bytes(head) else { return Ok(()) };
+        let Some(format) = NonTextFormat::detect(head) else { return Ok(()) };
         let unpacked = match unpacked {
             Compression::None => None,
             Compression::Gzip => Some("zcat"),
@@ -129,11 +131,11 @@ impl Origin {
         };
         let within = if unpacked.is_some() { "what is compressed in it" } else { "it" };
         Err(Failure::failed(format!("{}: {within} is {}", self.name(), format.what))
-            .hint(self.invocation.advice(format, unpacked)))
+            .hint(self.invocation.conversion_hint(format, unpacked)))
     }
 
-    fn check_name(&self, found: Compression, is_empty: bool) -> Result<(), Failure> {
-        let promised = self.path.as_deref().map_or(Compression::None, Compression::of_name);
+    fn check_extension(&self, found: Compression, is_empty: bool) -> Result<(), Failure> {
+        let promised = self.path.as_deref().map_or(Compression::None, Compression::from_extension);
         if promised == Compression::None || promised == found || is_empty {
             return Ok(());
         }
@@ -151,17 +153,17 @@ enum Compression {
 }
 
 impl Compression {
-    fn of_bytes(head: &[u8]) -> Compression {
+    fn from_magic(head: &[u8]) -> Compression {
         if head.starts_with(GZIP_MAGIC) {
             Compression::Gzip
-        } else if head.starts_with(ZSTD_MAGIC) || is_skippable(head) {
+        } else if head.starts_with(ZSTD_MAGIC) || is_zstd_skippable_frame(head) {
             Compression::Zstd
         } else {
             Compression::None
         }
     }
 
-    fn of_name(path: &Path) -> Compression {
+    fn from_extension(path: &Path) -> Compression {
         match path.extension().and_then(|extension| extension.to_str()) {
             Some("gz") => Compression::Gzip,
             Some("zst" | "zstd") => Compression::Zstd,
@@ -171,17 +173,17 @@ impl Compression {
 }
 
 /// Returns whether the input starts with a zstd skippable frame.
-fn is_skippable(head: &[u8]) -> bool {
+fn is_zstd_skippable_frame(head: &[u8]) -> bool {
     head.first().is_some_and(|first| first & 0xf0 == 0x50) && head.get(1..4) == Some(&[0x2a, 0x4d, 0x18])
 }
 
 /// A reader that counts the bytes read.
-struct Counted<R> {
+struct CountingReader<R> {
     inner: R,
     bytes: Arc<AtomicU64>,
 }
 
-impl<R: Read> Read for Counted<R> {
+impl<R: Read> Read for CountingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let count = self.inner.read(buffer)?;
         self.bytes.fetch_add(count as u64, Ordering::Relaxed);

@@ -45,7 +45,7 @@ pub use quire_command::{choice, embedded, failure, flags, output, random, schedu
 pub use quire_drill as drill;
 
 use args::{Cli, Command};
-use choice::Choice;
+use choice::ClusterChoice;
 use failure::{Exit, Failure};
 
 /// Runs the command and returns its exit code.
@@ -60,15 +60,15 @@ pub fn run(cli: Cli) -> Exit {
         }
     };
     outcome.unwrap_or_else(|failure| {
-        output::report(&failure);
+        output::print_failure(&failure);
         failure.exit()
     })
 }
 
-async fn dispatch(choice: &Choice, command: Command) -> Result<Exit, Failure> {
+async fn dispatch(choice: &ClusterChoice, command: Command) -> Result<Exit, Failure> {
     match command {
         Command::Demo(args) => demo::run(&args).await,
-        Command::Dev(args) => dev::run(choice.named().as_deref(), &args).await,
+        Command::Dev(args) => dev::run(choice.explicit_profile().as_deref(), &args).await,
         Command::Broker(args) => broker::run(&args).await,
         Command::Cluster(command) => cluster::run(choice, &command).await,
         Command::Profile(command) => profile::run(choice, &command),

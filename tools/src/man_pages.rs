@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Arg, Args, Command};
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::path;
+use quire_command::flags::path_parser;
 use quire_command::output;
 
 use crate::help::EXIT_CODES;
@@ -17,7 +17,7 @@ Examples:
   man quire-topic-create")]
 pub struct ManPagesArgs {
     /// The directory for the pages; it is created if it is missing
-    #[arg(long, value_name = "DIR", value_parser = path())]
+    #[arg(long, value_name = "DIR", value_parser = path_parser())]
     out: PathBuf,
 }
 

@@ -8,7 +8,7 @@ use quire_command::connect;
 use quire_command::output::counted;
 
 /// Shorter stalls are not reported: a leader election takes less.
-const SILENT_TIME_MAX: Duration = Duration::from_secs(2);
+const REPORT_DELAY: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Polls the producer's obstacles and passes each new message to `report`.
@@ -51,33 +51,33 @@ impl ReportedCauses {
             return vec!["it goes on: records are acknowledged, or have failed".to_owned()];
         }
         let mut texts = Vec::new();
-        let lasts = |obstacle: &&Obstacle| now.saturating_duration_since(obstacle.since) >= SILENT_TIME_MAX;
+        let lasts = |obstacle: &&Obstacle| now.saturating_duration_since(obstacle.since) >= REPORT_DELAY;
         for obstacle in obstacles.iter().filter(lasts) {
             let cause = Cause::of(&obstacle.error);
             if !self.causes.contains(&cause) {
                 self.causes.push(cause);
                 let partitions = obstacles.iter().filter(|other| Cause::of(&other.error) == cause).count();
-                texts.push(waiting(obstacle, partitions as u64));
+                texts.push(describe_stall(obstacle, partitions as u64));
             }
         }
         texts
     }
 }
 
-fn waiting(obstacle: &Obstacle, partitions: u64) -> String {
+fn describe_stall(obstacle: &Obstacle, partitions: u64) -> String {
     let Obstacle { topic, partition, error, .. } = obstacle;
     let which = match partitions {
         1 => format!("partition {partition} of \"{topic}\""),
         many => format!("{} of \"{topic}\"", counted(many, "partition")),
     };
-    format!("waiting to write to {which}: {error}\n  {}", connect::hint(&error.advice()))
+    format!("waiting to write to {which}: {error}\n  {}", connect::format_hint(&error.advice()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn refused(code: ErrorCode, partition: u32, since: Instant) -> Obstacle {
+    fn rejection_obstacle(code: ErrorCode, partition: u32, since: Instant) -> Obstacle {
         let message = "refused".to_owned();
         obstacle(Error::Broker { code, message, suggestion: None }, partition, since)
     }
@@ -85,15 +85,18 @@ mod tests {
     #[test]
     fn each_cause_and_recovery_is_reported_once() {
         let since = Instant::now();
-        let later = since + SILENT_TIME_MAX;
+        let later = since + REPORT_DELAY;
         let mut reported = ReportedCauses::default();
-        let full = [refused(ErrorCode::DiskFull, 0, since), refused(ErrorCode::DiskFull, 1, later)];
+        let full = [
+            rejection_obstacle(ErrorCode::DiskFull, 0, since),
+            rejection_obstacle(ErrorCode::DiskFull, 1, later),
+        ];
         assert_eq!(reported.update(&full, since), [""; 0], "it may pass");
         let expected = "waiting to write to 2 partitions of \"t\": refused (DISK_FULL, retriable)\n  \
                         free space on the broker's disk, or lower retention; produce resumes by itself";
         assert_eq!(reported.update(&full, later), [expected]);
-        assert_eq!(reported.update(&full, later + SILENT_TIME_MAX), [""; 0], "already reported");
-        let lacking = [refused(ErrorCode::NotEnoughReplicas, 0, since)];
+        assert_eq!(reported.update(&full, later + REPORT_DELAY), [""; 0], "already reported");
+        let lacking = [rejection_obstacle(ErrorCode::NotEnoughReplicas, 0, since)];
         let text = &reported.update(&lacking, later)[0];
         assert!(text.contains("partition 0 of \"t\"") && text.contains("min.insync.replicas"), "{text}");
         assert_eq!(reported.update(&[], later), ["it goes on: records are acknowledged, or have failed"]);
@@ -107,7 +110,7 @@ mod tests {
         let (address, why) = ("a:1".to_owned(), "gone".to_owned());
         let lost = Error::ConnectionLost { address: address.clone(), why: why.clone() };
         let obstacles = [obstacle(lost, 0, since), obstacle(Error::Unreachable { address, why }, 1, since)];
-        assert_eq!(ReportedCauses::default().update(&obstacles, since + SILENT_TIME_MAX).len(), 1);
+        assert_eq!(ReportedCauses::default().update(&obstacles, since + REPORT_DELAY).len(), 1);
     }
 
     fn obstacle(error: Error, partition: u32, since: Instant) -> Obstacle {

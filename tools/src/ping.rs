@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::future::join_all;
 use quire_client::{Broker, Client, Error, Profile};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -24,7 +24,7 @@ pub struct PingArgs {
     output: JsonArg,
 }
 
-struct Times {
+struct PingTimes {
     connect: Duration,
     round_trip: Duration,
 }
@@ -33,7 +33,7 @@ struct Times {
 ///
 /// # Errors
 /// If any broker does not respond.
-pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failure> {
     let profile = choice.load()?;
     let client = connect::open(choice, &profile).await?;
     let cluster = client.admin().describe_cluster().await;
@@ -48,7 +48,7 @@ pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
         true => {
             responses.iter().try_for_each(|(broker, response)| output::print_json(&json(broker, response)))?
         }
-        false => output::print(&page(&responses, Palette::stdout()))?,
+        false => output::print(&format_results(&responses, Palette::stdout()))?,
     }
     let silent = responses.iter().filter(|(_, response)| response.is_err()).count() as u64;
     match silent {
@@ -58,15 +58,18 @@ pub async fn run(choice: &Choice, args: &PingArgs) -> Result<Exit, Failure> {
     }
 }
 
-async fn ping(profile: &Profile, broker: &Broker) -> Result<Times, String> {
-    let pending = timeout(RESPONSE_TIMEOUT, ask(profile.clone().at(format!("quire://{}", address(broker)))));
+async fn ping(profile: &Profile, broker: &Broker) -> Result<PingTimes, String> {
+    let pending = timeout(
+        RESPONSE_TIMEOUT,
+        measure_round_trip(profile.clone().at(format!("quire://{}", address(broker)))),
+    );
     match pending.await {
         Ok(response) => response.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer in {RESPONSE_TIMEOUT:?} on UDP port {}", broker.port)),
     }
 }
 
-async fn ask(profile: Profile) -> Result<Times, Error> {
+async fn measure_round_trip(profile: Profile) -> Result<PingTimes, Error> {
     let begun = Instant::now();
     let client = Client::connect_with(profile).await?;
     let connect = begun.elapsed();
@@ -77,7 +80,7 @@ async fn ask(profile: Profile) -> Result<Times, Error> {
         round_trip = round_trip.min(begun.elapsed());
     }
     client.close().await;
-    Ok(Times { connect, round_trip })
+    Ok(PingTimes { connect, round_trip })
 }
 
 fn address(broker: &Broker) -> String {
@@ -87,7 +90,7 @@ fn address(broker: &Broker) -> String {
     }
 }
 
-fn page(responses: &[(&Broker, Result<Times, String>)], palette: Palette) -> String {
+fn format_results(responses: &[(&Broker, Result<PingTimes, String>)], palette: Palette) -> String {
     let mut table = Table::new(&[
         ("BROKER", Align::Right),
         ("ADDRESS", Align::Left),
@@ -122,9 +125,9 @@ struct PingJson<'a> {
     error: Option<&'a str>,
 }
 
-fn json<'a>(broker: &'a Broker, response: &'a Result<Times, String>) -> PingJson<'a> {
+fn json<'a>(broker: &'a Broker, response: &'a Result<PingTimes, String>) -> PingJson<'a> {
     let micros =
-        |time: fn(&Times) -> Duration| response.as_ref().ok().map(|times| time(times).as_micros() as u64);
+        |time: fn(&PingTimes) -> Duration| response.as_ref().ok().map(|times| time(times).as_micros() as u64);
     PingJson {
         broker: broker.id.0,
         host: &broker.host,

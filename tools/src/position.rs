@@ -37,7 +37,7 @@ impl FromStr for PositionArg {
         if begins_like_a_date(text) {
             return Err(PositionError::BadTime);
         }
-        Err(nearest_word(text).map_or(PositionError::Unknown, PositionError::DidYouMean))
+        Err(suggest_keyword(text).map_or(PositionError::Unknown, PositionError::DidYouMean))
     }
 }
 
@@ -84,7 +84,7 @@ fn begins_like_a_date(text: &str) -> bool {
 }
 
 /// Suggests a keyword for a typo, or for another tool's synonym.
-fn nearest_word(text: &str) -> Option<&'static str> {
+fn suggest_keyword(text: &str) -> Option<&'static str> {
     match text.to_ascii_lowercase().as_str() {
         "first" => return Some("beginning"),
         "last" => return Some("end"),

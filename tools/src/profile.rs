@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use quire_client::{PROFILE_VARIABLE, Profile, ProfileError};
-use quire_command::choice::{self, Choice};
+use quire_command::choice::{self, ClusterChoice};
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table};
@@ -66,7 +66,7 @@ struct Summary {
 ///
 /// # Errors
 /// If the profile is missing or broken, or a file cannot be written.
-pub fn run(choice: &Choice, command: &ProfileCommand) -> Result<Exit, Failure> {
+pub fn run(choice: &ClusterChoice, command: &ProfileCommand) -> Result<Exit, Failure> {
     match command {
         ProfileCommand::List(args) => list(choice, args.json),
         ProfileCommand::Use(args) => make_default(&args.name),
@@ -76,8 +76,9 @@ pub fn run(choice: &Choice, command: &ProfileCommand) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-fn list(choice: &Choice, json: bool) -> Result<(), Failure> {
-    let all: Vec<_> = Profile::names()?.iter().map(|name| summary(choice, name, &checked(name))).collect();
+fn list(choice: &ClusterChoice, json: bool) -> Result<(), Failure> {
+    let all: Vec<_> =
+        Profile::names()?.iter().map(|name| summary(choice, name, &load_checked(name))).collect();
     if json {
         return all.iter().try_for_each(output::print_json);
     }
@@ -95,9 +96,9 @@ fn list(choice: &Choice, json: bool) -> Result<(), Failure> {
     output::print(&table.render(Palette::stdout()))
 }
 
-fn show(choice: &Choice, args: &ShowArgs) -> Result<(), Failure> {
+fn show(choice: &ClusterChoice, args: &ShowArgs) -> Result<(), Failure> {
     let name = args.name.clone().map_or_else(|| choice.name(), Ok)?;
-    let profile = checked(&name)?;
+    let profile = load_checked(&name)?;
     let shown = summary(choice, &name, &Ok(profile.clone()));
     if args.output.json {
         return output::print_json(&shown);
@@ -112,7 +113,7 @@ fn show(choice: &Choice, args: &ShowArgs) -> Result<(), Failure> {
 }
 
 fn make_default(chosen: &str) -> Result<(), Failure> {
-    let profile = checked(chosen)?;
+    let profile = load_checked(chosen)?;
     let stem = profile.file().and_then(|file| file.file_stem()?.to_str());
     let name = stem.unwrap_or(chosen);
     match Profile::load(Some(name)) {
@@ -128,7 +129,7 @@ fn make_default(chosen: &str) -> Result<(), Failure> {
     }
     Profile::make_default(name)?;
     output::note(&format!("profile {name} ({}) is the default", profile.address()));
-    if choice::from_environment().is_some_and(|other| other != name) {
+    if choice::profile_from_env().is_some_and(|other| other != name) {
         output::note(&format!(
             "{PROFILE_VARIABLE} overrides the default in this shell: unset {PROFILE_VARIABLE}"
         ));
@@ -139,7 +140,10 @@ fn make_default(chosen: &str) -> Result<(), Failure> {
 fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     let name = &args.name;
     if !args.yes && Profile::path(name)?.exists() {
-        question::agree(&format!("Delete profile \"{name}\" with its key?"), "nothing deleted")?;
+        question::require_confirmation(
+            &format!("Delete profile \"{name}\" with its key?"),
+            "nothing deleted",
+        )?;
     }
     let was_default = is_default(name);
     Profile::remove(name)?;
@@ -150,7 +154,7 @@ fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn checked(chosen: &str) -> Result<Profile, ProfileError> {
+fn load_checked(chosen: &str) -> Result<Profile, ProfileError> {
     let profile = Profile::load_name_or_file(chosen)?;
     profile.check().map(|()| profile)
 }
@@ -159,7 +163,7 @@ fn is_default(name: &str) -> bool {
     Profile::default_name().is_ok_and(|default| default == name)
 }
 
-fn summary(choice: &Choice, name: &str, loaded: &Result<Profile, ProfileError>) -> Summary {
+fn summary(choice: &ClusterChoice, name: &str, loaded: &Result<Profile, ProfileError>) -> Summary {
     let profile = loaded.as_ref().ok();
     Summary {
         name: name.to_owned(),

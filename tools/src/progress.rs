@@ -19,7 +19,7 @@ pub struct Progress {
 
 impl Progress {
     /// Creates a bar labelled `name` that counts up to `total`.
-    pub fn counting(name: &str, total: u64) -> Progress {
+    pub fn with_total(name: &str, total: u64) -> Progress {
         let bar = new_bar(Some(total));
         let template =
             format!("{{prefix:8}} {{bar:{BAR_WIDTH}.green/238}} {{human_pos}} / {{human_len}}   {{elapsed}}");
@@ -29,7 +29,7 @@ impl Progress {
     }
 
     /// Creates a bar for an input of `total` bytes, or a spinner if the length is unknown.
-    pub fn reading(total: Option<u64>) -> Progress {
+    pub fn for_input(total: Option<u64>) -> Progress {
         let bar = new_bar(total);
         bar.set_style(style(match total {
             Some(_) => "{bar:20.green/238} {percent:>3} %  {binary_bytes} of {binary_total_bytes}  {msg}",
@@ -39,12 +39,12 @@ impl Progress {
     }
 
     /// Sets the position.
-    pub fn at(&self, position: u64) {
+    pub fn set_position(&self, position: u64) {
         self.bar.set_position(position);
     }
 
     /// Sets the position and the message.
-    pub fn at_with(&self, position: u64, message: impl FnOnce() -> String) {
+    pub fn set_position_with(&self, position: u64, message: impl FnOnce() -> String) {
         self.bar.set_position(position);
         if !self.bar.is_hidden() && self.bar.elapsed() > MESSAGE_DELAY {
             self.bar.set_message(message());
@@ -74,7 +74,7 @@ fn new_bar(total: Option<u64>) -> ProgressBar {
 
 fn style(template: &str) -> ProgressStyle {
     let style = ProgressStyle::with_template(template).expect("templates are constants that the tests build");
-    style.progress_chars(if output::has_symbols() { "━╸━" } else { "=>-" })
+    style.progress_chars(if output::locale_has_unicode() { "━╸━" } else { "=>-" })
 }
 
 #[cfg(test)]
@@ -84,10 +84,10 @@ mod tests {
     #[test]
     fn every_template_is_valid() {
         for progress in
-            [Progress::counting("produce", 5), Progress::reading(Some(5)), Progress::reading(None)]
+            [Progress::with_total("produce", 5), Progress::for_input(Some(5)), Progress::for_input(None)]
         {
-            progress.at(3);
-            progress.at_with(4, || "four".to_owned());
+            progress.set_position(3);
+            progress.set_position_with(4, || "four".to_owned());
             progress.clear();
         }
         assert_eq!(full_bar().chars().count(), BAR_WIDTH);

@@ -11,8 +11,8 @@ pub fn is_interactive() -> bool {
 }
 
 /// Asks, and returns whether the answer is yes.
-pub fn ask(question: &str) -> bool {
-    eprint!("{} [y/N] ", quire_command::printable::page(question));
+pub fn ask_yes_no(question: &str) -> bool {
+    eprint!("{} [y/N] ", quire_command::printable::escape_text(question));
     let mut answer = String::new();
     let read = io::stdin().lock().read_line(&mut answer);
     if !answer.ends_with('\n') {
@@ -21,18 +21,18 @@ pub fn ask(question: &str) -> bool {
     read.is_ok() && matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
-/// Like [`ask`], but returns true without a terminal, so that existing scripts keep working.
+/// Like [`ask_yes_no`], but returns true without a terminal, so that existing scripts keep working.
 pub fn is_confirmed(question: &str) -> bool {
-    !is_interactive() || ask(question)
+    !is_interactive() || ask_yes_no(question)
 }
 
 /// Fails unless the user confirms on a terminal; scripts need `--yes`. The error starts with `what`.
-pub fn agree(question: &str, what: &str) -> Result<(), Failure> {
+pub fn require_confirmation(question: &str, what: &str) -> Result<(), Failure> {
     if !is_interactive() {
         return Err(Failure::failed(format!("{what}: there is no terminal to ask on"))
             .hint("to agree without a question: --yes"));
     }
-    match ask(question) {
+    match ask_yes_no(question) {
         true => Ok(()),
         false => Err(Failure::failed(format!("{what}: not confirmed"))),
     }

@@ -32,10 +32,10 @@ pub struct RecordView<'a> {
 
 /// A parsed `--format`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Template(Vec<Piece>);
+pub struct Template(Vec<TemplatePart>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Piece {
+enum TemplatePart {
     Text(Vec<u8>),
     Topic,
     Partition,
@@ -74,9 +74,9 @@ impl FromStr for Template {
         let mut chars = text.chars();
         while let Some(char) = chars.next() {
             match char {
-                '\\' => plain.push(escape(chars.next())?),
-                '%' => match field(chars.next())? {
-                    Piece::Text(text) => plain.extend(text),
+                '\\' => plain.push(parse_escape(chars.next())?),
+                '%' => match parse_placeholder(chars.next())? {
+                    TemplatePart::Text(text) => plain.extend(text),
                     piece => {
                         push_text(&mut pieces, &mut plain);
                         pieces.push(piece);
@@ -87,9 +87,8 @@ impl FromStr for Template {
         }
         push_text(&mut pieces, &mut plain);
         // Allow templates of only punctuation or whitespace, which are useful for counting records.
-        let has_words =
-            |piece: &Piece| matches!(piece, Piece::Text(text) if text.iter().any(u8::is_ascii_alphanumeric));
-        let is_text = pieces.iter().all(|piece| matches!(piece, Piece::Text(_)));
+        let has_words = |piece: &TemplatePart| matches!(piece, TemplatePart::Text(text) if text.iter().any(u8::is_ascii_alphanumeric));
+        let is_text = pieces.iter().all(|piece| matches!(piece, TemplatePart::Text(_)));
         match is_text && (pieces.is_empty() || pieces.iter().any(has_words)) {
             true => Err(TemplateError::NoField),
             false => Ok(Template(pieces)),
@@ -97,27 +96,27 @@ impl FromStr for Template {
     }
 }
 
-fn push_text(pieces: &mut Vec<Piece>, plain: &mut Vec<u8>) {
+fn push_text(pieces: &mut Vec<TemplatePart>, plain: &mut Vec<u8>) {
     if !plain.is_empty() {
-        pieces.push(Piece::Text(std::mem::take(plain)));
+        pieces.push(TemplatePart::Text(std::mem::take(plain)));
     }
 }
 
-fn field(letter: Option<char>) -> Result<Piece, TemplateError> {
+fn parse_placeholder(letter: Option<char>) -> Result<TemplatePart, TemplateError> {
     Ok(match letter.ok_or(TemplateError::CutShort('%'))? {
-        't' => Piece::Topic,
-        'p' => Piece::Partition,
-        'o' => Piece::Offset,
-        'T' => Piece::Timestamp,
-        'k' => Piece::Key,
-        's' => Piece::Value,
-        'h' => Piece::Headers,
-        '%' => Piece::Text(vec![b'%']),
+        't' => TemplatePart::Topic,
+        'p' => TemplatePart::Partition,
+        'o' => TemplatePart::Offset,
+        'T' => TemplatePart::Timestamp,
+        'k' => TemplatePart::Key,
+        's' => TemplatePart::Value,
+        'h' => TemplatePart::Headers,
+        '%' => TemplatePart::Text(vec![b'%']),
         other => return Err(TemplateError::UnknownField(other)),
     })
 }
 
-fn escape(letter: Option<char>) -> Result<u8, TemplateError> {
+fn parse_escape(letter: Option<char>) -> Result<u8, TemplateError> {
     Ok(match letter.ok_or(TemplateError::CutShort('\\'))? {
         'n' => b'\n',
         't' => b'\t',
@@ -131,12 +130,12 @@ fn escape(letter: Option<char>) -> Result<u8, TemplateError> {
 impl Template {
     /// Returns the default template: one value per line.
     pub fn value_lines() -> Template {
-        Template(vec![Piece::Value, Piece::Text(vec![b'\n'])])
+        Template(vec![TemplatePart::Value, TemplatePart::Text(vec![b'\n'])])
     }
 
     /// Returns whether the template ends with a newline.
     pub fn ends_lines(&self) -> bool {
-        matches!(self.0.last(), Some(Piece::Text(text)) if text.ends_with(b"\n"))
+        matches!(self.0.last(), Some(TemplatePart::Text(text)) if text.ends_with(b"\n"))
     }
 
     /// Writes one record. A null key or value prints nothing, as in kcat.
@@ -159,14 +158,14 @@ impl Template {
         field: impl Fn(&[u8], &mut W) -> io::Result<()>,
     ) -> io::Result<()> {
         self.0.iter().try_for_each(|piece| match piece {
-            Piece::Text(text) => out.write_all(text),
-            Piece::Topic => field(record.topic.as_bytes(), out),
-            Piece::Partition => write!(out, "{}", record.partition),
-            Piece::Offset => write!(out, "{}", record.offset),
-            Piece::Timestamp => write!(out, "{}", record.timestamp),
-            Piece::Key => field(record.key.unwrap_or_default(), out),
-            Piece::Value => field(record.value.unwrap_or_default(), out),
-            Piece::Headers => write_headers(record.headers, out, &field),
+            TemplatePart::Text(text) => out.write_all(text),
+            TemplatePart::Topic => field(record.topic.as_bytes(), out),
+            TemplatePart::Partition => write!(out, "{}", record.partition),
+            TemplatePart::Offset => write!(out, "{}", record.offset),
+            TemplatePart::Timestamp => write!(out, "{}", record.timestamp),
+            TemplatePart::Key => field(record.key.unwrap_or_default(), out),
+            TemplatePart::Value => field(record.value.unwrap_or_default(), out),
+            TemplatePart::Headers => write_headers(record.headers, out, &field),
         })
     }
 }
@@ -200,7 +199,7 @@ pub fn write_json(record: &RecordView<'_>, parse_json: bool, out: &mut impl Writ
     let compact;
     let parsed = match record.value {
         Some(value) if parse_json => {
-            compact = on_one_line(value);
+            compact = replace_line_breaks(value);
             serde_json::from_slice::<&RawValue>(&compact).ok().filter(|json| round_trips(json.get()))
         }
         _ => None,
@@ -231,7 +230,7 @@ fn round_trips(json: &str) -> bool {
 }
 
 /// Replaces line breaks with spaces. In JSON they can only occur between tokens.
-fn on_one_line(json: &[u8]) -> Vec<u8> {
+fn replace_line_breaks(json: &[u8]) -> Vec<u8> {
     json.iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }).collect()
 }
 

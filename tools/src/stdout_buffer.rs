@@ -15,9 +15,9 @@ const CHUNK_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
 /// The flush threshold. Unless records are large, a flush is then one atomic write.
 const FLUSH_BYTES: usize = CHUNK_BYTES / 2;
 /// How long to wait for room to finish a partly written record after a stop signal.
-const REST_TIME_MAX: Duration = Duration::from_secs(1);
+const PARTIAL_RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of one blocking poll, so that its thread ends soon after cancellation.
-const WAIT_TIME: Duration = Duration::from_millis(100);
+const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A buffer of records for standard output.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ impl StdoutBuffer {
     }
 
     /// Returns the number of records not yet fully written.
-    pub fn waiting(&self) -> u64 {
+    pub fn pending_records(&self) -> u64 {
         self.pending.ends.len() as u64
     }
 
@@ -43,7 +43,7 @@ impl StdoutBuffer {
 
     /// Returns whether a write to standard output would block.
     pub fn would_block(&self) -> bool {
-        !has_room(Duration::ZERO)
+        !is_writable(Duration::ZERO)
     }
 
     /// Writes the whole buffer, or returns `false` on a stop signal. A partly written record is finished
@@ -51,11 +51,13 @@ impl StdoutBuffer {
     pub async fn drain(&mut self, stop: &mut StopSignals) -> io::Result<bool> {
         while !self.pending.is_empty() {
             let is_stopped = tokio::select! {
-                () = room() => false,
+                () = wait_writable() => false,
                 () = stop.stop() => true,
             };
             if is_stopped {
-                while !self.pending.is_between_records() && timeout(REST_TIME_MAX, room()).await.is_ok() {
+                while !self.pending.is_between_records()
+                    && timeout(PARTIAL_RECORD_TIMEOUT, wait_writable()).await.is_ok()
+                {
                     self.write_chunk()?;
                 }
                 return Ok(false);
@@ -88,16 +90,16 @@ impl Write for StdoutBuffer {
 }
 
 /// Waits until a write would not block. Polls on a thread: the shared descriptor must stay blocking.
-async fn room() {
-    while !has_room(Duration::ZERO) {
-        if !matches!(spawn_blocking(|| has_room(WAIT_TIME)).await, Ok(false)) {
+async fn wait_writable() {
+    while !is_writable(Duration::ZERO) {
+        if !matches!(spawn_blocking(|| is_writable(POLL_TIMEOUT)).await, Ok(false)) {
             return;
         }
     }
 }
 
 /// Returns whether standard output becomes writable within `wait`. A file always is.
-fn has_room(wait: Duration) -> bool {
+fn is_writable(wait: Duration) -> bool {
     let stdout = io::stdout();
     let mut watched = [PollFd::new(&stdout, PollFlags::OUT)];
     let wait = Timespec { tv_sec: 0, tv_nsec: wait.subsec_nanos().into() };

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quire::drill::availability::percentile;
-use quire::drill::chaos::{RESUME_TIME_MAX, resumed};
-use quire::drill::checks::Verdict;
+use quire::drill::chaos::{RESUME_TIME_MAX, wait_for_writes};
+use quire::drill::checks::CheckReport;
 use quire::drill::cluster::{Cluster, ClusterSetup, Node};
 use quire::drill::health;
 use quire::drill::journal::Journal;
 use quire::drill::replicas::{self, ReplicaAssignment};
-use quire::drill::workload::{Load, Workload};
+use quire::drill::workload::{Workload, WorkloadConfig};
 use quire_client::{BrokerId, Client, PartitionDescription};
 use quire_engine::{Random, SplitMix64};
 use tempfile::TempDir;
@@ -58,8 +58,8 @@ pub fn rounds(few: u32, all: u32) -> u32 {
 
 /// The standard load of a trial, on a cluster of three: 8 partitions, 3 replicas, 2 in sync at least, 4 producers,
 /// 2 consumers with a fixed assignment and a group of 3, segments of 1 MiB.
-pub fn standard_load(seed: u64) -> Load {
-    Load {
+pub fn standard_load(seed: u64) -> WorkloadConfig {
+    WorkloadConfig {
         topic: format!("trial-{seed:x}"),
         partitions: 8,
         replicas: 3,
@@ -91,7 +91,7 @@ pub struct Trial {
     /// The history of writes, reads and faults.
     pub record: Arc<Journal>,
     workload: Workload,
-    load: Load,
+    load: WorkloadConfig,
     /// The generator for the test's faults.
     pub random: SplitMix64,
     outages: Vec<Duration>,
@@ -102,7 +102,7 @@ pub struct Trial {
 #[derive(Debug)]
 pub struct Finished {
     /// The result of checking the history.
-    pub verdict: Verdict,
+    pub verdict: CheckReport,
     /// The write outage after each fault, shortest first.
     pub outages: Vec<Duration>,
     /// How often brokers recovered a log at their start.
@@ -117,7 +117,7 @@ impl Trial {
     pub async fn start(
         name: &'static str,
         seed: u64,
-        prepare: impl FnOnce(&mut ClusterSetup, &mut Load),
+        prepare: impl FnOnce(&mut ClusterSetup, &mut WorkloadConfig),
     ) -> Result<Trial> {
         let alone = alone().await;
         let folder = tempfile::tempdir()?;
@@ -141,7 +141,11 @@ impl Trial {
             outages: Vec::new(),
             _alone: alone,
         };
-        ensure!(resumed(&trial.record).await, "{}: the cluster does not take the load", trial.describe());
+        ensure!(
+            wait_for_writes(&trial.record).await,
+            "{}: the cluster does not take the load",
+            trial.describe()
+        );
         Ok(trial)
     }
 
@@ -162,7 +166,7 @@ impl Trial {
 
     /// Records the start of a fault. Later outages are attributed to it.
     pub fn fault(&self, what: &str) {
-        self.record.fault(what);
+        self.record.start_fault(what);
     }
 
     /// Ends a fault before writes have resumed everywhere, because another follows.
@@ -175,7 +179,7 @@ impl Trial {
     /// # Errors
     /// After [`RESUME_TIME_MAX`].
     pub async fn resumed(&mut self) -> Result<Duration> {
-        if !resumed(&self.record).await {
+        if !wait_for_writes(&self.record).await {
             bail!("{}: writes did not resume within {RESUME_TIME_MAX:?}", self.describe());
         }
         let outage = self.record.end_fault().unwrap_or_default();
@@ -317,7 +321,7 @@ impl Trial {
     /// The check that failed.
     pub async fn finish(mut self) -> Result<Finished> {
         self.cluster.heal().await?;
-        let ended = self.workload.end_load().await;
+        let ended = self.workload.stop_producers().await;
         ended.with_context(|| format!("{}: a producer gave up", self.describe()))?;
         let read = self.workload.read_everything().await;
         read.with_context(|| format!("{}: the last reading failed", self.describe()))?;
@@ -326,7 +330,7 @@ impl Trial {
             ensure!(group.problems.is_empty(), "{}: {group}", self.describe());
             println!("{}: {group}", self.name);
         }
-        let healed = health::healthy(&self.client).await;
+        let healed = health::wait_healthy(&self.client).await;
         healed.map_err(anyhow::Error::msg).with_context(|| self.describe())?;
         let holders = ReplicaAssignment::fetch(&self.client, &self.load.topic).await?;
         self.client.close().await;

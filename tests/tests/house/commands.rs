@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Arg, Command};
 
-use crate::generated::{assert_generated, code_in, manual, read, table};
+use crate::generated::{assert_generated, code_spans, manual_pages, read, table};
 
 fn command_line() -> Command {
     let mut command = quire::args::command();
@@ -15,21 +15,21 @@ fn command_line() -> Command {
 #[test]
 fn the_manual_has_each_command_with_its_options() {
     let root = command_line();
-    let commands = leaves(&root, "quire");
+    let commands = leaf_commands(&root, "quire");
     let index = commands.iter().map(|(path, command)| {
         let mut about = command.get_about().map(ToString::to_string).unwrap_or_default();
         if let Some(first) = about.get_mut(..1) {
             first.make_ascii_uppercase();
         }
-        [format!("[{path}](#{})", path.replace(' ', "-")), prose(&about)]
+        [format!("[{path}](#{})", path.replace(' ', "-")), escape_markdown(&about)]
     });
     let mut page = table(["command", "purpose"], index);
-    page += &format!("\n## Global options\n\n{}", options(root.get_arguments()));
+    page += &format!("\n## Global options\n\n{}", options_table(root.get_arguments()));
     let mut first_with = BTreeMap::new();
     for (path, command) in &commands {
         let own = || command.get_arguments().filter(|arg| !arg.is_global_set() && !is_built_in(arg));
         page += &format!("\n## {path}\n\n");
-        let text = options(own());
+        let text = options_table(own());
         match (own().count(), first_with.entry(text.clone()).or_insert(path)) {
             (0, _) => page += "No options of its own.\n",
             (10.., first) if *first != path => page += &format!("The same options as `{first}`.\n"),
@@ -40,30 +40,30 @@ fn the_manual_has_each_command_with_its_options() {
 }
 
 /// The visible commands that have no subcommands, each with the words that call it.
-fn leaves<'a>(command: &'a Command, path: &str) -> Vec<(String, &'a Command)> {
+fn leaf_commands<'a>(command: &'a Command, path: &str) -> Vec<(String, &'a Command)> {
     if !command.has_subcommands() {
         return vec![(path.to_owned(), command)];
     }
     let visible = command.get_subcommands().filter(|sub| !sub.is_hide_set() && sub.get_name() != "help");
-    visible.flat_map(|sub| leaves(sub, &format!("{path} {}", sub.get_name()))).collect()
+    visible.flat_map(|sub| leaf_commands(sub, &format!("{path} {}", sub.get_name()))).collect()
 }
 
 fn is_built_in(arg: &Arg) -> bool {
     matches!(arg.get_long(), Some("help" | "version"))
 }
 
-fn options<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
+fn options_table<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
     let mut args: Vec<_> = args.filter(|arg| !arg.is_hide_set()).collect();
     args.sort_by_key(|arg| !arg.is_positional());
-    table(["argument", "meaning"], args.into_iter().map(|arg| [spelling(arg), meaning(arg)]))
+    table(["argument", "meaning"], args.into_iter().map(|arg| [flag_syntax(arg), flag_help(arg)]))
 }
 
-fn spelling(arg: &Arg) -> String {
+fn flag_syntax(arg: &Arg) -> String {
     let short = arg.get_short().map(|short| format!("`-{short}`, ")).unwrap_or_default();
     format!("{short}`{arg}`")
 }
 
-fn meaning(arg: &Arg) -> String {
+fn flag_help(arg: &Arg) -> String {
     let mut text = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
     if arg.get_action().takes_values() {
         let values = arg.get_possible_values();
@@ -80,11 +80,11 @@ fn meaning(arg: &Arg) -> String {
             }
         }
     }
-    prose(&text)
+    escape_markdown(&text)
 }
 
 /// A help text on one line, with Markdown's special characters escaped.
-fn prose(text: &str) -> String {
+fn escape_markdown(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
     line.replace('\\', "\\\\").replace('*', "\\*").replace('<', "\\<")
 }
@@ -93,13 +93,14 @@ fn prose(text: &str) -> String {
 fn the_manual_names_only_commands_and_flags_that_exist() {
     let root = command_line();
     let (mut checked, mut wrong) = (0, Vec::new());
-    for page in manual() {
-        for code in code_in(&page.text) {
+    for page in manual_pages() {
+        for code in code_spans(&page.text) {
             let calls = code.split(['|', ';', '&', '(', ')']).map(|call| call.trim_start_matches([' ', '$']));
             for call in calls.filter_map(|call| call.strip_prefix("quire ")) {
                 checked += 1;
-                wrong
-                    .extend(unknown_word(&root, call).map(|word| format!("{}: {word} in {code}", page.path)));
+                wrong.extend(
+                    first_unknown_word(&root, call).map(|word| format!("{}: {word} in {code}", page.path)),
+                );
             }
         }
     }
@@ -108,7 +109,7 @@ fn the_manual_names_only_commands_and_flags_that_exist() {
 }
 
 /// The first word of a command line that names no subcommand or long flag. Words in capitals are placeholders.
-fn unknown_word<'a>(root: &Command, line: &'a str) -> Option<&'a str> {
+fn first_unknown_word<'a>(root: &Command, line: &'a str) -> Option<&'a str> {
     let mut command = root;
     for word in line.split_whitespace().take_while(|word| *word != "#") {
         if let Some(flag) = word.trim_matches(['[', ']']).strip_prefix("--") {
@@ -132,9 +133,9 @@ fn unknown_word<'a>(root: &Command, line: &'a str) -> Option<&'a str> {
 #[test]
 fn unknown_commands_and_flags_are_noticed() {
     let root = command_line();
-    assert_eq!(unknown_word(&root, "topic create orders --partitions=3 --profile p # --any"), None);
-    assert_eq!(unknown_word(&root, "topic make orders"), Some("make"));
-    assert_eq!(unknown_word(&root, "topic list --partitions 3"), Some("--partitions"));
+    assert_eq!(first_unknown_word(&root, "topic create orders --partitions=3 --profile p # --any"), None);
+    assert_eq!(first_unknown_word(&root, "topic make orders"), Some("make"));
+    assert_eq!(first_unknown_word(&root, "topic list --partitions 3"), Some("--partitions"));
 }
 
 /// A test of the broker compares config/quire.toml with the code.
@@ -143,8 +144,8 @@ fn the_manual_names_only_broker_options_that_exist() {
     let sample: toml::Table = read("config/quire.toml").parse().expect("the sample is TOML");
     let mut wrong = Vec::new();
     // The values of the Helm chart look like options, and so does MirrorMaker's name for a copied topic.
-    for page in manual().into_iter().filter(|page| page.path != "docs/kubernetes.md") {
-        for code in code_in(&page.text).into_iter().filter(|code| code != "kafka.orders") {
+    for page in manual_pages().into_iter().filter(|page| page.path != "docs/kubernetes.md") {
+        for code in code_spans(&page.text).into_iter().filter(|code| code != "kafka.orders") {
             let Some((section, option)) = code.split_once('.') else { continue };
             let is_name = option.chars().all(|c| c.is_ascii_lowercase() || c == '_');
             if is_name && sample.get(section).is_some_and(|options| options.get(option).is_none()) {

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use quire_tests::repository::shipped_files;
 
 /// The crate's root, which imports every part.
-const ROOT: &str = "lib";
+const CRATE_ROOT: &str = "lib";
 
 #[test]
 fn modules_have_no_import_cycles() {
     for folder in ["client/src/", "tools/src/"] {
-        let mut imports = imports(folder);
+        let mut imports = module_imports(folder);
         assert!(imports.values().filter(|used| !used.is_empty()).count() > 10, "{folder}: {imports:?}");
         // A module that imports nothing, or is not imported, is in no cycle.
         loop {
@@ -27,26 +27,28 @@ fn modules_have_no_import_cycles() {
     }
 }
 
-fn imports(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
+fn module_imports(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
     let files = shipped_files(folder);
     let parts: BTreeSet<_> =
-        files.iter().map(|file| first_name(&file.path[folder.len()..]).to_owned()).collect();
-    let mut imports = BTreeMap::from([(ROOT.to_owned(), parts.clone())]);
+        files.iter().map(|file| first_identifier(&file.path[folder.len()..]).to_owned()).collect();
+    let mut imports = BTreeMap::from([(CRATE_ROOT.to_owned(), parts.clone())]);
     for file in &files {
-        let part = first_name(&file.path[folder.len()..]);
+        let part = first_identifier(&file.path[folder.len()..]);
         let code: String = file.code_lines().map(|(_, line)| line).collect();
         let named = code.split("crate::").skip(1).flat_map(|after| match after.strip_prefix('{') {
-            Some(list) => list.split('}').next().unwrap_or_default().split(',').map(first_name).collect(),
-            None => vec![first_name(after)],
+            Some(list) => {
+                list.split('}').next().unwrap_or_default().split(',').map(first_identifier).collect()
+            }
+            None => vec![first_identifier(after)],
         });
         let named = named.filter(|name| !name.is_empty());
         let used = imports.entry(part.to_owned()).or_default();
-        used.extend(named.map(|name| if parts.contains(name) { name } else { ROOT }.to_owned()));
+        used.extend(named.map(|name| if parts.contains(name) { name } else { CRATE_ROOT }.to_owned()));
         used.remove(part);
     }
     imports
 }
 
-fn first_name(text: &str) -> &str {
+fn first_identifier(text: &str) -> &str {
     text.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
 }

@@ -8,7 +8,7 @@ use quire_tests::repository::root;
 use toml::{Table, Value};
 
 /// A crate's allowed and forbidden dependencies, apart from dev-dependencies.
-struct Crate {
+struct CrateRules {
     folder: &'static str,
     may_use: &'static [&'static str],
     may_not_touch: &'static [&'static str],
@@ -17,12 +17,16 @@ struct Crate {
 const ASYNC_AND_NETWORK: &[&str] =
     &["tokio", "quinn", "rustls", "axum", "futures-util", "socket2", "memmap2", "rustix"];
 
-const BELOW_THE_TOOLS: &[&str] = &["memmap2", "quinn", "rustls"];
+const FORBIDDEN_IN_TOOLS: &[&str] = &["memmap2", "quinn", "rustls"];
 
-const CRATES: &[Crate] = &[
-    Crate { folder: "protocol", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
-    Crate { folder: "protocol/quic", may_use: &["quire-protocol"], may_not_touch: &["socket2", "memmap2"] },
-    Crate {
+const CRATES: &[CrateRules] = &[
+    CrateRules { folder: "protocol", may_use: &[], may_not_touch: ASYNC_AND_NETWORK },
+    CrateRules {
+        folder: "protocol/quic",
+        may_use: &["quire-protocol"],
+        may_not_touch: &["socket2", "memmap2"],
+    },
+    CrateRules {
         folder: "broker/engine",
         may_use: &["quire-protocol"],
         may_not_touch: &[
@@ -37,32 +41,32 @@ const CRATES: &[Crate] = &[
             "getrandom",
         ],
     },
-    Crate {
+    CrateRules {
         folder: "broker/storage",
         may_use: &["quire-protocol"],
         may_not_touch: &["tokio", "quinn", "rustls", "axum", "futures-util"],
     },
-    Crate {
+    CrateRules {
         folder: "broker",
         may_use: &["quire-protocol", "quire-quic", "quire-engine", "quire-storage"],
         may_not_touch: &["memmap2"],
     },
-    Crate {
+    CrateRules {
         folder: "client",
         may_use: &["quire-protocol", "quire-quic"],
         may_not_touch: &["memmap2", "axum"],
     },
-    Crate {
+    CrateRules {
         folder: "tools/command",
         may_use: &["quire-protocol", "quire-storage", "quire-broker", "quire-client"],
-        may_not_touch: BELOW_THE_TOOLS,
+        may_not_touch: FORBIDDEN_IN_TOOLS,
     },
-    Crate {
+    CrateRules {
         folder: "tools/drill",
         may_use: &["quire-protocol", "quire-storage", "quire-client", "quire-command"],
-        may_not_touch: BELOW_THE_TOOLS,
+        may_not_touch: FORBIDDEN_IN_TOOLS,
     },
-    Crate {
+    CrateRules {
         folder: "tools/bench",
         may_use: &[
             "quire-protocol",
@@ -72,9 +76,9 @@ const CRATES: &[Crate] = &[
             "quire-command",
             "quire-drill",
         ],
-        may_not_touch: BELOW_THE_TOOLS,
+        may_not_touch: FORBIDDEN_IN_TOOLS,
     },
-    Crate {
+    CrateRules {
         folder: "tools",
         may_use: &[
             "quire-protocol",
@@ -85,7 +89,7 @@ const CRATES: &[Crate] = &[
             "quire-drill",
             "quire-bench",
         ],
-        may_not_touch: BELOW_THE_TOOLS,
+        may_not_touch: FORBIDDEN_IN_TOOLS,
     },
 ];
 
@@ -141,12 +145,12 @@ fn dependency_versions_come_from_the_workspace() {
 }
 
 /// A crate in the output of `cargo tree`.
-struct Built {
+struct BuiltCrate {
     name: String,
     license: String,
 }
 
-fn built() -> Vec<Built> {
+fn built_crates() -> Vec<BuiltCrate> {
     let cargo = std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned());
     let tree = Command::new(cargo)
         .args(["tree", "--workspace", "--locked", "--offline", "--edges", "normal,build,dev"])
@@ -159,39 +163,39 @@ fn built() -> Vec<Built> {
     let parse = |line: &str| {
         let (package, license) = line.trim_end_matches(" (*)").split_once('\t')?;
         let name = package.split(' ').next()?.to_owned();
-        Some(Built { name, license: license.to_owned() })
+        Some(BuiltCrate { name, license: license.to_owned() })
     };
     text.lines().filter_map(parse).collect()
 }
 
-fn strings(value: &Value) -> Vec<String> {
+fn toml_strings(value: &Value) -> Vec<String> {
     value.as_array().into_iter().flatten().filter_map(|v| v.as_str().map(str::to_owned)).collect()
 }
 
-fn deny() -> Table {
+fn read_deny_toml() -> Table {
     fs::read_to_string(root().join("deny.toml")).expect("deny.toml").parse().expect("deny.toml is TOML")
 }
 
 #[test]
 fn every_license_is_allowed() {
-    let deny = deny();
-    let allowed = strings(&deny["licenses"]["allow"]);
+    let deny = read_deny_toml();
+    let allowed = toml_strings(&deny["licenses"]["allow"]);
     let exceptions = deny["licenses"]["exceptions"].as_array().expect("a list").clone();
-    let built = built();
+    let built = built_crates();
     assert!(built.len() > 100, "cargo tree lists what is built");
-    for Built { name, license } in built {
+    for BuiltCrate { name, license } in built {
         let mut allowed = allowed.clone();
         let excepted = |entry: &&Value| entry["crate"].as_str() == Some(&name);
-        allowed.extend(exceptions.iter().filter(excepted).flat_map(|entry| strings(&entry["allow"])));
-        assert!(is_allowed(&license, &allowed), "{name} is under \"{license}\": not in deny.toml");
+        allowed.extend(exceptions.iter().filter(excepted).flat_map(|entry| toml_strings(&entry["allow"])));
+        assert!(is_license_allowed(&license, &allowed), "{name} is under \"{license}\": not in deny.toml");
     }
 }
 
 #[test]
 fn nothing_banned_is_built() {
-    let deny = deny();
+    let deny = read_deny_toml();
     let banned = deny["bans"]["deny"].as_array().expect("a list").clone();
-    for Built { name, .. } in built() {
+    for BuiltCrate { name, .. } in built_crates() {
         let entry = banned.iter().find(|entry| entry["crate"].as_str() == Some(&name));
         assert!(entry.is_none(), "{name} is banned: {entry:?}");
     }
@@ -201,7 +205,7 @@ fn nothing_banned_is_built() {
 fn every_crate_comes_from_the_registry() {
     let lock = fs::read_to_string(root().join("Cargo.lock")).expect("Cargo.lock");
     let lock: Table = lock.parse().expect("Cargo.lock is TOML");
-    let registries = strings(&deny()["sources"]["allow-registry"]);
+    let registries = toml_strings(&read_deny_toml()["sources"]["allow-registry"]);
     for package in lock["package"].as_array().expect("a list") {
         let Some(source) = package.get("source").and_then(Value::as_str) else { continue };
         let known = registries.iter().any(|registry| source == format!("registry+{registry}"));
@@ -211,35 +215,35 @@ fn every_crate_comes_from_the_registry() {
 
 /// Whether an SPDX expression can be satisfied from `allowed`. `AND` binds tighter than `OR`; old manifests write `/`
 /// for `OR`.
-fn is_allowed(expression: &str, allowed: &[String]) -> bool {
+fn is_license_allowed(expression: &str, allowed: &[String]) -> bool {
     let spaced = expression.replace('(', " ( ").replace(')', " ) ").replace('/', " OR ");
     let mut words = spaced.split_whitespace().peekable();
-    let result = any_of(&mut words, allowed);
+    let result = eval_spdx_or(&mut words, allowed);
     assert!(words.next().is_none(), "\"{expression}\" is not a license expression");
     result
 }
 
-type Words<'a> = std::iter::Peekable<std::str::SplitWhitespace<'a>>;
+type SpdxTokens<'a> = std::iter::Peekable<std::str::SplitWhitespace<'a>>;
 
-fn any_of(words: &mut Words<'_>, allowed: &[String]) -> bool {
-    let mut result = all_of(words, allowed);
+fn eval_spdx_or(words: &mut SpdxTokens<'_>, allowed: &[String]) -> bool {
+    let mut result = eval_spdx_and(words, allowed);
     while words.next_if_eq(&"OR").is_some() {
-        result |= all_of(words, allowed);
+        result |= eval_spdx_and(words, allowed);
     }
     result
 }
 
-fn all_of(words: &mut Words<'_>, allowed: &[String]) -> bool {
-    let mut result = one(words, allowed);
+fn eval_spdx_and(words: &mut SpdxTokens<'_>, allowed: &[String]) -> bool {
+    let mut result = eval_spdx_term(words, allowed);
     while words.next_if_eq(&"AND").is_some() {
-        result &= one(words, allowed);
+        result &= eval_spdx_term(words, allowed);
     }
     result
 }
 
-fn one(words: &mut Words<'_>, allowed: &[String]) -> bool {
+fn eval_spdx_term(words: &mut SpdxTokens<'_>, allowed: &[String]) -> bool {
     if words.next_if_eq(&"(").is_some() {
-        let result = any_of(words, allowed);
+        let result = eval_spdx_or(words, allowed);
         assert_eq!(words.next(), Some(")"), "a parenthesis is closed");
         return result;
     }
@@ -264,6 +268,6 @@ fn license_expressions_are_understood() {
         ("Apache-2.0 WITH LLVM-exception", true),
         ("", false),
     ] {
-        assert_eq!(is_allowed(expression, &allowed), expected, "{expression}");
+        assert_eq!(is_license_allowed(expression, &allowed), expected, "{expression}");
     }
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use quire_tests::repository::{SourceFile, shipped_files};
 
-const BROKER: &str = "broker/src/";
+const BROKER_SOURCES: &str = "broker/src/";
 
 /// The layers, from top to bottom. A module imports only lower layers. Unlisted modules are the lowest.
-const FLOORS: &[&[&str]] = &[
+const LAYERS: &[&[&str]] = &[
     &["lib", "catalog", "recovery"],
     &["running"],
     &["listeners"],
@@ -21,7 +21,7 @@ const FLOORS: &[&[&str]] = &[
 ];
 
 /// Crates and modules (`control` holds the protobuf messages of clients), and the parts that may name them.
-const OUTSIDE: &[(&str, &[&str])] = &[
+const RESTRICTED_IMPORTS: &[(&str, &[&str])] = &[
     ("quinn", &["running", "listeners/quic", "cluster", "replication", "tls", "net"]),
     ("axum", &["listeners/http"]),
     ("openraft", &["controller"]),
@@ -31,7 +31,7 @@ const OUTSIDE: &[(&str, &[&str])] = &[
 /// The listeners that serve clients, and the code that they must leave to `handlers`: permission checks, and access to partitions,
 /// coordinators and the metadata log. The texts are compared without white space.
 const CLIENT_LISTENERS: [&str; 2] = ["broker/src/listeners/kafka/", "broker/src/listeners/quic/"];
-const FOR_HANDLERS: &[&str] = &[
+const HANDLER_ONLY_CODE: &[&str] = &[
     "context.partitions",
     "context.coordinators",
     "context.metadata",
@@ -43,18 +43,18 @@ const FOR_HANDLERS: &[&str] = &[
     ".acls(",
 ];
 
-fn floor(part: &str) -> usize {
-    FLOORS.iter().position(|parts| parts.contains(&part)).unwrap_or(FLOORS.len())
+fn layer_of(part: &str) -> usize {
+    LAYERS.iter().position(|parts| parts.contains(&part)).unwrap_or(LAYERS.len())
 }
 
 /// The part of the broker that a file belongs to.
-fn part(file: &SourceFile) -> &str {
-    let path = file.path.trim_start_matches(BROKER).trim_end_matches(".rs");
+fn module_of(file: &SourceFile) -> &str {
+    let path = file.path.trim_start_matches(BROKER_SOURCES).trim_end_matches(".rs");
     path.split('/').next().unwrap_or(path)
 }
 
 /// The parts that a line names after `crate::`. Items of the crate's root belong to `lib`.
-fn named(line: &str) -> impl Iterator<Item = &str> {
+fn imported_modules(line: &str) -> impl Iterator<Item = &str> {
     let paths = line.split("crate::").skip(1).flat_map(|after| match after.strip_prefix('{') {
         Some(list) => list.split(", ").collect(),
         None => vec![after],
@@ -68,18 +68,18 @@ fn named(line: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn modules_import_only_lower_layers() {
     let mut found = BTreeSet::new();
-    for file in &shipped_files(BROKER) {
-        let path = file.path.trim_start_matches(BROKER);
-        let from = part(file);
+    for file in &shipped_files(BROKER_SOURCES) {
+        let path = file.path.trim_start_matches(BROKER_SOURCES);
+        let from = module_of(file);
         for (_, line) in file.code_lines() {
-            for to in named(line).filter(|to| *to != from) {
-                let is_down =
-                    floor(to) > floor(from) || floor(from) == FLOORS.len() && floor(to) == FLOORS.len();
+            for to in imported_modules(line).filter(|to| *to != from) {
+                let is_down = layer_of(to) > layer_of(from)
+                    || layer_of(from) == LAYERS.len() && layer_of(to) == LAYERS.len();
                 if !is_down {
                     found.insert((path.to_owned(), to.to_owned()));
                 }
             }
-            for (name, places) in OUTSIDE {
+            for (name, places) in RESTRICTED_IMPORTS {
                 if line.contains(&format!("{name}::")) && !places.iter().any(|place| path.starts_with(place))
                 {
                     found.insert((path.to_owned(), (*name).to_owned()));
@@ -100,7 +100,10 @@ fn listeners_use_authorized_handles_only() {
         // Without white space, because a chain of fields may span lines.
         let code: String = file.code_lines().flat_map(|(_, line)| line.split_whitespace()).collect();
         found.extend(
-            FOR_HANDLERS.iter().filter(|text| code.contains(**text)).map(|text| (file.path.clone(), text)),
+            HANDLER_ONLY_CODE
+                .iter()
+                .filter(|text| code.contains(**text))
+                .map(|text| (file.path.clone(), text)),
         );
     }
     assert!(found.is_empty(), "these listeners bypass the handlers' authorization: {found:#?}");

@@ -7,21 +7,21 @@ use std::fs;
 
 use quire_tests::repository::{SourceFile, root, tracked_files};
 
-const END: &str = "\n<!-- end -->\n";
-const REWRITE: &str = "QUIRE_WRITE_DOCS=1 cargo test -p quire-tests --test house";
+const END_MARKER: &str = "\n<!-- end -->\n";
+const REWRITE_COMMAND: &str = "QUIRE_WRITE_DOCS=1 cargo test -p quire-tests --test house";
 
 pub fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).expect(path)
 }
 
 /// The pages for users.
-pub fn manual() -> Vec<SourceFile> {
+pub fn manual_pages() -> Vec<SourceFile> {
     let is_page = |path: &str| path == "README.md" || path.starts_with("docs/") && path.ends_with(".md");
     tracked_files().into_iter().filter(|file| is_page(&file.path)).collect()
 }
 
 /// The texts that a page marks as code: each span between backticks, and each line of a block.
-pub fn code_in(page: &str) -> Vec<String> {
+pub fn code_spans(page: &str) -> Vec<String> {
     let (mut prose, mut code, mut is_block) = (String::new(), Vec::new(), false);
     for line in page.replace("\\\n", " ").lines() {
         if line.trim_start().starts_with("```") {
@@ -49,18 +49,22 @@ pub fn table<const N: usize>(head: [&str; N], rows: impl IntoIterator<Item = [St
 pub fn assert_generated(path: &str, name: &str, expected: &str) {
     let (page, start) = (read(path), format!("<!-- generated: {name} -->\n"));
     let (before, rest) = page.split_once(&start).unwrap_or_else(|| panic!("{path} lacks the line {start}"));
-    let (part, after) = rest.split_once(END).unwrap_or_else(|| panic!("{path} lacks the line {END}"));
+    let (part, after) =
+        rest.split_once(END_MARKER).unwrap_or_else(|| panic!("{path} lacks the line {END_MARKER}"));
     let expected = format!("\n{expected}");
     if part == expected {
         return;
     }
     if std::env::var_os("QUIRE_WRITE_DOCS").is_some() {
-        return fs::write(root().join(path), format!("{before}{start}{expected}{END}{after}")).expect(path);
+        return fs::write(root().join(path), format!("{before}{start}{expected}{END_MARKER}{after}"))
+            .expect(path);
     }
     let only_in = |text: &str, other: &str| {
         let lines = text.lines().filter(|line| !other.lines().any(|it| it == *line));
         lines.collect::<Vec<_>>().join("\n")
     };
     let (missing, stale) = (only_in(&expected, part), only_in(part, &expected));
-    panic!("{path} differs from the code.\nmissing:\n{missing}\nstale:\n{stale}\nRewrite it with: {REWRITE}");
+    panic!(
+        "{path} differs from the code.\nmissing:\n{missing}\nstale:\n{stale}\nRewrite it with: {REWRITE_COMMAND}"
+    );
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use quire_tests::repository::{root, tracked_files};
 
-use crate::generated::{manual, read};
+use crate::generated::{manual_pages, read};
 
 /// The anchors that GitHub generates for a page's headings.
 fn anchors(page: &str) -> Vec<String> {
@@ -38,7 +38,7 @@ fn links_between_pages_lead_somewhere() {
 #[test]
 fn the_index_has_every_page() {
     let index = read("docs/README.md");
-    for page in manual() {
+    for page in manual_pages() {
         let name = page.path.trim_start_matches("docs/");
         assert!(name == "README.md" || index.contains(&format!("]({name})")), "docs/README.md lacks {name}");
     }

@@ -13,9 +13,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::generated::{assert_generated, manual, read, table};
+use crate::generated::{assert_generated, manual_pages, read, table};
 
-const TIME_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Metric {
@@ -31,17 +31,17 @@ struct Metric {
 async fn the_manual_has_each_metric() -> Result<()> {
     let any_port = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
     let mut cluster = EmbeddedCluster::start(3, |_, builder| builder.admin(any_port).kafka(any_port)).await?;
-    let client = timeout(TIME_MAX, use_cluster(&cluster.brokers[0])).await??;
+    let client = timeout(TIMEOUT, exercise_cluster(&cluster.brokers[0])).await??;
     cluster.brokers.pop().context("three were started")?.shutdown().await;
     // The leader rejects this producer's stream, because a replica is missing.
     let producer = client.producer().build();
     let _refused = producer.enqueue("strict", Record::new("key", "value")).await?;
 
-    let (mut metrics, deadline) = (BTreeMap::<String, Metric>::new(), Instant::now() + TIME_MAX);
+    let (mut metrics, deadline) = (BTreeMap::<String, Metric>::new(), Instant::now() + TIMEOUT);
     loop {
         for broker in &cluster.brokers {
             let address = broker.admin_address().context("no admin server")?;
-            note(&mut metrics, &timeout(TIME_MAX, scrape(address)).await??);
+            collect_metrics(&mut metrics, &timeout(TIMEOUT, scrape(address)).await??);
         }
         let empty: Vec<_> =
             metrics.iter().filter(|(_, it)| it.labels.is_none()).map(|(name, _)| name).collect();
@@ -62,7 +62,7 @@ async fn the_manual_has_each_metric() -> Result<()> {
 }
 
 /// Creates a user, a group with an offset, and the topic `strict`, which needs all three brokers.
-async fn use_cluster(broker: &Broker) -> Result<Client> {
+async fn exercise_cluster(broker: &Broker) -> Result<Client> {
     let client = Client::connect_with(quire::embedded::profile(broker)).await?;
     client.admin().create_user("billing").await?;
     // With three partitions, each broker leads one.
@@ -94,7 +94,7 @@ async fn scrape(address: SocketAddr) -> Result<String> {
 }
 
 /// Adds the metrics of a page in Prometheus's text format.
-fn note(metrics: &mut BTreeMap<String, Metric>, page: &str) {
+fn collect_metrics(metrics: &mut BTreeMap<String, Metric>, page: &str) {
     let mut current = "";
     for line in page.lines().filter(|line| !line.is_empty()) {
         let comment = |prefix: &str| line.strip_prefix(prefix)?.split_once(' ');
@@ -115,7 +115,7 @@ fn note(metrics: &mut BTreeMap<String, Metric>, page: &str) {
 fn the_manual_names_only_metrics_that_exist() {
     let reference = read("docs/metrics.md");
     let crates = ["quire_broker", "quire_client"];
-    for page in manual() {
+    for page in manual_pages() {
         let words = page.text.split(|c: char| !c.is_ascii_alphanumeric() && !"_:".contains(c));
         let names = words.filter_map(|word| word.split("::").next()).map(|word| word.trim_end_matches(':'));
         for name in names.filter(|word| word.starts_with("quire_") || word.contains(":quire_")) {

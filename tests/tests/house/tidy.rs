@@ -21,7 +21,7 @@ const CRATE_FOLDERS: &[&str] = &[
 ];
 
 /// The allowed entries of the repository's root.
-const TOP: &[&str] = &[
+const ROOT_ENTRIES: &[&str] = &[
     ".cargo",
     ".ci",
     ".dockerignore",
@@ -53,7 +53,7 @@ fn assert_none(rule: &str, breaches: Vec<String>) {
 }
 
 /// `path:line: text` of every code line for which `is_breach` holds.
-fn breaches(files: &[SourceFile], is_breach: impl Fn(&str) -> bool) -> Vec<String> {
+fn violating_lines(files: &[SourceFile], is_breach: impl Fn(&str) -> bool) -> Vec<String> {
     let in_file = |file: &SourceFile| {
         let found = file.code_lines().filter(|(_, line)| is_breach(line));
         found.map(|(number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect::<Vec<_>>()
@@ -62,7 +62,7 @@ fn breaches(files: &[SourceFile], is_breach: impl Fn(&str) -> bool) -> Vec<Strin
 }
 
 /// Rust files of the crates that users get.
-fn shipped() -> Vec<SourceFile> {
+fn shipped_sources() -> Vec<SourceFile> {
     let is_product =
         |file: &SourceFile| !file.path.starts_with("tests/") && !file.path.starts_with("benches/");
     shipped_files("").into_iter().filter(is_product).collect()
@@ -81,7 +81,8 @@ fn has_word(line: &str, word: &str) -> bool {
 #[test]
 fn root_has_only_known_entries() {
     let top = |path: &String| path.split('/').next().unwrap_or_default().to_owned();
-    let unknown = tracked_paths().iter().map(top).filter(|name| !TOP.contains(&name.as_str())).collect();
+    let unknown =
+        tracked_paths().iter().map(top).filter(|name| !ROOT_ENTRIES.contains(&name.as_str())).collect();
     assert_none("a new name at the top needs a reason in ARCHITECTURE.md", unknown);
 }
 
@@ -101,7 +102,7 @@ fn unsafe_code_is_only_in_allowed_files() {
         let code = line.split("//").next().unwrap_or_default();
         has_word(code, "unsafe") && !code.contains('"')
     };
-    assert_none("unsafe belongs into broker/storage/src/mmap.rs", breaches(&files, is_unsafe));
+    assert_none("unsafe belongs into broker/storage/src/mmap.rs", violating_lines(&files, is_unsafe));
 
     let roots = rust_files("").into_iter().filter(|file| {
         CRATE_FOLDERS.iter().any(|folder| {
@@ -136,7 +137,7 @@ fn file_access_goes_through_the_disk_trait() {
             !["/disk/os.rs", "/disk/system.rs", "/mmap.rs"].iter().any(|name| file.path.ends_with(name))
         })
         .collect();
-    assert_none("storage reaches files through trait Disk", breaches(&storage, is_file_access));
+    assert_none("storage reaches files through trait Disk", violating_lines(&storage, is_file_access));
 
     // Process statistics are not stored data.
     let own_files =
@@ -145,7 +146,7 @@ fn file_access_goes_through_the_disk_trait() {
         .into_iter()
         .filter(|file| !own_files.iter().any(|allowed| file.path.starts_with(allowed)))
         .collect();
-    assert_none("the broker reaches files through storage", breaches(&broker, is_file_access));
+    assert_none("the broker reaches files through storage", violating_lines(&broker, is_file_access));
 }
 
 #[test]
@@ -168,7 +169,7 @@ fn engine_is_deterministic_and_does_no_io() {
         |line: &str| forbidden.iter().any(|word| has_word(line, word) || line.contains(&format!("{word}::")));
     assert_none(
         "the engine takes time and input and gives back actions",
-        breaches(&shipped_files("broker/engine/src/"), is_breach),
+        violating_lines(&shipped_files("broker/engine/src/"), is_breach),
     );
 }
 
@@ -178,21 +179,21 @@ fn the_protocol_is_pure() {
     let is_breach = |line: &str| forbidden.iter().any(|word| has_word(line, word));
     assert_none(
         "the protocol is bytes and their meaning",
-        breaches(&shipped_files("protocol/src/"), is_breach),
+        violating_lines(&shipped_files("protocol/src/"), is_breach),
     );
 }
 
 #[test]
 fn shipped_code_has_no_unwrap() {
     let is_unwrap = |line: &str| line.contains(".unwrap()") || line.contains(".unwrap_err()");
-    assert_none("handle it, or expect() with the invariant", breaches(&shipped(), is_unwrap));
+    assert_none("handle it, or expect() with the invariant", violating_lines(&shipped_sources(), is_unwrap));
 }
 
 #[test]
 fn nothing_unfinished_is_left_behind() {
     let words = ["todo!", "unimplemented!", "dbg!"];
     let is_breach = |line: &str| words.iter().any(|word| line.contains(word) && !line.contains('"'));
-    assert_none("finish it", breaches(&shipped(), is_breach));
+    assert_none("finish it", violating_lines(&shipped_sources(), is_breach));
     let marks = [concat!("FIX", "ME"), concat!("XX", "X:"), concat!("HA", "CK")];
     let marked = tracked_files().into_iter().filter(|file| marks.iter().any(|mark| file.text.contains(mark)));
     assert_none("say what is known, or mend it", marked.map(|file| file.path).collect());
@@ -218,7 +219,7 @@ fn every_module_has_a_doc_comment() {
         let first = file.text.lines().find(|line| !line.trim().is_empty() && !line.starts_with("#!"));
         !first.is_some_and(|line| line.starts_with("//!"))
     };
-    let undocumented = shipped().into_iter().filter(lacks_doc).map(|file| file.path).collect();
+    let undocumented = shipped_sources().into_iter().filter(lacks_doc).map(|file| file.path).collect();
     assert_none("open the module with a //! that says its idea", undocumented);
 }
 
@@ -231,7 +232,7 @@ fn every_limit_is_in_use() {
         .collect();
     assert!(names.len() > 30 && names.contains(&"BATCH_BYTES_MAX".to_owned()), "limits were found");
     let used: Vec<_> =
-        shipped().into_iter().filter(|source| source.path != "protocol/src/limits.rs").collect();
+        shipped_sources().into_iter().filter(|source| source.path != "protocol/src/limits.rs").collect();
     let lines = used.iter().flat_map(SourceFile::code_lines);
     let words: std::collections::HashSet<_> =
         lines.flat_map(|(_, line)| line.split(|c: char| !c.is_alphanumeric() && c != '_')).collect();

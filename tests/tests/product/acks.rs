@@ -11,7 +11,7 @@ const RECORDS: usize = 40;
 
 /// One finished system call on a segment file.
 #[derive(Debug)]
-struct Call {
+struct Syscall {
     is_sync: bool,
     begin: Duration,
     end: Duration,
@@ -23,7 +23,7 @@ fn now() -> Duration {
 
 /// Parses lines such as `1234 1700000000.123456 fdatasync(7</data/0-0.log>) = 0 <0.000123>`. Joins
 /// "unfinished" and "resumed" calls by thread.
-fn parse(trace: &str, topics: &Path) -> Vec<Call> {
+fn parse_strace(trace: &str, topics: &Path) -> Vec<Syscall> {
     let mut calls = Vec::new();
     let mut unfinished = std::collections::HashMap::new();
     for line in trace.lines() {
@@ -53,14 +53,14 @@ fn parse(trace: &str, topics: &Path) -> Vec<Call> {
         let succeeded = line.split(" = ").nth(1).is_some_and(|result| !result.starts_with('-'));
         if let Some(took) = took.filter(|_| succeeded) {
             let (begin, end) = (Duration::from_secs_f64(begin), Duration::from_secs_f64(begin + took));
-            calls.push(Call { is_sync, begin, end });
+            calls.push(Syscall { is_sync, begin, end });
         }
     }
     calls
 }
 
 /// Reads the trace once it is complete: strace exits shortly after the traced process.
-async fn finished_trace(path: &Path) -> Result<String> {
+async fn read_finished_strace(path: &Path) -> Result<String> {
     for _ in 0..500 {
         let trace = std::fs::read_to_string(path)?;
         if trace.trim_end().ends_with("+++") {
@@ -95,7 +95,7 @@ async fn ack_follows_fdatasync() -> Result<()> {
     }
     broker.terminate().await?;
 
-    let calls = parse(&finished_trace(&trace).await?, &data.join("topics"));
+    let calls = parse_strace(&read_finished_strace(&trace).await?, &data.join("topics"));
     for (number, (sent, acknowledged)) in sends.iter().enumerate() {
         let covered = calls.iter().filter(|call| !call.is_sync && call.begin >= *sent).any(|write| {
             calls.iter().any(|sync| sync.is_sync && sync.begin >= write.end && sync.end <= *acknowledged)

@@ -19,9 +19,9 @@ const PARTITIONS: u32 = 4;
 const BROKERS: u32 = 3;
 const GROUP: &str = "billing";
 /// Records acknowledged per partition before the first copy, and between two copies.
-const ACKNOWLEDGED: (u64, u64) = (2_000, 500);
+const ACKS_PER_STEP: (u64, u64) = (2_000, 500);
 /// Records that the group commits before the backup.
-const COMMITTED: usize = 700;
+const COMMITTED_RECORDS: usize = 700;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Starts brokers from the copies on new ports, connected by `network.moved_peers`.
@@ -37,13 +37,13 @@ async fn restore(folder: &Path) -> Result<Vec<Node>> {
         node.start()?;
     }
     for node in &mut nodes {
-        node.ready().await?;
+        node.wait_ready().await?;
     }
     Ok(nodes)
 }
 
 /// Runs `quire` with `copies` as its home directory.
-fn quire(copies: &Path, args: &[&str]) -> Result<()> {
+fn run_quire(copies: &Path, args: &[&str]) -> Result<()> {
     let mut command = Command::new(quire_binary()?);
     command.args(args).env("HOME", copies).env("XDG_CONFIG_HOME", copies).env_remove("QUIRE_PROFILE");
     let output = command.output()?;
@@ -55,7 +55,7 @@ fn quire(copies: &Path, args: &[&str]) -> Result<()> {
 /// reported missing records.
 async fn wait_in_sync(client: &Client, copies: &Path) -> Result<()> {
     let data = copies.join("broker-1");
-    quire(copies, &["cluster", "profile", "--data", &data.to_string_lossy()])?;
+    run_quire(copies, &["cluster", "profile", "--data", &data.to_string_lossy()])?;
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let status = client.admin().cluster_status().await;
@@ -65,7 +65,7 @@ async fn wait_in_sync(client: &Client, copies: &Path) -> Result<()> {
             match (status.offline, status.under_replicated) {
                 (0, 0) => return Ok(()),
                 (0, _) => {}
-                _ => quire(copies, &["cluster", "elect", "--yes"])?,
+                _ => run_quire(copies, &["cluster", "elect", "--yes"])?,
             }
         }
         ensure!(Instant::now() < deadline, "a replica is not in sync: {status:?}");
@@ -74,18 +74,18 @@ async fn wait_in_sync(client: &Client, copies: &Path) -> Result<()> {
 }
 
 /// Consumes and commits some records. Returns the committed offsets.
-async fn commit(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
+async fn consume_and_commit(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
     let mut member =
         client.consumer().group(GROUP).topics([TOPIC]).from(Position::Beginning).commit_manually().build()?;
-    for _ in 0..COMMITTED {
+    for _ in 0..COMMITTED_RECORDS {
         member.next().await?;
     }
     member.commit_sync().await?;
     member.leave().await?;
-    committed(client).await
+    committed_offsets(client).await
 }
 
-async fn committed(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
+async fn committed_offsets(client: &Client) -> Result<Vec<(PartitionIndex, u64)>> {
     // The coordinator may still be loading.
     let group = eventually(async || Ok(client.admin().describe_group(GROUP).await?)).await?;
     let mut offsets: Vec<_> =
@@ -105,15 +105,15 @@ async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "65536");
     client.admin().create_topic(topic).await?;
     let producers = Producers::start(&client, PARTITIONS);
-    producers.acknowledged(ACKNOWLEDGED.0).await?;
-    let group = commit(&client).await?;
-    ensure!(group.iter().map(|(_, offset)| offset).sum::<u64>() >= COMMITTED as u64, "{group:?}");
+    producers.acknowledged(ACKS_PER_STEP.0).await?;
+    let group = consume_and_commit(&client).await?;
+    ensure!(group.iter().map(|(_, offset)| offset).sum::<u64>() >= COMMITTED_RECORDS as u64, "{group:?}");
 
     let before = producers.counts();
     for node in cluster.nodes() {
         let name = format!("broker-{}", node.id());
         copy_all(&node.data(), &copies.join(name))?;
-        producers.acknowledged(ACKNOWLEDGED.1).await?;
+        producers.acknowledged(ACKS_PER_STEP.1).await?;
     }
     let mut accounts = producers.stop().await?;
     client.close().await;
@@ -127,7 +127,7 @@ async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
         account.acknowledged.truncate(*before as usize);
         load::check(partition, account, &load::read(&client, partition).await?)?;
     }
-    ensure!(committed(&client).await? == group, "the group is elsewhere");
+    ensure!(committed_offsets(&client).await? == group, "the group is elsewhere");
     let producer = client.producer().build();
     for partition in 0..PARTITIONS {
         let record = Record { value: Some("after".into()), ..Record::default() };

@@ -14,28 +14,28 @@ use serde_json::Value;
 const DAY: i64 = 86_400;
 
 /// Brokers and clients that share a fake clock.
-struct World<'a> {
+struct FakeClockCluster<'a> {
     cluster: Cluster,
     clock: FakeClock,
     home: &'a Path,
 }
 
-impl World<'_> {
-    async fn start(home: &Path, brokers: u32) -> Result<World<'_>> {
+impl FakeClockCluster<'_> {
+    async fn start(home: &Path, brokers: u32) -> Result<FakeClockCluster<'_>> {
         let clock = FakeClock::new(home)?;
         let mut setup = ClusterSetup::new(&quire_binary()?, home, brokers);
         setup.wrappers.extend((1..=brokers).map(|id| (BrokerId(id), clock.wrapper())));
-        let world = World { cluster: Cluster::start(setup).await?, clock, home };
+        let world = FakeClockCluster { cluster: Cluster::start(setup).await?, clock, home };
         world.cluster.profile()?.save(&home.join("admin.toml"))?;
-        world.quire("./admin.toml", "topic create t --partitions 1 --config retention.ms=-1")?;
-        let service = world.quire("./admin.toml", "user create service --may produce:t")?;
+        world.run_quire("./admin.toml", "topic create t --partitions 1 --config retention.ms=-1")?;
+        let service = world.run_quire("./admin.toml", "user create service --may produce:t")?;
         for file in ["service.toml", "copy.toml", "forgotten.toml"] {
             fs::write(home.join(file), &service)?;
         }
         Ok(world)
     }
 
-    fn quire(&self, profile: &str, line: &str) -> Result<String> {
+    fn run_quire(&self, profile: &str, line: &str) -> Result<String> {
         let wrapper = self.clock.wrapper();
         let mut command = Command::new(&wrapper[0]);
         command.args(&wrapper[1..]).arg(quire_binary()?).args(["--profile", profile]).args(line.split(' '));
@@ -45,14 +45,14 @@ impl World<'_> {
     }
 
     /// Kills all brokers and restarts them on `day`.
-    async fn restart_on(&mut self, day: i64) -> Result<()> {
+    async fn restart_on_day(&mut self, day: i64) -> Result<()> {
         self.cluster.nodes_mut().iter_mut().try_for_each(|node| node.kill())?;
         self.clock.set(day * DAY)?;
         Ok(self.cluster.heal().await?)
     }
 
     /// Runs one broker with its clock ahead until it has renewed its certificate.
-    async fn start_one_ahead(&mut self, days: i64) -> Result<()> {
+    async fn renew_with_clock_ahead(&mut self, days: i64) -> Result<()> {
         let folder = tempfile::tempdir()?;
         let ahead = FakeClock::new(folder.path())?;
         ahead.set(days * DAY)?;
@@ -72,20 +72,20 @@ impl World<'_> {
     }
 
     /// Uses each profile. Returns the number of records in the topic.
-    fn work(&self) -> Result<usize> {
-        self.quire("./service.toml", "produce t one")?;
-        self.quire("./copy.toml", "produce t two")?;
-        Ok(self.quire("./admin.toml", "consume t --from beginning --until end")?.lines().count())
+    fn exercise_profiles(&self) -> Result<usize> {
+        self.run_quire("./service.toml", "produce t one")?;
+        self.run_quire("./copy.toml", "produce t two")?;
+        Ok(self.run_quire("./admin.toml", "consume t --from beginning --until end")?.lines().count())
     }
 
-    fn authority(&self) -> Result<Value> {
-        Ok(serde_json::from_str(&self.quire("./admin.toml", "cluster authority show --json")?)?)
+    fn ca_status(&self) -> Result<Value> {
+        Ok(serde_json::from_str(&self.run_quire("./admin.toml", "cluster authority show --json")?)?)
     }
 
-    async fn until(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Result<()> {
+    async fn wait_for_ca(&self, what: &str, condition: impl Fn(&Value) -> bool) -> Result<()> {
         let began = Instant::now();
-        while !condition(&self.authority()?) {
-            ensure!(began.elapsed() < Duration::from_secs(60), "{what}: {}", self.authority()?);
+        while !condition(&self.ca_status()?) {
+            ensure!(began.elapsed() < Duration::from_secs(60), "{what}: {}", self.ca_status()?);
             tokio::time::sleep(Duration::from_millis(250)).await;
         }
         Ok(())
@@ -96,9 +96,9 @@ impl World<'_> {
 #[ignore = "slow; needs libfaketime"]
 async fn ca_rotates_across_400_day_outages() -> Result<()> {
     let home = tempfile::tempdir()?;
-    let mut world = World::start(home.path(), 3).await?;
-    let first = world.authority()?["name"].clone();
-    world.start_one_ahead(400).await?;
+    let mut world = FakeClockCluster::start(home.path(), 3).await?;
+    let first = world.ca_status()?["name"].clone();
+    world.renew_with_clock_ahead(400).await?;
     let tls = world.cluster.nodes()[2].data().join("tls");
     let first_files =
         ["authority.pem", "broker.pem", "broker.key"].map(|name| (tls.join(name), fs::read(tls.join(name))));
@@ -107,14 +107,14 @@ async fn ca_rotates_across_400_day_outages() -> Result<()> {
         for (path, bytes) in first_files.iter().filter(|_| round == 9) {
             fs::write(path, bytes.as_ref().expect("it was read"))?;
         }
-        world.restart_on(400 * round).await?;
+        world.restart_on_day(400 * round).await?;
         match round {
-            5 => world.until("the rotation begins", |now| now["next_name"].is_string()).await?,
-            7 => world.until("the rotation finishes", |now| now["name"] != first).await?,
-            10 => world.until("the next one begins", |now| now["next_name"].is_string()).await?,
+            5 => world.wait_for_ca("the rotation begins", |now| now["next_name"].is_string()).await?,
+            7 => world.wait_for_ca("the rotation finishes", |now| now["name"] != first).await?,
+            10 => world.wait_for_ca("the next one begins", |now| now["next_name"].is_string()).await?,
             _ => {}
         }
-        assert_eq!(world.work()?, 2 * round as usize);
+        assert_eq!(world.exercise_profiles()?, 2 * round as usize);
     }
     Ok(())
 }
@@ -123,18 +123,23 @@ async fn ca_rotates_across_400_day_outages() -> Result<()> {
 #[ignore = "slow; needs libfaketime"]
 async fn standalone_survives_wrong_clocks_and_eleven_years_offline() -> Result<()> {
     let home = tempfile::tempdir()?;
-    let mut world = World::start(home.path(), 1).await?;
+    let mut world = FakeClockCluster::start(home.path(), 1).await?;
     for day in [400, 0, 740] {
-        world.restart_on(day).await?;
-        world.work()?;
+        world.restart_on_day(day).await?;
+        world.exercise_profiles()?;
     }
-    assert!(world.quire("./forgotten.toml", "produce t three").is_err(), "it expired more than a year ago");
+    assert!(
+        world.run_quire("./forgotten.toml", "produce t three").is_err(),
+        "it expired more than a year ago"
+    );
 
-    world.restart_on(740 + 11 * 365).await?;
-    assert!(world.authority().is_err(), "everything has expired");
+    world.restart_on_day(740 + 11 * 365).await?;
+    assert!(world.ca_status().is_err(), "everything has expired");
     let data = world.cluster.nodes()[0].data();
-    world
-        .quire("rescued", &format!("cluster profile --data {}", data.strip_prefix(home.path())?.display()))?;
-    assert_eq!(world.quire("rescued", "consume t --from beginning --until end")?.lines().count(), 6);
+    world.run_quire(
+        "rescued",
+        &format!("cluster profile --data {}", data.strip_prefix(home.path())?.display()),
+    )?;
+    assert_eq!(world.run_quire("rescued", "consume t --from beginning --until end")?.lines().count(), 6);
     Ok(())
 }

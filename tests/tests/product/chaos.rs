@@ -68,7 +68,7 @@ async fn kill_random_brokers() -> Result<()> {
         match round % 2 {
             0 => {
                 for broker in &subset {
-                    restarts.push(trial.node(*broker)?.ready().await?);
+                    restarts.push(trial.node(*broker)?.wait_ready().await?);
                 }
                 trial.resumed().await?;
             }
@@ -194,7 +194,7 @@ async fn failed_syncs() -> Result<()> {
         let leads = trial.partitions().await?.iter().filter(|found| found.leader == Some(failing)).count();
         ensure!(leads > 0, "broker {failing} leads nothing: the test is vacuous");
         trial.fault("a sync of each of broker 2's threads fails");
-        let process = trial.node(failing)?.process().context("it runs")?;
+        let process = trial.node(failing)?.pid().context("it runs")?;
         let before = trial.logged("a write or sync failed");
         let syncs = FailingSyncs::of(process)?;
         let end = Instant::now() + Duration::from_secs(10);
@@ -209,7 +209,7 @@ async fn failed_syncs() -> Result<()> {
         trial.fault("broker 2 is killed, starts, and loses power");
         trial.node(failing)?.kill()?;
         trial.node(failing)?.start()?;
-        trial.node(failing)?.ready().await?;
+        trial.node(failing)?.wait_ready().await?;
         sleep(trial.draw_time(ms(0), ms(1000))).await;
         disk.cut_power()?;
         trial.node(failing)?.kill()?;
@@ -295,7 +295,7 @@ async fn the_last_replica_standing() -> Result<()> {
             trial.node(broker)?.start()?;
         }
         for broker in [first, second] {
-            trial.node(broker)?.ready().await?;
+            trial.node(broker)?.wait_ready().await?;
         }
         let end = Instant::now() + SESSION_EXPIRY;
         while Instant::now() < end {
@@ -353,9 +353,9 @@ async fn zombie_leader() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn failover_storm() -> Result<()> {
-    const UNWRITTEN: &str = "unwritten";
+    const UNWRITTEN_TOPIC: &str = "unwritten";
     let mut trial = Trial::start("failover storm", 14, |_, _| {}).await?;
-    let topic = NewTopic::new(UNWRITTEN).partitions(2).replicas(3).config("min.insync.replicas", "2");
+    let topic = NewTopic::new(UNWRITTEN_TOPIC).partitions(2).replicas(3).config("min.insync.replicas", "2");
     trial.client.admin().create_topic(topic).await?;
     let written = trial.topic().to_owned();
     let epochs = |found: &[PartitionDescription]| found.iter().map(|found| found.leader_epoch.0).sum::<u32>();
@@ -365,7 +365,8 @@ async fn failover_storm() -> Result<()> {
         trial.fault("leaders change every 50 to 300 ms");
         let end = Instant::now() + Duration::from_secs(10);
         while Instant::now() < end {
-            let (topic, partitions) = if trial.draw(4) == 0 { (UNWRITTEN, 2) } else { (written.as_str(), 8) };
+            let (topic, partitions) =
+                if trial.draw(4) == 0 { (UNWRITTEN_TOPIC, 2) } else { (written.as_str(), 8) };
             let partition = PartitionIndex(trial.draw(partitions) as u32);
             let mut order = BROKERS;
             order.rotate_left(trial.draw(3) as usize);
@@ -471,7 +472,7 @@ async fn rolling_restart() -> Result<()> {
             trial.fault(&format!("SIGTERM broker {broker}"));
             trial.node(broker)?.terminate().await?;
             trial.node(broker)?.start()?;
-            trial.node(broker)?.ready().await?;
+            trial.node(broker)?.wait_ready().await?;
             trial.resumed().await?;
             trial.whole().await?;
         }
@@ -484,9 +485,9 @@ async fn rolling_restart() -> Result<()> {
 }
 
 /// A topic that the slow broker has no replica of.
-const UNAFFECTED: &str = "elsewhere";
+const UNAFFECTED_TOPIC: &str = "elsewhere";
 
-/// Measures the p99 produce latency of [`UNAFFECTED`] over 5 s, with one record in flight.
+/// Measures the p99 produce latency of [`UNAFFECTED_TOPIC`] over 5 s, with one record in flight.
 async fn produce_p99(trial: &Trial) -> Result<Duration> {
     let producer = trial.client.producer().build();
     let end = Instant::now() + Duration::from_secs(5);
@@ -494,7 +495,7 @@ async fn produce_p99(trial: &Trial) -> Result<Duration> {
     while Instant::now() < end {
         let begun = Instant::now();
         let record = Record { value: Some("elsewhere".into()), ..Record::default() };
-        producer.send_to(UNAFFECTED, PartitionIndex(0), record).await?;
+        producer.send_to(UNAFFECTED_TOPIC, PartitionIndex(0), record).await?;
         times.push(begun.elapsed());
         sleep(ms(5)).await;
     }
@@ -526,11 +527,12 @@ async fn slow_disk() -> Result<()> {
     trial.client.admin().drain_broker(slow).await?;
     wait_for_all(&trial, "the slow broker still leads", |it| it.leader.is_some_and(|id| id != slow)).await?;
     // A topic without a replica on the slow broker must be unaffected.
-    let elsewhere = NewTopic::new(UNAFFECTED).partitions(1).replicas(2).config("min.insync.replicas", "2");
+    let elsewhere =
+        NewTopic::new(UNAFFECTED_TOPIC).partitions(1).replicas(2).config("min.insync.replicas", "2");
     trial.client.admin().create_topic(elsewhere).await?;
-    trial.client.admin().reassign(UNAFFECTED, PartitionIndex(0), Some(&BROKERS[..2])).await?;
+    trial.client.admin().reassign(UNAFFECTED_TOPIC, PartitionIndex(0), Some(&BROKERS[..2])).await?;
     trial
-        .wait_for_topic(UNAFFECTED, "it is not where it should be", |found| {
+        .wait_for_topic(UNAFFECTED_TOPIC, "it is not where it should be", |found| {
             found.iter().all(|found| found.in_sync_replicas.len() == 2 && found.replicas == BROKERS[..2])
         })
         .await?;
@@ -544,7 +546,7 @@ async fn slow_disk() -> Result<()> {
     trial.resumed().await?;
     wait_for_all(&trial, "the slow broker is still in sync", |it| !it.in_sync_replicas.contains(&slow))
         .await?;
-    trial.node(slow)?.ready().await?;
+    trial.node(slow)?.wait_ready().await?;
     trial.fault("the others go on");
     // The slow broker must stay responsive: serving threads do not block on the disk.
     let node = trial.cluster.nodes().iter().find(|node| node.id() == slow).context("it is one of three")?;

@@ -10,33 +10,37 @@ use quire_tests::load::{Load, TOPIC};
 use quire_tests::process::{FakeClock, quire_binary, standalone};
 use tokio::time::{sleep, timeout};
 
-use crate::support::{TIMEOUT, partitions, until, verify};
+use crate::support::{TIMEOUT, describe_partitions, until, verify_produced};
 
 /// A topic whose only replica is on the broker with the wrong clock.
-const LONE: &str = "lone";
-/// Like [`LONE`], with a `retention.bytes` of about one record.
-const SMALL: &str = "small";
+const UNREPLICATED_TOPIC: &str = "lone";
+/// Like [`UNREPLICATED_TOPIC`], with a `retention.bytes` of about one record.
+const SMALL_TOPIC: &str = "small";
 const PARTITIONS: u32 = 2;
 /// Minimum number of acknowledged records across all partitions.
 const ACKNOWLEDGED_MIN: u64 = 5_000;
 /// Covers one retention check, which runs every ten seconds.
-const RETENTION_ROUND: Duration = Duration::from_secs(12);
-const WRONG: BrokerId = BrokerId(2);
+const RETENTION_CHECK_WAIT: Duration = Duration::from_secs(12);
+const SKEWED_BROKER: BrokerId = BrokerId(2);
 const TEN_DAYS_MS: i64 = 10 * 24 * 3600 * 1000;
 
-async fn leads(client: &Client) -> Result<usize> {
-    Ok(partitions(client).await?.iter().filter(|found| found.leader == Some(WRONG)).count())
+async fn count_led_partitions(client: &Client) -> Result<usize> {
+    Ok(describe_partitions(client).await?.iter().filter(|found| found.leader == Some(SKEWED_BROKER)).count())
 }
 
 /// Returns the clock skew that the cluster reports.
-async fn ahead_ms(client: &Client) -> Result<Option<i64>> {
+async fn clock_skew_ms(client: &Client) -> Result<Option<i64>> {
     let report = client.admin().cluster_report().await?;
-    ensure!(report.wrong_clocks.iter().all(|wrong| wrong.broker == WRONG), "{:?}", report.wrong_clocks);
+    ensure!(
+        report.wrong_clocks.iter().all(|wrong| wrong.broker == SKEWED_BROKER),
+        "{:?}",
+        report.wrong_clocks
+    );
     Ok(report.wrong_clocks.first().map(|wrong| wrong.ahead_ms))
 }
 
-async fn lone_start(client: &Client) -> Result<Offset> {
-    let described = client.admin().describe_topic(LONE).await?;
+async fn unreplicated_log_start(client: &Client) -> Result<Offset> {
+    let described = client.admin().describe_topic(UNREPLICATED_TOPIC).await?;
     Ok(described.partitions.first().context("it has a partition")?.log_start)
 }
 
@@ -47,29 +51,30 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let clock = FakeClock::new(folder.path())?;
     let mut setup = ClusterSetup::new(&quire_binary()?, folder.path(), 3);
-    setup.wrappers.insert(WRONG, clock.wrapper());
+    setup.wrappers.insert(SKEWED_BROKER, clock.wrapper());
     let mut cluster = Cluster::start(setup).await?;
     let client = Client::connect_with(cluster.profile()?).await?;
     let kept =
         |name: &str| NewTopic::new(name).config("retention.ms", "3600000").config("segment.bytes", "65536");
     let topic = kept(TOPIC).partitions(PARTITIONS).replicas(3).config("min.insync.replicas", "2");
     client.admin().create_topic(topic).await?;
-    client.admin().create_topic(kept(LONE).partitions(1).replicas(1)).await?;
-    let small = kept(SMALL).partitions(1).replicas(1).config("retention.bytes", "65536");
+    client.admin().create_topic(kept(UNREPLICATED_TOPIC).partitions(1).replicas(1)).await?;
+    let small = kept(SMALL_TOPIC).partitions(1).replicas(1).config("retention.bytes", "65536");
     client.admin().create_topic(small).await?;
-    for lone in [LONE, SMALL] {
-        client.admin().reassign(lone, PartitionIndex(0), Some(&[WRONG])).await?;
+    for lone in [UNREPLICATED_TOPIC, SMALL_TOPIC] {
+        client.admin().reassign(lone, PartitionIndex(0), Some(&[SKEWED_BROKER])).await?;
     }
     for partition in 0..PARTITIONS {
-        let replicas = [WRONG, BrokerId(1), BrokerId(3)];
+        let replicas = [SKEWED_BROKER, BrokerId(1), BrokerId(3)];
         client.admin().reassign(TOPIC, PartitionIndex(partition), Some(&replicas)).await?;
     }
     until("it has its partitions", async || {
         client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
-        let mut lone = client.admin().describe_topic(LONE).await?.partitions;
-        lone.extend(client.admin().describe_topic(SMALL).await?.partitions);
-        let is_alone = lone.iter().all(|found| found.replicas == [WRONG] && found.leader == Some(WRONG));
-        Ok(is_alone && leads(&client).await? == PARTITIONS as usize)
+        let mut lone = client.admin().describe_topic(UNREPLICATED_TOPIC).await?.partitions;
+        lone.extend(client.admin().describe_topic(SMALL_TOPIC).await?.partitions);
+        let is_alone =
+            lone.iter().all(|found| found.replicas == [SKEWED_BROKER] && found.leader == Some(SKEWED_BROKER));
+        Ok(is_alone && count_led_partitions(&client).await? == PARTITIONS as usize)
     })
     .await?;
 
@@ -79,22 +84,22 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     // Each record gets its own segment.
     let record = || Record { value: Some(vec![7; 60_000].into()), ..Record::default() };
     for _ in 0..3 {
-        producer.send(LONE, record()).await?;
-        producer.send(SMALL, record()).await?;
+        producer.send(UNREPLICATED_TOPIC, record()).await?;
+        producer.send(SMALL_TOPIC, record()).await?;
     }
     timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN / 2)).await??;
 
     // The clock jumps while the broker leads.
     clock.set(10 * 24 * 3600)?;
     until("the wrong clock is not reported", async || {
-        Ok(ahead_ms(&client).await?.is_some_and(|ahead| (ahead - TEN_DAYS_MS).abs() < 30_000))
+        Ok(clock_skew_ms(&client).await?.is_some_and(|ahead| (ahead - TEN_DAYS_MS).abs() < 30_000))
     })
     .await?;
-    until("it still leads", async || Ok(leads(&client).await? == 0)).await?;
+    until("it still leads", async || Ok(count_led_partitions(&client).await? == 0)).await?;
     // Sleeps, because there is no event for a deletion that does not happen.
-    sleep(RETENTION_ROUND).await;
-    ensure!(lone_start(&client).await? == Offset(0), "records were deleted for a wrong clock");
-    let node = cluster.node(WRONG).context("it runs")?;
+    sleep(RETENTION_CHECK_WAIT).await;
+    ensure!(unreplicated_log_start(&client).await? == Offset(0), "records were deleted for a wrong clock");
+    let node = cluster.node(SKEWED_BROKER).context("it runs")?;
     ensure!(
         node.metric("quire_clock_wrong_by_seconds").await? > 800_000.0,
         "the metric does not show the clock"
@@ -107,28 +112,32 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     // Size-based retention ignores the clock, and logs what it deleted.
     let deletion = log.lines().find(|line| line.contains("records were deleted"));
     let deletion = deletion.context("nothing was deleted, or the log does not say so")?;
-    for part in [&format!("partition={SMALL}-0"), "from=0", "to=", "size"] {
+    for part in [&format!("partition={SMALL_TOPIC}-0"), "from=0", "to=", "size"] {
         ensure!(deletion.contains(part), "{part} is missing in: {deletion}");
     }
 
     // The broker starts with the wrong clock.
-    let node = cluster.node(WRONG).context("it runs")?;
+    let node = cluster.node(SKEWED_BROKER).context("it runs")?;
     node.kill()?;
     node.start()?;
-    node.ready().await?;
+    node.wait_ready().await?;
     load.wait_for(ACKNOWLEDGED_MIN / 2).await?;
-    sleep(RETENTION_ROUND).await;
-    ensure!(lone_start(&client).await? == Offset(0), "records were deleted for a clock wrong from the start");
-    ensure!(leads(&client).await? == 0, "it leads again with a wrong clock");
+    sleep(RETENTION_CHECK_WAIT).await;
+    ensure!(
+        unreplicated_log_start(&client).await? == Offset(0),
+        "records were deleted for a clock wrong from the start"
+    );
+    ensure!(count_led_partitions(&client).await? == 0, "it leads again with a wrong clock");
 
     clock.set(0)?;
-    until("the corrected clock is still reported", async || Ok(ahead_ms(&client).await?.is_none())).await?;
+    until("the corrected clock is still reported", async || Ok(clock_skew_ms(&client).await?.is_none()))
+        .await?;
     until("it does not lead again", async || {
         client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
-        Ok(leads(&client).await? == PARTITIONS as usize)
+        Ok(count_led_partitions(&client).await? == PARTITIONS as usize)
     })
     .await?;
-    let appended = producer.send(LONE, record()).await?;
+    let appended = producer.send(UNREPLICATED_TOPIC, record()).await?;
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis() as i64;
     ensure!(
         (appended.append_time.0 - now).abs() < 60_000,
@@ -137,7 +146,7 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     );
 
     load.stop.store(true, Ordering::Relaxed);
-    let all = verify(&client, producers).await?;
+    let all = verify_produced(&client, producers).await?;
     ensure!(all >= ACKNOWLEDGED_MIN, "only {all} records were acknowledged");
     println!("{all} records acknowledged, none lost");
     client.close().await;
@@ -165,7 +174,7 @@ async fn standalone_recovers_from_start_with_wrong_clock() -> Result<()> {
     let client = broker.client().await.context("it does not work with the right clock")?;
     timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN)).await??;
     load.stop.store(true, Ordering::Relaxed);
-    verify(&client, producers).await?;
+    verify_produced(&client, producers).await?;
     client.close().await;
     broker.terminate().await?;
     Ok(())

@@ -23,9 +23,14 @@ const COMPACTED_BYTES: u64 = 600_000;
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// The latest value of each key; `None` if the key was deleted.
-type State = BTreeMap<String, Option<String>>;
+type LatestValues = BTreeMap<String, Option<String>>;
 
-async fn produce(client: &Client, random: &mut SplitMix64, state: &mut State, round: u32) -> Result<()> {
+async fn produce(
+    client: &Client,
+    random: &mut SplitMix64,
+    state: &mut LatestValues,
+    round: u32,
+) -> Result<()> {
     let producer = client.producer().build();
     for number in 0..RECORDS {
         let key = format!("key-{}", random.next_u64() % KEYS);
@@ -44,10 +49,10 @@ async fn produce(client: &Client, random: &mut SplitMix64, state: &mut State, ro
 }
 
 /// Compares the topic with `expected`. Returns the number of offsets removed by compaction.
-async fn check(client: &Client, expected: &State, when: &str) -> Result<u64> {
+async fn check_latest_values(client: &Client, expected: &LatestValues, when: &str) -> Result<u64> {
     let consumer = client.consumer().topic(TOPIC).from(Position::Beginning).until(Position::End);
     let mut consumer = consumer.build().await?;
-    let (mut found, mut next, mut gaps) = (State::new(), 0, 0);
+    let (mut found, mut next, mut gaps) = (LatestValues::new(), 0, 0);
     while let Some(record) = consumer.next().await {
         let record = record.with_context(|| when.to_owned())?;
         ensure!(record.offset.0 >= next, "{when}: {} after {next}", record.offset);
@@ -78,7 +83,7 @@ async fn wait_for(
     .await
 }
 
-async fn all_compacted(client: &Client, replicas: usize) -> Result<()> {
+async fn wait_compacted(client: &Client, replicas: usize) -> Result<()> {
     wait_for(client, "not every replica was compacted", |partition| {
         partition.logs.len() == replicas && partition.logs.iter().all(|log| log.size_bytes < COMPACTED_BYTES)
     })
@@ -98,10 +103,10 @@ async fn every_replica_serves_the_compacted_log() -> Result<()> {
     let topic = topic.config("segment.bytes", "65536").config("min.cleanable.dirty.ratio", "0.2");
     admin.create_topic(topic).await?;
 
-    let (mut state, mut random) = (State::new(), SplitMix64::new(0xc0));
+    let (mut state, mut random) = (LatestValues::new(), SplitMix64::new(0xc0));
     produce(&client, &mut random, &mut state, 1).await?;
-    all_compacted(&client, 2).await?;
-    let gaps = check(&client, &state, "compacted by each replica").await?;
+    wait_compacted(&client, 2).await?;
+    let gaps = check_latest_values(&client, &state, "compacted by each replica").await?;
     ensure!(gaps > RECORDS / 2, "{gaps} offsets hold nothing any more");
 
     // A new replica fetches the compacted log and becomes leader.
@@ -116,12 +121,12 @@ async fn every_replica_serves_the_compacted_log() -> Result<()> {
     .await?;
     admin.elect_preferred_leaders(Some(TOPIC)).await?;
     wait_for(&client, "it does not lead", |partition| partition.leader == Some(other)).await?;
-    check(&client, &state, "led by the new replica").await?;
+    check_latest_values(&client, &state, "led by the new replica").await?;
 
     // Leader and follower each compact the new records.
     produce(&client, &mut random, &mut state, 2).await?;
-    all_compacted(&client, 2).await?;
-    check(&client, &state, "compacted on").await?;
+    wait_compacted(&client, 2).await?;
+    check_latest_values(&client, &state, "compacted on").await?;
 
     // After kill -9, the survivor leads, then the restarted broker.
     cluster.node(other).context("it is one of three")?.kill()?;
@@ -129,14 +134,14 @@ async fn every_replica_serves_the_compacted_log() -> Result<()> {
         partition.leader.is_some_and(|leader| leader != other)
     })
     .await?;
-    check(&client, &state, "after a kill").await?;
+    check_latest_values(&client, &state, "after a kill").await?;
     let node = cluster.node(other).context("it is one of three")?;
     node.start()?;
-    node.ready().await?;
+    node.wait_ready().await?;
     wait_for(&client, "it is not in sync", |partition| partition.in_sync_replicas.len() == 2).await?;
     admin.elect_preferred_leaders(Some(TOPIC)).await?;
     wait_for(&client, "it does not lead again", |partition| partition.leader == Some(other)).await?;
-    check(&client, &state, "led by the restarted broker").await?;
+    check_latest_values(&client, &state, "led by the restarted broker").await?;
     client.close().await;
     cluster.terminate().await?;
     Ok(())
@@ -192,13 +197,13 @@ async fn offline_replica_does_not_resurrect_deleted_keys() -> Result<()> {
     }
     let node = cluster.node(away).context("it is one of three")?;
     node.start()?;
-    node.ready().await?;
+    node.wait_ready().await?;
     wait_for(&client, "it is not in sync", |found| found.in_sync_replicas.len() == 3).await?;
     admin.reassign(TOPIC, PARTITION, Some(&preferred)).await?;
     admin.elect_preferred_leaders(Some(TOPIC)).await?;
     wait_for(&client, "it does not lead", |found| found.leader == Some(away)).await?;
     let expected = (0..20).map(|number| (format!("gone-{number}"), None)).collect();
-    check(&client, &expected, "led by the returned replica").await?;
+    check_latest_values(&client, &expected, "led by the returned replica").await?;
 
     // Every replica has the tombstones now, so they are removed.
     let mut is_gone = false;

@@ -15,12 +15,12 @@ use quire_tests::process::node_setup;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::support::{TIMEOUT, copy_all, start_three, verify, wait_in_sync};
+use crate::support::{TIMEOUT, copy_all, start_three, verify_produced, wait_in_sync};
 
 const PARTITIONS: u32 = 4;
 const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
 /// Records acknowledged before the snapshot, and before the stop.
-const ACKNOWLEDGED: (u64, u64) = (1_000, 5_000);
+const ACKS_PER_STEP: (u64, u64) = (1_000, 5_000);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Three brokers under a load of numbered, fully replicated records.
@@ -41,7 +41,7 @@ impl LoadedCluster {
     }
 
     /// Snapshots a broker's data directory while the broker is paused.
-    fn copy(&mut self, broker: BrokerId, to: &Path) -> Result<()> {
+    fn copy_data_dir(&mut self, broker: BrokerId, to: &Path) -> Result<()> {
         let node = self.cluster.node(broker).context("it exists")?;
         node.pause()?;
         let copied = copy_all(&node.data(), to);
@@ -62,9 +62,9 @@ impl LoadedCluster {
     }
 
     /// Stops the load and verifies every acknowledged record.
-    async fn check(mut self) -> Result<u64> {
+    async fn stop_and_verify(mut self) -> Result<u64> {
         self.load.stop.store(true, Ordering::Relaxed);
-        let all = verify(&self.client, self.producers).await?;
+        let all = verify_produced(&self.client, self.producers).await?;
         self.client.close().await;
         self.cluster.terminate().await?;
         Ok(all)
@@ -81,15 +81,15 @@ async fn restoring_old_snapshot_loses_no_acked_record() -> Result<()> {
     let mut loaded = LoadedCluster::start(folder.path()).await?;
     for (round, restored) in BROKERS.into_iter().enumerate() {
         let copy = folder.path().join(format!("copy-{round}"));
-        loaded.load.wait_for(ACKNOWLEDGED.0).await?;
-        loaded.copy(restored, &copy)?;
+        loaded.load.wait_for(ACKS_PER_STEP.0).await?;
+        loaded.copy_data_dir(restored, &copy)?;
         if round == 1 {
             let node = loaded.cluster.node(restored).context("it exists")?;
             node.kill()?;
             node.start()?;
-            node.ready().await?;
+            node.wait_ready().await?;
         }
-        loaded.load.wait_for(ACKNOWLEDGED.1 - ACKNOWLEDGED.0).await?;
+        loaded.load.wait_for(ACKS_PER_STEP.1 - ACKS_PER_STEP.0).await?;
         for node in loaded.cluster.nodes_mut() {
             node.kill()?;
         }
@@ -99,8 +99,8 @@ async fn restoring_old_snapshot_loses_no_acked_record() -> Result<()> {
         loaded.cluster.heal().await?;
     }
     loaded.load.wait_for(1).await?;
-    let all = loaded.check().await?;
-    ensure!(all >= ACKNOWLEDGED.1, "only {all} records were acknowledged");
+    let all = loaded.stop_and_verify().await?;
+    ensure!(all >= ACKS_PER_STEP.1, "only {all} records were acknowledged");
     println!("{all} records acknowledged, all of them there");
     Ok(())
 }
@@ -114,24 +114,24 @@ async fn restored_broker_catches_up_with_running_cluster() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut loaded = LoadedCluster::start(folder.path()).await?;
     let (restored, copy) = (BROKERS[2], folder.path().join("copy"));
-    loaded.copy(restored, &copy)?;
+    loaded.copy_data_dir(restored, &copy)?;
     for later in ["later-1", "later-2"] {
         loaded.client.admin().create_topic(NewTopic::new(later).partitions(2)).await?;
     }
     wait_in_sync(&loaded.client, "later-2").await?;
-    loaded.load.wait_for(ACKNOWLEDGED.0).await?;
+    loaded.load.wait_for(ACKS_PER_STEP.0).await?;
     let node = loaded.cluster.node(restored).context("it exists")?;
     node.kill()?;
     fs::remove_dir_all(node.data())?;
     fs::rename(&copy, node.data())?;
     node.start()?;
-    node.ready().await?;
+    node.wait_ready().await?;
     for topic in [TOPIC, "later-1", "later-2"] {
         wait_in_sync(&loaded.client, topic).await?;
     }
     loaded.wait_for_voters().await?;
     loaded.load.wait_for(1).await?;
-    let all = loaded.check().await?;
+    let all = loaded.stop_and_verify().await?;
     println!("{all} records acknowledged, all of them there");
     Ok(())
 }
@@ -144,27 +144,27 @@ async fn copy_of_running_broker_is_rejected() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut loaded = LoadedCluster::start(folder.path()).await?;
     let original = BROKERS[1];
-    loaded.load.wait_for(ACKNOWLEDGED.0).await?;
+    loaded.load.wait_for(ACKS_PER_STEP.0).await?;
     // `Node` expects its data in `broker-<id>`.
     let elsewhere = folder.path().join("elsewhere");
-    loaded.copy(original, &elsewhere.join("broker-2"))?;
-    let epoch = epoch_of(&loaded.client, original).await?;
+    loaded.copy_data_dir(original, &elsewhere.join("broker-2"))?;
+    let epoch = broker_epoch(&loaded.client, original).await?;
     let mut copy = Node::new(node_setup(&elsewhere, original.0, FirstStart::Bootstrap)?).await?;
     copy.start()?;
-    let ended = copy.ready().await.expect_err("it must not serve");
+    let ended = copy.wait_ready().await.expect_err("it must not serve");
     let address = loaded.cluster.node(original).context("it exists")?.address();
     let log = fs::read_to_string(copy.log())?;
     let sentence = format!("broker 2 already runs at {address}, with this data directory or a copy of it");
     ensure!(matches!(ended, ClusterError::Ended { .. }) && log.contains(&sentence), "{ended}\n{log}");
-    loaded.load.wait_for(ACKNOWLEDGED.1 - ACKNOWLEDGED.0).await?;
-    ensure!(epoch_of(&loaded.client, original).await? == epoch, "the original had to register again");
-    let all = loaded.check().await?;
-    ensure!(all >= ACKNOWLEDGED.1, "only {all} records were acknowledged");
+    loaded.load.wait_for(ACKS_PER_STEP.1 - ACKS_PER_STEP.0).await?;
+    ensure!(broker_epoch(&loaded.client, original).await? == epoch, "the original had to register again");
+    let all = loaded.stop_and_verify().await?;
+    ensure!(all >= ACKS_PER_STEP.1, "only {all} records were acknowledged");
     println!("{all} records acknowledged, all of them there");
     Ok(())
 }
 
-async fn epoch_of(client: &Client, broker: BrokerId) -> Result<u64> {
+async fn broker_epoch(client: &Client, broker: BrokerId) -> Result<u64> {
     let status = client.admin().cluster_status().await?;
     let known = status.brokers.iter().find(|known| known.broker.id == broker);
     known.map(|known| known.epoch).context("the broker is not known")

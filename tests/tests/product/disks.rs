@@ -28,7 +28,7 @@ fn record(counter: u64, bytes: usize) -> Record {
 }
 
 /// Reads the record numbers of partition 0 by offset, waiting for log recovery.
-async fn numbers(client: &Client, topic: &str) -> Result<BTreeMap<Offset, u64>> {
+async fn read_record_numbers(client: &Client, topic: &str) -> Result<BTreeMap<Offset, u64>> {
     // Only a successful read shows that the log is open.
     eventually(async || read(client, topic).await).await
 }
@@ -46,7 +46,7 @@ async fn read(client: &Client, topic: &str) -> Result<BTreeMap<Offset, u64>> {
     Ok(found)
 }
 
-fn ensure_all_there(acknowledged: &[(u64, Offset)], found: &BTreeMap<Offset, u64>) -> Result<()> {
+fn ensure_acked_present(acknowledged: &[(u64, Offset)], found: &BTreeMap<Offset, u64>) -> Result<()> {
     for (number, offset) in acknowledged {
         let there = found.get(offset);
         ensure!(there == Some(number), "{number} was acknowledged at {offset}, found {there:?}");
@@ -154,14 +154,14 @@ async fn acked_records_survive_failed_write_back() -> Result<()> {
     broker.kill()?;
     broker.start()?;
     let client = broker.client().await?;
-    ensure_all_there(&acknowledged, &numbers(&client, "failing").await?)
+    ensure_acked_present(&acknowledged, &read_record_numbers(&client, "failing").await?)
         .with_context(|| broker.log_tail())?;
     disk.cut_power()?;
     broker.kill()?;
     disk.restore_power()?;
     broker.start()?;
     let client = broker.client().await?;
-    ensure_all_there(&acknowledged, &numbers(&client, "failing").await?)
+    ensure_acked_present(&acknowledged, &read_record_numbers(&client, "failing").await?)
         .with_context(|| format!("after the power loss\n{}", broker.log_tail()))?;
     println!(
         "{before} records acknowledged before the sync that failed at record {at}, {} after it, none lost",
@@ -196,7 +196,7 @@ async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<
         }
         let error = refused.context("a full disk took every record")?;
         println!("round {round}: {} records acknowledged, then: {error}", acknowledged.len());
-        ensure_all_there(&acknowledged, &numbers(&client, "full").await?)
+        ensure_acked_present(&acknowledged, &read_record_numbers(&client, "full").await?)
             .with_context(|| broker.log_tail())?;
         drop(filler);
         let metadata = tokio::time::timeout(TIMEOUT, async {
@@ -211,7 +211,7 @@ async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<
         let metadata = metadata.await.with_context(|| format!("it did not resume\n{}", broker.log_tail()))?;
         acknowledged.push((round * 10_000 + 9_999, metadata.offset));
     }
-    ensure_all_there(&acknowledged, &numbers(&client, "full").await?)?;
+    ensure_acked_present(&acknowledged, &read_record_numbers(&client, "full").await?)?;
     Ok(broker.kill()?)
 }
 

@@ -27,9 +27,9 @@ const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 8;
 const GROUPS: [&str; 2] = ["billing", "audit"];
 /// Number of chunks to produce, at ten per second, which leaves time for faults.
-const PIECES: usize = 220;
+const PRODUCE_CHUNKS: usize = 220;
 /// The members' session timeout.
-const SESSION: &str = "3s";
+const SESSION_TIMEOUT: &str = "3s";
 const CATCH_UP_TIME_MAX: Duration = Duration::from_secs(90);
 
 #[derive(Deserialize)]
@@ -45,7 +45,7 @@ struct Value {
     delay_min: i64,
 }
 
-type Totals = BTreeMap<String, (u64, i64)>;
+type CarrierTotals = BTreeMap<String, (u64, i64)>;
 
 /// A `quire consume --group` process that writes its records to a file.
 struct Member {
@@ -96,7 +96,7 @@ impl Group {
         let output = self.folder.join(format!("{}-{}.txt", self.name, self.started));
         let errors = File::create(self.folder.join(format!("{}-{}.err", self.name, self.started)))?;
         let child = Command::new(quire_binary()?)
-            .args(["consume", TOPIC, "--group", self.name, "--session-timeout", SESSION])
+            .args(["consume", TOPIC, "--group", self.name, "--session-timeout", SESSION_TIMEOUT])
             .args(["--format", "%p %o %s\\n", "--profile", "trial"])
             .env("XDG_CONFIG_HOME", self.folder.join("config"))
             .stdin(Stdio::null())
@@ -107,19 +107,19 @@ impl Group {
         Ok(())
     }
 
-    fn take(&mut self, random: &mut SplitMix64) -> Member {
+    fn take_random_member(&mut self, random: &mut SplitMix64) -> Member {
         let place = random.next_u64() as usize % self.members.len();
         self.members.swap_remove(place)
     }
 }
 
 /// Reads the departures of a file and sums them by carrier.
-fn read_departures(file: &Path) -> Result<(Vec<Record>, Totals)> {
-    let (mut records, mut totals) = (Vec::new(), Totals::new());
+fn read_departures(file: &Path) -> Result<(Vec<Record>, CarrierTotals)> {
+    let (mut records, mut totals) = (Vec::new(), CarrierTotals::new());
     for line in BufReader::new(GzDecoder::new(File::open(file)?)).lines() {
         let departure: Departure = serde_json::from_str(&line?)?;
         let value: Value = serde_json::from_value(departure.value.clone())?;
-        add(&mut totals, &value);
+        add_to_totals(&mut totals, &value);
         records.push(Record {
             key: Some(departure.key.into()),
             value: Some(departure.value.to_string().into()),
@@ -130,7 +130,7 @@ fn read_departures(file: &Path) -> Result<(Vec<Record>, Totals)> {
     Ok((records, totals))
 }
 
-fn add(totals: &mut Totals, value: &Value) {
+fn add_to_totals(totals: &mut CarrierTotals, value: &Value) {
     let (events, minutes) = totals.entry(value.carrier.clone()).or_default();
     *events += 1;
     *minutes += value.delay_min;
@@ -139,7 +139,7 @@ fn add(totals: &mut Totals, value: &Value) {
 async fn produce(client: Client, records: Vec<Record>, produced: Arc<AtomicU64>) -> Result<()> {
     let producer = client.producer().build();
     let start = Instant::now();
-    for (number, piece) in records.chunks(records.len().div_ceil(PIECES)).enumerate() {
+    for (number, piece) in records.chunks(records.len().div_ceil(PRODUCE_CHUNKS)).enumerate() {
         tokio::time::sleep_until(start + Duration::from_millis(100) * number as u32).await;
         for record in piece {
             drop(producer.enqueue(TOPIC, record.clone()).await?);
@@ -151,7 +151,7 @@ async fn produce(client: Client, records: Vec<Record>, produced: Arc<AtomicU64>)
 }
 
 /// Checks continuously that offsets never go back and no partition has two owners.
-async fn watch(client: Client) -> Result<()> {
+async fn check_group_invariants(client: Client) -> Result<()> {
     let mut committed: BTreeMap<(&str, TopicPartition), Offset> = BTreeMap::new();
     loop {
         for group in GROUPS {
@@ -184,7 +184,7 @@ async fn move_coordinators(client: &Client, to: BrokerId) -> Result<()> {
 }
 
 /// Waits until both groups have committed everything.
-async fn caught_up(client: &Client, events: u64) -> Result<()> {
+async fn wait_caught_up(client: &Client, events: u64) -> Result<()> {
     let end = Instant::now() + CATCH_UP_TIME_MAX;
     let mut left = String::new();
     while Instant::now() < end {
@@ -213,8 +213,8 @@ async fn caught_up(client: &Client, events: u64) -> Result<()> {
 }
 
 /// Returns the totals of the distinct records in `outputs`, and the number of duplicates.
-fn tally(outputs: &[PathBuf]) -> Result<(Totals, u64)> {
-    let (mut seen, mut totals, mut again) = (BTreeSet::new(), Totals::new(), 0);
+fn tally_outputs(outputs: &[PathBuf]) -> Result<(CarrierTotals, u64)> {
+    let (mut seen, mut totals, mut again) = (BTreeSet::new(), CarrierTotals::new(), 0);
     for output in outputs {
         for line in BufReader::new(File::open(output)?).lines() {
             let line = line?;
@@ -225,7 +225,7 @@ fn tally(outputs: &[PathBuf]) -> Result<(Totals, u64)> {
             let (Some(place), Some(value)) = (place, parts.next()) else { continue };
             let Ok(value) = serde_json::from_str::<Value>(value) else { continue };
             match seen.insert(place) {
-                true => add(&mut totals, &value),
+                true => add_to_totals(&mut totals, &value),
                 false => again += 1,
             }
         }
@@ -276,7 +276,7 @@ async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<
             group.join()?;
         }
     }
-    let watching = tokio::spawn(watch(client.clone()));
+    let watching = tokio::spawn(check_group_invariants(client.clone()));
     let produced = Arc::new(AtomicU64::new(0));
     let producing = tokio::spawn(produce(client.clone(), records, Arc::clone(&produced)));
     let mut random = SplitMix64::new(0x21);
@@ -289,20 +289,20 @@ async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<
         // Cycles through the kinds of fault, with a random shift.
         let what = match (round + random.next_u64() as u32 % 2) % 6 {
             0 => {
-                let member = group.take(&mut random);
+                let member = group.take_random_member(&mut random);
                 group.outputs.push(member.kill()?);
                 group.join()?;
                 "member killed"
             }
             1 => {
-                let member = group.take(&mut random);
+                let member = group.take_random_member(&mut random);
                 group.outputs.push(member.leave()?);
                 group.join()?;
                 "member left"
             }
             2 => {
                 // Longer than the session timeout: the member must detect that it lost its partitions.
-                let member = group.take(&mut random);
+                let member = group.take_random_member(&mut random);
                 member.signal(Signal::STOP)?;
                 sleep(Duration::from_secs(4)).await;
                 member.signal(Signal::CONT)?;
@@ -314,7 +314,7 @@ async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<
                 node.kill()?;
                 sleep(Duration::from_millis(random.next_u64() % 1500)).await;
                 node.start()?;
-                node.ready().await?;
+                node.wait_ready().await?;
                 "broker killed"
             }
             4 => {
@@ -333,7 +333,7 @@ async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<
     producing.await??;
     cluster.heal().await?;
     ensure!(produced.load(Ordering::Relaxed) == events);
-    let caught_up = caught_up(&client, events).await;
+    let caught_up = wait_caught_up(&client, events).await;
     ensure!(!watching.is_finished(), "{:?}", watching.await);
     watching.abort();
     if let Err(error) = caught_up {
@@ -344,7 +344,7 @@ async fn process_under_faults(file: &Path, events: u64, minutes: i64) -> Result<
         for member in members {
             outputs.push(member.leave()?);
         }
-        let (totals, again) = tally(&outputs)?;
+        let (totals, again) = tally_outputs(&outputs)?;
         ensure!(totals == expected, "{name} processed {totals:?} and not {expected:?}");
         println!(
             "{name}: {events} events, {minutes} minutes exact, {again} records came again, {started} members"

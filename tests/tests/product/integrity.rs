@@ -17,7 +17,7 @@ use quire_tests::embedded::EmbeddedCluster;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::operator::get;
+use crate::operator::http_get;
 use crate::support::{TIMEOUT, until};
 
 const TOPIC: &str = "flights";
@@ -49,7 +49,7 @@ impl Node {
     }
 
     /// Records the addresses of a running broker for restarts.
-    fn of((broker, dir): (Broker, TempDir)) -> Result<Node> {
+    fn from_running((broker, dir): (Broker, TempDir)) -> Result<Node> {
         let mut config = Node::config(dir.path(), FirstStart::Alone);
         config.network.listen = broker.address();
         config.cluster.peer_listen = broker.peer_address().context("it is in a cluster")?;
@@ -71,37 +71,37 @@ impl Node {
     }
 
     async fn metric(&self, name: &str) -> Result<f64> {
-        let text = get(self.broker()?.admin_address().context("it has one")?, "/metrics", 200).await?;
+        let text = http_get(self.broker()?.admin_address().context("it has one")?, "/metrics", 200).await?;
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         Ok(line.with_context(|| format!("no metric {name}"))?.trim().parse()?)
     }
 }
 
-struct Three {
+struct TestCluster {
     nodes: Vec<Node>,
     client: Client,
 }
 
-impl Three {
-    async fn start() -> Result<Three> {
+impl TestCluster {
+    async fn start() -> Result<TestCluster> {
         let EmbeddedCluster { dirs, brokers } =
             EmbeddedCluster::start_by(3, |_, dir, first| Broker::from_config(Node::config(dir, first)))
                 .await?;
-        let nodes = brokers.into_iter().zip(dirs).map(Node::of).collect::<Result<Vec<_>>>()?;
+        let nodes = brokers.into_iter().zip(dirs).map(Node::from_running).collect::<Result<Vec<_>>>()?;
         let addresses: Vec<_> =
             nodes.iter().map(|node| Ok(node.broker()?.address().to_string())).collect::<Result<_>>()?;
         let profile =
             quire::embedded::profile(nodes[0].broker()?).at(format!("quire://{}", addresses.join(",")));
-        Ok(Three { nodes, client: Client::connect_with(profile).await? })
+        Ok(TestCluster { nodes, client: Client::connect_with(profile).await? })
     }
 
     /// Starts a cluster with several segments in each replica.
-    async fn filled() -> Result<Three> {
-        let three = Three::start().await?;
+    async fn start_with_records() -> Result<TestCluster> {
+        let three = TestCluster::start().await?;
         let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).replicas(3).config("segment.bytes", "65536");
         three.client.admin().create_topic(topic).await?;
         produce(&three.client, 0, RECORDS).await?;
-        three.until_healthy(0).await?;
+        three.wait_healthy(0).await?;
         Ok(three)
     }
 
@@ -110,7 +110,7 @@ impl Three {
         Ok(topic.partitions.iter().all(|partition| partition.in_sync_replicas.len() == 3))
     }
 
-    async fn until_healthy(&self, node: usize) -> Result<()> {
+    async fn wait_healthy(&self, node: usize) -> Result<()> {
         until(&format!("the replicas of broker {node} are in sync"), async || {
             let impaired = self.nodes[node].metric("quire_partitions_impaired").await?;
             Ok(impaired == 0.0 && self.is_in_sync().await?)
@@ -125,7 +125,7 @@ impl Three {
         let deadline = Instant::now() + TIMEOUT;
         for partition in 0..PARTITIONS {
             loop {
-                match read(&self.client, partition).await {
+                match verify_partition(&self.client, partition).await {
                     Ok(found) => {
                         ensure!(found == *records, "{found} of {records} are there");
                         break;
@@ -142,7 +142,7 @@ impl Three {
     }
 
     /// Waits until the broker has refetched its logs and is in sync. It had fetched `before` bytes earlier.
-    async fn until_repaired(&self, node: usize, before: f64) -> Result<()> {
+    async fn wait_repaired(&self, node: usize, before: f64) -> Result<()> {
         let log_bytes = self.nodes[(node + 1) % 3].metric("quire_log_bytes").await?;
         until(&format!("broker {node} refetches its damaged logs"), async || {
             let node = &self.nodes[node];
@@ -154,7 +154,7 @@ impl Three {
     }
 }
 
-fn value(partition: u32, number: u64) -> String {
+fn record_value(partition: u32, number: u64) -> String {
     format!("{partition}:{number}:{}", "x".repeat(500 + (number % 700) as usize))
 }
 
@@ -167,7 +167,8 @@ async fn produce(client: &Client, from: u64, to: u64) -> Result<()> {
             let numbers = from..to.min(from + 10);
             let mut sent = Vec::new();
             for number in numbers.clone() {
-                let record = Record { value: Some(value(partition, number).into()), ..Record::default() };
+                let record =
+                    Record { value: Some(record_value(partition, number).into()), ..Record::default() };
                 sent.push(producer.enqueue_to(TOPIC, PartitionIndex(partition), record).await?);
             }
             for (number, delivery) in numbers.zip(sent) {
@@ -179,7 +180,7 @@ async fn produce(client: &Client, from: u64, to: u64) -> Result<()> {
 }
 
 /// Reads and verifies a partition. Returns the number of records.
-async fn read(client: &Client, partition: u32) -> Result<u64> {
+async fn verify_partition(client: &Client, partition: u32) -> Result<u64> {
     let consumer = client.consumer().topic(TOPIC).partitions([PartitionIndex(partition)]);
     let built = consumer.from(Position::Beginning).until(Position::End).build().await;
     let mut consumer = built.context(ReadFailed)?;
@@ -188,7 +189,7 @@ async fn read(client: &Client, partition: u32) -> Result<u64> {
         let record = record.context(ReadFailed)?;
         ensure!(record.offset.0 == next, "offset {} after {next} records", record.offset);
         ensure!(
-            record.value.as_deref() == Some(value(partition, next).as_bytes()),
+            record.value.as_deref() == Some(record_value(partition, next).as_bytes()),
             "partition {partition}, offset {next}: what was read was never produced"
         );
         next += 1;
@@ -214,7 +215,7 @@ fn is_read_failure(error: &anyhow::Error) -> bool {
 async fn read_loop(client: Client, stop: Arc<AtomicBool>, reads: Arc<AtomicU64>) -> Result<()> {
     while !stop.load(Ordering::Relaxed) {
         for partition in 0..PARTITIONS {
-            match read(&client, partition).await {
+            match verify_partition(&client, partition).await {
                 Ok(_) => {
                     reads.fetch_add(1, Ordering::Relaxed);
                 }
@@ -266,7 +267,7 @@ fn flip_bits(dir: &Path, random: &mut SplitMix64) -> Result<usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn flipped_bits_are_repaired_and_never_served() -> Result<()> {
-    let mut three = Three::filled().await?;
+    let mut three = TestCluster::start_with_records().await?;
     let (stop, reads) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let reading = tokio::spawn(read_loop(three.client.clone(), Arc::clone(&stop), Arc::clone(&reads)));
     let mut random = SplitMix64::new(9);
@@ -287,7 +288,7 @@ async fn flipped_bits_are_repaired_and_never_served() -> Result<()> {
                 0.0
             }
         };
-        three.until_repaired(node, before).await?;
+        three.wait_repaired(node, before).await?;
         // After the repair, produce and consume work again.
         three.produce_and_verify(&mut records).await?;
     }
@@ -308,7 +309,7 @@ enum Damage {
 }
 
 /// Damages every log file whose name matches. Returns whether any did.
-fn damage(dir: &Path, damage: Damage, is_target: impl Fn(&str) -> bool) -> Result<bool> {
+fn damage_files(dir: &Path, damage: Damage, is_target: impl Fn(&str) -> bool) -> Result<bool> {
     let mut files = Vec::new();
     files_below(&dir.join("topics"), &mut files)?;
     files.retain(|path| path.file_name().and_then(|name| name.to_str()).is_some_and(&is_target));
@@ -328,7 +329,7 @@ fn damage(dir: &Path, damage: Damage, is_target: impl Fn(&str) -> bool) -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn damaged_auxiliary_files_lose_no_record() -> Result<()> {
-    let mut three = Three::filled().await?;
+    let mut three = TestCluster::start_with_records().await?;
     let mut records = RECORDS;
     let kinds = ["manifest", "checkpoint", "epochs", "producers", "clean", ".index", ".timeindex"];
     let mut found = Vec::new();
@@ -338,12 +339,12 @@ async fn damaged_auxiliary_files_lose_no_record() -> Result<()> {
             let node = &mut three.nodes[round];
             node.stop().await?;
             for name in names {
-                if damage(node.dir.path(), kind, |file| file == *name || file.ends_with(name))? {
+                if damage_files(node.dir.path(), kind, |file| file == *name || file.ends_with(name))? {
                     found.push(*name);
                 }
             }
             node.restart().await?;
-            three.until_healthy(round).await?;
+            three.wait_healthy(round).await?;
             three.produce_and_verify(&mut records).await?;
         }
     }

@@ -13,7 +13,7 @@ use quire_tests::process::{FailingSyncs, quire_binary, require_strace};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::support::{partitions, until, until_some, verify};
+use crate::support::{describe_partitions, poll_until_some, until, verify_produced};
 
 const MIB: u64 = 1024 * 1024;
 const PARTITIONS: u32 = 2;
@@ -34,7 +34,7 @@ struct Scenario {
 }
 
 /// Returns the reported reason why [`LEADER`] cannot write.
-fn why_unwritable(report: &ClusterReport) -> Option<&str> {
+fn unwritable_reason(report: &ClusterReport) -> Option<&str> {
     report.unwritable.iter().find(|broker| broker.broker == LEADER).map(|broker| broker.why.as_str())
 }
 
@@ -53,15 +53,15 @@ impl Scenario {
         }
         client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
         let leads = |found: &[PartitionDescription]| found.iter().all(|found| found.leader == Some(LEADER));
-        until("it does not lead", async || Ok(leads(&partitions(&client).await?))).await?;
+        until("it does not lead", async || Ok(leads(&describe_partitions(&client).await?))).await?;
         let (load, producers) = Load::start(&client, PARTITIONS);
         let scenario = Scenario { cluster, client, load, producers };
-        scenario.acknowledges("everything is well").await?;
+        scenario.wait_for_acks("everything is well").await?;
         Ok(scenario)
     }
 
     /// Waits for another `ACKNOWLEDGED_MIN / 2` acknowledgements.
-    async fn acknowledges(&self, when: &str) -> Result<()> {
+    async fn wait_for_acks(&self, when: &str) -> Result<()> {
         self.load.wait_for(ACKNOWLEDGED_MIN / 2).await.with_context(|| when.to_owned())
     }
 
@@ -69,15 +69,16 @@ impl Scenario {
     async fn wait_for_handover(&mut self) -> Result<String> {
         let began = Instant::now();
         let client = self.client.clone();
-        let why = until_some("it does not report that it cannot write", async || {
-            Ok(why_unwritable(&client.admin().cluster_report().await?).map(str::to_owned))
+        let why = poll_until_some("it does not report that it cannot write", async || {
+            Ok(unwritable_reason(&client.admin().cluster_report().await?).map(str::to_owned))
         })
         .await?;
         let reported_after = began.elapsed();
         let is_elsewhere = |it: &PartitionDescription| it.leader.is_some_and(|leader| leader != LEADER);
-        until("it still leads", async || Ok(partitions(&client).await?.iter().all(is_elsewhere))).await?;
+        until("it still leads", async || Ok(describe_partitions(&client).await?.iter().all(is_elsewhere)))
+            .await?;
         let led_after = began.elapsed();
-        self.acknowledges("others lead").await?;
+        self.wait_for_acks("others lead").await?;
         println!(
             "{why}: reported after {reported_after:?}, led by others after {led_after:?}, and {ACKNOWLEDGED_MIN}/2 records acknowledged after {:?}",
             began.elapsed()
@@ -86,7 +87,7 @@ impl Scenario {
     }
 
     /// Waits for recovery, then verifies all records.
-    async fn end(mut self) -> Result<()> {
+    async fn recover_and_verify(mut self) -> Result<()> {
         let client = self.client.clone();
         let (load, mut acknowledged) = (Arc::clone(&self.load), self.load.acknowledged.subscribe());
         let enough = *acknowledged.borrow() + RECOVERY_RECORDS_MAX;
@@ -97,14 +98,15 @@ impl Scenario {
         });
         let recovered = until("it is not in sync again", async || {
             let report = client.admin().cluster_report().await?;
-            let is_whole = partitions(&client).await?.iter().all(|found| found.in_sync_replicas.len() == 3);
-            Ok(why_unwritable(&report).is_none() && is_whole)
+            let is_whole =
+                describe_partitions(&client).await?.iter().all(|found| found.in_sync_replicas.len() == 3);
+            Ok(unwritable_reason(&report).is_none() && is_whole)
         })
         .await;
         let log = self.cluster.node(LEADER).context("it is one of the three")?.log_tail();
         recovered.with_context(|| format!("the log of broker {LEADER} ends with:\n{log}"))?;
         self.load.stop.store(true, Ordering::Relaxed);
-        let all = verify(&client, self.producers).await?;
+        let all = verify_produced(&client, self.producers).await?;
         ensure!(all >= ACKNOWLEDGED_MIN, "only {all} records were acknowledged");
         println!("{all} records acknowledged, none lost");
         client.close().await;
@@ -125,7 +127,7 @@ async fn a_leader_with_a_full_disk_hands_over() -> Result<()> {
     let why = scenario.wait_for_handover().await?;
     ensure!(why == format!("the disk is full: {}", data.display()), "{why}");
     drop(filler);
-    scenario.end().await
+    scenario.recover_and_verify().await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -134,12 +136,12 @@ async fn a_leader_with_a_hung_disk_hands_over() -> Result<()> {
     require_strace()?;
     let folder = tempfile::tempdir()?;
     let mut scenario = Scenario::new(folder.path(), |_| {}).await?;
-    let process = scenario.cluster.node(LEADER).and_then(|node| node.process()).context("it runs")?;
+    let process = scenario.cluster.node(LEADER).and_then(|node| node.pid()).context("it runs")?;
     let hanging = FailingSyncs::hanging(process, 30)?;
     let why = scenario.wait_for_handover().await?;
     ensure!(why.starts_with("the disk does not answer in time: "), "{why}");
     drop(hanging);
-    scenario.end().await
+    scenario.recover_and_verify().await
 }
 
 /// Regression: this was reported as a full disk, and the replicas stayed suspect until a restart.
@@ -151,12 +153,12 @@ async fn a_leader_without_file_descriptors_hands_over_and_recovers() -> Result<(
 
     let folder = tempfile::tempdir()?;
     let mut scenario = Scenario::new(folder.path(), |_| {}).await?;
-    let process = scenario.cluster.node(LEADER).and_then(|node| node.process()).context("it runs")?;
+    let process = scenario.cluster.node(LEADER).and_then(|node| node.pid()).context("it runs")?;
     let process = Pid::from_raw(i32::try_from(process)?).context("no process has the number 0")?;
     let limit_files = |limit| prlimit(Some(process), Resource::Nofile, limit);
     let usual = limit_files(Rlimit { current: Some(0), maximum: getrlimit(Resource::Nofile).maximum })?;
     let why = scenario.wait_for_handover().await?;
     ensure!(why.starts_with("the process is out of file descriptors or memory: "), "{why}");
     limit_files(usual)?;
-    scenario.end().await
+    scenario.recover_and_verify().await
 }

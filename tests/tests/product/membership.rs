@@ -15,16 +15,16 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::operator::{Operator, containing, environment, get};
+use crate::operator::{Operator, ensure_contains, env_prefix, http_get};
 use crate::support::eventually;
 
-async fn is_not_ready(node: &Node, why: &str) -> Result<()> {
-    eventually(async || containing(get(node.admin(), "/readyz", 503).await?, why)).await?;
-    get(node.admin(), "/healthz", 200).await.map(drop)
+async fn ensure_not_ready(node: &Node, why: &str) -> Result<()> {
+    eventually(async || ensure_contains(http_get(node.admin(), "/readyz", 503).await?, why)).await?;
+    http_get(node.admin(), "/healthz", 200).await.map(drop)
 }
 
-async fn controller(operator: &Operator) -> Result<u64> {
-    let status = operator.status_where(|it| it["is_well"] == true && it["under_replicated"] == 0).await?;
+async fn controller_id(operator: &Operator) -> Result<u64> {
+    let status = operator.wait_for_status(|it| it["is_well"] == true && it["under_replicated"] == 0).await?;
     status["controller"].as_u64().context("no controller")
 }
 
@@ -49,7 +49,7 @@ async fn the_controller_leaves_twice_under_load_and_nothing_is_lost() -> Result<
 }
 
 async fn longest_pause_while_shrinking() -> Result<Duration> {
-    let mut operator = Operator::of_three(&["QUIRE_KAFKA_LISTEN=local=127.0.0.1:0"], None).await?;
+    let mut operator = Operator::start_three(&["QUIRE_KAFKA_LISTEN=local=127.0.0.1:0"], None).await?;
     operator.run("topic create orders --partitions 1 --replicas 3").await?;
     let producer = Client::connect_with(operator.cluster.profile()?).await?.producer().build();
     let (is_shrunk, mut sent, mut longest) = (Cell::new(false), Vec::new(), Duration::ZERO);
@@ -66,7 +66,9 @@ async fn longest_pause_while_shrinking() -> Result<Duration> {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::try_join!(producing, async { shrink(&mut operator).await.map(|()| is_shrunk.set(true)) })?;
+    tokio::try_join!(producing, async {
+        shrink_to_one_broker(&mut operator).await.map(|()| is_shrunk.set(true))
+    })?;
     println!("the producer's longest pause: {longest:?}");
     let rest = operator.run("consume orders --group billing --no-follow").await?;
     ensure!(rest.lines().filter(|line| line.parse::<u64>().is_ok()).eq(&sent[5..]), "{rest}");
@@ -74,28 +76,30 @@ async fn longest_pause_while_shrinking() -> Result<Duration> {
 }
 
 /// Shrinks from three brokers to one, after a group has committed five records.
-async fn shrink(operator: &mut Operator) -> Result<()> {
+async fn shrink_to_one_broker(operator: &mut Operator) -> Result<()> {
     operator.run("consume orders --group billing --from beginning --count 5").await?;
-    let drained = controller(operator).await?;
+    let drained = controller_id(operator).await?;
     operator.run(&format!("cluster drain {drained}")).await?;
-    operator.status_where(|status| status["controller"].is_u64() && status["controller"] != drained).await?;
+    operator
+        .wait_for_status(|status| status["controller"].is_u64() && status["controller"] != drained)
+        .await?;
     operator.run(&format!("cluster drain {drained} --undo")).await?;
     let mut removed = Vec::new();
     for remaining in [2, 1] {
-        let leaving = controller(operator).await?;
+        let leaving = controller_id(operator).await?;
         let vacate = format!("cluster rebalance --without {leaving} --execute");
         let way_out = format!("topic alter orders --replicas {remaining}");
         for too_early in [&vacate, &format!("cluster remove {leaving}")] {
-            let (code, refusal) = operator.attempt(too_early).await?;
+            let (code, refusal) = operator.try_run(too_early).await?;
             ensure!(code == Some(1) && refusal.contains(&way_out), "{refusal}");
         }
         operator.run(&way_out).await?;
         operator.run(&vacate).await?;
-        remove_running(operator, leaving, remaining).await?;
+        remove_running_broker(operator, leaving, remaining).await?;
         removed.push(leaving);
     }
     for broker in removed {
-        operator.logs_once(broker, "ERROR this broker was removed").await?;
+        operator.ensure_logged_once(broker, "ERROR this broker was removed").await?;
         let log = fs::read_to_string(operator.node(broker).log())?;
         let (_, after) = log.split_once("ERROR this broker was removed").context("not logged")?;
         ensure!(!after.contains("ERROR") && !after.contains("WARN"), "{log}");
@@ -105,7 +109,7 @@ async fn shrink(operator: &mut Operator) -> Result<()> {
 }
 
 /// Removes a running broker, which must redirect its clients.
-async fn remove_running(operator: &mut Operator, broker: u64, remaining: usize) -> Result<()> {
+async fn remove_running_broker(operator: &mut Operator, broker: u64, remaining: usize) -> Result<()> {
     let address = operator.node(broker).address().to_string();
     let client = Client::connect_with(operator.cluster.profile()?.at(&address)).await?;
     client.admin().describe_topic("orders").await?;
@@ -114,11 +118,11 @@ async fn remove_running(operator: &mut Operator, broker: u64, remaining: usize) 
         log.lines().find_map(|line| line.strip_prefix("Kafka's clients are served on ")?.split(';').next());
     let kafka = kafka.context("no listener")?;
     let mut connected = TcpStream::connect(kafka).await?;
-    ask_versions(&mut connected).await?;
+    send_api_versions(&mut connected).await?;
 
     operator.run(&format!("cluster remove {broker}")).await?;
-    is_not_ready(operator.node(broker), "removed from the cluster").await?;
-    let (code, refusal) = operator.attempt(&format!("--broker {address} cluster status")).await?;
+    ensure_not_ready(operator.node(broker), "removed from the cluster").await?;
+    let (code, refusal) = operator.try_run(&format!("--broker {address} cluster status")).await?;
     ensure!(code == Some(1) && refusal.contains(&format!("broker {broker} was removed")), "{refusal}");
     eventually(async || {
         let status = client.admin().cluster_status().await?;
@@ -127,12 +131,12 @@ async fn remove_running(operator: &mut Operator, broker: u64, remaining: usize) 
     })
     .await?;
     ensure!(timeout(Duration::from_secs(60), connected.read_u8()).await?.is_err());
-    ensure!(ask_versions(&mut TcpStream::connect(kafka).await?).await.is_err());
+    ensure!(send_api_versions(&mut TcpStream::connect(kafka).await?).await.is_err());
     Ok(())
 }
 
 /// Sends Kafka's `ApiVersions` v0 and reads the response.
-async fn ask_versions(stream: &mut TcpStream) -> Result<()> {
+async fn send_api_versions(stream: &mut TcpStream) -> Result<()> {
     stream.write_all(&[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0]).await?;
     let mut response = vec![0; stream.read_u32().await? as usize];
     stream.read_exact(&mut response).await?;
@@ -142,7 +146,7 @@ async fn ask_versions(stream: &mut TcpStream) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Result<()> {
-    let mut operator = Operator::of_three(&["QUIRE_CLUSTER_REBUILD_AFTER_MS=4000"], None).await?;
+    let mut operator = Operator::start_three(&["QUIRE_CLUSTER_REBUILD_AFTER_MS=4000"], None).await?;
     write_orders(&operator, 3).await?;
     // At the throttle below, one record takes 15 s, which counts as a stall.
     fs::write(operator.folder.path().join("large"), ("x".repeat(1_000_000) + "\n").repeat(5))?;
@@ -151,19 +155,19 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
     operator.node(2).kill()?;
     let blocked =
         "replicas of broker 2 cannot be rebuilt: for 3 of 3, every serving broker has a replica already";
-    println!("{}", operator.status_contains(blocked).await?);
+    println!("{}", operator.wait_for_status_text(blocked).await?);
     let token = operator.run("cluster token").await?.lines().next().context("no token")?.to_owned();
     let at = operator.node(1).address();
     let mut fourth = operator.new_node(4, FirstStart::Join { at, token }).await?;
     fourth.start()?;
     operator
-        .status_contains("the rebuild of replicas has stalled: orders-0 on broker 4 made no progress")
+        .wait_for_status_text("the rebuild of replicas has stalled: orders-0 on broker 4 made no progress")
         .await?;
     operator.run("topic alter orders --config catch.up.bytes.per.second=-1").await?;
-    operator.status_contains("broker 2 is lost and holds no replicas").await?;
+    operator.wait_for_status_text("broker 2 is lost and holds no replicas").await?;
     operator.run("cluster remove 2").await?;
     let status = operator
-        .status_where(|status| status["verdict"].as_str().is_some_and(|it| it.starts_with("all well")))
+        .wait_for_status(|status| status["verdict"].as_str().is_some_and(|it| it.starts_with("all well")))
         .await?;
     let new = &status["brokers"][2];
     ensure!(status["voters"][2] == 4 && new["in_sync"] == 3, "{status}");
@@ -183,7 +187,7 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
         "ERROR replicas of broker 2 cannot be rebuilt",
         "INFO no longer reported: replicas of broker 2 cannot be rebuilt",
     ] {
-        containing(logs.clone(), line)?;
+        ensure_contains(logs.clone(), line)?;
     }
     Ok(())
 }
@@ -192,7 +196,7 @@ async fn a_lost_brokers_replicas_are_rebuilt_once_a_broker_can_take_them() -> Re
 #[ignore = "slow"]
 async fn cluster_stops_and_restarts_on_new_addresses() -> Result<()> {
     // With this drain time, a broker that waited for a handover would make `terminate` time out.
-    let mut operator = Operator::of_three(&["QUIRE_BROKER_DRAIN_MS=600000"], None).await?;
+    let mut operator = Operator::start_three(&["QUIRE_BROKER_DRAIN_MS=600000"], None).await?;
     write_orders(&operator, 3).await?;
     // At least one of the brokers has no replica of this topic, and nothing to wait for.
     operator.run("topic create solo --partitions 1 --replicas 1").await?;
@@ -213,9 +217,9 @@ async fn cluster_stops_and_restarts_on_new_addresses() -> Result<()> {
     let peers = format!("QUIRE_NETWORK_PEERS={}", peers.join(","));
     let path = operator.folder.path().join("notify");
     let service_manager = UnixDatagram::bind(&path)?;
-    nodes[0].set_wrapper(environment(&[&peers, &format!("NOTIFY_SOCKET={}", path.display())]));
+    nodes[0].set_wrapper(env_prefix(&[&peers, &format!("NOTIFY_SOCKET={}", path.display())]));
     nodes[0].start()?;
-    is_not_ready(&nodes[0], "starting: waiting for a controller").await?;
+    ensure_not_ready(&nodes[0], "starting: waiting for a controller").await?;
     let mut message = [0; 256];
     timeout(Duration::from_secs(60), service_manager.recv(&mut message)).await??;
     let message = String::from_utf8_lossy(&message);
@@ -223,35 +227,35 @@ async fn cluster_stops_and_restarts_on_new_addresses() -> Result<()> {
     drop(service_manager);
 
     for node in &mut nodes[1..] {
-        node.set_wrapper(environment(&[&peers]));
+        node.set_wrapper(env_prefix(&[&peers]));
         node.start()?;
     }
-    try_join_all(nodes.iter_mut().map(Node::ready)).await?;
+    try_join_all(nodes.iter_mut().map(Node::wait_ready)).await?;
     operator.run(&format!("cluster profile --data broker-1 --address {}", nodes[0].address())).await?;
-    operator.status_contains("all well").await?;
+    operator.wait_for_status_text("all well").await?;
     nodes.truncate(1);
-    is_not_ready(&nodes[0], "no controller answers").await
+    ensure_not_ready(&nodes[0], "no controller answers").await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn round_trips_of_150_ms_are_reported_and_work_with_the_setting() -> Result<()> {
-    let mut operator = Operator::of_three(&[], Some(1)).await?;
+    let mut operator = Operator::start_three(&[], Some(1)).await?;
     let slow = Conditions { delay: Duration::from_millis(75), ..Conditions::default() };
     for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
         operator.cluster.set_link(BrokerId(from), BrokerId(to), slow);
     }
-    operator.status_contains("cluster.round_trip_ms_max is 75").await?;
+    operator.wait_for_status_text("cluster.round_trip_ms_max is 75").await?;
     for node in operator.cluster.nodes_mut() {
         node.kill()?;
-        node.set_wrapper(environment(&["QUIRE_CLUSTER_ROUND_TRIP_MS_MAX=200"]));
+        node.set_wrapper(env_prefix(&["QUIRE_CLUSTER_ROUND_TRIP_MS_MAX=200"]));
     }
     operator.cluster.nodes_mut().iter_mut().try_for_each(Node::start)?;
-    try_join_all(operator.cluster.nodes_mut().iter_mut().map(Node::ready)).await?;
+    try_join_all(operator.cluster.nodes_mut().iter_mut().map(Node::wait_ready)).await?;
     write_orders(&operator, 3).await?;
-    let dead = controller(&operator).await?;
+    let dead = controller_id(&operator).await?;
     operator.node(dead).kill()?;
-    operator.status_where(|status| status["brokers"][dead as usize - 1]["state"] == "fenced").await?;
+    operator.wait_for_status(|status| status["brokers"][dead as usize - 1]["state"] == "fenced").await?;
     operator.run("produce orders --file records").await.map(drop)
 }
 
@@ -259,10 +263,10 @@ async fn round_trips_of_150_ms_are_reported_and_work_with_the_setting() -> Resul
 #[ignore = "needs strace"]
 async fn a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again() -> Result<()> {
     require_strace()?;
-    let mut operator = Operator::of_three(&[], None).await?;
-    let syncs = FailingSyncs::of(operator.node(2).process().context("it runs")?)?;
+    let mut operator = Operator::start_three(&[], None).await?;
+    let syncs = FailingSyncs::of(operator.node(2).pid().context("it runs")?)?;
     let status = eventually(async || {
-        operator.attempt("cluster token").await?;
+        operator.try_run("cluster token").await?;
         match operator.node(2).check_running() {
             Err(ClusterError::Ended { status, .. }) => Ok(status),
             other => bail!("it has not ended: {other:?}"),
@@ -272,27 +276,27 @@ async fn a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again() -> R
     ensure!(status.code() == Some(5), "{status}");
     drop(syncs);
     operator.node(2).start()?;
-    operator.status_contains("all well").await.map(drop)
+    operator.wait_for_status_text("all well").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn outage_logs_one_error_and_one_recovery() -> Result<()> {
     // Long sessions, so that a busy machine causes no outage of its own.
-    let mut operator = Operator::of_three(&["QUIRE_CLUSTER_SESSION_MS=3000"], None).await?;
+    let mut operator = Operator::start_three(&["QUIRE_CLUSTER_SESSION_MS=3000"], None).await?;
     write_orders(&operator, 1).await?;
     operator.run("topic create strict --partitions 1 --replicas 3 --config min.insync.replicas=3").await?;
     ensure!(!operator.run("topic describe strict").await?.contains("may be old"));
     operator.node(2).kill()?;
-    operator.logs_once(1, "ERROR partitions have no leader: orders-").await?;
+    operator.ensure_logged_once(1, "ERROR partitions have no leader: orders-").await?;
     operator.node(3).kill()?;
-    operator.logs_once(1, "ERROR broker 1 reaches no quorum").await?;
-    let (code, status) = operator.attempt("cluster status").await?;
+    operator.ensure_logged_once(1, "ERROR broker 1 reaches no quorum").await?;
+    let (code, status) = operator.try_run("cluster status").await?;
     ensure!(
         code == Some(1) && status.starts_with("no quorum: 1 of 3") && status.contains(" seconds old"),
         "{status}"
     );
-    containing(
+    ensure_contains(
         operator.run("topic describe strict").await?,
         "1 partition do not answer, so this view may be old",
     )?;
@@ -303,8 +307,8 @@ async fn outage_logs_one_error_and_one_recovery() -> Result<()> {
         "partitions have no leader",
         "partitions have too few",
     ] {
-        operator.logs_once(1, &format!("INFO no longer reported: {outage}")).await?;
-        operator.logs_once(1, &format!("ERROR {outage}")).await?;
+        operator.ensure_logged_once(1, &format!("INFO no longer reported: {outage}")).await?;
+        operator.ensure_logged_once(1, &format!("ERROR {outage}")).await?;
     }
     Ok(())
 }

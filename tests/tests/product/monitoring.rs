@@ -10,10 +10,10 @@ use anyhow::{Context, Result, ensure};
 use quire_tests::repository::root;
 use serde_json::{Value, json};
 
-use crate::operator::{Operator, containing, get};
+use crate::operator::{Operator, ensure_contains, http_get};
 use crate::support::eventually;
 
-fn shipped(name: &str) -> PathBuf {
+fn shipped_file(name: &str) -> PathBuf {
     root().join("config/monitoring").join(name)
 }
 
@@ -25,7 +25,7 @@ fn require_prometheus() -> Result<()> {
     Ok(())
 }
 
-fn passes(command: &mut Command) -> Result<()> {
+fn ensure_success(command: &mut Command) -> Result<()> {
     let output = command.output()?;
     ensure!(output.status.success(), "{}", String::from_utf8([output.stdout, output.stderr].concat())?);
     Ok(())
@@ -33,12 +33,12 @@ fn passes(command: &mut Command) -> Result<()> {
 
 #[test]
 fn every_alert_has_instructions_and_a_test() -> Result<()> {
-    let read = |name| fs::read_to_string(shipped(name));
+    let read = |name| fs::read_to_string(shipped_file(name));
     let rules = read("rules.yml")?;
     for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
-        containing(rules.clone(), &format!("docs/monitoring.md#{}\n", alert.to_lowercase()))?;
-        containing(fs::read_to_string(root().join("docs/monitoring.md"))?, &format!("\n### {alert}\n"))?;
-        containing(read("rules.test.yml")?, &format!("- alertname: {alert}\n"))?;
+        ensure_contains(rules.clone(), &format!("docs/monitoring.md#{}\n", alert.to_lowercase()))?;
+        ensure_contains(fs::read_to_string(root().join("docs/monitoring.md"))?, &format!("\n### {alert}\n"))?;
+        ensure_contains(read("rules.test.yml")?, &format!("- alertname: {alert}\n"))?;
     }
     Ok(())
 }
@@ -47,23 +47,23 @@ fn every_alert_has_instructions_and_a_test() -> Result<()> {
 #[ignore = "needs Prometheus"]
 fn alert_rules_pass_promtool_tests() -> Result<()> {
     require_prometheus()?;
-    passes(Command::new("promtool").args(["test", "rules"]).arg(shipped("rules.test.yml")))
+    ensure_success(Command::new("promtool").args(["test", "rules"]).arg(shipped_file("rules.test.yml")))
 }
 
 /// Scrapes of a real cluster as a `promtool` test. Each lasts 30 minutes, because alerts wait up to 15.
 #[derive(Default)]
-struct Recording {
+struct RecordedScrapes {
     /// The values of each series, by stage.
     series: BTreeMap<String, BTreeMap<usize, String>>,
     stages: Vec<Value>,
 }
 
-impl Recording {
+impl RecordedScrapes {
     /// Scrapes the running brokers. Exactly these alerts must fire.
-    async fn stage(&mut self, operator: &Operator, alerts: &[&str]) -> Result<()> {
+    async fn scrape_expecting(&mut self, operator: &Operator, alerts: &[&str]) -> Result<()> {
         let stage = self.stages.len();
-        for node in operator.cluster.nodes().iter().filter(|node| node.process().is_some()) {
-            let page = get(node.admin(), "/metrics", 200).await?;
+        for node in operator.cluster.nodes().iter().filter(|node| node.pid().is_some()) {
+            let page = http_get(node.admin(), "/metrics", 200).await?;
             for (series, value) in
                 page.lines().filter(|it| !it.starts_with('#')).filter_map(|it| it.rsplit_once(' '))
             {
@@ -90,8 +90,8 @@ impl Recording {
         });
         let test =
             json!({"interval": "1m", "input_series": Vec::from_iter(input), "promql_expr_test": self.stages});
-        fs::write(&file, json!({"rule_files": [shipped("rules.yml")], "tests": [test]}).to_string())?;
-        passes(Command::new("promtool").args(["test", "rules"]).arg(file))
+        fs::write(&file, json!({"rule_files": [shipped_file("rules.yml")], "tests": [test]}).to_string())?;
+        ensure_success(Command::new("promtool").args(["test", "rules"]).arg(file))
     }
 }
 
@@ -101,11 +101,11 @@ struct Prometheus {
 }
 
 impl Prometheus {
-    fn scraping(operator: &Operator) -> Result<Prometheus> {
+    fn start(operator: &Operator) -> Result<Prometheus> {
         let targets: Vec<_> = operator.cluster.nodes().iter().map(|node| node.admin()).collect();
         let config = json!({
             "global": {"scrape_interval": "2s", "evaluation_interval": "1s"},
-            "rule_files": [shipped("rules.yml")],
+            "rule_files": [shipped_file("rules.yml")],
             "scrape_configs": [{"job_name": "quire", "static_configs": [{"targets": targets}]}],
         });
         fs::write(operator.folder.path().join("prometheus.yml"), config.to_string())?;
@@ -121,11 +121,12 @@ impl Prometheus {
     }
 
     /// Waits until a query has a result.
-    async fn finds(&self, query: &str) -> Result<()> {
+    async fn wait_for_result(&self, query: &str) -> Result<()> {
         let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
         let path = format!("/api/v1/query?query={encoded}");
         let found =
-            eventually(async || containing(get(self.address, &path, 200).await?, r#""result":[{"#)).await;
+            eventually(async || ensure_contains(http_get(self.address, &path, 200).await?, r#""result":[{"#))
+                .await;
         found.map(drop).with_context(|| query.to_owned())
     }
 }
@@ -134,8 +135,8 @@ impl Prometheus {
 #[ignore = "slow; needs Prometheus"]
 async fn broker_failures_fire_alerts() -> Result<()> {
     require_prometheus()?;
-    let mut operator = Operator::of_three(&[], None).await?;
-    let prometheus = Prometheus::scraping(&operator)?;
+    let mut operator = Operator::start_three(&[], None).await?;
+    let prometheus = Prometheus::start(&operator)?;
     fs::write(operator.folder.path().join("records"), "record\n".repeat(10))?;
     for line in [
         "topic create orders --partitions 1 --replicas 3",
@@ -147,14 +148,16 @@ async fn broker_failures_fire_alerts() -> Result<()> {
     ] {
         operator.run(line).await?;
     }
-    prometheus.finds(r#"group_partition:quire_lag_records:max{group="billing",topic="orders"} == 6"#).await?;
-    prometheus.finds(r#"absent(ALERTS{severity="critical"})"#).await?;
-    prometheus.finds(r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#).await?;
+    prometheus
+        .wait_for_result(r#"group_partition:quire_lag_records:max{group="billing",topic="orders"} == 6"#)
+        .await?;
+    prometheus.wait_for_result(r#"absent(ALERTS{severity="critical"})"#).await?;
+    prometheus.wait_for_result(r#"sum(quire_topic_produce_bytes_total{topic="orders"}) == sum(quire_principal_produce_bytes_total) > 0"#).await?;
     // Regression: a scrape wrote to the offsets topic.
-    prometheus.finds("count(idelta(quire_log_bytes[1m]) == 0) == 3").await?;
-    let mut recording = Recording::default();
-    operator.status_contains("all well").await?;
-    recording.stage(&operator, &[]).await?;
+    prometheus.wait_for_result("count(idelta(quire_log_bytes[1m]) == 0) == 3").await?;
+    let mut recording = RecordedScrapes::default();
+    operator.wait_for_status_text("all well").await?;
+    recording.scrape_expecting(&operator, &[]).await?;
     operator.node(2).kill()?;
     operator.run("produce orders --file records").await?;
     operator.run("consume orders --from beginning --count 1").await?;
@@ -164,35 +167,37 @@ async fn broker_failures_fire_alerts() -> Result<()> {
         ("PartitionsBelowMinimum", r#"topic="strict""#),
         ("PartitionsUnderReplicated", r#"topic="orders""#),
     ] {
-        prometheus.finds(&format!(r#"ALERTS{{alertname="Quire{alert}",{label}}}"#)).await?;
+        prometheus.wait_for_result(&format!(r#"ALERTS{{alertname="Quire{alert}",{label}}}"#)).await?;
     }
     prometheus
-        .finds(r#"(quire_user_expiry_seconds{principal="audit"} - time()) / 86400 > 360 < 370"#)
+        .wait_for_result(r#"(quire_user_expiry_seconds{principal="audit"} - time()) / 86400 > 360 < 370"#)
         .await?;
 
-    let dashboard: Value = serde_json::from_str(&fs::read_to_string(shipped("dashboard.json"))?)?;
+    let dashboard: Value = serde_json::from_str(&fs::read_to_string(shipped_file("dashboard.json"))?)?;
     for panel in dashboard["panels"].as_array().context("no panels")?.iter().filter(|it| it["type"] != "row")
     {
         for target in panel["targets"].as_array().context("no targets")? {
             let query = target["expr"].as_str().context("no query")?;
-            prometheus.finds(&query.replace("$job", "quire").replace("$__rate_interval", "1m")).await?;
+            prometheus
+                .wait_for_result(&query.replace("$job", "quire").replace("$__rate_interval", "1m"))
+                .await?;
         }
     }
-    let rules = fs::read_to_string(shipped("rules.yml"))?;
+    let rules = fs::read_to_string(shipped_file("rules.yml"))?;
     let words = rules.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c));
     for metric in words.filter(|word| word.starts_with("quire_")) {
-        prometheus.finds(metric).await?;
+        prometheus.wait_for_result(metric).await?;
     }
     for broker in [1, 3] {
         let page = operator.folder.path().join("metrics");
-        fs::write(&page, get(operator.node(broker).admin(), "/metrics", 200).await?)?;
-        passes(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(page)?))?;
+        fs::write(&page, http_get(operator.node(broker).admin(), "/metrics", 200).await?)?;
+        ensure_success(Command::new("promtool").args(["check", "metrics"]).stdin(File::open(page)?))?;
     }
     let alerts = ["BrokerDown", "PartitionsOffline", "PartitionsBelowMinimum", "PartitionsUnderReplicated"];
-    recording.stage(&operator, &alerts).await?;
+    recording.scrape_expecting(&operator, &alerts).await?;
     operator.node(3).kill()?;
-    prometheus.finds(r#"ALERTS{alertname="QuireNoController"}"#).await?;
-    prometheus.finds("quire_ready == 0").await?;
-    recording.stage(&operator, &["NoController", "BrokerNotReady"]).await?;
+    prometheus.wait_for_result(r#"ALERTS{alertname="QuireNoController"}"#).await?;
+    prometheus.wait_for_result("quire_ready == 0").await?;
+    recording.scrape_expecting(&operator, &["NoController", "BrokerNotReady"]).await?;
     recording.test_rules(operator.folder.path().join("recorded.yml"))
 }

@@ -21,20 +21,20 @@ pub struct Operator {
 
 impl Operator {
     /// Starts three voters with these environment variables.
-    pub async fn of_three(settings: &[&str], peer_relays: Option<u64>) -> Result<Operator> {
+    pub async fn start_three(settings: &[&str], peer_relays: Option<u64>) -> Result<Operator> {
         let folder = tempfile::tempdir()?;
-        let wrappers = (1..=3).map(|id| (BrokerId(id), environment(settings))).collect();
+        let wrappers = (1..=3).map(|id| (BrokerId(id), env_prefix(settings))).collect();
         let setup =
             ClusterSetup { wrappers, peer_relays, ..ClusterSetup::new(&quire_binary()?, folder.path(), 3) };
         let operator = Operator { cluster: Cluster::start(setup).await?, folder };
         operator.run("cluster profile --data broker-3").await?;
-        operator.status_where(|status| status["voters"][2] == 3 && status["is_well"] == true).await?;
+        operator.wait_for_status(|status| status["voters"][2] == 3 && status["is_well"] == true).await?;
         Ok(operator)
     }
 
-    pub async fn of_one(settings: &[&str]) -> Result<Operator> {
+    pub async fn start_one(settings: &[&str]) -> Result<Operator> {
         let folder = tempfile::tempdir()?;
-        let wrappers = [(BrokerId(1), environment(settings))].into();
+        let wrappers = [(BrokerId(1), env_prefix(settings))].into();
         let setup = ClusterSetup { wrappers, ..ClusterSetup::new(&quire_binary()?, folder.path(), 1) };
         let operator = Operator { cluster: Cluster::start(setup).await?, folder };
         operator.run("cluster profile --data broker-1").await?;
@@ -42,9 +42,9 @@ impl Operator {
     }
 
     /// Waits until a broker has logged `line`, and checks that it did so only once.
-    pub async fn logs_once(&mut self, broker: u64, line: &str) -> Result<()> {
+    pub async fn ensure_logged_once(&mut self, broker: u64, line: &str) -> Result<()> {
         let path = self.node(broker).log();
-        let log = eventually(async || containing(std::fs::read_to_string(&path)?, line)).await?;
+        let log = eventually(async || ensure_contains(std::fs::read_to_string(&path)?, line)).await?;
         ensure!(log.matches(line).count() == 1, "{line:?} is repeated:\n{log}");
         Ok(())
     }
@@ -60,7 +60,7 @@ impl Operator {
 
     /// Runs a `quire` command, which may start with `NAME=value` variables. Returns its exit code, and stdout
     /// followed by stderr.
-    pub async fn attempt(&self, line: &str) -> Result<(Option<i32>, String)> {
+    pub async fn try_run(&self, line: &str) -> Result<(Option<i32>, String)> {
         let home = self.folder.path();
         let mut command = Command::new(quire_binary()?);
         let variables: Vec<_> = line.split(' ').map_while(|word| word.split_once('=')).collect();
@@ -71,14 +71,14 @@ impl Operator {
     }
 
     pub async fn run(&self, line: &str) -> Result<String> {
-        let (code, text) = self.attempt(line).await?;
+        let (code, text) = self.try_run(line).await?;
         ensure!(code == Some(0), "quire {line}: {text}");
         Ok(text)
     }
 
-    pub async fn status_where(&self, condition: impl Fn(&Value) -> bool) -> Result<Value> {
+    pub async fn wait_for_status(&self, condition: impl Fn(&Value) -> bool) -> Result<Value> {
         eventually(async || {
-            let (_, text) = self.attempt("cluster status --json").await?;
+            let (_, text) = self.try_run("cluster status --json").await?;
             let status = serde_json::from_str(text.lines().next().unwrap_or_default()).context(text)?;
             ensure!(condition(&status), "{status}");
             Ok(status)
@@ -87,23 +87,23 @@ impl Operator {
     }
 
     /// Waits until `quire cluster status` prints `expected`, and returns the output.
-    pub async fn status_contains(&self, expected: &str) -> Result<String> {
-        eventually(async || containing(self.attempt("cluster status").await?.1, expected)).await
+    pub async fn wait_for_status_text(&self, expected: &str) -> Result<String> {
+        eventually(async || ensure_contains(self.try_run("cluster status").await?.1, expected)).await
     }
 }
 
 /// Returns an `env` command prefix that sets these variables.
-pub fn environment(settings: &[&str]) -> Vec<String> {
+pub fn env_prefix(settings: &[&str]) -> Vec<String> {
     ["env"].iter().chain(settings).map(|word| (*word).to_owned()).collect()
 }
 
-pub fn containing(text: String, expected: &str) -> Result<String> {
+pub fn ensure_contains(text: String, expected: &str) -> Result<String> {
     ensure!(text.contains(expected), "no {expected:?} in:\n{text}");
     Ok(text)
 }
 
 /// Sends an HTTP GET, checks the status and returns the body.
-pub async fn get(address: SocketAddr, path: &str, status: u16) -> Result<String> {
+pub async fn http_get(address: SocketAddr, path: &str, status: u16) -> Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes()).await?;
     let mut response = String::new();

@@ -23,9 +23,9 @@ const BLOCK_SECONDS_MAX: &str = "300";
 /// The prefix of the addresses whose ports are replaced by free ones.
 const LOOPBACK: &str = "127.0.0.1:";
 const DEFAULT_PORT: &str = "9440";
-const STOP: &str = "<!-- test: stop -->";
+const STOP_MARKER: &str = "<!-- test: stop -->";
 
-const CARGO: &str = r#"#!/usr/bin/env bash
+const FAKE_CARGO_SCRIPT: &str = r#"#!/usr/bin/env bash
 case "$*" in
     "run -- "*) shift 2; exec quire "$@" ;;
     "test --workspace") ;; # this test is a part of it
@@ -41,12 +41,12 @@ enum Step {
     Stop,
 }
 
-fn steps(page: &str) -> Vec<Step> {
+fn parse_steps(page: &str) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut lines = page.lines().enumerate();
     let mut last_block_end = 0;
     while let Some((number, line)) = lines.next() {
-        if line == STOP {
+        if line == STOP_MARKER {
             steps.push(Step::Stop);
         }
         let Some(language) = line.strip_prefix("```") else { continue };
@@ -71,15 +71,15 @@ fn is_server(script: &str) -> bool {
 }
 
 /// The temporary environment in which a page runs.
-struct Scratch {
+struct PageSandbox {
     page: &'static str,
     folder: tempfile::TempDir,
     /// Free addresses, keyed by the port on the page.
     addresses: BTreeMap<String, String>,
 }
 
-impl Scratch {
-    fn new(page: &'static str) -> Result<Scratch> {
+impl PageSandbox {
+    fn new(page: &'static str) -> Result<PageSandbox> {
         let folder = tempfile::tempdir()?;
         let path = folder.path();
         for name in ["bin", "home", "checkout"] {
@@ -87,11 +87,11 @@ impl Scratch {
         }
         symlink(quire_binary()?, path.join("bin/quire"))?;
         let cargo = path.join("bin/cargo");
-        fs::write(&cargo, CARGO)?;
+        fs::write(&cargo, FAKE_CARGO_SCRIPT)?;
         fs::set_permissions(&cargo, fs::Permissions::from_mode(0o755))?;
         symlink(root().join("config"), path.join("checkout/config"))?;
         let address = free_address()?.to_string();
-        Ok(Scratch { page, folder, addresses: [(DEFAULT_PORT.to_owned(), address)].into() })
+        Ok(PageSandbox { page, folder, addresses: [(DEFAULT_PORT.to_owned(), address)].into() })
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -118,7 +118,7 @@ impl Scratch {
     }
 
     /// Replaces the ports in a script with free ones.
-    fn on_free_ports(&mut self, script: &str) -> Result<String> {
+    fn with_free_ports(&mut self, script: &str) -> Result<String> {
         let mut parts = script.split(LOOPBACK);
         let mut freed = parts.next().unwrap_or_default().to_owned();
         for part in parts {
@@ -135,7 +135,7 @@ impl Scratch {
     }
 
     fn run(&mut self, line: usize, script: &str, prints: Option<&str>) -> Result<()> {
-        let script = self.on_free_ports(script)?;
+        let script = self.with_free_ports(script)?;
         let words = ["timeout", BLOCK_SECONDS_MAX, "bash", "-euo", "pipefail", "-c", &script];
         let output = self.command(&words).output()?;
         let (stdout, stderr) =
@@ -149,7 +149,7 @@ impl Scratch {
     }
 
     fn start(&mut self, line: usize, command: &str) -> Result<Server> {
-        let mut command = self.on_free_ports(command)?;
+        let mut command = self.with_free_ports(command)?;
         if let Some(rest) = command.strip_prefix("quire dev") {
             // The page relies on the default address.
             command = format!("quire dev --listen {}{rest}", self.addresses[DEFAULT_PORT]);
@@ -174,13 +174,13 @@ impl Scratch {
             let began = std::time::Instant::now();
             while !message.starts_with(b"READY=1") {
                 ensure!(began.elapsed() < READY_TIME_MAX, "the last notification was {message:?}");
-                notified.recv(&mut message).with_context(|| server.failed(&stderr_lines))?;
+                notified.recv(&mut message).with_context(|| server.failure_message(&stderr_lines))?;
             }
         } else {
             // A nearly full disk is the machine's fault, not the page's.
             let mut lines = std::iter::from_fn(|| stderr_lines.recv_timeout(READY_TIME_MAX).ok());
             let ready = lines.find(|line| !line.contains("WARN the disk of broker")).unwrap_or_default();
-            ensure!(ready.starts_with("ready in "), "{}\n{ready}", server.failed(&stderr_lines));
+            ensure!(ready.starts_with("ready in "), "{}\n{ready}", server.failure_message(&stderr_lines));
         }
         Ok(server)
     }
@@ -207,7 +207,7 @@ impl Server {
         receiver
     }
 
-    fn failed(&self, stderr_lines: &mpsc::Receiver<String>) -> String {
+    fn failure_message(&self, stderr_lines: &mpsc::Receiver<String>) -> String {
         let lines: Vec<_> = stderr_lines.try_iter().collect();
         format!("{} does not start:\n{}", self.place, lines.join("\n"))
     }
@@ -230,11 +230,11 @@ impl Drop for Server {
     }
 }
 
-fn every_command_works(page: &'static str) -> Result<()> {
+fn run_page_commands(page: &'static str) -> Result<()> {
     let text = fs::read_to_string(root().join(page))?;
-    let mut scratch = Scratch::new(page)?;
+    let mut scratch = PageSandbox::new(page)?;
     let mut server: Option<Server> = None;
-    for step in steps(&text) {
+    for step in parse_steps(&text) {
         match step {
             Step::Run { line, script, prints } => scratch.run(line, &script, prints.as_deref())?,
             Step::Background { line, command } => {
@@ -250,34 +250,36 @@ fn every_command_works(page: &'static str) -> Result<()> {
 
 #[test]
 fn every_command_of_the_readme_works() -> Result<()> {
-    every_command_works("README.md")
+    run_page_commands("README.md")
 }
 
 #[test]
 #[ignore = "slow: the page runs benchmarks"]
 fn every_command_of_the_tour_works() -> Result<()> {
-    every_command_works("docs/command-line.md")
+    run_page_commands("docs/command-line.md")
 }
 
 #[test]
 fn every_command_for_operators_works() -> Result<()> {
-    every_command_works("docs/deploying.md")
+    run_page_commands("docs/deploying.md")
 }
 
 #[test]
 fn every_command_of_the_security_page_works() -> Result<()> {
-    every_command_works("docs/security.md")
+    run_page_commands("docs/security.md")
 }
 
 #[test]
 fn the_commands_for_kafkas_clients_work() -> Result<()> {
-    every_command_works("docs/kafka-clients.md")
+    run_page_commands("docs/kafka-clients.md")
 }
 
 #[test]
 fn ci_runs_the_first_readme_commands() -> Result<()> {
     let readme = fs::read_to_string(root().join("README.md"))?;
-    let Some(Step::Run { script, .. }) = steps(&readme).into_iter().next() else { bail!("no sh block") };
+    let Some(Step::Run { script, .. }) = parse_steps(&readme).into_iter().next() else {
+        bail!("no sh block")
+    };
     assert_eq!(script, "cargo run -- demo\ncargo test --workspace");
     let gate = fs::read_to_string(root().join(".ci/run"))?;
     // The gate builds the same program from its packages.
@@ -292,7 +294,7 @@ fn code_blocks_parse_into_steps() {
     let page = "a\n```sh\none\ntwo\n```\n```text\nout\n```\n\n```sh\nquire dev\n```\n```text\nx\n```\n<!-- test: stop -->\n";
     let run = Step::Run { line: 3, script: "one\ntwo".into(), prints: Some("out\n".into()) };
     let server = Step::Background { line: 11, command: "quire dev".into() };
-    assert_eq!(steps(page), [run, server, Step::Stop]);
+    assert_eq!(parse_steps(page), [run, server, Step::Stop]);
     assert!(!is_server("quire broker --config c --check"));
 }
 

@@ -12,7 +12,7 @@ const BROKERS: [BrokerId; 3] = [BrokerId(1), BrokerId(2), BrokerId(3)];
 const PARTITION: PartitionIndex = PartitionIndex(0);
 /// Time for a consumer to find the new leader. Well below the idle timeout, which would close the connection
 /// to a paused broker anyway.
-const FOUND_WITHIN: Duration = Duration::from_secs(6);
+const FAILOVER_TIME_MAX: Duration = Duration::from_secs(6);
 
 /// Sets the links between `broker` and the other brokers, in both directions.
 fn set_links(trial: &Trial, broker: BrokerId, conditions: Conditions) {
@@ -23,7 +23,7 @@ fn set_links(trial: &Trial, broker: BrokerId, conditions: Conditions) {
 }
 
 /// Reads until a record at or after `offset` arrives.
-async fn read_to(consumer: &mut Consumer, offset: Offset) -> Result<()> {
+async fn read_to_offset(consumer: &mut Consumer, offset: Offset) -> Result<()> {
     loop {
         let record = consumer.next().await.context("a consumer that follows has no end")??;
         if record.offset >= offset {
@@ -33,12 +33,12 @@ async fn read_to(consumer: &mut Consumer, offset: Offset) -> Result<()> {
 }
 
 /// Checks that the consumer reaches the new leader's log end after the failover.
-async fn follows_failover(trial: &mut Trial, consumer: &mut Consumer, lost: BrokerId) -> Result<()> {
+async fn check_follows_failover(trial: &mut Trial, consumer: &mut Consumer, lost: BrokerId) -> Result<()> {
     trial.moved_away(lost).await?;
     trial.resumed().await?;
     let ends = trial.client.admin().list_offsets(trial.topic(), [(PARTITION, Position::End)]).await?;
     let end = ends.first().context("one was asked for")?.offset;
-    let found = timeout(FOUND_WITHIN, read_to(consumer, end)).await;
+    let found = timeout(FAILOVER_TIME_MAX, read_to_offset(consumer, end)).await;
     found.with_context(|| format!("the consumer still reads from broker {lost}, which was deposed"))?
 }
 
@@ -53,19 +53,19 @@ async fn consumer_leaves_deposed_leader() -> Result<()> {
     let client = Client::connect_with(trial.cluster.profile()?).await?;
     let from_end = client.consumer().topic(&topic).partitions([PARTITION]).from(Position::End);
     let mut consumer = from_end.follow(true).build().await?;
-    read_to(&mut consumer, Offset(0)).await?;
+    read_to_offset(&mut consumer, Offset(0)).await?;
 
     let leader = trial.leader(0).await?;
     trial.fault(&format!("broker {leader} and the others do not reach each other"));
     set_links(&trial, leader, Conditions::CUT);
-    follows_failover(&mut trial, &mut consumer, leader).await?;
+    check_follows_failover(&mut trial, &mut consumer, leader).await?;
     set_links(&trial, leader, Conditions::default());
     trial.whole().await?;
 
     let leader = trial.leader(0).await?;
     trial.fault(&format!("SIGSTOP broker {leader}"));
     trial.node(leader)?.pause()?;
-    follows_failover(&mut trial, &mut consumer, leader).await?;
+    check_follows_failover(&mut trial, &mut consumer, leader).await?;
     trial.node(leader)?.resume()?;
     trial.whole().await?;
 
@@ -118,11 +118,11 @@ async fn deposed_leader_does_not_rewind_group() -> Result<()> {
     trial.resumed().await?;
     let ends = client.admin().list_offsets(&topic, [(PARTITION, Position::End)]).await?;
     let end = ends.first().context("one was asked for")?.offset;
-    timeout(FOUND_WITHIN, read_in_group(member(&client, &group)?, end)).await.context("not read")??;
+    timeout(FAILOVER_TIME_MAX, read_in_group(member(&client, &group)?, end)).await.context("not read")??;
 
     // This client bootstraps from the isolated broker.
     let late = Client::connect_with(trial.node(leader)?.profile()?).await?;
-    let first = timeout(FOUND_WITHIN, read_in_group(member(&late, &group)?, end)).await;
+    let first = timeout(FAILOVER_TIME_MAX, read_in_group(member(&late, &group)?, end)).await;
     let first = first.context("the group does not go on")??;
     ensure!(first >= end, "the group has committed {end} or more, and was given {first}");
     set_links(&trial, leader, Conditions::default());

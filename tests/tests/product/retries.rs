@@ -10,18 +10,18 @@ use quire_tests::chaos::{Trial, rounds};
 use tokio::time::sleep;
 
 /// Fraction of datagrams dropped from brokers to clients.
-const LOSS: f64 = 0.3;
+const PACKET_LOSS: f64 = 0.3;
 /// How long responses are dropped before the kill: enough for batches to replicate.
 const DROP_TIME: Duration = Duration::from_millis(300);
 
 /// Sums the brokers' duplicate batch counters across restarts.
 #[derive(Default)]
-struct Duplicates {
+struct DuplicateCounter {
     counted: BTreeMap<BrokerId, f64>,
     all: f64,
 }
 
-impl Duplicates {
+impl DuplicateCounter {
     async fn count(&mut self, trial: &Trial) -> Result<()> {
         for node in trial.cluster.nodes() {
             let now = node.metric("quire_produce_duplicates_total").await?;
@@ -33,7 +33,7 @@ impl Duplicates {
 }
 
 /// Sets the links from one broker, or all, to the clients.
-fn set_responses(trial: &Trial, broker: Option<BrokerId>, conditions: Conditions) {
+fn set_response_links(trial: &Trial, broker: Option<BrokerId>, conditions: Conditions) {
     let nodes = trial.cluster.nodes().iter().filter(|node| broker.is_none_or(|broker| node.id() == broker));
     for relay in nodes.filter_map(|node| node.relay()) {
         relay.link().set(Direction::FromTarget, conditions);
@@ -48,21 +48,21 @@ async fn retries_after_lost_responses_are_deduplicated() -> Result<()> {
         load.rate = 1000.0;
     })
     .await?;
-    let mut duplicates = Duplicates::default();
+    let mut duplicates = DuplicateCounter::default();
     for _ in 0..rounds(3, 50) {
         trial.fault("three answers of ten are lost");
-        set_responses(&trial, None, Conditions { loss: LOSS, ..Conditions::default() });
+        set_response_links(&trial, None, Conditions { loss: PACKET_LOSS, ..Conditions::default() });
         sleep(trial.draw_time(Duration::from_millis(500), Duration::from_secs(1))).await;
-        set_responses(&trial, None, Conditions::default());
+        set_response_links(&trial, None, Conditions::default());
         trial.resumed().await?;
 
         let partition = trial.draw(8) as usize;
         let leader = trial.leader(partition).await?;
         trial.fault(&format!("no answer of broker {leader} arrives, and it is killed"));
-        set_responses(&trial, Some(leader), Conditions::CUT);
+        set_response_links(&trial, Some(leader), Conditions::CUT);
         sleep(DROP_TIME).await;
         trial.node(leader)?.kill()?;
-        set_responses(&trial, Some(leader), Conditions::default());
+        set_response_links(&trial, Some(leader), Conditions::default());
         trial.node(leader)?.start()?;
         trial.resumed().await?;
         trial.heal().await?;

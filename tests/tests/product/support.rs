@@ -50,7 +50,7 @@ pub async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T>) -> Resul
 }
 
 /// Polls until a value is returned. Errors are retried until the timeout.
-pub async fn until_some<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
+pub async fn poll_until_some<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         match poll().await {
@@ -63,10 +63,10 @@ pub async fn until_some<T>(what: &str, mut poll: impl AsyncFnMut() -> Result<Opt
 }
 
 pub async fn until(what: &str, mut condition: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    until_some(what, async || Ok(condition().await?.then_some(()))).await
+    poll_until_some(what, async || Ok(condition().await?.then_some(()))).await
 }
 
-pub async fn partitions(client: &Client) -> Result<Vec<PartitionDescription>> {
+pub async fn describe_partitions(client: &Client) -> Result<Vec<PartitionDescription>> {
     Ok(client.admin().describe_topic(TOPIC).await?.partitions)
 }
 
@@ -81,7 +81,7 @@ pub async fn wait_in_sync(client: &Client, topic: &str) -> Result<()> {
 }
 
 /// Joins each partition's producer and verifies its records. Returns how many were acknowledged.
-pub async fn verify(client: &Client, producers: Vec<JoinHandle<Result<SendLog>>>) -> Result<u64> {
+pub async fn verify_produced(client: &Client, producers: Vec<JoinHandle<Result<SendLog>>>) -> Result<u64> {
     let mut all = 0;
     for (producer, partition) in producers.into_iter().zip(0..) {
         let sent = producer.await??;

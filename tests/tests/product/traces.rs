@@ -14,25 +14,25 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tracing_subscriber::fmt::format::FmtSpan;
 
-use crate::operator::{Operator, containing, get};
+use crate::operator::{Operator, ensure_contains, http_get};
 
 type Spans = Arc<Mutex<Vec<Span>>>;
 
 /// Starts a mock collector. Returns its environment variables and the spans it receives.
-async fn collector() -> Result<(String, Spans)> {
+async fn start_mock_collector() -> Result<(String, Spans)> {
     let (listener, spans) = (TcpListener::bind("127.0.0.1:0").await?, Spans::default());
     let variables =
         format!("~ENDPOINT=http://{} ~HEADERS=key=a%20b ~COMPRESSION=gzip", listener.local_addr()?);
     let received = Arc::clone(&spans);
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            collect(BufReader::new(stream), &received).await.expect("a request of OTLP");
+            receive_spans(BufReader::new(stream), &received).await.expect("a request of OTLP");
         }
     });
     Ok((variables.replace('~', "OTEL_EXPORTER_OTLP_"), spans))
 }
 
-async fn collect(mut stream: BufReader<TcpStream>, spans: &Spans) -> Result<()> {
+async fn receive_spans(mut stream: BufReader<TcpStream>, spans: &Spans) -> Result<()> {
     let mut head = String::new();
     while stream.read_line(&mut head).await? > 2 {}
     ensure!(head.starts_with("POST /v1/traces ") && head.contains("\nkey: a b\r"), "{head}");
@@ -63,25 +63,25 @@ async fn produce_as_kafka(broker: SocketAddr, topic: &str, parents: &[String]) -
 }
 
 /// Starts a broker with the topic `orders`. Also returns its Kafka address.
-async fn broker(variables: &str) -> Result<(Operator, SocketAddr)> {
+async fn start_broker(variables: &str) -> Result<(Operator, SocketAddr)> {
     let kafka = TcpListener::bind("127.0.0.1:0").await?.local_addr()?;
     let variables = format!("{variables} QUIRE_KAFKA_LISTEN=local={kafka}");
-    let operator = Operator::of_one(&Vec::from_iter(variables.split_whitespace())).await?;
+    let operator = Operator::start_one(&Vec::from_iter(variables.split_whitespace())).await?;
     operator.run("topic create orders --partitions 1").await?;
     operator.run("acl add anonymous produce --prefix orders").await?;
     operator.run("produce orders untraced").await?;
     Ok((operator, kafka))
 }
 
-fn child<'a>(spans: &'a [Span], parent: &Span) -> Result<&'a Span> {
+fn child_span<'a>(spans: &'a [Span], parent: &Span) -> Result<&'a Span> {
     let found = spans.iter().find(|it| it.trace_id == parent.trace_id && it.parent_span_id == parent.span_id);
     found.with_context(|| format!("no child of {parent:?} in {spans:?}"))
 }
 
 #[tokio::test]
 async fn the_broker_continues_each_sampled_trace() -> Result<()> {
-    let (variables, spans) = collector().await?;
-    let (mut operator, kafka) = broker(&variables).await?;
+    let (variables, spans) = start_mock_collector().await?;
+    let (mut operator, kafka) = start_broker(&variables).await?;
     let [of_script, of_program, of_kafka] = [(); 3].map(|()| TraceParent::root());
     operator
         .run(&format!("{variables} TRACEPARENT={of_script} TRACESTATE=a=b produce orders v --trace"))
@@ -102,12 +102,12 @@ async fn the_broker_continues_each_sampled_trace() -> Result<()> {
     let spans = spans.lock().expect("no panic");
     let [of_script, of_program, of_kafka] =
         [of_script, of_program, of_kafka].map(|it| Span::default().identified(it, None));
-    let send = child(&spans, &of_script)?;
+    let send = child_span(&spans, &of_script)?;
     assert_eq!((send.name.as_str(), spans.len()), ("send orders", 4));
     for (parent, state, offset, count) in
         [(send, "a=b", 1, 1), (&of_program, "", 3, 1), (&of_kafka, "", 5, 2)]
     {
-        let append = child(&spans, parent)?;
+        let append = child_span(&spans, parent)?;
         assert_eq!((&*append.name, &*append.trace_state, &append.status), ("append orders", state, &None));
         let numbers = [
             Attribute::number("messaging.batch.message_count", count),
@@ -123,9 +123,9 @@ async fn hung_collector_drops_spans_but_no_records() -> Result<()> {
     let silent = TcpListener::bind("127.0.0.1:0").await?;
     let variables =
         format!("~ENDPOINT=http://{} ~TIMEOUT=200 OTEL_BSP_MAX_QUEUE_SIZE=4", silent.local_addr()?);
-    let (mut operator, kafka) = broker(&variables.replace('~', "OTEL_EXPORTER_OTLP_")).await?;
+    let (mut operator, kafka) = start_broker(&variables.replace('~', "OTEL_EXPORTER_OTLP_")).await?;
     produce_as_kafka(kafka, "orders", &[(); 10].map(|()| TraceParent::root().to_string())).await?;
-    containing(operator.status_contains("does not answer in time").await?, "all well, but ")?;
+    ensure_contains(operator.wait_for_status_text("does not answer in time").await?, "all well, but ")?;
     assert_eq!(operator.node(1).metric("quire_spans_dropped_total").await?, 10.0);
     assert_eq!(operator.node(1).metric("quire_log_appended_records_total").await?, 11.0);
     Ok(())
@@ -133,9 +133,10 @@ async fn hung_collector_drops_spans_but_no_records() -> Result<()> {
 
 #[tokio::test]
 async fn a_program_has_spans_for_sending_and_receiving() -> Result<()> {
-    let (mut operator, _) = broker(&(collector().await?.0 + " OTEL_EXPORTER_OTLP_PROTOCOL=grpc")).await?;
+    let (mut operator, _) =
+        start_broker(&(start_mock_collector().await?.0 + " OTEL_EXPORTER_OTLP_PROTOCOL=grpc")).await?;
     operator
-        .logs_once(1, "WARN broker 1 cannot export traces: OTEL_EXPORTER_OTLP_PROTOCOL is \"grpc\"")
+        .ensure_logged_once(1, "WARN broker 1 cannot export traces: OTEL_EXPORTER_OTLP_PROTOCOL is \"grpc\"")
         .await?;
     let log = operator.folder.path().join("spans");
     let subscriber = tracing_subscriber::fmt()
@@ -173,13 +174,13 @@ async fn a_program_has_spans_for_sending_and_receiving() -> Result<()> {
 
 #[tokio::test]
 async fn kafkas_requests_are_counted_by_error_code() -> Result<()> {
-    let (mut operator, kafka) = broker("").await?;
+    let (mut operator, kafka) = start_broker("").await?;
     for topic in ["orders", "orders-2", "orders-3", "secret"] {
         produce_as_kafka(kafka, topic, &[String::new()]).await?;
     }
-    let page = get(operator.node(1).admin(), "/metrics", 200).await?;
+    let page = http_get(operator.node(1).admin(), "/metrics", 200).await?;
     for (code, count) in [("NONE", 1), ("UNKNOWN_TOPIC_OR_PARTITION", 2), ("TOPIC_AUTHORIZATION_FAILED", 1)] {
-        containing(
+        ensure_contains(
             page.clone(),
             &format!("quire_kafka_responses_total{{api=\"Produce\",code=\"{code}\"}} {count}\n"),
         )?;

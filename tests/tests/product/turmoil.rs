@@ -32,7 +32,7 @@ use crate::support::until;
 const TOPIC: &str = "flights";
 const BROKERS: u8 = 3;
 /// The client's host; brokers are hosts 1 to 3.
-const CLIENT: u8 = 4;
+const CLIENT_HOST: u8 = 4;
 const CLIENT_PORT: u16 = 9440;
 const PEER_PORT: u16 = 9441;
 const TICK: Duration = Duration::from_millis(1);
@@ -50,14 +50,14 @@ fn ip(host: u8) -> IpAddr {
 type Datagrams = VecDeque<(SocketAddr, Vec<u8>)>;
 
 /// A quinn socket whose datagrams a simulated host carries.
-struct Port {
+struct SimSocket {
     address: SocketAddr,
     outgoing: Mutex<Datagrams>,
     incoming: Mutex<(Datagrams, Option<Waker>)>,
     is_cut: AtomicBool,
 }
 
-impl fmt::Debug for Port {
+impl fmt::Debug for SimSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Port({})", self.address)
     }
@@ -72,7 +72,7 @@ impl UdpPoller for AlwaysWritable {
     }
 }
 
-impl AsyncUdpSocket for Port {
+impl AsyncUdpSocket for SimSocket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         Box::pin(AlwaysWritable)
     }
@@ -114,23 +114,23 @@ impl AsyncUdpSocket for Port {
 }
 
 #[derive(Default)]
-struct Ports {
-    bound: Mutex<Vec<Weak<Port>>>,
+struct HostSockets {
+    bound: Mutex<Vec<Weak<SimSocket>>>,
     last: AtomicU16,
 }
 
-impl Ports {
+impl HostSockets {
     fn bind(&self, host: u8, port: u16) -> io::Result<Arc<dyn AsyncUdpSocket>> {
         let port = if port == 0 { 20_000 + self.last.fetch_add(1, Ordering::SeqCst) } else { port };
         let address = SocketAddr::new(ip(host), port);
         let (outgoing, incoming, is_cut) = Default::default();
-        let port = Arc::new(Port { address, outgoing, incoming, is_cut });
+        let port = Arc::new(SimSocket { address, outgoing, incoming, is_cut });
         lock(&self.bound).push(Arc::downgrade(&port));
         Ok(port)
     }
 
     /// Disconnects the host's current sockets in both directions.
-    fn cut(&self) {
+    fn disconnect(&self) {
         for port in lock(&self.bound).drain(..).filter_map(|port| port.upgrade()) {
             let mut outgoing = lock(&port.outgoing);
             port.is_cut.store(true, Ordering::SeqCst);
@@ -139,8 +139,8 @@ impl Ports {
     }
 
     /// Moves datagrams between the ports and turmoil's sockets. Runs inside the simulation.
-    async fn carry(self: Arc<Self>) -> turmoil::Result {
-        let mut sockets = BTreeMap::<u16, (Weak<Port>, turmoil::net::UdpSocket)>::new();
+    async fn forward_datagrams(self: Arc<Self>) -> turmoil::Result {
+        let mut sockets = BTreeMap::<u16, (Weak<SimSocket>, turmoil::net::UdpSocket)>::new();
         let mut buffer = vec![0; 1 << 16];
         loop {
             sockets.retain(|_, (port, _)| port.upgrade().is_some_and(|p| !p.is_cut.load(Ordering::SeqCst)));
@@ -169,30 +169,31 @@ impl Ports {
     }
 }
 
-enum Order {
+enum NetworkCommand {
     Partition(u8),
     Repair(u8),
 }
 
 /// The simulated network, which a thread steps in real time.
 struct Network {
-    hosts: BTreeMap<u8, Arc<Ports>>,
-    orders: Option<mpsc::Sender<Order>>,
+    hosts: BTreeMap<u8, Arc<HostSockets>>,
+    orders: Option<mpsc::Sender<NetworkCommand>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Network {
     fn start(seed: u64) -> Network {
-        let hosts: BTreeMap<u8, Arc<Ports>> = (1..=CLIENT).map(|host| (host, Arc::default())).collect();
+        let hosts: BTreeMap<u8, Arc<HostSockets>> =
+            (1..=CLIENT_HOST).map(|host| (host, Arc::default())).collect();
         let (orders, taken) = mpsc::channel();
         let thread = std::thread::spawn({
             let hosts = hosts.clone();
-            move || drive(seed, &hosts, &taken)
+            move || run_simulation(seed, &hosts, &taken)
         });
         Network { hosts, orders: Some(orders), thread: Some(thread) }
     }
 
-    fn order(&self, order: Order) -> Result<()> {
+    fn send_command(&self, order: NetworkCommand) -> Result<()> {
         self.orders.as_ref().context("it runs")?.send(order).context("the simulation ended")
     }
 }
@@ -205,7 +206,11 @@ impl Drop for Network {
     }
 }
 
-fn drive(seed: u64, hosts: &BTreeMap<u8, Arc<Ports>>, orders: &mpsc::Receiver<Order>) {
+fn run_simulation(
+    seed: u64,
+    hosts: &BTreeMap<u8, Arc<HostSockets>>,
+    orders: &mpsc::Receiver<NetworkCommand>,
+) {
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
         .tick_duration(TICK)
@@ -218,13 +223,15 @@ fn drive(seed: u64, hosts: &BTreeMap<u8, Arc<Ports>>, orders: &mpsc::Receiver<Or
         .build();
     for (host, ports) in hosts {
         let ports = Arc::clone(ports);
-        sim.host(ip(*host), move || Arc::clone(&ports).carry());
+        sim.host(ip(*host), move || Arc::clone(&ports).forward_datagrams());
     }
-    let others = |host: u8| (1..=CLIENT).filter(move |other| *other != host).map(ip);
+    let others = |host: u8| (1..=CLIENT_HOST).filter(move |other| *other != host).map(ip);
     loop {
         match orders.recv_timeout(TICK) {
-            Ok(Order::Partition(host)) => others(host).for_each(|other| sim.partition(ip(host), other)),
-            Ok(Order::Repair(host)) => others(host).for_each(|other| sim.repair(ip(host), other)),
+            Ok(NetworkCommand::Partition(host)) => {
+                others(host).for_each(|other| sim.partition(ip(host), other))
+            }
+            Ok(NetworkCommand::Repair(host)) => others(host).for_each(|other| sim.repair(ip(host), other)),
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             Err(mpsc::RecvTimeoutError::Disconnected) => return,
         }
@@ -240,7 +247,7 @@ struct Node {
 }
 
 /// Configures a broker to use a simulated host and disk.
-fn on_host(builder: Builder, network: &Network, host: u8, disk: &SimDisk) -> Builder {
+fn with_sim_host(builder: Builder, network: &Network, host: u8, disk: &SimDisk) -> Builder {
     let ports = Arc::clone(&network.hosts[&host]);
     builder
         .names([ip(host).to_string()])
@@ -253,14 +260,14 @@ fn on_host(builder: Builder, network: &Network, host: u8, disk: &SimDisk) -> Bui
 impl Node {
     async fn restart(&mut self, network: &Network) -> Result<()> {
         let builder = Broker::builder().data_dir(self.dir.path()).shards(1);
-        let broker = on_host(builder, network, self.host, &self.disk).start();
+        let broker = with_sim_host(builder, network, self.host, &self.disk).start();
         self.broker = Some(tokio::time::timeout(TIMEOUT, broker).await.context("it starts in time")??);
         Ok(())
     }
 
     /// Cuts the host's sockets and crashes a fork of its disk. The old broker runs on with the old disk.
     fn lose_power(&mut self, network: &Network, seed: u64) -> Result<()> {
-        network.hosts[&self.host].cut();
+        network.hosts[&self.host].disconnect();
         self.disk = self.disk.fork(seed);
         self.disk.crash(&CrashOptions::default());
         drop(self.broker.take().context("it runs")?);
@@ -278,7 +285,7 @@ impl Cluster {
     async fn start(seed: u64) -> Result<Cluster> {
         let network = Network::start(seed);
         let disks: Vec<_> = (1..=BROKERS).map(|host| SimDisk::new(seed * 10 + u64::from(host))).collect();
-        let place = |at: usize, builder| on_host(builder, &network, at as u8 + 1, &disks[at]);
+        let place = |at: usize, builder| with_sim_host(builder, &network, at as u8 + 1, &disks[at]);
         let EmbeddedCluster { dirs, brokers } = EmbeddedCluster::start(BROKERS.into(), place).await?;
         let parts = (1..).zip(brokers).zip(dirs.into_iter().zip(disks));
         let nodes: Vec<_> = parts
@@ -287,9 +294,9 @@ impl Cluster {
         let addresses: Vec<_> = (1..=BROKERS).map(|host| format!("{}:{CLIENT_PORT}", ip(host))).collect();
         let profile = quire::embedded::profile(nodes[0].broker.as_ref().context("it runs")?);
         let profile = profile.at(format!("quire://{}", addresses.join(",")));
-        let ports = Arc::clone(&network.hosts[&CLIENT]);
+        let ports = Arc::clone(&network.hosts[&CLIENT_HOST]);
         let config = ClientConfig {
-            sockets: quire_client::Sockets::new(move |address| ports.bind(CLIENT, address.port())),
+            sockets: quire_client::Sockets::new(move |address| ports.bind(CLIENT_HOST, address.port())),
             idle_timeout: Duration::from_secs(2),
             ..ClientConfig::default()
         };
@@ -299,7 +306,7 @@ impl Cluster {
         Ok(Cluster { nodes, client, network })
     }
 
-    async fn in_sync(&self, count: usize) -> Result<()> {
+    async fn wait_in_sync(&self, count: usize) -> Result<()> {
         let condition = async || {
             let topic = self.client.admin().describe_topic(TOPIC).await?;
             Ok(topic.partitions[0].in_sync_replicas.len() == count)
@@ -327,14 +334,14 @@ impl Cluster {
 }
 
 /// A producer that runs until stopped and returns each acknowledged offset and value.
-struct Load {
+struct BackgroundProducer {
     acknowledged: Arc<AtomicU64>,
     stop: Arc<AtomicBool>,
     task: tokio::task::JoinHandle<Result<Vec<(u64, String)>>>,
 }
 
-impl Load {
-    fn start(client: &Client) -> Load {
+impl BackgroundProducer {
+    fn start(client: &Client) -> BackgroundProducer {
         let producer = client.producer().idempotent(true).build();
         let (acknowledged, stop) = (Arc::<AtomicU64>::default(), Arc::<AtomicBool>::default());
         let (count, stopped) = (Arc::clone(&acknowledged), Arc::clone(&stop));
@@ -357,10 +364,10 @@ impl Load {
             producer.close().await?;
             Ok(acked)
         });
-        Load { acknowledged, stop, task }
+        BackgroundProducer { acknowledged, stop, task }
     }
 
-    async fn makes_progress(&self) -> Result<()> {
+    async fn wait_for_progress(&self) -> Result<()> {
         let goal = self.acknowledged.load(Ordering::SeqCst) + 100;
         until("writes go on", async || Ok(self.acknowledged.load(Ordering::SeqCst) >= goal)).await
     }
@@ -369,23 +376,23 @@ impl Load {
 async fn run(seed: u64) -> Result<()> {
     let began = Instant::now();
     let mut cluster = Cluster::start(seed).await?;
-    cluster.in_sync(3).await?;
-    let load = Load::start(&cluster.client);
-    load.makes_progress().await?;
+    cluster.wait_in_sync(3).await?;
+    let load = BackgroundProducer::start(&cluster.client);
+    load.wait_for_progress().await?;
 
     let cut_off = (cluster.leader().await? as u8 + 1) % BROKERS + 1;
-    cluster.network.order(Order::Partition(cut_off))?;
-    cluster.in_sync(2).await.context("cut off")?;
-    load.makes_progress().await.context("cut off")?;
-    cluster.network.order(Order::Repair(cut_off))?;
-    cluster.in_sync(3).await.context("together again")?;
+    cluster.network.send_command(NetworkCommand::Partition(cut_off))?;
+    cluster.wait_in_sync(2).await.context("cut off")?;
+    load.wait_for_progress().await.context("cut off")?;
+    cluster.network.send_command(NetworkCommand::Repair(cut_off))?;
+    cluster.wait_in_sync(3).await.context("together again")?;
 
     let leader = cluster.leader().await?;
     cluster.nodes[leader].lose_power(&cluster.network, seed)?;
-    load.makes_progress().await.context("without the leader")?;
+    load.wait_for_progress().await.context("without the leader")?;
     cluster.nodes[leader].restart(&cluster.network).await?;
-    cluster.in_sync(3).await.context("after the power loss")?;
-    load.makes_progress().await?;
+    cluster.wait_in_sync(3).await.context("after the power loss")?;
+    load.wait_for_progress().await?;
 
     load.stop.store(true, Ordering::SeqCst);
     let acked = tokio::time::timeout(TIMEOUT, load.task).await???;

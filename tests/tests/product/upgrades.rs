@@ -15,12 +15,12 @@ use tokio::sync::watch;
 
 use crate::support::until;
 
-const VARIABLE: &str = "QUIRE_RELEASED";
+const RELEASED_BINARY_VARIABLE: &str = "QUIRE_RELEASED";
 const PARTITIONS: u32 = 4;
 const BROKERS: u32 = 3;
 const GROUP: &str = "billing";
 /// Records acknowledged per partition after each step.
-const ACKNOWLEDGED: u64 = 1_000;
+const ACKS_PER_STEP: u64 = 1_000;
 
 /// Consumes up to the offsets in `ends`, counting how often each record is delivered.
 async fn read_as_group(
@@ -66,7 +66,7 @@ async fn wait_in_sync(client: &Client, step: &str) -> Result<()> {
 }
 
 /// Creates, alters and deletes topics, which writes metadata records that both versions must read.
-async fn administer(client: &Client, step: usize) -> Result<()> {
+async fn change_topics(client: &Client, step: usize) -> Result<()> {
     let admin = client.admin();
     let name = format!("during-{step}");
     admin.create_topic(NewTopic::new(&name).partitions(2).config("retention.ms", "3600000")).await?;
@@ -80,9 +80,9 @@ async fn administer(client: &Client, step: usize) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the binary of a release in QUIRE_RELEASED"]
 async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
-    let released = std::env::var_os(VARIABLE).map(PathBuf::from);
-    let released =
-        released.with_context(|| format!("{VARIABLE} does not name the quire binary of a release"))?;
+    let released = std::env::var_os(RELEASED_BINARY_VARIABLE).map(PathBuf::from);
+    let released = released
+        .with_context(|| format!("{RELEASED_BINARY_VARIABLE} does not name the quire binary of a release"))?;
     let _alone = alone().await;
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::start(ClusterSetup::new(&released, folder.path(), BROKERS)).await?;
@@ -91,7 +91,7 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
     let producers = Producers::start(&client, PARTITIONS);
     let (ends, read_until) = watch::channel(None);
     let group = tokio::spawn(read_as_group(client.clone(), read_until));
-    producers.acknowledged(ACKNOWLEDGED).await?;
+    producers.acknowledged(ACKS_PER_STEP).await?;
 
     let current = quire_binary()?;
     let steps = [(1, &current), (2, &current), (3, &current), (2, &released), (2, &current)];
@@ -101,10 +101,10 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
         node.terminate().await.context(name.clone())?;
         node.set_binary(binary.clone());
         node.start()?;
-        node.ready().await.context(name.clone())?;
-        administer(&client, step).await.context(name.clone())?;
+        node.wait_ready().await.context(name.clone())?;
+        change_topics(&client, step).await.context(name.clone())?;
         wait_in_sync(&client, &name).await?;
-        producers.acknowledged(ACKNOWLEDGED).await.context(name)?;
+        producers.acknowledged(ACKS_PER_STEP).await.context(name)?;
     }
     let accounts = producers.stop().await?;
     let last = |account: &load::SendLog| account.acknowledged.last().map(|(_, offset)| *offset);

@@ -6,11 +6,11 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use quire_client::{Acks, Cipher, Compression};
 use quire_command::failure::Failure;
-use quire_command::flags::{path, setting};
-use quire_command::time::span;
+use quire_command::flags::{parse_key_value, path_parser};
+use quire_command::time::parse_duration;
 use quire_protocol::{limits, quantity};
 
-use super::load::produce::Limit;
+use super::load::produce::PhaseLimit;
 use super::payload::{ContentSettings, STAMP_LEN};
 use super::probe::AdminUrl;
 use super::report::{Scenario, Settings};
@@ -41,16 +41,16 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=KEYS_MAX), help_heading = "Load")]
     keys: u64,
     /// Records a second over all producers, sent on schedule whatever the broker does [default: flat out]
-    #[arg(long, value_name = "N", value_parser = rate, help_heading = "Load")]
+    #[arg(long, value_name = "N", value_parser = parse_rate, help_heading = "Load")]
     rate: Option<f64>,
     /// Unacknowledged records a producer may have [default: what its 64 MiB of memory hold]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..), help_heading = "Load")]
     in_flight: Option<u32>,
     /// Largest batch
-    #[arg(long, value_name = "SIZE", default_value = "256KiB", value_parser = size::bytes, help_heading = "Load")]
+    #[arg(long, value_name = "SIZE", default_value = "256KiB", value_parser = size::parse_bytes, help_heading = "Load")]
     batch_bytes: u64,
     /// How long a batch waits for more records: 0, 5ms
-    #[arg(long, value_name = "TIME", default_value = "0", value_parser = span, help_heading = "Load")]
+    #[arg(long, value_name = "TIME", default_value = "0", value_parser = parse_duration, help_heading = "Load")]
     linger: Duration,
     /// How batches are compressed
     #[arg(short = 'z', long, value_enum, default_value_t = CompressionArg::None, help_heading = "Load")]
@@ -77,7 +77,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", value_delimiter = ',', default_value = "1", value_parser = clap::value_parser!(u32).range(1..=limits::REPLICAS_MAX as i64), help_heading = "Topic and connections")]
     replicas: Vec<u32>,
     /// Another setting of the topic, e.g. retention.bytes=1073741824; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = setting, help_heading = "Topic and connections")]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value, help_heading = "Topic and connections")]
     config: Vec<(String, String)>,
     /// The only cipher that clients offer
     #[arg(
@@ -89,7 +89,7 @@ pub struct LoadArgs {
     )]
     cipher: Vec<CipherArg>,
     /// How long to measure: 10s, 2m [default: 5s; consume: once through what was written]
-    #[arg(long, value_name = "TIME", value_parser = seconds_or_span, conflicts_with = "count", help_heading = "Measurement")]
+    #[arg(long, value_name = "TIME", value_parser = seconds_or_duration, conflicts_with = "count", help_heading = "Measurement")]
     duration: Option<Duration>,
     /// Measure this many records instead of a duration
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..), help_heading = "Measurement")]
@@ -98,10 +98,10 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000), help_heading = "Measurement")]
     repeat: u32,
     /// Load before each measurement [default: 1s]
-    #[arg(long, value_name = "TIME", value_parser = seconds_or_span, help_heading = "Measurement")]
+    #[arg(long, value_name = "TIME", value_parser = seconds_or_duration, help_heading = "Measurement")]
     warm_up: Option<Duration>,
     /// Memory made ready for the page cache before each repetition [default: 4GiB, or a quarter of what is available]
-    #[arg(long, value_name = "SIZE", value_parser = size::bytes, help_heading = "Measurement")]
+    #[arg(long, value_name = "SIZE", value_parser = size::parse_bytes, help_heading = "Measurement")]
     page_cache_warm_up: Option<u64>,
     /// Make no memory ready: on a virtual machine the first gigabytes may then be several times slower
     #[arg(long, conflicts_with = "page_cache_warm_up", help_heading = "Measurement")]
@@ -122,18 +122,18 @@ pub struct LoadArgs {
     #[arg(long, value_name = "URL", requires = "cluster", help_heading = "Broker")]
     pub(super) admin: Option<AdminUrl>,
     /// Keep the data of the benchmark's own brokers in a temporary folder in DIR: the disk to measure
-    #[arg(long, value_name = "DIR", conflicts_with = "cluster", help_heading = "Broker", value_parser = path())]
+    #[arg(long, value_name = "DIR", conflicts_with = "cluster", help_heading = "Broker", value_parser = path_parser())]
     pub(super) data: Option<PathBuf>,
     /// Answer in JSON, one object for each combination
     #[arg(long, help_heading = "Output")]
     pub(super) json: bool,
     /// Also write a page to look at: one HTML file that needs nothing else
-    #[arg(long, value_name = "FILE", help_heading = "Output", value_parser = path())]
+    #[arg(long, value_name = "FILE", help_heading = "Output", value_parser = path_parser())]
     pub(super) report: Option<PathBuf>,
 }
 
 /// Topic settings that have their own flag, and so are not allowed in `--config`.
-const OWN_SETTINGS: [(&str, &str); 2] = [("sync", "--sync"), ("max.message.bytes", "--batch-bytes")];
+const SETTINGS_WITH_FLAGS: [(&str, &str); 2] = [("sync", "--sync"), ("max.message.bytes", "--batch-bytes")];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum SyncArg {
@@ -247,7 +247,7 @@ impl LoadArgs {
             for cipher in &self.cipher {
                 for replicas in &self.replicas {
                     for size in &sizes {
-                        let cell = Cell { sync: *sync, cipher: *cipher, replicas: *replicas, size };
+                        let cell = MatrixCell { sync: *sync, cipher: *cipher, replicas: *replicas, size };
                         plans.push(self.plan(scenario, broker.clone(), &cell));
                     }
                 }
@@ -284,7 +284,9 @@ impl LoadArgs {
                 .hint("use --prefill with --duration to read it again and again"));
         }
         for (key, _) in &self.config {
-            if let Some(option) = OWN_SETTINGS.iter().find(|(own, _)| own == key).map(|(_, option)| option) {
+            if let Some(option) =
+                SETTINGS_WITH_FLAGS.iter().find(|(own, _)| own == key).map(|(_, option)| option)
+            {
                 return Err(Failure::usage(format!("--config {key}")).hint(format!("use {option}")));
             }
             let is_deleting = key.starts_with("retention.") || key == "cleanup.policy";
@@ -311,7 +313,7 @@ impl LoadArgs {
         Ok(())
     }
 
-    fn plan(&self, scenario: Scenario, broker: Option<String>, cell: &Cell<'_>) -> Plan {
+    fn plan(&self, scenario: Scenario, broker: Option<String>, cell: &MatrixCell<'_>) -> Plan {
         let (cipher, cipher_name) = cell.cipher.cipher();
         let (acks, acks_name) = self.acks.acks();
         let (compression, compression_name) = self.compression.compression();
@@ -380,7 +382,7 @@ impl LoadArgs {
 }
 
 /// One combination of a matrix.
-struct Cell<'a> {
+struct MatrixCell<'a> {
     sync: SyncArg,
     cipher: CipherArg,
     replicas: u32,
@@ -389,10 +391,10 @@ struct Cell<'a> {
 
 impl Plan {
     /// Returns the limit of a producer's measured phase, which starts at `start_ns` and has no fixed rate.
-    pub fn flat_out_limit(&self, producer: u32, start_ns: u64) -> Limit {
+    pub fn unthrottled_limit(&self, producer: u32, start_ns: u64) -> PhaseLimit {
         match (self.duration, self.settings.count) {
-            (Some(duration), _) => Limit::Until(start_ns + super::measure::nanos(duration)),
-            (None, count) => Limit::Records(super::load::produce::share(
+            (Some(duration), _) => PhaseLimit::Until(start_ns + super::measure::nanos(duration)),
+            (None, count) => PhaseLimit::Records(super::load::produce::records_for_producer(
                 count.expect("a time or a count ends every part"),
                 self.settings.producers,
                 producer,
@@ -401,14 +403,14 @@ impl Plan {
     }
 }
 
-fn rate(text: &str) -> Result<f64, String> {
+fn parse_rate(text: &str) -> Result<f64, String> {
     match quantity::number(text) {
         Some(rate) if rate.is_finite() && rate > 0.0 => Ok(rate),
         _ => Err("expected records a second, more than 0".into()),
     }
 }
 
-/// Parses like [`span`], but also accepts a bare number of seconds.
-fn seconds_or_span(text: &str) -> Result<Duration, String> {
-    quantity::duration(text, Some(Duration::from_secs(1))).map_or_else(|| span(text), Ok)
+/// Parses like [`parse_duration`], but also accepts a bare number of seconds.
+fn seconds_or_duration(text: &str) -> Result<Duration, String> {
+    quantity::duration(text, Some(Duration::from_secs(1))).map_or_else(|| parse_duration(text), Ok)
 }

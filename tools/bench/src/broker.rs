@@ -14,7 +14,7 @@ use quire_broker::{Broker, Config};
 use quire_client::Profile;
 use quire_command::embedded;
 use quire_command::failure::{Exit, Failure, describe_io};
-use quire_command::flags::path;
+use quire_command::flags::path_parser;
 use quire_command::output;
 use quire_drill::cluster::{Cluster, ClusterError, ClusterSetup, Node};
 use serde::{Deserialize, Serialize};
@@ -25,19 +25,19 @@ use tokio::time::timeout;
 use super::probe::{BrokerProbe, Probe};
 
 /// How long a child may take to exit before it is killed.
-const END_TIME_MAX: Duration = Duration::from_secs(20);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The broker that a benchmark starts for itself.
 #[derive(Debug, Args)]
 pub struct ServeArgs {
     /// Where the temporary folder is made
-    #[arg(long, value_name = "DIR", value_parser = path())]
+    #[arg(long, value_name = "DIR", value_parser = path_parser())]
     data: Option<PathBuf>,
 }
 
 /// The line that the child prints once it is ready.
 #[derive(Debug, Serialize, Deserialize)]
-struct Ready {
+struct ReadyMessage {
     address: String,
     admin: String,
     data: PathBuf,
@@ -57,9 +57,9 @@ pub async fn serve(args: &ServeArgs) -> Result<Exit, Failure> {
     config.admin_listen = Some(([127, 0, 0, 1], 0).into());
     // Free a repetition's files at once, so that they do not affect the next one.
     config.deletion_grace = Duration::ZERO;
-    let broker = Broker::from_config(config).await.map_err(|error| embedded::explain_start(&error))?;
+    let broker = Broker::from_config(config).await.map_err(|error| embedded::start_failure(&error))?;
     let credentials = broker.credentials();
-    output::print_json(&Ready {
+    output::print_json(&ReadyMessage {
         address: format!("quire://{}", broker.address()),
         admin: broker.admin_address().expect("the admin listener is configured").to_string(),
         data: folder.path().to_owned(),
@@ -108,7 +108,7 @@ struct RunningChild {
 
 impl Target {
     /// Targets brokers that are already running.
-    pub fn running(profile: Profile, probe: Probe) -> Target {
+    pub fn existing(profile: Profile, probe: Probe) -> Target {
         Target { profile, probe, data: None, own: None }
     }
 
@@ -121,7 +121,7 @@ impl Target {
     }
 
     async fn start_cluster(data: Option<&Path>, brokers: u32) -> Result<Target, Failure> {
-        let binary = std::env::current_exe().map_err(|error| no_process(&error))?;
+        let binary = std::env::current_exe().map_err(|error| spawn_failure(&error))?;
         let folder = temporary_folder(data)?;
         let failed = |error: ClusterError| {
             Failure::failed(format!("the benchmark's own brokers did not start: {error}"))
@@ -129,10 +129,8 @@ impl Target {
         };
         let cluster =
             Cluster::start(ClusterSetup::new(&binary, folder.path(), brokers)).await.map_err(failed)?;
-        let probe = |node: &Node| BrokerProbe {
-            process: node.process(),
-            admin: node.admin().to_string().parse().ok(),
-        };
+        let probe =
+            |node: &Node| BrokerProbe { process: node.pid(), admin: node.admin().to_string().parse().ok() };
         let probe = Probe::new(cluster.nodes().iter().map(probe).collect());
         let profile = cluster.profile().map_err(failed)?;
         tracing::info!(brokers, data = %folder.path().display(), "cluster started");
@@ -141,12 +139,12 @@ impl Target {
     }
 
     async fn start_child(data: Option<&Path>) -> Result<Target, Failure> {
-        let mut process = spawn(data).map_err(|error| no_process(&error))?;
+        let mut process = spawn(data).map_err(|error| spawn_failure(&error))?;
         let stdin = process.stdin.take().expect("it is piped");
         let mut stdout = BufReader::new(process.stdout.take().expect("it is piped"));
         let mut line = String::new();
         let read = stdout.read_line(&mut line).await;
-        let ready = read.ok().and_then(|_| serde_json::from_str::<Ready>(&line).ok());
+        let ready = read.ok().and_then(|_| serde_json::from_str::<ReadyMessage>(&line).ok());
         let Some(ready) = ready else {
             let _ = process.wait().await;
             return Err(Failure::failed("the benchmark's own broker did not start")
@@ -167,7 +165,7 @@ impl Target {
     }
 
     /// Stops the brokers that the benchmark started, and waits until their data is removed.
-    pub async fn end(mut self) {
+    pub async fn stop_brokers(mut self) {
         let RunningChild { mut process, _stdin: stdin } = match self.own.take() {
             Some(OwnedBrokers::Child(child)) => child,
             Some(OwnedBrokers::Cluster(cluster, folder)) => {
@@ -181,7 +179,7 @@ impl Target {
             None => return,
         };
         drop(stdin);
-        if timeout(END_TIME_MAX, process.wait()).await.is_err() {
+        if timeout(EXIT_TIMEOUT, process.wait()).await.is_err() {
             tracing::warn!("the benchmark's broker does not end and is killed");
             let _ = process.kill().await;
             if let Some(data) = &self.data {
@@ -191,7 +189,7 @@ impl Target {
     }
 }
 
-fn no_process(error: &io::Error) -> Failure {
+fn spawn_failure(error: &io::Error) -> Failure {
     Failure::failed(format!("cannot start the broker process: {}", describe_io(error)))
 }
 

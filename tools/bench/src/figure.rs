@@ -47,14 +47,14 @@ pub enum Unit {
 impl Unit {
     /// Formats a value, rounded and with its unit.
     pub fn show(self, value: f64) -> String {
-        let measured = |units| quantity::measured(value, units);
+        let measured = |units| quantity::format_padded(value, units);
         match self {
-            Unit::RecordsPerSecond => format!("{}/s", measured(quantity::COUNT)),
+            Unit::RecordsPerSecond => format!("{}/s", measured(quantity::COUNT_UNITS)),
             Unit::BytesPerSecond => measured(quantity::BYTES_PER_SECOND),
-            Unit::Microseconds => measured(quantity::LATENCY),
-            Unit::SecondsPerGb => format!("{} s/GB", measured(quantity::COUNT)),
-            Unit::Bytes => measured(quantity::MEMORY),
-            Unit::Count => measured(quantity::COUNT),
+            Unit::Microseconds => measured(quantity::LATENCY_UNITS),
+            Unit::SecondsPerGb => format!("{} s/GB", measured(quantity::COUNT_UNITS)),
+            Unit::Bytes => measured(quantity::MEMORY_UNITS),
+            Unit::Count => measured(quantity::COUNT_UNITS),
         }
     }
 
@@ -88,16 +88,16 @@ pub struct Figure {
 
 impl Figure {
     /// Returns the values of all repetitions of a report; `None` if any repetition lacks one.
-    pub fn of(&self, report: &Report) -> Option<FigureValues> {
+    pub fn values_in(&self, report: &Report) -> Option<FigureValues> {
         FigureValues::new(report.runs.iter().map(self.of_run).collect::<Option<Vec<f64>>>()?)
     }
 
     /// Compares `b` with the baseline `a`.
     pub fn compare(&self, a: &FigureValues, b: &FigureValues) -> Comparison {
-        Comparison { ratio: ratio(a.spread.median, b.spread.median), verdict: self.verdict(a, b) }
+        Comparison { ratio: ratio(a.spread.median, b.spread.median), verdict: self.significance(a, b) }
     }
 
-    fn verdict(&self, a: &FigureValues, b: &FigureValues) -> Significance {
+    fn significance(&self, a: &FigureValues, b: &FigureValues) -> Significance {
         let is_apart = a.spread.max < b.spread.min || b.spread.max < a.spread.min;
         if a.values.len().min(b.values.len()) < REPETITIONS_MIN {
             return Significance::TooFew;
@@ -161,7 +161,7 @@ pub enum Significance {
 
 impl Significance {
     /// Returns the display text.
-    pub fn words(self) -> &'static str {
+    pub fn label(self) -> &'static str {
         match self {
             Significance::Better => "better",
             Significance::Worse => "worse",
@@ -171,7 +171,7 @@ impl Significance {
     }
 
     /// Returns the name in `--json`.
-    pub fn key(self) -> &'static str {
+    pub fn json_name(self) -> &'static str {
         match self {
             Significance::Better => "better",
             Significance::Worse => "worse",
@@ -211,16 +211,14 @@ pub const FIGURES: &[Figure] = &[
         better: Better::Higher,
         of_run: |run| Some(run.consumed?.bytes_per_second),
     },
-    latency_figure("acknowledgement_p50_us", "Acknowledgement p50", |run| Some(acknowledgement(run)?.p50_us)),
-    latency_figure("acknowledgement_p99_us", "Acknowledgement p99", |run| Some(acknowledgement(run)?.p99_us)),
-    latency_figure("acknowledgement_p999_us", "Acknowledgement p99.9", |run| {
-        Some(acknowledgement(run)?.p999_us)
-    }),
-    latency_figure("acknowledgement_max_us", "Acknowledgement max", |run| Some(acknowledgement(run)?.max_us)),
-    latency_figure("end_to_end_p50_us", "End to end p50", |run| Some(end_to_end(run)?.p50_us)),
-    latency_figure("end_to_end_p99_us", "End to end p99", |run| Some(end_to_end(run)?.p99_us)),
-    latency_figure("end_to_end_p999_us", "End to end p99.9", |run| Some(end_to_end(run)?.p999_us)),
-    latency_figure("end_to_end_max_us", "End to end max", |run| Some(end_to_end(run)?.max_us)),
+    latency_figure("acknowledgement_p50_us", "Acknowledgement p50", |run| Some(ack_latency(run)?.p50_us)),
+    latency_figure("acknowledgement_p99_us", "Acknowledgement p99", |run| Some(ack_latency(run)?.p99_us)),
+    latency_figure("acknowledgement_p999_us", "Acknowledgement p99.9", |run| Some(ack_latency(run)?.p999_us)),
+    latency_figure("acknowledgement_max_us", "Acknowledgement max", |run| Some(ack_latency(run)?.max_us)),
+    latency_figure("end_to_end_p50_us", "End to end p50", |run| Some(end_to_end_latency(run)?.p50_us)),
+    latency_figure("end_to_end_p99_us", "End to end p99", |run| Some(end_to_end_latency(run)?.p99_us)),
+    latency_figure("end_to_end_p999_us", "End to end p99.9", |run| Some(end_to_end_latency(run)?.p999_us)),
+    latency_figure("end_to_end_max_us", "End to end max", |run| Some(end_to_end_latency(run)?.max_us)),
     Figure {
         key: "client_cpu_seconds_per_gb",
         label: "Client CPU",
@@ -269,11 +267,11 @@ const fn latency_figure(key: &'static str, label: &'static str, of_run: fn(&Run)
     Figure { key, label, unit: Unit::Microseconds, better: Better::Lower, of_run }
 }
 
-fn acknowledgement(run: &Run) -> Option<&Latency> {
+fn ack_latency(run: &Run) -> Option<&Latency> {
     latency_of(run, LatencyKind::Acknowledgement)
 }
 
-fn end_to_end(run: &Run) -> Option<&Latency> {
+fn end_to_end_latency(run: &Run) -> Option<&Latency> {
     latency_of(run, LatencyKind::EndToEnd)
 }
 
@@ -283,8 +281,8 @@ pub fn latency_of(run: &Run, kind: LatencyKind) -> Option<&Latency> {
 }
 
 /// Returns a report's main figure: records produced per second, or consumed if there were no producers.
-pub fn headline(report: &Report) -> Option<&'static Figure> {
-    FIGURES.iter().find(|figure| figure.unit == Unit::RecordsPerSecond && figure.of(report).is_some())
+pub fn headline_figure(report: &Report) -> Option<&'static Figure> {
+    FIGURES.iter().find(|figure| figure.unit == Unit::RecordsPerSecond && figure.values_in(report).is_some())
 }
 
 /// Returns the index of the median repetition by throughput, or by p99 at a fixed rate. The first wins a tie.
@@ -292,9 +290,9 @@ pub fn median_run(report: &Report) -> usize {
     let is_tail = |figure: &&Figure| ["end_to_end_p99_us", "acknowledgement_p99_us"].contains(&figure.key);
     // Reversed, to prefer the end-to-end latency.
     let tail = FIGURES.iter().rev().filter(|_| report.settings.rate.is_some()).filter(is_tail);
-    let tail = tail.into_iter().find(|figure| figure.of(report).is_some());
-    let Some(figure) = tail.or_else(|| headline(report)) else { return 0 };
-    let Some(measured) = figure.of(report) else { return 0 };
+    let tail = tail.into_iter().find(|figure| figure.values_in(report).is_some());
+    let Some(figure) = tail.or_else(|| headline_figure(report)) else { return 0 };
+    let Some(measured) = figure.values_in(report) else { return 0 };
     let distance = |run: &Run| {
         (figure.of_run)(run).map_or(f64::INFINITY, |value| (value - measured.spread.median).abs())
     };
@@ -311,18 +309,18 @@ mod tests {
     use super::*;
     use crate::sample;
 
-    fn measured(values: &[f64]) -> FigureValues {
+    fn figure_values(values: &[f64]) -> FigureValues {
         FigureValues::new(values.to_vec()).expect("there are values")
     }
 
-    fn verdict(better: Better, a: &[f64], b: &[f64]) -> Significance {
+    fn significance(better: Better, a: &[f64], b: &[f64]) -> Significance {
         let figure = Figure { better, ..latency_figure("", "", |_| None) };
-        figure.compare(&measured(a), &measured(b)).verdict
+        figure.compare(&figure_values(a), &figure_values(b)).verdict
     }
 
     #[test]
     fn the_median_of_an_even_number_lies_between_the_middle_two() {
-        let spread = |values: &[f64]| measured(values).spread;
+        let spread = |values: &[f64]| figure_values(values).spread;
         assert_eq!(spread(&[4.0, 1.0, 3.0, 2.0]), Spread { median: 2.5, min: 1.0, max: 4.0 });
         assert_eq!(spread(&[9.0, 1.0, 3.0]), Spread { median: 3.0, min: 1.0, max: 9.0 });
         assert_eq!(FigureValues::new(Vec::new()), None);
@@ -331,27 +329,27 @@ mod tests {
     #[test]
     fn difference_is_significant_only_if_ranges_are_disjoint() {
         let [low, high, wide] = [[1.0, 2.0, 3.0], [4.0, 5.0, 6.0], [3.0, 5.0, 9.0]];
-        assert_eq!(verdict(Better::Higher, &low, &high), Significance::Better);
-        assert_eq!(verdict(Better::Lower, &low, &high), Significance::Worse);
-        assert_eq!(verdict(Better::Higher, &high, &low), Significance::Worse);
-        assert_eq!(verdict(Better::Lower, &high, &low), Significance::Better);
+        assert_eq!(significance(Better::Higher, &low, &high), Significance::Better);
+        assert_eq!(significance(Better::Lower, &low, &high), Significance::Worse);
+        assert_eq!(significance(Better::Higher, &high, &low), Significance::Worse);
+        assert_eq!(significance(Better::Lower, &high, &low), Significance::Better);
         // Ranges that share one value overlap.
-        assert_eq!(verdict(Better::Higher, &low, &wide), Significance::WithinSpread);
-        assert_eq!(verdict(Better::Lower, &low, &low), Significance::WithinSpread);
+        assert_eq!(significance(Better::Higher, &low, &wide), Significance::WithinSpread);
+        assert_eq!(significance(Better::Lower, &low, &low), Significance::WithinSpread);
     }
 
     #[test]
     fn fewer_than_three_repetitions_are_too_few() {
-        assert_eq!(verdict(Better::Higher, &[1.0, 1.0, 1.0], &[5.0, 5.0]), Significance::TooFew);
-        assert_eq!(verdict(Better::Higher, &[1.0], &[1.0, 2.0, 3.0]), Significance::TooFew);
+        assert_eq!(significance(Better::Higher, &[1.0, 1.0, 1.0], &[5.0, 5.0]), Significance::TooFew);
+        assert_eq!(significance(Better::Higher, &[1.0], &[1.0, 2.0, 3.0]), Significance::TooFew);
     }
 
     #[test]
     fn ratio_to_zero_is_none() {
         let figure = &FIGURES[0];
-        assert_eq!(figure.compare(&measured(&[2.0]), &measured(&[3.0])).ratio, Some(1.5));
-        assert_eq!(figure.compare(&measured(&[0.0]), &measured(&[3.0])).ratio, None);
-        assert_eq!(figure.compare(&measured(&[0.0]), &measured(&[0.0])).ratio, None);
+        assert_eq!(figure.compare(&figure_values(&[2.0]), &figure_values(&[3.0])).ratio, Some(1.5));
+        assert_eq!(figure.compare(&figure_values(&[0.0]), &figure_values(&[3.0])).ratio, None);
+        assert_eq!(figure.compare(&figure_values(&[0.0]), &figure_values(&[0.0])).ratio, None);
     }
 
     #[test]

@@ -41,7 +41,7 @@ use std::sync::Arc;
 
 use clap::Subcommand;
 use quire_client::Profile;
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, Palette};
@@ -51,10 +51,10 @@ use quire_command::time;
 use args::{LoadArgs, Plan};
 use broker::{ServeArgs, Target};
 use measure::Clock;
-use payload::Contents;
+use payload::RecordContents;
 use probe::{BrokerProbe, Probe};
-use progress::{Goal, ProgressLine};
-use report::{FORMAT, Report, Scenario, Settings};
+use progress::{ProgressLine, RunLength};
+use report::{FORMAT_VERSION, Report, Scenario, Settings};
 use run::{Bench, PreparedTopic};
 use warm_up::HoldArgs;
 
@@ -105,7 +105,7 @@ pub enum BenchCommand {
 ///
 /// # Errors
 /// If the flags conflict, or the broker cannot be started, reached or read.
-pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, command: &BenchCommand) -> Result<Exit, Failure> {
     let (scenario, args) = match command {
         BenchCommand::Produce(args) => (Scenario::Produce, args),
         BenchCommand::Consume(args) => (Scenario::Consume, args),
@@ -113,9 +113,9 @@ pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failur
         BenchCommand::Mixed(args) => (Scenario::Mixed, args),
         BenchCommand::Compare(args) => return compare::run(args),
         BenchCommand::Serve(args) => return broker::serve(args).await,
-        BenchCommand::Hold(args) => return warm_up::hold(args).await,
+        BenchCommand::Hold(args) => return warm_up::hold_memory(args).await,
     };
-    let profile = running_profile(choice, args)?;
+    let profile = cluster_profile(choice, args)?;
     let address = profile.as_ref().map(|profile| profile.address().to_owned());
     let plans = args.plans(scenario, address)?;
     let mut stop = StopSignals::listen()?;
@@ -124,10 +124,10 @@ pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failur
         outcome = session.run(&plans) => outcome.map(|()| Exit::Done),
         () = stop.stop() => Ok(Exit::Interrupted),
     };
-    stop.force_on_next();
+    stop.exit_on_next_ctrl_c();
     session.end(&plans).await;
     // Show the completed measurements even after an error or a signal.
-    let shown = session.show(plans.len());
+    let shown = session.print_results(plans.len());
     if cfg!(debug_assertions) && outcome.is_ok() {
         output::note(
             "this binary is not optimized, so its figures are too low: use 'cargo install' or 'cargo run --release'",
@@ -135,13 +135,13 @@ pub async fn run(choice: &Choice, command: &BenchCommand) -> Result<Exit, Failur
     }
     let explain = |failure| if args.cluster { connect::with_profile_hint(choice, failure) } else { failure };
     match outcome.map_err(explain)? {
-        Exit::Done => shown.map(|()| session.verdict()),
+        Exit::Done => shown.map(|()| session.exit_code()),
         interrupted => Ok(interrupted),
     }
 }
 
 /// Returns the profile of the running cluster to load, if `--cluster` is given.
-fn running_profile(choice: &Choice, args: &LoadArgs) -> Result<Option<Profile>, Failure> {
+fn cluster_profile(choice: &ClusterChoice, args: &LoadArgs) -> Result<Option<Profile>, Failure> {
     if args.cluster {
         return Ok(Some(choice.load()?));
     }
@@ -178,14 +178,14 @@ impl<'a> Session<'a> {
     /// Runs every plan. In a matrix, a failed plan stops the others only if its error would affect them too.
     async fn run(&mut self, plans: &[Plan]) -> Result<(), Failure> {
         for plan in plans {
-            let measured = self.report(plan).await;
+            let measured = self.run_plan(plan).await;
             self.clean_up(plan).await;
             match measured {
-                Ok(report) => self.take(report)?,
+                Ok(report) => self.add_report(report)?,
                 Err(Failure::Error { exit: Exit::Failed, what, hints }) if self.args.matrix => {
                     self.missing
                         .push(FailedCombination { settings: plan.settings.clone(), why: what.clone() });
-                    output::report(&Failure::Error { exit: Exit::Failed, what, hints });
+                    output::print_failure(&Failure::Error { exit: Exit::Failed, what, hints });
                 }
                 Err(failure) => return Err(failure),
             }
@@ -194,7 +194,7 @@ impl<'a> Session<'a> {
     }
 
     /// Stores a report and prints it, unless the matrix table will show it later.
-    fn take(&mut self, report: Report) -> Result<(), Failure> {
+    fn add_report(&mut self, report: Report) -> Result<(), Failure> {
         if self.args.json {
             output::print_json(&report)?;
         } else if !self.args.matrix {
@@ -210,7 +210,7 @@ impl<'a> Session<'a> {
     }
 
     /// Prints the matrix table and writes the HTML report. `plans` is the number of planned combinations.
-    fn show(&self, plans: usize) -> Result<(), Failure> {
+    fn print_results(&self, plans: usize) -> Result<(), Failure> {
         let ended = self.reports.len() + self.missing.len();
         if self.args.matrix && ended < plans {
             output::note(&format!("ended after {ended} of {plans} combinations"));
@@ -226,39 +226,43 @@ impl<'a> Session<'a> {
     }
 
     /// The benchmark fails if a record failed, verification found a fault, or a combination was not measured.
-    fn verdict(&self) -> Exit {
+    fn exit_code(&self) -> Exit {
         let is_fine = |report: &Report| report.summary.failed == 0 && report.summary.is_clean != Some(false);
         let is_done = self.missing.is_empty() && self.reports.iter().all(is_fine);
         if is_done { Exit::Done } else { Exit::Failed }
     }
 
     /// Runs one plan, on brokers started for it or on the running cluster.
-    async fn report(&mut self, plan: &Plan) -> Result<Report, Failure> {
+    async fn run_plan(&mut self, plan: &Plan) -> Result<Report, Failure> {
         let is_here = self.is_on_this_machine();
         let target = match &self.profile {
             Some(profile) => {
                 let broker = BrokerProbe { process: None, admin: self.args.admin.clone() };
-                Target::running(profile.clone(), Probe::new(vec![broker]))
+                Target::existing(profile.clone(), Probe::new(vec![broker]))
             }
             None => Target::start(self.args.data.as_deref(), plan.settings.replicas).await?,
         };
         let target = self.target.insert(target);
         let settings = &plan.settings;
-        let title = title::of(settings);
+        let title = title::format_title(settings);
         output::note(&Palette::stderr().bold(&title));
-        let bench =
-            Bench { plan, target, contents: Arc::new(Contents::new(&plan.contents)), clock: Clock::start() };
+        let bench = Bench {
+            plan,
+            target,
+            contents: Arc::new(RecordContents::new(&plan.contents)),
+            clock: Clock::start(),
+        };
         let started_at = time::now().0;
         let machine = machine::describe(target.data.as_deref(), is_here);
-        let runs = repetitions(&bench, &mut self.topic).await?;
+        let runs = run_repetitions(&bench, &mut self.topic).await?;
         Ok(Report {
-            format: FORMAT,
+            format: FORMAT_VERSION,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             started_at,
             title,
             settings: settings.clone(),
             machine,
-            summary: summary::of(&runs),
+            summary: summary::summarize(&runs),
             runs,
         })
     }
@@ -272,11 +276,11 @@ impl<'a> Session<'a> {
     async fn clean_up(&mut self, plan: &Plan) {
         let Some(target) = self.target.take() else { return };
         if let Some(topic) = self.topic.take().filter(|_| !target.is_embedded()) {
-            let contents = Arc::new(Contents::new(&plan.contents));
+            let contents = Arc::new(RecordContents::new(&plan.contents));
             let bench = Bench { plan, target: &target, contents, clock: Clock::start() };
             bench.delete_topic(&topic).await;
         }
-        target.end().await;
+        target.stop_brokers().await;
     }
 
     async fn end(&mut self, plans: &[Plan]) {
@@ -287,17 +291,17 @@ impl<'a> Session<'a> {
 }
 
 /// Runs every repetition, each on a new topic unless it only consumes. `topic` tracks it for cleanup.
-async fn repetitions(bench: &Bench<'_>, topic: &mut Option<String>) -> Result<Vec<report::Run>, Failure> {
+async fn run_repetitions(bench: &Bench<'_>, topic: &mut Option<String>) -> Result<Vec<report::Run>, Failure> {
     let settings = &bench.plan.settings;
     let mut runs = Vec::with_capacity(settings.repeat as usize);
     let mut prepared: Option<PreparedTopic> = None;
     for number in 1..=settings.repeat as usize {
-        let line = ProgressLine::new(&format!("{number:>3}/{}", settings.repeat), goal(bench.plan));
+        let line = ProgressLine::new(&format!("{number:>3}/{}", settings.repeat), progress_goal(bench.plan));
         let _memory = match settings.page_cache_warm_up_bytes {
             0 => None,
             bytes => {
                 line.set_status(&format!("making {} of memory ready", output::bytes(bytes)));
-                Some(warm_up::memory(bytes).await?)
+                Some(warm_up::prefault_memory(bytes).await?)
             }
         };
         let mut current = match prepared.take() {
@@ -307,24 +311,24 @@ async fn repetitions(bench: &Bench<'_>, topic: &mut Option<String>) -> Result<Ve
                 bench.prepare(name, &line).await?
             }
         };
-        let run = bench.repeat(&mut current, &line).await?;
+        let run = bench.run_repetition(&mut current, &line).await?;
         drop(line);
-        output::note(&table::repetition(number, settings.repeat, &run));
+        output::note(&table::format_repetition(number, settings.repeat, &run));
         runs.push(run);
         if settings.scenario == Scenario::Consume && number < settings.repeat as usize {
             prepared = Some(current);
         } else {
-            bench.clear(current).await;
+            bench.tear_down(current).await;
             *topic = None;
         }
     }
     Ok(runs)
 }
 
-fn goal(plan: &Plan) -> Goal {
+fn progress_goal(plan: &Plan) -> RunLength {
     match plan.duration {
-        Some(duration) => Goal::Time(duration),
-        None => Goal::Records(plan.settings.count.unwrap_or(0)),
+        Some(duration) => RunLength::Time(duration),
+        None => RunLength::Records(plan.settings.count.unwrap_or(0)),
     }
 }
 
@@ -343,7 +347,7 @@ mod tests {
         let verdict = |reports: Vec<Report>, missing| {
             let mut session = Session::new(&args, None);
             (session.reports, session.missing) = (reports, missing);
-            session.verdict()
+            session.exit_code()
         };
         let fine = || vec![report(0, None), report(0, Some(true))];
         assert_eq!(verdict(fine(), vec![]), Exit::Done);

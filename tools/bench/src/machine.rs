@@ -11,9 +11,9 @@ use super::report::Machine;
 /// Describes this machine, including the file system of `data` if the broker's data is local.
 pub fn describe(data: Option<&Path>, is_shared: bool) -> Machine {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
-    let installed = memory(&read("/proc/meminfo"), "MemTotal:").unwrap_or(0);
+    let installed = parse_meminfo(&read("/proc/meminfo"), "MemTotal:").unwrap_or(0);
     Machine {
-        cpu: cpu(&read("/proc/cpuinfo")).unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
+        cpu: parse_cpu_model(&read("/proc/cpuinfo")).unwrap_or_else(|| std::env::consts::ARCH.to_owned()),
         cores: available_parallelism().map_or(1, |cores| cores.get() as u32),
         memory_bytes: Cgroup::lowest_limit_bytes().map_or(installed, |limit| limit.min(installed)),
         os: operating_system(),
@@ -27,7 +27,7 @@ pub fn describe(data: Option<&Path>, is_shared: bool) -> Machine {
 
 /// Returns the memory available without swapping or exceeding a cgroup's limit (bytes).
 pub fn memory_available() -> Option<u64> {
-    let of_host = memory(&fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable:")?;
+    let of_host = parse_meminfo(&fs::read_to_string("/proc/meminfo").ok()?, "MemAvailable:")?;
     Some(Cgroup::limiting().iter().map(Cgroup::available_bytes).fold(of_host, u64::min))
 }
 
@@ -37,13 +37,13 @@ fn operating_system() -> String {
     format!("{} {}", part(uname.sysname()), part(uname.release()))
 }
 
-fn cpu(cpuinfo: &str) -> Option<String> {
+fn parse_cpu_model(cpuinfo: &str) -> Option<String> {
     let name = cpuinfo.lines().find_map(|line| line.strip_prefix("model name"))?;
     Some(name.split_once(':')?.1.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
 /// Parses a line such as `MemFree:     1234 kB` into bytes.
-pub fn memory(meminfo: &str, name: &str) -> Option<u64> {
+pub fn parse_meminfo(meminfo: &str, name: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kibibytes| kibibytes * 1024)
 }
@@ -66,9 +66,9 @@ mod tests {
     #[test]
     fn parses_cpu_model_and_memory() {
         let cpuinfo = "processor\t: 0\nmodel name\t: A  Fast(R) CPU\nmodel name\t: other\n";
-        assert_eq!(cpu(cpuinfo).as_deref(), Some("A Fast(R) CPU"));
-        assert_eq!(cpu("processor : 0"), None);
-        assert_eq!(memory("MemTotal:  2 kB\nMemAvailable:  1 kB\n", "MemAvailable:"), Some(1024));
+        assert_eq!(parse_cpu_model(cpuinfo).as_deref(), Some("A Fast(R) CPU"));
+        assert_eq!(parse_cpu_model("processor : 0"), None);
+        assert_eq!(parse_meminfo("MemTotal:  2 kB\nMemAvailable:  1 kB\n", "MemAvailable:"), Some(1024));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-use super::report::{Bucket, Flow, Latency, LatencyKind};
+use super::report::{Bucket, Latency, LatencyKind, Throughput};
 
 /// Precision of latency histograms: every value is accurate to 0.1 %.
 const SIGNIFICANT_DIGITS: u8 = 3;
@@ -29,7 +29,7 @@ impl Clock {
     }
 
     /// Converts a time on this clock to an `Instant`.
-    pub fn at(self, time_ns: u64) -> Instant {
+    pub fn to_instant(self, time_ns: u64) -> Instant {
         self.0 + Duration::from_nanos(time_ns)
     }
 }
@@ -63,7 +63,7 @@ impl Tally {
     }
 
     /// Counts a record with its latency.
-    pub fn count_with(&mut self, bytes: u64, latency_ns: u64) {
+    pub fn count_with_latency(&mut self, bytes: u64, latency_ns: u64) {
         self.count(bytes);
         self.latencies.record(latency_ns).expect("the histogram auto-resizes");
     }
@@ -76,9 +76,9 @@ impl Tally {
     }
 
     /// Returns the throughput over `seconds`.
-    pub fn flow(&self, seconds: f64) -> Flow {
+    pub fn throughput(&self, seconds: f64) -> Throughput {
         let per_second = |count: u64| if seconds > 0.0 { count as f64 / seconds } else { 0.0 };
-        Flow {
+        Throughput {
             records: self.records,
             bytes: self.bytes,
             records_per_second: per_second(self.records),
@@ -115,7 +115,11 @@ pub fn percentile_us(latencies: &Histogram<u64>, percentile: f64) -> Option<f64>
 }
 
 /// Converts a histogram to its form in reports; `None` if it is empty.
-pub fn latency(kind: LatencyKind, is_corrected: bool, latencies: &Histogram<u64>) -> Option<Latency> {
+pub fn summarize_latency(
+    kind: LatencyKind,
+    is_corrected: bool,
+    latencies: &Histogram<u64>,
+) -> Option<Latency> {
     if latencies.is_empty() {
         return None;
     }
@@ -161,14 +165,15 @@ mod tests {
 
     fn tally(latencies: &[u64]) -> Tally {
         let mut tally = Tally::default();
-        latencies.iter().for_each(|latency| tally.count_with(10, *latency));
+        latencies.iter().for_each(|latency| tally.count_with_latency(10, *latency));
         tally
     }
 
     #[test]
     fn percentiles_match_recorded_latencies() {
         let tally = tally(&(1..=1000).map(|n| n * 1_000_000).collect::<Vec<_>>());
-        let latency = latency(LatencyKind::Acknowledgement, true, &tally.latencies).expect("there are some");
+        let latency =
+            summarize_latency(LatencyKind::Acknowledgement, true, &tally.latencies).expect("there are some");
         let is_near = |found: f64, expected: f64| (found / expected - 1.0).abs() < 0.002;
         assert_eq!(latency.count, 1000);
         assert!(is_near(latency.p50_us, 500_000.0) && is_near(latency.p99_us, 990_000.0), "{latency:?}");
@@ -180,20 +185,20 @@ mod tests {
     fn without_latencies_there_is_no_distribution() {
         let mut tally = Tally::default();
         tally.count(5);
-        assert!(latency(LatencyKind::EndToEnd, false, &tally.latencies).is_none());
+        assert!(summarize_latency(LatencyKind::EndToEnd, false, &tally.latencies).is_none());
         assert_eq!(percentile_us(&tally.latencies, 99.0), None);
     }
 
     #[test]
     fn take_resets_the_meter() {
         let meter = Meter::default();
-        meter.tally().count_with(7, 9);
+        meter.tally().count_with_latency(7, 9);
         let taken = meter.take();
         assert_eq!((taken.records, taken.bytes, taken.latencies.len()), (1, 7, 1));
         assert_eq!(meter.take().records, 0);
         let mut sum = taken.clone();
         sum.add(&taken);
-        let flow = sum.flow(2.0);
+        let flow = sum.throughput(2.0);
         assert_eq!((flow.records, flow.bytes), (2, 14));
         assert_eq!((flow.records_per_second, flow.bytes_per_second), (1.0, 7.0));
     }

@@ -10,7 +10,7 @@ use quire_command::schedule::Schedule;
 use tokio::sync::Notify;
 
 /// The pacer's shortest sleep. Records due within it are released together.
-const PAUSE_MIN: Duration = Duration::from_micros(50);
+const SLEEP_MIN: Duration = Duration::from_micros(50);
 /// How late the kernel may wake the pacer.
 #[cfg(target_os = "linux")]
 const TIMER_SLACK_NS: std::num::NonZeroU64 = std::num::NonZeroU64::MIN;
@@ -24,7 +24,7 @@ pub struct DueSignal {
 
 impl DueSignal {
     /// Returns how many records have become due since the start.
-    pub fn due(&self) -> u64 {
+    pub fn due_count(&self) -> u64 {
         self.due.load(Ordering::Acquire)
     }
 
@@ -81,6 +81,6 @@ fn pace(schedule: Schedule, start: Instant, gates: &[Arc<DueSignal>], is_over: &
         }
         signalled = due;
         let pause = schedule.next_after(elapsed).saturating_sub(start.elapsed());
-        std::thread::park_timeout(pause.max(PAUSE_MIN));
+        std::thread::park_timeout(pause.max(SLEEP_MIN));
     }
 }

@@ -38,7 +38,7 @@ pub enum Phase {
 
 /// The header at the start of a record's value, which identifies and timestamps it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Stamp {
+pub struct RecordStamp {
     /// The index of its producer.
     pub producer: u32,
     /// The phase in which it was sent.
@@ -49,7 +49,7 @@ pub struct Stamp {
     pub time_ns: u64,
 }
 
-impl Stamp {
+impl RecordStamp {
     fn encode(self) -> [u8; STAMP_LEN] {
         let mut bytes = [0; STAMP_LEN];
         bytes[..4].copy_from_slice(&self.producer.to_le_bytes());
@@ -60,7 +60,7 @@ impl Stamp {
     }
 
     /// Decodes the stamp at the start of a value; `None` if there is none.
-    pub fn decode(value: &[u8]) -> Option<Stamp> {
+    pub fn decode(value: &[u8]) -> Option<RecordStamp> {
         let bytes: &[u8; STAMP_LEN] = value.first_chunk()?;
         let (words, _) = bytes.as_chunks::<8>();
         let [first, sequence, time] = [words[0], words[1], words[2]].map(u64::from_le_bytes);
@@ -70,7 +70,7 @@ impl Stamp {
             2 => Phase::Measured,
             _ => return None,
         };
-        Some(Stamp { producer: first as u32, phase, sequence, time_ns: time })
+        Some(RecordStamp { producer: first as u32, phase, sequence, time_ns: time })
     }
 }
 
@@ -93,7 +93,7 @@ pub struct ContentSettings {
 
 /// Derives the key, size and bytes of every record of a run.
 #[derive(Debug)]
-pub struct Contents {
+pub struct RecordContents {
     seed: u64,
     size: RecordSize,
     keys: Vec<Bytes>,
@@ -103,9 +103,9 @@ pub struct Contents {
     slot_count: u64,
 }
 
-impl Contents {
+impl RecordContents {
     /// Generates the keys and slots.
-    pub fn new(settings: &ContentSettings) -> Contents {
+    pub fn new(settings: &ContentSettings) -> RecordContents {
         let slot_bytes = settings.size.max();
         let wanted = match settings.compression {
             Compression::None => SLOTS_BYTES,
@@ -114,7 +114,7 @@ impl Contents {
             }
         };
         let slot_count = (wanted / slot_bytes).clamp(SLOTS_MIN, SLOTS_MAX);
-        Contents {
+        RecordContents {
             seed: settings.seed,
             size: settings.size.clone(),
             keys: (0..settings.keys).map(|key| Bytes::from(format!("key-{key:08}"))).collect(),
@@ -147,8 +147,8 @@ impl Contents {
     }
 
     /// Returns whether key and value are exactly those that the stamp implies.
-    pub fn is_intact(&self, stamp: Stamp, key: Option<&[u8]>, value: &[u8]) -> bool {
-        let Stamp { producer, sequence, .. } = stamp;
+    pub fn is_intact(&self, stamp: RecordStamp, key: Option<&[u8]>, value: &[u8]) -> bool {
+        let RecordStamp { producer, sequence, .. } = stamp;
         value.len() == self.value_len(producer, sequence)
             && key == self.key(producer, sequence).map(|key| &**key)
             && value[STAMP_LEN..] == self.slot(self.slot_of(producer, sequence))[STAMP_LEN..value.len()]
@@ -167,36 +167,36 @@ impl Contents {
 /// Generates the records of one producer.
 #[derive(Debug)]
 pub struct RecordGenerator {
-    contents: Arc<Contents>,
+    contents: Arc<RecordContents>,
     /// Each slot's buffer, which is shared with the producer while it holds the record.
     slots: Vec<Bytes>,
 }
 
 impl RecordGenerator {
     /// Creates a generator with its own copy of every slot.
-    pub fn new(contents: Arc<Contents>) -> RecordGenerator {
-        let copy = |slot: u64| writable(contents.slot(slot as usize)).freeze();
+    pub fn new(contents: Arc<RecordContents>) -> RecordGenerator {
+        let copy = |slot: u64| writable_copy(contents.slot(slot as usize)).freeze();
         RecordGenerator { slots: (0..contents.slot_count).map(copy).collect(), contents }
     }
 
     /// Returns the record for `stamp`, and the size of its key and value in bytes.
-    pub fn generate(&mut self, stamp: Stamp) -> (Record, u64) {
-        let Stamp { producer, sequence, .. } = stamp;
+    pub fn generate(&mut self, stamp: RecordStamp) -> (Record, u64) {
+        let RecordStamp { producer, sequence, .. } = stamp;
         let slot = self.contents.slot_of(producer, sequence);
         let length = self.contents.value_len(producer, sequence);
-        let value = self.stamped(slot, length, stamp);
+        let value = self.stamped_value(slot, length, stamp);
         let key = self.contents.key(producer, sequence).cloned();
         let bytes = length + key.as_ref().map_or(0, Bytes::len);
         (Record { key, value: Some(value), ..Record::default() }, bytes as u64)
     }
 
-    fn stamped(&mut self, slot: usize, length: usize, stamp: Stamp) -> Bytes {
+    fn stamped_value(&mut self, slot: usize, length: usize, stamp: RecordStamp) -> Bytes {
         if !self.contents.are_stamped() {
             return self.slots[slot].slice(..length);
         }
         let lent = std::mem::take(&mut self.slots[slot]);
         // If the producer still holds the buffer, leave it and allocate a new one.
-        let mut bytes = lent.try_into_mut().unwrap_or_else(|_| writable(self.contents.slot(slot)));
+        let mut bytes = lent.try_into_mut().unwrap_or_else(|_| writable_copy(self.contents.slot(slot)));
         bytes[..STAMP_LEN].copy_from_slice(&stamp.encode());
         let whole = bytes.freeze();
         let value = whole.slice(..length);
@@ -206,7 +206,7 @@ impl RecordGenerator {
 }
 
 /// Returns a copy in `BytesMut`'s shared representation, so that freezing and reclaiming do not allocate.
-fn writable(bytes: &[u8]) -> BytesMut {
+fn writable_copy(bytes: &[u8]) -> BytesMut {
     let mut copy = BytesMut::from(bytes);
     drop(copy.split_off(bytes.len()));
     copy
@@ -227,30 +227,30 @@ mod tests {
         }
     }
 
-    fn stamp(sequence: u64) -> Stamp {
-        Stamp { producer: 5, phase: Phase::Measured, sequence, time_ns: 77 }
+    fn stamp(sequence: u64) -> RecordStamp {
+        RecordStamp { producer: 5, phase: Phase::Measured, sequence, time_ns: 77 }
     }
 
-    fn is_intact(contents: &Contents, record: &Record) -> bool {
+    fn is_intact(contents: &RecordContents, record: &Record) -> bool {
         let value = record.value.as_deref().expect("the record has a value");
-        let stamp = Stamp::decode(value).expect("the record has a value");
+        let stamp = RecordStamp::decode(value).expect("the record has a value");
         contents.is_intact(stamp, record.key.as_deref(), value)
     }
 
     #[test]
     fn stamp_round_trips() {
         for phase in [Phase::Prefill, Phase::WarmUp, Phase::Measured] {
-            let stamp = Stamp { phase, ..stamp(u64::MAX - 1) };
-            assert_eq!(Stamp::decode(&stamp.encode()), Some(stamp));
+            let stamp = RecordStamp { phase, ..stamp(u64::MAX - 1) };
+            assert_eq!(RecordStamp::decode(&stamp.encode()), Some(stamp));
         }
-        assert_eq!(Stamp::decode(&[0; STAMP_LEN - 1]), None);
-        assert_eq!(Stamp::decode(&[9; STAMP_LEN]), None);
+        assert_eq!(RecordStamp::decode(&[0; STAMP_LEN - 1]), None);
+        assert_eq!(RecordStamp::decode(&[9; STAMP_LEN]), None);
     }
 
     #[test]
     fn records_are_intact_and_any_change_is_detected() {
         for (size, keys) in [("1KiB", 0), ("24..3000", 10), ("24", 1), ("100:9,70000:1", 0)] {
-            let contents = Arc::new(Contents::new(&settings(size, keys)));
+            let contents = Arc::new(RecordContents::new(&settings(size, keys)));
             let mut generator = RecordGenerator::new(Arc::clone(&contents));
             for sequence in 0..1000 {
                 let (record, bytes) = generator.generate(stamp(sequence));
@@ -259,7 +259,7 @@ mod tests {
                 assert_eq!(bytes as usize, lengths[0] + lengths[1]);
             }
         }
-        let contents = Arc::new(Contents::new(&settings("100..200", 10)));
+        let contents = Arc::new(RecordContents::new(&settings("100..200", 10)));
         let (record, _) = RecordGenerator::new(Arc::clone(&contents)).generate(stamp(1));
         let value = record.value.clone().expect("the record has a value").to_vec();
         for at in 24..value.len() {
@@ -276,19 +276,19 @@ mod tests {
 
     #[test]
     fn held_value_is_not_overwritten() {
-        let contents = Arc::new(Contents::new(&settings("64KiB", 0)));
+        let contents = Arc::new(RecordContents::new(&settings("64KiB", 0)));
         let mut generator = RecordGenerator::new(Arc::clone(&contents));
         let held: Vec<_> = (0..20).map(|sequence| generator.generate(stamp(sequence)).0).collect();
         for (sequence, record) in held.iter().enumerate() {
             let value = record.value.as_deref().expect("the record has a value");
-            assert_eq!(Stamp::decode(value).map(|stamp| stamp.sequence), Some(sequence as u64));
+            assert_eq!(RecordStamp::decode(value).map(|stamp| stamp.sequence), Some(sequence as u64));
             assert!(is_intact(&contents, record));
         }
     }
 
     #[test]
     fn released_buffer_is_reused_without_a_copy() {
-        let contents = Arc::new(Contents::new(&settings("64KiB", 0)));
+        let contents = Arc::new(RecordContents::new(&settings("64KiB", 0)));
         let mut generator = RecordGenerator::new(Arc::clone(&contents));
         let address = |record: Record| record.value.map(|value| value.as_ptr() as usize);
         let first = address(generator.generate(stamp(0)).0);
@@ -297,7 +297,7 @@ mod tests {
 
     #[test]
     fn small_records_have_no_stamp() {
-        let contents = Arc::new(Contents::new(&settings("8", 0)));
+        let contents = Arc::new(RecordContents::new(&settings("8", 0)));
         assert!(!contents.are_stamped());
         let (record, bytes) = RecordGenerator::new(contents).generate(stamp(0));
         assert_eq!((record.value.map(|value| value.len()), bytes), (Some(8), 8));
@@ -307,7 +307,7 @@ mod tests {
     fn compression_gets_enough_slots_to_avoid_repeats() {
         let settings =
             ContentSettings { compression: Compression::Zstd, partitions: 8, ..settings("1KiB", 0) };
-        let contents = Contents::new(&settings);
+        let contents = RecordContents::new(&settings);
         assert_eq!(contents.slot_count, 4096);
     }
 }

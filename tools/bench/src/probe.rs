@@ -108,7 +108,7 @@ impl BrokerProbe {
                 None
             }
         });
-        let metric = |name| page.as_deref().and_then(|page| metric(page, name));
+        let metric = |name| page.as_deref().and_then(|page| parse_metric(page, name));
         let count = |name| metric(name).map(|value| value as u64);
         let (syncs, batches) = (count("quire_log_syncs_total"), count("quire_produce_batches_total"));
         match self.process.and_then(process::usage_of_process) {
@@ -146,7 +146,7 @@ pub fn fetch_metrics(admin: &AdminUrl) -> Result<String, String> {
 }
 
 /// Returns the value of a metric without labels.
-fn metric(page: &str, name: &str) -> Option<f64> {
+fn parse_metric(page: &str, name: &str) -> Option<f64> {
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '))?;
     value.trim().parse().ok()
 }
@@ -158,8 +158,8 @@ mod tests {
     #[test]
     fn metrics_are_found_by_their_whole_name() {
         let page = "# HELP a_total Help.\n# TYPE a_total counter\na_total_more 5\na_total 17\nb 0.25\n";
-        assert_eq!((metric(page, "a_total"), metric(page, "b")), (Some(17.0), Some(0.25)));
-        assert_eq!(metric(page, "c"), None);
+        assert_eq!((parse_metric(page, "a_total"), parse_metric(page, "b")), (Some(17.0), Some(0.25)));
+        assert_eq!(parse_metric(page, "c"), None);
     }
 
     #[test]

@@ -39,8 +39,8 @@ fn usage_of(process: &str) -> Option<Usage> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     Some(Usage {
         cpu_seconds: cpu_ticks(&stat)? as f64 / rustix::param::clock_ticks_per_second() as f64,
-        memory_bytes: kibibytes(&status, "VmRSS:")?,
-        anonymous_bytes: kibibytes(&status, "RssAnon:"),
+        memory_bytes: parse_kb_field(&status, "VmRSS:")?,
+        anonymous_bytes: parse_kb_field(&status, "RssAnon:"),
     })
 }
 
@@ -52,7 +52,7 @@ fn cpu_ticks(stat: &str) -> Option<u64> {
 }
 
 /// Parses a line such as `VmRSS:     1234 kB` into bytes.
-fn kibibytes(status: &str, name: &str) -> Option<u64> {
+fn parse_kb_field(status: &str, name: &str) -> Option<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse::<u64>().ok().map(|kibibytes| kibibytes * 1024)
 }
@@ -71,8 +71,11 @@ mod tests {
     #[test]
     fn kibibytes_finds_a_field_by_name() {
         let status = "Name:\tquire\nVmHWM:\t   99 kB\nVmRSS:\t   12 kB\nRssAnon:\t    8 kB\n";
-        assert_eq!((kibibytes(status, "VmRSS:"), kibibytes(status, "RssAnon:")), (Some(12_288), Some(8_192)));
-        assert_eq!(kibibytes(status, "RssFile:"), None);
+        assert_eq!(
+            (parse_kb_field(status, "VmRSS:"), parse_kb_field(status, "RssAnon:")),
+            (Some(12_288), Some(8_192))
+        );
+        assert_eq!(parse_kb_field(status, "RssFile:"), None);
     }
 
     #[cfg(target_os = "linux")]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quire_command::output::thousands;
 
-use super::quantity::{self, LATENCY};
+use super::quantity::{self, LATENCY_UNITS};
 use super::timeline::Tick;
 
 const FRAMES_PER_SECOND: u8 = 10;
@@ -15,11 +15,11 @@ const FRAMES_PER_SECOND: u8 = 10;
 const SPARKLINE_TICKS: usize = 24;
 /// Sampling intervals over which the rate is averaged: one second.
 const RATE_TICKS: usize = 5;
-const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+const SPARKLINE_LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// The length of a repetition.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub enum Goal {
+pub enum RunLength {
     /// A duration.
     Time(Duration),
     /// A number of records.
@@ -30,16 +30,16 @@ pub enum Goal {
 #[derive(Debug)]
 pub struct ProgressLine {
     bar: ProgressBar,
-    goal: Goal,
+    goal: RunLength,
     recent: Arc<Mutex<VecDeque<Tick>>>,
 }
 
 impl ProgressLine {
     /// Creates a line with `name` as its prefix.
-    pub fn new(name: &str, goal: Goal) -> ProgressLine {
+    pub fn new(name: &str, goal: RunLength) -> ProgressLine {
         let length = match goal {
-            Goal::Time(time) => time.as_millis() as u64,
-            Goal::Records(records) => records,
+            RunLength::Time(time) => time.as_millis() as u64,
+            RunLength::Records(records) => records,
         };
         let target = ProgressDrawTarget::stderr_with_hz(FRAMES_PER_SECOND);
         let bar = ProgressBar::with_draw_target(Some(length), target);
@@ -55,7 +55,7 @@ impl ProgressLine {
     }
 
     /// Returns the callback through which the sampler updates the line.
-    pub fn watch(&self) -> impl FnMut(&Tick) + Send + 'static {
+    pub fn tick_callback(&self) -> impl FnMut(&Tick) + Send + 'static {
         let (bar, goal, recent) = (self.bar.clone(), self.goal, Arc::clone(&self.recent));
         move |moment| {
             if bar.is_hidden() {
@@ -67,8 +67,8 @@ impl ProgressLine {
                 recent.pop_front();
             }
             bar.set_position(match goal {
-                Goal::Time(_) => moment.elapsed.as_millis() as u64,
-                Goal::Records(_) => moment.records_so_far,
+                RunLength::Time(_) => moment.elapsed.as_millis() as u64,
+                RunLength::Records(_) => moment.records_so_far,
             });
             bar.set_message(message(recent.make_contiguous(), goal));
         }
@@ -87,18 +87,20 @@ fn style() -> ProgressStyle {
 }
 
 /// `412,033/s   p99 8.1 ms   ▂▃▅▇▆▇▇   3.2 / 5 s`
-fn message(recent: &[Tick], goal: Goal) -> String {
+fn message(recent: &[Tick], goal: RunLength) -> String {
     let Some(now) = recent.last() else { return String::new() };
     let last = &recent[recent.len().saturating_sub(RATE_TICKS)..];
     let p99 = last
         .iter()
         .filter_map(|moment| moment.p99_us)
         .fold(None, |most: Option<f64>, p99| Some(most.map_or(p99, |most| most.max(p99))));
-    let p99 = p99.map(|p99| format!("   p99 {:>8}", quantity::measured(p99, LATENCY))).unwrap_or_default();
+    let p99 = p99
+        .map(|p99| format!("   p99 {:>8}", quantity::format_padded(p99, LATENCY_UNITS)))
+        .unwrap_or_default();
     let seconds = now.elapsed.as_secs_f64();
     let far = match goal {
-        Goal::Time(time) => format!("{seconds:.1} / {} s", time.as_secs_f64()),
-        Goal::Records(records) => format!("{} / {}", thousands(now.records_so_far), thousands(records)),
+        RunLength::Time(time) => format!("{seconds:.1} / {} s", time.as_secs_f64()),
+        RunLength::Records(records) => format!("{} / {}", thousands(now.records_so_far), thousands(records)),
     };
     format!("{:>11}/s{p99}   {}   {far}", thousands(rate(last) as u64), sparkline(recent))
 }
@@ -114,7 +116,7 @@ fn sparkline(moments: &[Tick]) -> String {
     let rates: Vec<f64> = moments.iter().map(|moment| rate(std::slice::from_ref(moment))).collect();
     let most = rates.iter().copied().fold(0.0, f64::max);
     let column = |rate: f64| if most > 0.0 { (rate / most * 7.0).round() as usize } else { 0 };
-    let drawn: String = rates.iter().map(|rate| LEVELS[column(*rate).min(7)]).collect();
+    let drawn: String = rates.iter().map(|rate| SPARKLINE_LEVELS[column(*rate).min(7)]).collect();
     format!("{drawn:<SPARKLINE_TICKS$}")
 }
 
@@ -122,7 +124,7 @@ fn sparkline(moments: &[Tick]) -> String {
 mod tests {
     use super::*;
 
-    fn moment(number: u32, records: u64, p99_us: Option<f64>) -> Tick {
+    fn test_tick(number: u32, records: u64, p99_us: Option<f64>) -> Tick {
         let took = Duration::from_millis(200);
         Tick { elapsed: took * number, took, records, records_so_far: records * u64::from(number), p99_us }
     }
@@ -131,14 +133,14 @@ mod tests {
     fn the_line_shows_rate_latency_and_the_last_seconds() {
         style();
         let moments: Vec<_> =
-            (1..=8).map(|n| moment(n, 100 * u64::from(n), Some(f64::from(n) * 1000.0))).collect();
-        let shown = message(&moments, Goal::Time(Duration::from_secs(5)));
+            (1..=8).map(|n| test_tick(n, 100 * u64::from(n), Some(f64::from(n) * 1000.0))).collect();
+        let shown = message(&moments, RunLength::Time(Duration::from_secs(5)));
         assert_eq!(
             shown.split_whitespace().collect::<Vec<_>>(),
             ["3,000/s", "p99", "8.00", "ms", "▂▃▄▅▅▆▇█", "1.6", "/", "5", "s"]
         );
-        let shown = message(&[moment(1, 0, None)], Goal::Records(2000));
+        let shown = message(&[test_tick(1, 0, None)], RunLength::Records(2000));
         assert_eq!(shown.split_whitespace().collect::<Vec<_>>(), ["0/s", "▁", "0", "/", "2,000"]);
-        assert_eq!(message(&[], Goal::Records(1)), "");
+        assert_eq!(message(&[], RunLength::Records(1)), "");
     }
 }

@@ -4,12 +4,12 @@
 pub type Units = &'static [(f64, &'static str)];
 
 /// Plain numbers and rates.
-pub const COUNT: Units = &[(1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k"), (1.0, "")];
+pub const COUNT_UNITS: Units = &[(1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k"), (1.0, "")];
 /// Bytes per second, in powers of ten as for networks and disks.
 pub const BYTES_PER_SECOND: Units =
     &[(1e12, " TB/s"), (1e9, " GB/s"), (1e6, " MB/s"), (1e3, " kB/s"), (1.0, " B/s")];
 /// Bytes of memory, in powers of two.
-pub const MEMORY: Units = &[
+pub const MEMORY_UNITS: Units = &[
     (1_099_511_627_776.0, " TiB"),
     (1_073_741_824.0, " GiB"),
     (1_048_576.0, " MiB"),
@@ -17,41 +17,41 @@ pub const MEMORY: Units = &[
     (1.0, " B"),
 ];
 /// Latencies, given in microseconds.
-pub const LATENCY: Units = &[(1e6, " s"), (1e3, " ms"), (1.0, " µs")];
+pub const LATENCY_UNITS: Units = &[(1e6, " s"), (1e3, " ms"), (1.0, " µs")];
 
 /// Formats a plain number or a rate: `441k`, `1.52M`, `980`, `0.042`.
 pub fn count(value: f64) -> String {
-    round(value, COUNT)
+    format_trimmed(value, COUNT_UNITS)
 }
 
 /// Formats a throughput: `452 MB/s`.
 pub fn bytes_per_second(value: f64) -> String {
-    round(value, BYTES_PER_SECOND)
+    format_trimmed(value, BYTES_PER_SECOND)
 }
 
 /// Formats an amount of memory: `48.2 MiB`.
 pub fn memory(bytes: f64) -> String {
-    round(bytes, MEMORY)
+    format_trimmed(bytes, MEMORY_UNITS)
 }
 
 /// Formats a latency: `840 µs`, `3.41 ms`, `1.2 s`.
 pub fn latency(microseconds: f64) -> String {
-    round(microseconds, LATENCY)
+    format_trimmed(microseconds, LATENCY_UNITS)
 }
 
 /// Formats a ratio: `1.24×`, `12.5×`, `0.087×`.
 pub fn ratio(value: f64) -> String {
-    format!("{}×", measured(value, &[(1.0, "")]))
+    format!("{}×", format_padded(value, &[(1.0, "")]))
 }
 
 /// Formats a fraction as a percentage: 0.0237 is `2.4 %`.
-pub fn share(value: f64) -> String {
-    format!("{} %", number(significant(value * 100.0, 2)))
+pub fn percentage(value: f64) -> String {
+    format!("{} %", number(round_significant(value * 100.0, 2)))
 }
 
 /// Formats a measurement with trailing zeros, `3.40 ms`, so that a column's values have the same precision.
-pub fn measured(value: f64, units: Units) -> String {
-    let (rounded, unit) = scaled(value, units);
+pub fn format_padded(value: f64, units: Units) -> String {
+    let (rounded, unit) = scale_to_unit(value, units);
     let text = number(rounded);
     let is_short = rounded != 0.0 && rounded.abs() < 100.0 && !text.contains('e');
     match is_short {
@@ -61,20 +61,20 @@ pub fn measured(value: f64, units: Units) -> String {
 }
 
 /// Formats a value without trailing zeros, `3.4 ms`. Zero has no unit.
-fn round(value: f64, units: Units) -> String {
-    let (rounded, unit) = scaled(value, units);
+fn format_trimmed(value: f64, units: Units) -> String {
+    let (rounded, unit) = scale_to_unit(value, units);
     if rounded == 0.0 { "0".to_owned() } else { format!("{}{unit}", number(rounded)) }
 }
 
 /// Converts `value` to the largest unit in which it rounds to at least 1, or else to the smallest unit.
-fn scaled(value: f64, units: Units) -> (f64, &'static str) {
-    let in_unit = |&(factor, unit): &(f64, &'static str)| (significant(value / factor, 3), unit);
+fn scale_to_unit(value: f64, units: Units) -> (f64, &'static str) {
+    let in_unit = |&(factor, unit): &(f64, &'static str)| (round_significant(value / factor, 3), unit);
     let fitting = units.iter().map(in_unit).find(|(rounded, _)| rounded.abs() >= 1.0);
     fitting.or_else(|| units.last().map(in_unit)).unwrap_or((value, ""))
 }
 
 /// Rounds to `digits` significant digits, but never rounds away digits before the decimal point.
-fn significant(value: f64, digits: i32) -> f64 {
+fn round_significant(value: f64, digits: i32) -> f64 {
     if value == 0.0 || !value.is_finite() {
         return value;
     }
@@ -129,22 +129,30 @@ mod tests {
 
     #[test]
     fn measurements_keep_three_digits() {
-        let latencies = [0.0, 48.04, 999.6, 3_400.0, 2_000.0].map(|value| measured(value, LATENCY));
+        let latencies =
+            [0.0, 48.04, 999.6, 3_400.0, 2_000.0].map(|value| format_padded(value, LATENCY_UNITS));
         assert_eq!(latencies, ["0 µs", "48.0 µs", "1.00 ms", "3.40 ms", "2.00 ms"]);
-        let counts = [0.00435, 0.97, 9.999, 441_260.0, 1e6, 1e-9].map(|value| measured(value, COUNT));
+        let counts =
+            [0.00435, 0.97, 9.999, 441_260.0, 1e6, 1e-9].map(|value| format_padded(value, COUNT_UNITS));
         assert_eq!(counts, ["0.00435", "0.970", "10.0", "441k", "1.00M", "1e-9"]);
     }
 
     #[test]
     fn ratios_and_shares_are_short() {
         assert_eq!([1.2374, 0.0871, 12.49, 1.0].map(ratio), ["1.24×", "0.0871×", "12.5×", "1.00×"]);
-        assert_eq!(share(0.02371), "2.4 %");
+        assert_eq!(percentage(0.02371), "2.4 %");
     }
 
     #[test]
     fn extreme_values_stay_short() {
         for value in [f64::MAX, f64::MIN_POSITIVE, -5.0, f64::INFINITY, 1e-300] {
-            for shown in [count(value), latency(value), measured(value, MEMORY), ratio(value), share(value)] {
+            for shown in [
+                count(value),
+                latency(value),
+                format_padded(value, MEMORY_UNITS),
+                ratio(value),
+                percentage(value),
+            ] {
                 assert!(shown.chars().count() < 30, "{shown}");
             }
         }

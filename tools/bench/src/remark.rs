@@ -9,41 +9,46 @@ use super::report::{LatencyKind, Report, Run, Scenario, Settings};
 /// A run below this fraction of its target rate has fallen behind its schedule.
 const RATE_SHARE_MIN: f64 = 0.98;
 /// Shortest run whose two halves are compared (seconds).
-const SECONDS_MIN: usize = 4;
+const STEADINESS_SECONDS_MIN: usize = 4;
 /// Throughput is unsteady if one half of a run reaches less than this fraction of the other.
 const HALF_SHARE_MIN: f64 = 0.75;
 
 /// Returns the warnings for these reports, one sentence each.
-pub fn of(reports: &[Report]) -> Vec<String> {
-    let warnings = [unacknowledged(reports), behind(reports), unsteady(reports), queued(reports)];
+pub fn warnings_for(reports: &[Report]) -> Vec<String> {
+    let warnings = [
+        acks_none_warning(reports),
+        missed_rate_warning(reports),
+        unsteady_rate_warning(reports),
+        queueing_warning(reports),
+    ];
     warnings.into_iter().flatten().collect()
 }
 
 /// Returns whether any repetition missed the target rate.
-pub fn is_behind(report: &Report) -> bool {
-    report.settings.rate.is_some_and(|rate| slowest(report) < rate * RATE_SHARE_MIN)
+pub fn missed_target_rate(report: &Report) -> bool {
+    report.settings.rate.is_some_and(|rate| lowest_rate(report) < rate * RATE_SHARE_MIN)
 }
 
 /// Whether latencies include queueing in the producer, because only its memory limits the records in flight.
-pub fn is_queued(settings: &Settings) -> bool {
+pub fn includes_queueing(settings: &Settings) -> bool {
     settings.scenario != Scenario::Consume && settings.rate.is_none() && settings.in_flight.is_none()
 }
 
-fn unacknowledged(reports: &[Report]) -> Option<String> {
+fn acks_none_warning(reports: &[Report]) -> Option<String> {
     let is_any = reports.iter().any(|report| report.settings.acks == "none");
     is_any.then(|| {
         "acks none: no broker answers, and a record counts as produced when its connection took it".to_owned()
     })
 }
 
-fn behind(reports: &[Report]) -> Option<String> {
-    let late: Vec<_> = reports.iter().filter(|report| is_behind(report)).collect();
-    let per_second = |value: f64| quantity::measured(value, quantity::COUNT);
+fn missed_rate_warning(reports: &[Report]) -> Option<String> {
+    let late: Vec<_> = reports.iter().filter(|report| missed_target_rate(report)).collect();
+    let per_second = |value: f64| quantity::format_padded(value, quantity::COUNT_UNITS);
     let which = match (late.as_slice(), reports.len()) {
         ([], _) => return None,
         ([report], 1) => format!(
             "{} of {} records/s came through in the slowest repetition",
-            per_second(slowest(report)),
+            per_second(lowest_rate(report)),
             per_second(report.settings.rate.unwrap_or(0.0))
         ),
         (late, all) => format!("{} of {all} benchmarks fell behind", late.len()),
@@ -54,12 +59,12 @@ fn behind(reports: &[Report]) -> Option<String> {
 }
 
 /// Warns if throughput changed during the run: the mean is then neither the burst nor the sustained rate.
-fn unsteady(reports: &[Report]) -> Option<String> {
-    let halves: Vec<_> = reports.iter().filter_map(halves).collect();
+fn unsteady_rate_warning(reports: &[Report]) -> Option<String> {
+    let halves: Vec<_> = reports.iter().filter_map(rates_per_half).collect();
     let is_unsteady =
         |(first, second): &&(f64, f64)| first.min(*second) < HALF_SHARE_MIN * first.max(*second);
     let changed: Vec<_> = halves.iter().filter(is_unsteady).collect();
-    let per_second = |value: f64| quantity::measured(value, quantity::COUNT);
+    let per_second = |value: f64| quantity::format_padded(value, quantity::COUNT_UNITS);
     let which = match (changed.as_slice(), reports.len()) {
         ([], _) => return None,
         ([(first, second)], 1) => format!(
@@ -75,9 +80,9 @@ fn unsteady(reports: &[Report]) -> Option<String> {
 }
 
 /// Returns the records per second in each half of the median repetition, split at a whole second.
-fn halves(report: &Report) -> Option<(f64, f64)> {
+fn rates_per_half(report: &Report) -> Option<(f64, f64)> {
     let timeline = &report.runs.get(median_run(report))?.timeline;
-    let half = (timeline.len() >= SECONDS_MIN).then_some(timeline.len() / 2)?;
+    let half = (timeline.len() >= STEADINESS_SECONDS_MIN).then_some(timeline.len() / 2)?;
     let before = |index: usize| index.checked_sub(1).map_or(0.0, |index| timeline[index].at);
     let rate = |from: usize, to: usize| {
         let records = timeline[from..to].iter().map(|second| match report.settings.scenario {
@@ -90,8 +95,8 @@ fn halves(report: &Report) -> Option<(f64, f64)> {
 }
 
 /// Estimates the bytes in flight by Little's law: throughput times mean latency.
-fn queued(reports: &[Report]) -> Option<String> {
-    let queued = reports.iter().filter(|report| is_queued(&report.settings));
+fn queueing_warning(reports: &[Report]) -> Option<String> {
+    let queued = reports.iter().filter(|report| includes_queueing(&report.settings));
     let mut bytes: Vec<f64> =
         queued.flat_map(|report| report.runs.iter().filter_map(bytes_in_flight)).collect();
     bytes.sort_by(f64::total_cmp);
@@ -111,7 +116,7 @@ fn bytes_in_flight(run: &Run) -> Option<f64> {
     Some(run.produced?.bytes_per_second * latency.mean_us / 1e6)
 }
 
-fn slowest(report: &Report) -> f64 {
+fn lowest_rate(report: &Report) -> f64 {
     let rates = report.runs.iter().filter_map(|run| Some(run.produced?.records_per_second));
     rates.fold(f64::INFINITY, f64::min)
 }
@@ -126,27 +131,28 @@ mod tests {
     fn records_in_flight_are_throughput_times_latency() {
         // 100,000 records/s of 1 KiB, 600 µs each.
         let report = sample::report("T", &[100_000.0]);
-        let [warnings] = <[String; 1]>::try_from(of(std::slice::from_ref(&report))).expect("one sentence");
+        let [warnings] =
+            <[String; 1]>::try_from(warnings_for(std::slice::from_ref(&report))).expect("one sentence");
         assert!(warnings.starts_with("flat out: 60 KiB of records were in flight on average"), "{warnings}");
-        let warnings = of(&[report.clone(), sample::report("T", &[200_000.0])]);
+        let warnings = warnings_for(&[report.clone(), sample::report("T", &[200_000.0])]);
         assert!(warnings[0].starts_with("flat out: 60 KiB to 120 KiB of records"), "{warnings:?}");
         let mut bounded = report.clone();
         bounded.settings.in_flight = Some(64);
         let mut reading = report;
         reading.settings.scenario = Scenario::Consume;
-        assert!(of(&[bounded, reading]).is_empty());
+        assert!(warnings_for(&[bounded, reading]).is_empty());
     }
 
     #[test]
     fn warns_of_a_missed_rate() {
         let mut kept = sample::report("T", &[10_000.0, 9_900.0]);
         kept.settings.rate = Some(10_000.0);
-        assert!(of(&[kept.clone()]).is_empty());
+        assert!(warnings_for(&[kept.clone()]).is_empty());
         let mut late = sample::report("T", &[9_990.0, 9_500.0]);
         late.settings.rate = Some(10_000.0);
-        let warnings = of(&[late.clone()]);
+        let warnings = warnings_for(&[late.clone()]);
         assert!(warnings[0].contains("not kept: 9.50k of 10.0k records/s came through"), "{warnings:?}");
-        let warnings = of(&[late, kept]);
+        let warnings = warnings_for(&[late, kept]);
         assert!(warnings[0].contains("1 of 2 benchmarks fell behind"), "{warnings:?}");
     }
 
@@ -164,12 +170,12 @@ mod tests {
             .collect()
         };
         report.runs[0].timeline = seconds([100, 90, 80, 80, 90]);
-        assert!(of(std::slice::from_ref(&report)).is_empty());
+        assert!(warnings_for(std::slice::from_ref(&report)).is_empty());
         report.runs[0].timeline = seconds([400, 200, 100, 100, 100]);
-        let warnings = of(std::slice::from_ref(&report));
+        let warnings = warnings_for(std::slice::from_ref(&report));
         assert!(warnings[0].contains("not steady: 300 records/s in the first half"), "{warnings:?}");
         assert!(warnings[0].contains(", 100 in the second"), "{warnings:?}");
-        assert!(of(&[report.clone(), report])[0].contains("in 2 of 2 benchmarks"));
+        assert!(warnings_for(&[report.clone(), report])[0].contains("in 2 of 2 benchmarks"));
     }
 
     #[test]
@@ -177,7 +183,7 @@ mod tests {
         let mut report = sample::report("T", &[1.0]);
         report.settings.acks = "none".to_owned();
         report.settings.rate = Some(1.0);
-        let warnings = of(&[report]);
+        let warnings = warnings_for(&[report]);
         assert!(
             warnings.len() == 1 && warnings[0].starts_with("acks none: no broker answers"),
             "{warnings:?}"

@@ -1,19 +1,19 @@
 //! The result of a benchmark: the object that `--json` prints, `--report` draws and `compare` reads.
 //!
 //! It holds the settings, the machine, every repetition and every second of each. Fields may be added, but
-//! never renamed or removed; [`FORMAT`] changes only if that rule has to be broken.
+//! never renamed or removed; [`FORMAT_VERSION`] changes only if that rule has to be broken.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 /// The version of this object's layout.
-pub const FORMAT: u32 = 1;
+pub const FORMAT_VERSION: u32 = 1;
 
 /// One benchmark: the same settings, run one or more times.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Report {
-    /// [`FORMAT`] of the version that wrote it.
+    /// [`FORMAT_VERSION`] of the version that wrote it.
     pub format: u32,
     /// Quire's version.
     pub version: String,
@@ -127,17 +127,17 @@ pub struct Run {
     /// The length of the measurement (seconds).
     pub seconds: f64,
     /// Acknowledged throughput, if there were producers.
-    pub produced: Option<Flow>,
+    pub produced: Option<Throughput>,
     /// Consumed throughput, if there were consumers.
-    pub consumed: Option<Flow>,
+    pub consumed: Option<Throughput>,
     /// One distribution for each kind of latency in the scenario.
     pub latencies: Vec<Latency>,
     /// One entry per second.
     pub timeline: Vec<Second>,
     /// CPU time and memory of the load generator.
-    pub client: Process,
+    pub client: ProcessUsage,
     /// CPU time and memory of the brokers, if they could be read.
-    pub broker: Option<Process>,
+    pub broker: Option<ProcessUsage>,
     /// The brokers' log syncs, if they could be read.
     pub syncs: Option<u64>,
     /// Syncs per acknowledged record.
@@ -152,7 +152,7 @@ pub struct Run {
 
 /// Totals and throughput of a repetition.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Flow {
+pub struct Throughput {
     /// The number of records.
     pub records: u64,
     /// Bytes of their keys and values.
@@ -244,7 +244,7 @@ pub struct Second {
 
 /// The resource usage of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
-pub struct Process {
+pub struct ProcessUsage {
     /// CPU seconds, user and system.
     pub cpu_seconds: f64,
     /// CPU seconds per 10⁹ bytes produced or consumed; `None` if there were none.

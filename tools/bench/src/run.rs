@@ -12,15 +12,17 @@ use tokio::task::JoinSet;
 
 use super::args::Plan;
 use super::broker::Target;
-use super::load::consume::{Arrivals, Counting, LoadConsumer, partitions_of};
-use super::load::produce::{Limit, LoadProducer, LoadProducerParts, Pace, PhasePlan, due_before, share};
+use super::load::consume::{ArrivalCounter, CountedRecords, LoadConsumer, partitions_of};
+use super::load::produce::{
+    LoadProducer, LoadProducerParts, Pace, PhaseLimit, PhasePlan, count_due_before, records_for_producer,
+};
 use super::load::reading::ConsumerTasks;
-use super::measure::{Clock, Meter, latency, nanos};
+use super::measure::{Clock, Meter, nanos, summarize_latency};
 use super::pacer::{DueSignal, Pacer};
-use super::payload::{Contents, Phase, RecordGenerator};
+use super::payload::{Phase, RecordContents, RecordGenerator};
 use super::progress::ProgressLine;
-use super::report::{LatencyKind, Process, Run, Scenario};
-use super::timeline::{Memory, Sampler, Samples, Sources};
+use super::report::{LatencyKind, ProcessUsage, Run, Scenario};
+use super::timeline::{PeakMemory, Sampler, SamplerInputs, Samples};
 use super::verify::{self, SentRecords};
 
 /// The state that all repetitions of a plan share.
@@ -31,7 +33,7 @@ pub struct Bench<'a> {
     /// The brokers under load.
     pub target: &'a Target,
     /// The generator of record contents.
-    pub contents: Arc<Contents>,
+    pub contents: Arc<RecordContents>,
     /// The clock for schedules and latencies.
     pub clock: Clock,
 }
@@ -77,7 +79,7 @@ impl Bench<'_> {
     ///
     /// # Errors
     /// If the broker cannot be reached or read.
-    pub async fn repeat(
+    pub async fn run_repetition(
         &self,
         prepared: &mut PreparedTopic,
         progress: &ProgressLine,
@@ -88,7 +90,7 @@ impl Bench<'_> {
             _ => self.produce(&prepared.topic, producers, progress).await?,
         };
         prepared.producers = measured.producers;
-        let mut run = self.run(measured.samples, measured.seconds, measured.failed);
+        let mut run = self.build_run_report(measured.samples, measured.seconds, measured.failed);
         if self.plan.settings.verify {
             progress.set_status("reading everything back");
             let client = self.connect().await?;
@@ -101,7 +103,7 @@ impl Bench<'_> {
     }
 
     /// Closes the producers and deletes the topic.
-    pub async fn clear(&self, prepared: PreparedTopic) {
+    pub async fn tear_down(&self, prepared: PreparedTopic) {
         for producer in prepared.producers {
             producer.close().await;
         }
@@ -169,7 +171,7 @@ impl Bench<'_> {
     async fn connect_consumers(
         &self,
         topic: &Arc<str>,
-        arrivals: &Arc<Arrivals>,
+        arrivals: &Arc<ArrivalCounter>,
     ) -> Result<Vec<LoadConsumer>, Failure> {
         let settings = &self.plan.settings;
         let mut consumers = Vec::with_capacity(settings.consumers as usize);
@@ -190,7 +192,11 @@ impl Bench<'_> {
         let part = |number| PhasePlan {
             phase: Phase::Prefill,
             pace: Pace::FlatOut,
-            limit: Limit::Records(share(self.plan.prefill, self.plan.settings.producers, number)),
+            limit: PhaseLimit::Records(records_for_producer(
+                self.plan.prefill,
+                self.plan.settings.producers,
+                number,
+            )),
         };
         let producers = run_phase(producers, part).await?;
         match producers.iter().find_map(|producer| producer.outcomes().first_failure.clone()) {
@@ -223,8 +229,8 @@ impl Bench<'_> {
         let start_ns = self.clock.now_ns();
         let Some(rate) = self.plan.settings.rate else {
             let limit = |number| match length {
-                Some(length) => Limit::Until(start_ns + nanos(length)),
-                None => self.plan.flat_out_limit(number, start_ns),
+                Some(length) => PhaseLimit::Until(start_ns + nanos(length)),
+                None => self.plan.unthrottled_limit(number, start_ns),
             };
             return run_phase(producers, |number| PhasePlan {
                 phase,
@@ -235,18 +241,18 @@ impl Bench<'_> {
         };
         let schedule = Schedule::new(rate, count);
         let gates: Vec<_> = (0..count).map(|_| Arc::new(DueSignal::default())).collect();
-        let _pacer = Pacer::start(schedule, self.clock.at(start_ns), gates.clone())?;
+        let _pacer = Pacer::start(schedule, self.clock.to_instant(start_ns), gates.clone())?;
         let length = length.or(self.plan.duration);
         let part = |number: u32| {
             let records = match length {
-                Some(length) => due_before(schedule, number, length),
-                None => share(self.plan.settings.count.unwrap_or(0), count, number),
+                Some(length) => count_due_before(schedule, number, length),
+                None => records_for_producer(self.plan.settings.count.unwrap_or(0), count, number),
             };
             let gate = Arc::clone(&gates[number as usize]);
             PhasePlan {
                 phase,
                 pace: Pace::Scheduled { schedule, start_ns, gate },
-                limit: Limit::Records(records),
+                limit: PhaseLimit::Records(records),
             }
         };
         run_phase(producers, part).await
@@ -260,25 +266,25 @@ impl Bench<'_> {
         progress: &ProgressLine,
     ) -> Result<Measurement, Failure> {
         let scenario = self.plan.settings.scenario;
-        let arrivals = Arc::new(Arrivals::default());
+        let arrivals = Arc::new(ArrivalCounter::default());
         let consumers = match scenario {
             Scenario::Produce => Vec::new(),
             _ => self.connect_consumers(topic, &arrivals).await?,
         };
         let mut reading = ConsumerTasks::default();
         if scenario == Scenario::EndToEnd {
-            reading.follow(&consumers, Counting::Measured).await?;
+            reading.start_tailing(&consumers, CountedRecords::Measured).await?;
         }
         let producers = self.warm_up(producers, progress).await?;
-        let sampler = self.sample(&producers, &consumers, progress)?;
+        let sampler = self.start_sampler(&producers, &consumers, progress)?;
         let start_ns = self.clock.now_ns();
         if scenario == Scenario::Mixed {
-            reading.follow(&consumers, Counting::Every).await?;
+            reading.start_tailing(&consumers, CountedRecords::Every).await?;
         }
         let before = ProducerTotals::of(&producers);
         let producers = tokio::select! {
             producers = self.run_load(producers, Phase::Measured, None) => producers?,
-            failed = reading.failed() => return Err(failed),
+            failed = reading.wait_for_failure() => return Err(failed),
         };
         let after = ProducerTotals::of(&producers);
         let mut failed = after.failed - before.failed;
@@ -289,9 +295,9 @@ impl Bench<'_> {
         let end_ns = after.last_ns.max(if scenario == Scenario::EndToEnd { arrivals.last_ns() } else { 0 });
         reading.end().await?;
         let end_ns = if end_ns > start_ns { end_ns } else { self.clock.now_ns() };
-        let samples = sampler.finish(self.clock.at(end_ns));
+        let samples = sampler.finish(self.clock.to_instant(end_ns));
         print_first_failure(&producers);
-        close(consumers).await;
+        close_consumers(consumers).await;
         Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, producers })
     }
 
@@ -301,21 +307,21 @@ impl Bench<'_> {
         producers: Vec<LoadProducer>,
         progress: &ProgressLine,
     ) -> Result<Measurement, Failure> {
-        let arrivals = Arc::new(Arrivals::default());
+        let arrivals = Arc::new(ArrivalCounter::default());
         let consumers = self.connect_consumers(topic, &arrivals).await?;
         if !self.plan.warm_up.is_zero() {
             progress.set_status("warming up");
             let mut reading = ConsumerTasks::default();
             reading.read_repeatedly(&consumers);
-            reading.until(self.plan.warm_up).await?;
+            reading.run_for(self.plan.warm_up).await?;
         }
-        let sampler = self.sample(&[], &consumers, progress)?;
+        let sampler = self.start_sampler(&[], &consumers, progress)?;
         let (start_ns, before) = (self.clock.now_ns(), arrivals.count());
         let mut reading = ConsumerTasks::default();
         let failed = match self.plan.duration {
             Some(duration) => {
                 reading.read_repeatedly(&consumers);
-                reading.until(duration).await?;
+                reading.run_for(duration).await?;
                 0
             }
             None => {
@@ -325,35 +331,35 @@ impl Bench<'_> {
             }
         };
         let end_ns = arrivals.last_ns().max(start_ns + 1);
-        let samples = sampler.finish(self.clock.at(end_ns));
-        close(consumers).await;
+        let samples = sampler.finish(self.clock.to_instant(end_ns));
+        close_consumers(consumers).await;
         Ok(Measurement { samples, seconds: seconds(end_ns - start_ns), failed, producers })
     }
 
-    fn sample(
+    fn start_sampler(
         &self,
         producers: &[LoadProducer],
         consumers: &[LoadConsumer],
         progress: &ProgressLine,
     ) -> Result<Sampler, Failure> {
-        let sources = Sources {
+        let sources = SamplerInputs {
             producers: producers.iter().map(|producer| Arc::clone(producer.meter())).collect(),
             consumers: consumers.iter().map(|consumer| Arc::clone(&consumer.meter)).collect(),
             probe: self.target.probe.clone(),
         };
-        Sampler::start(sources, progress.watch())
+        Sampler::start(sources, progress.tick_callback())
     }
 
     /// Converts samples into a repetition's report.
-    fn run(&self, samples: Samples, seconds: f64, failed: u64) -> Run {
+    fn build_run_report(&self, samples: Samples, seconds: f64, failed: u64) -> Run {
         let settings = &self.plan.settings;
         let is_produced = settings.scenario != Scenario::Consume;
-        let produced = is_produced.then(|| samples.produced.flow(seconds));
-        let consumed = (settings.consumers > 0).then(|| samples.consumed.flow(seconds));
+        let produced = is_produced.then(|| samples.produced.throughput(seconds));
+        let consumed = (settings.consumers > 0).then(|| samples.consumed.throughput(seconds));
         let is_corrected = settings.rate.is_some();
         let latencies = [
-            latency(LatencyKind::Acknowledgement, is_corrected, &samples.produced.latencies),
-            latency(LatencyKind::EndToEnd, is_corrected, &samples.consumed.latencies),
+            summarize_latency(LatencyKind::Acknowledgement, is_corrected, &samples.produced.latencies),
+            summarize_latency(LatencyKind::EndToEnd, is_corrected, &samples.consumed.latencies),
         ];
         let moved = samples.produced.bytes + samples.consumed.bytes;
         let (before, after) = (samples.broker_before, samples.broker_after);
@@ -371,8 +377,8 @@ impl Bench<'_> {
             consumed,
             latencies: latencies.into_iter().flatten().collect(),
             timeline: samples.seconds,
-            client: process(samples.client_cpu_seconds, samples.client_memory, moved),
-            broker: broker_cpu.map(|cpu| process(cpu, samples.broker_memory, moved)),
+            client: process_usage(samples.client_cpu_seconds, samples.client_memory, moved),
+            broker: broker_cpu.map(|cpu| process_usage(cpu, samples.broker_memory, moved)),
             syncs,
             syncs_per_record: for_each(Some(samples.produced.records)),
             syncs_per_batch: for_each(batches),
@@ -393,8 +399,8 @@ fn seconds(nanos: u64) -> f64 {
     Duration::from_nanos(nanos).as_secs_f64()
 }
 
-fn process(cpu_seconds: f64, memory: Memory, moved: u64) -> Process {
-    Process {
+fn process_usage(cpu_seconds: f64, memory: PeakMemory, moved: u64) -> ProcessUsage {
+    ProcessUsage {
         cpu_seconds,
         cpu_seconds_per_gb: (moved > 0).then(|| cpu_seconds / (moved as f64 / 1e9)),
         memory_bytes_max: memory.resident.unwrap_or(0),
@@ -447,7 +453,7 @@ async fn run_phase(
     Ok(producers.into_iter().map(|(_, producer)| producer).collect())
 }
 
-async fn close(consumers: Vec<LoadConsumer>) {
+async fn close_consumers(consumers: Vec<LoadConsumer>) {
     for consumer in consumers {
         consumer.client.close().await;
     }

@@ -1,8 +1,8 @@
 //! Test fixtures.
 
 use super::report::{
-    Bucket, FORMAT, Flow, Latency, LatencyKind, Machine, Process, Report, Run, Scenario, Second, Settings,
-    Summary, Verification,
+    Bucket, FORMAT_VERSION, Latency, LatencyKind, Machine, ProcessUsage, Report, Run, Scenario, Second,
+    Settings, Summary, Throughput, Verification,
 };
 
 /// Returns the settings of a produce benchmark with five repetitions of three seconds.
@@ -40,7 +40,7 @@ pub fn settings() -> Settings {
 /// Returns a report with one repetition for each rate (records per second).
 pub fn report(title: &str, rates: &[f64]) -> Report {
     Report {
-        format: FORMAT,
+        format: FORMAT_VERSION,
         version: "0.1.0".to_owned(),
         started_at: 1_795_363_200_000,
         title: title.to_owned(),
@@ -60,7 +60,7 @@ pub fn report(title: &str, rates: &[f64]) -> Report {
 
 /// Returns a repetition of three seconds.
 pub fn run(rate: f64) -> Run {
-    let process = Process {
+    let process = ProcessUsage {
         cpu_seconds: 1.5,
         cpu_seconds_per_gb: Some(1.25),
         memory_bytes_max: 200 << 20,
@@ -68,7 +68,7 @@ pub fn run(rate: f64) -> Run {
     };
     Run {
         seconds: 3.0,
-        produced: Some(Flow {
+        produced: Some(Throughput {
             records: (rate * 3.0) as u64,
             bytes: (rate * 3.0) as u64 * 1024,
             records_per_second: rate,
@@ -76,7 +76,7 @@ pub fn run(rate: f64) -> Run {
         }),
         consumed: None,
         latencies: vec![latency()],
-        timeline: (1..=3).map(|at| second(f64::from(at), rate)).collect(),
+        timeline: (1..=3).map(|at| test_second(f64::from(at), rate)).collect(),
         client: process,
         broker: Some(process),
         syncs: Some(300),
@@ -87,7 +87,7 @@ pub fn run(rate: f64) -> Run {
     }
 }
 
-fn second(at: f64, rate: f64) -> Second {
+fn test_second(at: f64, rate: f64) -> Second {
     Second {
         at,
         produced_records: rate as u64,

@@ -10,13 +10,13 @@ use super::report::{Machine, Report, Scenario, Settings};
 pub type Row = (&'static str, String);
 
 /// Returns a row for every setting.
-pub fn settings(settings: &Settings) -> Vec<Row> {
+pub fn setting_rows(settings: &Settings) -> Vec<Row> {
     let flat_out = || "flat out".to_owned();
     let of_rate = |rate: f64| format!("{} records/s", quantity::count(rate));
     let bytes = |count: u64| quantity::memory(count as f64);
     vec![
-        ("Scenario", scenario(settings.scenario).to_owned()),
-        ("Broker", settings.broker.clone().unwrap_or_else(|| started(settings.replicas))),
+        ("Scenario", scenario_name(settings.scenario).to_owned()),
+        ("Broker", settings.broker.clone().unwrap_or_else(|| describe_started_brokers(settings.replicas))),
         ("Producers", settings.producers.to_string()),
         ("Consumers", settings.consumers.to_string()),
         ("Partitions", settings.partitions.to_string()),
@@ -29,11 +29,11 @@ pub fn settings(settings: &Settings) -> Vec<Row> {
         ("Keys", if settings.keys == 0 { "none".to_owned() } else { output::thousands(settings.keys) }),
         ("Batch at most", bytes(settings.batch_bytes)),
         ("Linger", quantity::latency(settings.linger_ms * 1e3)),
-        ("In flight", settings.in_flight.map_or_else(in_memory, in_flight)),
+        ("In flight", settings.in_flight.map_or_else(describe_memory_limit, describe_in_flight)),
         ("Compression", settings.compression.clone()),
         ("Rate", settings.rate.map_or_else(flat_out, of_rate)),
-        ("Length", length(settings)),
-        ("Written before", written_before(settings)),
+        ("Length", describe_run_length(settings)),
+        ("Written before", describe_prefill(settings)),
         ("Warm-up", warm_up(settings)),
         ("Verified", if settings.verify { "every record" } else { "no" }.to_owned()),
         ("Repetitions", settings.repeat.to_string()),
@@ -47,7 +47,7 @@ fn topic_settings(settings: &Settings) -> String {
     if given.is_empty() { "as by default".to_owned() } else { given.join(", ") }
 }
 
-fn started(replicas: u32) -> String {
+fn describe_started_brokers(replicas: u32) -> String {
     match replicas {
         1 => "started for the benchmark".to_owned(),
         brokers => format!("a cluster of {brokers}, started for the benchmark"),
@@ -55,7 +55,7 @@ fn started(replicas: u32) -> String {
 }
 
 /// Returns the rows that describe a machine.
-pub fn machine(machine: &Machine) -> Vec<Row> {
+pub fn machine_rows(machine: &Machine) -> Vec<Row> {
     vec![
         ("Processor", machine.cpu.clone()),
         ("Cores in use", machine.cores.to_string()),
@@ -76,10 +76,10 @@ pub fn machine(machine: &Machine) -> Vec<Row> {
 }
 
 /// Returns the command line that reproduces these settings.
-pub fn command(settings: &Settings) -> String {
-    let mut words = vec!["quire bench".to_owned(), scenario(settings.scenario).to_owned()];
+pub fn repro_command(settings: &Settings) -> String {
+    let mut words = vec!["quire bench".to_owned(), scenario_name(settings.scenario).to_owned()];
     let mut flag = |name: &str, value: &dyn std::fmt::Display| {
-        words.push(format!("--{name} {}", output::quoted(&value.to_string())));
+        words.push(format!("--{name} {}", output::shell_quote(&value.to_string())));
     };
     flag("producers", &settings.producers);
     if settings.scenario != Scenario::Produce {
@@ -130,7 +130,7 @@ pub fn command(settings: &Settings) -> String {
     words.join(" ")
 }
 
-fn written_before(settings: &Settings) -> String {
+fn describe_prefill(settings: &Settings) -> String {
     match settings.prefill {
         0 => "nothing".to_owned(),
         records => output::counted(records, "record"),
@@ -138,7 +138,7 @@ fn written_before(settings: &Settings) -> String {
 }
 
 /// Returns a scenario's subcommand name.
-pub fn scenario(scenario: Scenario) -> &'static str {
+pub fn scenario_name(scenario: Scenario) -> &'static str {
     match scenario {
         Scenario::Produce => "produce",
         Scenario::Consume => "consume",
@@ -149,13 +149,13 @@ pub fn scenario(scenario: Scenario) -> &'static str {
 
 /// Returns the settings that differ between reports, each with one value per report.
 pub fn differing(reports: &[Report]) -> Vec<(&'static str, Vec<String>)> {
-    let columns: Vec<_> = reports.iter().map(|report| settings(&report.settings)).collect();
+    let columns: Vec<_> = reports.iter().map(|report| setting_rows(&report.settings)).collect();
     differing_rows(&columns)
 }
 
 /// Returns the reasons why these reports are hard to compare, if any.
 pub fn warnings(reports: &[Report]) -> Vec<String> {
-    let columns: Vec<_> = reports.iter().map(|report| machine(&report.machine)).collect();
+    let columns: Vec<_> = reports.iter().map(|report| machine_rows(&report.machine)).collect();
     let machines: Vec<_> =
         differing_rows(&columns).into_iter().map(|(name, _)| name.to_lowercase()).collect();
     let mut warnings = Vec::new();
@@ -196,16 +196,16 @@ fn record_size(settings: &Settings) -> String {
     }
 }
 
-fn in_flight(records: u32) -> String {
+fn describe_in_flight(records: u32) -> String {
     output::counted(u64::from(records), "record")
 }
 
 /// Describes the default in-flight limit, which is the producer's memory.
-fn in_memory() -> String {
+fn describe_memory_limit() -> String {
     format!("what {} hold", quantity::memory(limits::PRODUCER_MEMORY_BYTES_DEFAULT as f64))
 }
 
-fn length(settings: &Settings) -> String {
+fn describe_run_length(settings: &Settings) -> String {
     match (settings.count, settings.duration_seconds) {
         (Some(count), _) => output::counted(count, "record"),
         (None, Some(seconds)) => quantity::latency(seconds * 1e6),
@@ -230,7 +230,7 @@ mod tests {
     fn command_lists_every_setting() {
         let settings = Settings { rate: Some(10_000.0), in_flight: Some(64), ..sample::settings() };
         assert_eq!(
-            command(&settings),
+            repro_command(&settings),
             "quire bench produce --producers 1 --partitions 8 --replicas 1 --sync always --cipher aes-128-gcm \
              --acks all --record-size 1024 --keys 0 --batch-bytes 262144 --linger 0.5ms --compression none \
              --in-flight 64 --rate 10000 --duration 3s --warm-up 1s --repeat 5 --seed 7 --no-page-cache-warm-up \
@@ -244,7 +244,7 @@ mod tests {
             page_cache_warm_up_bytes: 1 << 30,
             ..sample::settings()
         };
-        let command = command(&consume);
+        let command = repro_command(&consume);
         assert!(
             command.contains("consume --producers 1 --consumers 0") && command.contains("--prefill 500"),
             "{command}"
@@ -269,7 +269,7 @@ mod tests {
             "mixed --cluster --replicas 3 --config retention.bytes=1000 --duration 7",
         ] {
             let parsed = parse_settings(&format!("quire bench {line}"));
-            assert_eq!(parse_settings(&command(&parsed)), parsed, "{line}");
+            assert_eq!(parse_settings(&repro_command(&parsed)), parsed, "{line}");
         }
     }
 
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn command_quotes_values_for_the_shell() {
         let settings = Settings { sync: "always; rm -r '$HOME'".to_owned(), ..sample::settings() };
-        let command = command(&settings);
+        let command = repro_command(&settings);
         assert!(command.contains(r"--sync 'always; rm -r '\''$HOME'\'''"), "{command}");
     }
 

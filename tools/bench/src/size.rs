@@ -34,9 +34,11 @@ impl RecordSize {
     pub fn pick(&self, random: u64) -> usize {
         match &self.distribution {
             Distribution::Fixed(size) => *size,
-            Distribution::Uniform(least, most) => least + below(random, (most - least + 1) as u64) as usize,
+            Distribution::Uniform(least, most) => {
+                least + random_below(random, (most - least + 1) as u64) as usize
+            }
             Distribution::Weighted { choices, total } => {
-                let mut rest = below(random, *total);
+                let mut rest = random_below(random, *total);
                 for (size, weight) in choices {
                     match rest.checked_sub(*weight) {
                         Some(beyond) => rest = beyond,
@@ -97,7 +99,7 @@ impl fmt::Display for RecordSize {
 }
 
 /// Maps a random number uniformly to `0..bound`.
-fn below(random: u64, bound: u64) -> u64 {
+fn random_below(random: u64, bound: u64) -> u64 {
     ((u128::from(random) * u128::from(bound)) >> 64) as u64
 }
 
@@ -107,25 +109,25 @@ impl FromStr for RecordSize {
     fn from_str(text: &str) -> Result<RecordSize, String> {
         let text = text.trim();
         let distribution = if text.contains(':') {
-            weighted(text)?
+            parse_weighted(text)?
         } else if let Some((least, most)) = text.split_once("..") {
-            let (least, most) = (size(least)?, size(most)?);
+            let (least, most) = (parse_size(least)?, parse_size(most)?);
             if least > most {
                 return Err(format!("{least} is more than {most}: write the smaller size first"));
             }
             Distribution::Uniform(least, most)
         } else {
-            Distribution::Fixed(size(text)?)
+            Distribution::Fixed(parse_size(text)?)
         };
         Ok(RecordSize { text: text.to_owned(), distribution })
     }
 }
 
-fn weighted(text: &str) -> Result<Distribution, String> {
+fn parse_weighted(text: &str) -> Result<Distribution, String> {
     let choices = text.split(',').map(|choice| {
         let (bytes, weight) = choice.split_once(':').ok_or_else(|| format!("\"{choice}\" has no :WEIGHT"))?;
         match weight.trim().parse::<u32>() {
-            Ok(weight) if weight > 0 => Ok((size(bytes)?, u64::from(weight))),
+            Ok(weight) if weight > 0 => Ok((parse_size(bytes)?, u64::from(weight))),
             _ => Err(format!("\"{weight}\" is not a weight: use a whole number from 1")),
         }
     });
@@ -137,8 +139,8 @@ fn weighted(text: &str) -> Result<Distribution, String> {
     Ok(Distribution::Weighted { choices, total })
 }
 
-fn size(text: &str) -> Result<usize, String> {
-    let bytes = bytes(text)?;
+fn parse_size(text: &str) -> Result<usize, String> {
+    let bytes = parse_bytes(text)?;
     match bytes {
         0 => Err("a record has at least 1 byte".into()),
         bytes if bytes > SIZE_MAX => Err(format!("{bytes} bytes, a record has at most {SIZE_MAX}")),
@@ -147,7 +149,7 @@ fn size(text: &str) -> Result<usize, String> {
 }
 
 /// Parses `100`, `64KiB` or `2GB` into bytes.
-pub fn bytes(text: &str) -> Result<u64, String> {
+pub fn parse_bytes(text: &str) -> Result<u64, String> {
     quantity::bytes(text).ok_or_else(|| format!("\"{text}\" is not a size: write 100, 64KiB or 2GB"))
 }
 

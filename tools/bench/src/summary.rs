@@ -3,7 +3,7 @@
 use super::report::{Latency, LatencyKind, LatencySummary, Run, Spread, Summary};
 
 /// Summarizes repetitions. A figure that any of them lacks is omitted.
-pub fn of(runs: &[Run]) -> Summary {
+pub fn summarize(runs: &[Run]) -> Summary {
     let every = |figure: &dyn Fn(&Run) -> Option<f64>| -> Option<Spread> {
         spread(&runs.iter().map(figure).collect::<Option<Vec<f64>>>()?)
     };
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn missing_figures_are_omitted_and_failures_summed() {
-        let summary = of(&[run(5.0), run(7.0), run(6.0)]);
+        let summary = summarize(&[run(5.0), run(7.0), run(6.0)]);
         assert_eq!(summary.produced_records_per_second, Some(Spread { median: 6.0, min: 5.0, max: 7.0 }));
         assert_eq!((summary.consumed_records_per_second, summary.broker_cpu_seconds_per_gb), (None, None));
         assert_eq!((summary.failed, summary.is_clean), (3, None));
@@ -84,8 +84,8 @@ mod tests {
             verification: Some(Verification { is_clean, ..Verification::default() }),
             ..run(1.0)
         };
-        assert_eq!(of(&[verified(true), verified(true)]).is_clean, Some(true));
-        assert_eq!(of(&[verified(true), verified(false)]).is_clean, Some(false));
-        assert_eq!(of(&[verified(false), run(1.0)]).is_clean, None);
+        assert_eq!(summarize(&[verified(true), verified(true)]).is_clean, Some(true));
+        assert_eq!(summarize(&[verified(true), verified(false)]).is_clean, Some(false));
+        assert_eq!(summarize(&[verified(false), run(1.0)]).is_clean, None);
     }
 }

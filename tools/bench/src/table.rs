@@ -2,14 +2,14 @@
 
 use quire_command::output::{Align, Palette, Table, bytes, counted, thousands};
 
-use super::quantity::{self, LATENCY};
+use super::quantity::{self, LATENCY_UNITS};
 use super::report::{LatencyKind, Report, Run, Settings, Spread, Summary, Verification};
 use super::{FailedCombination, remark, title};
 
 /// Formats a repetition as one line.
-pub fn repetition(number: usize, repeat: u32, run: &Run) -> String {
+pub fn format_repetition(number: usize, repeat: u32, run: &Run) -> String {
     let is_wide = run.produced.is_some() && run.consumed.is_some();
-    let flow = |name: &str, flow: super::report::Flow| {
+    let flow = |name: &str, flow: super::report::Throughput| {
         let (records, megabytes) = (flow.records_per_second.round() as u64, flow.bytes_per_second / 1e6);
         let bytes = if is_wide { String::new() } else { format!(" {megabytes:>8.1} MB/s") };
         format!("{name} {:>9} records/s{bytes}", thousands(records))
@@ -26,12 +26,12 @@ pub fn repetition(number: usize, repeat: u32, run: &Run) -> String {
     }));
     parts.extend((run.failed > 0).then(|| format!("{} failed", counted(run.failed, "record"))));
     let measured = run.produced.map(|produced| produced.records);
-    parts.extend(run.verification.as_ref().map(|found| verdict(found, measured)));
+    parts.extend(run.verification.as_ref().map(|found| format_verification(found, measured)));
     format!("{number:>3}/{repeat}  {}", parts.join("   "))
 }
 
 /// Formats a verification. It covers the whole topic, including records from before the `measured` ones.
-fn verdict(found: &Verification, measured: Option<u64>) -> String {
+fn format_verification(found: &Verification, measured: Option<u64>) -> String {
     let Verification { records, lost, duplicated, reordered, altered, chain_links, is_clean } = found;
     let links = counted(*chain_links, "chain link");
     if *is_clean {
@@ -77,13 +77,13 @@ pub fn summary(report: &Report, palette: Palette) -> String {
     row("CPU, client", "s/GB", summary.client_cpu_seconds_per_gb, &hundredths);
     row("CPU, broker", "s/GB", summary.broker_cpu_seconds_per_gb, &hundredths);
     row("memory, broker", "", summary.broker_memory_bytes_max, &|value| bytes(value.round() as u64));
-    row("syncs", "per batch", summary.syncs_per_batch, &small);
-    row("", "per record", summary.syncs_per_record, &small);
-    format!("{}{}", table.render(palette), remarks(report, palette))
+    row("syncs", "per batch", summary.syncs_per_batch, &format_small_value);
+    row("", "per record", summary.syncs_per_record, &format_small_value);
+    format!("{}{}", table.render(palette), format_warnings(report, palette))
 }
 
 /// Formats the failures and warnings below the table.
-fn remarks(report: &Report, palette: Palette) -> String {
+fn format_warnings(report: &Report, palette: Palette) -> String {
     let mut remarks = String::new();
     if report.summary.failed > 0 {
         let failed = format!("{} failed\n", counted(report.summary.failed, "record"));
@@ -109,7 +109,7 @@ fn remarks(report: &Report, palette: Palette) -> String {
     if report.runs.len() == 1 {
         remarks.push_str("one repetition: no spread is known\n");
     }
-    remarks.extend(remark::of(std::slice::from_ref(report)).iter().map(|text| format!("{text}\n")));
+    remarks.extend(remark::warnings_for(std::slice::from_ref(report)).iter().map(|text| format!("{text}\n")));
     remarks
 }
 
@@ -130,29 +130,29 @@ pub fn matrix(reports: &[Report], missing: &[FailedCombination], palette: Palett
         ("broker s/GB", Align::Right),
         ("syncs/batch", Align::Right),
     ]);
-    reports.iter().for_each(|report| table.row(combination(report)));
+    reports.iter().for_each(|report| table.row(combination_row(report)));
     for FailedCombination { settings, why } in missing {
         let figures = std::iter::repeat_n("-".to_owned(), FIGURES_OF_COMBINATION);
         let text = std::iter::once(format!("! not measured: {why}"));
-        table.row(names(settings).into_iter().chain(figures).chain(text).collect());
+        table.row(combination_cells(settings).into_iter().chain(figures).chain(text).collect());
     }
-    let remarks = remark::of(reports).into_iter().map(|text| format!("{text}\n"));
+    let remarks = remark::warnings_for(reports).into_iter().map(|text| format!("{text}\n"));
     format!("{}{}", table.render(palette), remarks.collect::<String>())
 }
 
 /// Returns the cells that identify a combination.
-fn names(settings: &Settings) -> [String; 4] {
+fn combination_cells(settings: &Settings) -> [String; 4] {
     [
         settings.sync.clone(),
         settings.cipher.replace('_', "-"),
         settings.replicas.to_string(),
-        title::size(&settings.record_size),
+        title::format_size(&settings.record_size),
     ]
 }
 
 const FIGURES_OF_COMBINATION: usize = 9;
 
-fn combination(report: &Report) -> Vec<String> {
+fn combination_row(report: &Report) -> Vec<String> {
     let summary = &report.summary;
     let records = summary.produced_records_per_second.or(summary.consumed_records_per_second);
     let rate = summary.produced_bytes_per_second.or(summary.consumed_bytes_per_second);
@@ -171,19 +171,23 @@ fn combination(report: &Report) -> Vec<String> {
         shown(latency.map(|latency| latency.p999_us), &micros),
         shown(summary.client_cpu_seconds_per_gb, &hundredths),
         shown(summary.broker_cpu_seconds_per_gb, &hundredths),
-        shown(summary.syncs_per_batch, &small),
+        shown(summary.syncs_per_batch, &format_small_value),
     ];
     let wrong = [
         (summary.failed > 0).then(|| format!("! {} failed", counted(summary.failed, "record"))),
         (summary.is_clean == Some(false)).then(|| "! NOT CLEAN".to_owned()),
-        remark::is_behind(report).then(|| "! behind its schedule".to_owned()),
+        remark::missed_target_rate(report).then(|| "! behind its schedule".to_owned()),
     ];
-    names(&report.settings).into_iter().chain(figures).chain(wrong.into_iter().flatten()).collect()
+    combination_cells(&report.settings)
+        .into_iter()
+        .chain(figures)
+        .chain(wrong.into_iter().flatten())
+        .collect()
 }
 
 /// Formats a latency in microseconds with three digits.
 fn micros(value: f64) -> String {
-    quantity::measured(value, LATENCY)
+    quantity::format_padded(value, LATENCY_UNITS)
 }
 
 fn hundredths(value: f64) -> String {
@@ -191,7 +195,7 @@ fn hundredths(value: f64) -> String {
 }
 
 /// Formats a value that may be far below 1.
-fn small(value: f64) -> String {
+fn format_small_value(value: f64) -> String {
     if value >= 0.1 { format!("{value:.2}") } else { format!("{value:.5}") }
 }
 
@@ -202,7 +206,7 @@ mod tests {
 
     fn report() -> Report {
         let mut report = sample::report("produce: as it was asked for", &[1000.0, 3000.0, 2000.0]);
-        report.summary = medians::of(&report.runs);
+        report.summary = medians::summarize(&report.runs);
         report
     }
 
@@ -243,10 +247,10 @@ mod tests {
     #[test]
     fn repetition_line_shows_failures() {
         let mut run = report().runs.remove(1);
-        assert!(repetition(2, 3, &run).starts_with("  2/3  produced     3,000 records/s"));
+        assert!(format_repetition(2, 3, &run).starts_with("  2/3  produced     3,000 records/s"));
         run.failed = 1;
         run.verification = Some(Verification { lost: 4, ..Verification::default() });
-        let line = repetition(2, 3, &run);
+        let line = format_repetition(2, 3, &run);
         assert!(
             line.ends_with("1 record failed   NOT CLEAN: lost 4 duplicated 0 reordered 0 altered 0"),
             "{line}"
@@ -255,6 +259,9 @@ mod tests {
 
     #[test]
     fn figures_far_below_one_keep_their_digits() {
-        assert_eq!([small(0.0004), small(0.25), small(1.0)], ["0.00040", "0.25", "1.00"]);
+        assert_eq!(
+            [format_small_value(0.0004), format_small_value(0.25), format_small_value(1.0)],
+            ["0.00040", "0.25", "1.00"]
+        );
     }
 }

@@ -20,7 +20,7 @@ const SECOND_MIN: Duration = Duration::from_millis(50);
 
 /// The sampler's inputs.
 #[derive(Debug)]
-pub struct Sources {
+pub struct SamplerInputs {
     /// The producers' meters.
     pub producers: Vec<Arc<Meter>>,
     /// The consumers' meters.
@@ -56,25 +56,25 @@ pub struct Samples {
     /// CPU seconds that this process used.
     pub client_cpu_seconds: f64,
     /// Peak memory of this process.
-    pub client_memory: Memory,
+    pub client_memory: PeakMemory,
     /// The brokers' counters at the start.
     pub broker_before: BrokerSample,
     /// The brokers' counters at the end.
     pub broker_after: BrokerSample,
     /// Peak memory of the brokers.
-    pub broker_memory: Memory,
+    pub broker_memory: PeakMemory,
 }
 
 /// Peak memory (bytes).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Memory {
+pub struct PeakMemory {
     /// Resident memory.
     pub resident: Option<u64>,
     /// Resident memory that no file backs.
     pub anonymous: Option<u64>,
 }
 
-impl Memory {
+impl PeakMemory {
     fn observe(&mut self, resident: Option<u64>, anonymous: Option<u64>) {
         self.resident = self.resident.max(resident);
         self.anonymous = self.anonymous.max(anonymous);
@@ -90,12 +90,15 @@ pub struct Sampler {
 
 impl Sampler {
     /// Resets the meters and starts sampling. `watch` is called after every interval.
-    pub fn start(sources: Sources, watch: impl FnMut(&Tick) + Send + 'static) -> Result<Sampler, Failure> {
+    pub fn start(
+        sources: SamplerInputs,
+        watch: impl FnMut(&Tick) + Send + 'static,
+    ) -> Result<Sampler, Failure> {
         let (end, ended) = mpsc::channel();
         let (ready, started) = mpsc::channel();
         let body = move || {
             sources.producers.iter().chain(&sources.consumers).for_each(|meter| drop(meter.take()));
-            let sampling = Sampling::start(sources);
+            let sampling = SamplerState::start(sources);
             let _ = ready.send(());
             sampling.run(&ended, watch)
         };
@@ -115,8 +118,8 @@ impl Sampler {
     }
 }
 
-struct Sampling {
-    sources: Sources,
+struct SamplerState {
+    sources: SamplerInputs,
     start: Instant,
     samples: Samples,
     client_before: Option<Usage>,
@@ -127,8 +130,8 @@ struct Sampling {
     broker_then: BrokerSample,
 }
 
-impl Sampling {
-    fn start(sources: Sources) -> Sampling {
+impl SamplerState {
+    fn start(sources: SamplerInputs) -> SamplerState {
         let broker = sources.probe.sample();
         let client = process::usage_of_self();
         let samples = Samples {
@@ -136,12 +139,12 @@ impl Sampling {
             consumed: Tally::default(),
             seconds: Vec::new(),
             client_cpu_seconds: 0.0,
-            client_memory: Memory::default(),
+            client_memory: PeakMemory::default(),
             broker_before: broker,
             broker_after: broker,
-            broker_memory: Memory::default(),
+            broker_memory: PeakMemory::default(),
         };
-        Sampling {
+        SamplerState {
             sources,
             start: Instant::now(),
             samples,
@@ -182,7 +185,7 @@ impl Sampling {
         let is_sliver = then > 0.0 && elapsed.as_secs_f64() < then + SECOND_MIN.as_secs_f64();
         self.end_second(elapsed);
         if is_sliver {
-            join_last_two(&mut self.samples.seconds);
+            merge_last_two(&mut self.samples.seconds);
         }
         let client = |usage: Option<Usage>| usage.map_or(0.0, |usage| usage.cpu_seconds);
         self.samples.client_cpu_seconds = client(self.client_then) - client(self.client_before);
@@ -248,7 +251,7 @@ impl Sampling {
 }
 
 /// Merges the last entry into the previous one, which keeps its own latency percentiles.
-fn join_last_two(seconds: &mut Vec<Second>) {
+fn merge_last_two(seconds: &mut Vec<Second>) {
     let Some(sliver) = seconds.pop() else { return };
     let Some(last) = seconds.last_mut() else { return };
     last.at = last.at.max(sliver.at);
@@ -270,15 +273,15 @@ mod tests {
         let second =
             |at, produced_records, syncs| Second { at, produced_records, syncs, ..Second::default() };
         let mut seconds = vec![second(1.0, 5, Some(1)), second(2.001, 7, Some(2)), second(1.999, 3, None)];
-        join_last_two(&mut seconds);
+        merge_last_two(&mut seconds);
         assert_eq!(seconds, [second(1.0, 5, Some(1)), second(2.001, 10, None)]);
     }
 
     #[test]
     fn sampler_discards_earlier_counts_and_totals_match() {
         let (meter, consumed) = (Arc::new(Meter::default()), Arc::new(Meter::default()));
-        meter.tally().count_with(1000, 5);
-        let sources = Sources {
+        meter.tally().count_with_latency(1000, 5);
+        let sources = SamplerInputs {
             producers: vec![Arc::clone(&meter)],
             consumers: vec![Arc::clone(&consumed)],
             probe: Probe::default(),
@@ -288,7 +291,7 @@ mod tests {
         let sampler = Sampler::start(sources, watch).expect("the thread spawns");
         let mut seen = 0;
         while seen < 3 {
-            meter.tally().count_with(10, 2_000_000);
+            meter.tally().count_with_latency(10, 2_000_000);
             consumed.tally().count(20);
             seen += received.recv().expect("the sampler is running").records;
         }
@@ -300,6 +303,6 @@ mod tests {
         assert_eq!(in_seconds, seen);
         assert!(samples.seconds.iter().is_sorted_by(|a, b| a.at <= b.at));
         assert!(samples.client_memory.resident.is_some());
-        assert_eq!(samples.broker_memory, Memory::default(), "no broker was probed");
+        assert_eq!(samples.broker_memory, PeakMemory::default(), "no broker was probed");
     }
 }

@@ -7,7 +7,7 @@ use super::report::{Scenario, Settings};
 use super::{quantity, remark};
 
 /// Returns the title for `settings`.
-pub fn of(settings: &Settings) -> String {
+pub fn format_title(settings: &Settings) -> String {
     let scenario = match settings.scenario {
         Scenario::Produce => "produce",
         Scenario::Consume => "consume",
@@ -20,7 +20,7 @@ pub fn of(settings: &Settings) -> String {
     parts.extend((settings.consumers > 0).then(|| counted(u64::from(settings.consumers), "consumer")));
     parts.push(counted(u64::from(settings.partitions), "partition"));
     parts.extend((settings.replicas > 1).then(|| format!("{} replicas", settings.replicas)));
-    parts.push(format!("{} records", size(&settings.record_size)));
+    parts.push(format!("{} records", format_size(&settings.record_size)));
     parts.extend((settings.keys > 0).then(|| counted(settings.keys, "key")));
     parts.push(format!("sync {}", settings.sync));
     parts.push(settings.cipher.replace('_', "-"));
@@ -49,12 +49,12 @@ fn in_flight(settings: &Settings) -> Option<String> {
     let memory = || quantity::memory(limits::PRODUCER_MEMORY_BYTES_DEFAULT as f64);
     match settings.in_flight {
         Some(records) => Some(format!("{} in flight", thousands(u64::from(records)))),
-        None => remark::is_queued(settings).then(|| format!("{} in flight", memory())),
+        None => remark::includes_queueing(settings).then(|| format!("{} in flight", memory())),
     }
 }
 
 /// Formats a fixed size as `1 KiB`, and leaves a distribution as it was given.
-pub fn size(record_size: &str) -> String {
+pub fn format_size(record_size: &str) -> String {
     record_size.parse().map_or_else(|_| record_size.to_owned(), quantity::memory)
 }
 
@@ -69,7 +69,7 @@ mod tests {
     fn title_lists_every_relevant_setting() {
         let mut settings = sample::settings();
         settings.linger_ms = 0.0;
-        let plain = of(&settings);
+        let plain = format_title(&settings);
         settings = Settings {
             scenario: Scenario::EndToEnd,
             consumers: 2,
@@ -87,7 +87,7 @@ mod tests {
             repeat: 1,
             ..settings
         };
-        let title = of(&settings);
+        let title = format_title(&settings);
         for part in [
             "end to end: ",
             "2 consumers",
@@ -107,7 +107,7 @@ mod tests {
         }
         assert!(title.contains("sync always, AES-128-GCM, batches to 256 KiB"), "{title}");
         assert!(plain.contains("acks all, 64 MiB in flight, flat out"), "{plain}");
-        let consume = of(&Settings { scenario: Scenario::Consume, rate: None, ..settings });
+        let consume = format_title(&Settings { scenario: Scenario::Consume, rate: None, ..settings });
         for part in ["producer", "acks", "flat out", "in flight"] {
             assert!(!consume.contains(part), "{part} decides what was written before: {consume}");
         }

@@ -6,7 +6,7 @@ use quire_client::{Chain, Client, Offset, Position};
 use quire_command::failure::Failure;
 
 use super::load::produce::LoadProducer;
-use super::payload::{Contents, Stamp};
+use super::payload::{RecordContents, RecordStamp};
 use super::report::Verification;
 
 /// The producers' view of what they sent, which the topic is checked against.
@@ -46,7 +46,7 @@ impl SentRecords {
 
 #[derive(Debug)]
 struct Checker<'a> {
-    contents: &'a Contents,
+    contents: &'a RecordContents,
     sent: &'a SentRecords,
     /// For each producer, a bitmap of the sequence numbers seen.
     seen: Vec<Vec<u64>>,
@@ -56,7 +56,7 @@ struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    fn new(contents: &'a Contents, sent: &'a SentRecords) -> Checker<'a> {
+    fn new(contents: &'a RecordContents, sent: &'a SentRecords) -> Checker<'a> {
         let bits = |entry: &Entry| vec![0; entry.next_sequence.div_ceil(64) as usize];
         Checker {
             contents,
@@ -70,7 +70,7 @@ impl<'a> Checker<'a> {
     /// Checks the next record of a partition.
     fn observe(&mut self, partition: u32, key: Option<&[u8]>, value: &[u8]) {
         self.found.records += 1;
-        let known = Stamp::decode(value).filter(|stamp| {
+        let known = RecordStamp::decode(value).filter(|stamp| {
             let entry = self.sent.producers.get(stamp.producer as usize);
             entry.is_some_and(|entry| stamp.sequence < entry.next_sequence)
         });
@@ -113,7 +113,7 @@ impl<'a> Checker<'a> {
 pub async fn read_back(
     client: &Client,
     topic: &str,
-    contents: &Contents,
+    contents: &RecordContents,
     sent: &SentRecords,
 ) -> Result<Verification, Failure> {
     let mut consumer =
@@ -147,10 +147,10 @@ mod tests {
     use quire_client::{Compression, Record};
 
     const PRODUCERS: u32 = 2;
-    const EACH: u64 = 100;
+    const RECORDS_PER_PRODUCER: u64 = 100;
 
-    fn contents() -> Arc<Contents> {
-        Arc::new(Contents::new(&ContentSettings {
+    fn contents() -> Arc<RecordContents> {
+        Arc::new(RecordContents::new(&ContentSettings {
             seed: 1,
             size: "50..90".parse().expect("a size"),
             keys: 5,
@@ -160,17 +160,18 @@ mod tests {
         }))
     }
 
-    fn sent() -> SentRecords {
-        let entry = Entry { next_sequence: EACH, failed: Vec::new() };
+    fn sent_records() -> SentRecords {
+        let entry = Entry { next_sequence: RECORDS_PER_PRODUCER, failed: Vec::new() };
         SentRecords { producers: vec![entry; PRODUCERS as usize], chains: BTreeMap::new() }
     }
 
     /// Returns every record with its partition, in the order that a broker would.
-    fn records(contents: &Arc<Contents>) -> Vec<(u32, Record)> {
+    fn records(contents: &Arc<RecordContents>) -> Vec<(u32, Record)> {
         let mut generator = RecordGenerator::new(Arc::clone(contents));
-        let all = (0..EACH).flat_map(|sequence| (0..PRODUCERS).map(move |producer| (producer, sequence)));
+        let all = (0..RECORDS_PER_PRODUCER)
+            .flat_map(|sequence| (0..PRODUCERS).map(move |producer| (producer, sequence)));
         all.map(|(producer, sequence)| {
-            let stamp = Stamp { producer, phase: Phase::Measured, sequence, time_ns: 5 };
+            let stamp = RecordStamp { producer, phase: Phase::Measured, sequence, time_ns: 5 };
             ((sequence % 2) as u32, generator.generate(stamp).0)
         })
         .collect()
@@ -191,7 +192,7 @@ mod tests {
         checker.finish()
     }
 
-    fn flip(record: &mut Record, at: usize) {
+    fn flip_bit(record: &mut Record, at: usize) {
         let mut value = record.value.take().expect("the record has a value").to_vec();
         value[at] ^= 1;
         record.value = Some(value.into());
@@ -199,15 +200,15 @@ mod tests {
 
     #[test]
     fn complete_log_is_clean() {
-        let found = check(&sent(), |_| {});
+        let found = check(&sent_records(), |_| {});
         assert_eq!(found, Verification { records: 200, is_clean: true, ..Verification::default() });
     }
 
     #[test]
     fn missing_record_is_lost_only_if_acknowledged() {
-        let found = check(&sent(), |records| drop(records.remove(100)));
+        let found = check(&sent_records(), |records| drop(records.remove(100)));
         assert_eq!((found.lost, found.records, found.is_clean), (1, 199, false));
-        let mut excused = sent();
+        let mut excused = sent_records();
         excused.producers[0].failed = vec![50];
         assert!(check(&excused, |records| drop(records.remove(100))).is_clean);
         assert!(check(&excused, |_| {}).is_clean, "an unacknowledged record may be in the log");
@@ -215,26 +216,26 @@ mod tests {
 
     #[test]
     fn duplicate_is_detected() {
-        let found = check(&sent(), |records| records.push(records[7].clone()));
+        let found = check(&sent_records(), |records| records.push(records[7].clone()));
         assert_eq!((found.duplicated, found.is_clean), (1, false));
     }
 
     #[test]
     fn reordering_counts_only_within_a_producer_and_partition() {
         // Records 0 and 4 are producer 0's first two in partition 0. Record 1 has another producer.
-        let found = check(&sent(), |records| records.swap(0, 4));
+        let found = check(&sent_records(), |records| records.swap(0, 4));
         assert_eq!((found.reordered, found.is_clean), (1, false));
-        assert!(check(&sent(), |records| records.swap(0, 1)).is_clean);
-        assert!(check(&sent(), |records| records.swap(0, 2)).is_clean, "of two partitions");
+        assert!(check(&sent_records(), |records| records.swap(0, 1)).is_clean);
+        assert!(check(&sent_records(), |records| records.swap(0, 2)).is_clean, "of two partitions");
     }
 
     #[test]
     fn an_altered_byte_key_length_or_stamp_is_found() {
-        let alter = |change: fn(&mut Record)| check(&sent(), |records| change(&mut records[3].1));
+        let alter = |change: fn(&mut Record)| check(&sent_records(), |records| change(&mut records[3].1));
         for found in [
-            alter(|record| flip(record, 40)),
-            alter(|record| flip(record, 8)),
-            alter(|record| flip(record, 7)),
+            alter(|record| flip_bit(record, 40)),
+            alter(|record| flip_bit(record, 8)),
+            alter(|record| flip_bit(record, 7)),
             alter(|record| record.key = Some("other".into())),
             alter(|record| {
                 record.value = Some(record.value.as_ref().expect("the record has a value").slice(..49))
@@ -247,7 +248,7 @@ mod tests {
 
     #[test]
     fn record_that_was_never_sent_counts_as_altered() {
-        let mut shorter = sent();
+        let mut shorter = sent_records();
         shorter.producers[1].next_sequence -= 1;
         assert_eq!(check(&shorter, |_| {}).altered, 1);
         shorter.producers.pop();

@@ -25,17 +25,17 @@ use super::machine;
 
 const CHUNK_BYTES: u64 = 64 * 1024 * 1024;
 /// Memory kept free beyond the initial free memory: as much as a repetition may allocate between two polls.
-const AHEAD_BYTES: u64 = 256 * 1024 * 1024;
+const HEADROOM_BYTES: u64 = 256 * 1024 * 1024;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The default amount to pre-fault. It is capped at 1/`MEMORY_SHARE` of the available memory.
+/// The default amount to pre-fault. It is capped at 1/`MEMORY_DIVISOR` of the available memory.
 const DEFAULT_BYTES: u64 = 4 * 1024 * 1024 * 1024;
-const MEMORY_SHARE: u64 = 4;
+const MEMORY_DIVISOR: u64 = 4;
 /// The line that the helper prints once it holds the memory.
-const READY: &str = "ready\n";
+const READY_LINE: &str = "ready\n";
 
 /// Returns the default amount to pre-fault (bytes).
 pub fn default_bytes() -> u64 {
-    machine::memory_available().map_or(0, |available| DEFAULT_BYTES.min(available / MEMORY_SHARE))
+    machine::memory_available().map_or(0, |available| DEFAULT_BYTES.min(available / MEMORY_DIVISOR))
 }
 
 /// The process that holds memory for a repetition.
@@ -60,7 +60,7 @@ pub struct WarmMemory {
 ///
 /// # Errors
 /// If the helper does not start or cannot allocate.
-pub async fn memory(bytes: u64) -> Result<WarmMemory, Failure> {
+pub async fn prefault_memory(bytes: u64) -> Result<WarmMemory, Failure> {
     let failed = |what: &str| {
         Failure::failed(format!("no memory was made ready: {what}"))
             .hint("make less ready with --page-cache-warm-up SIZE, or go without: --no-page-cache-warm-up")
@@ -70,7 +70,7 @@ pub async fn memory(bytes: u64) -> Result<WarmMemory, Failure> {
     let mut stdout = BufReader::new(process.stdout.take().expect("it is piped"));
     let mut line = String::new();
     match stdout.read_line(&mut line).await {
-        Ok(_) if line == READY => Ok(WarmMemory { _process: process, _stdin: stdin }),
+        Ok(_) if line == READY_LINE => Ok(WarmMemory { _process: process, _stdin: stdin }),
         _ => {
             drop(stdin);
             Err(failed(&match process.wait().await.ok().and_then(|status| status.signal()) {
@@ -94,15 +94,15 @@ fn spawn(bytes: u64) -> io::Result<Child> {
 ///
 /// # Errors
 /// If the memory cannot be allocated.
-pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
+pub async fn hold_memory(args: &HoldArgs) -> Result<Exit, Failure> {
     // Leave a quarter for the rest of the machine.
     let bytes = args.bytes.min(machine::memory_available().map_or(u64::MAX, |available| available / 4 * 3));
-    let held = tokio::task::spawn_blocking(move || take(bytes)).await;
+    let held = tokio::task::spawn_blocking(move || allocate_and_touch(bytes)).await;
     let held = held.map_err(io::Error::other).flatten();
     let mut held = held.map_err(|error| Failure::failed(describe_io(&error)))?;
     let cgroups = Cgroup::limiting();
-    let floor = memory_free(&cgroups).unwrap_or(0) + AHEAD_BYTES;
-    output::print(READY)?;
+    let floor = memory_free(&cgroups).unwrap_or(0) + HEADROOM_BYTES;
+    output::print(READY_LINE)?;
     // The thread is never joined: it ends with the process.
     thread::spawn(move || {
         while !held.is_empty() {
@@ -117,13 +117,13 @@ pub async fn hold(args: &HoldArgs) -> Result<Exit, Failure> {
 }
 
 /// Allocates and touches `bytes` of memory, in chunks.
-fn take(bytes: u64) -> io::Result<Vec<PrefaultedMemory>> {
+fn allocate_and_touch(bytes: u64) -> io::Result<Vec<PrefaultedMemory>> {
     let chunk = |start: u64| PrefaultedMemory::take((bytes - start).min(CHUNK_BYTES) as usize);
     (0..bytes).step_by(CHUNK_BYTES as usize).map(chunk).collect()
 }
 
 fn memory_free(cgroups: &[Cgroup]) -> Option<u64> {
-    let of_host = machine::memory(&fs::read_to_string("/proc/meminfo").ok()?, "MemFree:")?;
+    let of_host = machine::parse_meminfo(&fs::read_to_string("/proc/meminfo").ok()?, "MemFree:")?;
     Some(cgroups.iter().map(Cgroup::free_bytes).fold(of_host, u64::min))
 }
 
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn held_memory_is_touched_and_chunked() {
-        let held = take(2 * CHUNK_BYTES + 4096).expect("there is memory");
+        let held = allocate_and_touch(2 * CHUNK_BYTES + 4096).expect("there is memory");
         let lengths: Vec<_> = held.iter().map(|chunk| chunk.as_ref().len() as u64).collect();
         assert_eq!(lengths, [CHUNK_BYTES, CHUNK_BYTES, 4096]);
         let mut pages = held.iter().flat_map(|chunk| chunk.as_ref().chunks(rustix::param::page_size()));

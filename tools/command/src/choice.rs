@@ -4,27 +4,27 @@ use clap::Args;
 use quire_client::{Address, PROFILE_VARIABLE, Profile, ProfileError};
 
 /// The heading of the options that every command takes.
-pub const GLOBAL: &str = "Global options";
-/// The prefix of the line that [`Choice::in_use`] returns.
-pub const IN_USE: &str = "profile in use:";
+pub const GLOBAL_HEADING: &str = "Global options";
+/// The prefix of the line that [`ClusterChoice::profile_hint`] returns.
+pub const IN_USE_PREFIX: &str = "profile in use:";
 
 /// The cluster that the user chose.
 #[derive(Debug, Clone, Default, Args)]
-pub struct Choice {
+pub struct ClusterChoice {
     /// The cluster to use: a profile's name, or its file (./billing.toml) [default: the environment variable QUIRE_PROFILE, else
     /// the default of 'quire profile list']
-    #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
+    #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL_HEADING)]
     pub profile: Option<String>,
     /// Connect here instead of to the profile's addresses, with the profile's certificates
-    #[arg(long = "broker", global = true, value_name = "HOST:PORT", value_parser = addresses, help_heading = GLOBAL)]
+    #[arg(long = "broker", global = true, value_name = "HOST:PORT", value_parser = parse_addresses, help_heading = GLOBAL_HEADING)]
     #[arg(aliases = ["bootstrap-server", "bootstrap-servers", "broker-list"])]
     pub broker_address: Option<String>,
 }
 
-impl Choice {
+impl ClusterChoice {
     /// Returns the profile named by the flag or the environment.
-    pub fn named(&self) -> Option<String> {
-        self.profile.clone().or_else(from_environment)
+    pub fn explicit_profile(&self) -> Option<String> {
+        self.profile.clone().or_else(profile_from_env)
     }
 
     /// Returns the name or file of the profile in use.
@@ -32,7 +32,7 @@ impl Choice {
     /// # Errors
     /// If no profile is named and there is no default.
     pub fn name(&self) -> Result<String, ProfileError> {
-        self.named().map_or_else(Profile::default_name, Ok)
+        self.explicit_profile().map_or_else(Profile::default_name, Ok)
     }
 
     /// Returns the flag that selected a cluster. Ignores the environment, which other commands share.
@@ -53,23 +53,23 @@ impl Choice {
     }
 
     /// Returns an error hint that names the profile in use and how to choose another.
-    pub fn in_use(&self) -> String {
+    pub fn profile_hint(&self) -> String {
         let name = self.name().unwrap_or_default();
-        let (chosen_by, change) = match (&self.profile, from_environment()) {
+        let (chosen_by, change) = match (&self.profile, profile_from_env()) {
             (Some(_), _) => ("named on the command line", "see the others: quire profile list"),
             (None, Some(_)) => ("named by QUIRE_PROFILE", "choose another: --profile NAME"),
             (None, None) => ("the default", "choose another: quire profile use NAME"),
         };
-        format!("{IN_USE} {name} ({chosen_by}); {change}")
+        format!("{IN_USE_PREFIX} {name} ({chosen_by}); {change}")
     }
 }
 
 /// Returns `QUIRE_PROFILE` unless it is unset or empty.
-pub fn from_environment() -> Option<String> {
+pub fn profile_from_env() -> Option<String> {
     std::env::var(PROFILE_VARIABLE).ok().filter(|name| !name.is_empty())
 }
 
-fn addresses(text: &str) -> Result<String, String> {
+fn parse_addresses(text: &str) -> Result<String, String> {
     // The resolver would parse a broker id as an IPv4 address.
     if text.split(',').any(|part| part.trim().parse::<u32>().is_ok()) {
         return Err("write host and port, e.g. 127.0.0.1:9440".into());

@@ -6,12 +6,12 @@ use std::path::Path;
 use quire_client::{Address, Client, ConsumeError, DEFAULT_PORT, Error, Profile, ProfileError, SendError};
 use quire_protocol::ErrorCode;
 
-use crate::choice::{Choice, IN_USE};
+use crate::choice::{ClusterChoice, IN_USE_PREFIX};
 use crate::embedded::ADMIN_PORT;
 use crate::failure::{Exit, Failure};
 
 /// The data directory of a broker that runs as a service.
-const SERVICE_DATA: &str = "/var/lib/quire";
+const SERVICE_DATA_DIR: &str = "/var/lib/quire";
 /// The usual TCP ports of Kafka's listeners.
 const KAFKA_PORTS: &[u16] = &[9092, 9093, 9094, 19092, 29092];
 
@@ -20,7 +20,7 @@ const KAFKA_PORTS: &[u16] = &[9092, 9093, 9094, 19092, 29092];
 /// # Errors
 /// If the profile is missing, connecting fails, or `work` fails.
 pub async fn with_client<T>(
-    choice: &Choice,
+    choice: &ClusterChoice,
     work: impl AsyncFnOnce(&Client) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     let client = open(choice, &choice.load()?).await?;
@@ -33,14 +33,14 @@ pub async fn with_client<T>(
 ///
 /// # Errors
 /// If its brokers are unreachable or reject the client.
-pub async fn open(choice: &Choice, profile: &Profile) -> Result<Client, Failure> {
+pub async fn open(choice: &ClusterChoice, profile: &Profile) -> Result<Client, Failure> {
     Client::connect_with(profile.clone())
         .await
-        .map_err(|error| about_profile(profile, error).hint(choice.in_use()))
+        .map_err(|error| connect_failure(profile, error).hint(choice.profile_hint()))
 }
 
 /// Adds the profile in use to a failure that the wrong profile would explain.
-pub fn with_profile_hint(choice: &Choice, failure: Failure) -> Failure {
+pub fn with_profile_hint(choice: &ClusterChoice, failure: Failure) -> Failure {
     let Failure::Error { exit, what, hints } = &failure else { return failure };
     let unknown = [ErrorCode::UnknownTopic, ErrorCode::UnknownGroup, ErrorCode::UnknownBroker];
     let has_others =
@@ -48,14 +48,14 @@ pub fn with_profile_hint(choice: &Choice, failure: Failure) -> Failure {
     let may_be_wrong = matches!(exit, Exit::Unreachable | Exit::Refused)
         || unknown.iter().any(|code| what.contains(code.name())) && has_others();
     // A command that uses two clusters may have named the profile already.
-    match may_be_wrong && !hints.iter().any(|hint| hint.starts_with(IN_USE)) {
-        true => failure.hint(choice.in_use()),
+    match may_be_wrong && !hints.iter().any(|hint| hint.starts_with(IN_USE_PREFIX)) {
+        true => failure.hint(choice.profile_hint()),
         false => failure,
     }
 }
 
 /// Converts a connection error, adding troubleshooting hints if the broker is unreachable.
-pub fn about_profile(profile: &Profile, error: Error) -> Failure {
+pub fn connect_failure(profile: &Profile, error: Error) -> Failure {
     if !matches!(error, Error::Unreachable { .. }) {
         return error.into();
     }
@@ -63,7 +63,7 @@ pub fn about_profile(profile: &Profile, error: Error) -> Failure {
     let addresses = Address::parse_list(address).unwrap_or_default();
     let ports: BTreeSet<u16> = addresses.iter().map(|address| address.port).collect();
     let failure = Failure::from(error);
-    if let Some(wrong) = ports.iter().find_map(|port| other_service(*port)) {
+    if let Some(wrong) = ports.iter().find_map(|port| describe_known_port(*port)) {
         return failure.replace_hints(format!(
             "{wrong}; this command needs the broker's UDP port, by default {DEFAULT_PORT}"
         ));
@@ -82,7 +82,7 @@ pub fn about_profile(profile: &Profile, error: Error) -> Failure {
 }
 
 /// Describes the service that usually has this port, unless it is Quire's protocol.
-fn other_service(port: u16) -> Option<String> {
+fn describe_known_port(port: u16) -> Option<String> {
     match port {
         ADMIN_PORT => Some(format!("{port} is the port of metrics and health")),
         _ => KAFKA_PORTS.contains(&port).then(|| format!("{port} is Kafka's port")),
@@ -101,9 +101,9 @@ impl From<ProfileError> for Failure {
             ProfileError::Missing { .. } if !names.is_empty() => {
                 Failure::usage(error.to_string()).hint(choose)
             }
-            ProfileError::NoDefault { .. } if Path::new(SERVICE_DATA).is_dir() => {
+            ProfileError::NoDefault { .. } if Path::new(SERVICE_DATA_DIR).is_dir() => {
                 Failure::from(Error::from(error)).hint(format!(
-                    "for the broker on this machine, as root: quire cluster profile --data {SERVICE_DATA}"
+                    "for the broker on this machine, as root: quire cluster profile --data {SERVICE_DATA_DIR}"
                 ))
             }
             error => Failure::from(Error::from(error)),
@@ -113,28 +113,32 @@ impl From<ProfileError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        Failure::Error { exit: exit(&error), what: error.to_string(), hints: hints(&error.advice()) }
+        Failure::Error {
+            exit: exit_code_for(&error),
+            what: error.to_string(),
+            hints: advice_to_hints(&error.advice()),
+        }
     }
 }
 
 impl From<SendError> for Failure {
     fn from(error: SendError) -> Failure {
-        let what = with_code(error.to_string(), error.code());
-        let hints = hints(&error.advice());
-        Failure::Error { exit: exit(&error.into()), what, hints }
+        let what = append_error_code(error.to_string(), error.code());
+        let hints = advice_to_hints(&error.advice());
+        Failure::Error { exit: exit_code_for(&error.into()), what, hints }
     }
 }
 
 impl From<ConsumeError> for Failure {
     fn from(error: ConsumeError) -> Failure {
-        let what = with_code(error.to_string(), error.code());
-        let hints = hints(&error.advice());
-        Failure::Error { exit: exit(&error.into()), what, hints }
+        let what = append_error_code(error.to_string(), error.code());
+        let hints = advice_to_hints(&error.advice());
+        Failure::Error { exit: exit_code_for(&error.into()), what, hints }
     }
 }
 
 /// Appends the error code, so that client-side errors read like broker errors.
-fn with_code(what: String, code: Option<ErrorCode>) -> String {
+fn append_error_code(what: String, code: Option<ErrorCode>) -> String {
     match code.filter(|code| !what.contains(code.name())) {
         Some(code) if code.is_retriable() => format!("{what} ({code}, retriable)"),
         Some(code) => format!("{what} ({code}, not retriable)"),
@@ -142,7 +146,7 @@ fn with_code(what: String, code: Option<ErrorCode>) -> String {
     }
 }
 
-fn exit(error: &Error) -> Exit {
+fn exit_code_for(error: &Error) -> Exit {
     match error {
         Error::CertificateRefused { .. } | Error::CertificateName { .. } => Exit::Refused,
         Error::Address { .. } | Error::Profile(_) => Exit::Usage,
@@ -153,13 +157,13 @@ fn exit(error: &Error) -> Exit {
 }
 
 /// Converts advice to hints, dropping advice that only refers back to the message.
-fn hints(advice: &str) -> Vec<String> {
-    let hint = hint(advice);
+fn advice_to_hints(advice: &str) -> Vec<String> {
+    let hint = format_hint(advice);
     if hint.is_empty() || hint.contains("the message names") { Vec::new() } else { vec![hint] }
 }
 
 /// Formats a sentence as a hint: no initial capital, no full stop.
-pub fn hint(advice: &str) -> String {
+pub fn format_hint(advice: &str) -> String {
     let advice = advice.strip_suffix('.').unwrap_or(advice);
     let mut chars = advice.chars();
     match chars.next() {
@@ -168,50 +172,50 @@ pub fn hint(advice: &str) -> String {
     }
 }
 
-const SEE_TOPICS: &str = "see what there is: quire topic list";
+const LIST_TOPICS_HINT: &str = "see what there is: quire topic list";
 
 /// Converts an error. For an unknown topic, suggests the nearest name and how to create it.
-pub fn about_topic(topic: &str, error: Error) -> Failure {
+pub fn topic_failure(topic: &str, error: Error) -> Failure {
     let create = format!("quire topic create {topic}");
-    explain_unknown(topic, error, |nearest| match nearest {
+    explain_unknown_topic(topic, error, |nearest| match nearest {
         Some(nearest) => format!("did you mean \"{nearest}\"?   or: {create}"),
-        None => format!("create it: {create}   or {SEE_TOPICS}"),
+        None => format!("create it: {create}   or {LIST_TOPICS_HINT}"),
     })
 }
 
-/// Like [`about_topic`], but does not suggest creating the topic.
-pub fn about_existing_topic(topic: &str, error: Error) -> Failure {
-    explain_unknown(topic, error, |nearest| match nearest {
-        Some(nearest) => format!("did you mean \"{nearest}\"?   or {SEE_TOPICS}"),
-        None => SEE_TOPICS.to_owned(),
+/// Like [`topic_failure`], but does not suggest creating the topic.
+pub fn existing_topic_failure(topic: &str, error: Error) -> Failure {
+    explain_unknown_topic(topic, error, |nearest| match nearest {
+        Some(nearest) => format!("did you mean \"{nearest}\"?   or {LIST_TOPICS_HINT}"),
+        None => LIST_TOPICS_HINT.to_owned(),
     })
 }
 
-fn explain_unknown(topic: &str, error: Error, next: impl FnOnce(Option<&str>) -> String) -> Failure {
+fn explain_unknown_topic(topic: &str, error: Error, next: impl FnOnce(Option<&str>) -> String) -> Failure {
     let Error::Broker { code: ErrorCode::UnknownTopic, suggestion, .. } = &error else { return error.into() };
     let next = next(suggestion.as_deref());
     // Replaces the broker's message, which may repeat the suggestion.
-    Failure::failed(with_code(format!("no topic \"{topic}\""), error.code())).hint(next)
+    Failure::failed(append_error_code(format!("no topic \"{topic}\""), error.code())).hint(next)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn refused(code: ErrorCode, suggestion: Option<&str>) -> Error {
+    fn broker_error(code: ErrorCode, suggestion: Option<&str>) -> Error {
         let message = "no topic \"fligths\"; did you mean \"flights\"?".to_owned();
         Error::Broker { code, message, suggestion: suggestion.map(Into::into) }
     }
 
     #[test]
     fn unknown_topic_suggests_nearest_name_or_create() {
-        let failure = about_topic("fligths", refused(ErrorCode::UnknownTopic, Some("flights")));
+        let failure = topic_failure("fligths", broker_error(ErrorCode::UnknownTopic, Some("flights")));
         assert_eq!(
             failure.to_string(),
             "error: no topic \"fligths\" (UNKNOWN_TOPIC, not retriable)\n  \
              did you mean \"flights\"?   or: quire topic create fligths"
         );
-        let failure = about_topic("fligths", refused(ErrorCode::UnknownTopic, None));
+        let failure = topic_failure("fligths", broker_error(ErrorCode::UnknownTopic, None));
         assert!(
             failure
                 .to_string()
@@ -225,7 +229,8 @@ mod tests {
             (None, "see what there is: quire topic list"),
             (Some("flights"), "did you mean \"flights\"?   or see what there is: quire topic list"),
         ] {
-            let failure = about_existing_topic("fligths", refused(ErrorCode::UnknownTopic, suggestion));
+            let failure =
+                existing_topic_failure("fligths", broker_error(ErrorCode::UnknownTopic, suggestion));
             assert_eq!(
                 failure.to_string(),
                 format!("error: no topic \"fligths\" (UNKNOWN_TOPIC, not retriable)\n  {hint}")
@@ -240,20 +245,20 @@ mod tests {
         let unreachable = Error::Unreachable { address: address.clone(), why: why.clone() };
         assert_eq!(Failure::from(unreachable).exit(), Exit::Unreachable);
         assert_eq!(Failure::from(Error::CertificateRefused { address, why }).exit(), Exit::Refused);
-        assert_eq!(Failure::from(refused(ErrorCode::NotAuthorized, None)).exit(), Exit::Refused);
-        assert_eq!(Failure::from(refused(ErrorCode::DiskFull, None)).exit(), Exit::Failed);
+        assert_eq!(Failure::from(broker_error(ErrorCode::NotAuthorized, None)).exit(), Exit::Refused);
+        assert_eq!(Failure::from(broker_error(ErrorCode::DiskFull, None)).exit(), Exit::Failed);
         assert_eq!(Failure::from(ProfileError::NoConfigFolder).exit(), Exit::Usage);
     }
 
     #[test]
     fn unreachable_cluster_does_not_suggest_dev() {
         let unreachable = || Error::Unreachable { address: "a:1".into(), why: "gone".into() };
-        let one = about_profile(&Profile::new("quire://a:1"), unreachable()).to_string();
+        let one = connect_failure(&Profile::new("quire://a:1"), unreachable()).to_string();
         assert!(
             one.contains("'quire dev' starts one") && one.contains("quire cluster profile --data"),
             "{one}"
         );
-        let all = about_profile(&Profile::new("quire://a:1,b:1"), unreachable()).to_string();
+        let all = connect_failure(&Profile::new("quire://a:1,b:1"), unreachable()).to_string();
         assert!(all.contains("names quire://a:1,b:1: check") && !all.contains("quire dev"), "{all}");
     }
 
@@ -261,15 +266,18 @@ mod tests {
     fn client_side_errors_include_the_error_code() {
         let failure = Failure::from(SendError::RecordTooLarge { bytes: 9, limit: 8 });
         assert!(failure.to_string().contains("(RECORD_TOO_LARGE, not retriable)\n  send smaller records"));
-        let broker = SendError::Broker(refused(ErrorCode::DiskFull, None));
+        let broker = SendError::Broker(broker_error(ErrorCode::DiskFull, None));
         assert_eq!(Failure::from(broker).to_string().matches("DISK_FULL").count(), 1);
     }
 
     #[test]
     fn advice_becomes_a_hint() {
-        assert_eq!(hint("Check the name, or create the topic."), "check the name, or create the topic");
-        assert_eq!(hint(""), "");
-        let refused = Failure::from(refused(ErrorCode::NotPossible, None)).to_string();
+        assert_eq!(
+            format_hint("Check the name, or create the topic."),
+            "check the name, or create the topic"
+        );
+        assert_eq!(format_hint(""), "");
+        let refused = Failure::from(broker_error(ErrorCode::NotPossible, None)).to_string();
         assert_eq!(refused.lines().count(), 1, "the message says it: {refused}");
     }
 
@@ -277,7 +285,7 @@ mod tests {
     fn an_unreachable_broker_is_explained_by_its_port() {
         let message = |address: &str| {
             let error = Error::Unreachable { address: address.into(), why: "no answer".into() };
-            let failure = about_profile(&Profile::new(address), error);
+            let failure = connect_failure(&Profile::new(address), error);
             assert_eq!(failure.exit(), Exit::Unreachable);
             failure.to_string()
         };

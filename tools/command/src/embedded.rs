@@ -17,7 +17,7 @@ pub const ADMIN_PORT: u16 = 9644;
 /// The name of the client profile in a data directory.
 pub const CLIENT_PROFILE: &str = "client-profile.toml";
 /// A subdirectory of every broker's data directory.
-const METADATA: &str = "metadata";
+const METADATA_DIR: &str = "metadata";
 
 /// Starts a broker. Returns `None` if a stop signal comes first; log recovery is then left to the next start.
 ///
@@ -31,7 +31,7 @@ pub async fn start(
     let mut starting = tokio::spawn(starting);
     tokio::select! {
         started = &mut starting => match started {
-            Ok(started) => started.map(Some).map_err(|error| explain_start(&error)),
+            Ok(started) => started.map(Some).map_err(|error| start_failure(&error)),
             Err(error) => Err(Failure::failed(format!("the broker did not start: {error}"))),
         },
         () = stop.stop() => {
@@ -48,7 +48,7 @@ pub async fn start(
 /// # Errors
 /// If the broker fails to start.
 pub async fn start_temporary(builder: Builder) -> Result<Broker, Failure> {
-    builder.start().await.map_err(|error| explain_start(&error))
+    builder.start().await.map_err(|error| start_failure(&error))
 }
 
 /// Returns a profile with the address and credentials of `broker`.
@@ -88,7 +88,7 @@ pub fn temporary_folder() -> Result<tempfile::TempDir, Failure> {
 }
 
 /// Converts a start error to a failure with a hint.
-pub fn explain_start(error: &StartError) -> Failure {
+pub fn start_failure(error: &StartError) -> Failure {
     let what = match error {
         StartError::DataDirectory(DataDirectoryError::Io { path, source }) => {
             return Failure::folder(path, source).context("cannot use the data directory");
@@ -110,18 +110,18 @@ pub fn explain_start(error: &StartError) -> Failure {
 }
 
 /// Whether no broker has ever run in this directory, which may mean a mistyped path.
-pub fn is_new(data: &Path) -> bool {
-    !data.join(METADATA).exists()
+pub fn is_new_data_dir(data: &Path) -> bool {
+    !data.join(METADATA_DIR).exists()
 }
 
 /// `stopping: 2 clients told, 8 partitions synced, clean (41 ms)`
-pub fn stopping(report: &ShutdownReport) -> String {
+pub fn format_shutdown(report: &ShutdownReport) -> String {
     format!(
         "stopping: {} told, {} synced, {} ({})",
         counted(report.connections as u64, "client"),
         counted(report.partitions as u64, "partition"),
         if report.clean { "clean" } else { "NOT clean: the next start recovers" },
-        time::show_took(report.took)
+        time::format_elapsed(report.took)
     )
 }
 
@@ -135,13 +135,13 @@ mod tests {
     fn formats_shutdown_summary() {
         let report =
             ShutdownReport { connections: 2, partitions: 1, clean: true, took: Duration::from_millis(41) };
-        assert_eq!(stopping(&report), "stopping: 2 clients told, 1 partition synced, clean (41 ms)");
+        assert_eq!(format_shutdown(&report), "stopping: 2 clients told, 1 partition synced, clean (41 ms)");
     }
 
     #[test]
     fn unwritable_folder_error_has_hint() {
         let error = DataDirectoryError::Io { path: "/data".into(), source: io::Error::from_raw_os_error(13) };
-        let message = explain_start(&StartError::DataDirectory(error)).to_string();
+        let message = start_failure(&StartError::DataDirectory(error)).to_string();
         assert!(
             message.contains("/data: permission denied\n  run as a user who may write there"),
             "{message}"
@@ -152,7 +152,7 @@ mod tests {
     fn port_in_use_error_has_hint() {
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 9440));
         let source = io::Error::from_raw_os_error(98);
-        let failure = explain_start(&StartError::Listen { address, source });
+        let failure = start_failure(&StartError::Listen { address, source });
         assert_eq!(
             failure.to_string(),
             "error: the broker cannot listen on 127.0.0.1:9440: address already in use\n  \

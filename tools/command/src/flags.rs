@@ -8,12 +8,12 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use quire_protocol::{PartitionIndex, limits};
 
 /// Parses a path, expanding a leading `~`.
-pub fn path() -> impl TypedValueParser<Value = PathBuf> {
+pub fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().map(quire_broker::config::from_home)
 }
 
 /// Parses `key=value`.
-pub fn setting(text: &str) -> Result<(String, String), String> {
+pub fn parse_key_value(text: &str) -> Result<(String, String), String> {
     let parted = text.split_once('=').filter(|(key, _)| !key.is_empty());
     let (key, value) = parted.ok_or("write KEY=VALUE, e.g. retention.ms=3600000")?;
     Ok((key.trim().to_owned(), value.trim().to_owned()))

@@ -35,30 +35,30 @@ impl Palette {
 
     /// Styles emphasized text.
     pub fn bold<'a>(self, text: &'a str) -> Cow<'a, str> {
-        self.painted("1", text)
+        self.paint("1", text)
     }
 
     /// Styles secondary text.
     pub fn dim<'a>(self, text: &'a str) -> Cow<'a, str> {
-        self.painted("2", text)
+        self.paint("2", text)
     }
 
     /// Styles a success, in green.
     pub fn good<'a>(self, text: &'a str) -> Cow<'a, str> {
-        self.painted("32", text)
+        self.paint("32", text)
     }
 
     /// Styles a warning, in yellow.
     pub fn warning<'a>(self, text: &'a str) -> Cow<'a, str> {
-        self.painted("33", text)
+        self.paint("33", text)
     }
 
     /// Styles an error, in red.
     pub fn bad<'a>(self, text: &'a str) -> Cow<'a, str> {
-        self.painted("1;31", text)
+        self.paint("1;31", text)
     }
 
-    fn painted<'a>(self, code: &str, text: &'a str) -> Cow<'a, str> {
+    fn paint<'a>(self, code: &str, text: &'a str) -> Cow<'a, str> {
         if self.coloured { Cow::Owned(format!("\x1b[{code}m{text}\x1b[0m")) } else { Cow::Borrowed(text) }
     }
 }
@@ -85,11 +85,15 @@ pub fn is_verbose() -> bool {
 /// # Errors
 /// If the pipe is closed or the write fails.
 pub fn print(text: &str) -> Result<(), Failure> {
-    let text = ascii_fallback(text, has_symbols());
-    if io::stdout().is_terminal() { print_as_is(&printable::page(&text)) } else { print_as_is(&text) }
+    let text = ascii_fallback(text, locale_has_unicode());
+    if io::stdout().is_terminal() {
+        print_unescaped(&printable::escape_text(&text))
+    } else {
+        print_unescaped(&text)
+    }
 }
 
-fn print_as_is(text: &str) -> Result<(), Failure> {
+fn print_unescaped(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;
     Ok(out.flush()?)
@@ -103,11 +107,11 @@ pub fn print_json(object: &impl Serialize) -> Result<(), Failure> {
     let mut line = serde_json::to_string(object)
         .map_err(|error| Failure::failed(format!("an answer could not be written as JSON: {error}")))?;
     line.push('\n');
-    print_as_is(&if io::stdout().is_terminal() { printable::json(&line) } else { line })
+    print_unescaped(&if io::stdout().is_terminal() { printable::escape_json(&line) } else { line })
 }
 
 /// Checks, without writing, whether the reader of stdout has exited.
-pub fn is_closed() -> bool {
+pub fn is_stdout_closed() -> bool {
     let stdout = io::stdout();
     // macOS reports a closed pipe only if an event is requested, and `NVAL` for open devices that it cannot poll.
     let mut watched = [PollFd::new(&stdout, PollFlags::OUT)];
@@ -117,19 +121,23 @@ pub fn is_closed() -> bool {
 }
 
 /// Waits until the reader of stdout has exited.
-pub async fn closed() {
-    while !is_closed() {
+pub async fn stdout_closed() {
+    while !is_stdout_closed() {
         tokio::time::sleep(CLOSED_POLL_INTERVAL).await;
     }
 }
 
 /// Writes one line to stderr, ignoring errors.
 pub fn note(line: &str) {
-    let _ = writeln!(io::stderr().lock(), "{}", printable::page(&ascii_fallback(line, has_symbols())));
+    let _ = writeln!(
+        io::stderr().lock(),
+        "{}",
+        printable::escape_text(&ascii_fallback(line, locale_has_unicode()))
+    );
 }
 
 /// Whether the locale allows non-ASCII symbols: it is neither `C` nor `POSIX`.
-pub fn has_symbols() -> bool {
+pub fn locale_has_unicode() -> bool {
     let variables = ["LC_ALL", "LC_CTYPE", "LANG"].into_iter();
     let language = variables.filter_map(std::env::var_os).find(|value| !value.is_empty());
     language.is_none_or(|language| language != "C" && language != "POSIX")
@@ -168,7 +176,7 @@ pub fn line_width() -> Option<usize> {
 }
 
 /// Prints a failure to stderr.
-pub fn report(failure: &Failure) {
+pub fn print_failure(failure: &Failure) {
     let text = failure.to_string();
     if let Some(rest) = text.strip_prefix("error:") {
         note(&format!("{}{rest}", Palette::stderr().bad("error:")));
@@ -213,7 +221,7 @@ pub fn counted(count: u64, noun: &str) -> String {
 }
 
 /// Shell-quotes a name if needed, for commands that users copy.
-pub fn quoted(name: &str) -> String {
+pub fn shell_quote(name: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:,@%+=".contains(c);
     match !name.is_empty() && name.chars().all(is_plain) && !name.starts_with('-') {
         true => name.to_owned(),
@@ -256,7 +264,7 @@ impl Table {
 
     /// Removes a column.
     #[must_use]
-    pub fn without(mut self, column: &str) -> Table {
+    pub fn without_column(mut self, column: &str) -> Table {
         if let Some(at) = self.columns.iter().position(|(heading, _)| *heading == column) {
             self.columns.remove(at);
             self.rows.iter_mut().filter(|row| at < row.len()).for_each(|row| _ = row.remove(at));
@@ -266,27 +274,27 @@ impl Table {
 
     /// Sets the columns to drop, in this order, if the terminal is too narrow.
     #[must_use]
-    pub fn optional(mut self, columns: &'static [&'static str]) -> Table {
+    pub fn optional_columns(mut self, columns: &'static [&'static str]) -> Table {
         self.optional = columns;
         self
     }
 
     /// Adds a row. Extra cells are remarks, printed unchanged after the last column.
     pub fn row(&mut self, mut cells: Vec<String>) {
-        cells.iter_mut().take(self.columns.len()).for_each(|cell| *cell = printable::cell(cell));
+        cells.iter_mut().take(self.columns.len()).for_each(|cell| *cell = printable::escape_cell(cell));
         self.rows.push(cells);
     }
 
     /// Renders the headings and rows.
     pub fn render(&self, palette: Palette) -> String {
         match line_width() {
-            Some(width) if !self.optional.is_empty() => self.within(width).render_all(palette),
+            Some(width) if !self.optional.is_empty() => self.fit_to_width(width).render_all(palette),
             _ => self.render_all(palette),
         }
     }
 
     /// Drops optional columns until the table fits in `line` characters.
-    fn within(&self, line: usize) -> Table {
+    fn fit_to_width(&self, line: usize) -> Table {
         let mut table = self.clone();
         for optional in self.optional {
             let width: usize =
@@ -294,7 +302,7 @@ impl Table {
             if width <= line + 1 {
                 break;
             }
-            table = table.without(optional);
+            table = table.without_column(optional);
         }
         table
     }
@@ -361,23 +369,23 @@ mod tests {
             " NAME    N\n 請求書  1\n e\u{301}       1\n 🚀      1\n a\\nb    1\n \x1b[1;31mx\x1b[0m       1\n"
         );
         for paint in [Palette::bold, Palette::dim, Palette::good, Palette::warning, Palette::bad] {
-            assert_eq!(printable::page(&paint(palette, "x")), paint(palette, "x"));
+            assert_eq!(printable::escape_text(&paint(palette, "x")), paint(palette, "x"));
         }
     }
 
     #[test]
     fn a_narrow_terminal_gets_fewer_columns() {
         let columns = [("TOPIC", Align::Left), ("PARTITIONS", Align::Right), ("REPLICAS", Align::Right)];
-        let mut table = Table::new(&columns).optional(&["REPLICAS", "PARTITIONS"]);
+        let mut table = Table::new(&columns).optional_columns(&["REPLICAS", "PARTITIONS"]);
         table.row(vec!["flights".into(), "8".into(), "3".into(), "! remark".into()]);
         let headings = |width| {
-            let text = table.within(width).render_all(Palette::PLAIN);
+            let text = table.fit_to_width(width).render_all(Palette::PLAIN);
             text.lines().next().map(str::to_owned).expect("headings")
         };
         assert_eq!(headings(30), " TOPIC    PARTITIONS  REPLICAS");
         assert_eq!(headings(29), " TOPIC    PARTITIONS");
         assert_eq!(headings(5), " TOPIC");
-        assert!(table.within(5).render_all(Palette::PLAIN).contains(" flights  ! remark"));
+        assert!(table.fit_to_width(5).render_all(Palette::PLAIN).contains(" flights  ! remark"));
     }
 
     #[test]
@@ -400,10 +408,10 @@ mod tests {
 
     #[test]
     fn names_are_quoted_for_the_shell_and_break_no_line() {
-        assert_eq!(quoted("billing-2"), "billing-2");
-        assert_eq!(quoted("sp ace"), "'sp ace'");
-        assert_eq!(quoted("it's"), "'it'\\''s'");
-        assert_eq!(quoted(""), "''");
+        assert_eq!(shell_quote("billing-2"), "billing-2");
+        assert_eq!(shell_quote("sp ace"), "'sp ace'");
+        assert_eq!(shell_quote("it's"), "'it'\\''s'");
+        assert_eq!(shell_quote(""), "''");
         assert_eq!(one_line("two\nlines\tä"), "two\\nlines\\tä");
     }
 

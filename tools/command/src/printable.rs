@@ -23,7 +23,7 @@ pub fn write_bytes(bytes: &[u8], out: &mut impl Write) -> io::Result<()> {
 }
 
 /// Escapes DEL and the C1 controls in JSON. Serializers leave them unescaped, and they occur only in strings.
-pub fn json(json: &str) -> String {
+pub fn escape_json(json: &str) -> String {
     let mut safe = String::with_capacity(json.len());
     for c in json.chars() {
         match is_unsafe(c) {
@@ -35,18 +35,18 @@ pub fn json(json: &str) -> String {
 }
 
 /// Escapes multi-line text, keeping the palette's colours.
-pub fn page(text: &str) -> String {
-    runs(text).map(|(run, colour)| escaped(run, is_unsafe) + colour).collect()
+pub fn escape_text(text: &str) -> String {
+    split_at_colours(text).map(|(run, colour)| escaped(run, is_unsafe) + colour).collect()
 }
 
 /// Escapes a table cell to one line, keeping the palette's colours.
-pub fn cell(text: &str) -> String {
-    runs(text).map(|(run, colour)| escaped(run, char::is_control) + colour).collect()
+pub fn escape_cell(text: &str) -> String {
+    split_at_colours(text).map(|(run, colour)| escaped(run, char::is_control) + colour).collect()
 }
 
 /// Returns the display width: two for a wide character, zero for a combining mark or a colour.
 pub fn width(cell: &str) -> usize {
-    runs(cell).map(|(run, _)| run.width()).sum()
+    split_at_colours(cell).map(|(run, _)| run.width()).sum()
 }
 
 fn escaped(text: &str, needs_escape: fn(char) -> bool) -> String {
@@ -61,7 +61,7 @@ fn escaped(text: &str, needs_escape: fn(char) -> bool) -> String {
 }
 
 /// Splits text into runs, each with the colour sequence that follows it, if any.
-fn runs(mut rest: &str) -> impl Iterator<Item = (&str, &str)> {
+fn split_at_colours(mut rest: &str) -> impl Iterator<Item = (&str, &str)> {
     std::iter::from_fn(move || {
         let text = Some(rest).filter(|rest| !rest.is_empty())?;
         let colour_at = |at: usize| COLOURS.into_iter().find(|colour| text[at..].starts_with(colour));
@@ -85,13 +85,13 @@ mod tests {
 
     #[test]
     fn a_page_keeps_only_the_palettes_sequences() {
-        assert_eq!(page("\x1b[1ma\x1b[2J\x1b[0m\nb\x1b"), "\x1b[1ma\\u{1b}[2J\x1b[0m\nb\\u{1b}");
-        assert_eq!(cell("a\nb\t"), "a\\nb\\t");
+        assert_eq!(escape_text("\x1b[1ma\x1b[2J\x1b[0m\nb\x1b"), "\x1b[1ma\\u{1b}[2J\x1b[0m\nb\\u{1b}");
+        assert_eq!(escape_cell("a\nb\t"), "a\\nb\\t");
     }
 
     #[test]
     fn json_keeps_its_meaning() {
-        let safe = json("\"a\u{9b}\u{7f}\"\n");
+        let safe = escape_json("\"a\u{9b}\u{7f}\"\n");
         assert_eq!(safe, "\"a\\u009b\\u007f\"\n");
         assert_eq!(serde_json::from_str::<String>(&safe).expect("JSON"), "a\u{9b}\u{7f}");
     }

@@ -56,7 +56,7 @@ impl StopSignals {
             None => tokio::select! {
                 _ = self.interrupt.recv() => {}
                 _ = self.terminate.recv() => {}
-                () = hung_up(&mut self.hangup) => {}
+                () = wait_for_hangup(&mut self.hangup) => {}
             },
             Some(at) => loop {
                 let _ = self.interrupt.recv().await;
@@ -85,12 +85,12 @@ impl StopSignals {
     }
 
     /// Exits the process immediately on the next Ctrl-C.
-    pub fn force_on_next(self) {
-        self.force_after(Duration::ZERO);
+    pub fn exit_on_next_ctrl_c(self) {
+        self.exit_on_ctrl_c_after(Duration::ZERO);
     }
 
-    /// Like [`StopSignals::force_on_next`], but removes `folder` first.
-    pub fn force_and_remove(mut self, folder: Option<PathBuf>) {
+    /// Like [`StopSignals::exit_on_next_ctrl_c`], but removes `folder` first.
+    pub fn remove_and_exit_on_ctrl_c(mut self, folder: Option<PathBuf>) {
         tokio::spawn(async move {
             self.forced_stop().await;
             if let Some(folder) = folder {
@@ -101,8 +101,8 @@ impl StopSignals {
         });
     }
 
-    /// Like [`StopSignals::force_on_next`], but allows `grace` for cleanup.
-    pub fn force_after(mut self, grace: Duration) {
+    /// Like [`StopSignals::exit_on_next_ctrl_c`], but allows `grace` for cleanup.
+    pub fn exit_on_ctrl_c_after(mut self, grace: Duration) {
         tokio::spawn(async move {
             self.forced_stop().await;
             tokio::time::sleep(grace).await;
@@ -111,7 +111,7 @@ impl StopSignals {
     }
 }
 
-async fn hung_up(hangup: &mut Option<Signal>) {
+async fn wait_for_hangup(hangup: &mut Option<Signal>) {
     match hangup {
         Some(hangup) => _ = hangup.recv().await,
         None => std::future::pending().await,

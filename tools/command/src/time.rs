@@ -12,8 +12,8 @@ pub fn now() -> Timestamp {
     Timestamp(i64::try_from(since_epoch.as_millis()).unwrap_or(i64::MAX))
 }
 
-/// Formats an elapsed time: `61 ms`, `0.21 s` or `3 m 12 s`; from an hour on like [`show_length`].
-pub fn show_took(took: Duration) -> String {
+/// Formats an elapsed time: `61 ms`, `0.21 s` or `3 m 12 s`; from an hour on like [`format_duration`].
+pub fn format_elapsed(took: Duration) -> String {
     let seconds = took.as_secs_f64();
     if seconds < 0.1 {
         return format!("{} ms", took.as_millis());
@@ -27,11 +27,11 @@ pub fn show_took(took: Duration) -> String {
     if seconds < 3600.0 {
         return format!("{} m {} s", took.as_secs() / 60, took.as_secs() % 60);
     }
-    show_length(took)
+    format_duration(took)
 }
 
 /// Formats a duration in its two largest units: `23 h 55 min`, `3 d 4 h`, `24 s`, `350 ms`.
-pub fn show_length(length: Duration) -> String {
+pub fn format_duration(length: Duration) -> String {
     let seconds = length.as_secs();
     let in_two = |unit: u64, name: &str, smaller_unit: u64, smaller: &str| {
         let (whole, rest) = (seconds / unit, seconds % unit / smaller_unit);
@@ -47,7 +47,7 @@ pub fn show_length(length: Duration) -> String {
 }
 
 /// Formats a configured duration in the largest unit that divides it: `7d`, `36h`, `90s`, `1500ms`.
-pub fn show_span(span: Duration) -> String {
+pub fn format_exact(span: Duration) -> String {
     let millis = span.as_millis();
     let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000)];
     let fitting = units.iter().find(|(_, unit)| millis >= *unit && millis.is_multiple_of(*unit));
@@ -55,7 +55,7 @@ pub fn show_span(span: Duration) -> String {
 }
 
 /// Formats a timestamp relative to now: `in 364 days`, `5 hours ago`.
-pub fn show_distance(moment: Timestamp) -> String {
+pub fn format_relative(moment: Timestamp) -> String {
     let ahead_ms = moment.0.saturating_sub(now().0);
     let distance = match ahead_ms.unsigned_abs() / 3_600_000 {
         0 | 1 => "under 2 hours".to_owned(),
@@ -69,13 +69,13 @@ pub fn show_distance(moment: Timestamp) -> String {
 ///
 /// # Errors
 /// If the text is not a duration.
-pub fn span(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
     quantity::duration(text, None)
         .ok_or_else(|| "write a time with its unit: 5ms, 10s, 2m (minutes), 1h30m or 7d".to_owned())
 }
 
-/// Like [`span`], but also accepts a bare number of seconds.
-pub fn parse_span(text: &str) -> Option<Duration> {
+/// Like [`parse_duration`], but also accepts a bare number of seconds.
+pub fn parse_duration_or_seconds(text: &str) -> Option<Duration> {
     quantity::duration(text, Some(Duration::from_secs(1)))
 }
 
@@ -114,18 +114,18 @@ mod tests {
             (7_230_000, "2 h"),
         ];
         for (millis, expected) in lengths {
-            assert_eq!(show_length(Duration::from_millis(millis)), expected);
+            assert_eq!(format_duration(Duration::from_millis(millis)), expected);
         }
-        assert_eq!(show_took(Duration::from_millis(61)), "61 ms");
-        assert_eq!(show_took(Duration::from_millis(210)), "0.21 s");
-        assert_eq!(show_took(Duration::from_millis(12_340)), "12.3 s");
-        assert_eq!(show_took(Duration::from_secs(192)), "3 m 12 s");
-        assert_eq!(show_took(Duration::from_secs(3599)), "59 m 59 s");
-        assert_eq!(show_took(Duration::from_secs(18_102 * 60)), "12 d 13 h");
-        assert_eq!(show_span(Duration::from_secs(7 * 86_400)), "7d");
-        assert_eq!(show_span(Duration::from_secs(36 * 3600)), "36h");
-        assert_eq!(show_span(Duration::from_millis(1500)), "1500ms");
-        assert_eq!(show_span(Duration::ZERO), "0ms");
+        assert_eq!(format_elapsed(Duration::from_millis(61)), "61 ms");
+        assert_eq!(format_elapsed(Duration::from_millis(210)), "0.21 s");
+        assert_eq!(format_elapsed(Duration::from_millis(12_340)), "12.3 s");
+        assert_eq!(format_elapsed(Duration::from_secs(192)), "3 m 12 s");
+        assert_eq!(format_elapsed(Duration::from_secs(3599)), "59 m 59 s");
+        assert_eq!(format_elapsed(Duration::from_secs(18_102 * 60)), "12 d 13 h");
+        assert_eq!(format_exact(Duration::from_secs(7 * 86_400)), "7d");
+        assert_eq!(format_exact(Duration::from_secs(36 * 3600)), "36h");
+        assert_eq!(format_exact(Duration::from_millis(1500)), "1500ms");
+        assert_eq!(format_exact(Duration::ZERO), "0ms");
     }
 
     proptest! {

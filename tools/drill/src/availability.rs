@@ -25,7 +25,7 @@ impl Availability {
     }
 
     /// Records an acknowledgement.
-    pub fn acknowledged(&mut self, partition: u32, now: Duration) {
+    pub fn record_ack(&mut self, partition: u32, now: Duration) {
         let Some(last) = self.last.get_mut(partition as usize) else { return };
         if let Some(fault) = &mut self.fault {
             fault.longest = fault.longest.max(now.saturating_sub(fault.since.max(*last)));
@@ -34,13 +34,13 @@ impl Availability {
     }
 
     /// Records the start of a fault. Later gaps are attributed to it.
-    pub fn fault(&mut self, now: Duration) {
+    pub fn start_fault(&mut self, now: Duration) {
         self.end_fault(now);
         self.fault = Some(Fault { since: now, longest: Duration::ZERO });
     }
 
     /// Returns whether every partition has acknowledged a write since `time`.
-    pub fn is_all_since(&self, time: Duration) -> bool {
+    pub fn all_acked_since(&self, time: Duration) -> bool {
         self.last.iter().all(|last| *last > time)
     }
 
@@ -77,16 +77,16 @@ mod tests {
     #[test]
     fn outage_is_the_longest_gap_since_the_fault() {
         let mut availability = Availability::new(2);
-        availability.acknowledged(0, ms(90));
-        availability.acknowledged(1, ms(95));
-        availability.fault(ms(100));
+        availability.record_ack(0, ms(90));
+        availability.record_ack(1, ms(95));
+        availability.start_fault(ms(100));
         // An acknowledgement that was in flight at the fault does not hide the outage.
-        availability.acknowledged(0, ms(101));
-        availability.acknowledged(1, ms(130));
-        assert!(availability.is_all_since(ms(100)) && !availability.is_all_since(ms(101)));
-        availability.acknowledged(0, ms(801));
-        availability.acknowledged(1, ms(802));
-        availability.acknowledged(0, ms(803));
+        availability.record_ack(0, ms(101));
+        availability.record_ack(1, ms(130));
+        assert!(availability.all_acked_since(ms(100)) && !availability.all_acked_since(ms(101)));
+        availability.record_ack(0, ms(801));
+        availability.record_ack(1, ms(802));
+        availability.record_ack(0, ms(803));
         assert_eq!(availability.end_fault(ms(804)), Some(ms(700)));
         assert_eq!(availability.end_fault(ms(805)), None);
     }
@@ -94,8 +94,8 @@ mod tests {
     #[test]
     fn unrecovered_partition_counts_as_an_outage() {
         let mut availability = Availability::new(2);
-        availability.fault(ms(100));
-        availability.acknowledged(0, ms(110));
+        availability.start_fault(ms(100));
+        availability.record_ack(0, ms(110));
         assert_eq!(availability.end_fault(ms(5_110)), Some(ms(5_010)));
         assert_eq!(availability.outages(), [ms(5_010)]);
     }

@@ -45,12 +45,12 @@ pub async fn inject(
     let target = match step.fault {
         Fault::KillLeader { partition, .. }
         | Fault::PauseLeader { partition, .. }
-        | Fault::Partition { partition, .. } => Some(target(client, topic, partition, cluster).await),
+        | Fault::Partition { partition, .. } => Some(pick_target(client, topic, partition, cluster).await),
         Fault::KillAll { .. } | Fault::RollingRestart => None,
     };
     let what = describe(step.fault, target.as_ref(), cluster.brokers());
     announce(&what);
-    let at = journal.fault(&what);
+    let at = journal.start_fault(&what);
     match (step.fault, target) {
         (Fault::KillLeader { downtime, .. }, Some(target)) => {
             node(cluster, target.broker)?.kill()?;
@@ -77,14 +77,14 @@ pub async fn inject(
             for node in cluster.nodes_mut() {
                 node.terminate().await?;
                 node.start()?;
-                node.ready().await?;
+                node.wait_ready().await?;
             }
         }
         (Fault::KillLeader { .. } | Fault::PauseLeader { .. } | Fault::Partition { .. }, None) => {}
     }
     cluster.heal().await?;
     journal.note("everything runs again");
-    let has_resumed = resumed(journal).await;
+    let has_resumed = wait_for_writes(journal).await;
     let unavailable = journal.end_fault().unwrap_or_default();
     Ok(FaultOutcome { at, what, unavailable, has_resumed })
 }
@@ -95,7 +95,7 @@ struct Target {
     leads: Option<usize>,
 }
 
-async fn target(client: &Client, topic: &str, partition: u32, cluster: &mut Cluster) -> Target {
+async fn pick_target(client: &Client, topic: &str, partition: u32, cluster: &mut Cluster) -> Target {
     let described = tokio::time::timeout(LOOKUP_TIME_MAX, client.admin().describe_topic(topic)).await;
     let partitions = described.ok().and_then(Result::ok).map(|topic| topic.partitions).unwrap_or_default();
     let index = PartitionIndex(partition);
@@ -133,10 +133,10 @@ fn describe(fault: Fault, target: Option<&Target>, brokers: u32) -> String {
 }
 
 /// Returns whether every partition acknowledges a new record within [`RESUME_TIME_MAX`].
-pub async fn resumed(journal: &Journal) -> bool {
+pub async fn wait_for_writes(journal: &Journal) -> bool {
     let since = journal.elapsed();
     let deadline = since + RESUME_TIME_MAX;
-    while !journal.is_all_acknowledging_since(since) {
+    while !journal.all_acked_since(since) {
         if journal.elapsed() > deadline {
             return false;
         }

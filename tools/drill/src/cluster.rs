@@ -136,7 +136,7 @@ impl Node {
     /// If the folder cannot be written, or no port is free.
     pub async fn new(setup: NodeSetup) -> Result<Node, ClusterError> {
         let id = setup.id;
-        let failed = |what| system(id, what);
+        let failed = |what| system_error(id, what);
         let listen = free_udp_address(Ipv4Addr::LOCALHOST).map_err(failed("no free port"))?;
         // A peer relay identifies brokers by their IP address, so each needs its own.
         let peer_host = match setup.peer_relay {
@@ -201,7 +201,7 @@ impl Node {
     }
 
     /// Returns the process id while the broker runs.
-    pub fn process(&self) -> Option<u32> {
+    pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
@@ -213,7 +213,7 @@ impl Node {
     /// Spawns the process, without waiting until it is ready.
     pub fn start(&mut self) -> Result<(), ClusterError> {
         let id = self.setup.id;
-        let failed = |what| system(id, what);
+        let failed = |what| system_error(id, what);
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log());
         let log = log.map_err(failed("its log cannot be opened"))?;
         let stdout = log.try_clone().map_err(failed("its log cannot be opened"))?;
@@ -251,7 +251,7 @@ impl Node {
     ///
     /// # Errors
     /// If it exits or times out.
-    pub async fn ready(&mut self) -> Result<Duration, ClusterError> {
+    pub async fn wait_ready(&mut self) -> Result<Duration, ClusterError> {
         let started = Instant::now();
         loop {
             self.check_running()?;
@@ -259,7 +259,7 @@ impl Node {
                 return Ok(started.elapsed());
             }
             if started.elapsed() > START_TIME_MAX {
-                return Err(self.timed_out("serve", START_TIME_MAX));
+                return Err(self.timeout_error("serve", START_TIME_MAX));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -270,7 +270,7 @@ impl Node {
     /// # Errors
     /// If it exits, times out or rejects the client.
     pub async fn client(&mut self) -> Result<Client, ClusterError> {
-        self.ready().await?;
+        self.wait_ready().await?;
         Ok(Client::connect_with(self.profile()?).await?)
     }
 
@@ -307,7 +307,7 @@ impl Node {
         // This fails only if the process has just exited.
         let _ = child.kill();
         let reaped = child.wait();
-        reaped.map(drop).map_err(system(self.setup.id, "it cannot be reaped"))
+        reaped.map(drop).map_err(system_error(self.setup.id, "it cannot be reaped"))
     }
 
     /// Suspends the process with SIGSTOP.
@@ -342,7 +342,7 @@ impl Node {
         self.signal(Signal::TERM)?;
         let asked = Instant::now();
         loop {
-            if let Some(status) = self.ended()? {
+            if let Some(status) = self.exit_status()? {
                 self.child = None;
                 return match status.success() {
                     true => Ok(asked.elapsed()),
@@ -350,7 +350,7 @@ impl Node {
                 };
             }
             if asked.elapsed() > STOP_TIME_MAX {
-                return Err(self.timed_out("end", STOP_TIME_MAX));
+                return Err(self.timeout_error("end", STOP_TIME_MAX));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -361,7 +361,7 @@ impl Node {
     /// # Errors
     /// If it was not started or has exited.
     pub fn check_running(&mut self) -> Result<(), ClusterError> {
-        match self.ended()? {
+        match self.exit_status()? {
             None => Ok(()),
             Some(status) => Err(ClusterError::Ended { broker: self.setup.id, status, log: self.log_tail() }),
         }
@@ -380,7 +380,8 @@ impl Node {
         let tls = self.data().join("tls");
         let broker = self.setup.id;
         let read = |name: &str| {
-            fs::read_to_string(tls.join(name)).map_err(system(broker, "its certificates cannot be read"))
+            fs::read_to_string(tls.join(name))
+                .map_err(system_error(broker, "its certificates cannot be read"))
         };
         Ok(Profile::new(format!("quire://{address}"))
             .authority_pem(read("authority.pem")?)
@@ -412,16 +413,16 @@ impl Node {
     fn signal(&self, signal: Signal) -> Result<(), ClusterError> {
         let child = self.child.as_ref().ok_or(ClusterError::NotRunning(self.setup.id))?;
         let signalled = kill_process(Pid::from_child(child), signal).map_err(io::Error::from);
-        signalled.map_err(system(self.setup.id, "it cannot be signalled"))
+        signalled.map_err(system_error(self.setup.id, "it cannot be signalled"))
     }
 
-    fn ended(&mut self) -> Result<Option<ExitStatus>, ClusterError> {
+    fn exit_status(&mut self) -> Result<Option<ExitStatus>, ClusterError> {
         let broker = self.setup.id;
         let child = self.child.as_mut().ok_or(ClusterError::NotRunning(broker))?;
-        child.try_wait().map_err(system(broker, "its status cannot be read"))
+        child.try_wait().map_err(system_error(broker, "its status cannot be read"))
     }
 
-    fn timed_out(&self, what: &'static str, after: Duration) -> ClusterError {
+    fn timeout_error(&self, what: &'static str, after: Duration) -> ClusterError {
         ClusterError::TimedOut { broker: self.setup.id, what, after, log: self.log_tail() }
     }
 
@@ -475,7 +476,7 @@ impl ClusterSetup {
     }
 
     /// Returns the settings of one broker.
-    pub fn of(&self, id: BrokerId, first_start: FirstStart) -> NodeSetup {
+    pub fn node_setup(&self, id: BrokerId, first_start: FirstStart) -> NodeSetup {
         let seed = |seed: u64| seed.wrapping_add(u64::from(id.0));
         NodeSetup {
             binary: self.binary.clone(),
@@ -504,13 +505,13 @@ impl Cluster {
         let mut cluster = Cluster { setup, nodes: Vec::new() };
         cluster.add(if brokers == 1 { FirstStart::Standalone } else { FirstStart::Bootstrap }).await?;
         for _ in 1..brokers {
-            cluster.grow(BrokerId(1)).await?;
+            cluster.add_broker(BrokerId(1)).await?;
         }
         Ok(cluster)
     }
 
     /// Starts another broker, which joins through the member `through`, and waits until it is ready.
-    pub async fn grow(&mut self, through: BrokerId) -> Result<(), ClusterError> {
+    pub async fn add_broker(&mut self, through: BrokerId) -> Result<(), ClusterError> {
         let member = self.node(through).ok_or(ClusterError::NotRunning(through))?;
         let (at, profile) = (member.address(), member.profile()?);
         let client = Client::connect_with(profile).await?;
@@ -520,9 +521,9 @@ impl Cluster {
     }
 
     async fn add(&mut self, first_start: FirstStart) -> Result<(), ClusterError> {
-        let mut node = Node::new(self.setup.of(BrokerId(self.brokers() + 1), first_start)).await?;
+        let mut node = Node::new(self.setup.node_setup(BrokerId(self.brokers() + 1), first_start)).await?;
         node.start()?;
-        node.ready().await?;
+        node.wait_ready().await?;
         self.nodes.push(node);
         Ok(())
     }
@@ -578,12 +579,12 @@ impl Cluster {
             if node.is_paused() {
                 node.resume()?;
             }
-            if node.process().is_none() {
+            if node.pid().is_none() {
                 node.start()?;
             }
         }
         for node in &mut self.nodes {
-            node.ready().await?;
+            node.wait_ready().await?;
         }
         Ok(())
     }
@@ -594,7 +595,7 @@ impl Cluster {
     /// The first failure. The other brokers are still stopped.
     pub async fn terminate(&mut self) -> Result<(), ClusterError> {
         let mut first_failure = Ok(());
-        for node in self.nodes.iter_mut().filter(|node| node.process().is_some()) {
+        for node in self.nodes.iter_mut().filter(|node| node.pid().is_some()) {
             let ended = node.terminate().await.map(drop);
             first_failure = first_failure.and(ended);
         }
@@ -602,7 +603,7 @@ impl Cluster {
     }
 }
 
-fn system(broker: BrokerId, what: &'static str) -> impl Fn(io::Error) -> ClusterError {
+fn system_error(broker: BrokerId, what: &'static str) -> impl Fn(io::Error) -> ClusterError {
     move |source| ClusterError::System { broker, what, source }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use quire_command::output::{self, Palette, thousands};
-use quire_command::time::show_took;
+use quire_command::time::format_elapsed;
 use tokio::task::JoinHandle;
 use tokio::time::interval;
 
@@ -19,10 +19,10 @@ use super::chaos::FaultOutcome;
 use super::journal::{Counts, Journal};
 
 /// How often the status line is redrawn. Each bar of its sparkline covers this interval.
-const DRAW_EVERY: Duration = Duration::from_millis(250);
+const DRAW_INTERVAL: Duration = Duration::from_millis(250);
 /// Bars in the sparkline: eight seconds.
-const BARS: usize = 32;
-const HEIGHTS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
+const SPARKLINE_BARS: usize = 32;
+const SPARKLINE_LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 /// Width of a fault's description, so that the outcomes line up.
 const FAULT_WIDTH: usize = 49;
 
@@ -42,8 +42,8 @@ impl Display {
         );
         let shown = bar.clone();
         let drawing = tokio::spawn(async move {
-            let mut ticks = interval(DRAW_EVERY);
-            let mut line = Line::new(rate);
+            let mut ticks = interval(DRAW_INTERVAL);
+            let mut line = StatusLine::new(rate);
             loop {
                 ticks.tick().await;
                 shown.set_message(line.next(journal.elapsed(), journal.counts()));
@@ -59,20 +59,20 @@ impl Display {
     }
 
     /// Shows the current fault in the status line.
-    pub fn fault_begins(&self, what: &str) {
+    pub fn show_fault(&self, what: &str) {
         self.bar.set_prefix(format!("{what}   "));
     }
 
     /// Prints the result of a fault.
-    pub fn fault(&self, done: &FaultOutcome) {
+    pub fn print_fault_outcome(&self, done: &FaultOutcome) {
         self.bar.set_prefix("");
         let palette = Palette::stderr();
-        let took = show_took(done.unavailable);
+        let took = format_elapsed(done.unavailable);
         let outcome = match done.has_resumed {
             true => format!("writes resumed in {}", palette.good(&took)),
             false => palette.bad(&format!("writes have not resumed after {took}")).into_owned(),
         };
-        self.note(&format!(" {}   {:<FAULT_WIDTH$} {outcome}", clock(done.at), done.what));
+        self.note(&format!(" {}   {:<FAULT_WIDTH$} {outcome}", format_clock(done.at), done.what));
     }
 
     /// Clears the status line.
@@ -89,20 +89,20 @@ impl Drop for Display {
 }
 
 /// Formats a time as `00:10`.
-pub fn clock(time: Duration) -> String {
+pub fn format_clock(time: Duration) -> String {
     format!("{:02}:{:02}", time.as_secs() / 60, time.as_secs() % 60)
 }
 
 /// The state of the status line between redraws.
-struct Line {
+struct StatusLine {
     rate: f64,
     before: Counts,
     bars: VecDeque<u64>,
 }
 
-impl Line {
-    fn new(rate: f64) -> Line {
-        Line { rate, before: Counts::default(), bars: VecDeque::from(vec![0; BARS]) }
+impl StatusLine {
+    fn new(rate: f64) -> StatusLine {
+        StatusLine { rate, before: Counts::default(), bars: VecDeque::from(vec![0; SPARKLINE_BARS]) }
     }
 
     fn next(&mut self, now: Duration, counts: Counts) -> String {
@@ -112,11 +112,11 @@ impl Line {
         let per_second: u64 = self.bars.iter().rev().take(4).sum();
         if counts.read_finally > 0 {
             let (read, all) = (thousands(counts.read_finally), thousands(counts.acknowledged));
-            return format!("{}  reading everything  {read} of {all}", clock(now));
+            return format!("{}  reading everything  {read} of {all}", format_clock(now));
         }
         format!(
             "{} {} {:>6}/s  {} acknowledged  {} on their way  {} read",
-            clock(now),
+            format_clock(now),
             self.bars.iter().map(|count| self.height(*count)).collect::<String>(),
             thousands(per_second),
             thousands(counts.acknowledged),
@@ -130,9 +130,9 @@ impl Line {
         if count == 0 {
             return ' ';
         }
-        let expected = self.rate * DRAW_EVERY.as_secs_f64();
+        let expected = self.rate * DRAW_INTERVAL.as_secs_f64();
         let height = (count as f64 / expected * 4.0) as usize;
-        HEIGHTS[height.min(HEIGHTS.len() - 1)]
+        SPARKLINE_LEVELS[height.min(SPARKLINE_LEVELS.len() - 1)]
     }
 }
 
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn an_outage_shows_in_the_line() {
-        let mut line = Line::new(2000.0);
+        let mut line = StatusLine::new(2000.0);
         let mut counts = Counts::default();
         let mut shown = String::new();
         for added in [500, 500, 0, 0, 1200] {

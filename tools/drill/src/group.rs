@@ -10,11 +10,11 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The members' session timeout.
-const SESSION: Duration = Duration::from_secs(5);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(5);
 const COMMIT_INTERVAL: Duration = Duration::from_millis(200);
-/// A member stays for `STAY` plus its index times `STAY_STEP`, so that members do not leave together.
-const STAY: Duration = Duration::from_secs(4);
-const STAY_STEP: Duration = Duration::from_millis(1300);
+/// A member stays for `MEMBER_LIFETIME` plus its index times the step, so that members do not leave together.
+const MEMBER_LIFETIME: Duration = Duration::from_secs(4);
+const MEMBER_LIFETIME_STEP: Duration = Duration::from_millis(1300);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A running consumer group.
@@ -22,13 +22,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub struct GroupLoad {
     name: String,
     client: Client,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<ObservedOffsets>>,
     tasks: JoinSet<()>,
 }
 
 /// The offsets delivered to members, and the committed offsets observed.
 #[derive(Debug, Default)]
-struct Seen {
+struct ObservedOffsets {
     delivered: BTreeMap<PartitionIndex, BTreeSet<u64>>,
     redelivered: u64,
     joined: u64,
@@ -57,7 +57,7 @@ impl fmt::Display for GroupReport {
     }
 }
 
-fn lock(seen: &Mutex<Seen>) -> MutexGuard<'_, Seen> {
+fn lock(seen: &Mutex<ObservedOffsets>) -> MutexGuard<'_, ObservedOffsets> {
     seen.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -65,24 +65,24 @@ impl GroupLoad {
     /// Starts `members` members.
     pub fn start(client: Client, topic: &str, members: u32) -> GroupLoad {
         let name = format!("{topic}-group");
-        let seen = Arc::<Mutex<Seen>>::default();
+        let seen = Arc::<Mutex<ObservedOffsets>>::default();
         let mut tasks = JoinSet::new();
         for number in 0..members {
-            let stay = STAY + STAY_STEP * number;
+            let stay = MEMBER_LIFETIME + MEMBER_LIFETIME_STEP * number;
             tasks.spawn(run_members(client.clone(), name.clone(), topic.to_owned(), stay, Arc::clone(&seen)));
         }
-        tasks.spawn(watch(client.clone(), name.clone(), Arc::clone(&seen)));
+        tasks.spawn(watch_commits(client.clone(), name.clone(), Arc::clone(&seen)));
         GroupLoad { name, client, seen, tasks }
     }
 
     /// Waits up to `time` until every record before `ends` is delivered and committed, then stops the group.
     pub async fn finish(mut self, ends: &BTreeMap<PartitionIndex, Offset>, time: Duration) -> GroupReport {
         let deadline = Instant::now() + time;
-        while !self.has_all(ends) && Instant::now() < deadline {
+        while !self.is_caught_up(ends) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
         self.tasks.shutdown().await;
-        let state = match self.has_all(ends) {
+        let state = match self.is_caught_up(ends) {
             true => String::new(),
             false => format!("{:?}", self.client.admin().describe_group(&self.name).await),
         };
@@ -107,7 +107,7 @@ impl GroupLoad {
         GroupReport { delivered, redelivered: seen.redelivered, joined: seen.joined, problems }
     }
 
-    fn has_all(&self, ends: &BTreeMap<PartitionIndex, Offset>) -> bool {
+    fn is_caught_up(&self, ends: &BTreeMap<PartitionIndex, Offset>) -> bool {
         let seen = lock(&self.seen);
         ends.iter().all(|(partition, end)| {
             let delivered =
@@ -118,10 +118,16 @@ impl GroupLoad {
 }
 
 /// Runs a series of members. Every second one leaves the group; the others are dropped without leaving.
-async fn run_members(client: Client, group: String, topic: String, stay: Duration, seen: Arc<Mutex<Seen>>) {
+async fn run_members(
+    client: Client,
+    group: String,
+    topic: String,
+    stay: Duration,
+    seen: Arc<Mutex<ObservedOffsets>>,
+) {
     for life in 0u64.. {
         let builder = client.consumer().group(&group).topics([&topic]);
-        let built = builder.session_timeout(SESSION).commit_interval(COMMIT_INTERVAL).build();
+        let built = builder.session_timeout(SESSION_TIMEOUT).commit_interval(COMMIT_INTERVAL).build();
         let mut consumer = match built {
             Ok(consumer) => consumer,
             Err(error) => return lock(&seen).problems.push(format!("a member could not be built: {error}")),
@@ -134,7 +140,7 @@ async fn run_members(client: Client, group: String, topic: String, stay: Duratio
     }
 }
 
-async fn consume(consumer: &mut GroupConsumer, stay: Duration, seen: &Mutex<Seen>) {
+async fn consume(consumer: &mut GroupConsumer, stay: Duration, seen: &Mutex<ObservedOffsets>) {
     let until = Instant::now() + stay;
     loop {
         let next = tokio::select! {
@@ -142,7 +148,7 @@ async fn consume(consumer: &mut GroupConsumer, stay: Duration, seen: &Mutex<Seen
             () = sleep_until(until) => return,
         };
         match next {
-            Ok(record) => note(seen, &record),
+            Ok(record) => record_delivery(seen, &record),
             // Brokers come back after a fault. Any lasting error shows up as undelivered records.
             Err(error) => {
                 tracing::debug!(%error, "a member goes on");
@@ -152,7 +158,7 @@ async fn consume(consumer: &mut GroupConsumer, stay: Duration, seen: &Mutex<Seen
     }
 }
 
-fn note(seen: &Mutex<Seen>, record: &ConsumedRecord) {
+fn record_delivery(seen: &Mutex<ObservedOffsets>, record: &ConsumedRecord) {
     let mut seen = lock(seen);
     if !seen.delivered.entry(record.partition).or_default().insert(record.offset.0) {
         seen.redelivered += 1;
@@ -160,7 +166,7 @@ fn note(seen: &Mutex<Seen>, record: &ConsumedRecord) {
 }
 
 /// Polls the committed offsets and checks that they never decrease.
-async fn watch(client: Client, group: String, seen: Arc<Mutex<Seen>>) {
+async fn watch_commits(client: Client, group: String, seen: Arc<Mutex<ObservedOffsets>>) {
     loop {
         // This fails until the group exists, and while its coordinator is down.
         if let Ok(described) = client.admin().describe_group(&group).await {

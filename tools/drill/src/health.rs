@@ -14,7 +14,7 @@ const RESPONSE_TIME_MAX: Duration = Duration::from_secs(5);
 ///
 /// # Errors
 /// The problems that remain after [`HEAL_TIME_MAX`].
-pub async fn healthy(client: &Client) -> Result<Duration, String> {
+pub async fn wait_healthy(client: &Client) -> Result<Duration, String> {
     let started = Instant::now();
     loop {
         let admin = client.admin();

@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use quire_protocol::TopicPartition;
 
 use super::availability::Availability;
-use super::checks::{Checker, Verdict};
+use super::checks::{CheckReport, Checker};
 use super::history::{Action, Kind, Process, Recorder};
 
 /// The process under which faults and notes appear in the history.
-const CHAOS: Process = Process(1000);
+const CHAOS_PROCESS: Process = Process(1000);
 
 /// The shared journal to which all clients report their operations.
 #[derive(Debug)]
@@ -77,16 +77,16 @@ impl Journal {
     }
 
     /// Records the start of a fault, to which later outages are attributed. Returns the current time.
-    pub fn fault(&self, what: &str) -> Duration {
-        self.append(CHAOS, Kind::Info, Action::Note(what.to_owned()));
+    pub fn start_fault(&self, what: &str) -> Duration {
+        self.append(CHAOS_PROCESS, Kind::Info, Action::Note(what.to_owned()));
         let now = self.elapsed();
-        self.lock().availability.fault(now);
+        self.lock().availability.start_fault(now);
         now
     }
 
     /// Adds a comment to the history.
     pub fn note(&self, what: &str) {
-        self.append(CHAOS, Kind::Info, Action::Note(what.to_owned()));
+        self.append(CHAOS_PROCESS, Kind::Info, Action::Note(what.to_owned()));
     }
 
     /// Ends the current fault, and returns how long writes were unavailable.
@@ -96,8 +96,8 @@ impl Journal {
     }
 
     /// Returns whether every partition has acknowledged a write since `time`.
-    pub fn is_all_acknowledging_since(&self, time: Duration) -> bool {
-        self.lock().availability.is_all_since(time)
+    pub fn all_acked_since(&self, time: Duration) -> bool {
+        self.lock().availability.all_acked_since(time)
     }
 
     /// Returns the progress of the load.
@@ -109,14 +109,14 @@ impl Journal {
     ///
     /// # Errors
     /// If any part of the history could not be written.
-    pub fn end(&self) -> io::Result<(Verdict, Vec<Duration>)> {
+    pub fn end(&self) -> io::Result<(CheckReport, Vec<Duration>)> {
         let mut inner = self.lock();
         let written = inner.recorder.flush();
         if let Some(failure) = inner.failure.take() {
             return Err(failure);
         }
         written?;
-        let verdict = std::mem::take(&mut inner.checker).verdict();
+        let verdict = std::mem::take(&mut inner.checker).finish();
         Ok((verdict, inner.availability.outages().to_vec()))
     }
 
@@ -131,7 +131,7 @@ impl Inner {
             (Kind::Invoke, Action::Send { .. }) => self.progress.sent += 1,
             (Kind::Ok, Action::Send { partition: TopicPartition { partition, .. }, .. }) => {
                 self.progress.acknowledged += 1;
-                self.availability.acknowledged(partition.0, now);
+                self.availability.record_ack(partition.0, now);
             }
             (_, Action::Poll { phase: super::history::Phase::Live, records, .. }) => {
                 self.progress.read += records.len() as u64;

@@ -35,10 +35,10 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use quire_client::{BrokerId, Client};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure, describe_io};
-use quire_command::flags::{JsonArg, path};
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette, thousands};
 use quire_command::signals::StopSignals;
 use quire_command::time;
@@ -52,7 +52,7 @@ use journal::Journal;
 use plan::{Scenario, plan};
 use replicas::ReplicaAssignment;
 use report::Report;
-use workload::{Load, Workload};
+use workload::{Workload, WorkloadConfig};
 
 const BROKERS: u32 = 3;
 const PARTITIONS: u32 = 8;
@@ -88,19 +88,19 @@ pub struct DrillArgs {
     #[arg(long, default_value_t = BROKERS, value_name = "N", conflicts_with = "cluster", value_parser = clap::value_parser!(u32).range(1..=9))]
     brokers: u32,
     /// How long load and faults last
-    #[arg(long, default_value = "45s", value_name = "TIME", value_parser = duration)]
+    #[arg(long, default_value = "45s", value_name = "TIME", value_parser = parse_duration)]
     duration: Duration,
     /// Records a second, over all producers
     #[arg(long, default_value_t = 2000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     rate: u32,
     /// The seed for the times, targets and lengths of faults [default: random]
-    #[arg(long, value_name = "SEED", value_parser = seed)]
+    #[arg(long, value_name = "SEED", value_parser = parse_seed)]
     seed: Option<u32>,
     /// Load and check a running cluster, the profile's, and do nothing to it
     #[arg(long, conflicts_with = "scenario")]
     cluster: bool,
     /// Keep history, logs and data in this folder, whatever the verdict
-    #[arg(long, value_name = "DIR", value_parser = path())]
+    #[arg(long, value_name = "DIR", value_parser = path_parser())]
     keep: Option<PathBuf>,
     #[command(flatten)]
     output: JsonArg,
@@ -120,10 +120,10 @@ impl DrillArgs {
     }
 
     fn repro_flags(&self, seed: u32) -> String {
-        let scenario = self.scenario().map_or("--cluster", Scenario::option);
+        let scenario = self.scenario().map_or("--cluster", Scenario::flag);
         let mut repro_flags = format!("{scenario} --seed {seed:#010x}");
         if self.duration != Duration::from_secs(45) {
-            repro_flags.push_str(&format!(" --duration {}", time::show_span(self.duration)));
+            repro_flags.push_str(&format!(" --duration {}", time::format_exact(self.duration)));
         }
         if self.brokers != BROKERS && !self.cluster {
             repro_flags.push_str(&format!(" --brokers {}", self.brokers));
@@ -134,8 +134,8 @@ impl DrillArgs {
         repro_flags
     }
 
-    fn load(&self, seed: u32, brokers: u32) -> Load {
-        Load {
+    fn load(&self, seed: u32, brokers: u32) -> WorkloadConfig {
+        WorkloadConfig {
             topic: format!("drill-{seed:08x}"),
             partitions: PARTITIONS,
             replicas: brokers.min(3),
@@ -153,7 +153,7 @@ impl DrillArgs {
 ///
 /// # Errors
 /// If the cluster cannot be started or reached.
-pub async fn run(choice: &Choice, args: &DrillArgs) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, args: &DrillArgs) -> Result<Exit, Failure> {
     if let Some(flag) = choice.flag().filter(|_| !args.cluster) {
         return Err(Failure::usage(format!(
             "{flag} names a running cluster, and the drill starts one of its own"
@@ -161,7 +161,7 @@ pub async fn run(choice: &Choice, args: &DrillArgs) -> Result<Exit, Failure> {
         .hint(format!("add --cluster, or leave out {flag}")));
     }
     let mut stop = StopSignals::listen()?;
-    let folder = Folder::of(args.keep.as_deref())?;
+    let folder = WorkDir::of(args.keep.as_deref())?;
     let drilled = tokio::select! {
         drilled = drill(choice, args, folder.path()) => Some(drilled),
         () = stop.stop() => None,
@@ -180,13 +180,13 @@ pub async fn run(choice: &Choice, args: &DrillArgs) -> Result<Exit, Failure> {
     }
     match args.output.json {
         true => output::print_json(&report.json())?,
-        false => output::print(&report.page(Palette::stdout()))?,
+        false => output::print(&report.render(Palette::stdout()))?,
     }
     Ok(if report.is_clean() { Exit::Done } else { Exit::Failed })
 }
 
-async fn drill(choice: &Choice, args: &DrillArgs, folder: &Path) -> Result<Report, Failure> {
-    let seed = args.seed.unwrap_or_else(any_seed);
+async fn drill(choice: &ClusterChoice, args: &DrillArgs, folder: &Path) -> Result<Report, Failure> {
+    let seed = args.seed.unwrap_or_else(random_seed);
     let mut cluster = match args.cluster {
         true => None,
         false => {
@@ -196,11 +196,11 @@ async fn drill(choice: &Choice, args: &DrillArgs, folder: &Path) -> Result<Repor
             let mut setup = ClusterSetup::new(&binary, folder, args.brokers);
             // A relay costs CPU time for every datagram, so use it only to cut links.
             setup.relays = (args.scenario() == Some(Scenario::Partition)).then_some(u64::from(seed));
-            Some(Cluster::start(setup).await.map_err(failed)?)
+            Some(Cluster::start(setup).await.map_err(cluster_failure)?)
         }
     };
     let client = match &cluster {
-        Some(cluster) => Client::connect_with(cluster.profile().map_err(failed)?).await?,
+        Some(cluster) => Client::connect_with(cluster.profile().map_err(cluster_failure)?).await?,
         None => connect::open(choice, &choice.load()?).await?,
     };
     let brokers = match &cluster {
@@ -208,7 +208,7 @@ async fn drill(choice: &Choice, args: &DrillArgs, folder: &Path) -> Result<Repor
         None => client.admin().describe_cluster().await?.brokers.len() as u32,
     };
     let load = args.load(seed, brokers);
-    introduce(&load, brokers, seed);
+    print_intro(&load, brokers, seed);
     fs::write(folder.join("seed"), format!("{}\n", args.repro_flags(seed)))
         .map_err(|error| Failure::file(folder, &error))?;
     let history = folder.join("history.txt");
@@ -216,14 +216,14 @@ async fn drill(choice: &Choice, args: &DrillArgs, folder: &Path) -> Result<Repor
         Journal::create(&history, load.partitions).map_err(|error| Failure::file(&history, &error))?;
     let journal = Arc::new(journal);
     let topic = load.topic.clone();
-    let mut loaded = under_load(args, seed, load, cluster.as_mut(), &client, &journal).await?;
+    let mut loaded = run_under_load(args, seed, load, cluster.as_mut(), &client, &journal).await?;
     let mut replicas_read = None;
     if let Some(cluster) = &mut cluster {
-        match replicas_of(cluster, loaded.assignment.as_ref(), u64::from(seed), &journal).await {
+        match stop_and_read_replicas(cluster, loaded.assignment.as_ref(), u64::from(seed), &journal).await {
             Ok(count) => replicas_read = count,
             Err(failure) => loaded.failures.push(failure),
         }
-        loaded.failures.extend(cluster.nodes().iter().filter_map(|node| panicked(&node.log())));
+        loaded.failures.extend(cluster.nodes().iter().filter_map(|node| find_panic(&node.log())));
     }
     let (verdict, _) = journal.end().map_err(|error| Failure::file(&history, &error))?;
     let LoadOutcome { duration, faults, failures, .. } = loaded;
@@ -248,7 +248,7 @@ struct LoadOutcome {
 }
 
 /// Stops the brokers cleanly, reads their replicas from disk, and returns how many were read.
-async fn replicas_of(
+async fn stop_and_read_replicas(
     cluster: &mut Cluster,
     assignment: Option<&ReplicaAssignment>,
     seed: u64,
@@ -263,10 +263,10 @@ async fn replicas_of(
     count.map(Some).map_err(|error| error.to_string())
 }
 
-async fn under_load(
+async fn run_under_load(
     args: &DrillArgs,
     seed: u32,
-    load: Load,
+    load: WorkloadConfig,
     mut cluster: Option<&mut Cluster>,
     client: &Client,
     journal: &Arc<Journal>,
@@ -278,11 +278,11 @@ async fn under_load(
     let mut failures = Vec::new();
     if let (Some(cluster), Some(scenario)) = (cluster.as_mut(), args.scenario()) {
         for step in plan(scenario, args.duration, PARTITIONS, u64::from(seed)) {
-            let announce = |what: &str| display.fault_begins(what);
+            let announce = |what: &str| display.show_fault(what);
             let done = chaos::inject(step, cluster, client, &topic, journal, announce).await;
             match done {
                 Ok(done) => {
-                    display.fault(&done);
+                    display.print_fault_outcome(&done);
                     faults.push(done);
                 }
                 Err(error) => {
@@ -294,12 +294,13 @@ async fn under_load(
     }
     sleep(args.duration.saturating_sub(journal.elapsed())).await;
     let duration = journal.elapsed();
-    failures.extend(workload.end_load().await.err().map(|error| format!("a producer gave up: {error}")));
+    failures
+        .extend(workload.stop_producers().await.err().map(|error| format!("a producer gave up: {error}")));
     let reading = match cluster {
         Some(_) => "every partition is read once more, then every replica",
         None => "every partition is read once more",
     };
-    display.note(&format!(" {}   load over; {reading}", display::clock(duration)));
+    display.note(&format!(" {}   load over; {reading}", display::format_clock(duration)));
     if let Err(error) = workload.read_everything().await {
         failures.push(format!("the last reading failed: {error}"));
     }
@@ -308,14 +309,14 @@ async fn under_load(
         // A running cluster may be unhealthy for reasons unrelated to the drill.
         None => None,
         Some(_) => {
-            failures.extend(health::healthy(client).await.err());
+            failures.extend(health::wait_healthy(client).await.err());
             Some(ReplicaAssignment::fetch(client, &topic).await?)
         }
     };
     Ok(LoadOutcome { duration, faults, failures, assignment })
 }
 
-fn introduce(load: &Load, brokers: u32, seed: u32) {
+fn print_intro(load: &WorkloadConfig, brokers: u32, seed: u32) {
     let palette = Palette::stderr();
     let replicas = match load.replicas {
         1 => "RF 1".to_owned(),
@@ -333,12 +334,12 @@ fn introduce(load: &Load, brokers: u32, seed: u32) {
     ));
 }
 
-fn failed(error: ClusterError) -> Failure {
+fn cluster_failure(error: ClusterError) -> Failure {
     Failure::failed(error.to_string())
 }
 
 /// Returns the first panic in a broker's log. A panic fails the drill even if clients saw no error.
-fn panicked(log: &Path) -> Option<String> {
+fn find_panic(log: &Path) -> Option<String> {
     let text = fs::read(log).ok()?;
     let text = String::from_utf8_lossy(&text);
     let line = text.lines().find(|line| line.contains("panicked at"))?;
@@ -346,20 +347,20 @@ fn panicked(log: &Path) -> Option<String> {
 }
 
 /// The drill's working folder. A temporary one is removed at the end unless it is kept.
-enum Folder {
+enum WorkDir {
     Temporary(TempDir),
     Wanted(PathBuf),
 }
 
-impl Folder {
-    fn of(wanted: Option<&Path>) -> Result<Folder, Failure> {
+impl WorkDir {
+    fn of(wanted: Option<&Path>) -> Result<WorkDir, Failure> {
         let Some(wanted) = wanted else {
-            return quire_command::embedded::temporary_folder().map(Folder::Temporary);
+            return quire_command::embedded::temporary_folder().map(WorkDir::Temporary);
         };
         fs::create_dir_all(wanted).map_err(|error| Failure::file(wanted, &error))?;
         let mut files = fs::read_dir(wanted).map_err(|error| Failure::file(wanted, &error))?;
         match files.next() {
-            None => Ok(Folder::Wanted(wanted.to_owned())),
+            None => Ok(WorkDir::Wanted(wanted.to_owned())),
             Some(_) => Err(Failure::usage(format!("{} is not empty", wanted.display()))
                 .hint("name a new folder with --keep DIR")),
         }
@@ -367,8 +368,8 @@ impl Folder {
 
     fn path(&self) -> &Path {
         match self {
-            Folder::Temporary(folder) => folder.path(),
-            Folder::Wanted(path) => path,
+            WorkDir::Temporary(folder) => folder.path(),
+            WorkDir::Wanted(path) => path,
         }
     }
 
@@ -379,20 +380,20 @@ impl Folder {
 
     fn keep(self) -> PathBuf {
         match self {
-            Folder::Temporary(folder) => folder.keep(),
-            Folder::Wanted(path) => path,
+            WorkDir::Temporary(folder) => folder.keep(),
+            WorkDir::Wanted(path) => path,
         }
     }
 }
 
 /// Returns a seed for a drill without `--seed`.
-fn any_seed() -> u32 {
+fn random_seed() -> u32 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     quire_command::random::hash(u64::from(std::process::id()), now.as_nanos() as u64) as u32
 }
 
 /// Parses a seed in hexadecimal, `0x5eed1f2a`, or in decimal.
-fn seed(text: &str) -> Result<u32, String> {
+fn parse_seed(text: &str) -> Result<u32, String> {
     let number = match text.strip_prefix("0x") {
         Some(digits) => u32::from_str_radix(digits, 16),
         None => text.parse(),
@@ -401,8 +402,8 @@ fn seed(text: &str) -> Result<u32, String> {
 }
 
 /// Parses `90s`, `5m`, or a bare number of seconds.
-fn duration(text: &str) -> Result<Duration, String> {
-    let duration = time::parse_span(text).ok_or("write a time such as 45s or 5m")?;
+fn parse_duration(text: &str) -> Result<Duration, String> {
+    let duration = time::parse_duration_or_seconds(text).ok_or("write a time such as 45s or 5m")?;
     match (Duration::from_secs(4)..=Duration::from_secs(24 * 60 * 60)).contains(&duration) {
         true => Ok(duration),
         false => Err("a drill takes from 4s to 24h".to_owned()),
@@ -417,9 +418,9 @@ mod tests {
 
     #[test]
     fn seed_parses_hex_and_decimal() {
-        assert_eq!(seed("0x5eed1f2a"), Ok(0x5eed_1f2a));
-        assert_eq!(seed("1592598314"), Ok(0x5eed_1f2a));
-        assert!(seed("0x").is_err() && seed("-1").is_err() && seed("4294967296").is_err());
+        assert_eq!(parse_seed("0x5eed1f2a"), Ok(0x5eed_1f2a));
+        assert_eq!(parse_seed("1592598314"), Ok(0x5eed_1f2a));
+        assert!(parse_seed("0x").is_err() && parse_seed("-1").is_err() && parse_seed("4294967296").is_err());
     }
 
     #[test]
@@ -438,10 +439,14 @@ mod tests {
 
     #[test]
     fn duration_parses_and_is_bounded() {
-        assert_eq!(duration("45s"), Ok(Duration::from_secs(45)));
-        assert_eq!(duration("5m"), Ok(Duration::from_secs(300)));
-        assert_eq!(duration("10"), Ok(Duration::from_secs(10)));
-        assert_eq!(duration("4500ms"), Ok(Duration::from_millis(4500)));
-        assert!(duration("1s").is_err() && duration("soon").is_err() && duration("25h").is_err());
+        assert_eq!(parse_duration("45s"), Ok(Duration::from_secs(45)));
+        assert_eq!(parse_duration("5m"), Ok(Duration::from_secs(300)));
+        assert_eq!(parse_duration("10"), Ok(Duration::from_secs(10)));
+        assert_eq!(parse_duration("4500ms"), Ok(Duration::from_millis(4500)));
+        assert!(
+            parse_duration("1s").is_err()
+                && parse_duration("soon").is_err()
+                && parse_duration("25h").is_err()
+        );
     }
 }

@@ -25,7 +25,7 @@ pub enum Scenario {
 
 impl Scenario {
     /// Returns the flag that selects this scenario.
-    pub fn option(self) -> &'static str {
+    pub fn flag(self) -> &'static str {
         match self {
             Scenario::KillLeader => "--kill-leader",
             Scenario::PauseLeader => "--pause-leader",

@@ -16,7 +16,7 @@ use super::journal::Journal;
 use super::payload;
 
 /// The base process number of replica readers. The broker id is added to it.
-const READERS: u32 = 300;
+const FIRST_READER_PROCESS: u32 = 300;
 
 /// A topic's replica assignment.
 #[derive(Debug, Clone)]
@@ -87,7 +87,7 @@ pub fn read<'a>(
         let replicas = found.collect::<Result<Vec<_>, _>>()?;
         let end = replicas.iter().map(|replica| replica.high_watermark).max().unwrap_or_default();
         for replica in &replicas {
-            replica.append(partition, end, seed, journal)?;
+            replica.read_into_journal(partition, end, seed, journal)?;
             count += 1;
         }
     }
@@ -111,7 +111,7 @@ impl Replica {
         Ok(Replica { broker, directory, log_start: report.log_start, high_watermark })
     }
 
-    fn append(
+    fn read_into_journal(
         &self,
         partition: TopicPartition,
         end: Offset,
@@ -119,10 +119,10 @@ impl Replica {
         journal: &Journal,
     ) -> Result<(), ReplicaError> {
         let broker = self.broker;
-        let reader = Process(READERS + broker.0);
+        let reader = Process(FIRST_READER_PROCESS + broker.0);
         let is_in_range = |offset: Offset| (self.log_start..end).contains(&offset);
         let each = |frame: &FrameHeader, batch: Bytes| {
-            let mut records = reads(&batch, frame, seed);
+            let mut records = decode_reads(&batch, frame, seed);
             records.retain(|read| is_in_range(read.offset));
             if records.is_empty() {
                 return;
@@ -144,7 +144,7 @@ impl Replica {
 }
 
 /// Decodes a batch's records. A corrupt batch yields one value that no producer sent.
-fn reads(batch: &Bytes, frame: &FrameHeader, seed: u64) -> Vec<Read> {
+fn decode_reads(batch: &Bytes, frame: &FrameHeader, seed: u64) -> Vec<Read> {
     let unreadable =
         || vec![Read { offset: frame.base_offset, value: Value::unreadable(u64::from(frame.crc)) }];
     let Ok(header) = BatchHeader::check_stored(batch) else { return unreadable() };

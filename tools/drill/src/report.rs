@@ -4,12 +4,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quire_command::output::{Palette, thousands};
-use quire_command::time::show_took;
+use quire_command::time::format_elapsed;
 use serde::Serialize;
 
 use super::availability::percentile;
 use super::chaos::FaultOutcome;
-use super::checks::{Property, Verdict};
+use super::checks::{CheckReport, Property};
 
 /// The result of a drill.
 #[derive(Debug)]
@@ -23,7 +23,7 @@ pub struct Report {
     /// How long the load lasted.
     pub duration: Duration,
     /// The result of checking the history.
-    pub verdict: Verdict,
+    pub verdict: CheckReport,
     /// How many replicas were read from disk and compared, if any.
     pub replicas_read: Option<u32>,
     /// The faults, in order.
@@ -119,7 +119,7 @@ impl Report {
     }
 
     /// Formats the report for a terminal.
-    pub fn page(&self, palette: Palette) -> String {
+    pub fn render(&self, palette: Palette) -> String {
         let verdict = &self.verdict;
         let word = match self.is_clean() {
             true => palette.good("clean"),
@@ -148,14 +148,14 @@ impl Report {
         if let (Some(p50), Some(p99), Some(max)) =
             (percentile(&outages, 0.5), percentile(&outages, 0.99), outages.last())
         {
-            let show = [p50, p99, *max].map(show_took);
+            let show = [p50, p99, *max].map(format_elapsed);
             page.push_str(&format!(" unavailable  p50 {}   p99 {}   max {}\n", show[0], show[1], show[2]));
         }
         if verdict.unknown + verdict.refused > 0 {
             let (unknown, refused) = (thousands(verdict.unknown), thousands(verdict.refused));
             page.push_str(&format!(" not acknowledged  outcome unknown {unknown}   refused {refused}\n"));
         }
-        for property in verdict.violated() {
+        for property in verdict.violated_properties() {
             page.push_str(&format!(" {}\n", count(property.name(), verdict.count(property))));
             verdict.examples(property).iter().for_each(|example| page.push_str(&format!("   {example}\n")));
         }
@@ -218,15 +218,15 @@ mod tests {
         }
     }
 
-    const SENT: &str = "0 0 1 invoke send 00000000000000000000000000000007-0 1:1\n\
+    const SEND_HISTORY: &str = "0 0 1 invoke send 00000000000000000000000000000007-0 1:1\n\
                         1 9 1 ok send 00000000000000000000000000000007-0 1:1 at 0\n";
-    const READ: &str = "2 9 200 ok poll final 00000000000000000000000000000007-0 0=1:1\n";
+    const READ_HISTORY: &str = "2 9 200 ok poll final 00000000000000000000000000000007-0 0=1:1\n";
 
     #[test]
     fn clean_report_shows_totals_and_repro_command() {
-        let report = report(&format!("{SENT}{READ}"));
+        let report = report(&format!("{SEND_HISTORY}{READ_HISTORY}"));
         assert_eq!(
-            report.page(Palette::PLAIN),
+            report.render(Palette::PLAIN),
             "\nVERDICT  clean\n acknowledged 1   read back 1   lost 0   duplicated 0   out of order 0   \
              replicas differ 0\n \
              unavailable  p50 0.71 s   p99 0.71 s   max 0.71 s\n\
@@ -240,9 +240,9 @@ mod tests {
 
     #[test]
     fn lost_record_is_listed() {
-        let report = report(SENT);
+        let report = report(SEND_HISTORY);
         assert!(!report.is_clean());
-        let page = report.page(Palette::PLAIN);
+        let page = report.render(Palette::PLAIN);
         assert!(page.contains("VERDICT  NOT clean") && page.contains("lost 1"), "{page}");
         assert!(page.contains("offset 0: 1:1 was acknowledged; read up to 0"), "{page}");
         let json = serde_json::to_value(report.json()).expect("it is JSON");

@@ -27,17 +27,17 @@ const POLL_RECORDS_MAX: usize = 256;
 /// The delivery timeout, which must outlast faults and retries.
 const DELIVERY_TIME_MAX: Duration = Duration::from_secs(60);
 /// Timeout of the final read.
-pub const FINAL_TIME_MAX: Duration = Duration::from_secs(30);
+pub const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a consumer retries while the cluster is unavailable.
 const CONSUMER_RETRY_TIME_MAX: Duration = Duration::from_secs(120);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 /// The process numbers of the first consumer and of the final reader.
-const CONSUMERS: u32 = 100;
-const FINAL_READER: Process = Process(200);
+const FIRST_CONSUMER_PROCESS: u32 = 100;
+const FINAL_READER_PROCESS: Process = Process(200);
 
 /// The parameters of a workload.
 #[derive(Debug, Clone)]
-pub struct Load {
+pub struct WorkloadConfig {
     /// The topic's name.
     pub topic: String,
     /// Its partition count.
@@ -61,7 +61,7 @@ pub struct Load {
 /// A running workload.
 #[derive(Debug)]
 pub struct Workload {
-    load: Arc<Load>,
+    load: Arc<WorkloadConfig>,
     client: Client,
     topic: TopicId,
     journal: Arc<Journal>,
@@ -73,7 +73,11 @@ pub struct Workload {
 
 impl Workload {
     /// Creates the topic and starts all producers and consumers.
-    pub async fn start(client: Client, load: Load, journal: Arc<Journal>) -> Result<Workload, Error> {
+    pub async fn start(
+        client: Client,
+        load: WorkloadConfig,
+        journal: Arc<Journal>,
+    ) -> Result<Workload, Error> {
         let topic = NewTopic::new(load.topic.as_str())
             .partitions(load.partitions)
             .replicas(load.replicas)
@@ -118,14 +122,14 @@ impl Workload {
         let ends = (0..self.load.partitions).map(|index| (PartitionIndex(index), Position::End));
         let ends = self.client.admin().list_offsets(&self.load.topic, ends).await?;
         let ends = ends.into_iter().map(|end| (end.partition, end.offset)).collect();
-        Ok(Some(group.finish(&ends, FINAL_TIME_MAX).await))
+        Ok(Some(group.finish(&ends, FINAL_READ_TIMEOUT).await))
     }
 
     /// Stops the producers, and waits until each record is acknowledged or has failed.
     ///
     /// # Errors
     /// If a producer could not enqueue a record.
-    pub async fn end_load(&mut self) -> Result<(), SendError> {
+    pub async fn stop_producers(&mut self) -> Result<(), SendError> {
         self.stop.send_replace(true);
         while let Some(ended) = self.producers.join_next().await {
             if let Ok(ended) = ended {
@@ -138,17 +142,17 @@ impl Workload {
     /// Reads every partition again from its start to its end.
     ///
     /// # Errors
-    /// If a partition cannot be read within [`FINAL_TIME_MAX`]. The records read so far stay in the history.
-    pub async fn read_everything(&mut self) -> Result<(), FinalError> {
+    /// If a partition cannot be read within [`FINAL_READ_TIMEOUT`]. The records read so far stay in the history.
+    pub async fn read_everything(&mut self) -> Result<(), FinalReadError> {
         self.consumers.shutdown().await;
-        let deadline = Instant::now() + FINAL_TIME_MAX;
+        let deadline = Instant::now() + FINAL_READ_TIMEOUT;
         loop {
             match timeout_at(deadline, self.read_to_the_end()).await {
                 Ok(Ok(())) => return Ok(()),
                 // A retry reads and reports everything again from the start.
                 Ok(Err(error)) if error.is_retriable() => sleep(PAUSE_AFTER_ERROR).await,
                 Ok(Err(error)) => return Err(error.into()),
-                Err(_) => return Err(FinalError::TimedOut),
+                Err(_) => return Err(FinalReadError::TimedOut),
             }
         }
     }
@@ -159,16 +163,20 @@ impl Workload {
         for end in &ends {
             let partition = self.partition(end.partition);
             self.journal.append(
-                FINAL_READER,
+                FINAL_READER_PROCESS,
                 Kind::Info,
                 Action::LogStart { partition, offset: end.log_start },
             );
-            self.journal.append(FINAL_READER, Kind::Ok, Action::Seek { partition, offset: end.log_start });
+            self.journal.append(
+                FINAL_READER_PROCESS,
+                Kind::Ok,
+                Action::Seek { partition, offset: end.log_start },
+            );
         }
         let builder = self.client.consumer().topic(&self.load.topic).from(Position::Beginning);
         let mut consumer = builder.until(Position::End).build().await?;
         while let Some(records) = poll(&mut consumer).await? {
-            report_poll(&self.journal, &self.load, self.topic, FINAL_READER, Phase::Final, records);
+            report_poll(&self.journal, &self.load, self.topic, FINAL_READER_PROCESS, Phase::Final, records);
         }
         Ok(())
     }
@@ -194,7 +202,7 @@ impl Workload {
             load: Arc::clone(&self.load),
             journal: Arc::clone(&self.journal),
             topic: self.topic,
-            process: Process(CONSUMERS + number),
+            process: Process(FIRST_CONSUMER_PROCESS + number),
             client: self.client.clone(),
             positions: (0..self.load.partitions)
                 .filter(is_its)
@@ -206,18 +214,18 @@ impl Workload {
 
 /// Why the final read failed.
 #[derive(Debug, thiserror::Error)]
-pub enum FinalError {
+pub enum FinalReadError {
     /// The consumer failed.
     #[error(transparent)]
     Consume(#[from] ConsumeError),
     /// The read timed out.
-    #[error("not every partition could be read to its end within {FINAL_TIME_MAX:?}")]
+    #[error("not every partition could be read to its end within {FINAL_READ_TIMEOUT:?}")]
     TimedOut,
 }
 
 /// A producer that sends on schedule, to the partitions round-robin.
 struct ProducerTask {
-    load: Arc<Load>,
+    load: Arc<WorkloadConfig>,
     journal: Arc<Journal>,
     topic: TopicId,
     number: u32,
@@ -271,7 +279,7 @@ impl ProducerTask {
                 Ok(sent) => report(Kind::Ok, Some(sent)),
                 Err(error) => {
                     self.journal.note(&format!("{value} was given up: {error}"));
-                    report(kind_of(&error), None);
+                    report(classify_send_error(&error), None);
                 }
             }
         })
@@ -279,7 +287,7 @@ impl ProducerTask {
 }
 
 /// Returns `Fail` if the error proves that the record is not in the log, and otherwise `Info`.
-fn kind_of(error: &SendError) -> Kind {
+fn classify_send_error(error: &SendError) -> Kind {
     match error {
         SendError::RecordTooLarge { .. }
         | SendError::TooManyHeaders { .. }
@@ -292,7 +300,7 @@ fn kind_of(error: &SendError) -> Kind {
 }
 
 struct ConsumerTask {
-    load: Arc<Load>,
+    load: Arc<WorkloadConfig>,
     journal: Arc<Journal>,
     topic: TopicId,
     process: Process,
@@ -354,7 +362,7 @@ async fn poll(consumer: &mut Consumer) -> Result<Option<Vec<ConsumedRecord>>, Co
 
 fn report_poll(
     journal: &Journal,
-    load: &Load,
+    load: &WorkloadConfig,
     topic: TopicId,
     process: Process,
     phase: Phase,

@@ -4,11 +4,11 @@ pub mod spelling;
 
 use clap::{Args, Subcommand, ValueEnum};
 use quire_client::{Acl, AclOperation, Client};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
-use quire_command::output::{self, Align, Palette, Table, quoted};
+use quire_command::output::{self, Align, Palette, Table, shell_quote};
 use serde::Serialize;
 
 /// What to do with permissions.
@@ -75,11 +75,11 @@ impl From<PermissionOperation> for AclOperation {
 impl PermissionArgs {
     /// Returns the permission with its principal validated and its prefix normalized.
     fn acl(&self) -> Result<Acl, Failure> {
-        let typed = self.as_typed()?;
-        spelling::principal(&typed.principal)?;
+        let typed = self.verbatim_acl()?;
+        spelling::check_principal(&typed.principal)?;
         let prefix = match (&self.prefix, &self.group) {
-            (Some(given), _) => spelling::prefix(given, "--prefix", "--all-topics")?,
-            (_, Some(given)) => spelling::prefix(given, "--group", "--all-groups")?,
+            (Some(given), _) => spelling::parse_prefix(given, "--prefix", "--all-topics")?,
+            (_, Some(given)) => spelling::parse_prefix(given, "--group", "--all-groups")?,
             (None, None) => "",
         };
         Ok(Acl { prefix: prefix.to_owned(), ..typed })
@@ -87,7 +87,7 @@ impl PermissionArgs {
 
     /// Returns the permission to remove. A misspelled one, added through the API or an older version, matches
     /// verbatim.
-    async fn existing(&self, client: &Client, typed: Acl) -> Result<Acl, Failure> {
+    async fn find_existing_acl(&self, client: &Client, typed: Acl) -> Result<Acl, Failure> {
         let is_empty = self.prefix.as_ref().or(self.group.as_ref()).is_some_and(String::is_empty);
         let meant = self.acl();
         if !is_empty && meant.as_ref() != Ok(&typed) && client.admin().list_acls().await?.contains(&typed) {
@@ -96,11 +96,11 @@ impl PermissionArgs {
         meant
     }
 
-    fn as_typed(&self) -> Result<Acl, Failure> {
+    fn verbatim_acl(&self) -> Result<Acl, Failure> {
         let operation = AclOperation::from(self.operation);
         let is_all_of_other = if operation == AclOperation::Join { self.all_topics } else { self.all_groups };
         if is_all_of_other {
-            let (operation, names) = (name(operation), resource_kind(operation));
+            let (operation, names) = (operation_name(operation), resource_kind(operation));
             return Err(Failure::usage(format!("'{operation}' is a permission on {names}"))
                 .hint(format!("use --all-{names}")));
         }
@@ -120,7 +120,7 @@ impl PermissionArgs {
 
     /// Returns the error for `--group` on a topic permission, or `--prefix` on a group permission.
     fn wrong_prefix_flag(&self, operation: AclOperation, prefix: &str) -> Failure {
-        let (given, permission) = (quoted(prefix), name(operation));
+        let (given, permission) = (shell_quote(prefix), operation_name(operation));
         match operation {
             AclOperation::Join => {
                 Failure::usage("'join' is a permission on groups, and --prefix selects topics")
@@ -142,7 +142,7 @@ impl PermissionArgs {
 ///
 /// # Errors
 /// If the prefix flag does not fit the operation, a request fails, or the output cannot be written.
-pub async fn run(choice: &Choice, command: &AclCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, command: &AclCommand) -> Result<Exit, Failure> {
     let done = match command {
         AclCommand::Add(args) => {
             let acl = args.acl()?;
@@ -153,9 +153,9 @@ pub async fn run(choice: &Choice, command: &AclCommand) -> Result<Exit, Failure>
             connect::with_client(choice, async |client: &Client| list(client, args.json).await).await
         }
         AclCommand::Remove(args) => {
-            let typed = args.as_typed()?;
+            let typed = args.verbatim_acl()?;
             let work = async |client: &Client| {
-                remove(client, &args.existing(client, typed).await?, args.output.json).await
+                remove(client, &args.find_existing_acl(client, typed).await?, args.output.json).await
             };
             connect::with_client(choice, work).await
         }
@@ -168,7 +168,7 @@ async fn add(client: &Client, acl: &Acl, json: bool) -> Result<(), Failure> {
     if json {
         return output::print_json(&AclJson::from(acl));
     }
-    output::print(&format!("{} may {}\n", acl.principal, sentence(acl)))
+    output::print(&format!("{} may {}\n", acl.principal, describe_acl(acl)))
 }
 
 async fn remove(client: &Client, acl: &Acl, json: bool) -> Result<(), Failure> {
@@ -176,7 +176,7 @@ async fn remove(client: &Client, acl: &Acl, json: bool) -> Result<(), Failure> {
     if json {
         return output::print_json(&AclJson::from(acl));
     }
-    output::print(&format!("revoked: {} may {}\n", acl.principal, sentence(acl)))?;
+    output::print(&format!("revoked: {} may {}\n", acl.principal, describe_acl(acl)))?;
     output::note(match acl.operation {
         AclOperation::Join => {
             "members are refused at their next heartbeat, unless another permission allows it"
@@ -199,12 +199,16 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     }
     let mut table = Table::new(&[("PRINCIPAL", Align::Left), ("MAY", Align::Left), ("WITH", Align::Left)]);
     for acl in &acls {
-        table.row(vec![acl.principal.clone(), name(acl.operation).to_owned(), with(acl)]);
+        table.row(vec![
+            acl.principal.clone(),
+            operation_name(acl.operation).to_owned(),
+            describe_resources(acl),
+        ]);
     }
     output::print(&table.render(Palette::stdout()))
 }
 
-pub(crate) fn name(operation: AclOperation) -> &'static str {
+pub(crate) fn operation_name(operation: AclOperation) -> &'static str {
     match operation {
         AclOperation::Produce => "produce",
         AclOperation::Consume => "consume",
@@ -215,7 +219,7 @@ pub(crate) fn name(operation: AclOperation) -> &'static str {
 }
 
 /// Describes the resources that a permission covers, for a table.
-fn with(acl: &Acl) -> String {
+fn describe_resources(acl: &Acl) -> String {
     match (acl.operation, acl.prefix.as_str()) {
         (AclOperation::Administer, _) => "everything".to_owned(),
         (operation, "") => format!("all {}", resource_kind(operation)),
@@ -227,7 +231,7 @@ fn resource_kind(operation: AclOperation) -> &'static str {
     if operation == AclOperation::Join { "groups" } else { "topics" }
 }
 
-pub(crate) fn sentence(acl: &Acl) -> String {
+pub(crate) fn describe_acl(acl: &Acl) -> String {
     let names = match acl.prefix.as_str() {
         "" => format!("all {}", resource_kind(acl.operation)),
         prefix => format!("{} that begin with \"{prefix}\"", resource_kind(acl.operation)),
@@ -257,7 +261,7 @@ impl<'a> From<&'a Acl> for AclJson<'a> {
         let is_join = acl.operation == AclOperation::Join;
         AclJson {
             principal: &acl.principal,
-            operation: name(acl.operation),
+            operation: operation_name(acl.operation),
             topic_prefix: of(!is_join),
             group_prefix: of(is_join),
         }
@@ -271,7 +275,7 @@ mod tests {
     #[test]
     fn a_permission_reads_as_a_sentence() {
         let permission = |operation, prefix: &str| {
-            sentence(&Acl { principal: "billing".into(), operation, prefix: prefix.into() })
+            describe_acl(&Acl { principal: "billing".into(), operation, prefix: prefix.into() })
         };
         assert_eq!(permission(AclOperation::Produce, "bill."), "produce to topics that begin with \"bill.\"");
         assert_eq!(permission(AclOperation::Consume, ""), "consume all topics");

@@ -1,20 +1,20 @@
 //! Detects principals and prefixes in other systems' syntax. Brokers compare exactly, so these never match.
 
 use quire_command::failure::Failure;
-use quire_command::output::quoted;
+use quire_command::output::shell_quote;
 
 /// Rejects Kafka's `User:alice`, a certificate's `CN=alice,O=shop`, and spaces around a name.
 ///
 /// # Errors
 /// A usage error that shows the correct spelling.
-pub fn principal(given: &str) -> Result<(), Failure> {
-    let name = after("User:", given).unwrap_or(given);
-    let common_name = name.split([',', '/']).find_map(|part| after("=", after("CN", part)?));
+pub fn check_principal(given: &str) -> Result<(), Failure> {
+    let name = strip_label("User:", given).unwrap_or(given);
+    let common_name = name.split([',', '/']).find_map(|part| strip_label("=", strip_label("CN", part)?));
     match common_name.unwrap_or(name).trim() {
         "" => Err(Failure::usage("the principal is empty").hint("write a user's name, or '*' for all users")),
         name if name == given => Ok(()),
         name => Err(Failure::usage(format!("{given:?} is not a principal: names are compared exactly"))
-            .hint(format!("write the name alone: {}", quoted(name)))),
+            .hint(format!("write the name alone: {}", shell_quote(name)))),
     }
 }
 
@@ -22,7 +22,7 @@ pub fn principal(given: &str) -> Result<(), Failure> {
 ///
 /// # Errors
 /// If it is empty, like an unset shell variable, or has a `*` before its end.
-pub fn prefix<'a>(given: &'a str, flag: &str, all: &str) -> Result<&'a str, Failure> {
+pub fn parse_prefix<'a>(given: &'a str, flag: &str, all: &str) -> Result<&'a str, Failure> {
     match given.strip_suffix('*').unwrap_or(given) {
         "" => Err(Failure::usage(format!("{flag} '{given}' would match every name"))
             .hint(format!("if you mean that: {all}"))),
@@ -34,7 +34,7 @@ pub fn prefix<'a>(given: &'a str, flag: &str, all: &str) -> Result<&'a str, Fail
     }
 }
 
-fn after<'a>(label: &str, text: &'a str) -> Option<&'a str> {
+fn strip_label<'a>(label: &str, text: &'a str) -> Option<&'a str> {
     let (start, rest) = text.trim_start().split_at_checked(label.len())?;
     start.eq_ignore_ascii_case(label).then_some(rest)
 }
@@ -55,12 +55,12 @@ mod tests {
             " alice",
             "alice\r",
         ] {
-            let failure = principal(given).expect_err(given).to_string();
+            let failure = check_principal(given).expect_err(given).to_string();
             assert!(failure.ends_with("write the name alone: alice"), "{failure}");
         }
         for given in ["alice", "*", "cnc-mill", "users", "Zoë Müller", "spiffe://shop/billing"] {
-            assert_eq!(principal(given), Ok(()));
+            assert_eq!(check_principal(given), Ok(()));
         }
-        assert!(principal("").is_err() && principal("User:").is_err());
+        assert!(check_principal("").is_err() && check_principal("User:").is_err());
     }
 }

@@ -58,7 +58,7 @@ pub(super) async fn run(client: &Client, command: &AuthorityCommand) -> Result<(
             if !args.yes && authority.next_name.is_some() {
                 output::note(describe(&authority).trim_end());
                 let question = "Lock out every profile that was not used since the rotation began?";
-                question::agree(question, "the rotation was not finished")?;
+                question::require_confirmation(question, "the rotation was not finished")?;
             }
             output::print(&format!("the rotation is finished: {}", describe(&admin.finish_rotation().await?)))
         }
@@ -71,7 +71,7 @@ pub(super) async fn run(client: &Client, command: &AuthorityCommand) -> Result<(
 }
 
 fn describe(authority: &Authority) -> String {
-    let current = format!("{} expires {}\n", authority.name, time::show_distance(authority.expires_at));
+    let current = format!("{} expires {}\n", authority.name, time::format_relative(authority.expires_at));
     let Some(next) = &authority.next_name else { return current };
     let users = match authority.users_behind.as_slice() {
         [] => "every user has a certificate of it".to_owned(),

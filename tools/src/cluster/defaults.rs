@@ -6,7 +6,7 @@ use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Align, Palette, Table};
 
-use crate::topic::setting;
+use crate::topic::parse_key_value;
 
 /// Changes to the defaults; without any they are only shown.
 #[derive(Debug, Args)]
@@ -19,7 +19,7 @@ Examples:
   quire cluster defaults --set partitions=6 --set retention.ms=30d")]
 pub struct DefaultsArgs {
     /// A default to change; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = setting)]
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     set: Vec<(String, String)>,
     /// A default to return to the built-in one; may be repeated
     #[arg(long, value_name = "KEY")]

@@ -24,11 +24,11 @@ pub(super) struct FindingJson<'a> {
     needs_action: bool,
 }
 
-pub(super) fn of(report: &ClusterReport, broker: BrokerId) -> Option<&BrokerDetails> {
+pub(super) fn broker_details(report: &ClusterReport, broker: BrokerId) -> Option<&BrokerDetails> {
     report.details.iter().find(|details| details.broker == broker)
 }
 
-pub(super) fn page(report: &ClusterReport, palette: Palette) -> String {
+pub(super) fn format_details(report: &ClusterReport, palette: Palette) -> String {
     let mut table = Table::new(&[
         ("BROKER", Align::Right),
         ("QUORUM", Align::Left),
@@ -40,8 +40,8 @@ pub(super) fn page(report: &ClusterReport, palette: Palette) -> String {
         ("AUTHORITY", Align::Right),
     ]);
     for broker in report.status.brokers.iter().map(|status| status.broker.id) {
-        let mut row = vec![broker.to_string(), role(&report.status, broker).to_owned()];
-        row.extend(of(report, broker).map_or_else(|| ["-"; 6].map(str::to_owned), cells));
+        let mut row = vec![broker.to_string(), quorum_role(&report.status, broker).to_owned()];
+        row.extend(broker_details(report, broker).map_or_else(|| ["-"; 6].map(str::to_owned), detail_cells));
         table.row(row);
     }
     let mut page = table.render(palette);
@@ -51,7 +51,7 @@ pub(super) fn page(report: &ClusterReport, palette: Palette) -> String {
     page
 }
 
-fn role(status: &ClusterStatus, broker: BrokerId) -> &'static str {
+fn quorum_role(status: &ClusterStatus, broker: BrokerId) -> &'static str {
     if status.controller == Some(broker) {
         "controller"
     } else if status.voters.contains(&broker) {
@@ -61,7 +61,7 @@ fn role(status: &ClusterStatus, broker: BrokerId) -> &'static str {
     }
 }
 
-fn cells(details: &BrokerDetails) -> [String; 6] {
+fn detail_cells(details: &BrokerDetails) -> [String; 6] {
     [
         details.version.clone(),
         output::bytes(details.disk_size_bytes),

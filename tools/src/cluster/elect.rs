@@ -57,13 +57,13 @@ pub(super) async fn run(client: &Client, args: &ElectArgs) -> Result<(), Failure
     }
     if !args.dry_run && !elections.is_empty() {
         if !args.yes {
-            question::agree(
+            question::require_confirmation(
                 &format!("elect leaders for {count}, and lose what they lack?"),
                 "no leader was elected",
             )?;
         }
         for election in &elections {
-            match election.carry_out(client).await {
+            match election.execute(client).await {
                 // The partition has gained a leader meanwhile.
                 Err(error) if error.code() == Some(ErrorCode::NotPossible) => {}
                 elected => elected?,
@@ -85,7 +85,7 @@ pub(super) async fn run(client: &Client, args: &ElectArgs) -> Result<(), Failure
 
 /// Returns the possible elections, and the error of the first impossible one.
 async fn plan(client: &Client) -> Result<(Vec<Election>, Option<quire_client::Error>), Failure> {
-    let offline = offline(client).await?;
+    let offline = offline_partitions(client).await?;
     if !offline.is_empty() {
         output::note(&format!("reading the logs of {}", counted(offline.len() as u64, "partition")));
     }
@@ -106,7 +106,7 @@ async fn plan(client: &Client) -> Result<(Vec<Election>, Option<quire_client::Er
     Ok((elections, impossible))
 }
 
-async fn offline(client: &Client) -> Result<Vec<(String, PartitionIndex)>, Failure> {
+async fn offline_partitions(client: &Client) -> Result<Vec<(String, PartitionIndex)>, Failure> {
     let mut offline = Vec::new();
     for topic in client.admin().list_topics().await? {
         let found = client.admin().describe_topic_metadata(&topic.name).await?;

@@ -16,18 +16,18 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use quire_broker::ClientCredentials;
 use quire_client::{Client, Profile};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::embedded::{self, CLIENT_PROFILE};
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::{JsonArg, path};
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
 use quire_protocol::limits;
 use serde::Serialize;
 use tokio::time::timeout;
 
 /// The default name of the profile that `quire cluster profile` writes.
-const NAME: &str = "cluster";
+const DEFAULT_PROFILE_NAME: &str = "cluster";
 
 /// How long to wait for the broker list when writing a profile.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -84,7 +84,7 @@ Examples:
   quire cluster profile")]
 pub struct ProfileArgs {
     /// The data directory of a broker on this machine, standalone or of a cluster [default: the profile in use]
-    #[arg(long, value_name = "DIR", value_parser = path())]
+    #[arg(long, value_name = "DIR", value_parser = path_parser())]
     data: Option<PathBuf>,
     /// Where clients reach a broker of the cluster, if not where that broker says
     #[arg(long, value_name = "HOST:PORT", requires = "data")]
@@ -95,9 +95,9 @@ pub struct ProfileArgs {
 ///
 /// # Errors
 /// If a request fails, or a file cannot be read or written.
-pub async fn run(choice: &Choice, command: &ClusterCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, command: &ClusterCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
-        ClusterCommand::Token(args) => token(client, args).await,
+        ClusterCommand::Token(args) => create_join_token(client, args).await,
         ClusterCommand::Profile(_) | ClusterCommand::Recover(_) => Ok(()),
         ClusterCommand::Status(_) | ClusterCommand::Ready(_) => Ok(()),
         ClusterCommand::Authority(command) => authority::run(client, command).await,
@@ -133,7 +133,7 @@ struct TokenJson {
     expires_in_seconds: u64,
 }
 
-async fn token(client: &Client, args: &TokenArgs) -> Result<(), Failure> {
+async fn create_join_token(client: &Client, args: &TokenArgs) -> Result<(), Failure> {
     let age = args.hours.map_or(limits::TOKEN_AGE_DEFAULT, |hours| Duration::from_secs(hours * 3600));
     let token = client.admin().create_join_token(age).await?;
     match args.output.json {
@@ -144,13 +144,13 @@ async fn token(client: &Client, args: &TokenArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn write_profile(choice: &Choice, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {
+async fn write_profile(choice: &ClusterChoice, data: &Path, args: &ProfileArgs) -> Result<(), Failure> {
     let profile = with_new_certificate(read_profile(data)?, data);
     let profile = match args.address.as_ref().or(choice.broker_address.as_ref()) {
         Some(address) => profile.at(format!("quire://{}", address.trim_start_matches("quire://"))),
         None => profile,
     };
-    let profile = match timeout(RESPONSE_TIMEOUT, brokers_of(&profile)).await {
+    let profile = match timeout(RESPONSE_TIMEOUT, fetch_broker_addresses(&profile)).await {
         Ok(Ok(brokers)) => {
             let address = bootstrap_list(profile.address(), brokers);
             profile.at(address)
@@ -160,7 +160,7 @@ async fn write_profile(choice: &Choice, data: &Path, args: &ProfileArgs) -> Resu
             profile
         }
     };
-    let name = &choice.named().unwrap_or_else(|| NAME.to_owned());
+    let name = &choice.explicit_profile().unwrap_or_else(|| DEFAULT_PROFILE_NAME.to_owned());
     let path = profile.save_as(name)?;
     Profile::make_default(name)?;
     output::note(&format!("profile {} reaches {} and is used by default", path.display(), profile.address()));
@@ -168,11 +168,11 @@ async fn write_profile(choice: &Choice, data: &Path, args: &ProfileArgs) -> Resu
 }
 
 /// Updates the broker addresses in the current profile.
-async fn refresh_profile(choice: &Choice) -> Result<(), Failure> {
+async fn refresh_profile(choice: &ClusterChoice) -> Result<(), Failure> {
     let profile = choice.load()?;
-    let brokers = brokers_of(&profile)
+    let brokers = fetch_broker_addresses(&profile)
         .await
-        .map_err(|error| connect::about_profile(&profile, error).hint(choice.in_use()))?;
+        .map_err(|error| connect::connect_failure(&profile, error).hint(choice.profile_hint()))?;
     let address = refreshed_address(profile.address(), &brokers);
     let profile = profile.at(address);
     let path = profile.file().expect("it was loaded");
@@ -181,7 +181,7 @@ async fn refresh_profile(choice: &Choice) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn brokers_of(profile: &Profile) -> Result<Vec<String>, quire_client::Error> {
+async fn fetch_broker_addresses(profile: &Profile) -> Result<Vec<String>, quire_client::Error> {
     let client = Client::connect_with(profile.clone()).await?;
     let described = client.admin().describe_cluster().await;
     client.close().await;
@@ -196,7 +196,7 @@ async fn brokers_of(profile: &Profile) -> Result<Vec<String>, quire_client::Erro
 /// the profile may then use external names.
 fn refreshed_address(known: &str, brokers: &[String]) -> String {
     let is_there = |address: &&str| brokers.iter().any(|broker| broker == address);
-    let kept: Vec<_> = addresses(known).filter(is_there).collect();
+    let kept: Vec<_> = split_addresses(known).filter(is_there).collect();
     let known = if kept.is_empty() { known.to_owned() } else { kept.join(",") };
     bootstrap_list(&known, brokers.iter().cloned())
 }
@@ -204,7 +204,7 @@ fn refreshed_address(known: &str, brokers: &[String]) -> String {
 /// Joins `known` and `others` into one comma-separated bootstrap list without duplicates.
 pub(crate) fn bootstrap_list(known: &str, others: impl IntoIterator<Item = String>) -> String {
     let mut all: Vec<String> = Vec::new();
-    for address in addresses(known).map(str::to_owned).chain(others) {
+    for address in split_addresses(known).map(str::to_owned).chain(others) {
         if !all.contains(&address) {
             all.push(address);
         }
@@ -212,7 +212,7 @@ pub(crate) fn bootstrap_list(known: &str, others: impl IntoIterator<Item = Strin
     format!("quire://{}", all.join(","))
 }
 
-fn addresses(address: &str) -> impl Iterator<Item = &str> {
+fn split_addresses(address: &str) -> impl Iterator<Item = &str> {
     address.trim_start_matches("quire://").split(',').map(str::trim)
 }
 
@@ -237,7 +237,7 @@ fn read_profile(data: &Path) -> Result<Profile, Failure> {
     if file.exists() {
         return Ok(Profile::load_file(&file)?);
     }
-    if embedded::is_new(data) {
+    if embedded::is_new_data_dir(data) {
         return Err(Failure::failed(format!("{} holds no broker", data.display()))
             .hint("name the data directory of a broker that was started on this machine"));
     }

@@ -11,7 +11,7 @@ use quire_protocol::BrokerId;
 use serde::Serialize;
 
 use super::details::{self, DetailsJson, FindingJson};
-use super::verdict::{HealthSummary, verdict};
+use super::verdict::{HealthSummary, summarize_health};
 
 /// A broker to drain.
 #[derive(Debug, Args)]
@@ -36,7 +36,7 @@ pub struct RemoveArgs {
 
 pub(super) async fn status(client: &Client, json: bool) -> Result<Exit, Failure> {
     let report = client.admin().cluster_report().await?;
-    let verdict = verdict(&report);
+    let verdict = summarize_health(&report);
     match json {
         true => output::print_json(&StatusJson::new(&verdict, &report))?,
         false => {
@@ -47,8 +47,8 @@ pub(super) async fn status(client: &Client, json: bool) -> Result<Exit, Failure>
             };
             output::print(&format!(
                 "{text}\n{}\n{}",
-                page(&report, palette),
-                details::page(&report, palette)
+                format_status(&report, palette),
+                details::format_details(&report, palette)
             ))?;
         }
     }
@@ -92,7 +92,7 @@ pub(super) async fn remove(client: &Client, args: &RemoveArgs) -> Result<(), Fai
     output::print(&format!("removed broker {}; its number is not given again\n", args.broker))
 }
 
-fn page(report: &ClusterReport, palette: Palette) -> String {
+fn format_status(report: &ClusterReport, palette: Palette) -> String {
     let status = &report.status;
     let mut table = Table::new(&[
         ("BROKER", Align::Right),
@@ -105,14 +105,14 @@ fn page(report: &ClusterReport, palette: Palette) -> String {
         ("REPLICAS", Align::Right),
     ]);
     for broker in &status.brokers {
-        table.row(row(broker, status.unasked.contains(&broker.broker.id), palette));
+        table.row(broker_row(broker, status.unasked.contains(&broker.broker.id), palette));
     }
     let mut page = format!(
         "cluster {}   {}   {}\n{} {}   {} under-replicated   {} offline   {} suspect   {} recovering   \
          {} reassigning   {} not on their preferred leader\n",
         palette.bold(&status.cluster_id),
         counted(status.brokers.len() as u64, "broker"),
-        controller(status, palette),
+        format_controller(status, palette),
         table.render(palette),
         counted(status.partitions.into(), "partition"),
         thousands(status.under_replicated.into()),
@@ -148,8 +148,8 @@ fn page(report: &ClusterReport, palette: Palette) -> String {
         let silent = output::list(&status.unasked);
         page.push_str(&format!(" whether replicas of {noun} {silent} are suspect is not known: no answer\n"));
     }
-    for (lost, successor) in replaced(&status.brokers) {
-        page.push_str(&format!(" {}\n", palette.warning(&replacement(lost, successor))));
+    for (lost, successor) in replaced_brokers(&status.brokers) {
+        page.push_str(&format!(" {}\n", palette.warning(&describe_replacement(lost, successor))));
     }
     page
 }
@@ -174,7 +174,7 @@ fn clock_offset(ahead_ms: i64) -> String {
 
 /// Pairs each fenced broker with a live one at the same address. A broker that lost its data directory
 /// rejoins under a new id, and the old id keeps its replicas until it is removed.
-fn replaced(brokers: &[BrokerStatus]) -> impl Iterator<Item = (&BrokerStatus, &BrokerStatus)> {
+fn replaced_brokers(brokers: &[BrokerStatus]) -> impl Iterator<Item = (&BrokerStatus, &BrokerStatus)> {
     let at = |status: &BrokerStatus| (status.broker.host.clone(), status.broker.port);
     let is_lost = |status: &&BrokerStatus| status.state == BrokerState::Fenced;
     brokers.iter().filter(is_lost).filter_map(move |lost| {
@@ -183,7 +183,7 @@ fn replaced(brokers: &[BrokerStatus]) -> impl Iterator<Item = (&BrokerStatus, &B
     })
 }
 
-fn replacement(lost: &BrokerStatus, successor: &BrokerStatus) -> String {
+fn describe_replacement(lost: &BrokerStatus, successor: &BrokerStatus) -> String {
     let (old, new) = (lost.broker.id, successor.broker.id);
     let rebalance = match lost.replicas {
         0 => String::new(),
@@ -194,7 +194,7 @@ fn replacement(lost: &BrokerStatus, successor: &BrokerStatus) -> String {
     )
 }
 
-fn controller(status: &ClusterStatus, palette: Palette) -> String {
+fn format_controller(status: &ClusterStatus, palette: Palette) -> String {
     match status.controller {
         // A standalone broker is its own controller, without an election.
         Some(controller) if status.controller_term == 0 => format!("controller {controller}"),
@@ -204,13 +204,13 @@ fn controller(status: &ClusterStatus, palette: Palette) -> String {
 }
 
 /// `is_silent`: the broker did not respond, regardless of its state in the metadata.
-fn row(status: &BrokerStatus, is_silent: bool, palette: Palette) -> Vec<String> {
+fn broker_row(status: &BrokerStatus, is_silent: bool, palette: Palette) -> Vec<String> {
     let broker = &status.broker;
     let mut cells = vec![
         broker.id.to_string(),
         format!("{}:{}", broker.host, broker.port),
         broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
-        state(status.state).to_owned(),
+        state_name(status.state).to_owned(),
         thousands(status.leads.into()),
         thousands(status.preferred.into()),
         thousands(status.in_sync.into()),
@@ -227,7 +227,7 @@ fn row(status: &BrokerStatus, is_silent: bool, palette: Palette) -> Vec<String> 
     cells
 }
 
-fn state(state: BrokerState) -> &'static str {
+fn state_name(state: BrokerState) -> &'static str {
     match state {
         BrokerState::Unfenced => "serving",
         BrokerState::Draining => "draining",
@@ -310,14 +310,14 @@ impl<'a> StatusJson<'a> {
             port: status.broker.port,
             rack: status.broker.rack.as_deref(),
             epoch: status.epoch,
-            state: state(status.state),
+            state: state_name(status.state),
             leads: status.leads,
             preferred: status.preferred,
             in_sync: status.in_sync,
             replicas: status.replicas,
             cannot_write: why(status.broker.id),
             clock_ahead_ms: ahead_ms(status.broker.id),
-            details: details::of(report, status.broker.id).map(DetailsJson::from),
+            details: details::broker_details(report, status.broker.id).map(DetailsJson::from),
         };
         let numbers = |ids: &[BrokerId]| ids.iter().map(|id| id.0).collect();
         let suspect = |suspect: &'a SuspectReplica| SuspectJson {
@@ -408,7 +408,7 @@ mod tests {
         });
         report.wrong_clocks = vec![WrongClock::new(BrokerId(1), -7_200_000)];
         assert_eq!(
-            page(&report, Palette::PLAIN),
+            format_status(&report, Palette::PLAIN),
             "cluster c-1   3 brokers   controller 1 (term 7)\n \
              BROKER  ADDRESS        RACK  STATE    LEADS  PREFERRED  IN SYNC  REPLICAS\n      \
              0  10.0.0.1:9440  -     serving      2          3        8         8\n      \
@@ -423,13 +423,13 @@ mod tests {
         );
         let clue = "broker 1 serves at broker 2's address; if 2 is gone for good: \
                     quire cluster rebalance --without 2, then quire cluster remove 2\n";
-        assert!(!page(&report, Palette::PLAIN).contains(clue));
+        assert!(!format_status(&report, Palette::PLAIN).contains(clue));
         report.status.brokers[1].broker.port = 9442;
-        assert!(page(&report, Palette::PLAIN).contains(clue));
+        assert!(format_status(&report, Palette::PLAIN).contains(clue));
         report.status.brokers[2].replicas = 0;
-        assert!(page(&report, Palette::PLAIN).ends_with("gone for good: quire cluster remove 2\n"));
+        assert!(format_status(&report, Palette::PLAIN).ends_with("gone for good: quire cluster remove 2\n"));
         report.status.controller = None;
-        assert!(page(&report, Palette::PLAIN).contains("! no controller: nothing can be changed\n"));
+        assert!(format_status(&report, Palette::PLAIN).contains("! no controller: nothing can be changed\n"));
     }
 
     #[test]

@@ -21,14 +21,15 @@ Examples:
   quire cluster ready --wait 30m")]
 pub struct ReadyArgs {
     /// Wait up to this long for the answer to be yes
-    #[arg(long, value_name = "TIME", value_parser = time::span)]
+    #[arg(long, value_name = "TIME", value_parser = time::parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]
     output: JsonArg,
 }
 
 pub(super) async fn run(client: &Client, args: &ReadyArgs) -> Result<Exit, Failure> {
-    let InSyncCheck { waiting_for, warnings, .. } = check(client, args.wait.unwrap_or_default()).await?;
+    let InSyncCheck { waiting_for, warnings, .. } =
+        wait_in_sync(client, args.wait.unwrap_or_default()).await?;
     let exit = if waiting_for.is_none() { Exit::Done } else { Exit::Failed };
     if args.output.json {
         let is_ready = waiting_for.is_none();
@@ -46,7 +47,7 @@ pub(super) async fn run(client: &Client, args: &ReadyArgs) -> Result<Exit, Failu
 }
 
 /// Polls until the check passes or `wait` elapses. Retries errors, because the queried broker may restart.
-async fn check(client: &Client, wait: Duration) -> Result<InSyncCheck, Failure> {
+async fn wait_in_sync(client: &Client, wait: Duration) -> Result<InSyncCheck, Failure> {
     let (began, mut noted) = (Instant::now(), None);
     loop {
         let checked = client.admin().check_in_sync().await;

@@ -34,7 +34,7 @@ pub struct RebalanceArgs {
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     at_once: u32,
     /// Bytes copied a second on average, e.g. 50MB, by pauses between copies [default: no pauses]
-    #[arg(long, value_name = "BYTES", requires = "execute", value_parser = size::bytes)]
+    #[arg(long, value_name = "BYTES", requires = "execute", value_parser = size::parse_bytes)]
     pace: Option<u64>,
     #[command(flatten)]
     output: JsonArg,
@@ -48,8 +48,8 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
     } else if plan.is_empty() {
         output::print("balanced: nothing to move\n")?;
     } else {
-        output::print(&plan_page(&plan, Palette::stdout()))?;
-        output::print(&loads_page(&loads, Palette::stdout()))?;
+        output::print(&format_plan(&plan, Palette::stdout()))?;
+        output::print(&format_loads(&loads, Palette::stdout()))?;
     }
     if args.execute {
         return execute(client, &plan, args).await;
@@ -63,13 +63,14 @@ pub(super) async fn run(client: &Client, args: &RebalanceArgs) -> Result<(), Fai
 /// Runs at most `--at-once` moves at a time, because each copies a whole partition alongside live traffic.
 async fn execute(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) -> Result<(), Failure> {
     let admin = client.admin();
-    let mut done = Done { of: plan.len(), ..Done::default() };
+    let mut done = CompletedMoves { of: plan.len(), ..CompletedMoves::default() };
     let began = Instant::now();
     let mut waiting = plan.iter();
     let mut running: Vec<RunningMove<'_>> = Vec::new();
     let mut reported_at = Instant::now();
     loop {
-        let pause = args.pace.map_or(Duration::ZERO, |pace| pause(done.bytes, pace, began.elapsed()));
+        let pause =
+            args.pace.map_or(Duration::ZERO, |pace| throttle_delay(done.bytes, pace, began.elapsed()));
         while pause.is_zero() && running.len() < args.at_once as usize {
             let Some(planned) = waiting.next() else { break };
             match admin.reassign(&planned.topic, planned.partition, Some(&planned.to)).await {
@@ -87,13 +88,13 @@ async fn execute(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) 
         for mut copying in running {
             match copying.poll(client).await? {
                 true => still.push(copying),
-                false => done.note(&copying),
+                false => done.add(&copying),
             }
         }
         running = still;
         if reported_at.elapsed() >= REPORT_INTERVAL {
             reported_at = Instant::now();
-            running.iter().for_each(|copying| output::note(&copying.line()));
+            running.iter().for_each(|copying| output::note(&copying.progress_line()));
         }
     }
     let elected = admin.elect_preferred_leaders(None).await?;
@@ -111,20 +112,20 @@ async fn execute(client: &Client, plan: &[PartitionMove], args: &RebalanceArgs) 
 }
 
 /// Returns how long to delay the next move so that the average rate stays within the limit.
-fn pause(bytes: u64, bytes_a_second: u64, taken: Duration) -> Duration {
+fn throttle_delay(bytes: u64, bytes_a_second: u64, taken: Duration) -> Duration {
     let needed = Duration::from_secs_f64(bytes as f64 / bytes_a_second.max(1) as f64);
     needed.saturating_sub(taken)
 }
 
 #[derive(Debug, Default)]
-struct Done {
+struct CompletedMoves {
     moves: usize,
     of: usize,
     bytes: u64,
 }
 
-impl Done {
-    fn note(&mut self, copying: &RunningMove<'_>) {
+impl CompletedMoves {
+    fn add(&mut self, copying: &RunningMove<'_>) {
         self.moves += 1;
         self.bytes += copying.bytes;
         let PartitionMove { topic, partition, .. } = copying.planned;
@@ -156,11 +157,11 @@ impl RunningMove<'_> {
         let Some(partition) = topic.partitions.iter().find(|p| p.partition == self.planned.partition) else {
             return Ok(false);
         };
-        self.measure(partition);
+        self.update_progress(partition);
         Ok(!partition.adding_replicas.is_empty() || !partition.removing_replicas.is_empty())
     }
 
-    fn measure(&mut self, partition: &PartitionDescription) {
+    fn update_progress(&mut self, partition: &PartitionDescription) {
         let is_new =
             |broker: &BrokerId| self.planned.to.contains(broker) && !self.planned.from.contains(broker);
         let new: Vec<_> = partition.logs.iter().filter(|log| is_new(&log.broker)).collect();
@@ -169,14 +170,14 @@ impl RunningMove<'_> {
         self.of = partition.size_bytes * copies;
     }
 
-    fn line(&self) -> String {
+    fn progress_line(&self) -> String {
         let PartitionMove { topic, partition, .. } = self.planned;
         let (bytes, of) = (output::bytes(self.bytes), output::bytes(self.of));
         format!("copying {topic} partition {partition}: {bytes} of {of}")
     }
 }
 
-fn plan_page(plan: &[PartitionMove], palette: Palette) -> String {
+fn format_plan(plan: &[PartitionMove], palette: Palette) -> String {
     let mut table = Table::new(&[
         ("TOPIC", Align::Left),
         ("PART", Align::Right),
@@ -203,7 +204,7 @@ fn plan_page(plan: &[PartitionMove], palette: Palette) -> String {
 }
 
 /// Empty for a broker of an older version, which reports no loads.
-fn loads_page(loads: &[BrokerLoad], palette: Palette) -> String {
+fn format_loads(loads: &[BrokerLoad], palette: Palette) -> String {
     if loads.is_empty() {
         return String::new();
     }
@@ -249,9 +250,9 @@ mod tests {
     #[test]
     fn pauses_bring_the_average_down_to_the_pace() {
         let seconds = Duration::from_secs;
-        assert_eq!(pause(1000, 100, seconds(4)), seconds(6));
-        assert_eq!(pause(1000, 100, seconds(10)), Duration::ZERO);
-        assert_eq!(pause(0, 100, Duration::ZERO), Duration::ZERO);
+        assert_eq!(throttle_delay(1000, 100, seconds(4)), seconds(6));
+        assert_eq!(throttle_delay(1000, 100, seconds(10)), Duration::ZERO);
+        assert_eq!(throttle_delay(0, 100, Duration::ZERO), Duration::ZERO);
     }
 
     #[test]
@@ -263,7 +264,7 @@ mod tests {
             to: to.iter().map(|id| BrokerId(*id)).collect(),
         };
         assert_eq!(
-            plan_page(&[planned(&[1, 3]), planned(&[2, 1])], Palette::PLAIN),
+            format_plan(&[planned(&[1, 3]), planned(&[2, 1])], Palette::PLAIN),
             " TOPIC    PART  REPLICAS  TO\n \
              flights     3  1,2       1,3\n \
              flights     3  1,2       2,1  (leader only)\n \

@@ -11,7 +11,7 @@ use quire_broker::recovery::{LostBroker, RecoveredTopic, Recovery};
 use quire_client::{Client, Profile};
 use quire_command::embedded::CLIENT_PROFILE;
 use quire_command::failure::Failure;
-use quire_command::flags::{JsonArg, path};
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
 use quire_protocol::OFFSETS_TOPIC;
@@ -37,7 +37,7 @@ without one start again, empty.
 Then start the broker as before, and add others with 'quire cluster token'. An interrupted recovery can be run again.")]
 pub struct RecoverArgs {
     /// The data directory of a stopped broker
-    #[arg(value_parser = path())]
+    #[arg(value_parser = path_parser())]
     dir: PathBuf,
     /// Do not ask
     #[arg(short, long)]
@@ -49,7 +49,7 @@ pub struct RecoverArgs {
 /// Lists what will be lost, asks, and recovers the cluster.
 pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let recovery = Recovery::plan(Arc::new(OsDisk), &args.dir)?;
-    if let Some(broker) = alive(&args.dir, &recovery).await {
+    if let Some(broker) = find_live_broker(&args.dir, &recovery).await {
         return Err(Failure::failed(format!(
             "nothing changed: broker {} answers at {}:{}, so the cluster is not lost",
             broker.id, broker.host, broker.port
@@ -59,14 +59,14 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     }
     let (broker, report) = (recovery.broker(), Report::new(&recovery));
     if !args.output.json {
-        output::print(&page(&recovery, Palette::stdout()))?;
+        output::print(&format_losses(&recovery, Palette::stdout()))?;
     }
     if !args.yes {
         if !question::is_interactive() {
             return Err(Failure::failed("nothing changed: there is no terminal to ask on")
                 .hint("to accept the losses listed above, add --yes"));
         }
-        if !question::ask(&format!("make broker {} the whole cluster?", recovery.broker())) {
+        if !question::ask_yes_no(&format!("make broker {} the whole cluster?", recovery.broker())) {
             return Err(Failure::failed("nothing changed: not confirmed"));
         }
     }
@@ -79,7 +79,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
     // The offsets topic regains its replicas automatically.
     let mut topics = report.topics.iter().filter(|topic| topic.topic != OFFSETS_TOPIC);
     if let Some(topic) = topics.find(|topic| topic.replicas_before > 1) {
-        let alter = format!("quire topic alter {}", output::quoted(&topic.topic));
+        let alter = format!("quire topic alter {}", output::shell_quote(&topic.topic));
         output::note("once they have joined, restore each topic:");
         output::note(&format!("  {alter} --replicas {}", topic.replicas_before));
         if let Some(minimum) = topic.min_insync_replicas_before {
@@ -90,7 +90,7 @@ pub(super) async fn run(args: &RecoverArgs) -> Result<(), Failure> {
 }
 
 /// Returns a supposedly lost broker that still responds, if there is one.
-async fn alive<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a LostBroker> {
+async fn find_live_broker<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a LostBroker> {
     let profile = Profile::load_file(&dir.join(CLIENT_PROFILE)).ok()?;
     let ask = async |broker: &'a LostBroker| {
         let host = if broker.host.contains(':') { format!("[{}]", broker.host) } else { broker.host.clone() };
@@ -111,7 +111,7 @@ async fn alive<'a>(dir: &Path, recovery: &'a Recovery) -> Option<&'a LostBroker>
 }
 
 /// Describes what the recovery will lose.
-fn page(recovery: &Recovery, palette: Palette) -> String {
+fn format_losses(recovery: &Recovery, palette: Palette) -> String {
     let (cluster, broker) = (palette.bold(recovery.cluster_id()), recovery.broker());
     if recovery.was_begun() {
         return format!(
@@ -124,7 +124,7 @@ fn page(recovery: &Recovery, palette: Palette) -> String {
         page.push_str(&format!(
             " its metadata changed last at {}, {} ago: later changes on other brokers are lost\n",
             time::show(changed_at),
-            time::show_length(Duration::from_millis(age))
+            time::format_duration(Duration::from_millis(age))
         ));
     }
     if !recovery.is_metadata_whole() {
@@ -135,16 +135,16 @@ fn page(recovery: &Recovery, palette: Palette) -> String {
         page.push_str(&format!(" removed for good: broker {} at {}:{}\n", lost.id, lost.host, lost.port));
     }
     if !recovery.topics().is_empty() {
-        page.push_str(&format!("\n{}", table(recovery.topics(), palette)));
+        page.push_str(&format!("\n{}", topic_table(recovery.topics(), palette)));
     }
     for topic in recovery.topics() {
-        page.push_str(&remarks(topic, palette));
+        page.push_str(&topic_warnings(topic, palette));
     }
     page.push('\n');
     page
 }
 
-fn table(topics: &[RecoveredTopic], palette: Palette) -> String {
+fn topic_table(topics: &[RecoveredTopic], palette: Palette) -> String {
     let mut table = Table::new(&[
         ("TOPIC", Align::Left),
         ("PARTITIONS", Align::Right),
@@ -165,7 +165,7 @@ fn table(topics: &[RecoveredTopic], palette: Palette) -> String {
     table.render(palette)
 }
 
-fn remarks(topic: &RecoveredTopic, palette: Palette) -> String {
+fn topic_warnings(topic: &RecoveredTopic, palette: Palette) -> String {
     let partitions = |indexes: &[_]| {
         let noun = if indexes.len() == 1 { "partition" } else { "partitions" };
         format!("{noun} {}", output::list(indexes))

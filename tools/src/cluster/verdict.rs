@@ -10,10 +10,10 @@ pub(super) struct HealthSummary {
     pub(super) is_well: bool,
 }
 
-pub(super) fn verdict(report: &ClusterReport) -> HealthSummary {
+pub(super) fn summarize_health(report: &ClusterReport) -> HealthSummary {
     let status = &report.status;
-    let faults = faults(report);
-    if let Some(answering) = lost_quorum(status) {
+    let faults = list_problems(report);
+    if let Some(answering) = voters_if_quorum_lost(status) {
         let (voters, verb) = (status.voters.len(), if answering == 1 { "answers" } else { "answer" });
         let text = format!(
             "no quorum: {answering} of {voters} controllers {verb}, so nothing can be changed, and what follows may be out of date; start the brokers that are down, or check the network"
@@ -26,7 +26,11 @@ pub(super) fn verdict(report: &ClusterReport) -> HealthSummary {
     let text = match status.under_replicated {
         0 => "all well".to_owned(),
         behind => {
-            format!("all brokers serve, and {} {} up", partitions(behind), verb(behind, "catches", "catch"))
+            format!(
+                "all brokers serve, and {} {} up",
+                partition_count(behind),
+                verb_form(behind, "catches", "catch")
+            )
         }
     };
     let warnings = report.findings.iter().map(|finding| finding.summary.as_str());
@@ -42,13 +46,13 @@ fn with_warnings<'a>(text: String, warnings: impl IntoIterator<Item = &'a str>) 
 }
 
 /// Returns the number of responding voters if they are not a majority.
-fn lost_quorum(status: &ClusterStatus) -> Option<usize> {
+fn voters_if_quorum_lost(status: &ClusterStatus) -> Option<usize> {
     let answering = status.voters.iter().filter(|voter| !status.unasked.contains(voter)).count();
     (!status.voters.is_empty() && 2 * answering <= status.voters.len()).then_some(answering)
 }
 
 /// Lists the problems that need an operator, worst first.
-fn faults(report: &ClusterReport) -> Vec<String> {
+fn list_problems(report: &ClusterReport) -> Vec<String> {
     let status = &report.status;
     let mut faults = Vec::new();
     if status.controller.is_none() {
@@ -57,8 +61,8 @@ fn faults(report: &ClusterReport) -> Vec<String> {
     if status.offline > 0 {
         faults.push(format!(
             "{} {} no leader",
-            partitions(status.offline),
-            verb(status.offline, "has", "have")
+            partition_count(status.offline),
+            verb_form(status.offline, "has", "have")
         ));
     }
     let silent = &status.unasked;
@@ -74,7 +78,11 @@ fn faults(report: &ClusterReport) -> Vec<String> {
         && !(silent.is_empty() && fenced.is_empty() && report.unwritable.is_empty())
     {
         let behind = status.under_replicated;
-        faults.push(format!("{} {} replicas in sync", partitions(behind), verb(behind, "lacks", "lack")));
+        faults.push(format!(
+            "{} {} replicas in sync",
+            partition_count(behind),
+            verb_form(behind, "lacks", "lack")
+        ));
     }
     faults.extend(report.unwritable.iter().map(|it| format!("broker {} cannot write records", it.broker)));
     faults.extend(report.wrong_clocks.iter().map(|it| format!("the clock of broker {} is wrong", it.broker)));
@@ -88,11 +96,11 @@ fn faults(report: &ClusterReport) -> Vec<String> {
     faults
 }
 
-fn partitions(count: u32) -> String {
+fn partition_count(count: u32) -> String {
     counted(count.into(), "partition")
 }
 
-fn verb(count: u32, one: &'static str, more: &'static str) -> &'static str {
+fn verb_form(count: u32, one: &'static str, more: &'static str) -> &'static str {
     if count == 1 { one } else { more }
 }
 
@@ -125,7 +133,7 @@ mod tests {
     fn summarize(change: impl FnOnce(&mut ClusterReport)) -> (String, bool) {
         let mut report = cluster();
         change(&mut report);
-        let HealthSummary { text, is_well } = verdict(&report);
+        let HealthSummary { text, is_well } = summarize_health(&report);
         (text, is_well)
     }
 

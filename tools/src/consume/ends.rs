@@ -14,7 +14,7 @@ pub(super) struct EndOffsets<'a> {
 
 impl<'a> EndOffsets<'a> {
     /// Fetches the end offsets from the partition leaders.
-    pub(super) async fn of(
+    pub(super) async fn fetch(
         client: &'a Client,
         group: &'a str,
         topic: &TopicDescription,

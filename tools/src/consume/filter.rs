@@ -16,7 +16,7 @@ pub(super) struct FilterArgs {
 }
 
 impl FilterArgs {
-    pub(super) fn is_met_by(&self, record: &ConsumedRecord) -> bool {
+    pub(super) fn matches(&self, record: &ConsumedRecord) -> bool {
         let has_key = |key: &String| record.key.as_deref() == Some(key.as_bytes());
         let has_header = |wanted: &HeaderArg| {
             let mut headers = record.headers.iter().filter(|header| header.key == wanted.name);
@@ -46,7 +46,7 @@ mod tests {
         let wants = |keys: &[&str], headers: &[&str]| {
             let key = keys.iter().map(|key| (*key).to_owned()).collect();
             let header = headers.iter().map(|header| header.parse().expect("a header")).collect();
-            FilterArgs { key, header }.is_met_by(&record)
+            FilterArgs { key, header }.matches(&record)
         };
         assert!(wants(&[], &[]) && wants(&["b", "a"], &[]) && wants(&["a"], &["carrier=UA"]));
         assert!(!wants(&["b"], &[]) && !wants(&[], &["carrier=B6"]) && !wants(&[], &["carrier=UA", "x=y"]));

@@ -17,7 +17,7 @@ use crate::stdout_buffer::StdoutBuffer;
 
 use super::at_end::CaughtUpNotice;
 use super::ends::EndOffsets;
-use super::{ConsumeArgs, OutputFormat, RECORDS_PER_CHECK, RecordWriter, StopReason, describe};
+use super::{ConsumeArgs, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter, StopReason, describe_stop};
 
 const COMMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between commits while standard output is blocked.
@@ -26,20 +26,20 @@ const BLOCKED_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// How often `--no-follow` checks whether the group has reached the end.
 const END_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a member may take to leave after a second Ctrl-C.
-const LEAVE_TIME: Duration = Duration::from_secs(1);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Consumes until stopped or `--count` is reached, and commits the records written to standard output.
 pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) -> Result<Exit, Failure> {
     // Without this check, the member would wait silently for an unknown topic.
     let topic = client.admin().describe_topic_metadata(&args.topic).await;
-    let topic = topic.map_err(|error| connect::about_topic(&args.topic, error))?;
+    let topic = topic.map_err(|error| connect::topic_failure(&args.topic, error))?;
     if matches!(args.from.0, Position::Offset(_)) {
         let ends = topic.partitions.iter().map(|partition| (partition.partition, Position::End));
         let ends = client.admin().list_offsets(&args.topic, ends).await?;
         reject_time_as_offset(args.from.0, |from| ends.iter().any(|end| end.offset >= from))?;
     }
     let ends = match args.no_follow {
-        true => Some(EndOffsets::of(client, group, &topic).await?),
+        true => Some(EndOffsets::fetch(client, group, &topic).await?),
         false => None,
     };
     let has_lost = Arc::new(AtomicBool::new(false));
@@ -53,12 +53,12 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         .client_name("quire consume")
         // A record counts as processed only once it is written.
         .commit_manually()
-        .on_assigned(|partitions| output::note(&format!("reading {}", group_partitions(partitions))))
+        .on_assigned(|partitions| output::note(&format!("reading {}", format_partitions(partitions))))
         .on_revoked(move |partitions| {
             let lost = partitions.iter().any(|partition| partition.is_lost);
             on_loss.fetch_or(lost, Ordering::Relaxed);
             let verb = if lost { "lost" } else { "gave up" };
-            output::note(&format!("{verb} {}", group_partitions(partitions)));
+            output::note(&format!("{verb} {}", format_partitions(partitions)));
         });
     if let Some(instance_id) = &args.instance_id {
         builder = builder.instance_id(instance_id);
@@ -70,14 +70,14 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     let mut stop = StopSignals::listen_with_hangup()?;
     let mut consumer = builder.build()?;
     let form = OutputFormat::new(args.format.as_ref(), args.json, args.parse_json);
-    let mut writer = RecordWriter::to(form, StdoutBuffer::default());
-    let ending = pump_group(&mut consumer, &mut writer, args, ends.as_ref(), &mut stop).await;
+    let mut writer = RecordWriter::with_output(form, StdoutBuffer::default());
+    let ending = write_group_records(&mut consumer, &mut writer, args, ends.as_ref(), &mut stop).await;
     let drained = match ending {
-        Ok(StopReason::Interrupted) => Ok(writer.out.waiting() == 0),
+        Ok(StopReason::Interrupted) => Ok(writer.out.pending_records() == 0),
         _ => writer.out.drain(&mut stop).await,
     };
     // A slow coordinator can delay the exit. Allow time to leave, or the group waits for this member.
-    stop.force_after(LEAVE_TIME);
+    stop.exit_on_ctrl_c_after(LEAVE_TIMEOUT);
     let had_lost = has_lost.load(Ordering::Relaxed);
     // Commit only if all output was written. Otherwise the previous commit stands.
     let committed = match drained {
@@ -85,13 +85,13 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
         Ok(false) | Err(_) => Ok(()),
     };
     let left = consumer.leave().await;
-    let written = counted(writer.records - writer.out.waiting(), "record");
+    let written = counted(writer.records - writer.out.pending_records(), "record");
     let ending = ending?;
     drained?;
-    output::note(&format!("{written}, {}", describe(ending, args)));
+    output::note(&format!("{written}, {}", describe_stop(ending, args)));
     match committed {
         // The final commit also reports commits that were rejected when partitions were lost earlier.
-        Err(error) if had_lost && is_fencing(error.code()) => {
+        Err(error) if had_lost && is_fencing_error(error.code()) => {
             output::note("offsets of lost partitions were not committed: the group gets those records again");
         }
         Err(error) if writer.records > 0 => return Err(error.into()),
@@ -100,17 +100,21 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     if let Err(error) = left {
         output::note(&format!("could not leave the group: {error}"));
     }
-    Ok(writer.skipped.exit(if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done }))
+    Ok(writer.skipped.exit_code(if ending == StopReason::Interrupted {
+        Exit::Interrupted
+    } else {
+        Exit::Done
+    }))
 }
 
-fn is_fencing(code: Option<ErrorCode>) -> bool {
+fn is_fencing_error(code: Option<ErrorCode>) -> bool {
     matches!(
         code,
         Some(ErrorCode::StaleMemberEpoch | ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMember)
     )
 }
 
-fn group_partitions(partitions: &[GroupPartition]) -> String {
+fn format_partitions(partitions: &[GroupPartition]) -> String {
     let named: Vec<_> = partitions.iter().map(|partition| partition.id.partition.to_string()).collect();
     let noun = if named.len() == 1 { "partition" } else { "partitions" };
     format!("{noun} {}", named.join(", "))
@@ -136,8 +140,8 @@ impl LastCommit {
     }
 }
 
-/// Like [`super::pump`], for a group. A non-retriable error on any partition ends it.
-async fn pump_group(
+/// Like [`super::write_records`], for a group. A non-retriable error on any partition ends it.
+async fn write_group_records(
     consumer: &mut GroupConsumer,
     writer: &mut RecordWriter<StdoutBuffer>,
     args: &ConsumeArgs,
@@ -172,8 +176,8 @@ async fn pump_group(
                 tokio::select! {
                     next = consumer.next() => next,
                     () = stop.stop() => return Ok(StopReason::Interrupted),
-                    () = output::closed() => return Err(Failure::OutputClosed),
-                    is_over = is_over(ends) => match is_over {
+                    () = output::stdout_closed() => return Err(Failure::OutputClosed),
+                    is_over = has_reached_end(ends) => match is_over {
                         true => return Ok(StopReason::End),
                         false => continue,
                     },
@@ -188,18 +192,18 @@ async fn pump_group(
         match next {
             Ok(record) => {
                 read += 1;
-                if args.filter.is_met_by(&record) {
+                if args.filter.matches(&record) {
                     writer.write(&record)?;
                     writer.out.end_record();
                 }
             }
             // Warn and continue.
             Err(error) if error.is_retriable() || matches!(error, ConsumeError::OffsetOutOfRange { .. }) => {
-                let skipped = skipped(&error).map(|skipped| format!("\n  {skipped}"));
+                let skipped = describe_skipped(&error).map(|skipped| format!("\n  {skipped}"));
                 output::note(&format!("warning: {error}{}", skipped.unwrap_or_default()));
             }
             Err(error) => {
-                writer.skipped.note(error)?;
+                writer.skipped.count_or_fail(error)?;
                 // Commit the position after the skipped batch too.
                 read += 1;
             }
@@ -207,21 +211,21 @@ async fn pump_group(
         if args.count == Some(writer.records) {
             return Ok(StopReason::Count);
         }
-        if read.is_multiple_of(RECORDS_PER_CHECK) && stop.stop().now_or_never().is_some() {
+        if read.is_multiple_of(RECORDS_PER_STOP_CHECK) && stop.stop().now_or_never().is_some() {
             return Ok(StopReason::Interrupted);
         }
     }
 }
 
 /// Waits briefly, then returns whether the group has reached `ends`. Never returns without `ends`.
-async fn is_over(ends: Option<&EndOffsets<'_>>) -> bool {
+async fn has_reached_end(ends: Option<&EndOffsets<'_>>) -> bool {
     let Some(ends) = ends else { return std::future::pending().await };
     tokio::time::sleep(END_POLL_INTERVAL).await;
     ends.are_reached().await
 }
 
 /// Describes where the group resumes after an out-of-range offset, and how many records it missed.
-fn skipped(error: &ConsumeError) -> Option<String> {
+fn describe_skipped(error: &ConsumeError) -> Option<String> {
     let ConsumeError::OffsetOutOfRange { offset, log_start, high_watermark, .. } = error else { return None };
     Some(match log_start.0.checked_sub(offset.0).filter(|skipped| *skipped > 0) {
         // "Up to", because compaction may have removed some offsets earlier.
@@ -248,7 +252,7 @@ mod tests {
             log_start: Offset(1_500),
             high_watermark: Offset(2_000),
         };
-        let message = |offset| skipped(&out_of_range(offset)).expect("it is of that kind");
+        let message = |offset| describe_skipped(&out_of_range(offset)).expect("it is of that kind");
         assert_eq!(
             message(0),
             "up to 1,500 records had been deleted before the group read them; going on at 1500"

@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::FutureExt;
 use quire_client::{Client, ConsumeError, ConsumedRecord, Consumer, ErrorCode, Offset, Position};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::PartitionRange;
@@ -29,14 +29,14 @@ use crate::record_format::{self, RecordView, Template};
 
 use at_end::CaughtUpNotice;
 use filter::FilterArgs;
-pub(crate) use skipped::Skipped;
-use sources::{Sources, TopicWatch};
+pub(crate) use skipped::SkippedBatches;
+use sources::{ConsumerSet, TopicWatch};
 
 /// How long to wait for log start offsets, which are only used for a notice.
 const LIST_OFFSETS_TIMEOUT: Duration = Duration::from_secs(2);
 const OUTPUT_BUFFER_BYTES: usize = 64 * 1024;
 /// The number of records between checks for Ctrl-C while records keep arriving.
-pub(crate) const RECORDS_PER_CHECK: u64 = 256;
+pub(crate) const RECORDS_PER_STOP_CHECK: u64 = 256;
 
 /// Read records from any offset or time.
 #[derive(Debug, Args)]
@@ -72,7 +72,7 @@ pub struct ConsumeArgs {
     /// Read as a member of this group: it assigns the partitions and stores committed offsets. --from applies to partitions
     /// without a committed offset
     #[arg(
-        short, long, value_name = "GROUP", value_parser = crate::group::name,
+        short, long, value_name = "GROUP", value_parser = crate::group::parse_group_name,
         conflicts_with_all = ["partition", "until", "merge_by_time"]
     )]
     group: Option<String>,
@@ -81,7 +81,7 @@ pub struct ConsumeArgs {
     #[arg(long, value_name = "NAME", requires = "group")]
     instance_id: Option<String>,
     /// With --group: after this time without a heartbeat the member is removed and others take over, e.g. 10s
-    #[arg(long, value_name = "TIME", requires = "group", default_value = "45s", value_parser = session)]
+    #[arg(long, value_name = "TIME", requires = "group", default_value = "45s", value_parser = parse_session_timeout)]
     session_timeout: Duration,
     #[command(flatten)]
     filter: FilterArgs,
@@ -113,12 +113,14 @@ pub struct ConsumeArgs {
 }
 
 /// Parses a session timeout: `45s`, `2m`, or a number of seconds.
-fn session(text: &str) -> Result<Duration, String> {
+fn parse_session_timeout(text: &str) -> Result<Duration, String> {
     let (min, max) = (limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX);
-    let time = time::parse_span(text).ok_or("write a time such as 45s or 2m")?;
+    let time = time::parse_duration_or_seconds(text).ok_or("write a time such as 45s or 2m")?;
     match (min..=max).contains(&time) {
         true => Ok(time),
-        false => Err(format!("a session takes from {} to {}", time::show_span(min), time::show_span(max))),
+        false => {
+            Err(format!("a session takes from {} to {}", time::format_exact(min), time::format_exact(max)))
+        }
     }
 }
 
@@ -128,7 +130,7 @@ impl ConsumeArgs {
         crate::position::reject_reversed(self.from, self.until)
     }
 
-    fn follows(&self, on_terminal: bool) -> bool {
+    fn should_follow(&self, on_terminal: bool) -> bool {
         let bounded = self.until.is_some() || self.count.is_some();
         self.follow || (!self.no_follow && !bounded && on_terminal)
     }
@@ -145,7 +147,7 @@ enum StopReason {
 ///
 /// # Errors
 /// If the topic or position does not exist, a request fails, or the fetched data is corrupt.
-pub async fn run(choice: &Choice, args: &ConsumeArgs) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, args: &ConsumeArgs) -> Result<Exit, Failure> {
     args.check_range()?;
     connect::with_client(choice, async |client| consume(client, args).await).await
 }
@@ -154,28 +156,32 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
     if let Some(group) = &args.group {
         return group::consume(client, args, group).await;
     }
-    let follows = args.follows(io::stdout().is_terminal());
-    let started = start(client, args, follows).await;
-    let consumer = started.map_err(|error| explain("consume", &args.topic, error))?;
+    let follows = args.should_follow(io::stdout().is_terminal());
+    let started = start_consumer(client, args, follows).await;
+    let consumer = started.map_err(|error| consume_failure("consume", &args.topic, error))?;
     let mut sources = match follows {
-        true => Sources::following(consumer, watch(client, args)),
-        false => Sources::only(consumer),
+        true => ConsumerSet::with_watch(consumer, topic_watch(client, args)),
+        false => ConsumerSet::unwatched(consumer),
     };
     // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
     let mut stop = StopSignals::listen()?;
     let mut writer = RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.json, args.parse_json));
-    let ending = pump(&mut sources, &mut writer, args, &mut stop).await;
+    let ending = write_records(&mut sources, &mut writer, args, &mut stop).await;
     writer.out.flush()?;
     let written = counted(writer.records, "record");
     let ending = ending.map_err(|failure| match writer.records {
         0 => failure,
         _ => failure.hint(format!("before it, {written} came through")),
     })?;
-    output::note(&format!("{written}, {}", describe(ending, args)));
-    Ok(writer.skipped.exit(if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done }))
+    output::note(&format!("{written}, {}", describe_stop(ending, args)));
+    Ok(writer.skipped.exit_code(if ending == StopReason::Interrupted {
+        Exit::Interrupted
+    } else {
+        Exit::Done
+    }))
 }
 
-fn watch(client: &Client, args: &ConsumeArgs) -> TopicWatch {
+fn topic_watch(client: &Client, args: &ConsumeArgs) -> TopicWatch {
     TopicWatch {
         client: client.clone(),
         topic: args.topic.clone(),
@@ -184,11 +190,15 @@ fn watch(client: &Client, args: &ConsumeArgs) -> TopicWatch {
     }
 }
 
-async fn start(client: &Client, args: &ConsumeArgs, follows: bool) -> Result<Consumer, ConsumeError> {
+async fn start_consumer(
+    client: &Client,
+    args: &ConsumeArgs,
+    follows: bool,
+) -> Result<Consumer, ConsumeError> {
     let mut consumer = client
         .consumer()
         .topic(&args.topic)
-        .from(start_of(client, &args.topic, &args.partition, args.from.0).await)
+        .from(resolve_start(client, &args.topic, &args.partition, args.from.0).await)
         .follow(follows)
         .merge_by_time(args.merge_by_time);
     if !args.partition.is_empty() {
@@ -205,7 +215,7 @@ async fn start(client: &Client, args: &ConsumeArgs, follows: bool) -> Result<Con
 }
 
 /// Resolves the start position. Offset 0 means the log start; if that is later, prints a notice.
-pub(crate) async fn start_of(
+pub(crate) async fn resolve_start(
     client: &Client,
     topic: &str,
     partitions: &[PartitionRange],
@@ -242,10 +252,10 @@ pub(crate) async fn start_of(
 }
 
 /// Converts a consume error into a failure with a hint for `quire COMMAND TOPIC`.
-pub(crate) fn explain(command: &str, topic: &str, error: ConsumeError) -> Failure {
+pub(crate) fn consume_failure(command: &str, topic: &str, error: ConsumeError) -> Failure {
     match error {
         ConsumeError::Broker(error) if error.code() == Some(ErrorCode::UnknownTopic) => {
-            connect::about_topic(topic, error)
+            connect::topic_failure(topic, error)
         }
         ConsumeError::TooManyPartitions { limit, partitions } => Failure::failed(format!(
             "one {command} reads at most {limit} partitions, not {partitions}"
@@ -263,7 +273,7 @@ pub(crate) fn explain(command: &str, topic: &str, error: ConsumeError) -> Failur
     }
 }
 
-fn describe(ending: StopReason, args: &ConsumeArgs) -> &'static str {
+fn describe_stop(ending: StopReason, args: &ConsumeArgs) -> &'static str {
     match ending {
         StopReason::Count => "stopped by -n",
         StopReason::End if args.until.is_some() => "stopped by --until",
@@ -274,14 +284,14 @@ fn describe(ending: StopReason, args: &ConsumeArgs) -> &'static str {
 
 /// Writes records as they arrive. Flushes only when none is ready, so that pipes see records promptly and
 /// busy streams get large writes.
-async fn pump(
-    sources: &mut Sources,
+async fn write_records(
+    sources: &mut ConsumerSet,
     writer: &mut RecordWriter,
     args: &ConsumeArgs,
     stop: &mut StopSignals,
 ) -> Result<StopReason, Failure> {
     let mut read = 0_u64;
-    let mut at_end = CaughtUpNotice::new(sources.follow());
+    let mut at_end = CaughtUpNotice::new(sources.is_following());
     loop {
         let ready = match sources.next().now_or_never() {
             Some(next) => Some(next),
@@ -290,7 +300,7 @@ async fn pump(
                 tokio::select! {
                     next = sources.next() => Some(next),
                     () = stop.stop() => None,
-                    () = output::closed() => return Err(Failure::OutputClosed),
+                    () = output::stdout_closed() => return Err(Failure::OutputClosed),
                     () = at_end.tick() => {
                         at_end.notify_if(sources.are_at_end());
                         continue;
@@ -304,18 +314,18 @@ async fn pump(
             Ok(record) => record,
             Err(error) => {
                 writer.out.flush()?;
-                writer.skipped.note(error)?;
+                writer.skipped.count_or_fail(error)?;
                 continue;
             }
         };
         read += 1;
-        if args.filter.is_met_by(&record) {
+        if args.filter.matches(&record) {
             writer.write(&record)?;
         }
         if args.count == Some(writer.records) {
             return Ok(StopReason::Count);
         }
-        if read.is_multiple_of(RECORDS_PER_CHECK) && stop.stop().now_or_never().is_some() {
+        if read.is_multiple_of(RECORDS_PER_STOP_CHECK) && stop.stop().now_or_never().is_some() {
             return Ok(StopReason::Interrupted);
         }
     }
@@ -327,7 +337,7 @@ pub(crate) struct RecordWriter<W = BufWriter<StdoutLock<'static>>> {
     /// Control characters are escaped on a terminal. Pipes and files get the bytes.
     is_terminal: bool,
     pub(crate) records: u64,
-    pub(crate) skipped: Skipped,
+    pub(crate) skipped: SkippedBatches,
 }
 
 pub(crate) enum OutputFormat {
@@ -355,24 +365,24 @@ impl OutputFormat {
 
 impl RecordWriter {
     pub(crate) fn new(form: OutputFormat) -> RecordWriter {
-        RecordWriter::to(form, BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, io::stdout().lock()))
+        RecordWriter::with_output(form, BufWriter::with_capacity(OUTPUT_BUFFER_BYTES, io::stdout().lock()))
     }
 }
 
 impl<W: Write> RecordWriter<W> {
     /// Creates a writer over `out`, which must lead to standard output.
-    pub(crate) fn to(form: OutputFormat, out: W) -> RecordWriter<W> {
+    pub(crate) fn with_output(form: OutputFormat, out: W) -> RecordWriter<W> {
         RecordWriter {
             out,
             form,
             is_terminal: io::stdout().is_terminal(),
             records: 0,
-            skipped: Skipped::default(),
+            skipped: SkippedBatches::default(),
         }
     }
 
     pub(crate) fn write(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {
-        self.show(&RecordView {
+        self.write_view(&RecordView {
             topic: &record.topic,
             partition: record.partition.0,
             offset: record.offset.0,
@@ -384,12 +394,12 @@ impl<W: Write> RecordWriter<W> {
     }
 
     /// Writes a record from any source, such as a log file.
-    pub(crate) fn show(&mut self, record: &RecordView<'_>) -> Result<(), Failure> {
+    pub(crate) fn write_view(&mut self, record: &RecordView<'_>) -> Result<(), Failure> {
         match &self.form {
             OutputFormat::Json { parse } if self.is_terminal => {
                 let mut line = Vec::new();
                 record_format::write_json(record, *parse, &mut line)?;
-                self.out.write_all(printable::json(&String::from_utf8_lossy(&line)).as_bytes())?;
+                self.out.write_all(printable::escape_json(&String::from_utf8_lossy(&line)).as_bytes())?;
             }
             OutputFormat::Template(template) if self.is_terminal => {
                 template.write_printable(record, &mut self.out)?
@@ -426,7 +436,7 @@ mod tests {
             ("consume t -n 5 --follow", false, true),
             ("consume t --until end", true, false),
         ] {
-            assert_eq!(args(line).expect("valid").follows(on_terminal), follows, "{line}");
+            assert_eq!(args(line).expect("valid").should_follow(on_terminal), follows, "{line}");
         }
     }
 
@@ -483,7 +493,7 @@ mod tests {
     fn too_many_partitions_suggests_a_range() {
         let error = ConsumeError::TooManyPartitions { partitions: 10_000, limit: 736 };
         assert_eq!(
-            explain("consume", "t", error).to_string(),
+            consume_failure("consume", "t", error).to_string(),
             "error: one consume reads at most 736 partitions, not 10000\n  \
              read some at a time: quire consume t --partition 0-735"
         );

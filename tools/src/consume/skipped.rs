@@ -5,11 +5,11 @@ use quire_command::failure::{Exit, Failure};
 use quire_command::output::{self, thousands};
 
 #[derive(Debug, Default, Clone, Copy)]
-pub(crate) struct Skipped(u64);
+pub(crate) struct SkippedBatches(u64);
 
-impl Skipped {
+impl SkippedBatches {
     /// Counts an unreadable batch and warns of it. Returns any other error.
-    pub(crate) fn note(&mut self, error: ConsumeError) -> Result<(), Failure> {
+    pub(crate) fn count_or_fail(&mut self, error: ConsumeError) -> Result<(), Failure> {
         let ConsumeError::UnreadableBatch { last_offset, .. } = &error else { return Err(error.into()) };
         output::note(&format!("warning: {error}\n  going on at offset {}", last_offset.0 + 1));
         self.0 += 1;
@@ -17,7 +17,7 @@ impl Skipped {
     }
 
     /// Prints the total and turns success into failure if any batch was skipped.
-    pub(crate) fn exit(self, exit: Exit) -> Exit {
+    pub(crate) fn exit_code(self, exit: Exit) -> Exit {
         if self.0 == 0 {
             return exit;
         }

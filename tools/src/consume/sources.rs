@@ -21,7 +21,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const RETRY_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// One consumer, and one more for each time that partitions were added.
-pub(super) struct Sources {
+pub(super) struct ConsumerSet {
     consumers: Vec<Consumer>,
     /// The index of the consumer to poll first (round robin).
     turn: usize,
@@ -30,20 +30,20 @@ pub(super) struct Sources {
     watch: Option<LocalBoxFuture<'static, Infallible>>,
 }
 
-impl Sources {
+impl ConsumerSet {
     /// Reads from one consumer, without watching the topic.
-    pub(super) fn only(consumer: Consumer) -> Sources {
-        Sources { consumers: vec![consumer], turn: 0, added: mpsc::channel(1).1, watch: None }
+    pub(super) fn unwatched(consumer: Consumer) -> ConsumerSet {
+        ConsumerSet { consumers: vec![consumer], turn: 0, added: mpsc::channel(1).1, watch: None }
     }
 
     /// Reads from a consumer, and watches the topic for new partitions and outages.
-    pub(super) fn following(consumer: Consumer, watch: TopicWatch) -> Sources {
+    pub(super) fn with_watch(consumer: Consumer, watch: TopicWatch) -> ConsumerSet {
         let (adding, added) = mpsc::channel(1);
         let watch = watch.run(consumer.lag().len() as u32, adding).boxed_local();
-        Sources { added, watch: Some(watch), ..Sources::only(consumer) }
+        ConsumerSet { added, watch: Some(watch), ..ConsumerSet::unwatched(consumer) }
     }
 
-    pub(super) fn follow(&self) -> bool {
+    pub(super) fn is_following(&self) -> bool {
         self.watch.is_some()
     }
 
@@ -116,7 +116,7 @@ impl TopicWatch {
             if !self.reads_all || count <= partitions {
                 continue;
             }
-            if let Ok(consumer) = self.read(partitions..count).await {
+            if let Ok(consumer) = self.start_consumer(partitions..count).await {
                 let added = counted((count - partitions).into(), "partition");
                 output::note(&format!("{added} added to {}: read from the beginning", self.topic));
                 partitions = count;
@@ -126,7 +126,7 @@ impl TopicWatch {
         }
     }
 
-    async fn read(&self, partitions: std::ops::Range<u32>) -> Result<Consumer, ConsumeError> {
+    async fn start_consumer(&self, partitions: std::ops::Range<u32>) -> Result<Consumer, ConsumeError> {
         let consumer = self.client.consumer().topic(&self.topic).partitions(partitions.map(PartitionIndex));
         let consumer = consumer.follow(true).retry_timeout(RETRY_TIMEOUT);
         match &self.rack {

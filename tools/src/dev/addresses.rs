@@ -17,11 +17,11 @@ use quire_command::output;
 
 use super::DevArgs;
 
-pub(super) const KAFKA: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
+pub(super) const KAFKA_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 9092);
 /// The port for Kafka's clients in other containers.
 const NETWORK_KAFKA_PORT: u16 = 19092;
 /// The default ports for other brokers and for Kafka's clients.
-const RESERVED_PORTS: &[u16] = &[9441, KAFKA.port()];
+const RESERVED_PORTS: &[u16] = &[9441, KAFKA_ADDRESS.port()];
 const PORTS_TRIED: u16 = 100;
 const FILE_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -43,7 +43,10 @@ impl Addresses {
     ///
     /// # Errors
     /// If other machines would reach Kafka's listener without `--expose`, or no port is free.
-    pub(super) fn first(args: &DevArgs, advertised: Option<HostPort>) -> Result<Addresses, Failure> {
+    pub(super) fn for_first_broker(
+        args: &DevArgs,
+        advertised: Option<HostPort>,
+    ) -> Result<Addresses, Failure> {
         if let Some(address) = args.kafka.filter(|address| !address.ip().is_loopback() && !args.expose) {
             return Err(Failure::usage(format!(
                 "other machines can connect to {address}, and everybody who does is an administrator"
@@ -52,31 +55,31 @@ impl Addresses {
         }
         let ip = IpAddr::V4(if args.expose { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST });
         let is_kafka_optional = args.kafka.is_none() && !args.expose && advertised.is_none();
-        let kafka = args.kafka.or((!args.no_kafka).then_some(SocketAddr::new(ip, KAFKA.port())));
+        let kafka = args.kafka.or((!args.no_kafka).then_some(SocketAddr::new(ip, KAFKA_ADDRESS.port())));
         let kafka = kafka.filter(|kafka| !is_kafka_optional || is_free_tcp(*kafka).is_ok());
         let published = kafka.filter(|kafka| kafka.ip().is_unspecified() && kafka.port() != 0);
         let network = published.filter(|kafka| kafka.port() != NETWORK_KAFKA_PORT);
         Ok(Addresses {
-            listen: args.listen.map_or_else(|| next_free(ip, DEFAULT_PORT, is_free_udp), Ok)?,
-            admin: args.admin.map_or_else(|| next_free(ip, ADMIN_PORT, is_free_tcp), Ok)?,
+            listen: args.listen.map_or_else(|| next_free_port(ip, DEFAULT_PORT, is_free_udp), Ok)?,
+            admin: args.admin.map_or_else(|| next_free_port(ip, ADMIN_PORT, is_free_tcp), Ok)?,
             kafka,
             is_kafka_optional,
             advertised: advertised.or(published.map(host_port)),
             network_kafka: network
-                .map(|at| next_free(at.ip(), NETWORK_KAFKA_PORT, is_free_tcp))
+                .map(|at| next_free_port(at.ip(), NETWORK_KAFKA_PORT, is_free_tcp))
                 .transpose()?,
         })
     }
 
     /// Returns these addresses, followed by the next free ports for `count` more brokers.
-    pub(super) fn and_following(self, count: usize) -> Result<Vec<Addresses>, Failure> {
+    pub(super) fn with_next_ports(self, count: usize) -> Result<Vec<Addresses>, Failure> {
         let mut taken = RESERVED_PORTS.to_vec();
         let own = [Some(self.listen), Some(self.admin), self.kafka, self.network_kafka];
         taken.extend(own.iter().flatten().map(SocketAddr::port));
         let mut all = vec![self.clone()];
         for _ in 0..count {
-            let listen = take_next(self.listen, &mut taken, is_free_udp)?;
-            let mut next_tcp = |first| take_next(first, &mut taken, is_free_tcp);
+            let listen = reserve_next_port(self.listen, &mut taken, is_free_udp)?;
+            let mut next_tcp = |first| reserve_next_port(first, &mut taken, is_free_tcp);
             let (admin, kafka) = (next_tcp(self.admin)?, self.kafka.map(&mut next_tcp).transpose()?);
             all.push(Addresses {
                 listen,
@@ -122,7 +125,7 @@ impl Addresses {
 ///
 /// # Errors
 /// If the file cannot be read, or holds no address.
-pub(super) async fn advertised(args: &DevArgs) -> Result<Option<HostPort>, Failure> {
+pub(super) async fn advertised_address(args: &DevArgs) -> Result<Option<HostPort>, Failure> {
     let Some(file) = &args.kafka_advertise_file else { return Ok(args.kafka_advertise.clone()) };
     let mut address = read_address(file)?;
     if address.is_none() {
@@ -168,7 +171,7 @@ fn read_address(file: &Path) -> Result<Option<HostPort>, Failure> {
 }
 
 /// The first free port from `first` on. If another program takes it before the broker does, the start fails.
-fn next_free(
+fn next_free_port(
     ip: IpAddr,
     first: u16,
     is_free: fn(SocketAddr) -> io::Result<()>,
@@ -182,7 +185,7 @@ fn next_free(
 }
 
 /// The first free port after that of `first` that is not in `taken`, to which it is added. Port 0 stays 0.
-fn take_next(
+fn reserve_next_port(
     first: SocketAddr,
     taken: &mut Vec<u16>,
     is_free: fn(SocketAddr) -> io::Result<()>,
@@ -213,25 +216,26 @@ mod tests {
             _ => Ok(()),
         };
         let mut taken = vec![9440, 9441, u16::MAX];
-        assert_eq!(take_next(at(9440), &mut taken, is_free), Ok(at(9442)));
-        assert_eq!(take_next(at(9440), &mut taken, is_free), Ok(at(9444)));
-        assert_eq!(take_next(at(0), &mut taken, is_free), Ok(at(0)));
-        assert!(take_next(at(u16::MAX), &mut taken, is_free).is_err());
+        assert_eq!(reserve_next_port(at(9440), &mut taken, is_free), Ok(at(9442)));
+        assert_eq!(reserve_next_port(at(9440), &mut taken, is_free), Ok(at(9444)));
+        assert_eq!(reserve_next_port(at(0), &mut taken, is_free), Ok(at(0)));
+        assert!(reserve_next_port(at(u16::MAX), &mut taken, is_free).is_err());
     }
 
     #[test]
     fn used_port_is_skipped() {
         let taken = UdpSocket::bind("127.0.0.1:0").expect("a free port");
         let address = taken.local_addr().expect("it is bound");
-        let next = next_free(KAFKA.ip(), address.port(), is_free_udp).expect("one of a hundred is free");
+        let next = next_free_port(KAFKA_ADDRESS.ip(), address.port(), is_free_udp)
+            .expect("one of a hundred is free");
         assert!(next.port() > address.port());
     }
 
     #[test]
     fn reserved_ports_are_skipped() {
         let free = |_| Ok(());
-        assert_eq!(next_free(KAFKA.ip(), 9441, free).map(|address| address.port()), Ok(9442));
-        assert!(next_free(KAFKA.ip(), 9440, |_| Err(io::ErrorKind::AddrInUse.into())).is_err());
+        assert_eq!(next_free_port(KAFKA_ADDRESS.ip(), 9441, free).map(|address| address.port()), Ok(9442));
+        assert!(next_free_port(KAFKA_ADDRESS.ip(), 9440, |_| Err(io::ErrorKind::AddrInUse.into())).is_err());
     }
 
     #[test]

@@ -22,12 +22,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::addresses::{Addresses, host_port};
 use super::environment::Environment;
-use super::{DevArgs, short};
+use super::{DevArgs, abbreviate_home};
 
 /// The most brokers in one process. They share its file descriptors.
 pub(super) const BROKERS_MAX: u8 = 9;
 /// The file that a broker writes once it is a member of a cluster.
-const IDENTITY: &str = "broker";
+const IDENTITY_FILE: &str = "broker";
 /// The number of metadata voters, if the cluster has that many brokers.
 const VOTERS: usize = 3;
 /// After this time an unhealthy cluster is announced with a warning, because repairing it needs the profile.
@@ -70,17 +70,17 @@ impl Cluster {
         let began = Instant::now();
         let (existing, mut new): (Vec<_>, Vec<_>) = (2..=BROKERS_MAX)
             .map(|number| data.join(format!("broker-{number}")))
-            .partition(|dir| dir.join(IDENTITY).exists());
-        if embedded::is_new(data) && !existing.is_empty() {
+            .partition(|dir| dir.join(IDENTITY_FILE).exists());
+        if embedded::is_new_data_dir(data) && !existing.is_empty() {
             return Err(Failure::usage(format!(
                 "{} holds the data directories of another cluster",
-                short(data)
+                abbreviate_home(data)
             ))
             .hint("choose another directory with --data DIR"));
         }
         new.truncate(brokers_to_add(args.brokers, 1 + existing.len(), data)?);
-        let added = if embedded::is_new(data) { 0 } else { new.len() };
-        let addresses = addresses.and_following(existing.len() + new.len())?;
+        let added = if embedded::is_new_data_dir(data) { 0 } else { new.len() };
+        let addresses = addresses.with_next_ports(existing.len() + new.len())?;
         let shared = environment.builder(addresses.len())?;
         let builder =
             |at: &Addresses, dir: &Path| at.apply(shared.clone().data_dir(dir), addresses.len() > 1);
@@ -95,15 +95,15 @@ impl Cluster {
             others.insert(0, (first, data.to_owned()));
             tokio::select! {
                 started = start_together(others) => started?,
-                () = stop.stop() => return Ok(stopped_early()),
+                () = stop.stop() => return Ok(report_early_stop()),
             }
         };
         let mut cluster = Cluster { members, addresses, added, ready_in: Duration::ZERO };
-        match cluster.complete(joining, stop).await {
+        match cluster.join_and_wait_healthy(joining, stop).await {
             Ok(true) => cluster.ready_in = began.elapsed(),
             outcome => {
                 cluster.shutdown().await;
-                return outcome.map(|_| stopped_early());
+                return outcome.map(|_| report_early_stop());
             }
         }
         Ok(Some(cluster))
@@ -117,7 +117,7 @@ impl Cluster {
         &self.addresses[0]
     }
 
-    pub(super) fn ready_in(&self) -> Duration {
+    pub(super) fn startup_time(&self) -> Duration {
         self.ready_in
     }
 
@@ -139,7 +139,7 @@ impl Cluster {
     }
 
     /// Prints a line for each broker, if there are several.
-    pub(super) fn note_brokers(&self) {
+    pub(super) fn print_brokers(&self) {
         if self.members.len() == 1 {
             return;
         }
@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Adds the new brokers and waits until the cluster is healthy. Returns false if a signal stops that.
-    async fn complete(
+    async fn join_and_wait_healthy(
         &mut self,
         joining: Vec<(Builder, PathBuf)>,
         stop: &mut StopSignals,
@@ -188,14 +188,15 @@ impl Cluster {
             if stop.stop().now_or_never().is_some() {
                 return Ok(false);
             }
-            let broker = self.join(builder).await.map_err(|failure| failure.context(&short(&dir)))?;
+            let broker =
+                self.join(builder).await.map_err(|failure| failure.context(&abbreviate_home(&dir)))?;
             self.members.push((broker, dir));
         }
         if self.members.len() == 1 {
             return Ok(true);
         }
         tokio::select! {
-            waited = timeout(HEALTHY_TIME_MAX, self.healthy()) => match waited {
+            waited = timeout(HEALTHY_TIME_MAX, self.wait_healthy()) => match waited {
                 Ok(healthy) => healthy?,
                 Err(_) => tracing::warn!("the cluster is not healthy yet; 'quire cluster status' shows why"),
             },
@@ -210,17 +211,17 @@ impl Cluster {
         })?;
         let at = host_port(self.first().address());
         let started = builder.first_start(FirstStart::Join { at, token }).start().await;
-        started.map_err(|error| embedded::explain_start(&error))
+        started.map_err(|error| embedded::start_failure(&error))
     }
 
     /// Returns once the cluster is healthy for native clients and for Kafka's.
-    async fn healthy(&self) -> Result<(), Failure> {
+    async fn wait_healthy(&self) -> Result<(), Failure> {
         let client = Client::connect_with(self.profile()).await?;
         // After a restart the broker that registered first leads everything. The controller would correct that in a minute.
-        if self.healthy_status(&client).await.unbalanced > 0
+        if self.wait_for_healthy_status(&client).await.unbalanced > 0
             && client.admin().elect_preferred_leaders(None).await.is_ok()
         {
-            self.healthy_status(&client).await;
+            self.wait_for_healthy_status(&client).await;
         }
         client.close().await;
         // Brokers advertise their Kafka listeners after they have registered, and the ports may differ from the last run.
@@ -239,7 +240,7 @@ impl Cluster {
         Ok(())
     }
 
-    async fn healthy_status(&self, client: &Client) -> ClusterStatus {
+    async fn wait_for_healthy_status(&self, client: &Client) -> ClusterStatus {
         loop {
             match client.admin().cluster_status().await {
                 Ok(status) if is_healthy(&status, self.members.len()) => return status,
@@ -259,7 +260,7 @@ pub(super) fn advertised_kafka(broker: &Broker, addresses: &Addresses) -> Option
 fn brokers_to_add(wanted: Option<u8>, held: usize, data: &Path) -> Result<usize, Failure> {
     let wanted = wanted.map_or(held, usize::from);
     wanted.checked_sub(held).ok_or_else(|| {
-        let (data, wanted) = (short(data), counted(wanted as u64, "broker"));
+        let (data, wanted) = (abbreviate_home(data), counted(wanted as u64, "broker"));
         Failure::usage(format!("{data} holds a cluster of {held} brokers, which cannot run as {wanted}"))
             .hint(format!("to start that cluster, leave out --brokers or use --brokers {held}"))
             .hint(format!("for {wanted} without its data, add --data DIR or --ephemeral, or delete {data}"))
@@ -281,21 +282,21 @@ async fn start_together(brokers: Vec<(Builder, PathBuf)>) -> Result<Vec<(Broker,
             (Err(error @ StartError::Cluster(ClusterError::Refused(_))), dir)
                 if subdirectories.contains(&dir) =>
             {
-                let failure = embedded::explain_start(&error).context(&short(&dir));
+                let failure = embedded::start_failure(&error).context(&abbreviate_home(&dir));
                 return Err(failure
                     .replace_hints("if this broker was removed from the cluster, delete its subdirectory"));
             }
             (Err(error), dir) if is_cluster => {
-                return Err(embedded::explain_start(&error).context(&short(&dir)));
+                return Err(embedded::start_failure(&error).context(&abbreviate_home(&dir)));
             }
-            (Err(error), _) => return Err(embedded::explain_start(&error)),
+            (Err(error), _) => return Err(embedded::start_failure(&error)),
         }
     }
     members.sort_by(|(_, one), (_, other)| one.cmp(other));
     Ok(members)
 }
 
-fn stopped_early() -> Option<Cluster> {
+fn report_early_stop() -> Option<Cluster> {
     output::note("stopped before it was ready");
     None
 }

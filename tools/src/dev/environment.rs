@@ -9,28 +9,28 @@ use quire_command::output;
 
 use super::DevArgs;
 
-const USE_BROKER: &str = "use 'quire broker'";
+const USE_BROKER_HINT: &str = "use 'quire broker'";
 
 /// Ignored variables, each with its alternative. They may be meant for a production broker, whose data and
 /// addresses must not get a listener that makes every client an administrator.
-const IGNORED: &[(&str, &str)] = &[
+const IGNORED_VARIABLES: &[(&str, &str)] = &[
     ("QUIRE_BROKER_DATA_DIR", "use --data"),
     ("QUIRE_NETWORK_LISTEN", "use --listen"),
     ("QUIRE_ADMIN_LISTEN", "use --admin"),
     ("QUIRE_KAFKA_LISTEN", "use --kafka"),
-    ("QUIRE_ADMIN_ENABLED", USE_BROKER),
+    ("QUIRE_ADMIN_ENABLED", USE_BROKER_HINT),
     ("QUIRE_KAFKA_ADVERTISE", "use --kafka-advertise"),
-    ("QUIRE_KAFKA_SECURITY", USE_BROKER),
-    ("QUIRE_NETWORK_ADVERTISE", USE_BROKER),
-    ("QUIRE_NETWORK_PEER_LISTEN", USE_BROKER),
-    ("QUIRE_NETWORK_PEER_ADVERTISE", USE_BROKER),
-    ("QUIRE_NETWORK_PEERS", USE_BROKER),
-    ("QUIRE_NETWORK_MOVED_PEERS", USE_BROKER),
-    ("QUIRE_TLS_CERTIFICATE", USE_BROKER),
-    ("QUIRE_TLS_KEY", USE_BROKER),
-    ("QUIRE_TLS_CLIENT_AUTHORITIES", USE_BROKER),
-    ("QUIRE_TLS_PRINCIPAL", USE_BROKER),
-    ("QUIRE_CA_PASSPHRASE", USE_BROKER),
+    ("QUIRE_KAFKA_SECURITY", USE_BROKER_HINT),
+    ("QUIRE_NETWORK_ADVERTISE", USE_BROKER_HINT),
+    ("QUIRE_NETWORK_PEER_LISTEN", USE_BROKER_HINT),
+    ("QUIRE_NETWORK_PEER_ADVERTISE", USE_BROKER_HINT),
+    ("QUIRE_NETWORK_PEERS", USE_BROKER_HINT),
+    ("QUIRE_NETWORK_MOVED_PEERS", USE_BROKER_HINT),
+    ("QUIRE_TLS_CERTIFICATE", USE_BROKER_HINT),
+    ("QUIRE_TLS_KEY", USE_BROKER_HINT),
+    ("QUIRE_TLS_CLIENT_AUTHORITIES", USE_BROKER_HINT),
+    ("QUIRE_TLS_PRINCIPAL", USE_BROKER_HINT),
+    ("QUIRE_CA_PASSPHRASE", USE_BROKER_HINT),
 ];
 
 /// The variables that apply, and the limits of this process.
@@ -50,7 +50,7 @@ impl Environment {
         }
         for (name, value) in std::env::vars_os().filter(|(_, value)| !value.is_empty()) {
             let (name, value) = (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned());
-            match IGNORED.iter().find(|(ignored, _)| *ignored == name) {
+            match IGNORED_VARIABLES.iter().find(|(ignored, _)| *ignored == name) {
                 None => variables.push((name, value)),
                 Some(_) if is_overridden(args, &name) => {}
                 Some((_, instead)) => {

@@ -15,19 +15,19 @@ use clap::builder::BoolishValueParser;
 use quire_broker::config::{HostPort, listen_address};
 use quire_command::embedded::{self, CLIENT_PROFILE};
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::{JsonArg, path};
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette};
 use quire_command::signals::{self, StopSignals};
 use quire_command::time;
 use quire_storage::disk::{Disk, OsDisk};
 use serde::Serialize;
 
-use addresses::{Addresses, KAFKA};
+use addresses::{Addresses, KAFKA_ADDRESS};
 use cluster::{BrokerJson, Cluster};
 use environment::Environment;
 use written::WrittenProfile;
 
-const NAME: &str = "dev";
+const DEFAULT_PROFILE_NAME: &str = "dev";
 
 /// Run a broker on this machine, everything made for you.
 #[derive(Debug, Args)]
@@ -54,7 +54,7 @@ pub struct DevArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(cluster::BROKERS_MAX)))]
     brokers: Option<u8>,
     /// Keep data here [default: quire/dev in your data folder]
-    #[arg(long, value_name = "DIR", conflicts_with = "ephemeral", value_parser = path())]
+    #[arg(long, value_name = "DIR", conflicts_with = "ephemeral", value_parser = path_parser())]
     data: Option<PathBuf>,
     /// Keep data in a temporary folder that is removed at the end
     #[arg(long)]
@@ -78,7 +78,7 @@ pub struct DevArgs {
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "no_kafka")]
     kafka_advertise: Option<HostPort>,
     /// Wait for this file, and read the value of --kafka-advertise from it
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["no_kafka", "kafka_advertise"], value_parser = path())]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["no_kafka", "kafka_advertise"], value_parser = path_parser())]
     kafka_advertise_file: Option<PathBuf>,
     #[command(flatten)]
     output: JsonArg,
@@ -93,13 +93,13 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     signals::ignore_hangup()?;
     let environment = Environment::read(args)?;
     let advertised = tokio::select! {
-        advertised = addresses::advertised(args) => advertised?,
+        advertised = addresses::advertised_address(args) => advertised?,
         () = stop.stop() => return Ok(Exit::Done),
     };
     let data = DataFolder::of(args)?;
-    occupied::check(data.path()).await?;
-    let is_new = embedded::is_new(data.path());
-    let addresses = Addresses::first(args, advertised)?;
+    occupied::ensure_unlocked(data.path()).await?;
+    let is_new = embedded::is_new_data_dir(data.path());
+    let addresses = Addresses::for_first_broker(args, advertised)?;
     let started = Cluster::start(args, &environment, addresses, data.path(), &mut stop).await?;
     let Some(cluster) = started else { return Ok(Exit::Done) };
     let in_data = data.path().join(CLIENT_PROFILE);
@@ -107,8 +107,8 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     if name.map(Path::new) != Some(in_data.as_path()) {
         embedded::save_profile(&cluster.profile(), &in_data);
     }
-    let announced = WrittenProfile::of(name, &cluster, args.ephemeral)
-        .and_then(|profile| announce(args, &cluster, data.path(), is_new, &profile).map(|()| profile));
+    let announced = WrittenProfile::write(name, &cluster, args.ephemeral)
+        .and_then(|profile| print_ready(args, &cluster, data.path(), is_new, &profile).map(|()| profile));
     let profile = match announced {
         Ok(profile) => profile,
         Err(failure) => {
@@ -120,9 +120,9 @@ pub async fn run(name: Option<&str>, args: &DevArgs) -> Result<Exit, Failure> {
     stop.stop().await;
     // Restore the profiles before the shutdown, which a second Ctrl-C can cut short.
     drop(profile);
-    stop.force_and_remove(args.ephemeral.then(|| data.path().to_owned()));
+    stop.remove_and_exit_on_ctrl_c(args.ephemeral.then(|| data.path().to_owned()));
     let report = cluster.shutdown().await;
-    output::note(&embedded::stopping(&report));
+    output::note(&embedded::format_shutdown(&report));
     Ok(if report.clean { Exit::Done } else { Exit::Failed })
 }
 
@@ -140,11 +140,11 @@ impl DataFolder {
         let path = match &args.data {
             Some(path) => path.clone(),
             None => directories::BaseDirs::new()
-                .map(|folders| folders.data_dir().join("quire").join(NAME))
+                .map(|folders| folders.data_dir().join("quire").join(DEFAULT_PROFILE_NAME))
                 .ok_or_else(|| {
-                Failure::failed("this user has no data folder (HOME is not set)")
-                    .hint("choose one with --data DIR")
-            })?,
+                    Failure::failed("this user has no data folder (HOME is not set)")
+                        .hint("choose one with --data DIR")
+                })?,
         };
         OsDisk.create_dir_all(&path).map_err(|error| Failure::folder(&path, &error))?;
         Ok(DataFolder::Kept(path))
@@ -171,7 +171,7 @@ struct ReadyJson {
     brokers: Vec<BrokerJson>,
 }
 
-fn announce(
+fn print_ready(
     args: &DevArgs,
     cluster: &Cluster,
     data: &Path,
@@ -186,10 +186,10 @@ fn announce(
         cluster::advertised_kafka(broker, cluster.first_addresses()).map(|address| address.to_string());
     if args.output.json {
         if args.expose {
-            note_kafka(args, cluster, kafka.as_deref());
+            print_kafka_info(args, cluster, kafka.as_deref());
         }
         let data = data.to_owned();
-        let ready_ms = cluster.ready_in().as_millis() as u64;
+        let ready_ms = cluster.startup_time().as_millis() as u64;
         return output::print_json(&ReadyJson {
             address,
             admin,
@@ -204,24 +204,25 @@ fn announce(
     }
     let palette = Palette::stderr();
     let admin = admin.map(|admin| format!("   admin {admin}")).unwrap_or_default();
-    let ready = palette.good(&format!("ready in {}", time::show_took(cluster.ready_in()))).into_owned();
+    let ready =
+        palette.good(&format!("ready in {}", time::format_elapsed(cluster.startup_time()))).into_owned();
     output::note(&format!("{ready}   {} (TLS 1.3){admin}", palette.bold(&address)));
-    note_kafka(args, cluster, kafka.as_deref());
-    cluster.note_brokers();
+    print_kafka_info(args, cluster, kafka.as_deref());
+    cluster.print_brokers();
     let kept = match (args.ephemeral, is_new) {
         (true, _) => " (removed at the end)",
         (false, true) => " (new)",
         (false, false) => "",
     };
-    let (how_to_use, path) = (profile.how_to_use(), short(&profile.path));
-    output::note(&format!("data {}{kept}   profile {path} ({how_to_use})", short(data)));
+    let (how_to_use, path) = (profile.usage_hint(), abbreviate_home(&profile.path));
+    output::note(&format!("data {}{kept}   profile {path} ({how_to_use})", abbreviate_home(data)));
     let named = if profile.is_in_use() { String::new() } else { format!(" --profile {}", profile.name) };
     output::note(&format!("next: quire topic create flights --partitions 8{named}     Ctrl-C stops"));
     Ok(())
 }
 
 /// Prints where Kafka's clients connect, and which permissions they have.
-fn note_kafka(args: &DevArgs, cluster: &Cluster, kafka: Option<&str>) {
+fn print_kafka_info(args: &DevArgs, cluster: &Cluster, kafka: Option<&str>) {
     let who = if args.expose { "who reaches this port" } else { "on this machine" };
     let note = |clients: &str, address: &str| {
         let address = Palette::stderr().bold(address).into_owned();
@@ -233,7 +234,7 @@ fn note_kafka(args: &DevArgs, cluster: &Cluster, kafka: Option<&str>) {
         Some(kafka) => note("Kafka's clients", kafka),
         None if args.no_kafka => {}
         None => output::note(&format!(
-            "Kafka's clients are not served: another program has {KAFKA}; choose another address with --kafka"
+            "Kafka's clients are not served: another program has {KAFKA_ADDRESS}; choose another address with --kafka"
         )),
     }
     if let Some(listener) = cluster.first_addresses().network_kafka {
@@ -242,7 +243,7 @@ fn note_kafka(args: &DevArgs, cluster: &Cluster, kafka: Option<&str>) {
 }
 
 /// Formats a path with the home directory as `~`.
-fn short(path: &Path) -> String {
+fn abbreviate_home(path: &Path) -> String {
     let home = directories::BaseDirs::new().map(|folders| folders.home_dir().to_owned());
     match home.and_then(|home| path.strip_prefix(home).ok().map(Path::to_owned)) {
         Some(rest) => format!("~/{}", rest.display()),

@@ -7,7 +7,7 @@ use quire_client::{Profile, ProfileError};
 use quire_command::choice;
 use quire_command::failure::Failure;
 
-use super::NAME;
+use super::DEFAULT_PROFILE_NAME;
 use super::addresses::is_free_udp;
 
 /// The limit on numbered names to try: `dev-2`, `dev-3` and so on.
@@ -27,8 +27,8 @@ pub(super) enum ProfileTarget {
 }
 
 /// Returns the profile name for the broker at `ours`. Fails if `given` belongs to another broker in use.
-pub(super) fn name(given: Option<&str>, ours: SocketAddr) -> Result<String, Failure> {
-    choose(given, |name| target(name, ours))
+pub(super) fn profile_name(given: Option<&str>, ours: SocketAddr) -> Result<String, Failure> {
+    choose_name(given, |name| profile_target(name, ours))
 }
 
 /// Whether `--profile` names a file, by the rule of [`Profile::load_name_or_file`].
@@ -40,7 +40,7 @@ pub(super) fn is_file(given: &str) -> bool {
 }
 
 /// Returns the profile file for the broker at `ours`. Fails if the file must not be replaced.
-pub(super) fn file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
+pub(super) fn profile_file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
     let path = quire_broker::config::from_home(given.into());
     let path = std::path::absolute(&path).map_err(|error| Failure::file(&path, &error))?;
     if path.metadata().ok().is_none_or(|about| about.is_file() && about.len() == 0) {
@@ -53,7 +53,7 @@ pub(super) fn file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
     // The variable is usually set for other commands. A profile with this broker's address is from an earlier start, as in a container.
     let is_ours =
         profile.address().split(',').any(|at| at.trim_start_matches("quire://") == ours.to_string());
-    if !is_ours && choice::from_environment().is_some_and(|file| file == given) {
+    if !is_ours && choice::profile_from_env().is_some_and(|file| file == given) {
         return Err(Failure::usage(format!("QUIRE_PROFILE names {given}, which would be replaced"))
             .hint("unset QUIRE_PROFILE for this command"));
     }
@@ -62,26 +62,31 @@ pub(super) fn file(given: &str, ours: SocketAddr) -> Result<PathBuf, Failure> {
         return Err(Failure::usage(format!("{given} holds a profile that 'quire dev' has not written"))
             .hint("choose another file with --profile ./FILE.toml, or delete this one"));
     }
-    choose(Some(given), |_| target_of(profile.address(), ours, |place| is_free_udp(place).is_ok()))?;
+    choose_name(Some(given), |_| {
+        classify_addresses(profile.address(), ours, |place| is_free_udp(place).is_ok())
+    })?;
     Ok(path)
 }
 
 /// Returns whether the profile `name` should become the default.
 pub(super) fn becomes_default(name: &str, ours: SocketAddr) -> Result<bool, Failure> {
     match Profile::default_name() {
-        Ok(default) => Ok(default == name || target(&default, ours) == ProfileTarget::Free),
+        Ok(default) => Ok(default == name || profile_target(&default, ours) == ProfileTarget::Free),
         Err(ProfileError::NoDefault { .. }) => Ok(true),
         Err(error) => Err(error.into()),
     }
 }
 
-fn choose(given: Option<&str>, target: impl Fn(&str) -> ProfileTarget) -> Result<String, Failure> {
+fn choose_name(given: Option<&str>, target: impl Fn(&str) -> ProfileTarget) -> Result<String, Failure> {
     let Some(name) = given else {
-        let numbered = (2..NAMES_TRIED).map(|number| format!("{NAME}-{number}"));
-        let mut names = std::iter::once(NAME.to_owned()).chain(numbered);
+        let numbered = (2..NAMES_TRIED).map(|number| format!("{DEFAULT_PROFILE_NAME}-{number}"));
+        let mut names = std::iter::once(DEFAULT_PROFILE_NAME.to_owned()).chain(numbered);
         return names.find(|name| target(name) == ProfileTarget::Free).ok_or_else(|| {
-            Failure::failed(format!("every profile from {NAME} to {NAME}-{} is in use", NAMES_TRIED - 1))
-                .hint("choose a name with --profile NAME")
+            Failure::failed(format!(
+                "every profile from {DEFAULT_PROFILE_NAME} to {DEFAULT_PROFILE_NAME}-{} is in use",
+                NAMES_TRIED - 1
+            ))
+            .hint("choose a name with --profile NAME")
         });
     };
     let in_use = match target(name) {
@@ -93,14 +98,18 @@ fn choose(given: Option<&str>, target: impl Fn(&str) -> ProfileTarget) -> Result
         .hint("choose another name with --profile NAME: it would be replaced"))
 }
 
-fn target(name: &str, ours: SocketAddr) -> ProfileTarget {
+fn profile_target(name: &str, ours: SocketAddr) -> ProfileTarget {
     // An unreadable profile is safe to replace.
     let Ok(profile) = Profile::load(Some(name)) else { return ProfileTarget::Free };
-    target_of(profile.address(), ours, |place| is_free_udp(place).is_ok())
+    classify_addresses(profile.address(), ours, |place| is_free_udp(place).is_ok())
 }
 
 /// `addresses` is a profile's comma-separated bootstrap list.
-fn target_of(addresses: &str, ours: SocketAddr, is_free: impl Fn(SocketAddr) -> bool) -> ProfileTarget {
+fn classify_addresses(
+    addresses: &str,
+    ours: SocketAddr,
+    is_free: impl Fn(SocketAddr) -> bool,
+) -> ProfileTarget {
     let local = |address: &str| {
         let address = address.trim();
         let place: SocketAddr = address.strip_prefix("quire://").unwrap_or(address).parse().ok()?;
@@ -120,15 +129,15 @@ mod tests {
 
     #[test]
     fn a_name_that_is_free_is_taken() {
-        assert_eq!(choose(None, |_| ProfileTarget::Free), Ok("dev".to_owned()));
-        assert_eq!(choose(Some("mine"), |_| ProfileTarget::Free), Ok("mine".to_owned()));
+        assert_eq!(choose_name(None, |_| ProfileTarget::Free), Ok("dev".to_owned()));
+        assert_eq!(choose_name(Some("mine"), |_| ProfileTarget::Free), Ok("mine".to_owned()));
     }
 
     /// `quire cluster profile` can add addresses to a local profile, which must not make it count as remote.
     #[test]
     fn a_profile_with_several_addresses_is_judged_by_all_of_them() {
         let ours = SocketAddr::from(([127, 0, 0, 1], 9440));
-        let target = |addresses| target_of(addresses, ours, |place| place.port() > 9450);
+        let target = |addresses| classify_addresses(addresses, ours, |place| place.port() > 9450);
         for free in ["quire://127.0.0.1:9440", "127.0.0.1:9450, 127.0.0.1:9440", "127.0.0.1:9460,[::1]:9470"]
         {
             assert_eq!(target(free), ProfileTarget::Free, "{free}");
@@ -143,15 +152,17 @@ mod tests {
             "dev" | "dev-2" => ProfileTarget::Running("quire://127.0.0.1:9440".to_owned()),
             _ => ProfileTarget::Free,
         };
-        assert_eq!(choose(None, running), Ok("dev-3".to_owned()));
-        assert!(choose(None, |_| ProfileTarget::Running(String::new())).is_err());
+        assert_eq!(choose_name(None, running), Ok("dev-3".to_owned()));
+        assert!(choose_name(None, |_| ProfileTarget::Running(String::new())).is_err());
     }
 
     #[test]
     fn named_profile_in_use_is_not_replaced() {
-        let running = choose(Some("mine"), |_| ProfileTarget::Running("quire://127.0.0.1:9440".to_owned()));
+        let running =
+            choose_name(Some("mine"), |_| ProfileTarget::Running("quire://127.0.0.1:9440".to_owned()));
         assert_eq!(running.expect_err("it runs").exit(), Exit::Usage);
-        let elsewhere = choose(Some("production"), |_| ProfileTarget::Remote("quire://far:9440".to_owned()));
+        let elsewhere =
+            choose_name(Some("production"), |_| ProfileTarget::Remote("quire://far:9440".to_owned()));
         assert!(format!("{:?}", elsewhere.expect_err("it is another's")).contains("quire://far:9440"));
     }
 }

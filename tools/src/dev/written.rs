@@ -17,11 +17,11 @@ pub(super) struct WrittenProfile {
     pub(super) name: String,
     pub(super) path: PathBuf,
     pub(super) is_default: bool,
-    before: Option<Before>,
+    before: Option<PreviousProfile>,
 }
 
 /// The state that an ephemeral broker restores.
-struct Before {
+struct PreviousProfile {
     contents: Option<Vec<u8>>,
     default: Option<String>,
     /// The ephemeral broker's address. A profile without it was replaced meanwhile, and is kept.
@@ -30,7 +30,7 @@ struct Before {
 
 impl WrittenProfile {
     /// Writes the profile that `given` names, or one with a free name.
-    pub(super) fn of(
+    pub(super) fn write(
         given: Option<&str>,
         cluster: &Cluster,
         is_ephemeral: bool,
@@ -38,18 +38,18 @@ impl WrittenProfile {
         let ours = embedded::connect_address(cluster.first().address());
         let file = given.filter(|given| profile::is_file(given));
         let (name, path, is_default) = match file {
-            Some(file) => (file.to_owned(), profile::file(file, ours)?, false),
+            Some(file) => (file.to_owned(), profile::profile_file(file, ours)?, false),
             None => {
-                let name = profile::name(given, ours)?;
+                let name = profile::profile_name(given, ours)?;
                 let (path, is_default) = (Profile::path(&name)?, profile::becomes_default(&name, ours)?);
                 (name, path, is_default)
             }
         };
-        let before = is_ephemeral.then(|| Before::read(&path, ours.to_string())).transpose()?;
+        let before = is_ephemeral.then(|| PreviousProfile::read(&path, ours.to_string())).transpose()?;
         cluster.profile().save(&path)?;
         if file.is_some() {
             let marked = format!("{}{}", profile::FILE_HEADER, cluster.profile().to_toml());
-            replace(&path, marked.as_bytes()).map_err(|error| Failure::file(&path, &error))?;
+            replace_file(&path, marked.as_bytes()).map_err(|error| Failure::file(&path, &error))?;
         }
         let written = WrittenProfile { name, path, is_default, before };
         if is_default {
@@ -60,17 +60,17 @@ impl WrittenProfile {
 
     /// Whether commands use it without `--profile`.
     pub(super) fn is_in_use(&self) -> bool {
-        self.is_default || choice::from_environment().is_some_and(|name| name == self.name)
+        self.is_default || choice::profile_from_env().is_some_and(|name| name == self.name)
     }
 
-    pub(super) fn how_to_use(&self) -> String {
+    pub(super) fn usage_hint(&self) -> String {
         match self.is_in_use() {
             true => "used by default".to_owned(),
             false => format!("use it with --profile {}; the default stays what it is", self.name),
         }
     }
 
-    fn restore(&self, before: &Before) -> Result<(), Failure> {
+    fn restore(&self, before: &PreviousProfile) -> Result<(), Failure> {
         let is_ours = |address: &str| address.trim().trim_start_matches("quire://") == before.address;
         if Profile::load_file(&self.path).is_ok_and(|now| !now.address().split(',').any(is_ours)) {
             return Ok(());
@@ -83,7 +83,7 @@ impl WrittenProfile {
             }
         }
         let restored = match &before.contents {
-            Some(contents) => replace(&self.path, contents),
+            Some(contents) => replace_file(&self.path, contents),
             None if self.path.exists() => fs::remove_file(&self.path),
             None => Ok(()),
         };
@@ -94,24 +94,24 @@ impl WrittenProfile {
 impl Drop for WrittenProfile {
     fn drop(&mut self) {
         if let Some(Err(failure)) = self.before.as_ref().map(|before| self.restore(before)) {
-            output::report(&failure.context("the profiles were not restored"));
+            output::print_failure(&failure.context("the profiles were not restored"));
         }
     }
 }
 
-impl Before {
-    fn read(path: &Path, address: String) -> Result<Before, Failure> {
+impl PreviousProfile {
+    fn read(path: &Path, address: String) -> Result<PreviousProfile, Failure> {
         let contents = match fs::read(path) {
             Ok(contents) => Some(contents),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(Failure::file(path, &error)),
         };
-        Ok(Before { contents, default: Profile::default_name().ok(), address })
+        Ok(PreviousProfile { contents, default: Profile::default_name().ok(), address })
     }
 }
 
 /// Replaces the file atomically. Only its owner can read the new one.
-fn replace(path: &Path, contents: &[u8]) -> io::Result<()> {
+fn replace_file(path: &Path, contents: &[u8]) -> io::Result<()> {
     let mut file = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(Path::new(".")))?;
     file.write_all(contents)?;
     file.as_file().sync_all()?;

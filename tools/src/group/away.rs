@@ -10,12 +10,12 @@ use quire_command::time;
 use super::explain::member_name;
 
 /// Returns the time until a departed member's session expires.
-pub(super) fn left(member: &GroupMember) -> Duration {
+pub(super) fn session_remaining(member: &GroupMember) -> Duration {
     member.session_timeout.saturating_sub(member.silent_for.unwrap_or_default())
 }
 
 /// Returns the error for a non-empty group. `then` names the rejected action, such as "reset it".
-pub(super) fn has_members(group: &GroupDescription, then: &str) -> Failure {
+pub(super) fn not_empty_failure(group: &GroupDescription, then: &str) -> Failure {
     let name = output::one_line(&group.summary.name);
     let (away, present): (Vec<_>, Vec<_>) = group.members.iter().partition(|member| member.is_away);
     let mut failure = Failure::failed(format!(
@@ -29,12 +29,12 @@ pub(super) fn has_members(group: &GroupDescription, then: &str) -> Failure {
         failure = failure.hint(format!(
             "static member {} left, and its partitions are kept for it for another {}",
             member_name(member),
-            time::show_took(left(member))
+            time::format_elapsed(session_remaining(member))
         ));
     }
-    match away.iter().map(|member| left(member)).max() {
+    match away.iter().map(|member| session_remaining(member)).max() {
         Some(left) if present.is_empty() => {
-            failure.hint(format!("wait {}, then {then}", time::show_took(left)))
+            failure.hint(format!("wait {}, then {then}", time::format_elapsed(left)))
         }
         _ => failure,
     }
@@ -56,7 +56,7 @@ mod tests {
 
     #[test]
     fn error_shows_remaining_session_of_departed_member() {
-        let failure = has_members(&group(vec![member("k", true)]), "reset it");
+        let failure = not_empty_failure(&group(vec![member("k", true)]), "reset it");
         assert_eq!(
             failure.to_string(),
             "error: group \"billing\" has 1 member; its offsets are theirs\n  \
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn error_suggests_stopping_live_members() {
-        let failure = has_members(&group(vec![member("k", true), member("l", false)]), "delete it");
+        let failure = not_empty_failure(&group(vec![member("k", true), member("l", false)]), "delete it");
         let message = failure.to_string();
         assert!(
             message.contains("has 2 members") && message.contains("stop its consumers first, then delete it")

@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, stream};
 use quire_client::{Client, Error, ErrorCode, GroupState, GroupSummary, Groups};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
@@ -29,9 +29,9 @@ use explain::{Finding, Severity, Snapshot};
 /// The time between the two snapshots that `explain` compares.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// How many groups `list` describes at once; `LIST_TIME` limits the total time.
+/// How many groups `list` describes at once; `LIST_TIMEOUT` limits the total time.
 const DESCRIBES_AT_ONCE: usize = 32;
-const LIST_TIME: Duration = Duration::from_secs(5);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What to do with groups.
 #[derive(Debug, Subcommand)]
@@ -81,7 +81,7 @@ pub struct DeleteArgs {
 }
 
 /// Parses the name of a new group, which must not be empty or contain control characters.
-pub(crate) fn name(text: &str) -> Result<String, String> {
+pub(crate) fn parse_group_name(text: &str) -> Result<String, String> {
     if text.is_empty() {
         return Err("a group needs a name".to_owned());
     }
@@ -95,7 +95,7 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// If a request to any coordinator fails, the group does not exist, or the output cannot be written.
-pub async fn run(choice: &Choice, command: &GroupCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, command: &GroupCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         GroupCommand::List(args) => list(client, args.json).await,
         GroupCommand::Describe(args) => describe(client, args).await,
@@ -108,7 +108,7 @@ pub async fn run(choice: &Choice, command: &GroupCommand) -> Result<Exit, Failur
 
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     let mut groups = client.admin().list_groups().await?;
-    name_topics(client, &mut groups.groups).await;
+    fill_in_topics(client, &mut groups.groups).await;
     match json {
         true => groups.groups.iter().try_for_each(|group| output::print_json(&SummaryJson::from(group)))?,
         false => print_list(&groups)?,
@@ -122,9 +122,9 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
 }
 
 /// Fills in the topics of empty groups from their committed offsets.
-async fn name_topics(client: &Client, groups: &mut [GroupSummary]) {
+async fn fill_in_topics(client: &Client, groups: &mut [GroupSummary]) {
     let admin = client.admin();
-    let until = Instant::now() + LIST_TIME;
+    let until = Instant::now() + LIST_TIMEOUT;
     let idle = groups.iter_mut().filter(|group| group.topics.is_empty());
     let describes = idle.map(async |group| {
         if let Ok(Ok(described)) = timeout_at(until, admin.describe_group(&group.name)).await {
@@ -149,7 +149,7 @@ fn print_list(groups: &Groups) -> Result<(), Failure> {
         ("GENERATION", Align::Right),
         ("TOPICS", Align::Left),
     ])
-    .optional(&["GENERATION", "MEMBERS", "STATE"]);
+    .optional_columns(&["GENERATION", "MEMBERS", "STATE"]);
     for group in &groups.groups {
         table.row(vec![
             output::one_line(&group.name),
@@ -169,15 +169,15 @@ async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
             output::print_json(&table::json(&snapshot))?;
             continue;
         }
-        let compacted = compacted(client, &snapshot).await;
+        let compacted = compacted_topics(client, &snapshot).await;
         let gap = if index == 0 { "" } else { "\n" };
-        output::print(&format!("{gap}{}", table::page(&snapshot, &compacted, Palette::stdout())))?;
+        output::print(&format!("{gap}{}", table::format_group(&snapshot, &compacted, Palette::stdout())))?;
     }
     Ok(())
 }
 
 /// Returns the group's compacted topics, in which offsets can have gaps.
-async fn compacted(client: &Client, snapshot: &Snapshot) -> BTreeSet<String> {
+async fn compacted_topics(client: &Client, snapshot: &Snapshot) -> BTreeSet<String> {
     let topics: BTreeSet<&str> = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect();
     let mut compacted = BTreeSet::new();
     for topic in topics {
@@ -205,12 +205,12 @@ async fn explain_group(client: &Client, args: &ExplainArgs) -> Result<(), Failur
     if args.output.json {
         return output::print_json(&ExplanationJson::new(&now, &findings));
     }
-    output::print(&explanation(&now, &findings, Palette::stdout()))
+    output::print(&format_findings(&now, &findings, Palette::stdout()))
 }
 
 async fn snapshot(client: &Client, name: &str) -> Result<Snapshot, Failure> {
     let admin = client.admin();
-    let report = admin.group_report(name).await.map_err(|error| about_group(name, error))?;
+    let report = admin.group_report(name).await.map_err(|error| group_failure(name, error))?;
     let progress = admin.group_progress(&report.description).await?;
     Ok(Snapshot {
         group: report.description,
@@ -228,19 +228,22 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
         let mut committed = 0;
         for name in &args.groups {
             let group =
-                client.admin().describe_group(name).await.map_err(|error| about_group(name, error))?;
+                client.admin().describe_group(name).await.map_err(|error| group_failure(name, error))?;
             committed += group.offsets.len() as u64;
         }
         let groups: Vec<_> = args.groups.iter().map(|group| output::one_line(group)).collect();
         let noun = if groups.len() == 1 { "group" } else { "groups" };
         let committed = counted(committed, "partition");
-        if !question::ask(&format!("delete {noun} {} and the offsets of {committed}?", groups.join(", "))) {
+        if !question::ask_yes_no(&format!(
+            "delete {noun} {} and the offsets of {committed}?",
+            groups.join(", ")
+        )) {
             return Err(Failure::failed("nothing deleted: not confirmed"));
         }
     }
     for name in &args.groups {
         if let Err(error) = client.admin().delete_group(name).await {
-            return Err(not_deleted(client, name, error).await);
+            return Err(delete_failure(client, name, error).await);
         }
         match args.output.json {
             true => output::print_json(&DeletedJson { name, deleted: true })?,
@@ -251,18 +254,18 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
 }
 
 /// Explains a failed deletion, listing the members that prevent it.
-async fn not_deleted(client: &Client, name: &str, error: Error) -> Failure {
+async fn delete_failure(client: &Client, name: &str, error: Error) -> Failure {
     if error.code() == Some(ErrorCode::GroupNotEmpty)
         && let Ok(group) = client.admin().describe_group(name).await
         && !group.members.is_empty()
     {
-        return away::has_members(&group, "delete it");
+        return away::not_empty_failure(&group, "delete it");
     }
-    about_group(name, error)
+    group_failure(name, error)
 }
 
 /// Converts an error into a failure, with a hint if the group is unknown.
-fn about_group(group: &str, error: Error) -> Failure {
+fn group_failure(group: &str, error: Error) -> Failure {
     match error.code() {
         Some(ErrorCode::UnknownGroup) => {
             Failure::failed(format!("no group \"{group}\" (UNKNOWN_GROUP, not retriable)"))
@@ -280,7 +283,7 @@ fn state_name(state: GroupState) -> &'static str {
     }
 }
 
-fn explanation(snapshot: &Snapshot, findings: &[Finding], palette: Palette) -> String {
+fn format_findings(snapshot: &Snapshot, findings: &[Finding], palette: Palette) -> String {
     let mut text = format!("{}\n", table::headline(snapshot, palette));
     if findings.is_empty() {
         text.push_str(&format!("{}\n", palette.good("nothing is wrong")));
@@ -316,7 +319,7 @@ fn total_lag(snapshot: &Snapshot, compacted: &BTreeSet<String>) -> String {
     };
     let mut text = format!("lag {bound}{}", counted(lag, "record"));
     if let Some(behind) = logs().filter_map(|log| log.behind).max() {
-        text.push_str(&format!(", {}", time::show_took(behind)));
+        text.push_str(&format!(", {}", time::format_elapsed(behind)));
     }
     text
 }

@@ -15,7 +15,7 @@ use serde::Serialize;
 use crate::position::{PositionArg, reject_time_as_offset};
 use crate::question;
 
-use super::{about_group, away, name};
+use super::{away, group_failure, parse_group_name};
 
 /// Where a group is to go on.
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ Examples:
   quire group reset billing --shift -1000")]
 pub struct ResetArgs {
     /// Its name; a group that does not exist yet is made
-    #[arg(value_parser = name)]
+    #[arg(value_parser = parse_group_name)]
     group: String,
     /// Only this topic; may be repeated [default: every topic that it has committed]
     #[arg(short, long, value_name = "TOPIC")]
@@ -42,7 +42,7 @@ pub struct ResetArgs {
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     to: Option<PositionArg>,
     /// Move the committed offsets forward (+100) or back (-100), within the log
-    #[arg(long, value_name = "±N", allow_hyphen_values = true, value_parser = shift)]
+    #[arg(long, value_name = "±N", allow_hyphen_values = true, value_parser = parse_shift)]
     shift: Option<i64>,
     /// Only show what it would do
     #[arg(long)]
@@ -54,12 +54,12 @@ pub struct ResetArgs {
     output: JsonArg,
 }
 
-fn shift(text: &str) -> Result<i64, String> {
+fn parse_shift(text: &str) -> Result<i64, String> {
     let digits = text.strip_prefix('+').unwrap_or(text);
     digits.parse().map_err(|_| "write a number of records, e.g. -1000 or +1".to_owned())
 }
 
-struct Move {
+struct OffsetChange {
     topic: String,
     id: TopicPartition,
     from: Option<Offset>,
@@ -75,22 +75,22 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
         Err(error) => return Err(error.into()),
     };
     if let Some(group) = group.as_ref().filter(|group| !group.members.is_empty()) {
-        return Err(away::has_members(group, "reset it"));
+        return Err(away::not_empty_failure(group, "reset it"));
     }
     let moves = plan(client, args, group.as_ref()).await?;
-    show(args, &moves)?;
+    print_changes(args, &moves)?;
     if args.dry_run {
         let made = if group.is_none() { ": the group does not exist yet, and would be made" } else { "" };
         output::note(&format!("nothing changed, a dry run{made}"));
         return Ok(());
     }
-    let question = costs(args, &moves, group.is_some());
+    let question = confirmation_prompt(args, &moves, group.is_some());
     if !args.yes && !question::is_confirmed(&question) {
         return Err(Failure::failed("nothing changed: not confirmed"));
     }
     let offsets: BTreeMap<_, _> = moves.iter().map(|to| (to.id, to.to)).collect();
     let reset = client.admin().reset_group(&args.group, &offsets, &BTreeSet::new()).await;
-    reset.map_err(|error| about_group(&args.group, error))?;
+    reset.map_err(|error| group_failure(&args.group, error))?;
     let name = output::one_line(&args.group);
     output::note(&match group {
         Some(_) => format!("group {name} goes on there"),
@@ -100,7 +100,7 @@ pub(super) async fn run(client: &Client, args: &ResetArgs) -> Result<(), Failure
 }
 
 /// Returns the confirmation prompt, with the number of records that would be reread or skipped.
-fn costs(args: &ResetArgs, moves: &[Move], exists: bool) -> String {
+fn confirmation_prompt(args: &ResetArgs, moves: &[OffsetChange], exists: bool) -> String {
     let sum = |by: fn(Offset, Offset) -> u64| -> u64 {
         moves.iter().filter_map(|to| Some(by(to.from?, to.to))).sum()
     };
@@ -124,7 +124,7 @@ async fn plan(
     client: &Client,
     args: &ResetArgs,
     group: Option<&GroupDescription>,
-) -> Result<Vec<Move>, Failure> {
+) -> Result<Vec<OffsetChange>, Failure> {
     let committed: BTreeMap<TopicPartition, Offset> =
         group.iter().flat_map(|group| &group.offsets).map(|offset| (offset.id, offset.offset)).collect();
     let mut topics: BTreeSet<String> = args.topic.iter().cloned().collect();
@@ -154,8 +154,8 @@ async fn plan_topic(
     args: &ResetArgs,
     topic: &str,
     committed: &BTreeMap<TopicPartition, Offset>,
-) -> Result<Vec<Move>, Failure> {
-    let about = |error| connect::about_existing_topic(topic, error);
+) -> Result<Vec<OffsetChange>, Failure> {
+    let about = |error| connect::existing_topic_failure(topic, error);
     let described = client.admin().describe_topic_metadata(topic).await.map_err(about)?;
     let all = described.partitions.iter().map(|partition| partition.partition);
     let chosen: Vec<PartitionIndex> = match args.partition.is_empty() {
@@ -177,12 +177,18 @@ async fn plan_topic(
             (Some(_), _) | (None, None) => None,
             (None, Some(shift)) => Some(Offset(from?.0.saturating_add_signed(shift))),
         };
-        let to = asked.map_or(found.offset, |asked| within(asked, found));
-        Some(Move { topic: topic.to_owned(), id, from, to, asked: asked.filter(|asked| *asked != to) })
+        let to = asked.map_or(found.offset, |asked| clamp_offset(asked, found));
+        Some(OffsetChange {
+            topic: topic.to_owned(),
+            id,
+            from,
+            to,
+            asked: asked.filter(|asked| *asked != to),
+        })
     });
     let planned: Vec<_> = planned.collect();
     if planned.is_empty() {
-        let (group, topic_name) = (output::quoted(&args.group), output::quoted(topic));
+        let (group, topic_name) = (output::shell_quote(&args.group), output::shell_quote(topic));
         return Err(Failure::failed(format!("group \"{}\" has committed nothing in {topic}", args.group))
             .hint(format!("use --to: quire group reset {group} --topic {topic_name} --to beginning")));
     }
@@ -194,11 +200,11 @@ async fn plan_topic(
 }
 
 /// Clamps `offset` to the partition's log start and high watermark.
-fn within(offset: Offset, partition: &PartitionOffset) -> Offset {
+fn clamp_offset(offset: Offset, partition: &PartitionOffset) -> Offset {
     Offset(offset.0.clamp(partition.log_start.0, partition.high_watermark.0.max(partition.log_start.0)))
 }
 
-fn show(args: &ResetArgs, moves: &[Move]) -> Result<(), Failure> {
+fn print_changes(args: &ResetArgs, moves: &[OffsetChange]) -> Result<(), Failure> {
     if args.output.json {
         return moves.iter().try_for_each(|to| {
             output::print_json(&MoveJson {
@@ -259,6 +265,6 @@ mod tests {
             log_start: Offset(2),
             high_watermark: Offset(9),
         };
-        assert_eq!([0, 5, 9, 50].map(|at| within(Offset(at), &partition).0), [2, 5, 9, 9]);
+        assert_eq!([0, 5, 9, 50].map(|at| clamp_offset(Offset(at), &partition).0), [2, 5, 9, 9]);
     }
 }

@@ -26,7 +26,7 @@ pub(super) fn headline(snapshot: &Snapshot, palette: Palette) -> String {
 }
 
 /// Formats the output of `quire group describe`. `compacted` lists the topics with offset gaps.
-pub(super) fn page(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: Palette) -> String {
+pub(super) fn format_group(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: Palette) -> String {
     let topics: BTreeSet<_> = snapshot.progress.iter().map(|progress| progress.topic.as_str()).collect();
     let mut text = format!("{}\n", headline(snapshot, palette));
     let several = topics.len() > 1;
@@ -48,7 +48,8 @@ pub(super) fn page(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: P
     if several {
         columns.insert(0, ("TOPIC", Align::Left));
     }
-    let mut table = Table::new(&columns).optional(&["HOST", "EXPIRES IN", "COMMITTED", "END", "BEHIND"]);
+    let mut table =
+        Table::new(&columns).optional_columns(&["HOST", "EXPIRES IN", "COMMITTED", "END", "BEHIND"]);
     for progress in &snapshot.progress {
         let mut cells = row(snapshot, progress);
         if several {
@@ -66,7 +67,7 @@ pub(super) fn page(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: P
         Some(time) => {
             format!(
                 " committed offsets are removed {} after the last member left and the last commit\n",
-                coarse(time)
+                format_coarse_duration(time)
             )
         }
     });
@@ -76,7 +77,7 @@ pub(super) fn page(snapshot: &Snapshot, compacted: &BTreeSet<String>, palette: P
         text.push_str(&format!(" {} at {} has no partition\n", member_name(member), member.host));
     }
     if let Some(first) = explain(snapshot, snapshot).first() {
-        let name = output::quoted(&output::one_line(&snapshot.group.summary.name));
+        let name = output::shell_quote(&output::one_line(&snapshot.group.summary.name));
         text.push_str(&format!(" {} → quire group explain {name}\n", first.what));
     }
     text
@@ -95,8 +96,8 @@ fn row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
         Ok(log) => {
             cells.push(thousands(log.end.0));
             cells.push(thousands(log.lag));
-            cells.push(log.behind.map_or_else(dash, time::show_took));
-            cells.push(log.retention_in.map_or_else(dash, coarse));
+            cells.push(log.behind.map_or_else(dash, time::format_elapsed));
+            cells.push(log.retention_in.map_or_else(dash, format_coarse_duration));
             if log.lost > 0 {
                 cells.push(format!("! {} removed unprocessed", counted(log.lost, "record")));
             } else if super::explain::is_beyond_end(progress) {
@@ -109,7 +110,7 @@ fn row(snapshot: &Snapshot, progress: &GroupProgress) -> Vec<String> {
 }
 
 /// Formats a duration coarsely: `6d23h`, `4h10m`, `12m`, `41s`.
-fn coarse(time: Duration) -> String {
+fn format_coarse_duration(time: Duration) -> String {
     let seconds = time.as_secs();
     match seconds {
         0 => "now".to_owned(),
@@ -252,7 +253,7 @@ mod tests {
         sample::progress(0, 30, 10, 0, None)
     }
 
-    fn away() -> GroupMember {
+    fn departed_member() -> GroupMember {
         GroupMember { assigned: Vec::new(), silent_for: None, is_away: true, ..sample::member("k", &[0]) }
     }
 
@@ -260,7 +261,7 @@ mod tests {
     fn unknown_lag_is_not_shown_as_zero() {
         let mut nothing = snapshot(Vec::new(), Vec::new());
         nothing.group.summary.name = "sp ace".into();
-        let page = page(&nothing, &BTreeSet::new(), Palette::PLAIN);
+        let page = format_group(&nothing, &BTreeSet::new(), Palette::PLAIN);
         assert!(page.contains("0 members   lag unknown: it has committed nothing"), "{page}");
         assert!(!page.contains("waiting record"), "{page}");
         assert!(page.ends_with(" → quire group explain 'sp ace'\n"), "{page}");
@@ -272,16 +273,16 @@ mod tests {
     fn an_offset_beyond_the_end_is_marked_and_has_no_known_lag() {
         let beyond =
             snapshot(Vec::new(), vec![GroupProgress { committed: Some(Offset(1000)), ..progress() }]);
-        let page = page(&beyond, &BTreeSet::new(), Palette::PLAIN);
+        let page = format_group(&beyond, &BTreeSet::new(), Palette::PLAIN);
         assert!(page.contains("! committed beyond the end") && page.contains("   lag unknown: "), "{page}");
     }
 
     #[test]
     fn the_lag_in_a_compacted_topic_is_a_bound() {
         let behind = snapshot(Vec::new(), vec![progress()]);
-        let plain = page(&behind, &BTreeSet::new(), Palette::PLAIN);
+        let plain = format_group(&behind, &BTreeSet::new(), Palette::PLAIN);
         assert!(plain.contains("topic flights\n") && plain.contains("   lag 20 records\n"), "{plain}");
-        let compacted = page(&behind, &BTreeSet::from(["flights".to_owned()]), Palette::PLAIN);
+        let compacted = format_group(&behind, &BTreeSet::from(["flights".to_owned()]), Palette::PLAIN);
         assert!(
             compacted.contains("topic flights, compacted: not every offset has a record\n"),
             "{compacted}"
@@ -291,7 +292,11 @@ mod tests {
 
     #[test]
     fn departed_static_member_is_not_shown_as_idle() {
-        let page = page(&snapshot(vec![away()], vec![progress()]), &BTreeSet::new(), Palette::PLAIN);
+        let page = format_group(
+            &snapshot(vec![departed_member()], vec![progress()]),
+            &BTreeSet::new(),
+            Palette::PLAIN,
+        );
         assert!(!page.contains("has no partition"), "{page}");
         assert!(page.contains("static member k"), "{page}");
     }

@@ -11,9 +11,9 @@ use quire_broker::KafkaProbe;
 use quire_broker::config::{HostPort, KafkaSecurity};
 use quire_broker::whole_file;
 use quire_client::DEFAULT_PORT;
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::{JsonArg, path};
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
 use quire_protocol::limits;
 use serde_json::json;
@@ -23,12 +23,12 @@ use crate::user::password;
 use snippets::Library;
 
 /// Replaces the password in printed settings.
-const PLACEHOLDER: &str = "PASSWORD";
+const PASSWORD_PLACEHOLDER: &str = "PASSWORD";
 
 /// How long `client-config` waits for the broker list, which is optional.
-const BROKERS_WAIT: Duration = Duration::from_secs(3);
+const BROKER_LIST_TIMEOUT: Duration = Duration::from_secs(3);
 
-const ADD_ROOT: &str = "give the root with --ca-file ROOT.pem, or append it to tls.certificate and to 'authority' in the profile";
+const ADD_ROOT_CA_HINT: &str = "give the root with --ca-file ROOT.pem, or append it to tls.certificate and to 'authority' in the profile";
 
 /// What to do for Kafka's clients.
 #[derive(Debug, Subcommand)]
@@ -41,7 +41,7 @@ pub enum KafkaCommand {
 
 /// A listener, and how clients get in.
 #[derive(Debug, Args)]
-struct Target {
+struct ListenerArgs {
     /// A listener for Kafka's clients
     #[arg(value_name = "HOST:PORT", default_value = "127.0.0.1:9092")]
     listener: HostPort,
@@ -52,7 +52,7 @@ struct Target {
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
     /// Certificates (PEM) to trust beside those of the profile, such as your company's root
-    #[arg(long, value_name = "FILE", value_parser = path())]
+    #[arg(long, value_name = "FILE", value_parser = path_parser())]
     ca_file: Option<PathBuf>,
 }
 
@@ -67,7 +67,7 @@ Examples:
   quire kafka client-config --for python --security mtls --profile ./app.toml")]
 pub struct ConfigArgs {
     #[command(flatten)]
-    target: Target,
+    target: ListenerArgs,
     /// The client library
     #[arg(long = "for", value_name = "LIBRARY")]
     library: Library,
@@ -79,7 +79,7 @@ pub struct ConfigArgs {
 #[derive(Debug, Args)]
 pub struct CheckArgs {
     #[command(flatten)]
-    target: Target,
+    target: ListenerArgs,
     #[command(flatten)]
     password: password::Source,
     #[command(flatten)]
@@ -90,42 +90,42 @@ pub struct CheckArgs {
 ///
 /// # Errors
 /// If the flags conflict, the profile cannot be read, or the connection to the listener fails.
-pub async fn run(choice: &Choice, command: &KafkaCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, command: &KafkaCommand) -> Result<Exit, Failure> {
     match command {
         KafkaCommand::ClientConfig(args) => client_config(choice, args).await.map(|()| Exit::Done),
         KafkaCommand::Check(args) => check(choice, args).await,
     }
 }
 
-async fn client_config(choice: &Choice, args: &ConfigArgs) -> Result<(), Failure> {
+async fn client_config(choice: &ClusterChoice, args: &ConfigArgs) -> Result<(), Failure> {
     // The default profile is most often the administrator's.
-    if args.target.security == Some(KafkaSecurity::Mtls) && choice.named().is_none() {
+    if args.target.security == Some(KafkaSecurity::Mtls) && choice.explicit_profile().is_none() {
         return Err(Failure::usage("these settings contain a profile's key")
             .hint("name the profile: --profile ./USER.toml"));
     }
-    let mut access = args.target.access(choice, || Ok(PLACEHOLDER.to_owned()))?;
+    let mut access = args.target.build_probe(choice, || Ok(PASSWORD_PLACEHOLDER.to_owned()))?;
     if args.library.uses_openssl()
         && let Some(issuer) = access.add_system_roots()
     {
-        output::note(&format!("warning: {}", without_root(&issuer)));
-        output::note(ADD_ROOT);
+        output::note(&format!("warning: {}", missing_root_warning(&issuer)));
+        output::note(ADD_ROOT_CA_HINT);
     }
     if access.login.is_some() {
-        output::note(&format!("replace {PLACEHOLDER} with the user's password"));
+        output::note(&format!("replace {PASSWORD_PLACEHOLDER} with the user's password"));
     }
     let servers = bootstrap_servers(choice, args).await?;
     output::print(&args.library.settings(&servers, &access))
 }
 
 /// The listener that was given, then those of the other brokers, so that a client can start while one broker is down.
-async fn bootstrap_servers(choice: &Choice, args: &ConfigArgs) -> Result<Vec<String>, Failure> {
+async fn bootstrap_servers(choice: &ClusterChoice, args: &ConfigArgs) -> Result<Vec<String>, Failure> {
     let first = &args.target.listener;
     let view = if args.target.user.is_some() && !args.password.is_given() {
         Err("the listener names the others after a login: add --password-file FILE".to_owned())
     } else {
-        let mut probe = args.target.access(choice, || args.password.read_known())?;
+        let mut probe = args.target.build_probe(choice, || args.password.read_existing())?;
         probe.add_system_roots();
-        timeout(BROKERS_WAIT, probe.look(first)).await.unwrap_or_else(|_| Err("no answer".to_owned()))
+        timeout(BROKER_LIST_TIMEOUT, probe.look(first)).await.unwrap_or_else(|_| Err("no answer".to_owned()))
     };
     let mut servers = vec![first.to_string()];
     match view {
@@ -138,9 +138,9 @@ async fn bootstrap_servers(choice: &Choice, args: &ConfigArgs) -> Result<Vec<Str
     Ok(servers)
 }
 
-async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
+async fn check(choice: &ClusterChoice, args: &CheckArgs) -> Result<Exit, Failure> {
     let (mut probe, first) =
-        (args.target.access(choice, || args.password.read_known())?, &args.target.listener);
+        (args.target.build_probe(choice, || args.password.read_existing())?, &args.target.listener);
     // The brokers' certificate chains determine below whether a root is missing.
     probe.add_system_roots();
     let view = probe.look(first).await.map_err(|why| {
@@ -160,7 +160,7 @@ async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
             // A bootstrap address may have a certificate of its own.
             Ok(other) => other.missing_root.as_ref().or(view.missing_root.as_ref()).map(|issuer| {
                 lacks_root = true;
-                without_root(issuer)
+                missing_root_warning(issuer)
             }),
             Err(why) => Some(why),
         };
@@ -177,7 +177,7 @@ async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
         }
     }
     if lacks_root {
-        output::note(ADD_ROOT);
+        output::note(ADD_ROOT_CA_HINT);
     } else if exit == Exit::Failed {
         output::note(&format!(
             "{first} sends clients to these addresses; each broker sets its own in kafka.advertise"
@@ -186,16 +186,16 @@ async fn check(choice: &Choice, args: &CheckArgs) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-fn without_root(issuer: &str) -> String {
+fn missing_root_warning(issuer: &str) -> String {
     format!(
         "the root certificate is missing: the chain ends before \"{issuer}\", so librdkafka and Node.js cannot verify the broker"
     )
 }
 
-impl Target {
-    fn access(
+impl ListenerArgs {
+    fn build_probe(
         &self,
-        choice: &Choice,
+        choice: &ClusterChoice,
         password: impl FnOnce() -> Result<String, Failure>,
     ) -> Result<KafkaProbe, Failure> {
         let security = self.security.unwrap_or(if self.user.is_some() {
@@ -222,7 +222,7 @@ impl Target {
                 let text = text.ok_or_else(|| Failure::usage(format!("the profile has no {name}")))?;
                 Ok::<String, Failure>(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
             };
-            access.authority = Some(pem("authority")? + &self.further_authorities()?);
+            access.authority = Some(pem("authority")? + &self.read_extra_cas()?);
             if security == KafkaSecurity::Mtls {
                 access.identity = Some((pem("certificate")?, pem("key")?));
             }
@@ -234,7 +234,7 @@ impl Target {
     }
 
     /// The certificates in `--ca-file`. Anything else in it, such as a key, must not reach the printed settings.
-    fn further_authorities(&self) -> Result<String, Failure> {
+    fn read_extra_cas(&self) -> Result<String, Failure> {
         const BEGIN: &str = "-----BEGIN CERTIFICATE-----\n";
         const END: &str = "-----END CERTIFICATE-----\n";
         let Some(file) = &self.ca_file else { return Ok(String::new()) };

@@ -32,7 +32,7 @@ impl Library {
             Library::Java => {
                 let lines = java(address, access)
                     .into_iter()
-                    .map(|(key, value)| format!("{key}={}", as_property(&value)));
+                    .map(|(key, value)| format!("{key}={}", escape_property(&value)));
                 lines.collect::<Vec<_>>().join("\n")
             }
             Library::Librdkafka => {
@@ -60,7 +60,7 @@ fn kcat_argument(key: &str, value: &str) -> String {
 
 type Properties = Vec<(&'static str, String)>;
 
-fn common(address: &str, access: &KafkaProbe) -> Properties {
+fn common_properties(address: &str, access: &KafkaProbe) -> Properties {
     let protocol = match (&access.login, &access.authority) {
         (None, None) => "PLAINTEXT",
         (None, Some(_)) => "SSL",
@@ -73,7 +73,7 @@ fn common(address: &str, access: &KafkaProbe) -> Properties {
 }
 
 fn java(address: &str, access: &KafkaProbe) -> Properties {
-    let mut all = common(address, access);
+    let mut all = common_properties(address, access);
     if let Some((user, password)) = &access.login {
         let module = "org.apache.kafka.common.security.scram.ScramLoginModule";
         all.push((
@@ -95,7 +95,7 @@ fn java(address: &str, access: &KafkaProbe) -> Properties {
 }
 
 /// Java reads such files as Latin-1, with escapes.
-fn as_property(value: &str) -> String {
+fn escape_property(value: &str) -> String {
     let escaped = value.encode_utf16().map(|unit| match u8::try_from(unit) {
         Ok(b'\n') => "\\n".to_owned(),
         Ok(b'\\') => "\\\\".to_owned(),
@@ -106,7 +106,7 @@ fn as_property(value: &str) -> String {
 }
 
 fn librdkafka(address: &str, access: &KafkaProbe) -> Properties {
-    let mut all = common(address, access);
+    let mut all = common_properties(address, access);
     if let Some((user, password)) = access.login.clone() {
         all.extend([("sasl.username", user), ("sasl.password", password)]);
     }

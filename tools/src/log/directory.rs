@@ -13,14 +13,14 @@ use quire_command::failure::Failure;
 use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
 
-use super::unreadable;
+use super::read_failure;
 use quire_broker::catalog::{self, Catalog};
 
-const METADATA: &str = "metadata";
-const JOURNAL: &str = "journal";
-const TOPICS: &str = "topics";
-const LOCK: &str = "lock";
-const ID_SHOWN: usize = 4;
+const METADATA_DIR: &str = "metadata";
+const JOURNAL_DIR: &str = "journal";
+const TOPICS_DIR: &str = "topics";
+const LOCK_FILE: &str = "lock";
+const ID_CHARS_SHOWN: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct Logs {
@@ -54,7 +54,7 @@ impl FoundLog {
     pub(super) fn title(&self) -> String {
         match (&self.topic, self.partition) {
             (Some(topic), Some(TopicPartition { topic: id, partition })) => {
-                let id: String = id.to_string().chars().take(ID_SHOWN).collect();
+                let id: String = id.to_string().chars().take(ID_CHARS_SHOWN).collect();
                 format!("{topic}/{partition} ({id}…)")
             }
             _ => self.name.clone(),
@@ -73,45 +73,45 @@ impl FoundLog {
 
 /// Finds every log in a data directory, or treats `dir` as one partition's directory.
 pub(super) fn find(disk: &dyn Disk, dir: &Path) -> Result<Logs, Failure> {
-    let entries = disk.list(dir).map_err(|error| unreadable(dir, &error))?;
+    let entries = disk.list(dir).map_err(|error| read_failure(dir, &error))?;
     let has = |name: &str| entries.iter().any(|entry| entry == name);
-    if !has(METADATA) && !has(TOPICS) {
-        let partition = partition_of(dir);
+    if !has(METADATA_DIR) && !has(TOPICS_DIR) {
+        let partition = parse_partition_dir(dir);
         let found = FoundLog::new(dir.display().to_string(), dir.to_owned(), partition);
-        let catalog = catalog_above(disk, dir)?;
+        let catalog = read_parent_catalog(disk, dir)?;
         return Ok(Logs { found: vec![found.with_catalog(&catalog)], in_use: false, catalog });
     }
     let mut found = Vec::new();
     let mut catalog = Catalog::default();
-    if has(METADATA) {
-        let metadata = dir.join(METADATA);
-        let names = disk.list(&metadata).map_err(|error| unreadable(&metadata, &error))?;
-        let (name, path) = match names.iter().any(|name| name == JOURNAL) {
-            true => (format!("{METADATA}/{JOURNAL}"), metadata.join(JOURNAL)),
-            false => (METADATA.to_owned(), metadata.clone()),
+    if has(METADATA_DIR) {
+        let metadata = dir.join(METADATA_DIR);
+        let names = disk.list(&metadata).map_err(|error| read_failure(&metadata, &error))?;
+        let (name, path) = match names.iter().any(|name| name == JOURNAL_DIR) {
+            true => (format!("{METADATA_DIR}/{JOURNAL_DIR}"), metadata.join(JOURNAL_DIR)),
+            false => (METADATA_DIR.to_owned(), metadata.clone()),
         };
         found.push(FoundLog::new(name, path, Some(catalog::METADATA)));
         catalog = Catalog::read(disk, &metadata)?;
     }
-    let topics = dir.join(TOPICS);
-    if has(TOPICS) {
-        found.extend(of_topics(disk, &topics)?);
+    let topics = dir.join(TOPICS_DIR);
+    if has(TOPICS_DIR) {
+        found.extend(find_topic_logs(disk, &topics)?);
     }
     let is_found = |id: &TopicPartition| found.iter().any(|log| log.partition == Some(*id));
     let absent: Vec<_> = catalog.held().filter(|id| !is_found(id)).collect();
-    found.extend(absent.into_iter().map(|id| of_partition(&topics, id)));
+    found.extend(absent.into_iter().map(|id| partition_log(&topics, id)));
     let found = found.into_iter().map(|log| log.with_catalog(&catalog)).collect();
-    Ok(Logs { found, in_use: has(LOCK) && is_held(disk, &dir.join(LOCK)), catalog })
+    Ok(Logs { found, in_use: has(LOCK_FILE) && is_locked(disk, &dir.join(LOCK_FILE)), catalog })
 }
 
 /// Locks a data directory against brokers until the guard is dropped. Returns `None` if there is no lock file
 /// or locking is impossible, and fails if a broker is running.
-pub(super) fn hold(disk: &dyn Disk, dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> {
-    let names = disk.list(dir).map_err(|error| unreadable(dir, &error))?;
-    if !names.iter().any(|name| name == LOCK) {
+pub(super) fn lock_data_dir(disk: &dyn Disk, dir: &Path) -> Result<Option<Box<dyn Send + Sync>>, Failure> {
+    let names = disk.list(dir).map_err(|error| read_failure(dir, &error))?;
+    if !names.iter().any(|name| name == LOCK_FILE) {
         return Ok(None);
     }
-    match disk.lock(&dir.join(LOCK)) {
+    match disk.lock(&dir.join(LOCK_FILE)) {
         Ok(lock) => Ok(Some(lock)),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(Failure::failed(format!(
             "a broker runs in {}, and may change its files during the read",
@@ -124,45 +124,46 @@ pub(super) fn hold(disk: &dyn Disk, dir: &Path) -> Result<Option<Box<dyn Send + 
 }
 
 /// Reads the catalog of the data directory that contains a partition's directory, if any.
-fn catalog_above(disk: &dyn Disk, dir: &Path) -> Result<Catalog, Failure> {
-    let absolute = std::path::absolute(dir).map_err(|error| unreadable(dir, &error))?;
+fn read_parent_catalog(disk: &dyn Disk, dir: &Path) -> Result<Catalog, Failure> {
+    let absolute = std::path::absolute(dir).map_err(|error| read_failure(dir, &error))?;
     let data = absolute.ancestors().nth(3);
-    match data.filter(|data| disk.list(data).is_ok_and(|names| names.iter().any(|name| name == METADATA))) {
-        Some(data) => Ok(Catalog::read(disk, &data.join(METADATA))?),
+    match data.filter(|data| disk.list(data).is_ok_and(|names| names.iter().any(|name| name == METADATA_DIR)))
+    {
+        Some(data) => Ok(Catalog::read(disk, &data.join(METADATA_DIR))?),
         None => Ok(Catalog::default()),
     }
 }
 
-fn of_topics(disk: &dyn Disk, topics: &Path) -> Result<Vec<FoundLog>, Failure> {
+fn find_topic_logs(disk: &dyn Disk, topics: &Path) -> Result<Vec<FoundLog>, Failure> {
     let mut found = Vec::new();
-    for topic in disk.list(topics).map_err(|error| unreadable(topics, &error))? {
+    for topic in disk.list(topics).map_err(|error| read_failure(topics, &error))? {
         let Ok(id) = topic.parse::<TopicId>() else { continue };
         let dir = topics.join(&topic);
-        let names = disk.list(&dir).map_err(|error| unreadable(&dir, &error))?;
+        let names = disk.list(&dir).map_err(|error| read_failure(&dir, &error))?;
         let mut numbers: Vec<u32> = names.iter().filter_map(|name| name.parse().ok()).collect();
         numbers.sort_unstable();
         found.extend(numbers.into_iter().map(|number| {
-            of_partition(topics, TopicPartition { topic: id, partition: PartitionIndex(number) })
+            partition_log(topics, TopicPartition { topic: id, partition: PartitionIndex(number) })
         }));
     }
     Ok(found)
 }
 
-fn of_partition(topics: &Path, id: TopicPartition) -> FoundLog {
+fn partition_log(topics: &Path, id: TopicPartition) -> FoundLog {
     let TopicPartition { topic, partition } = id;
     let path = topics.join(topic.to_string()).join(partition.to_string());
-    FoundLog::new(format!("{TOPICS}/{topic}/{partition}"), path, Some(id))
+    FoundLog::new(format!("{TOPICS_DIR}/{topic}/{partition}"), path, Some(id))
 }
 
 /// Parses the topic id and partition number from a directory's path.
-fn partition_of(dir: &Path) -> Option<TopicPartition> {
+fn parse_partition_dir(dir: &Path) -> Option<TopicPartition> {
     let dir = std::path::absolute(dir).ok()?;
     let number = dir.file_name()?.to_str()?.parse().ok()?;
     let topic = dir.parent()?.file_name()?.to_str()?.parse().ok()?;
     Some(TopicPartition { topic, partition: PartitionIndex(number) })
 }
 
-fn is_held(disk: &dyn Disk, lock: &Path) -> bool {
+fn is_locked(disk: &dyn Disk, lock: &Path) -> bool {
     matches!(disk.lock(lock), Err(error) if error.kind() == io::ErrorKind::WouldBlock)
 }
 
@@ -179,7 +180,7 @@ mod tests {
             std::fs::create_dir_all(dir.path().join(partition)).expect("a new folder");
         }
         for number in ["0", "2", "10", "stray"] {
-            let path = dir.path().join(TOPICS).join(topic.to_string()).join(number);
+            let path = dir.path().join(TOPICS_DIR).join(topic.to_string()).join(number);
             std::fs::create_dir_all(path).expect("a new folder");
         }
         let logs = find(&OsDisk, dir.path()).expect("it can be listed");

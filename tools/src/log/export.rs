@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::{PartitionRange, path};
+use quire_command::flags::{PartitionRange, path_parser};
 use quire_command::output::{self, counted};
 use quire_protocol::{Offset, PartitionIndex, TopicId};
 use quire_storage::disk::Disk;
@@ -31,7 +31,7 @@ Examples:
       --format '%o %k\\n'")]
 pub struct ExportArgs {
     /// The data directory of a stopped broker
-    #[arg(value_parser = path())]
+    #[arg(value_parser = path_parser())]
     dir: PathBuf,
     /// The topic's name, or its id if the metadata has no name for it
     topic: String,
@@ -58,7 +58,7 @@ pub struct ExportArgs {
 /// Exports the records. Exits with 1 if a selected log is damaged or missing, or a batch is unreadable.
 pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
     reject_reversed(args.from, Some(args.until))?;
-    let _held = directory::hold(disk, &args.dir)?;
+    let _held = directory::lock_data_dir(disk, &args.dir)?;
     let logs = directory::find(disk, &args.dir)?;
     let id = topic_id(&logs, args)?;
     let wanted: Vec<PartitionIndex> = args.partition.iter().flat_map(PartitionRange::partitions).collect();
@@ -68,11 +68,13 @@ pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
         return Err(Failure::failed(format!("no partition {unknown}: topic \"{topic}\" has {count}")));
     }
     let is_wanted = |index: PartitionIndex| wanted.is_empty() || wanted.contains(&index);
-    report_absent(&logs, id, args, is_wanted);
+    report_missing(&logs, id, args, is_wanted);
     let is_own = |log: &&FoundLog| log.partition.is_some_and(|found| found.topic == id);
     let own: Vec<&FoundLog> = logs.found.iter().filter(is_own).collect();
     for position in [args.from.0, args.until.0] {
-        reject_time_as_offset(position, |offset| own.iter().any(|log| may_reach(disk, log, offset)))?;
+        reject_time_as_offset(position, |offset| {
+            own.iter().any(|log| may_contain_offset(disk, log, offset))
+        })?;
     }
     let mut writer =
         RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.format.is_none(), args.parse_json));
@@ -90,11 +92,11 @@ pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
     }
     writer.out.flush()?;
     output::note(&counted(writer.records, "record"));
-    Ok(writer.skipped.exit(exit))
+    Ok(writer.skipped.exit_code(exit))
 }
 
 /// Whether a log may have this offset. After a crash its end is known only from the size of its last file.
-fn may_reach(disk: &dyn Disk, log: &FoundLog, offset: Offset) -> bool {
+fn may_contain_offset(disk: &dyn Disk, log: &FoundLog, offset: Offset) -> bool {
     let Ok(report) = quire_storage::inspect::inspect(disk, &log.path) else { return true };
     let closed_at = report.closed_at.map(|end| end.next_offset);
     let in_last_file = report.segments.last().map(|last| {
@@ -122,7 +124,7 @@ fn topic_id(logs: &Logs, args: &ExportArgs) -> Result<TopicId, Failure> {
     })
 }
 
-fn report_absent(logs: &Logs, id: TopicId, args: &ExportArgs, is_wanted: impl Fn(PartitionIndex) -> bool) {
+fn report_missing(logs: &Logs, id: TopicId, args: &ExportArgs, is_wanted: impl Fn(PartitionIndex) -> bool) {
     let found = |index| {
         logs.found.iter().any(|log| log.partition.is_some_and(|f| (f.topic, f.partition) == (id, index)))
     };

@@ -8,8 +8,8 @@ use quire_storage::inspect::{FileState, InspectError, LogReport, SegmentReport, 
 use serde::Serialize;
 
 use super::directory::FoundLog;
-use super::records::segment_at;
-use super::{hex, is_absent, missing, never_written, orphan, short_hex};
+use super::records::segment_index;
+use super::{describe_missing_log, describe_orphan_log, hex, is_absent, never_written_note, short_hex};
 
 /// Shows each log, or one segment of it. Exit code 1 if a file that cannot be rebuilt is damaged or missing.
 pub(super) fn run(
@@ -25,51 +25,51 @@ pub(super) fn run(
             Err(error) if log.is_held && is_absent(&error) => {
                 exit = Exit::Failed;
                 if !json {
-                    output::print(&format!("{gap}{}", missing(log)))?;
+                    output::print(&format!("{gap}{}", describe_missing_log(log)))?;
                 }
                 continue;
             }
             Err(InspectError::NoLog(_)) if logs.len() > 1 => {
                 if !json {
-                    output::print(&format!("{gap}{}", never_written(&log.title())))?;
+                    output::print(&format!("{gap}{}", never_written_note(&log.title())))?;
                 }
                 continue;
             }
             report => report?,
         };
         let report = match segment {
-            Some(segment) => only(report, segment)?,
+            Some(segment) => filter_to_segment(report, segment)?,
             None => report,
         };
-        if !is_sound(&report) {
+        if !is_intact(&report) {
             exit = Exit::Failed;
         }
         if json {
             output::print_json(&LogJson::new(log, &report))?;
             continue;
         }
-        output::print(&format!("{gap}{}", page(&log.title(), &report, Palette::stdout())))?;
+        output::print(&format!("{gap}{}", format_report(&log.title(), &report, Palette::stdout())))?;
         if log.is_orphan {
-            output::print(&orphan(log))?;
+            output::print(&describe_orphan_log(log))?;
         }
     }
     Ok(exit)
 }
 
 /// Reduces the report to the segment with this file name.
-fn only(mut report: LogReport, file_name: &str) -> Result<LogReport, Failure> {
-    segment_at(&report, file_name)?;
+fn filter_to_segment(mut report: LogReport, file_name: &str) -> Result<LogReport, Failure> {
+    segment_index(&report, file_name)?;
     report.segments.retain(|segment| segment.file_name == file_name);
     Ok(report)
 }
 
 /// Returns whether the manifest is intact and all segments exist. The other files can be rebuilt.
-fn is_sound(report: &LogReport) -> bool {
+fn is_intact(report: &LogReport) -> bool {
     let is_listed = report.manifest.is_intact() || report.is_unwritten;
     is_listed && report.segments.iter().all(|segment| segment.file_bytes.is_some())
 }
 
-fn page(name: &str, report: &LogReport, palette: Palette) -> String {
+fn format_report(name: &str, report: &LogReport, palette: Palette) -> String {
     let mut page = format!("{}   {}\n", palette.bold(name), headline(report));
     let mut table = Table::new(&[
         ("SEGMENT", Align::Left),
@@ -81,7 +81,7 @@ fn page(name: &str, report: &LogReport, palette: Palette) -> String {
         ("LAST APPEND", Align::Left),
     ]);
     for segment in &report.segments {
-        table.row(row(segment, palette));
+        table.row(segment_row(segment, palette));
     }
     if !report.is_unwritten {
         page.push_str(&table.render(palette));
@@ -116,20 +116,23 @@ fn headline(report: &LogReport) -> String {
         return parts.join("   ");
     }
     match (&report.closed_at, &report.recovery_point) {
-        (Some(point), _) => parts.push(format!("closed cleanly at {}", shown(point))),
+        (Some(point), _) => parts.push(format!("closed cleanly at {}", format_point(point))),
         (None, Some(point)) => {
-            parts.push(format!("not closed cleanly: the next start reads what follows {}", shown(point)));
+            parts.push(format!(
+                "not closed cleanly: the next start reads what follows {}",
+                format_point(point)
+            ));
         }
         (None, None) => parts.push("not closed cleanly: the next start reads all of it".to_owned()),
     }
     parts.join("   ")
 }
 
-fn shown(point: &SyncedPoint) -> String {
+fn format_point(point: &SyncedPoint) -> String {
     format!("offset {}   chain {}", thousands(point.next_offset.0), short_hex(&point.chain))
 }
 
-fn row(segment: &SegmentReport, palette: Palette) -> Vec<String> {
+fn segment_row(segment: &SegmentReport, palette: Palette) -> Vec<String> {
     let or_open = |text: Option<String>| text.unwrap_or_else(|| "open".to_owned());
     let indexes = match &segment.indexes {
         FileState::Intact => "intact".to_owned(),

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use quire_command::failure::{Exit, Failure, describe_io};
-use quire_command::flags::{JsonArg, path};
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output;
 use quire_protocol::frame::Chain;
 use quire_storage::disk::OsDisk;
@@ -38,7 +38,7 @@ Examples:
   quire log inspect /var/lib/quire/topics/TOPIC/0/SEGMENT.log --records")]
 pub struct InspectArgs {
     /// A broker's data directory, the directory of one partition in it, or one segment: a file that ends with .log
-    #[arg(value_parser = path())]
+    #[arg(value_parser = path_parser())]
     path: PathBuf,
     /// Write the records instead, one JSON object a line as 'quire consume --json' does
     #[arg(long)]
@@ -54,7 +54,7 @@ Nothing is changed. Exit code 1 if a log is damaged; a torn tail is not proven t
 Stop the broker first: the end that a running one is just writing looks torn.")]
 pub struct LogArgs {
     /// A broker's data directory, or the directory of one partition in it
-    #[arg(value_parser = path())]
+    #[arg(value_parser = path_parser())]
     dir: PathBuf,
     #[command(flatten)]
     output: JsonArg,
@@ -94,7 +94,7 @@ fn find_logs(disk: &OsDisk, dir: &Path) -> Result<Vec<directory::FoundLog>, Fail
     Ok(logs.found)
 }
 
-fn never_written(name: &str) -> String {
+fn never_written_note(name: &str) -> String {
     format!("{name}: no log yet: it was made and never written\n")
 }
 
@@ -106,7 +106,7 @@ fn is_absent(error: &InspectError) -> bool {
 }
 
 /// Describes a missing log that the metadata records as stored on this broker.
-fn missing(log: &directory::FoundLog) -> String {
+fn describe_missing_log(log: &directory::FoundLog) -> String {
     format!(
         "{}: its log is missing\n  The broker noted that it has this partition on disk, and {} holds no log. The broker \
          does not serve the partition rather than begin it again: restore the directory from a replica or a backup.\n",
@@ -116,7 +116,7 @@ fn missing(log: &directory::FoundLog) -> String {
 }
 
 /// Describes a log directory whose topic is not in the metadata.
-fn orphan(log: &directory::FoundLog) -> String {
+fn describe_orphan_log(log: &directory::FoundLog) -> String {
     format!(
         "{}: no topic owns this directory: its topic was deleted, or the metadata is not that of this data\n",
         log.name
@@ -131,7 +131,7 @@ fn short_hex(chain: &Chain) -> String {
     hex(chain).chars().take(12).collect()
 }
 
-fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
+fn read_failure(path: &Path, error: &std::io::Error) -> Failure {
     Failure::failed(format!("{}: {}", path.display(), describe_io(error)))
         .hint("give a broker's data directory, or the directory of one partition in it")
 }

@@ -16,7 +16,7 @@ use quire_storage::each_frame_with_aside;
 use quire_storage::inspect::{InspectError, LogReport, VerifyReport, inspect, verify_each_frame};
 
 use super::directory::FoundLog;
-use super::{is_absent, missing, verify};
+use super::{describe_missing_log, is_absent, verify};
 use crate::consume::{OutputFormat, RecordWriter};
 use crate::record_format::RecordView;
 
@@ -46,16 +46,16 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], segment: Option<&str>) -> 
     }
     writer.out.flush()?;
     output::note(&counted(writer.records, "record"));
-    Ok(writer.skipped.exit(exit))
+    Ok(writer.skipped.exit_code(exit))
 }
 
 fn segment_range(report: &LogReport, file_name: &str) -> Result<Range<Position>, Failure> {
-    let at = segment_at(report, file_name)?;
+    let at = segment_index(report, file_name)?;
     let end = report.segments.get(at + 1).map_or(Position::End, |next| Position::Offset(next.base_offset));
     Ok(Position::Offset(report.segments[at].base_offset)..end)
 }
 
-pub(super) fn segment_at(report: &LogReport, file_name: &str) -> Result<usize, Failure> {
+pub(super) fn segment_index(report: &LogReport, file_name: &str) -> Result<usize, Failure> {
     let found = report.segments.iter().position(|segment| segment.file_name == file_name);
     found.ok_or_else(|| {
         Failure::failed(format!("{file_name} is not a segment of this log"))
@@ -74,39 +74,47 @@ pub(super) struct LogRecords<'a> {
 impl LogRecords<'_> {
     /// Writes the records in `wanted`, and returns whether the log is intact.
     pub(super) fn write(&self, wanted: Range<Position>, writer: &mut RecordWriter) -> Result<bool, Failure> {
-        match self.write_wanted(wanted, writer) {
-            Ok(read) => Ok(self.report(&read)),
-            Err(Stopped::Log(error)) if is_absent(&error) => {
+        match self.write_range(wanted, writer) {
+            Ok(read) => Ok(self.report_damage(&read)),
+            Err(ReadError::Log(error)) if is_absent(&error) => {
                 if self.log.is_held {
-                    output::note(missing(self.log).trim_end());
+                    output::note(describe_missing_log(self.log).trim_end());
                 }
                 Ok(!self.log.is_held)
             }
-            Err(Stopped::Log(error)) => Err(error.into()),
-            Err(Stopped::Output(failure)) => Err(failure),
+            Err(ReadError::Log(error)) => Err(error.into()),
+            Err(ReadError::Output(failure)) => Err(failure),
         }
     }
 
-    fn write_wanted(&self, wanted: Range<Position>, writer: &mut RecordWriter) -> Result<Read, Stopped> {
-        let range = self.range(wanted.start, wanted.end)?;
+    fn write_range(
+        &self,
+        wanted: Range<Position>,
+        writer: &mut RecordWriter,
+    ) -> Result<ReadOutcome, ReadError> {
+        let range = self.resolve_range(wanted.start, wanted.end)?;
         self.read(&mut |header, batch| {
             if header.base_offset >= range.end || header.last_offset() < range.start {
                 return Ok(());
             }
             let records = match Records::open(header, batch) {
                 Ok(records) => records,
-                Err(error) => return writer.skipped.note(self.unreadable(header, &error)),
+                Err(error) => {
+                    return writer.skipped.count_or_fail(self.malformed_batch_error(header, &error));
+                }
             };
             for record in records {
                 let record = match record {
                     Ok(record) if record.offset >= range.end => break,
                     Ok(record) => record,
-                    Err(error) => return writer.skipped.note(self.unreadable(header, &error)),
+                    Err(error) => {
+                        return writer.skipped.count_or_fail(self.malformed_batch_error(header, &error));
+                    }
                 };
                 if record.offset < range.start {
                     continue;
                 }
-                writer.show(&RecordView {
+                writer.write_view(&RecordView {
                     topic: self.topic,
                     partition: self.partition.0,
                     offset: record.offset.0,
@@ -125,7 +133,7 @@ impl LogRecords<'_> {
     }
 
     /// The error of a batch with a correct checksum and malformed records: its producer wrote it so.
-    fn unreadable(&self, header: &BatchHeader, error: &RecordsError) -> ConsumeError {
+    fn malformed_batch_error(&self, header: &BatchHeader, error: &RecordsError) -> ConsumeError {
         ConsumeError::UnreadableBatch {
             topic: self.topic.into(),
             partition: self.partition,
@@ -136,7 +144,7 @@ impl LogRecords<'_> {
     }
 
     /// Resolves positions to offsets. Timestamps and positions relative to the end need an extra pass.
-    fn range(&self, from: Position, until: Position) -> Result<Range<Offset>, Stopped> {
+    fn resolve_range(&self, from: Position, until: Position) -> Result<Range<Offset>, ReadError> {
         let is_known = |position| matches!(position, Position::Beginning | Position::Offset(_));
         let mut times = [(from, None), (until, None)].map(|(position, found)| match position {
             Position::Timestamp(time) => (Some(time), found),
@@ -154,7 +162,7 @@ impl LogRecords<'_> {
             })?);
         }
         let end = read.as_ref().map_or(Offset::MAX, |read| read.report.end_offset);
-        let start = self.start()?;
+        let start = self.start_offset()?;
         let offset = |position, found: Option<Offset>| match position {
             Position::Beginning => start,
             Position::End => end,
@@ -166,7 +174,7 @@ impl LogRecords<'_> {
     }
 
     /// The first offset that may be read. Deleted records before it may still be in the first segment.
-    fn start(&self) -> Result<Offset, Stopped> {
+    fn start_offset(&self) -> Result<Offset, ReadError> {
         Ok(inspect(self.disk, &self.log.path)?.log_start)
     }
 
@@ -174,7 +182,7 @@ impl LogRecords<'_> {
     fn read(
         &self,
         each: &mut dyn FnMut(&BatchHeader, &Bytes) -> Result<(), Failure>,
-    ) -> Result<Read, Stopped> {
+    ) -> Result<ReadOutcome, ReadError> {
         let (mut failed, mut committed) = (None, Offset::ZERO);
         let mut take = |frame: &FrameHeader, batch: Bytes| {
             committed = committed.max(frame.durable_floor);
@@ -187,8 +195,8 @@ impl LogRecords<'_> {
         };
         let report = self.each_frame(&mut take);
         match failed {
-            Some(failure) => Err(Stopped::Output(failure)),
-            None => Ok(Read { report: report?, committed }),
+            Some(failure) => Err(ReadError::Output(failure)),
+            None => Ok(ReadOutcome { report: report?, committed }),
         }
     }
 
@@ -209,9 +217,9 @@ impl LogRecords<'_> {
     }
 
     /// Reports damage, and records that may not be committed. Returns whether the log is intact.
-    fn report(&self, Read { report, committed }: &Read) -> bool {
+    fn report_damage(&self, ReadOutcome { report, committed }: &ReadOutcome) -> bool {
         if let Some(finding) = &report.finding {
-            output::note(verify::describe(self.log, finding, Palette::stderr()).trim_end());
+            output::note(verify::describe_finding(self.log, finding, Palette::stderr()).trim_end());
         }
         let point = report.log.closed_at.or(report.log.recovery_point);
         let committed = point.map_or(Offset::ZERO, |point| point.high_watermark).max(*committed);
@@ -245,20 +253,20 @@ fn first_at_time(header: &BatchHeader, batch: &Bytes, time: Timestamp) -> Option
     None
 }
 
-struct Read {
+struct ReadOutcome {
     report: VerifyReport,
     /// The frame headers show that every record before this offset was committed.
     committed: Offset,
 }
 
 /// Why a log was not read to its end.
-enum Stopped {
+enum ReadError {
     Log(InspectError),
     Output(Failure),
 }
 
-impl From<InspectError> for Stopped {
-    fn from(error: InspectError) -> Stopped {
-        Stopped::Log(error)
+impl From<InspectError> for ReadError {
+    fn from(error: InspectError) -> ReadError {
+        ReadError::Log(error)
     }
 }

@@ -8,26 +8,30 @@ use quire_storage::is_aside_file;
 use serde::Serialize;
 
 use super::directory::FoundLog;
-use super::{hex, is_absent, missing, never_written, orphan, short_hex};
+use super::{describe_missing_log, describe_orphan_log, hex, is_absent, never_written_note, short_hex};
 use crate::progress::Progress;
 
 /// Reads each log whole. Exit code 1 if any is damaged.
 pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit, Failure> {
-    let progress = Progress::counting("verify", logs.len() as u64);
+    let progress = Progress::with_total("verify", logs.len() as u64);
     let mut verdict = Summary::default();
     let palette = Palette::stdout();
     for (index, log) in logs.iter().enumerate() {
-        progress.at(index as u64);
+        progress.set_position(index as u64);
         let report = match verify(disk, &log.path, log.partition) {
             Err(error) if log.is_held && is_absent(&error) => {
                 if json {
                     output::print_json(&MissingJson::new(log))?;
                 }
-                verdict.miss(log, palette);
+                verdict.add_missing(log, palette);
                 continue;
             }
             Err(InspectError::NoLog(_)) if logs.len() > 1 => {
-                verdict.empty.push(if log.is_orphan { orphan(log) } else { never_written(&log.title()) });
+                verdict.empty.push(if log.is_orphan {
+                    describe_orphan_log(log)
+                } else {
+                    never_written_note(&log.title())
+                });
                 continue;
             }
             report => report?,
@@ -46,7 +50,7 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit
     }
     progress.clear();
     if !json {
-        output::print(&verdict.page(palette))?;
+        output::print(&verdict.render(palette))?;
     }
     Ok(if verdict.damaged == 0 { Exit::Done } else { Exit::Failed })
 }
@@ -101,26 +105,26 @@ impl Summary {
             thousands(report.records),
             output::bytes(report.bytes),
             report.chain.as_ref().map_or_else(|| "-".to_owned(), short_hex),
-            mark(report, palette),
+            status_mark(report, palette),
         ]);
         if let Some(finding) = &report.finding {
-            self.findings.push(describe(log, finding, palette));
+            self.findings.push(describe_finding(log, finding, palette));
         }
         if log.is_orphan {
-            self.findings.push(palette.warning(&orphan(log)).into_owned());
+            self.findings.push(palette.warning(&describe_orphan_log(log)).into_owned());
         }
     }
 
-    fn miss(&mut self, log: &FoundLog, palette: Palette) {
+    fn add_missing(&mut self, log: &FoundLog, palette: Palette) {
         self.logs += 1;
         self.damaged += 1;
         let [none, mark] = ["-".to_owned(), palette.bad("✗ missing").into_owned()];
         let row = [log.title(), none.clone(), none.clone(), none.clone(), none.clone(), none, mark];
         self.table.row(row.into());
-        self.findings.push(missing(log));
+        self.findings.push(describe_missing_log(log));
     }
 
-    fn page(&self, palette: Palette) -> String {
+    fn render(&self, palette: Palette) -> String {
         let mut page = self.table.render(palette);
         for finding in &self.findings {
             page.push_str(&format!("\n{finding}"));
@@ -149,7 +153,7 @@ impl Summary {
     }
 }
 
-fn mark(report: &VerifyReport, palette: Palette) -> String {
+fn status_mark(report: &VerifyReport, palette: Palette) -> String {
     match report.finding.as_ref().map(|finding| finding.kind) {
         None => palette.good("✓").into_owned(),
         Some(FindingKind::TornTail) if report.finding.as_ref().is_some_and(|torn| torn.is_suspicious) => {
@@ -163,7 +167,7 @@ fn mark(report: &VerifyReport, palette: Palette) -> String {
 }
 
 /// Formats a finding with its location and consequences.
-pub(super) fn describe(log: &FoundLog, finding: &Finding, palette: Palette) -> String {
+pub(super) fn describe_finding(log: &FoundLog, finding: &Finding, palette: Palette) -> String {
     let place = format!(
         "{}/{} at byte {}, offset {}",
         log.path.display(),

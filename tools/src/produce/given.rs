@@ -9,7 +9,7 @@ use crate::record_input::InputRecord;
 
 /// The key and the headers of every record, unless its line has others.
 #[derive(Debug, Default, Args)]
-pub(super) struct Given {
+pub(super) struct RecordDefaults {
     /// The key of every record; in ndjson, of those that have none
     #[arg(long, value_name = "KEY", conflicts_with = "key_separator")]
     key: Option<String>,
@@ -18,9 +18,9 @@ pub(super) struct Given {
     header: Vec<HeaderArg>,
 }
 
-impl Given {
+impl RecordDefaults {
     /// Adds the headers, and the key if the record has none.
-    pub(super) fn complete(&self, mut input: InputRecord) -> InputRecord {
+    pub(super) fn apply(&self, mut input: InputRecord) -> InputRecord {
         let record = &mut input.record;
         if let (None, Some(key)) = (&record.key, &self.key) {
             record.key = Some(Bytes::copy_from_slice(key.as_bytes()));
@@ -34,7 +34,7 @@ impl Given {
 }
 
 /// Builds the single record whose value is on the command line.
-pub(super) fn record(value: &str) -> InputRecord {
+pub(super) fn record_from_value(value: &str) -> InputRecord {
     let value = Some(Bytes::copy_from_slice(value.as_bytes()));
     InputRecord { line: 1, record: Record { value, ..Record::default() }, note: None }
 }
@@ -45,12 +45,13 @@ mod tests {
 
     #[test]
     fn a_record_keeps_its_own_key_and_gets_every_header() {
-        let given = Given { key: Some("k".into()), header: vec!["a=b=c".parse().expect("a header")] };
-        let completed = given.complete(record("v")).record;
+        let given =
+            RecordDefaults { key: Some("k".into()), header: vec!["a=b=c".parse().expect("a header")] };
+        let completed = given.apply(record_from_value("v")).record;
         assert_eq!((completed.key, completed.value), (Some("k".into()), Some("v".into())));
         assert_eq!(completed.headers, [Header { key: "a".into(), value: Some("b=c".into()) }]);
-        let mut keyed = record("v");
+        let mut keyed = record_from_value("v");
         keyed.record.key = Some("own".into());
-        assert_eq!(given.complete(keyed).record.key, Some("own".into()));
+        assert_eq!(given.apply(keyed).record.key, Some("own".into()));
     }
 }

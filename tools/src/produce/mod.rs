@@ -18,10 +18,10 @@ use std::time::{Duration, Instant};
 use clap::{Args, ValueEnum};
 use futures_util::FutureExt;
 use quire_client::{Client, Compression, Delivery, PartitionIndex, Producer, RecordMetadata, SendError};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::{JsonArg, path};
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::signals::StopSignals;
 use quire_command::time;
@@ -35,13 +35,13 @@ use crate::obstacles;
 use crate::progress::Progress;
 use crate::record_input::{InputError, InputRecord, LineFormat, RecordInput};
 
-use given::Given;
+use given::RecordDefaults;
 use trace::Trace;
 
 /// The longest time from enqueueing a record to its acknowledgement.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an aborted run waits for in-flight records before it prints a notice.
-const SILENT_WAIT: Duration = Duration::from_millis(500);
+const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(500);
 
 /// Write one record, or those of standard input or a file.
 #[derive(Debug, Args)]
@@ -64,16 +64,16 @@ pub struct ProduceArgs {
     /// The value of the only record ['-' or nothing: records are read from standard input or --file]
     value: Option<String>,
     #[command(flatten)]
-    given: Given,
+    given: RecordDefaults,
     /// Read this file, plain, gzip or zstd (in 'quire consume', -f is --format) ['-' or nothing: standard input]
-    #[arg(short, long, value_name = "FILE", value_parser = path())]
+    #[arg(short, long, value_name = "FILE", value_parser = path_parser())]
     file: Option<PathBuf>,
     /// What a line is
     #[arg(short, long, value_enum, default_value_t = Input::Lines)]
     input: Input,
     /// The separator between key and value in a line; '\t' is a tab. --key gives all records the same key (in 'quire consume',
     /// -k is --key)
-    #[arg(short, long, value_name = "TEXT", value_parser = separator)]
+    #[arg(short, long, value_name = "TEXT", value_parser = parse_separator)]
     key_separator: Option<String>,
     /// Keep the carriage return of lines that end with one, as part of the value
     #[arg(long)]
@@ -124,7 +124,7 @@ impl From<CompressionArg> for Compression {
 }
 
 /// Parses a non-empty separator. Only `\t` and `\0` are escapes; other backslashes are literal.
-fn separator(text: &str) -> Result<String, String> {
+fn parse_separator(text: &str) -> Result<String, String> {
     match text {
         "" => Err("write what stands between key and value, e.g. : or '\\t'".to_owned()),
         text => Ok(text.replace("\\t", "\t").replace("\\0", "\0")),
@@ -133,7 +133,7 @@ fn separator(text: &str) -> Result<String, String> {
 
 impl ProduceArgs {
     /// Returns the record value given on the command line, if any.
-    fn typed_value(&self) -> Option<&str> {
+    fn command_line_value(&self) -> Option<&str> {
         self.value.as_deref().filter(|value| *value != "-")
     }
 
@@ -143,12 +143,12 @@ impl ProduceArgs {
             || self.key_separator.is_some()
             || self.keep_cr
             || self.from_line != 1;
-        if reads_lines && self.typed_value().is_some() {
+        if reads_lines && self.command_line_value().is_some() {
             let what = "a value on the command line is the only record, and no input is read";
             return Err(Failure::usage(what).hint(match &self.key_separator {
                 Some(key) => format!(
                     "-k is --key-separator; for a record with this key: --key {}",
-                    output::quoted(key)
+                    output::shell_quote(key)
                 ),
                 None => "leave out the value, or --file and the other input options".to_owned(),
             }));
@@ -166,25 +166,25 @@ impl ProduceArgs {
 ///
 /// # Errors
 /// If a line is invalid or a record is not acknowledged. The error names the line to resume from.
-pub async fn run(choice: &Choice, args: &ProduceArgs) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, args: &ProduceArgs) -> Result<Exit, Failure> {
     let format = args.format()?;
     connect::with_client(choice, async |client| produce(client, args, format).await).await
 }
 
 async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Result<Exit, Failure> {
     check_topic(client, args).await?;
-    if args.typed_value().is_none() && args.file.is_none() && io::stdin().is_terminal() {
+    if args.command_line_value().is_none() && args.file.is_none() && io::stdin().is_terminal() {
         output::note("one record a line; Ctrl-D ends");
     }
     let producer = client.producer().compression(args.compression.into()).delivery_timeout(DELIVERY_TIMEOUT);
-    let mut run = Run::start(args, format, producer.build())?;
+    let mut run = ProduceRun::start(args, format, producer.build())?;
     // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker or first input.
     let mut stop = StopSignals::listen()?;
     let (watched, progress) = (run.producer.clone(), run.progress.clone());
     let mut watch = pin!(obstacles::watch(&watched, |text| progress.note(text)));
     let outcome = tokio::select! {
-        outcome = run.pump() => outcome,
-        () = stop.stop() => Err(Stopped::Interrupted),
+        outcome = run.send_input() => outcome,
+        () = stop.stop() => Err(StopReason::Interrupted),
         never = &mut watch => match never {},
     };
     let given_up = tokio::select! {
@@ -192,30 +192,30 @@ async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Res
         () = stop.stop() => true,
         never = &mut watch => match never {},
     };
-    stop.force_on_next();
-    run.settle();
+    stop.exit_on_next_ctrl_c();
+    run.collect_completed();
     run.progress.clear();
     let had_input = outcome.is_err() || run.next_line != args.from_line;
     run.account.print(args, run.started.elapsed(), had_input)?;
     let stopped = match given_up {
-        true => Some(Stopped::Interrupted),
-        false => run.account.failed.take().map(Stopped::NotDelivered).or(outcome.err()),
+        true => Some(StopReason::Interrupted),
+        false => run.account.failed.take().map(StopReason::NotDelivered).or(outcome.err()),
     };
     if let Some(trace) = run.trace.take() {
         trace.end(stopped.is_some()).await;
     }
     match stopped {
         None => {
-            if let Some(file) = args.typed_value().filter(|value| Path::new(value).is_file()) {
-                let file = output::quoted(file);
+            if let Some(file) = args.command_line_value().filter(|value| Path::new(value).is_file()) {
+                let file = output::shell_quote(file);
                 output::note(&format!(
                     "the value is the name {file}; for what is in that file: --file {file}"
                 ));
             }
             Ok(Exit::Done)
         }
-        Some(Stopped::Interrupted) => {
-            output::note(&run.interrupted());
+        Some(StopReason::Interrupted) => {
+            output::note(&run.interruption_message());
             Ok(Exit::Interrupted)
         }
         Some(stopped) => Err(run.account.resume.explain(stopped, args)),
@@ -225,7 +225,7 @@ async fn produce(client: &Client, args: &ProduceArgs, format: LineFormat) -> Res
 /// Checks the topic and partition before reading, so that typed input is not wasted.
 async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure> {
     let described = client.admin().describe_topic_metadata(&args.topic).await;
-    let topic = described.map_err(|error| connect::about_topic(&args.topic, error))?;
+    let topic = described.map_err(|error| connect::topic_failure(&args.topic, error))?;
     let partitions = topic.partitions.len() as u32;
     match args.partition.filter(|partition| *partition >= partitions) {
         Some(partition) => {
@@ -236,26 +236,26 @@ async fn check_topic(client: &Client, args: &ProduceArgs) -> Result<(), Failure>
     }
 }
 
-enum Stopped {
+enum StopReason {
     BadInput(InputError),
-    NotDelivered(NotDelivered),
+    NotDelivered(DeliveryFailure),
     Interrupted,
 }
 
-struct NotDelivered {
+struct DeliveryFailure {
     line: u64,
     error: SendError,
 }
 
-impl NotDelivered {
+impl DeliveryFailure {
     /// Returns whether the record exceeds a limit, so that a retry would fail too.
     fn exceeds_limit(&self) -> bool {
         matches!(self.error, SendError::RecordTooLarge { .. } | SendError::TooManyHeaders { .. })
     }
 
-    fn explain(self, args: &ProduceArgs) -> Failure {
+    fn into_failure(self, args: &ProduceArgs) -> Failure {
         match self.error {
-            SendError::Broker(error) => connect::about_topic(&args.topic, error),
+            SendError::Broker(error) => connect::topic_failure(&args.topic, error),
             SendError::RecordTooLarge { bytes, .. } if bytes > limits::BATCH_BYTES_MAX => {
                 Failure::from(self.error).replace_hints(format!(
                     "no topic takes records of more than {}; split it",
@@ -263,7 +263,7 @@ impl NotDelivered {
                 ))
             }
             SendError::RecordTooLarge { bytes, .. } => {
-                let topic = output::quoted(&args.topic);
+                let topic = output::shell_quote(&args.topic);
                 Failure::from(self.error).replace_hints(format!(
                     "to raise the topic's limit: quire topic alter {topic} --config max.message.bytes={}",
                     bytes.next_multiple_of(1024)
@@ -275,11 +275,11 @@ impl NotDelivered {
 }
 
 /// The state of one `quire produce`: in-flight and acknowledged records.
-struct Run<'a> {
+struct ProduceRun<'a> {
     args: &'a ProduceArgs,
     producer: Producer,
     trace: Option<Trace>,
-    records: mpsc::Receiver<Result<Read, InputError>>,
+    records: mpsc::Receiver<Result<BufferedRecord, InputError>>,
     outstanding: VecDeque<(u64, Delivery)>,
     /// The line after the last one enqueued.
     next_line: u64,
@@ -290,33 +290,37 @@ struct Run<'a> {
 }
 
 /// A record that was read ahead, with its share of the memory budget.
-struct Read {
+struct BufferedRecord {
     input: InputRecord,
     _room: OwnedSemaphorePermit,
 }
 
-impl<'a> Run<'a> {
-    fn start(args: &'a ProduceArgs, format: LineFormat, producer: Producer) -> Result<Run<'a>, Failure> {
-        let (records, progress, stored_bytes_read) = match args.typed_value() {
+impl<'a> ProduceRun<'a> {
+    fn start(
+        args: &'a ProduceArgs,
+        format: LineFormat,
+        producer: Producer,
+    ) -> Result<ProduceRun<'a>, Failure> {
+        let (records, progress, stored_bytes_read) = match args.command_line_value() {
             Some(value) => {
-                let only = std::iter::once(Ok(given::record(value)));
-                (read_ahead(only, 1), Progress::reading(None), Arc::default())
+                let only = std::iter::once(Ok(given::record_from_value(value)));
+                (read_ahead(only, 1), Progress::for_input(None), Arc::default())
             }
             None => {
-                let invocation = Invocation::typed(args.file.as_deref(), std::env::args());
+                let invocation = Invocation::from_words(args.file.as_deref(), std::env::args());
                 let source = InputSource::open(&invocation)?;
                 let input = RecordInput::new(source.name, format, source.reader)
-                    .invoked_by(invocation)
+                    .with_invocation(invocation)
                     .keep_cr(args.keep_cr);
-                let progress = Progress::reading(source.stored_bytes);
+                let progress = Progress::for_input(source.stored_bytes);
                 (read_ahead(input, args.from_line), progress, source.stored_bytes_read)
             }
         };
-        Ok(Run {
+        Ok(ProduceRun {
             args,
             producer,
             records,
-            trace: args.trace.then(|| Trace::begin(&args.topic)),
+            trace: args.trace.then(|| Trace::start(&args.topic)),
             outstanding: VecDeque::new(),
             next_line: args.from_line,
             account: Summary::default(),
@@ -327,29 +331,29 @@ impl<'a> Run<'a> {
     }
 
     /// Enqueues records and collects acks until the input ends or fails. Cancelling keeps those in flight.
-    async fn pump(&mut self) -> Result<(), Stopped> {
+    async fn send_input(&mut self) -> Result<(), StopReason> {
         loop {
             let has_room = self.outstanding.len() < limits::PRODUCE_OUTSTANDING_RECORDS;
             tokio::select! {
                 biased;
                 arrived = next_delivery(&mut self.outstanding) => {
-                    self.arrived(arrived.0, arrived.1);
+                    self.on_delivery(arrived.0, arrived.1);
                     if let Some(failed) = self.account.failed.take() {
-                        return Err(Stopped::NotDelivered(failed));
+                        return Err(StopReason::NotDelivered(failed));
                     }
                 }
                 read = self.records.recv(), if has_room => match read {
-                    Some(read) => self.enqueue(read.map_err(Stopped::BadInput)?).await?,
+                    Some(read) => self.enqueue(read.map_err(StopReason::BadInput)?).await?,
                     None => return Ok(()),
                 },
             }
         }
     }
 
-    async fn enqueue(&mut self, read: Read) -> Result<(), Stopped> {
-        let InputRecord { line, mut record, note } = self.args.given.complete(read.input);
+    async fn enqueue(&mut self, read: BufferedRecord) -> Result<(), StopReason> {
+        let InputRecord { line, mut record, note } = self.args.given.apply(read.input);
         if let Some(trace) = &self.trace {
-            trace.mark(&mut record);
+            trace.add_headers(&mut record);
         }
         if let Some(note) = note {
             self.progress.note(&note);
@@ -365,30 +369,30 @@ impl<'a> Run<'a> {
                 self.next_line = line + 1;
                 Ok(())
             }
-            Err(error) => Err(Stopped::NotDelivered(NotDelivered { line, error })),
+            Err(error) => Err(StopReason::NotDelivered(DeliveryFailure { line, error })),
         }
     }
 
     /// Waits for all in-flight records, with a notice if an aborted run takes long. Cancel safe.
     async fn finish(&mut self, ended_early: bool) {
-        if ended_early && tokio::time::timeout(SILENT_WAIT, self.drain()).await.is_err() {
-            self.progress.note(&waiting(self.outstanding.len() as u64));
+        if ended_early && tokio::time::timeout(WAIT_NOTICE_DELAY, self.drain()).await.is_err() {
+            self.progress.note(&in_flight_notice(self.outstanding.len() as u64));
         }
         self.drain().await;
     }
 
     /// Collects the completed deliveries, in any order, without waiting.
-    fn settle(&mut self) {
+    fn collect_completed(&mut self) {
         for (line, mut delivery) in std::mem::take(&mut self.outstanding) {
             match (&mut delivery).now_or_never() {
-                Some(arrived) => self.arrived(line, arrived),
+                Some(arrived) => self.on_delivery(line, arrived),
                 None => self.outstanding.push_back((line, delivery)),
             }
         }
     }
 
     /// Returns the message for an interrupted run, with the first unacknowledged line to resume from.
-    fn interrupted(&self) -> String {
+    fn interruption_message(&self) -> String {
         let unknown = match self.outstanding.len() as u64 {
             0 => String::new(),
             records => format!("; {} on the way may be written or not", counted(records, "record")),
@@ -403,24 +407,24 @@ impl<'a> Run<'a> {
     async fn drain(&mut self) {
         while !self.outstanding.is_empty() {
             let (line, arrived) = next_delivery(&mut self.outstanding).await;
-            self.arrived(line, arrived);
+            self.on_delivery(line, arrived);
         }
     }
 
-    fn arrived(&mut self, line: u64, arrived: Result<RecordMetadata, SendError>) {
+    fn on_delivery(&mut self, line: u64, arrived: Result<RecordMetadata, SendError>) {
         match arrived {
-            Ok(metadata) => self.account.acknowledged(&metadata),
-            Err(error) => self.account.not_delivered(NotDelivered { line, error }),
+            Ok(metadata) => self.account.record_ack(&metadata),
+            Err(error) => self.account.record_failure(DeliveryFailure { line, error }),
         }
         let (records, started) = (self.account.records, self.started);
-        self.progress.at_with(self.stored_bytes_read.load(Ordering::Relaxed), || {
+        self.progress.set_position_with(self.stored_bytes_read.load(Ordering::Relaxed), || {
             let per_second = records as f64 / started.elapsed().as_secs_f64();
             format!("{} acknowledged, {}/s", counted(records, "record"), thousands(per_second as u64))
         });
     }
 }
 
-fn waiting(records: u64) -> String {
+fn in_flight_notice(records: u64) -> String {
     let records = counted(records, "record");
     format!("waiting up to {DELIVERY_TIMEOUT:?} for {records} on the way; Ctrl-C again gives up")
 }
@@ -439,7 +443,7 @@ async fn next_delivery(
 fn read_ahead(
     input: impl Iterator<Item = Result<InputRecord, InputError>> + Send + 'static,
     from_line: u64,
-) -> mpsc::Receiver<Result<Read, InputError>> {
+) -> mpsc::Receiver<Result<BufferedRecord, InputError>> {
     let (sender, receiver) = mpsc::channel(limits::INPUT_RECORDS_AHEAD);
     let room = Arc::new(Semaphore::new(limits::INPUT_BYTES_AHEAD));
     let runtime = tokio::runtime::Handle::current();
@@ -448,11 +452,11 @@ fn read_ahead(
             let read = match read {
                 Ok(input) if input.line < from_line => continue,
                 Ok(input) => {
-                    let bytes = bytes_of(&input).min(limits::INPUT_BYTES_AHEAD) as u32;
+                    let bytes = record_size(&input).min(limits::INPUT_BYTES_AHEAD) as u32;
                     let Ok(room) = runtime.block_on(Arc::clone(&room).acquire_many_owned(bytes)) else {
                         return;
                     };
-                    Ok(Read { input, _room: room })
+                    Ok(BufferedRecord { input, _room: room })
                 }
                 Err(error) => Err(error),
             };
@@ -464,7 +468,7 @@ fn read_ahead(
     receiver
 }
 
-fn bytes_of(input: &InputRecord) -> usize {
+fn record_size(input: &InputRecord) -> usize {
     let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
     length(&input.record.key) + length(&input.record.value)
 }
@@ -474,8 +478,8 @@ fn bytes_of(input: &InputRecord) -> usize {
 struct Summary {
     records: u64,
     partitions: BTreeMap<u32, PartitionSummary>,
-    resume: Resume,
-    failed: Option<NotDelivered>,
+    resume: ResumePoint,
+    failed: Option<DeliveryFailure>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -490,7 +494,7 @@ struct PartitionSummary {
 
 /// Where to resume an aborted run.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Resume {
+struct ResumePoint {
     acknowledged: u64,
     /// Records acknowledged after an earlier line had failed.
     acknowledged_after_failure: u64,
@@ -498,7 +502,7 @@ struct Resume {
 }
 
 impl Summary {
-    fn acknowledged(&mut self, metadata: &RecordMetadata) {
+    fn record_ack(&mut self, metadata: &RecordMetadata) {
         self.records += 1;
         self.resume.acknowledged += 1;
         self.resume.acknowledged_after_failure += u64::from(self.resume.failed_line.is_some());
@@ -518,7 +522,7 @@ impl Summary {
     }
 
     /// Records the first failure only: later ones are past the resume line.
-    fn not_delivered(&mut self, failed: NotDelivered) {
+    fn record_failure(&mut self, failed: DeliveryFailure) {
         if self.resume.failed_line.is_none() {
             self.resume.failed_line = Some(failed.line);
             self.failed = Some(failed);
@@ -534,10 +538,10 @@ impl Summary {
             output::note(if had_input { "nothing acknowledged" } else { "no records in the input" });
             return Ok(());
         }
-        output::print(&self.page(&args.topic, took, Palette::stdout()))
+        output::print(&self.render(&args.topic, took, Palette::stdout()))
     }
 
-    fn page(&self, topic: &str, took: Duration, palette: Palette) -> String {
+    fn render(&self, topic: &str, took: Duration, palette: Palette) -> String {
         let mut table = Table::new(&[
             ("PART", Align::Right),
             ("RECORDS", Align::Right),
@@ -549,32 +553,34 @@ impl Summary {
                 partition.partition.to_string(),
                 thousands(partition.records),
                 format!("{} to {}", thousands(partition.base_offset), thousands(partition.last_offset)),
-                on_disk(partition.replicas_on_disk),
+                describe_durability(partition.replicas_on_disk),
             ]);
         }
         let rate = (self.records as f64 / took.as_secs_f64().max(0.001)) as u64;
         let (name, acknowledged) = (palette.bold(topic), counted(self.records, "record"));
-        let summary = format!("{name}   {acknowledged} acknowledged   {}", time::show_took(took));
+        let summary = format!("{name}   {acknowledged} acknowledged   {}", time::format_elapsed(took));
         let rate =
             if self.records > 1000 { format!("   {} records/s", thousands(rate)) } else { String::new() };
         format!("{summary}{rate}\n{}", table.render(palette))
     }
 }
 
-fn on_disk(replicas: u32) -> String {
+fn describe_durability(replicas: u32) -> String {
     match replicas {
         0 => "not yet (sync = interval)".to_owned(),
         replicas => counted(replicas.into(), "replica"),
     }
 }
 
-impl Resume {
-    fn explain(self, stopped: Stopped, args: &ProduceArgs) -> Failure {
+impl ResumePoint {
+    fn explain(self, stopped: StopReason, args: &ProduceArgs) -> Failure {
         let mut skipping = String::new();
         let (line, failure) = match stopped {
-            Stopped::BadInput(error) => (error.line, Failure::failed(error.to_string()).hint(error.advice)),
-            Stopped::NotDelivered(failed) => {
-                let what = match args.typed_value() {
+            StopReason::BadInput(error) => {
+                (error.line, Failure::failed(error.to_string()).hint(error.advice))
+            }
+            StopReason::NotDelivered(failed) => {
+                let what = match args.command_line_value() {
                     Some(_) => "the record was not acknowledged".to_owned(),
                     None => format!("line {} was not acknowledged", failed.line),
                 };
@@ -582,13 +588,13 @@ impl Resume {
                 if failed.exceeds_limit() {
                     skipping = format!(", or without it with --from-line {}", line + 1);
                 }
-                let failure = failed.explain(args).context(&what);
-                if args.typed_value().is_some() {
+                let failure = failed.into_failure(args).context(&what);
+                if args.command_line_value().is_some() {
                     return failure;
                 }
                 (line, failure)
             }
-            Stopped::Interrupted => return Failure::failed("interrupted"),
+            StopReason::Interrupted => return Failure::failed("interrupted"),
         };
         if line == 1 && self.acknowledged == 0 && skipping.is_empty() {
             return failure;
@@ -628,16 +634,16 @@ mod tests {
     fn summary_has_offsets_and_minimum_durability() {
         let mut account = Summary::default();
         for (partition, offset, replicas) in [(1, 7, 2), (0, 0, 1), (1, 8, 1)] {
-            account.acknowledged(&metadata(partition, offset, replicas));
+            account.record_ack(&metadata(partition, offset, replicas));
         }
         assert_eq!(
-            account.page("flights", Duration::from_millis(210), Palette::PLAIN),
+            account.render("flights", Duration::from_millis(210), Palette::PLAIN),
             "flights   3 records acknowledged   0.21 s\n \
              PART  RECORDS  OFFSETS  ON DISK\n    \
              0        1  0 to 0   1 replica\n    \
              1        2  7 to 8   1 replica\n"
         );
-        assert_eq!(on_disk(0), "not yet (sync = interval)");
+        assert_eq!(describe_durability(0), "not yet (sync = interval)");
     }
 
     fn args(line: &str) -> ProduceArgs {
@@ -652,12 +658,12 @@ mod tests {
     #[test]
     fn a_failure_names_the_line_to_resume_from() {
         let mut account = Summary::default();
-        account.acknowledged(&metadata(0, 0, 1));
-        account.not_delivered(NotDelivered { line: 2, error: SendError::Closed });
-        account.acknowledged(&metadata(1, 0, 1));
-        account.not_delivered(NotDelivered { line: 4, error: SendError::Closed });
+        account.record_ack(&metadata(0, 0, 1));
+        account.record_failure(DeliveryFailure { line: 2, error: SendError::Closed });
+        account.record_ack(&metadata(1, 0, 1));
+        account.record_failure(DeliveryFailure { line: 4, error: SendError::Closed });
         let failed = account.failed.take().expect("line 2 failed");
-        let failure = account.resume.explain(Stopped::NotDelivered(failed), &args("produce flights"));
+        let failure = account.resume.explain(StopReason::NotDelivered(failed), &args("produce flights"));
         let text = failure.to_string();
         assert!(text.starts_with("error: line 2 was not acknowledged: the producer was closed"), "{text}");
         assert!(text.contains("\n  1 record before it acknowledged; resume with --from-line 2"), "{text}");
@@ -672,7 +678,7 @@ mod tests {
     fn input_error_keeps_line_number_and_hint() {
         let error =
             InputError { source_name: "in".into(), line: 9, what: "odd".into(), advice: "fix it".into() };
-        let failure = Resume::default().explain(Stopped::BadInput(error), &args("produce flights"));
+        let failure = ResumePoint::default().explain(StopReason::BadInput(error), &args("produce flights"));
         assert_eq!(
             failure.to_string(),
             "error: in:9: odd\n  fix it\n  0 records before it acknowledged; resume with --from-line 9"

@@ -18,7 +18,7 @@ pub(super) struct Trace {
 
 impl Trace {
     /// Continues the trace in `TRACEPARENT`, or starts one.
-    pub(super) fn begin(topic: &str) -> Trace {
+    pub(super) fn start(topic: &str) -> Trace {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let given = variable("TRACEPARENT").map(|value| TraceParent::parse(value.as_bytes()));
         if given == Some(None) {
@@ -46,7 +46,7 @@ impl Trace {
     }
 
     /// Adds the trace headers, unless the record already has a `traceparent`.
-    pub(super) fn mark(&self, record: &mut Record) {
+    pub(super) fn add_headers(&self, record: &mut Record) {
         if !record.headers.iter().any(|header| header.key.eq_ignore_ascii_case(TraceParent::HEADER)) {
             record.headers.extend_from_slice(&self.headers);
         }

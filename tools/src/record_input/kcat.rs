@@ -33,14 +33,14 @@ struct Line {
     payload: Option<ByteString>,
 }
 
-pub(super) fn record(line: &[u8]) -> Result<Record, serde_json::Error> {
+pub(super) fn parse_record(line: &[u8]) -> Result<Record, serde_json::Error> {
     let line: Line = serde_json::from_slice(line)?;
     let is_known = line.tstype.as_deref() != Some("unknown");
     let timestamp = line.ts.filter(|ts| is_known && *ts >= 0).map(Timestamp);
     if timestamp.is_some_and(|time| time > moment::TIMESTAMP_MAX) {
         return Err(Error::custom("\"ts\" is after the year 9999 in milliseconds"));
     }
-    let headers: Option<Vec<_>> = line.headers.chunks(2).map(header).collect();
+    let headers: Option<Vec<_>> = line.headers.chunks(2).map(parse_header).collect();
     Ok(Record {
         key: line.key.map(|key| key.0),
         value: line.payload.map(|payload| payload.0),
@@ -50,7 +50,7 @@ pub(super) fn record(line: &[u8]) -> Result<Record, serde_json::Error> {
     })
 }
 
-fn header(pair: &[Option<ByteString>]) -> Option<Header> {
+fn parse_header(pair: &[Option<ByteString>]) -> Option<Header> {
     let [Some(name), value] = pair else { return None };
     let key = str::from_utf8(&name.0).ok()?.to_owned();
     Some(Header { key, value: value.as_ref().map(|value| value.0.clone()) })

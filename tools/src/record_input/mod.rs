@@ -88,7 +88,7 @@ impl RecordInput {
 
     /// Sets the command line that hints repeat.
     #[must_use]
-    pub fn invoked_by(mut self, invocation: Invocation) -> RecordInput {
+    pub fn with_invocation(mut self, invocation: Invocation) -> RecordInput {
         self.invocation = invocation;
         self
     }
@@ -100,34 +100,38 @@ impl RecordInput {
         self
     }
 
-    fn read(&mut self) -> Result<Option<InputRecord>, Problem> {
+    fn read(&mut self) -> Result<Option<InputRecord>, LineError> {
         loop {
             if !self.next_line()? {
                 return Ok(None);
             }
             let record = match &self.format {
-                LineFormat::Lines { key_separator } => plain(&self.buffer, key_separator.as_deref())?,
-                LineFormat::Ndjson => ndjson(strip_bom(&self.buffer, self.line))?,
+                LineFormat::Lines { key_separator } => {
+                    parse_plain_line(&self.buffer, key_separator.as_deref())?
+                }
+                LineFormat::Ndjson => parse_ndjson_line(strip_bom(&self.buffer, self.line))?,
             };
             if let Some(record) = record {
-                let note = self.note(&record);
+                let note = self.input_warning(&record);
                 return Ok(Some(InputRecord { line: self.line, record, note }));
             }
         }
     }
 
     /// Returns a warning about a likely mistake in the first line, or the first suspicious timestamp.
-    fn note(&mut self, record: &Record) -> Option<String> {
+    fn input_warning(&mut self, record: &Record) -> Option<String> {
         match &self.format {
             LineFormat::Lines { key_separator } if self.line == 1 => {
-                self.note_on_lines(if key_separator.is_some() { "key" } else { "value" })
+                self.line_format_warning(if key_separator.is_some() { "key" } else { "value" })
             }
             LineFormat::Lines { .. } => None,
             LineFormat::Ndjson if self.has_noted_time => None,
             LineFormat::Ndjson => {
                 let given = record.timestamp?;
-                let meant =
-                    u64::try_from(given.0).ok().filter(|_| given < EARLY).and_then(moment::meant_by)?;
+                let meant = u64::try_from(given.0)
+                    .ok()
+                    .filter(|_| given < PLAUSIBLE_TIMESTAMP_MIN)
+                    .and_then(moment::meant_by)?;
                 self.has_noted_time = true;
                 Some(format!(
                     "line {}: timestamps are in milliseconds, so that {} is {}\n  if it means {}: {}",
@@ -135,19 +139,19 @@ impl RecordInput {
                     given.0,
                     moment::show(given),
                     moment::show(meant),
-                    self.invocation.through("jq -c '.timestamp *= 1000'"),
+                    self.invocation.piped_from("jq -c '.timestamp *= 1000'"),
                 ))
             }
         }
     }
 
-    fn note_on_lines(&self, part: &str) -> Option<String> {
+    fn line_format_warning(&self, part: &str) -> Option<String> {
         if self.buffer.starts_with(BYTE_ORDER_MARK) {
-            let without = self.invocation.through(r"sed '1s/^\xEF\xBB\xBF//'");
+            let without = self.invocation.piped_from(r"sed '1s/^\xEF\xBB\xBF//'");
             return Some(format!("a byte-order mark is part of the first {part}\n  without it: {without}"));
         }
         let of_json = |program| {
-            let command = self.invocation.through(program);
+            let command = self.invocation.piped_from(program);
             format!(
                 "this looks like JSON over several lines, and each line becomes a record\n  for one record of each value: {command}"
             )
@@ -157,25 +161,25 @@ impl RecordInput {
             b"{" => Some(of_json("jq -c .")),
             line if line.contains(&b'\r') => Some(format!(
                 "the first line has carriage returns in it, which end no line here\n  if they are to: {}",
-                self.invocation.through(r"tr '\r' '\n'")
+                self.invocation.piped_from(r"tr '\r' '\n'")
             )),
             _ => None,
         }
     }
 
     /// Reads the next line into the buffer, without its terminator. Returns false at the end of the input.
-    fn next_line(&mut self) -> Result<bool, Problem> {
+    fn next_line(&mut self) -> Result<bool, LineError> {
         self.buffer.clear();
         self.line += 1;
         let most = limits::INPUT_LINE_BYTES_MAX as u64 + 1;
         let length =
             self.reader.by_ref().take(most).read_until(b'\n', &mut self.buffer).map_err(|error| {
-                Problem::new(format!("cannot be read: {error}"), "check that the file is whole")
+                LineError::new(format!("cannot be read: {error}"), "check that the file is whole")
             })?;
         if self.buffer.pop_if(|last| *last == b'\n').is_some() {
             self.buffer.pop_if(|last| *last == b'\r' && !self.keep_cr);
         } else if length as u64 == most {
-            return Err(Problem::new(
+            return Err(LineError::new(
                 format!("longer than {} MiB", limits::INPUT_LINE_BYTES_MAX >> 20),
                 "no record is that large; check that the input is lines of text",
             ));
@@ -199,8 +203,10 @@ impl Iterator for RecordInput {
             what: problem.what,
             advice: match problem.remedy {
                 Remedy::Advice(advice) => advice.to_owned(),
-                Remedy::Through(aim, program) => format!("{aim}: {}", self.invocation.through(program)),
-                Remedy::AsLines => format!("to write each line as a value: {}", self.invocation.as_lines()),
+                Remedy::Through(aim, program) => format!("{aim}: {}", self.invocation.piped_from(program)),
+                Remedy::AsLines => {
+                    format!("to write each line as a value: {}", self.invocation.with_lines_format())
+                }
             },
         })
         .transpose()
@@ -208,10 +214,10 @@ impl Iterator for RecordInput {
 }
 
 /// Timestamps before this, in 1973, are more likely to count seconds since 1970 than milliseconds.
-const EARLY: Timestamp = Timestamp(100_000_000_000);
+const PLAUSIBLE_TIMESTAMP_MIN: Timestamp = Timestamp(100_000_000_000);
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-struct Problem {
+struct LineError {
     what: String,
     remedy: Remedy,
 }
@@ -224,21 +230,21 @@ enum Remedy {
     AsLines,
 }
 
-impl Problem {
-    fn new(what: impl Into<String>, advice: &'static str) -> Problem {
-        Problem { what: what.into(), remedy: Remedy::Advice(advice) }
+impl LineError {
+    fn new(what: impl Into<String>, advice: &'static str) -> LineError {
+        LineError { what: what.into(), remedy: Remedy::Advice(advice) }
     }
 }
 
 /// Parses a plain line. Returns `None` for a blank line that lacks the key separator.
-fn plain(line: &[u8], key_separator: Option<&str>) -> Result<Option<Record>, Problem> {
+fn parse_plain_line(line: &[u8], key_separator: Option<&str>) -> Result<Option<Record>, LineError> {
     let Some(separator) = key_separator else {
         return Ok(Some(Record { value: Some(Bytes::copy_from_slice(line)), ..Record::default() }));
     };
-    let Some(at) = find(line, separator.as_bytes()) else {
+    let Some(at) = find_bytes(line, separator.as_bytes()) else {
         let is_blank = line.iter().all(u8::is_ascii_whitespace);
         let missing = || {
-            Problem::new(
+            LineError::new(
                 format!("no key separator {separator:?} in it"),
                 "correct the line, or leave --key-separator out; --key KEY gives every record the same key",
             )
@@ -253,7 +259,7 @@ fn plain(line: &[u8], key_separator: Option<&str>) -> Result<Option<Record>, Pro
 }
 
 /// Returns the first position of `needle`, which must not be empty.
-fn find(line: &[u8], needle: &[u8]) -> Option<usize> {
+fn find_bytes(line: &[u8], needle: &[u8]) -> Option<usize> {
     line.windows(needle.len()).position(|window| window == needle)
 }
 
@@ -265,75 +271,78 @@ fn strip_bom(text: &[u8], line: u64) -> &[u8] {
 }
 
 /// `None` for a blank line.
-fn ndjson(line: &[u8]) -> Result<Option<Record>, Problem> {
+fn parse_ndjson_line(line: &[u8]) -> Result<Option<Record>, LineError> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
-    own_ndjson(line)
-        .or_else(|problem| kcat::record(line).map_err(|error| of_kcat(line, &error).unwrap_or(problem)))
+    parse_native_ndjson(line)
+        .or_else(|problem| {
+            kcat::parse_record(line).map_err(|error| kcat_format_error(line, &error).unwrap_or(problem))
+        })
         .map(Some)
 }
 
 /// Returns a kcat-specific error if the line looks like kcat's output.
-fn of_kcat(line: &[u8], error: &serde_json::Error) -> Option<Problem> {
+fn kcat_format_error(line: &[u8], error: &serde_json::Error) -> Option<LineError> {
     let object: BTreeMap<String, serde::de::IgnoredAny> =
         serde_json::from_str(&String::from_utf8_lossy(line)).ok()?;
     ["topic", "partition", "offset", "payload"].iter().all(|name| object.contains_key(*name)).then(|| {
-        let what = format!("not a record as kcat -J writes it: {}", describe_json(error));
-        Problem::new(what, "dump the topic with kcat -C -e -J, without -s")
+        let what = format!("not a record as kcat -J writes it: {}", format_json_error(error));
+        LineError::new(what, "dump the topic with kcat -C -e -J, without -s")
     })
 }
 
-fn own_ndjson(line: &[u8]) -> Result<Record, Problem> {
+fn parse_native_ndjson(line: &[u8]) -> Result<Record, LineError> {
     let text = std::str::from_utf8(line).map_err(|error| {
         let column = error.valid_up_to() + 1;
-        Problem::new(
+        LineError::new(
             format!("not UTF-8 at column {column}"),
             "put bytes that are not text into \"value_base64\"; convert text from Windows: iconv -f WINDOWS-1252 -t UTF-8",
         )
     })?;
-    let fields: Fields<'_> = serde_json::from_str(text).map_err(|error| diagnose(text, &error))?;
-    let timestamp = fields.timestamp.map(|raw| timestamp(raw.get())).transpose()?;
+    let fields: NdjsonFields<'_> =
+        serde_json::from_str(text).map_err(|error| diagnose_json_error(text, &error))?;
+    let timestamp = fields.timestamp.map(|raw| parse_timestamp(raw.get())).transpose()?;
     if fields.value.is_none() && fields.value_base64.is_none() {
-        return Err(Problem::new("no \"value\" in it", NDJSON_ADVICE));
+        return Err(LineError::new("no \"value\" in it", NDJSON_ADVICE));
     }
     Ok(Record {
-        key: bytes_of("key", fields.key, fields.key_base64.as_deref())?,
-        value: bytes_of("value", fields.value, fields.value_base64.as_deref())?,
+        key: decode_field("key", fields.key, fields.key_base64.as_deref())?,
+        value: decode_field("value", fields.value, fields.value_base64.as_deref())?,
         timestamp,
-        headers: fields.headers.map(|raw| headers(raw.get())).transpose()?.unwrap_or_default(),
+        headers: fields.headers.map(|raw| parse_headers(raw.get())).transpose()?.unwrap_or_default(),
     })
 }
 
 /// Diagnoses a line that failed to parse, such as multi-line JSON or an object with other fields.
-fn diagnose(text: &str, error: &serde_json::Error) -> Problem {
+fn diagnose_json_error(text: &str, error: &serde_json::Error) -> LineError {
     if text.trim_start().starts_with('[') {
         let remedy = Remedy::Through("to make a line of each of its elements", "jq -c '.[]'");
-        return Problem { what: "this is a JSON array, not an object a line".to_owned(), remedy };
+        return LineError { what: "this is a JSON array, not an object a line".to_owned(), remedy };
     }
     if text.trim_ascii_end().contains('\r') {
         let remedy = Remedy::Through("to end them with line feeds", r"tr '\r' '\n'");
-        return Problem { what: "its lines end with carriage returns alone".to_owned(), remedy };
+        return LineError { what: "its lines end with carriage returns alone".to_owned(), remedy };
     }
     if !text.trim_start().starts_with('{') {
-        return Problem::new("this line is not a JSON object", NDJSON_ADVICE);
+        return LineError::new("this line is not a JSON object", NDJSON_ADVICE);
     }
     if error.is_eof() {
-        let what = format!("the JSON object does not end on its line ({})", describe_json(error));
-        return Problem { what, remedy: Remedy::Through("to put each object on one line", "jq -c .") };
+        let what = format!("the JSON object does not end on its line ({})", format_json_error(error));
+        return LineError { what, remedy: Remedy::Through("to put each object on one line", "jq -c .") };
     }
     match serde_json::from_str::<BTreeMap<String, serde::de::IgnoredAny>>(text) {
-        Ok(object) if !object.is_empty() && !object.keys().any(|name| is_like_value(name)) => {
+        Ok(object) if !object.is_empty() && !object.keys().any(|name| resembles_value_field(name)) => {
             let names: Vec<_> = object.keys().take(3).map(|name| format!("\"{}\"", one_line(name))).collect();
             let what = format!("this object is not a record: it has {} and no \"value\"", names.join(", "));
-            Problem { what, remedy: Remedy::AsLines }
+            LineError { what, remedy: Remedy::AsLines }
         }
-        _ => Problem::new(describe_json(error), NDJSON_ADVICE),
+        _ => LineError::new(format_json_error(error), NDJSON_ADVICE),
     }
 }
 
 /// Returns whether a field name is `value` or `value_base64`, allowing for typos.
-fn is_like_value(name: &str) -> bool {
+fn resembles_value_field(name: &str) -> bool {
     name.len() < 20
         && ["value", "value_base64"].iter().any(|known| strsim::damerau_levenshtein(known, name) <= 2)
 }
@@ -341,11 +350,11 @@ fn is_like_value(name: &str) -> bool {
 /// The fields of an ndjson line. Accepts the output of `quire consume --json`, so that topics can be piped.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Fields<'a> {
-    #[serde(borrow, default, deserialize_with = "present")]
+struct NdjsonFields<'a> {
+    #[serde(borrow, default, deserialize_with = "deserialize_present")]
     key: Option<&'a RawValue>,
     key_base64: Option<String>,
-    #[serde(borrow, default, deserialize_with = "present")]
+    #[serde(borrow, default, deserialize_with = "deserialize_present")]
     value: Option<&'a RawValue>,
     value_base64: Option<String>,
     #[serde(borrow)]
@@ -361,40 +370,47 @@ struct Fields<'a> {
 }
 
 /// Distinguishes an explicit null from a missing field.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de RawValue>, D::Error> {
+fn deserialize_present<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<&'de RawValue>, D::Error> {
     <&RawValue>::deserialize(deserializer).map(Some)
 }
 
 /// Decodes a key or value: a string is unquoted, other JSON is kept verbatim, and null gives `None`.
-fn bytes_of(name: &str, json: Option<&RawValue>, base64: Option<&str>) -> Result<Option<Bytes>, Problem> {
+fn decode_field(
+    name: &str,
+    json: Option<&RawValue>,
+    base64: Option<&str>,
+) -> Result<Option<Bytes>, LineError> {
     match (json, base64) {
         (None, None) => Ok(None),
-        (Some(_), Some(_)) => {
-            Err(Problem::new(format!("both \"{name}\" and \"{name}_base64\" in it"), "leave one of them out"))
-        }
+        (Some(_), Some(_)) => Err(LineError::new(
+            format!("both \"{name}\" and \"{name}_base64\" in it"),
+            "leave one of them out",
+        )),
         (None, Some(base64)) => {
             let bytes = BASE64.decode(base64).map_err(|error| {
-                Problem::new(format!("\"{name}_base64\" is not base64: {error}"), "encode it again")
+                LineError::new(format!("\"{name}_base64\" is not base64: {error}"), "encode it again")
             })?;
             Ok(Some(Bytes::from(bytes)))
         }
-        (Some(json), None) => text_of(json.get()),
+        (Some(json), None) => json_to_bytes(json.get()),
     }
 }
 
-fn text_of(json: &str) -> Result<Option<Bytes>, Problem> {
+fn json_to_bytes(json: &str) -> Result<Option<Bytes>, LineError> {
     if json == "null" {
         return Ok(None);
     }
     if !json.starts_with('"') {
         return Ok(Some(Bytes::copy_from_slice(json.as_bytes())));
     }
-    let text: String =
-        serde_json::from_str(json).map_err(|error| Problem::new(describe_json(&error), NDJSON_ADVICE))?;
+    let text: String = serde_json::from_str(json)
+        .map_err(|error| LineError::new(format_json_error(&error), NDJSON_ADVICE))?;
     Ok(Some(Bytes::from(text)))
 }
 
-fn timestamp(json: &str) -> Result<Timestamp, Problem> {
+fn parse_timestamp(json: &str) -> Result<Timestamp, LineError> {
     let millis = |number: i64| Some(Timestamp(number));
     let parsed = match serde_json::from_str(json) {
         Ok(serde_json::Value::Number(number)) => number.as_i64().and_then(millis),
@@ -411,10 +427,10 @@ fn timestamp(json: &str) -> Result<Timestamp, Problem> {
                 ..100_000_000_000_000_000 => "jq -c '.timestamp = (.timestamp / 1e3 | floor)'",
                 _ => "jq -c '.timestamp = (.timestamp / 1e6 | floor)'",
             };
-            Err(Problem { what, remedy: Remedy::Through("to make milliseconds of it", program) })
+            Err(LineError { what, remedy: Remedy::Through("to make milliseconds of it", program) })
         }
         Some(time) => Ok(time),
-        None => Err(Problem::new(
+        None => Err(LineError::new(
             format!("\"timestamp\" is {given}"),
             "give milliseconds since 1970 (1357035420000) or RFC 3339 (\"2013-01-01T10:17:00Z\")",
         )),
@@ -425,16 +441,16 @@ fn timestamp(json: &str) -> Result<Timestamp, Problem> {
 #[serde(deny_unknown_fields)]
 struct HeaderFields<'a> {
     key: String,
-    #[serde(borrow, default, deserialize_with = "present")]
+    #[serde(borrow, default, deserialize_with = "deserialize_present")]
     value: Option<&'a RawValue>,
     value_base64: Option<String>,
 }
 
 /// `{"name": value…}`, or `[{"key", "value"}…]` where names repeat.
-fn headers(json: &str) -> Result<Vec<Header>, Problem> {
+fn parse_headers(json: &str) -> Result<Vec<Header>, LineError> {
     const ADVICE: &str = r#"give headers as {"name": "value"} or [{"key": "name", "value": "value"}]"#;
     let wrong =
-        |error: &serde_json::Error| Problem::new(format!("headers: {}", describe_json(error)), ADVICE);
+        |error: &serde_json::Error| LineError::new(format!("headers: {}", format_json_error(error)), ADVICE);
     if json.starts_with('{') {
         let map: NamedHeaders = serde_json::from_str(json).map_err(|error| wrong(&error))?;
         return Ok(map.0);
@@ -442,7 +458,7 @@ fn headers(json: &str) -> Result<Vec<Header>, Problem> {
     let list: Vec<HeaderFields<'_>> = serde_json::from_str(json).map_err(|error| wrong(&error))?;
     list.into_iter()
         .map(|header| {
-            let value = bytes_of("value", header.value, header.value_base64.as_deref())?;
+            let value = decode_field("value", header.value, header.value_base64.as_deref())?;
             Ok(Header { key: header.key, value })
         })
         .collect()
@@ -464,8 +480,8 @@ impl<'de> Deserialize<'de> for NamedHeaders {
             fn visit_map<A: serde::de::MapAccess<'de>>(self, mut map: A) -> Result<NamedHeaders, A::Error> {
                 let mut headers = Vec::new();
                 while let Some((key, json)) = map.next_entry::<String, &RawValue>()? {
-                    let value =
-                        text_of(json.get()).map_err(|problem| serde::de::Error::custom(problem.what))?;
+                    let value = json_to_bytes(json.get())
+                        .map_err(|problem| serde::de::Error::custom(problem.what))?;
                     headers.push(Header { key, value });
                 }
                 Ok(NamedHeaders(headers))
@@ -476,7 +492,7 @@ impl<'de> Deserialize<'de> for NamedHeaders {
 }
 
 /// Formats a JSON error without its line number, since each line is parsed alone.
-fn describe_json(error: &serde_json::Error) -> String {
+fn format_json_error(error: &serde_json::Error) -> String {
     error.to_string().replace(" at line 1 column ", " at column ")
 }
 
@@ -489,7 +505,7 @@ mod tests {
         RecordInput::new("in".into(), format, Box::new(std::io::Cursor::new(text.to_vec()))).collect()
     }
 
-    fn one(line: &str) -> Result<Record, InputError> {
+    fn parse_one(line: &str) -> Result<Record, InputError> {
         let mut records = read(LineFormat::Ndjson, line.as_bytes());
         assert_eq!(records.len(), 1, "{line}");
         records.remove(0).map(|input| input.record)
@@ -563,10 +579,11 @@ mod tests {
             "{message}"
         );
         assert_eq!(notes[1..], [None]);
-        let error = one(r#"{"timestamp":1357035420000000,"value":1}"#).expect_err("the year 44972");
+        let error = parse_one(r#"{"timestamp":1357035420000000,"value":1}"#).expect_err("the year 44972");
         assert!(error.to_string().contains("after the year 9999"), "{error}");
         assert!(error.advice.contains("/ 1e3"), "{}", error.advice);
-        let nanoseconds = one(r#"{"timestamp":1357035420000000000,"value":1}"#).expect_err("later still");
+        let nanoseconds =
+            parse_one(r#"{"timestamp":1357035420000000000,"value":1}"#).expect_err("later still");
         assert!(nanoseconds.advice.contains("/ 1e6"), "{}", nanoseconds.advice);
     }
 
@@ -590,15 +607,18 @@ mod tests {
 
     #[test]
     fn a_json_value_keeps_its_own_text() {
-        let record =
-            one(r#"{"timestamp":1357035420000,"key":"N1","value":{"b": 1.50,"a":[ ]}}"#).expect("valid");
+        let record = parse_one(r#"{"timestamp":1357035420000,"key":"N1","value":{"b": 1.50,"a":[ ]}}"#)
+            .expect("valid");
         assert_eq!(record.key, bytes("N1"));
         assert_eq!(record.value, bytes(r#"{"b": 1.50,"a":[ ]}"#));
         assert_eq!(record.timestamp, Some(Timestamp(1_357_035_420_000)));
-        assert_eq!(one(r#"{"value":"a\nb é"}"#).expect("valid").value, bytes("a\nb é"));
-        assert_eq!(one(r#"{"value":12.0e3}"#).expect("valid").value, bytes("12.0e3"));
-        assert_eq!(one(r#"{"key":7,"value":null}"#).map(|r| (r.key, r.value)), Ok((bytes("7"), None)));
-        assert_eq!(one(r#"{"value_base64":"//4="}"#).expect("valid").value, Some(vec![0xff, 0xfe].into()));
+        assert_eq!(parse_one(r#"{"value":"a\nb é"}"#).expect("valid").value, bytes("a\nb é"));
+        assert_eq!(parse_one(r#"{"value":12.0e3}"#).expect("valid").value, bytes("12.0e3"));
+        assert_eq!(parse_one(r#"{"key":7,"value":null}"#).map(|r| (r.key, r.value)), Ok((bytes("7"), None)));
+        assert_eq!(
+            parse_one(r#"{"value_base64":"//4="}"#).expect("valid").value,
+            Some(vec![0xff, 0xfe].into())
+        );
     }
 
     #[test]
@@ -621,12 +641,15 @@ mod tests {
             let error = kcat(rest.as_bytes()).expect_err("no record");
             assert!(error.what.contains(what), "{error}");
         }
-        assert!(one(r#"{"payload":"of my own"}"#).expect_err("no dump").advice.contains("--input lines"));
+        assert!(
+            parse_one(r#"{"payload":"of my own"}"#).expect_err("no dump").advice.contains("--input lines")
+        );
     }
 
     #[test]
     fn times_are_milliseconds_or_rfc_3339() {
-        let at = |json: &str| one(&format!(r#"{{"value":"x","timestamp":{json}}}"#)).map(|r| r.timestamp);
+        let at =
+            |json: &str| parse_one(&format!(r#"{{"value":"x","timestamp":{json}}}"#)).map(|r| r.timestamp);
         assert_eq!(at("5"), Ok(Some(Timestamp(5))));
         assert_eq!(at("null"), Ok(None));
         assert_eq!(at("\"1970-01-01T00:00:01+00:00\""), Ok(Some(Timestamp(1000))));
@@ -641,11 +664,12 @@ mod tests {
     fn headers_are_an_object_or_a_list() {
         let expected =
             vec![Header { key: "b".into(), value: bytes("1") }, Header { key: "a".into(), value: None }];
-        let object = one(r#"{"value":1,"headers":{"b":1,"a":null}}"#).expect("valid");
+        let object = parse_one(r#"{"value":1,"headers":{"b":1,"a":null}}"#).expect("valid");
         assert_eq!(object.headers, expected);
-        let list = one(r#"{"value":1,"headers":[{"key":"b","value":"1"},{"key":"a"}]}"#).expect("valid");
+        let list =
+            parse_one(r#"{"value":1,"headers":[{"key":"b","value":"1"},{"key":"a"}]}"#).expect("valid");
         assert_eq!(list.headers, expected);
-        assert!(one(r#"{"value":1,"headers":"b=1"}"#).is_err());
+        assert!(parse_one(r#"{"value":1,"headers":"b=1"}"#).is_err());
     }
 
     #[test]
@@ -654,10 +678,10 @@ mod tests {
         let error = records[1].as_ref().expect_err("mistyped");
         assert!(error.to_string().starts_with("in:3: unknown field `valeu`, expected one of"), "{error}");
         assert!(error.advice.contains("tombstone"));
-        let cut = one(r#"{"value": "#).expect_err("cut short");
+        let cut = parse_one(r#"{"value": "#).expect_err("cut short");
         assert!(cut.to_string().contains("at column"), "{cut}");
-        assert!(one("{}").expect_err("no value").to_string().contains("no \"value\""));
-        let both = one(r#"{"value":1,"value_base64":""}"#).expect_err("two values");
+        assert!(parse_one("{}").expect_err("no value").to_string().contains("no \"value\""));
+        let both = parse_one(r#"{"value":1,"value_base64":""}"#).expect_err("two values");
         assert!(both.to_string().contains("both"), "{both}");
         let binary = read(LineFormat::Ndjson, b"{\"value\":\"\xff\"}");
         assert!(binary[0].as_ref().expect_err("no text").to_string().contains("not UTF-8 at column 11"));
@@ -687,7 +711,7 @@ mod tests {
             };
             let mut line = Vec::new();
             crate::record_format::write_json(&shown, true, &mut line).expect("in-memory write");
-            let record = one(std::str::from_utf8(&line).expect("text")).expect("valid");
+            let record = parse_one(std::str::from_utf8(&line).expect("text")).expect("valid");
             assert_eq!(record.value, bytes(value));
         }
     }
@@ -696,7 +720,7 @@ mod tests {
         #[test]
         fn any_text_survives_as_a_json_string(key in ".{0,20}", value in ".{0,60}") {
             let line = serde_json::json!({ "key": key, "value": value }).to_string();
-            let record = one(&line).expect("valid");
+            let record = parse_one(&line).expect("valid");
             prop_assert_eq!((record.key, record.value), (bytes(&key), bytes(&value)));
         }
 
@@ -714,7 +738,7 @@ mod tests {
             };
             let mut line = Vec::new();
             crate::record_format::write_json(&shown, parse, &mut line).expect("in-memory write");
-            let record = one(std::str::from_utf8(&line).expect("text")).expect("valid");
+            let record = parse_one(std::str::from_utf8(&line).expect("text")).expect("valid");
             prop_assert_eq!(record.key, key.map(Bytes::from));
             prop_assert_eq!(record.value, value.map(Bytes::from));
             prop_assert_eq!(record.timestamp, Some(Timestamp(77)));

@@ -35,7 +35,7 @@ impl Copy {
     /// If the topic does not exist or cannot be described.
     pub async fn start(client: &Client, topic: &str) -> Result<Copy, Failure> {
         let described = client.admin().describe_topic_metadata(topic).await;
-        let topic = described.map_err(|error| connect::about_topic(topic, error))?.name;
+        let topic = described.map_err(|error| connect::topic_failure(topic, error))?.name;
         let producer = client.producer().build();
         Ok(Copy { topic, producer, outstanding: VecDeque::new(), acknowledged: 0, failed: 0 })
     }
@@ -46,9 +46,9 @@ impl Copy {
     /// If this record or an earlier one is not delivered.
     pub async fn enqueue(&mut self, record: ConsumedRecord) -> Result<(), SendError> {
         while self.outstanding.len() >= limits::PRODUCE_OUTSTANDING_RECORDS {
-            self.acknowledgement().await?;
+            self.next_ack().await?;
         }
-        match self.producer.enqueue(&self.topic, replayed(record)).await {
+        match self.producer.enqueue(&self.topic, replayed_record(record)).await {
             Ok(delivery) => {
                 self.outstanding.push_back(delivery);
                 Ok(())
@@ -64,11 +64,11 @@ impl Copy {
     ///
     /// # Errors
     /// If the record is not delivered.
-    pub async fn acknowledgement(&mut self) -> Result<(), SendError> {
+    pub async fn next_ack(&mut self) -> Result<(), SendError> {
         let Some(delivery) = self.outstanding.front_mut() else { return std::future::pending().await };
         let arrived = delivery.await;
         self.outstanding.pop_front();
-        self.arrived(arrived)
+        self.on_delivery(arrived)
     }
 
     /// Waits for all in-flight records, even after a failure. Cancel safe.
@@ -78,7 +78,7 @@ impl Copy {
     pub async fn finish(&mut self) -> Result<(), SendError> {
         let mut first_failure = Ok(());
         while !self.outstanding.is_empty() {
-            first_failure = first_failure.and(self.acknowledgement().await);
+            first_failure = first_failure.and(self.next_ack().await);
         }
         first_failure
     }
@@ -88,7 +88,7 @@ impl Copy {
         self.outstanding.len() as u64
     }
 
-    fn arrived(&mut self, arrived: Result<RecordMetadata, SendError>) -> Result<(), SendError> {
+    fn on_delivery(&mut self, arrived: Result<RecordMetadata, SendError>) -> Result<(), SendError> {
         match arrived {
             Ok(_) => self.acknowledged += 1,
             Err(_) => self.failed += 1,
@@ -98,7 +98,7 @@ impl Copy {
 }
 
 /// Builds the record to produce. It gets a new timestamp.
-fn replayed(record: ConsumedRecord) -> Record {
+fn replayed_record(record: ConsumedRecord) -> Record {
     let origin = |key: &str, value: Bytes| Header { key: key.to_owned(), value: Some(value) };
     let mut headers = record.headers;
     headers.extend([
@@ -126,7 +126,7 @@ mod tests {
             value: None,
             headers: vec![Header { key: "carrier".into(), value: None }],
         };
-        let replayed = replayed(recorded);
+        let replayed = replayed_record(recorded);
         assert_eq!((replayed.key, replayed.value, replayed.timestamp), (Some("N14228".into()), None, None));
         let headers: Vec<_> =
             replayed.headers.iter().map(|header| (header.key.as_str(), header.value.as_deref())).collect();

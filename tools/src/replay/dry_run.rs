@@ -29,28 +29,28 @@ struct DryRunJson<'a> {
 pub async fn run(builder: &ReplayBuilder, args: &ReplayArgs) -> Result<Result<Exit, Failure>, ConsumeError> {
     let must_read = args.is_filtered() || args.max_gap.is_some() || args.count.is_some();
     let json = match must_read {
-        true => exact(args, &builder.rehearse().await?),
-        false => estimate(args, &builder.extent().await?),
+        true => exact_summary(args, &builder.rehearse().await?),
+        false => estimated_summary(args, &builder.extent().await?),
     };
     let printed = match args.json {
         true => output::print_json(&json),
-        false => output::print(&text(&json, args)),
+        false => output::print(&format_summary(&json, args)),
     };
     Ok(printed.map(|()| Exit::Done))
 }
 
-fn exact<'a>(args: &'a ReplayArgs, rehearsal: &Rehearsal) -> DryRunJson<'a> {
+fn exact_summary<'a>(args: &'a ReplayArgs, rehearsal: &Rehearsal) -> DryRunJson<'a> {
     DryRunJson {
         topic: &args.topic,
         records: rehearsal.records,
         is_exact: true,
         first: rehearsal.first.map(|first| first.0),
         last: rehearsal.last.map(|last| last.0),
-        takes_ms: status::factor(args.speed()).map(|_| rehearsal.takes.as_millis() as u64),
+        takes_ms: status::speed_factor(args.speed()).map(|_| rehearsal.takes.as_millis() as u64),
     }
 }
 
-fn estimate<'a>(args: &'a ReplayArgs, extent: &Extent) -> DryRunJson<'a> {
+fn estimated_summary<'a>(args: &'a ReplayArgs, extent: &Extent) -> DryRunJson<'a> {
     let (first, last) = (extent.first.map(|first| first.0), extent.last.map(|last| last.0));
     let recorded_ms = first.zip(last).map_or(0, |(first, last)| last.abs_diff(first));
     DryRunJson {
@@ -59,24 +59,24 @@ fn estimate<'a>(args: &'a ReplayArgs, extent: &Extent) -> DryRunJson<'a> {
         is_exact: false,
         first,
         last,
-        takes_ms: status::factor(args.speed()).map(|factor| (recorded_ms as f64 / factor) as u64),
+        takes_ms: status::speed_factor(args.speed()).map(|factor| (recorded_ms as f64 / factor) as u64),
     }
 }
 
 /// Formats two lines: the range, and the duration.
-fn text(json: &DryRunJson<'_>, args: &ReplayArgs) -> String {
+fn format_summary(json: &DryRunJson<'_>, args: &ReplayArgs) -> String {
     let records = counted(json.records, "record");
     let (Some(first), Some(last)) = (json.first, json.last) else {
         return format!("{}   nothing to replay\n", json.topic);
     };
     let at_most = if json.is_exact { "" } else { "at most " };
-    let recorded = time::show_length(Duration::from_millis(last.abs_diff(first)));
+    let recorded = time::format_duration(Duration::from_millis(last.abs_diff(first)));
     let (first, last) = (time::show(Timestamp(first)), time::show(Timestamp(last)));
     let takes = match json.takes_ms {
         None => "flat out: as fast as it can be read and written".to_owned(),
         Some(takes_ms) => {
             let about = if json.is_exact { "" } else { "about " };
-            let length = time::show_took(Duration::from_millis(takes_ms));
+            let length = time::format_elapsed(Duration::from_millis(takes_ms));
             format!("at {}: {about}{length}", status::show_speed(args.speed()))
         }
     };

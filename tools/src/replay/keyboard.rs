@@ -53,7 +53,7 @@ impl Keyboard {
     ///
     /// # Panics
     /// Outside a tokio runtime.
-    pub fn take() -> Option<Keyboard> {
+    pub fn open() -> Option<Keyboard> {
         let stdin = io::stdin();
         let terminal = match stdin.is_terminal() {
             true => stdin.as_fd().try_clone_to_owned().ok()?,
@@ -68,12 +68,12 @@ impl Keyboard {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (decoder, keys) = (Decoder::Plain, VecDeque::new());
         let mut keyboard = Keyboard { terminal, before, is_listening: false, decoder, keys, ticks, suspend };
-        keyboard.listen();
+        keyboard.enter_raw_mode();
         Some(keyboard).filter(|keyboard| keyboard.is_listening)
     }
 
     /// Waits for a key. Restores the terminal on Ctrl-Z, and takes it again in the foreground. Cancel safe.
-    pub async fn key(&mut self) -> Key {
+    pub async fn next_key(&mut self) -> Key {
         loop {
             if let Some(key) = self.keys.pop_front() {
                 return key;
@@ -81,12 +81,12 @@ impl Keyboard {
             tokio::select! {
                 _ = self.ticks.tick() => match self.is_listening {
                     true => self.read(),
-                    false => self.listen(),
+                    false => self.enter_raw_mode(),
                 },
                 Some(()) = self.suspend.recv() => {
                     self.restore();
                     let _ = kill_process(getpid(), Signal::STOP);
-                    self.listen();
+                    self.enter_raw_mode();
                 }
             }
         }
@@ -95,18 +95,18 @@ impl Keyboard {
     /// Reads pending keys, unless that would stop the process (background) or block (canonical mode).
     fn read(&mut self) {
         self.is_listening =
-            is_foreground(&self.terminal) && tcgetattr(&self.terminal).is_ok_and(is_immediate);
+            is_foreground(&self.terminal) && tcgetattr(&self.terminal).is_ok_and(is_non_blocking);
         if !self.is_listening {
             return;
         }
         let mut bytes = [0; BYTES_AT_A_TIME];
         // A closed terminal has no keys.
         let count = rustix::io::read(&self.terminal, &mut bytes).unwrap_or(0);
-        self.keys.extend(bytes[..count].iter().filter_map(|byte| self.decoder.take(*byte)));
+        self.keys.extend(bytes[..count].iter().filter_map(|byte| self.decoder.feed(*byte)));
     }
 
     /// Turns off line buffering and echo, if in the foreground. Ctrl-C and Ctrl-Z still send signals.
-    fn listen(&mut self) {
+    fn enter_raw_mode(&mut self) {
         if !is_foreground(&self.terminal) {
             return;
         }
@@ -134,7 +134,7 @@ impl Drop for Keyboard {
 }
 
 /// Returns whether reads are non-blocking in this mode.
-fn is_immediate(mode: Termios) -> bool {
+fn is_non_blocking(mode: Termios) -> bool {
     !mode.local_modes.contains(LocalModes::ICANON) && mode.special_codes[SpecialCodeIndex::VMIN] == 0
 }
 
@@ -160,7 +160,7 @@ enum Decoder {
 }
 
 impl Decoder {
-    fn take(&mut self, byte: u8) -> Option<Key> {
+    fn feed(&mut self, byte: u8) -> Option<Key> {
         let before = std::mem::replace(self, Decoder::Plain);
         match (before, byte) {
             (_, 0x1b) => *self = Decoder::Escaped,
@@ -187,7 +187,7 @@ mod tests {
     fn known_keys_are_decoded_and_others_ignored() {
         let mut decoder = Decoder::Plain;
         let typed = b" n+=-_x\x1b[C\x1bOC\x1b[A\x1b[1;5C\x1b[B\x1b\x1b[C\x1bq\x1b[3~q";
-        let keys: Vec<_> = typed.iter().filter_map(|byte| decoder.take(*byte)).collect();
+        let keys: Vec<_> = typed.iter().filter_map(|byte| decoder.feed(*byte)).collect();
         use Key::{Faster, Pause, Slower, Step, Stop};
         let expected = [Pause, Step, Faster, Faster, Slower, Slower, Step, Step, Step, Step, Stop, Stop];
         assert_eq!(keys, expected);

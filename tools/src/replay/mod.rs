@@ -17,17 +17,17 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use futures_util::FutureExt;
 use quire_client::{Client, ConsumedRecord, Extent, Replay, ReplayBuilder, ReplayControl, SendError, Speed};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::{HeaderArg, PartitionRange};
 use quire_command::output::{self, counted, thousands};
 use quire_command::signals::StopSignals;
-use quire_command::time::{self, span};
+use quire_command::time::{self, parse_duration};
 use quire_protocol::quantity;
 use serde::Serialize;
 
-use crate::consume::{self, OutputFormat, RECORDS_PER_CHECK, RecordWriter};
+use crate::consume::{self, OutputFormat, RECORDS_PER_STOP_CHECK, RecordWriter};
 use crate::position::PositionArg;
 use crate::record_format::Template;
 
@@ -77,13 +77,13 @@ pub struct ReplayArgs {
     #[arg(short = 'n', long, alias = "max-messages", value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     count: Option<u64>,
     /// So many times as fast as recorded: 10, or 0.5 [default: 1]
-    #[arg(short, long, value_name = "N", allow_hyphen_values = true, value_parser = speed)]
+    #[arg(short, long, value_name = "N", allow_hyphen_values = true, value_parser = parse_speed)]
     speed: Option<f64>,
     /// Without pauses, as fast as it can be read and written
     #[arg(long, conflicts_with = "speed")]
     flat_out: bool,
     /// Wait no longer than this for the next record: 5s, 500ms, 2m
-    #[arg(long, value_name = "TIME", value_parser = span)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     max_gap: Option<Duration>,
     /// Only records with this key; of several, any (in 'quire produce', -k is --key-separator)
     #[arg(short, long, value_name = "KEY")]
@@ -126,7 +126,7 @@ impl ReplayArgs {
     }
 
     async fn builder(&self, client: &Client) -> ReplayBuilder {
-        let from = consume::start_of(client, &self.topic, &self.partition, self.from.0).await;
+        let from = consume::resolve_start(client, &self.topic, &self.partition, self.from.0).await;
         let mut replay = client.replay().topic(&self.topic).from(from).speed(self.speed());
         if let Some(until) = self.until {
             replay = replay.until(until.0);
@@ -148,7 +148,7 @@ impl ReplayArgs {
 }
 
 /// Parses a positive speed factor, with an optional `x` or `×` suffix.
-fn speed(text: &str) -> Result<f64, String> {
+fn parse_speed(text: &str) -> Result<f64, String> {
     match quantity::number(text.trim().trim_end_matches(['x', 'X', '×'])) {
         Some(factor) if factor.is_finite() && factor > 0.0 => Ok(factor),
         _ => Err("write how many times as fast, a number above 0: 10, or 0.5; or use --flat-out".into()),
@@ -179,11 +179,11 @@ struct CopyJson<'a> {
 /// # Errors
 /// If the topic or position does not exist, a request fails, fetched data is corrupt, or a record produced
 /// with `--into` is not acknowledged.
-pub async fn run(choice: &Choice, args: &ReplayArgs) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, args: &ReplayArgs) -> Result<Exit, Failure> {
     crate::position::reject_reversed(args.from, args.until)?;
     connect::with_client(choice, async |client| match &args.into_profile {
         Some(other) => {
-            let other = Choice { profile: Some(other.clone()), broker_address: None };
+            let other = ClusterChoice { profile: Some(other.clone()), broker_address: None };
             let other = connect::open(&other, &other.load()?).await?;
             let outcome = replay(client, &other, args).await;
             other.close().await;
@@ -195,7 +195,7 @@ pub async fn run(choice: &Choice, args: &ReplayArgs) -> Result<Exit, Failure> {
 }
 
 async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Exit, Failure> {
-    let explain = |error| consume::explain("replay", &args.topic, error);
+    let explain = |error| consume::consume_failure("replay", &args.topic, error);
     let copy = match &args.into {
         Some(into) => Some(Copy::start(other, into).await?),
         None => None,
@@ -204,7 +204,7 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
     if args.dry_run {
         return dry_run::run(&builder, args).await.map_err(explain)?;
     }
-    let extent = match status::has_line() {
+    let extent = match status::can_redraw_line() {
         true => builder.extent().await.map_err(explain)?,
         false => Extent { records_max: 0, first: None, last: None },
     };
@@ -222,10 +222,10 @@ async fn replay(client: &Client, other: &Client, args: &ReplayArgs) -> Result<Ex
         is_counted: args.count.is_some() && !args.is_filtered(),
         has_max_gap: args.max_gap.is_some(),
     };
-    let mut run = Run::start(args, &replay, bounds, copy)?;
+    let mut run = ReplayRun::start(args, &replay, bounds, copy)?;
     let ending = run.play(&mut replay).await;
     let skipped = run.skipped;
-    run.end(ending).await.map(|exit| skipped.exit(exit))
+    run.end(ending).await.map(|exit| skipped.exit_code(exit))
 }
 
 enum Sink {
@@ -233,7 +233,7 @@ enum Sink {
     Copy(Copy),
 }
 
-struct Run<'a> {
+struct ReplayRun<'a> {
     args: &'a ReplayArgs,
     sink: Sink,
     control: ReplayControl,
@@ -243,7 +243,7 @@ struct Run<'a> {
     started: Instant,
     first: Option<i64>,
     last: Option<i64>,
-    skipped: consume::Skipped,
+    skipped: consume::SkippedBatches,
 }
 
 /// An event that occurs while waiting for the next record.
@@ -255,17 +255,17 @@ enum Event {
     Tick,
 }
 
-impl<'a> Run<'a> {
+impl<'a> ReplayRun<'a> {
     fn start(
         args: &'a ReplayArgs,
         replay: &Replay,
         bounds: ReplayBounds,
         copy: Option<Copy>,
-    ) -> Result<Run<'a>, Failure> {
+    ) -> Result<ReplayRun<'a>, Failure> {
         // Handle signals only now, so that Ctrl-C kills the process while it waits for the broker.
         let stop = StopSignals::listen()?;
-        let keyboard = if status::has_line() { Keyboard::take() } else { None };
-        if status::has_line() && keyboard::is_piped() {
+        let keyboard = if status::can_redraw_line() { Keyboard::open() } else { None };
+        if status::can_redraw_line() && keyboard::is_piped() {
             output::note(
                 "keys go to the command that reads the output, not to this replay; Ctrl-C stops both",
             );
@@ -280,7 +280,7 @@ impl<'a> Run<'a> {
         };
         let control = replay.control();
         let started = Instant::now();
-        Ok(Run {
+        Ok(ReplayRun {
             args,
             sink,
             control,
@@ -290,7 +290,7 @@ impl<'a> Run<'a> {
             started,
             first: None,
             last: None,
-            skipped: consume::Skipped::default(),
+            skipped: consume::SkippedBatches::default(),
         })
     }
 
@@ -302,10 +302,10 @@ impl<'a> Run<'a> {
                 Some(next) => next,
                 None => {
                     self.flush()?;
-                    self.show_if_due();
+                    self.show_status_if_due();
                     tokio::select! {
                         next = replay.next() => next,
-                        event = self.event() => match self.apply(event)? {
+                        event = self.next_event() => match self.apply(event)? {
                             Some(ending) => return Ok(ending),
                             None => continue,
                         },
@@ -315,18 +315,18 @@ impl<'a> Run<'a> {
             let Some(record) = next else { return Ok(StopReason::End) };
             match record {
                 Ok(record) => {
-                    if let Some(ending) = self.take(record).await? {
+                    if let Some(ending) = self.emit_record(record).await? {
                         return Ok(ending);
                     }
                 }
                 Err(error) => {
                     self.flush()?;
                     self.status.clear();
-                    self.skipped.note(error)?;
+                    self.skipped.count_or_fail(error)?;
                 }
             }
             taken += 1;
-            if taken.is_multiple_of(RECORDS_PER_CHECK)
+            if taken.is_multiple_of(RECORDS_PER_STOP_CHECK)
                 && let Some(ending) = self.poll_event()?
             {
                 return Ok(ending);
@@ -336,25 +336,25 @@ impl<'a> Run<'a> {
 
     /// Updates the status and handles a pending event, without waiting.
     fn poll_event(&mut self) -> Result<Option<StopReason>, Failure> {
-        self.show_if_due();
-        match self.event().now_or_never() {
+        self.show_status_if_due();
+        match self.next_event().now_or_never() {
             Some(event) => self.apply(event),
             None => Ok(None),
         }
     }
 
     /// Waits for the next event. Cancel safe.
-    async fn event(&mut self) -> Event {
-        let Run { keyboard, stop, sink, .. } = self;
+    async fn next_event(&mut self) -> Event {
+        let ReplayRun { keyboard, stop, sink, .. } = self;
         let key = async {
             match keyboard {
-                Some(keyboard) => keyboard.key().await,
+                Some(keyboard) => keyboard.next_key().await,
                 None => std::future::pending().await,
             }
         };
         let acknowledgement = async {
             match sink {
-                Sink::Copy(copy) => copy.acknowledgement().await,
+                Sink::Copy(copy) => copy.next_ack().await,
                 Sink::Output(_) => std::future::pending().await,
             }
         };
@@ -372,12 +372,12 @@ impl<'a> Run<'a> {
             Event::Interrupted => return Ok(Some(StopReason::Interrupted)),
             Event::Key(Key::Stop) => return Ok(Some(StopReason::Quit)),
             Event::Key(key) => {
-                press(&self.control, key);
+                apply_key(&self.control, key);
                 self.status.show(&self.control.position());
             }
             Event::Acknowledged(acknowledged) => acknowledged?,
             // Do not wait for a write to fail: the next record may be days away.
-            Event::Tick if matches!(self.sink, Sink::Output(_)) && output::is_closed() => {
+            Event::Tick if matches!(self.sink, Sink::Output(_)) && output::is_stdout_closed() => {
                 return Err(Failure::OutputClosed);
             }
             Event::Tick => {}
@@ -386,7 +386,7 @@ impl<'a> Run<'a> {
     }
 
     /// Sends the record to the sink, waiting for room if necessary.
-    async fn take(&mut self, record: ConsumedRecord) -> Result<Option<StopReason>, Failure> {
+    async fn emit_record(&mut self, record: ConsumedRecord) -> Result<Option<StopReason>, Failure> {
         let timestamp = record.timestamp.0;
         match &mut self.sink {
             Sink::Output(writer) => {
@@ -411,7 +411,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn show_if_due(&mut self) {
+    fn show_status_if_due(&mut self) {
         if self.status.is_due() {
             self.status.show(&self.control.position());
         }
@@ -432,9 +432,9 @@ impl<'a> Run<'a> {
                     0 => failure,
                     _ => failure.hint(format!("before it, {written} came through")),
                 })?;
-                let how = describe(ending, self.args, records);
-                output::note(&format!("{written}, {how}{}", self.pace(took)));
-                Ok(exit(ending))
+                let how = describe_stop(ending, self.args, records);
+                output::note(&format!("{written}, {how}{}", self.format_pace(took)));
+                Ok(exit_code(ending))
             }
             Sink::Copy(_) => self.end_copy(ending, took).await,
         }
@@ -445,8 +445,8 @@ impl<'a> Run<'a> {
         ending: Result<StopReason, Failure>,
         took: Duration,
     ) -> Result<Exit, Failure> {
-        let pace = self.pace(took);
-        let Run { args, sink, stop, first, last, .. } = &mut self;
+        let pace = self.format_pace(took);
+        let ReplayRun { args, sink, stop, first, last, .. } = &mut self;
         let (Sink::Copy(copy), Some(into)) = (sink, &args.into) else { return Ok(Exit::Done) };
         let finished = tokio::select! {
             finished = copy.finish() => Some(finished),
@@ -476,26 +476,26 @@ impl<'a> Run<'a> {
             (Ok(_), Some(Err(error))) => error.into(),
             (Ok(ending), finished) => {
                 let ending = if finished.is_none() { StopReason::Interrupted } else { ending };
-                output::note(&format!("{summary}, {}{pace}", describe(ending, args, acknowledged)));
-                return Ok(exit(ending));
+                output::note(&format!("{summary}, {}{pace}", describe_stop(ending, args, acknowledged)));
+                return Ok(exit_code(ending));
             }
         };
         Err(failure.hint(format!("before it, {summary}")))
     }
 
     /// `; 23 h 55 min in 24 s`
-    fn pace(&self, took: Duration) -> String {
+    fn format_pace(&self, took: Duration) -> String {
         match self.first.zip(self.last) {
             Some((first, last)) => {
                 let recorded = Duration::from_millis(last.abs_diff(first));
-                format!("; {} in {}", time::show_length(recorded), time::show_took(took))
+                format!("; {} in {}", time::format_duration(recorded), time::format_elapsed(took))
             }
             None => String::new(),
         }
     }
 }
 
-fn press(control: &ReplayControl, key: Key) {
+fn apply_key(control: &ReplayControl, key: Key) {
     let position = control.position();
     match key {
         Key::Pause if position.is_paused => control.resume(),
@@ -511,7 +511,7 @@ fn press(control: &ReplayControl, key: Key) {
 
 /// The next higher or lower speed: 1, 2, 5, 10, and so on either way.
 fn next_speed(speed: Speed, is_faster: bool) -> Speed {
-    let Some(factor) = status::factor(speed) else {
+    let Some(factor) = status::speed_factor(speed) else {
         return if is_faster { speed } else { Speed::Times(1e6) };
     };
     let rungs = (-2..=6).flat_map(|tens| SPEED_STEPS.map(|rung| rung * 10f64.powi(tens)));
@@ -524,7 +524,7 @@ fn next_speed(speed: Speed, is_faster: bool) -> Speed {
     rungs.into_iter().find(is_next).map_or(speed, Speed::Times)
 }
 
-fn describe(ending: StopReason, args: &ReplayArgs, records: u64) -> &'static str {
+fn describe_stop(ending: StopReason, args: &ReplayArgs, records: u64) -> &'static str {
     match ending {
         StopReason::End if args.count == Some(records) => "stopped by -n",
         StopReason::End if args.until.is_some() => "stopped by --until",
@@ -534,7 +534,7 @@ fn describe(ending: StopReason, args: &ReplayArgs, records: u64) -> &'static str
     }
 }
 
-fn exit(ending: StopReason) -> Exit {
+fn exit_code(ending: StopReason) -> Exit {
     if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done }
 }
 

@@ -10,7 +10,7 @@ use quire_command::time;
 /// How often the status line is redrawn.
 pub const DRAW_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a line is logged without a terminal.
-const NOTE_INTERVAL: Duration = Duration::from_secs(10);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The width in characters if the terminal reports none.
 const WIDTH_DEFAULT: usize = 80;
 
@@ -55,7 +55,7 @@ impl Status {
         shares_terminal: bool,
         has_partial_lines: bool,
     ) -> Status {
-        let mode = match has_line() {
+        let mode = match can_redraw_line() {
             _ if has_partial_lines => StatusMode::Nowhere,
             true => StatusMode::Line { shares_terminal, is_shown: false },
             false => StatusMode::Notes,
@@ -68,7 +68,7 @@ impl Status {
         match self.mode {
             StatusMode::Line { is_shown: false, .. } => true,
             StatusMode::Line { .. } => self.shown_at.elapsed() >= DRAW_INTERVAL,
-            StatusMode::Notes => self.shown_at.elapsed() >= NOTE_INTERVAL,
+            StatusMode::Notes => self.shown_at.elapsed() >= LOG_INTERVAL,
             StatusMode::Nowhere => false,
         }
     }
@@ -78,11 +78,11 @@ impl Status {
         self.shown_at = Instant::now();
         match &mut self.mode {
             StatusMode::Line { is_shown, .. } => {
-                let keys = if self.has_keys { KEYS } else { "" };
-                write_line(&text(position, &self.bounds), keys);
+                let keys = if self.has_keys { KEY_HELP } else { "" };
+                write_line(&status_line(position, &self.bounds), keys);
                 *is_shown = true;
             }
-            StatusMode::Notes => output::note(&note(position, &self.bounds)),
+            StatusMode::Notes => output::note(&log_line(position, &self.bounds)),
             StatusMode::Nowhere => {}
         }
     }
@@ -104,10 +104,10 @@ impl Status {
     }
 }
 
-const KEYS: &str = "   space pause  n step  + - speed  q stop";
+const KEY_HELP: &str = "   space pause  n step  + - speed  q stop";
 
 /// Returns whether standard error is a terminal that can redraw a line.
-pub fn has_line() -> bool {
+pub fn can_redraw_line() -> bool {
     io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
@@ -127,9 +127,9 @@ fn write_line(text: &str, keys: &str) {
 }
 
 /// `▶ 2013-06-13T14:32:10Z   3,600×   412 of 908 records   58 %   10 s left`
-fn text(position: &ReplayPosition, bounds: &ReplayBounds) -> String {
+fn status_line(position: &ReplayPosition, bounds: &ReplayBounds) -> String {
     let sign = if position.is_paused { "⏸" } else { "▶" };
-    let moment = moment(position);
+    let moment = format_record_time(position);
     let mut text = format!("{sign} {moment}   {}", show_speed(position.speed));
     text += &match bounds.is_counted {
         true => {
@@ -137,26 +137,28 @@ fn text(position: &ReplayPosition, bounds: &ReplayBounds) -> String {
         }
         false => format!("   {}", counted(position.handed_out, "record")),
     };
-    if let Some(share) = share(position, bounds) {
+    if let Some(share) = progress_fraction(position, bounds) {
         text += &format!("   {:.0} %", (share * 100.0).floor());
     }
-    match left(position, bounds) {
+    match time_left(position, bounds) {
         _ if position.is_paused => text += "   paused",
-        Some(left) if bounds.has_max_gap => text += &format!("   at most {} left", time::show_length(left)),
-        Some(left) => text += &format!("   {} left", time::show_length(left)),
+        Some(left) if bounds.has_max_gap => {
+            text += &format!("   at most {} left", time::format_duration(left))
+        }
+        Some(left) => text += &format!("   {} left", time::format_duration(left)),
         None => {}
     }
     text
 }
 
 /// `at 2013-06-13T14:32:10Z: 412 of at most 908 records`
-fn note(position: &ReplayPosition, bounds: &ReplayBounds) -> String {
+fn log_line(position: &ReplayPosition, bounds: &ReplayBounds) -> String {
     let records = counted(bounds.records_max, "record");
-    format!("at {}: {} of at most {records}", moment(position), thousands(position.handed_out))
+    format!("at {}: {} of at most {records}", format_record_time(position), thousands(position.handed_out))
 }
 
 /// Formats the record time in whole seconds, because fractions would flicker.
-fn moment(position: &ReplayPosition) -> String {
+fn format_record_time(position: &ReplayPosition) -> String {
     let in_seconds = |timestamp: Timestamp| Timestamp(timestamp.0 - timestamp.0.rem_euclid(1000));
     position.timestamp.map_or("the beginning".to_owned(), |timestamp| time::show(in_seconds(timestamp)))
 }
@@ -174,7 +176,7 @@ pub fn show_speed(speed: Speed) -> String {
 }
 
 /// Returns the progress from 0 to 1: by records with `--count`, otherwise by record time.
-fn share(position: &ReplayPosition, bounds: &ReplayBounds) -> Option<f64> {
+fn progress_fraction(position: &ReplayPosition, bounds: &ReplayBounds) -> Option<f64> {
     if bounds.is_counted {
         return Some((position.handed_out as f64 / bounds.records_max.max(1) as f64).min(1.0));
     }
@@ -185,15 +187,15 @@ fn share(position: &ReplayPosition, bounds: &ReplayBounds) -> Option<f64> {
 }
 
 /// The time until the last record, at this speed.
-fn left(position: &ReplayPosition, bounds: &ReplayBounds) -> Option<Duration> {
-    let factor = factor(position.speed).filter(|_| !bounds.is_counted)?;
+fn time_left(position: &ReplayPosition, bounds: &ReplayBounds) -> Option<Duration> {
+    let factor = speed_factor(position.speed).filter(|_| !bounds.is_counted)?;
     let (timestamp, last) = position.timestamp.zip(bounds.extent.last)?;
     let recorded_ms = (last.0 as f64 - timestamp.0 as f64).max(0.0);
     Duration::try_from_secs_f64((recorded_ms / factor / 1000.0).ceil()).ok()
 }
 
 /// Returns the speed as a multiple of real time, or `None` for flat out.
-pub fn factor(speed: Speed) -> Option<f64> {
+pub fn speed_factor(speed: Speed) -> Option<f64> {
     match speed {
         Speed::Recorded => Some(1.0),
         Speed::Times(factor) => Some(factor),
@@ -226,27 +228,30 @@ mod tests {
     #[test]
     fn status_shows_time_speed_and_remainder() {
         assert_eq!(
-            text(&position(58), &bounds()),
+            status_line(&position(58), &bounds()),
             "▶ 1970-01-01T00:58:00Z   60×   412 records   58 %   42 s left"
         );
         let paused = ReplayPosition { is_paused: true, speed: Speed::FlatOut, ..position(100) };
         assert_eq!(
-            text(&paused, &bounds()),
+            status_line(&paused, &bounds()),
             "⏸ 1970-01-01T01:40:00Z   flat out   412 records   100 %   paused"
         );
         let gap = ReplayBounds { has_max_gap: true, ..bounds() };
-        assert!(text(&position(58), &gap).ends_with("at most 42 s left"));
+        assert!(status_line(&position(58), &gap).ends_with("at most 42 s left"));
         let counted = ReplayBounds { is_counted: true, records_max: 824, ..bounds() };
-        assert_eq!(text(&position(3), &counted), "▶ 1970-01-01T00:03:00Z   60×   412 of 824 records   50 %");
+        assert_eq!(
+            status_line(&position(3), &counted),
+            "▶ 1970-01-01T00:03:00Z   60×   412 of 824 records   50 %"
+        );
     }
 
     #[test]
     fn unknown_figures_are_omitted() {
-        assert_eq!(note(&position(58), &bounds()), "at 1970-01-01T00:58:00Z: 412 of at most 908 records");
+        assert_eq!(log_line(&position(58), &bounds()), "at 1970-01-01T00:58:00Z: 412 of at most 908 records");
         let unknown = Extent { records_max: 908, first: None, last: None };
         let nothing = ReplayPosition { timestamp: None, handed_out: 0, ..position(0) };
         assert_eq!(
-            text(&nothing, &ReplayBounds { extent: unknown, ..bounds() }),
+            status_line(&nothing, &ReplayBounds { extent: unknown, ..bounds() }),
             "▶ the beginning   60×   0 records"
         );
     }

@@ -12,7 +12,7 @@ use quire_command::failure::Failure;
 use quire_command::flags::JsonArg;
 use quire_command::output::{self, Palette};
 
-use super::{TopicJson, headline, setting, setting_of};
+use super::{TopicJson, headline, parse_key_value, setting_of};
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// From this replication factor on, `min.insync.replicas` becomes 2, as for new topics.
@@ -34,7 +34,7 @@ pub struct AlterArgs {
     #[arg(alias = "replication-factor")]
     replicas: Option<u32>,
     /// A setting to change; may be repeated
-    #[arg(short, long, alias = "add-config", value_name = "KEY=VALUE", value_parser = setting)]
+    #[arg(short, long, alias = "add-config", value_name = "KEY=VALUE", value_parser = parse_key_value)]
     config: Vec<(String, String)>,
     /// A setting to return to its default; may be repeated
     #[arg(long, alias = "delete-config", value_name = "KEY")]
@@ -55,7 +55,7 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
         alteration = alteration.unset(key);
     }
     let has_settings = args.partitions.is_some() || !args.config.is_empty() || !args.unset.is_empty();
-    let about = |error| connect::about_topic(&args.topic, error);
+    let about = |error| connect::topic_failure(&args.topic, error);
     if has_settings {
         client.admin().alter_topic(alteration).await.map_err(about)?;
     }
@@ -71,7 +71,7 @@ pub(super) async fn run(client: &Client, args: &AlterArgs) -> Result<(), Failure
 
 /// Sets the replication factor of every partition, and waits until the replicas are in sync.
 async fn set_replicas(client: &Client, args: &AlterArgs, wanted: usize) -> Result<(), Failure> {
-    let (admin, about) = (client.admin(), |error| connect::about_topic(&args.topic, error));
+    let (admin, about) = (client.admin(), |error| connect::topic_failure(&args.topic, error));
     let topic = admin.describe_topic_metadata(&args.topic).await.map_err(about)?;
     let brokers = admin.cluster_status().await?.brokers;
     if wanted > brokers.len() {
@@ -85,7 +85,7 @@ async fn set_replicas(client: &Client, args: &AlterArgs, wanted: usize) -> Resul
     let mut placement = Placement::new(&brokers);
     let mut changed = BTreeSet::new();
     for partition in &topic.partitions {
-        let (before, after) = (target(partition), placement.place(partition, wanted));
+        let (before, after) = (target_replicas(partition), placement.choose_replicas(partition, wanted));
         if before != after {
             admin.reassign(&args.topic, partition.partition, Some(&after)).await.map_err(about)?;
             changed.insert(partition.partition);
@@ -95,7 +95,7 @@ async fn set_replicas(client: &Client, args: &AlterArgs, wanted: usize) -> Resul
         output::note(
             "waiting until all replicas have all records; if this is interrupted, they are copied anyway",
         );
-        until_in_sync(client, &args.topic, &changed, wanted).await.map_err(about)?;
+        wait_in_sync(client, &args.topic, &changed, wanted).await.map_err(about)?;
     }
     // Raise the minimum only now, or appends would wait for replicas that are still copying.
     let is_default = !topic.overrides.contains_key(MIN_IN_SYNC);
@@ -118,7 +118,7 @@ async fn set_min_in_sync(client: &Client, args: &AlterArgs, replicas: usize) -> 
 }
 
 /// Waits until the reassignments finish. Stale metadata shows none, so this also checks the replica count.
-async fn until_in_sync(
+async fn wait_in_sync(
     client: &Client,
     topic: &str,
     changed: &BTreeSet<PartitionIndex>,
@@ -142,7 +142,7 @@ fn is_moving(partition: &PartitionDescription) -> bool {
 }
 
 /// Returns the replicas that a partition will have after its current reassignment.
-fn target(partition: &PartitionDescription) -> Vec<BrokerId> {
+fn target_replicas(partition: &PartitionDescription) -> Vec<BrokerId> {
     let stays = |id: &&BrokerId| !partition.removing_replicas.contains(id);
     partition.replicas.iter().filter(stays).copied().collect()
 }
@@ -160,8 +160,8 @@ impl<'a> Placement<'a> {
     }
 
     /// Chooses `wanted` replicas, keeping the leader and as many current replicas as possible.
-    fn place(&mut self, partition: &PartitionDescription, wanted: usize) -> Vec<BrokerId> {
-        let mut chosen = target(partition);
+    fn choose_replicas(&mut self, partition: &PartitionDescription, wanted: usize) -> Vec<BrokerId> {
+        let mut chosen = target_replicas(partition);
         while chosen.len() > wanted {
             let spare = (0..chosen.len()).filter(|at| Some(chosen[*at]) != partition.leader);
             let Some(worst) = spare.max_by_key(|at| self.cost(&chosen, chosen[*at])) else { break };
@@ -208,36 +208,40 @@ mod tests {
         }
     }
 
-    fn held_by(replicas: &[u32], leader: u32) -> PartitionDescription {
+    fn partition_on(replicas: &[u32], leader: u32) -> PartitionDescription {
         let partition = super::super::tests::topic().partitions.remove(0);
         let replicas: Vec<_> = replicas.iter().map(|id| BrokerId(*id)).collect();
         let in_sync_replicas = replicas.clone();
         PartitionDescription { leader: Some(BrokerId(leader)), replicas, in_sync_replicas, ..partition }
     }
 
-    fn placed(placement: &mut Placement<'_>, partition: &PartitionDescription, wanted: usize) -> Vec<u32> {
-        placement.place(partition, wanted).into_iter().map(|id| id.0).collect()
+    fn chosen_replicas(
+        placement: &mut Placement<'_>,
+        partition: &PartitionDescription,
+        wanted: usize,
+    ) -> Vec<u32> {
+        placement.choose_replicas(partition, wanted).into_iter().map(|id| id.0).collect()
     }
 
     #[test]
     fn new_replicas_go_to_other_racks_and_then_to_the_least_loaded() {
         let brokers = [broker(1, "a", 1), broker(2, "a", 0), broker(3, "b", 5), broker(4, "b", 4)];
         let mut placement = Placement::new(&brokers);
-        assert_eq!(placed(&mut placement, &held_by(&[1], 1), 3), [1, 4, 2]);
+        assert_eq!(chosen_replicas(&mut placement, &partition_on(&[1], 1), 3), [1, 4, 2]);
         // Broker 4 has as many as broker 3 now.
-        assert_eq!(placed(&mut placement, &held_by(&[1], 1), 2), [1, 3]);
+        assert_eq!(chosen_replicas(&mut placement, &partition_on(&[1], 1), 2), [1, 3]);
         let down = [
             broker(1, "a", 1),
             BrokerStatus { state: BrokerState::Fenced, ..broker(2, "b", 0) },
             broker(3, "a", 9),
         ];
-        assert_eq!(placed(&mut Placement::new(&down), &held_by(&[1], 1), 2), [1, 3]);
+        assert_eq!(chosen_replicas(&mut Placement::new(&down), &partition_on(&[1], 1), 2), [1, 3]);
     }
 
     #[test]
     fn the_leader_stays_when_replicas_go() {
         let brokers = [broker(1, "a", 9), broker(2, "a", 1), broker(3, "b", 2)];
-        assert_eq!(placed(&mut Placement::new(&brokers), &held_by(&[1, 2, 3], 1), 2), [1, 3]);
-        assert_eq!(placed(&mut Placement::new(&brokers), &held_by(&[1, 2, 3], 1), 1), [1]);
+        assert_eq!(chosen_replicas(&mut Placement::new(&brokers), &partition_on(&[1, 2, 3], 1), 2), [1, 3]);
+        assert_eq!(chosen_replicas(&mut Placement::new(&brokers), &partition_on(&[1, 2, 3], 1), 1), [1]);
     }
 }

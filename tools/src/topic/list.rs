@@ -12,7 +12,7 @@ use quire_protocol::is_internal_topic;
 use serde::Serialize;
 use tokio::time::{Instant, timeout_at};
 
-use super::{record_count_cell, records};
+use super::{record_count_cell, total_records};
 
 const DESCRIBES_AT_ONCE: usize = 32;
 /// The time limit for describing all topics. Figures that arrive later are omitted.
@@ -29,18 +29,18 @@ pub struct ListArgs {
 }
 
 /// A topic, with its description if that arrived in time.
-struct Listed {
+struct ListedTopic {
     summary: TopicSummary,
     description: Option<TopicDescription>,
 }
 
-impl Listed {
+impl ListedTopic {
     fn is_internal(&self) -> bool {
         is_internal_topic(&self.summary.name)
     }
 
     /// Returns the description if every partition's leader responded.
-    fn complete(&self) -> Option<&TopicDescription> {
+    fn full_description(&self) -> Option<&TopicDescription> {
         let is_known = |topic: &&TopicDescription| {
             topic.partitions.iter().all(|partition| {
                 partition.leader.is_some_and(|leader| partition.logs.iter().any(|log| log.broker == leader))
@@ -50,7 +50,7 @@ impl Listed {
     }
 
     fn size_bytes(&self) -> Option<u64> {
-        Some(self.complete()?.partitions.iter().map(|partition| partition.size_bytes).sum())
+        Some(self.full_description()?.partitions.iter().map(|partition| partition.size_bytes).sum())
     }
 }
 
@@ -64,9 +64,9 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
     let describes = topics.into_iter().map(async |summary| {
         let description =
             timeout_at(until, admin.describe_topic_at_leaders(&summary.name)).await.ok().and_then(Result::ok);
-        Listed { summary, description }
+        ListedTopic { summary, description }
     });
-    let topics: Vec<Listed> = stream::iter(describes).buffered(DESCRIBES_AT_ONCE).collect().await;
+    let topics: Vec<ListedTopic> = stream::iter(describes).buffered(DESCRIBES_AT_ONCE).collect().await;
     if args.output.json {
         return topics.iter().try_for_each(|topic| output::print_json(&ListedJson::from(topic)));
     }
@@ -75,7 +75,7 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
         return Ok(());
     }
     output::print(&table(&topics).render(Palette::stdout()))?;
-    let unknown = topics.iter().filter(|topic| topic.complete().is_none()).count() as u64;
+    let unknown = topics.iter().filter(|topic| topic.full_description().is_none()).count() as u64;
     if unknown > 0 {
         output::note(&format!(
             "the leaders of {} did not all answer: quire cluster status",
@@ -85,7 +85,7 @@ pub(super) async fn run(client: &Client, args: &ListArgs) -> Result<(), Failure>
     Ok(())
 }
 
-fn table(topics: &[Listed]) -> Table {
+fn table(topics: &[ListedTopic]) -> Table {
     let mut table = Table::new(&[
         ("TOPIC", Align::Left),
         ("PARTITIONS", Align::Right),
@@ -93,13 +93,13 @@ fn table(topics: &[Listed]) -> Table {
         ("RECORDS", Align::Right),
         ("SIZE", Align::Right),
     ])
-    .optional(&["REPLICAS", "PARTITIONS", "SIZE"]);
+    .optional_columns(&["REPLICAS", "PARTITIONS", "SIZE"]);
     for topic in topics {
         table.row(vec![
             topic.summary.name.clone(),
             thousands(topic.summary.partitions.into()),
             topic.summary.replicas.to_string(),
-            topic.complete().map_or_else(|| "-".to_owned(), record_count_cell),
+            topic.full_description().map_or_else(|| "-".to_owned(), record_count_cell),
             topic.size_bytes().map_or_else(|| "-".to_owned(), output::bytes),
         ]);
     }
@@ -117,15 +117,15 @@ struct ListedJson<'a> {
     size_bytes: Option<u64>,
 }
 
-impl<'a> From<&'a Listed> for ListedJson<'a> {
-    fn from(topic: &'a Listed) -> ListedJson<'a> {
+impl<'a> From<&'a ListedTopic> for ListedJson<'a> {
+    fn from(topic: &'a ListedTopic) -> ListedJson<'a> {
         ListedJson {
             name: &topic.summary.name,
             id: topic.summary.id.to_string(),
             partitions: topic.summary.partitions,
             replicas: topic.summary.replicas,
             internal: topic.is_internal(),
-            records: topic.complete().map(records),
+            records: topic.full_description().map(total_records),
             size_bytes: topic.size_bytes(),
         }
     }

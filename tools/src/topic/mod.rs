@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quire_client::{Client, Error, ErrorCode, NewTopic, PartitionDescription, TopicDescription};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::connect;
 use quire_command::failure::{Exit, Failure};
 use quire_command::flags::JsonArg;
-pub use quire_command::flags::setting;
+pub use quire_command::flags::parse_key_value;
 use quire_command::output::{self, Align, Palette, Table, counted, thousands};
 use quire_command::time;
 use quire_protocol::topic_config::inert;
@@ -25,9 +25,9 @@ use crate::election::{Election, ElectionJson};
 use crate::question;
 
 /// Expert columns, shown only with `-v`.
-const EPOCHS: &[&str] = &["ELR", "EPOCH", "PART EPOCH"];
+const EPOCH_COLUMNS: &[&str] = &["ELR", "EPOCH", "PART EPOCH"];
 
-const CLEANUP: &str = "cleanup.policy";
+const CLEANUP_POLICY_KEY: &str = "cleanup.policy";
 
 /// What to do with topics.
 #[derive(Debug, Subcommand)]
@@ -69,7 +69,7 @@ pub struct CreateArgs {
     #[arg(alias = "replication-factor")]
     replicas: Option<u32>,
     /// A setting, e.g. retention.ms=3600000 or sync=interval; may be repeated
-    #[arg(short, long, value_name = "KEY=VALUE", value_parser = setting)]
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
     config: Vec<(String, String)>,
     /// Only check whether it could be created
     #[arg(long)]
@@ -148,7 +148,7 @@ pub struct ElectArgs {
 ///
 /// # Errors
 /// If a request fails, or the output cannot be written.
-pub async fn run(choice: &Choice, command: &TopicCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, command: &TopicCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         TopicCommand::Create(args) => create(client, args).await,
         TopicCommand::List(args) => list::run(client, args).await,
@@ -191,7 +191,7 @@ async fn create_one(client: &Client, args: &CreateArgs, name: &str, partitions: 
     }
     let created = match client.admin().create_topic(topic).await {
         Err(error) if args.if_not_exists && error.code() == Some(ErrorCode::TopicAlreadyExists) => {
-            return already_there(client, args, name).await;
+            return report_existing(client, args, name).await;
         }
         created => created?,
     };
@@ -203,9 +203,9 @@ async fn create_one(client: &Client, args: &CreateArgs, name: &str, partitions: 
 }
 
 /// Prints the existing topic, and how it differs from the requested one.
-async fn already_there(client: &Client, args: &CreateArgs, name: &str) -> Result<(), Failure> {
+async fn report_existing(client: &Client, args: &CreateArgs, name: &str) -> Result<(), Failure> {
     let topic = client.admin().describe_topic(name).await?;
-    for difference in differences(args, &topic) {
+    for difference in config_differences(args, &topic) {
         output::note(&format!("{name} stays as it is: {difference}"));
     }
     match args.output.json {
@@ -214,7 +214,7 @@ async fn already_there(client: &Client, args: &CreateArgs, name: &str) -> Result
     }
 }
 
-fn differences(args: &CreateArgs, topic: &TopicDescription) -> Vec<String> {
+fn config_differences(args: &CreateArgs, topic: &TopicDescription) -> Vec<String> {
     let mut differences = Vec::new();
     let partitions = topic.partitions.len() as u32;
     if let Some(wanted) = args.partitions.filter(|wanted| *wanted != partitions) {
@@ -235,14 +235,14 @@ fn differences(args: &CreateArgs, topic: &TopicDescription) -> Vec<String> {
 async fn describe(client: &Client, args: &DescribeArgs) -> Result<(), Failure> {
     for (index, name) in args.topics.iter().enumerate() {
         let described = client.admin().describe_topic(name).await;
-        let topic = described.map_err(|error| connect::about_topic(name, error))?;
+        let topic = described.map_err(|error| connect::topic_failure(name, error))?;
         if args.output.json {
             output::print_json(&TopicJson::from(&topic))?;
             continue;
         }
         let gap = if index == 0 { "" } else { "\n" };
-        output::print(&format!("{gap}{}", page(&topic, output::is_verbose(), Palette::stdout())))?;
-        if let Some(warning) = silent_brokers(&topic) {
+        output::print(&format!("{gap}{}", format_topic(&topic, output::is_verbose(), Palette::stdout())))?;
+        if let Some(warning) = unresponsive_warning(&topic) {
             output::print(&format!(" {}\n", Palette::stdout().warning(&warning)))?;
         }
         if args.settings {
@@ -260,11 +260,11 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
         for name in &args.topics {
             match client.admin().describe_topic_at_leaders(name).await {
                 Ok(topic) => found.push(format!("{} and its {}", topic.name, record_count(&topic))),
-                Err(error) if args.if_exists && is_unknown(&error) => {}
-                Err(error) => return Err(connect::about_existing_topic(name, error)),
+                Err(error) if args.if_exists && is_unknown_topic(&error) => {}
+                Err(error) => return Err(connect::existing_topic_failure(name, error)),
             }
         }
-        if is_asked && !found.is_empty() && !question::ask(&format!("delete {}?", found.join(", "))) {
+        if is_asked && !found.is_empty() && !question::ask_yes_no(&format!("delete {}?", found.join(", "))) {
             return Err(Failure::failed("nothing deleted: not confirmed"));
         }
     }
@@ -282,11 +282,11 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
 async fn delete_one(client: &Client, args: &DeleteArgs, name: &str) -> Result<bool, Failure> {
     let deleted = match client.admin().delete_topic(name).await {
         Ok(()) => true,
-        Err(error) if args.if_exists && is_unknown(&error) => false,
+        Err(error) if args.if_exists && is_unknown_topic(&error) => false,
         // The error of a describe request suggests the nearest name.
-        Err(error) if is_unknown(&error) => {
+        Err(error) if is_unknown_topic(&error) => {
             let described = client.admin().describe_topic_metadata(name).await;
-            return Err(connect::about_existing_topic(name, described.err().unwrap_or(error)));
+            return Err(connect::existing_topic_failure(name, described.err().unwrap_or(error)));
         }
         Err(error) => return Err(error.into()),
     };
@@ -298,7 +298,7 @@ async fn delete_one(client: &Client, args: &DeleteArgs, name: &str) -> Result<bo
     Ok(deleted)
 }
 
-fn is_unknown(error: &Error) -> bool {
+fn is_unknown_topic(error: &Error) -> bool {
     error.code() == Some(ErrorCode::UnknownTopic)
 }
 
@@ -306,7 +306,7 @@ async fn reassign(client: &Client, args: &ReassignArgs) -> Result<(), Failure> {
     let replicas: Vec<_> = args.replicas.iter().map(|id| BrokerId(*id)).collect();
     let replicas = (!args.cancel).then_some(replicas.as_slice());
     let reassigned = client.admin().reassign(&args.topic, PartitionIndex(args.partition), replicas).await;
-    let partition = reassigned.map_err(|error| connect::about_topic(&args.topic, error))?;
+    let partition = reassigned.map_err(|error| connect::topic_failure(&args.topic, error))?;
     if args.output.json {
         return output::print_json(&PartitionJson::from(&partition));
     }
@@ -325,7 +325,7 @@ async fn reassign(client: &Client, args: &ReassignArgs) -> Result<(), Failure> {
 }
 
 async fn elect(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
-    let about = |error| connect::about_topic(&args.topic, error);
+    let about = |error| connect::topic_failure(&args.topic, error);
     let mut election = None;
     let elected = match args.unclean {
         Some(partition) => {
@@ -341,7 +341,7 @@ async fn elect(client: &Client, args: &ElectArgs) -> Result<(), Failure> {
                     if !args.yes && !question::is_confirmed(&question) {
                         return Err(Failure::failed("no leader was elected: not confirmed"));
                     }
-                    election.carry_out(client).await.map(|()| 1).map_err(about)?
+                    election.execute(client).await.map(|()| 1).map_err(about)?
                 }
             }
         }
@@ -366,14 +366,14 @@ fn headline(topic: &TopicDescription, palette: Palette) -> String {
         parts.push(format!("min.insync.replicas {}", setting_of(topic, "min.insync.replicas")));
     }
     parts.push(format!("sync {}", setting_of(topic, "sync")));
-    let policy = setting_of(topic, CLEANUP);
+    let policy = setting_of(topic, CLEANUP_POLICY_KEY);
     if is_compacted(topic) {
         parts.push("compacted".to_owned());
     }
     if policy != "compact" {
         parts.push(format!("retention {}", retention(topic)));
     }
-    let shown = ["min.insync.replicas", "sync", "retention.ms", CLEANUP];
+    let shown = ["min.insync.replicas", "sync", "retention.ms", CLEANUP_POLICY_KEY];
     let others = topic.overrides.iter().filter(|(key, _)| !shown.contains(&key.as_str()));
     parts.extend(others.map(|(key, value)| format!("{key} {value}")));
     let requested =
@@ -383,7 +383,7 @@ fn headline(topic: &TopicDescription, palette: Palette) -> String {
 }
 
 fn is_compacted(topic: &TopicDescription) -> bool {
-    setting_of(topic, CLEANUP).contains("compact")
+    setting_of(topic, CLEANUP_POLICY_KEY).contains("compact")
 }
 
 fn setting_of<'a>(topic: &'a TopicDescription, key: &str) -> &'a str {
@@ -395,12 +395,12 @@ fn retention(topic: &TopicDescription) -> String {
         "-1" => "forever".to_owned(),
         text => text
             .parse()
-            .map_or_else(|_| text.to_owned(), |millis| time::show_span(Duration::from_millis(millis))),
+            .map_or_else(|_| text.to_owned(), |millis| time::format_exact(Duration::from_millis(millis))),
     }
 }
 
 /// Formats the output of `quire topic describe`. `is_verbose` adds the ELR and epoch columns.
-fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String {
+fn format_topic(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String {
     let mut table = Table::new(&[
         ("PART", Align::Right),
         ("LEADER", Align::Right),
@@ -412,12 +412,12 @@ fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String 
         ("HIGH WATERMARK", Align::Right),
         ("SIZE", Align::Right),
     ])
-    .optional(&["LOG START", "SIZE", "ISR"]);
+    .optional_columns(&["LOG START", "SIZE", "ISR"]);
     for partition in &topic.partitions {
-        table.row(row(partition, palette));
+        table.row(partition_row(partition, palette));
     }
     if !is_verbose {
-        table = EPOCHS.iter().fold(table, |table, column| table.without(column));
+        table = EPOCH_COLUMNS.iter().fold(table, |table, column| table.without_column(column));
     }
     let under_replicated =
         topic.partitions.iter().filter(|p| p.in_sync_replicas.len() < p.replicas.len()).count() as u64;
@@ -433,7 +433,7 @@ fn page(topic: &TopicDescription, is_verbose: bool, palette: Palette) -> String 
 }
 
 /// Warns of leaders and ISR members that did not respond. Without a quorum, metadata never shows their loss.
-fn silent_brokers(topic: &TopicDescription) -> Option<String> {
+fn unresponsive_warning(topic: &TopicDescription) -> Option<String> {
     let is_doubtful = |partition: &&PartitionDescription| {
         let has_answered = |id: &BrokerId| partition.logs.iter().any(|log| log.broker == *id);
         partition.leader.is_some() && !partition.in_sync_replicas.iter().all(has_answered)
@@ -460,8 +460,8 @@ fn settings(topic: &TopicDescription, palette: Palette) -> String {
     table.render(palette)
 }
 
-fn row(partition: &PartitionDescription, palette: Palette) -> Vec<String> {
-    let of_log = |cell: String| if has_figures(partition) { cell } else { "-".to_owned() };
+fn partition_row(partition: &PartitionDescription, palette: Palette) -> Vec<String> {
+    let of_log = |cell: String| if has_known_offsets(partition) { cell } else { "-".to_owned() };
     let mut cells = vec![
         partition.partition.to_string(),
         partition.leader.map_or_else(|| "-".to_owned(), |leader| leader.to_string()),
@@ -474,7 +474,7 @@ fn row(partition: &PartitionDescription, palette: Palette) -> Vec<String> {
         of_log(output::bytes(partition.size_bytes)),
     ];
     let out_of_sync = partition.replicas.iter().filter(|id| !partition.in_sync_replicas.contains(id));
-    let behind = out_of_sync.map(|id| behind(partition, *id)).collect::<Vec<_>>().join(", ");
+    let behind = out_of_sync.map(|id| describe_lag(partition, *id)).collect::<Vec<_>>().join(", ");
     match &partition.error {
         Some(error) => cells.push(palette.warning(&format!("! {error}")).into_owned()),
         None if partition.leader.is_none() => cells.push(palette.warning("! no leader").into_owned()),
@@ -495,33 +495,33 @@ fn row(partition: &PartitionDescription, palette: Palette) -> Vec<String> {
 }
 
 /// Describes the lag of an out-of-sync replica.
-fn behind(partition: &PartitionDescription, broker: BrokerId) -> String {
+fn describe_lag(partition: &PartitionDescription, broker: BrokerId) -> String {
     match partition.behind(broker) {
         Some(records) => format!("broker {broker} is {} behind", thousands(records)),
         None => format!("broker {broker} does not answer"),
     }
 }
 
-fn records(topic: &TopicDescription) -> u64 {
-    let known = topic.partitions.iter().filter(|partition| has_figures(partition));
+fn total_records(topic: &TopicDescription) -> u64 {
+    let known = topic.partitions.iter().filter(|partition| has_known_offsets(partition));
     known.map(|partition| partition.high_watermark.since(partition.log_start)).sum()
 }
 
 /// Whether the partition's offsets and size are known. Only its leader reports them.
-fn has_figures(partition: &PartitionDescription) -> bool {
+fn has_known_offsets(partition: &PartitionDescription) -> bool {
     let has_answered = |leader| partition.logs.iter().any(|log| log.broker == leader);
     partition.leader.is_some_and(|leader| partition.error.is_none() || has_answered(leader))
 }
 
 /// Returns whether every partition's record count is known.
-fn is_counted(topic: &TopicDescription) -> bool {
-    topic.partitions.iter().all(has_figures)
+fn is_count_known(topic: &TopicDescription) -> bool {
+    topic.partitions.iter().all(has_known_offsets)
 }
 
 /// Formats `78,504 records`, with "at most" or "at least" if the count is inexact.
 fn record_count(topic: &TopicDescription) -> String {
-    let records = records(topic);
-    let bound = match (is_counted(topic), is_compacted(topic) && records > 0) {
+    let records = total_records(topic);
+    let bound = match (is_count_known(topic), is_compacted(topic) && records > 0) {
         (true, false) => "",
         (true, true) => "at most ",
         (false, false) if records > 0 => "at least ",
@@ -532,9 +532,9 @@ fn record_count(topic: &TopicDescription) -> String {
 
 /// Formats the record count for a table: `~` marks an upper bound, `+` a lower one.
 fn record_count_cell(topic: &TopicDescription) -> String {
-    let records = records(topic);
+    let records = total_records(topic);
     let at_most = if is_compacted(topic) && records > 0 { "~" } else { "" };
-    format!("{at_most}{}{}", thousands(records), if is_counted(topic) { "" } else { "+" })
+    format!("{at_most}{}{}", thousands(records), if is_count_known(topic) { "" } else { "+" })
 }
 
 #[derive(Serialize)]
@@ -694,14 +694,14 @@ pub(crate) mod tests {
     #[test]
     fn a_description_is_one_page() {
         assert_eq!(
-            page(&topic(), true, Palette::PLAIN),
+            format_topic(&topic(), true, Palette::PLAIN),
             "flights   2 partitions   3 replicas   min.insync.replicas 1   sync always   retention 7d   segment.bytes 65536\n \
              PART  LEADER  ISR    ELR  EPOCH  PART EPOCH  LOG START  HIGH WATERMARK     SIZE\n    \
              0       1  1,2,3  -        4           5         10          39,262  8.1 MiB\n    \
              1       -  -      -        4           5          -               -        -  ! no leader\n \
              at least 39,252 records   1 under-replicated   1 offline\n"
         );
-        let brief = page(&topic(), false, Palette::PLAIN);
+        let brief = format_topic(&topic(), false, Palette::PLAIN);
         let headings = brief.lines().nth(1);
         assert_eq!(headings, Some(" PART  LEADER  ISR    LOG START  HIGH WATERMARK     SIZE"), "{brief}");
     }
@@ -721,7 +721,7 @@ pub(crate) mod tests {
         let after = Duration::from_secs(1);
         let error = Some(Error::TimedOut { address: "broker 1".into(), what: "describe topics", after });
         let silent = PartitionDescription { error, ..partition(0, Some(1)) };
-        assert_eq!(row(&silent, Palette::PLAIN)[6..9], ["-"; 3]);
+        assert_eq!(partition_row(&silent, Palette::PLAIN)[6..9], ["-"; 3]);
         let topic = TopicDescription { partitions: vec![silent], ..topic() };
         assert_eq!(record_count(&topic), "unknown number of records");
     }
@@ -731,8 +731,8 @@ pub(crate) mod tests {
         let with = |policy: &str| {
             let mut topic = topic();
             topic.partitions[1].leader = Some(BrokerId(2));
-            topic.overrides = BTreeMap::from([(CLEANUP.to_owned(), policy.to_owned())]);
-            topic.config.insert(CLEANUP.to_owned(), policy.to_owned());
+            topic.overrides = BTreeMap::from([(CLEANUP_POLICY_KEY.to_owned(), policy.to_owned())]);
+            topic.config.insert(CLEANUP_POLICY_KEY.to_owned(), policy.to_owned());
             (headline(&topic, Palette::PLAIN), record_count(&topic))
         };
         let (compacted, records) = with("compact");
@@ -756,7 +756,7 @@ pub(crate) mod tests {
         let mut lagging = partition(0, Some(1));
         lagging.in_sync_replicas = vec![BrokerId(1)];
         lagging.logs = vec![log(1, 39_262), log(2, 38_850)];
-        let cells = row(&lagging, Palette::PLAIN);
+        let cells = partition_row(&lagging, Palette::PLAIN);
         let last = cells.last().map(String::as_str);
         assert_eq!(last, Some("! broker 2 is 412 behind, broker 3 does not answer"));
         let moving = PartitionDescription {
@@ -765,7 +765,7 @@ pub(crate) mod tests {
             removing_replicas: vec![BrokerId(3)],
             ..lagging.clone()
         };
-        let cells = row(&moving, Palette::PLAIN);
+        let cells = partition_row(&moving, Palette::PLAIN);
         let last = cells.last().map(String::as_str);
         assert_eq!(last, Some("adding 2, removing 3: broker 2 is 412 behind"));
         let json = serde_json::to_value(PartitionJson::from(&lagging)).expect("it serialises");
@@ -784,10 +784,10 @@ pub(crate) mod tests {
 
     #[test]
     fn settings_are_a_key_and_a_value() {
-        assert_eq!(setting("sync=interval"), Ok(("sync".into(), "interval".into())));
-        assert_eq!(setting("a=b=c"), Ok(("a".into(), "b=c".into())));
-        assert!(setting("sync").is_err());
-        assert!(setting("=x").is_err());
+        assert_eq!(parse_key_value("sync=interval"), Ok(("sync".into(), "interval".into())));
+        assert_eq!(parse_key_value("a=b=c"), Ok(("a".into(), "b=c".into())));
+        assert!(parse_key_value("sync").is_err());
+        assert!(parse_key_value("=x").is_err());
     }
 
     #[test]

@@ -45,24 +45,24 @@ pub struct TrimArgs {
 }
 
 pub(super) async fn run(client: &Client, args: &TrimArgs) -> Result<(), Failure> {
-    let about = |error| connect::about_existing_topic(&args.topic, error);
-    let wanted = wanted(client, args).await?;
+    let about = |error| connect::existing_topic_failure(&args.topic, error);
+    let wanted = resolve_offsets(client, args).await?;
     let older = wanted.iter().filter(|at| at.offset > at.log_start).map(|at| (at.partition, at.offset));
     let mut starts = client.admin().plan_trim(&args.topic, older.clone()).await.map_err(about)?;
     let plan = Plan { wanted: &wanted, starts: &starts };
-    let (records, partitions) = (plan.deleted(), plan.partitions());
+    let (records, partitions) = (plan.deleted_records(), plan.partitions());
     if !args.dry_run && records > 0 {
         if !args.yes {
             let (records, topic) = (counted(records, "record"), output::one_line(&args.topic));
             let question = format!("delete {records} of {topic}, from {}?", counted(partitions, "partition"));
-            question::agree(&question, "nothing deleted")?;
+            question::require_confirmation(&question, "nothing deleted")?;
         }
         starts = client.admin().trim_topic(&args.topic, older).await.map_err(about)?;
     }
     let done = Plan { wanted: &wanted, starts: &starts };
-    show(args, &done)?;
-    if done.kept() > 0 {
-        let kept = counted(done.kept(), "record");
+    print_plan(args, &done)?;
+    if done.kept_records() > 0 {
+        let kept = counted(done.kept_records(), "record");
         output::note(&format!("{kept} before that position stay: they are in one batch with later ones"));
     }
     if args.dry_run {
@@ -79,27 +79,27 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    fn start(&self, at: &PartitionOffset) -> Offset {
+    fn new_log_start(&self, at: &PartitionOffset) -> Offset {
         self.starts.get(&at.partition).copied().unwrap_or(at.log_start)
     }
 
-    fn deleted(&self) -> u64 {
-        self.wanted.iter().map(|at| self.start(at).since(at.log_start)).sum()
+    fn deleted_records(&self) -> u64 {
+        self.wanted.iter().map(|at| self.new_log_start(at).since(at.log_start)).sum()
     }
 
     fn partitions(&self) -> u64 {
-        self.wanted.iter().filter(|at| self.start(at) > at.log_start).count() as u64
+        self.wanted.iter().filter(|at| self.new_log_start(at) > at.log_start).count() as u64
     }
 
     /// Counts the records before the position that stay because they share a batch with later ones.
-    fn kept(&self) -> u64 {
-        self.wanted.iter().map(|at| at.offset.since(self.start(at))).sum()
+    fn kept_records(&self) -> u64 {
+        self.wanted.iter().map(|at| at.offset.since(self.new_log_start(at))).sum()
     }
 }
 
 /// Resolves `--before` in each partition, clamping an out-of-range offset.
-async fn wanted(client: &Client, args: &TrimArgs) -> Result<Vec<PartitionOffset>, Failure> {
-    let about = |error| connect::about_existing_topic(&args.topic, error);
+async fn resolve_offsets(client: &Client, args: &TrimArgs) -> Result<Vec<PartitionOffset>, Failure> {
+    let about = |error| connect::existing_topic_failure(&args.topic, error);
     let described = client.admin().describe_topic_metadata(&args.topic).await.map_err(about)?;
     let partitions: Vec<PartitionIndex> = match args.partition.is_empty() {
         true => described.partitions.iter().map(|partition| partition.partition).collect(),
@@ -121,14 +121,14 @@ async fn wanted(client: &Client, args: &TrimArgs) -> Result<Vec<PartitionOffset>
     Ok(found)
 }
 
-fn show(args: &TrimArgs, plan: &Plan<'_>) -> Result<(), Failure> {
+fn print_plan(args: &TrimArgs, plan: &Plan<'_>) -> Result<(), Failure> {
     if args.output.json {
         return plan.wanted.iter().try_for_each(|at| {
             output::print_json(&TrimmedJson {
                 topic: &args.topic,
                 partition: at.partition.0,
                 from: at.log_start.0,
-                to: plan.start(at).0,
+                to: plan.new_log_start(at).0,
                 dry_run: args.dry_run,
             })
         });
@@ -140,7 +140,7 @@ fn show(args: &TrimArgs, plan: &Plan<'_>) -> Result<(), Failure> {
         ("DELETED", Align::Right),
     ]);
     for at in plan.wanted {
-        let to = plan.start(at);
+        let to = plan.new_log_start(at);
         table.row(vec![
             at.partition.to_string(),
             thousands(at.log_start.0),

@@ -17,7 +17,7 @@ impl<'a> Destination<'a> {
     }
 
     /// Also accepts a file that holds a profile.
-    pub(super) fn replacing(out: Option<&'a Path>) -> Result<Destination<'a>, Failure> {
+    pub(super) fn allowing_overwrite(out: Option<&'a Path>) -> Result<Destination<'a>, Failure> {
         Destination::checked(out, |file| Profile::load_file(file).is_ok())
     }
 

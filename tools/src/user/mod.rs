@@ -7,9 +7,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 use quire_client::{Acl, AclOperation, Client, Timestamp, User};
-use quire_command::choice::Choice;
+use quire_command::choice::ClusterChoice;
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::{JsonArg, path};
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Align, Palette, Table};
 use quire_command::{connect, time};
 use serde::Serialize;
@@ -31,9 +31,9 @@ pub enum UserCommand {
     /// Set the password with which Kafka's clients log in
     Password(PasswordArgs),
     /// Make all profiles and the password of a user invalid, and end its connections
-    Revoke(EndArgs),
+    Revoke(LockOutArgs),
     /// Revoke a user, and delete it with its permissions
-    Delete(EndArgs),
+    Delete(LockOutArgs),
 }
 
 /// One user.
@@ -64,7 +64,7 @@ pub struct CreateArgs {
     #[command(flatten)]
     source: password::Source,
     /// Write the profile to this new file [default: standard output]
-    #[arg(short, long, value_name = "FILE", value_parser = path())]
+    #[arg(short, long, value_name = "FILE", value_parser = path_parser())]
     out: Option<PathBuf>,
 }
 
@@ -74,7 +74,7 @@ pub struct RenewArgs {
     #[command(flatten)]
     user: NameArg,
     /// Write the profile to this file; a profile in it is replaced [default: standard output]
-    #[arg(short, long, value_name = "FILE", value_parser = path())]
+    #[arg(short, long, value_name = "FILE", value_parser = path_parser())]
     out: Option<PathBuf>,
 }
 
@@ -92,7 +92,7 @@ pub struct PasswordArgs {
 
 /// A user that is locked out.
 #[derive(Debug, Args)]
-pub struct EndArgs {
+pub struct LockOutArgs {
     #[command(flatten)]
     user: NameArg,
     /// Do not ask
@@ -104,19 +104,19 @@ pub struct EndArgs {
 ///
 /// # Errors
 /// If a request fails, or the output cannot be written.
-pub async fn run(choice: &Choice, command: &UserCommand) -> Result<Exit, Failure> {
+pub async fn run(choice: &ClusterChoice, command: &UserCommand) -> Result<Exit, Failure> {
     let work = async |client: &Client| match command {
         UserCommand::Create(args) => create(client, args).await,
         UserCommand::List(args) => list(client, args.json).await,
         UserCommand::Renew(RenewArgs { user, out }) => {
-            let destination = Destination::replacing(out.as_deref())?;
+            let destination = Destination::allowing_overwrite(out.as_deref())?;
             destination.write(&client.admin().renew_user(user.name()?).await?)?;
             output::note(&format!("made another profile of {}", user.name));
             Ok(())
         }
         UserCommand::Password(args) => set_password(client, args.user.name()?, args.source.read()?).await,
         UserCommand::Revoke(args) => {
-            let name = args.confirmed("Revoke all profiles and the password of")?;
+            let name = args.confirmed_name("Revoke all profiles and the password of")?;
             client.admin().revoke_user(name).await?;
             let again = match name == client.principal() {
                 true => "on a broker's machine: quire cluster profile --data DIR".to_owned(),
@@ -125,7 +125,7 @@ pub async fn run(choice: &Choice, command: &UserCommand) -> Result<Exit, Failure
             output::print(&format!("revoked {name}   for a new profile, {again}\n"))
         }
         UserCommand::Delete(args) => {
-            let name = args.confirmed("Delete the profiles, the password and the permissions of")?;
+            let name = args.confirmed_name("Delete the profiles, the password and the permissions of")?;
             client.admin().delete_user(name).await?;
             output::print(&format!("deleted {name} and its permissions\n"))
         }
@@ -135,15 +135,15 @@ pub async fn run(choice: &Choice, command: &UserCommand) -> Result<Exit, Failure
 
 impl NameArg {
     fn name(&self) -> Result<&str, Failure> {
-        spelling::principal(&self.name).map(|_| self.name.as_str())
+        spelling::check_principal(&self.name).map(|_| self.name.as_str())
     }
 }
 
-impl EndArgs {
-    fn confirmed(&self, question: &str) -> Result<&str, Failure> {
+impl LockOutArgs {
+    fn confirmed_name(&self, question: &str) -> Result<&str, Failure> {
         let name = self.user.name()?;
         if !self.yes {
-            question::agree(&format!("{question} {name}?"), "nothing was changed")?;
+            question::require_confirmation(&format!("{question} {name}?"), "nothing was changed")?;
         }
         Ok(name)
     }
@@ -151,7 +151,8 @@ impl EndArgs {
 
 async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
     let name = args.user.name()?;
-    let permissions = args.may.iter().map(|given| permission(name, given)).collect::<Result<Vec<_>, _>>()?;
+    let permissions =
+        args.may.iter().map(|given| parse_permission(name, given)).collect::<Result<Vec<_>, _>>()?;
     let destination = Destination::new(args.out.as_deref())?;
     let password = (args.password || args.source.is_given()).then(|| args.source.read()).transpose()?;
     destination.write(&client.admin().create_user(name).await?).map_err(|failure| {
@@ -163,7 +164,7 @@ async fn create(client: &Client, args: &CreateArgs) -> Result<(), Failure> {
         added.map_err(|error| {
             Failure::from(error).hint(format!("the user exists; grant the rest with: quire acl add {name}"))
         })?;
-        output::note(&format!("{name} may {}", acl::sentence(permission)));
+        output::note(&format!("{name} may {}", acl::describe_acl(permission)));
     }
     if permissions.is_empty() {
         output::note(&format!("next: quire acl add {name} consume --prefix TOPIC"));
@@ -190,13 +191,13 @@ async fn set_password(client: &Client, name: &str, password: Password) -> Result
 }
 
 /// Parses `consume:flights`. Rejects a missing prefix, or an empty shell variable would grant every topic.
-fn permission(user: &str, given: &str) -> Result<Acl, Failure> {
-    let refuse = |why: &str| Failure::usage(format!("--may {}: {why}", output::quoted(given)));
+fn parse_permission(user: &str, given: &str) -> Result<Acl, Failure> {
+    let refuse = |why: &str| Failure::usage(format!("--may {}: {why}", output::shell_quote(given)));
     let (operation, prefix) = given.split_once(':').unwrap_or((given, ""));
     let operation = PermissionOperation::from_str(operation, true).map(AclOperation::from);
     let operation = operation
         .map_err(|_| refuse("expected produce, consume, manage or join with :PREFIX, or administer"))?;
-    let all = format!("--may '{}:*'", acl::name(operation));
+    let all = format!("--may '{}:*'", acl::operation_name(operation));
     let prefix = match (operation, prefix) {
         (AclOperation::Administer, "") | (_, "*") => "",
         (AclOperation::Administer, _) => {
@@ -206,7 +207,7 @@ fn permission(user: &str, given: &str) -> Result<Acl, Failure> {
         (_, prefix) if prefix.contains(',') => {
             return Err(refuse("each permission needs a --may of its own"));
         }
-        (_, prefix) => spelling::prefix(prefix, "--may", &all)?,
+        (_, prefix) => spelling::parse_prefix(prefix, "--may", &all)?,
     };
     Ok(Acl { principal: user.to_owned(), operation, prefix: prefix.to_owned() })
 }
@@ -242,13 +243,13 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     for user in users {
         let granted = acls.iter().filter(|acl| acl.principal == user.name).map(|acl| match acl.operation {
             AclOperation::Administer => "administer".to_owned(),
-            operation => format!("{}:{}*", acl::name(operation), acl.prefix),
+            operation => format!("{}:{}*", acl::operation_name(operation), acl.prefix),
         });
         let granted = granted.collect::<Vec<_>>().join(" ");
         table.row(vec![
             user.name,
             user.seen_at.map_or("never".to_owned(), |at| last_seen(at, time::now())),
-            user.expires_at.map_or("no certificate".to_owned(), time::show_distance),
+            user.expires_at.map_or("no certificate".to_owned(), time::format_relative),
             if user.has_password { "yes" } else { "no" }.to_owned(),
             granted,
         ]);
@@ -261,7 +262,7 @@ fn last_seen(at: Timestamp, now: Timestamp) -> String {
     match now.0.saturating_sub(at.0) {
         ..60_000 => "now".to_owned(),
         60_000..3_600_000 => "in the last hour".to_owned(),
-        _ => time::show_distance(at),
+        _ => time::format_relative(at),
     }
 }
 
@@ -271,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_permission_covers_everything_only_where_that_was_typed() {
-        let read = |given| permission("u", given).ok().map(|acl| (acl.operation, acl.prefix));
+        let read = |given| parse_permission("u", given).ok().map(|acl| (acl.operation, acl.prefix));
         assert_eq!(read("Consume:orders*"), Some((AclOperation::Consume, "orders".into())));
         assert_eq!(read("join:a:b"), Some((AclOperation::Join, "a:b".into())));
         assert_eq!(read("produce:*"), Some((AclOperation::Produce, String::new())));

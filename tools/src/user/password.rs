@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use clap::Args;
 use quire_command::failure::Failure;
-use quire_command::flags::path;
+use quire_command::flags::path_parser;
 use quire_protocol::limits;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
@@ -23,7 +23,7 @@ const DISTINCT_CHARS_MIN: usize = 5;
 #[derive(Debug, Args)]
 pub(crate) struct Source {
     /// Read the password from this file, or with - from standard input
-    #[arg(long, value_name = "FILE", value_parser = path())]
+    #[arg(long, value_name = "FILE", value_parser = path_parser())]
     password_file: Option<PathBuf>,
 }
 
@@ -47,26 +47,29 @@ impl Source {
     }
 
     /// Reads an existing password; never generates one.
-    pub(crate) fn read_known(&self) -> Result<String, Failure> {
+    pub(crate) fn read_existing(&self) -> Result<String, Failure> {
         if self.is_given() {
             return Ok(self.read()?.text);
         }
         if !question::is_interactive() {
             return Err(Failure::usage("a password is needed").hint("give --password-file FILE"));
         }
-        ask("password: ").map_err(|error| Failure::failed(format!("no password was read: {error}")))
+        prompt_hidden("password: ").map_err(|error| Failure::failed(format!("no password was read: {error}")))
     }
 
     pub(super) fn read(&self) -> Result<Password, Failure> {
         let given = match &self.password_file {
             Some(path) => read_file(path).map_err(|error| Failure::file(path, &error))?,
-            None if question::is_interactive() => match ask_twice()? {
+            None if question::is_interactive() => match prompt_twice()? {
                 typed if typed.is_empty() => return generate(),
                 typed => typed,
             },
             None => return generate(),
         };
-        Ok(Password { text: checked(&given).map_err(Failure::usage)?.to_owned(), is_generated: false })
+        Ok(Password {
+            text: validate_password(&given).map_err(Failure::usage)?.to_owned(),
+            is_generated: false,
+        })
     }
 }
 
@@ -79,7 +82,7 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Validates a password, and strips the byte-order mark and newlines that editors add.
-fn checked(given: &[u8]) -> Result<&str, &'static str> {
+fn validate_password(given: &[u8]) -> Result<&str, &'static str> {
     let text = str::from_utf8(given).ok().filter(|text| !text.contains('\0'));
     match text
         .ok_or("the password is not in UTF-8")?
@@ -96,8 +99,10 @@ fn checked(given: &[u8]) -> Result<&str, &'static str> {
     }
 }
 
-fn ask_twice() -> Result<Vec<u8>, Failure> {
-    let ask = |prompt| ask(prompt).map_err(|error| Failure::failed(format!("no password was read: {error}")));
+fn prompt_twice() -> Result<Vec<u8>, Failure> {
+    let ask = |prompt| {
+        prompt_hidden(prompt).map_err(|error| Failure::failed(format!("no password was read: {error}")))
+    };
     let typed = ask("password (leave empty to generate one): ")?;
     if !typed.is_empty() && ask("again: ")? != typed {
         return Err(Failure::failed("the passwords differ: nothing was changed"));
@@ -106,7 +111,7 @@ fn ask_twice() -> Result<Vec<u8>, Failure> {
 }
 
 /// Reads a line without showing it.
-fn ask(prompt: &str) -> io::Result<String> {
+fn prompt_hidden(prompt: &str) -> io::Result<String> {
     let stdin = io::stdin();
     let before = tcgetattr(&stdin)?;
     let mut hidden = before.clone();
@@ -136,10 +141,10 @@ mod tests {
     #[test]
     fn a_password_is_the_same_however_its_file_was_saved() {
         for saved in ["pä ss", "pä ss\n", "pä ss\r\n\r\n", "\u{feff}pä ss"] {
-            assert_eq!(checked(saved.as_bytes()), Ok("pä ss"));
+            assert_eq!(validate_password(saved.as_bytes()), Ok("pä ss"));
         }
         for saved in [&b"\n"[..], b"a\nb", b"a \n", b"\xff\xfea\0", b"a\0b\0", b"p\xe4ss", &[b'a'; 1025]] {
-            assert!(checked(saved).is_err(), "{saved:?}");
+            assert!(validate_password(saved).is_err(), "{saved:?}");
         }
     }
 

@@ -7,11 +7,11 @@ use serde_json::Value;
 
 use crate::support::{Dev, Home, path, text};
 
-const TINY: &[&str] =
+const TINY_RUN_FLAGS: &[&str] =
     &["--count", "2000", "--repeat", "1", "--warm-up", "0", "--no-page-cache-warm-up", "--json"];
 
 fn bench(home: &Home, flags: &[&str]) -> Value {
-    let answers = home.json(&[&["bench"], flags, TINY].concat());
+    let answers = home.json(&[&["bench"], flags, TINY_RUN_FLAGS].concat());
     let [answer] = <[Value; 1]>::try_from(answers).expect("one object");
     answer
 }
@@ -25,7 +25,7 @@ fn sum(items: &Value, field: &str) -> u64 {
 }
 
 /// Checks that the counts, rates and latencies of a run are consistent.
-fn check(run: &Value) {
+fn assert_run_consistent(run: &Value) {
     let seconds = number(&run["seconds"]);
     for (flow, in_seconds) in [("produced", "produced_records"), ("consumed", "consumed_records")] {
         let records = run[flow]["records"].as_u64().unwrap_or(0);
@@ -61,7 +61,7 @@ fn produce_counts_every_record_once() {
     let home = Home::new();
     let report = bench(&home, &["produce", "--verify"]);
     let run = &report["runs"][0];
-    check(run);
+    assert_run_consistent(run);
     assert_eq!(run["produced"]["records"], 2000);
     assert_eq!(run["produced"]["bytes"], 2000 * 1024);
     assert_eq!((&run["consumed"], &run["failed"]), (&Value::Null, &0.into()));
@@ -87,7 +87,7 @@ fn consume_reads_prefill_in_every_repetition() {
     let runs = answers[0]["runs"].as_array().expect("a list");
     assert_eq!(runs.len(), 2);
     for run in runs {
-        check(run);
+        assert_run_consistent(run);
         assert_eq!((&run["consumed"]["records"], &run["produced"]), (&2000.into(), &Value::Null));
         assert!(latency_kinds(run).is_empty(), "consume measures no latency");
         assert_eq!(run["verification"]["is_clean"], true);
@@ -101,7 +101,7 @@ fn end_to_end_times_every_record_until_its_consumer_has_it() {
     let report =
         bench(&home, &["end-to-end", "--rate", "4000", "--verify", "--partitions", "2", "--keys", "9"]);
     let run = &report["runs"][0];
-    check(run);
+    assert_run_consistent(run);
     assert_eq!((&run["produced"]["records"], &run["consumed"]["records"]), (&2000.into(), &2000.into()));
     assert_eq!(latency_kinds(run), ["acknowledgement", "end_to_end"]);
     assert!(
@@ -118,7 +118,7 @@ fn end_to_end_times_every_record_until_its_consumer_has_it() {
 fn mixed_produces_while_reading_prefill() {
     let report = bench(&Home::new(), &["mixed", "--prefill", "3000", "--verify", "--record-size", "100"]);
     let run = &report["runs"][0];
-    check(run);
+    assert_run_consistent(run);
     assert_eq!(run["produced"]["records"], 2000);
     assert_eq!(run["verification"]["records"], 5000);
     assert_eq!(report["settings"]["prefill"], 3000);
@@ -134,7 +134,7 @@ fn several_producers_keys_sizes_and_a_compression_are_all_checked() {
             ["--compression", "lz4", "--linger", "1ms", "--sync", "interval", "--verify", "--cipher", cipher];
         let report = bench(&Home::new(), &[&flags[..], &more].concat());
         let run = &report["runs"][0];
-        check(run);
+        assert_run_consistent(run);
         assert_eq!(run["produced"]["records"], 2000);
         assert_eq!(run["verification"]["is_clean"], true, "{run}");
         assert_eq!(report["settings"]["cipher"], cipher.to_uppercase().replace('-', "_"));
@@ -191,7 +191,7 @@ fn three_replicas_are_measured_on_a_cluster_of_three_brokers() {
     let home = Home::new();
     let report = bench(&home, &["produce", "--replicas", "3", "--partitions", "3", "--verify"]);
     let run = &report["runs"][0];
-    check(run);
+    assert_run_consistent(run);
     assert!(report["title"].as_str().expect("a title").contains(", 3 replicas, "), "{report}");
     // All three brokers sync acknowledged records.
     assert!(run["syncs"].as_u64() > Some(2), "{run}");
@@ -221,7 +221,7 @@ fn a_running_broker_is_loaded_and_left_as_it_was() {
     let admin = dev.ready["admin"].as_str().expect("it has one").to_owned();
     let report = bench(&dev.home, &["produce", "--cluster", "--admin", &admin, "--verify"]);
     let run = &report["runs"][0];
-    check(run);
+    assert_run_consistent(run);
     assert_eq!(report["settings"]["broker"], dev.ready["address"]);
     assert_eq!(report["machine"]["is_shared"], true);
     assert!(number(&run["broker"]["memory_bytes_max"]) > 0.0 && run["syncs"].as_u64() > Some(0), "{run}");
@@ -250,7 +250,7 @@ fn conflicting_flags_are_rejected_with_hint() {
         (&["produce", "--record-size", "many"], "write 100, 64KiB or 2GB"),
         (&["produce", "--linger", "5"], "5ms"),
     ] {
-        let failure = home.failure(&[&["bench"], flags].concat(), 2);
+        let failure = home.expect_failure(&[&["bench"], flags].concat(), 2);
         assert!(failure.contains(hint), "{flags:?}: {failure}");
     }
     assert_nothing_left(&home);
@@ -258,7 +258,7 @@ fn conflicting_flags_are_rejected_with_hint() {
 
 #[test]
 fn missing_data_folder_is_reported() {
-    let failure = Home::new().failure(&["bench", "produce", "--data", "/nowhere/at/all"], 1);
+    let failure = Home::new().expect_failure(&["bench", "produce", "--data", "/nowhere/at/all"], 1);
     assert!(failure.contains("/nowhere/at/all") && failure.contains("--data DIR"), "{failure}");
 }
 

@@ -9,7 +9,7 @@ pub fn fixture(sync: &str) -> String {
     format!("{}/tests/fixtures/bench/produce-{sync}.json", env!("CARGO_MANIFEST_DIR"))
 }
 
-fn compared(home: &Home, files: &[&str]) -> Value {
+fn run_compare(home: &Home, files: &[&str]) -> Value {
     let json = home.json(&[&["bench", "compare", "--json"], files].concat());
     let [json] = <[Value; 1]>::try_from(json).expect("one object");
     json
@@ -28,7 +28,7 @@ fn compares_two_reports() {
 
 #[test]
 fn ratio_is_relative_to_first_median() {
-    let json = compared(&Home::new(), &[&fixture("always"), &fixture("interval")]);
+    let json = run_compare(&Home::new(), &[&fixture("always"), &fixture("interval")]);
     let medians: Vec<f64> = ["always", "interval"]
         .iter()
         .map(|sync| {
@@ -49,7 +49,7 @@ fn ratio_is_relative_to_first_median() {
 
 #[test]
 fn a_report_beside_itself_shows_no_difference() {
-    let json = compared(&Home::new(), &[&fixture("always"), &fixture("always")]);
+    let json = run_compare(&Home::new(), &[&fixture("always"), &fixture("always")]);
     assert_eq!(json["settings"], Value::Array(Vec::new()));
     for figure in json["figures"].as_array().expect("figures") {
         assert_eq!(figure["verdicts"][1], "within_spread", "{figure}");
@@ -68,7 +68,7 @@ fn a_page_is_written_and_can_be_compared_again() {
     let html = std::fs::read_to_string(&page).expect("it was written");
     assert!(html.contains("<h1>Sync: always beside interval</h1>") && html.contains("<svg"));
     let [files, pages] =
-        [compared(&home, &[&fixture("always"), &fixture("interval")]), compared(&home, &[path(&page)])];
+        [run_compare(&home, &[&fixture("always"), &fixture("interval")]), run_compare(&home, &[path(&page)])];
     assert_eq!(files["figures"], pages["figures"]);
     assert_eq!(pages["reports"][1]["file"], path(&page));
 }
@@ -86,13 +86,14 @@ fn invalid_reports_are_rejected_with_reason() {
         (&cut, "not JSON: EOF"),
         (&page, "a page, but not one of 'quire bench'"),
     ] {
-        let err = home.failure(&["bench", "compare", &fixture("always"), path(file)], 1);
+        let err = home.expect_failure(&["bench", "compare", &fixture("always"), path(file)], 1);
         assert!(err.starts_with(&format!("error: {}: {expected}", path(file))), "{err}");
         assert!(err.contains("quire bench … --json"), "{err}");
     }
-    let err = home.failure(&["bench", "compare", "nowhere.json"], 1);
+    let err = home.expect_failure(&["bench", "compare", "nowhere.json"], 1);
     assert!(err.starts_with("error: nowhere.json: no such file or directory"), "{err}");
-    home.failure(&["bench", "compare"], 2);
-    let err = home.failure(&["bench", "compare", &fixture("always"), "--report", "no/such/folder/x.html"], 1);
+    home.expect_failure(&["bench", "compare"], 2);
+    let err = home
+        .expect_failure(&["bench", "compare", &fixture("always"), "--report", "no/such/folder/x.html"], 1);
     assert!(err.contains("no/such/folder/x.html"), "{err}");
 }

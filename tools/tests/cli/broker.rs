@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use crate::support::{Dev, Home, Running, path, text};
+use crate::support::{ChildProcess, Dev, Home, path, text};
 
 fn config(home: &Home) -> std::path::PathBuf {
     let data = home.path().join("broker-data");
@@ -29,11 +29,12 @@ fn broker_notifies_systemd_and_drains_on_sigterm() {
     let broker =
         home.spawn_with(&["broker", "--config", path(&config(&home))], &[("NOTIFY_SOCKET", &socket_path)]);
     // A slow start reports its progress first.
-    let ready = std::iter::repeat_with(|| notification(&socket)).find(|state| !state.starts_with("STATUS="));
+    let ready =
+        std::iter::repeat_with(|| receive_notification(&socket)).find(|state| !state.starts_with("STATUS="));
     assert_eq!(ready.as_deref(), Some("READY=1\nSTATUS=serving"));
     broker.signal(Signal::HUP);
     broker.signal(Signal::TERM);
-    assert_eq!(notification(&socket), "STOPPING=1");
+    assert_eq!(receive_notification(&socket), "STOPPING=1");
     let ended = broker.end();
     let err = text(&ended.stderr);
     assert!(ended.status.success(), "{err}");
@@ -41,7 +42,7 @@ fn broker_notifies_systemd_and_drains_on_sigterm() {
 }
 
 /// Reads the log up to the first line that starts with `prefix`.
-fn log_until(broker: &mut Running, prefix: &str) -> Vec<String> {
+fn log_until(broker: &mut ChildProcess, prefix: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     while !lines.last().is_some_and(|line| line.starts_with(prefix)) {
         lines.push(broker.error_line());
@@ -50,7 +51,7 @@ fn log_until(broker: &mut Running, prefix: &str) -> Vec<String> {
     lines
 }
 
-fn notification(socket: &UnixDatagram) -> String {
+fn receive_notification(socket: &UnixDatagram) -> String {
     let mut buffer = [0; 256];
     let length = socket.recv(&mut buffer).expect("a notification arrives");
     text(&buffer[..length]).trim_end().to_owned()
@@ -69,9 +70,9 @@ fn a_configuration_is_checked_before_anything_starts() {
         "{warned}"
     );
     let wrong = home.file("wrong.toml", "[network]\nlissten = \"127.0.0.1:0\"\n");
-    let failure = home.failure(&["broker", "--config", path(&wrong)], 2);
+    let failure = home.expect_failure(&["broker", "--config", path(&wrong)], 2);
     assert!(failure.contains("line 2") && failure.contains("did you mean \"network.listen\"?"), "{failure}");
-    let missing = home.failure(&["broker", "--config", "/nowhere.toml"], 2);
+    let missing = home.expect_failure(&["broker", "--config", "/nowhere.toml"], 2);
     assert!(missing.contains("/nowhere.toml"), "{missing}");
 }
 
@@ -92,7 +93,7 @@ fn dev_kafka_listener_is_loopback_only() {
     let dev = Dev::start();
     let address = dev.ready["kafka"].as_str().expect("it says where");
     assert!(std::net::TcpStream::connect(address).is_ok(), "{address}");
-    let refused = dev.home.failure(&["dev", "--ephemeral", "--kafka", "0.0.0.0:9092"], 2);
+    let refused = dev.home.expect_failure(&["dev", "--ephemeral", "--kafka", "0.0.0.0:9092"], 2);
     assert!(refused.contains("other machines can connect to 0.0.0.0:9092"), "{refused}");
 }
 
@@ -102,7 +103,7 @@ fn new_data_directory_is_logged_and_provides_profile() {
     let home = Home::new();
     let (config, data) = (config(&home), home.path().join("broker-data"));
     let profile = ["cluster", "profile", "--data", path(&data)];
-    assert!(home.failure(&profile, 1).contains("holds no broker\n"));
+    assert!(home.expect_failure(&profile, 1).contains("holds no broker\n"));
 
     for is_new in [true, false] {
         let mut broker = home.spawn(&["broker", "--config", path(&config)]);
@@ -111,7 +112,7 @@ fn new_data_directory_is_logged_and_provides_profile() {
         assert_eq!(lines.contains(&created), is_new, "{lines:?}");
         home.stdout(&profile);
         assert_eq!(home.stdout(&["topic", "list"]), "");
-        let running = home.failure(&["cluster", "recover", path(&data)], 1);
+        let running = home.expect_failure(&["cluster", "recover", path(&data)], 1);
         assert!(running.contains("nothing changed: a broker runs in "), "{running}");
         // `timeout` sends SIGTERM twice.
         broker.signal(Signal::TERM);

@@ -4,7 +4,7 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 use crate::support::{Home, path, text};
 
-fn named(name: &str, is_ca: IsCa) -> (CertificateParams, KeyPair) {
+fn certificate_params(name: &str, is_ca: IsCa) -> (CertificateParams, KeyPair) {
     let mut params = CertificateParams::new([name.to_owned()]).expect("a host name");
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = is_ca;
@@ -12,13 +12,13 @@ fn named(name: &str, is_ca: IsCa) -> (CertificateParams, KeyPair) {
 }
 
 /// Returns the root's PEM, and a PEM with the key, certificate and intermediate for `localhost`.
-fn company() -> (String, String) {
+fn company_ca_chain() -> (String, String) {
     let authority = IsCa::Ca(BasicConstraints::Unconstrained);
-    let (params, key) = named("top", authority);
+    let (params, key) = certificate_params("top", authority);
     let root = CertifiedIssuer::self_signed(params, key).expect("it can be signed");
-    let (params, key) = named("middle", authority);
+    let (params, key) = certificate_params("middle", authority);
     let middle = CertifiedIssuer::signed_by(params, key, &root).expect("it can be signed");
-    let (params, key) = named("localhost", IsCa::NoCa);
+    let (params, key) = certificate_params("localhost", IsCa::NoCa);
     let leaf = params.signed_by(&key, &middle).expect("it can be signed");
     (root.pem(), key.serialize_pem() + &leaf.pem() + &middle.pem())
 }
@@ -26,7 +26,7 @@ fn company() -> (String, String) {
 /// Regression: the check passed, but librdkafka failed with the printed settings.
 #[test]
 fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
-    let (home, (root_pem, identity)) = (Home::new(), company());
+    let (home, (root_pem, identity)) = (Home::new(), company_ca_chain());
     let (root, identity) = (home.file("root.pem", &root_pem), home.file("identity.pem", identity));
     let config = format!(
         "[tls]\ncertificate = {identity:?}\nkey = {identity:?}\n[kafka]\nlisten = ['127.0.0.1:0']\nsecurity = ['tls']\n"
@@ -56,7 +56,8 @@ fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
     }
 
     // The key in the second file must stay out of the settings.
-    let with_key = home.file("with-key.pem", root_pem.clone() + &company().1.replace("CERTIFICATE", "OTHER"));
+    let with_key =
+        home.file("with-key.pem", root_pem.clone() + &company_ca_chain().1.replace("CERTIFICATE", "OTHER"));
     for (flags, system) in [(&["--ca-file", path(&with_key)][..], &config), (&[], &root)] {
         let run = |args: &[&[&str]]| {
             home.quire(&args.concat()).env("SSL_CERT_FILE", system).assert().success().stderr("")
@@ -65,6 +66,6 @@ fn a_missing_root_is_named_or_taken_from_a_file_or_the_system() {
         let printed = text(&run(&[&settings, &["librdkafka"], flags]).get_output().stdout);
         assert!(printed.contains(&root_pem) && !printed.contains("KEY"), "{printed}");
     }
-    home.failure(&[&check[..], &["--ca-file", path(&config)]].concat(), 2);
-    home.failure(&["kafka", "check", &at, "--ca-file", path(&root)], 2);
+    home.expect_failure(&[&check[..], &["--ca-file", path(&config)]].concat(), 2);
+    home.expect_failure(&["kafka", "check", &at, "--ca-file", path(&root)], 2);
 }

@@ -9,7 +9,7 @@ fn brokers(dev: &Dev) -> &[Value] {
     dev.ready["brokers"].as_array().expect("it lists its brokers")
 }
 
-fn records(home: &Home) -> usize {
+fn count_records(home: &Home) -> usize {
     home.stdout(&["consume", "orders", "--from", "beginning", "--until", "end"]).lines().count()
 }
 
@@ -40,7 +40,7 @@ fn ephemeral_cluster_starts_ready_and_leaves_no_data() {
     let dev = Dev::start_in(Home::new(), &["--ephemeral", "--brokers", "3"]);
     assert_three_are_ready(&dev);
     dev.home.stdout(&["topic", "create", "orders", "--replicas", "3"]);
-    dev.home.pipe(&["produce", "orders"], "a\nb\n");
+    dev.home.run_with_stdin(&["produce", "orders"], "a\nb\n");
     let data = std::path::PathBuf::from(dev.ready["data"].as_str().expect("a path"));
     let (_home, last) = dev.stop();
     assert!(last.contains("synced, clean") && !last.contains("handed over"), "{last}");
@@ -51,30 +51,30 @@ fn ephemeral_cluster_starts_ready_and_leaves_no_data() {
 fn a_broker_grows_into_a_cluster_that_restarts_on_its_data_and_does_not_shrink() {
     let dev = Dev::start_in(Home::new(), &[]);
     dev.create_topic("orders", "3");
-    dev.home.pipe(&["produce", "orders"], "a\nb\n");
+    dev.home.run_with_stdin(&["produce", "orders"], "a\nb\n");
 
     let dev = Dev::start_in(dev.stop().0, &["--brokers", "3"]);
     assert_three_are_ready(&dev);
     dev.home.stdout(&["topic", "alter", "orders", "--replicas", "3"]);
-    dev.home.pipe(&["produce", "orders"], "c\n");
+    dev.home.run_with_stdin(&["produce", "orders"], "c\n");
     dev.create_topic("spread", "3");
     let (home, _) = dev.stop();
 
-    let refusal = home.failure(&["dev", "--brokers", "1", "--no-kafka"], 2);
+    let refusal = home.expect_failure(&["dev", "--brokers", "1", "--no-kafka"], 2);
     assert!(refusal.contains("holds a cluster of 3 brokers") && refusal.contains("--brokers 3"), "{refusal}");
 
     // Every start uses new ports.
     let dev = Dev::start_in(home, &[]);
     assert_three_are_ready(&dev);
-    assert_eq!(records(&dev.home), 3);
+    assert_eq!(count_records(&dev.home), 3);
     assert_eq!(dev.home.status(&[])["not_on_preferred_leader"], 0);
 
     let Dev { home, broker: killed, .. } = dev;
     drop(killed);
     let dev = Dev::start_in(home, &["--brokers", "3"]);
     assert_three_are_ready(&dev);
-    dev.home.pipe(&["produce", "orders"], "d\n");
-    assert_eq!(records(&dev.home), 4);
+    dev.home.run_with_stdin(&["produce", "orders"], "d\n");
+    assert_eq!(count_records(&dev.home), 4);
     dev.stop();
 }
 
@@ -86,12 +86,12 @@ fn the_directory_of_a_removed_broker_is_named_and_can_be_deleted() {
     dev.home.stdout(&["cluster", "remove", "3"]);
     let (home, _) = dev.stop();
     let refusal =
-        home.failure(&["dev", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"], 1);
+        home.expect_failure(&["dev", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"], 1);
     assert!(refusal.contains("broker-3: ") && refusal.contains("delete its subdirectory"), "{refusal}");
     let elsewhere = home.path().join("elsewhere");
     std::fs::create_dir(&elsewhere).expect("it is writable");
     std::os::unix::fs::symlink(&removed, elsewhere.join("broker-2")).expect("it is writable");
-    let refusal = home.failure(&dev_args(&elsewhere), 2);
+    let refusal = home.expect_failure(&dev_args(&elsewhere), 2);
     assert!(refusal.contains("another cluster"), "{refusal}");
     std::fs::remove_dir_all(removed).expect("it is there");
     assert_eq!(brokers(&Dev::start_in(home, &[])).len(), 2);

@@ -7,7 +7,8 @@ use rustix::process::Signal;
 
 use crate::support::{Dev, Home, path, text};
 
-const DEV: [&str; 7] = ["dev", "--json", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"];
+const DEV_ARGS: [&str; 7] =
+    ["dev", "--json", "--listen", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--no-kafka"];
 
 /// Regression: an ephemeral broker deleted the profile `dev` and left no default.
 #[test]
@@ -40,8 +41,8 @@ fn a_profile_file_is_written_and_the_default_is_not_changed() {
     let named = ["--profile", path(&file)];
     let dev = Dev::start_in(home, &["--ephemeral", "--profile", "~/test.toml"]);
     dev.home.stdout(&["topic", "create", "t", "--profile", path(&file)]);
-    assert!(dev.home.failure(&["topic", "list"], 2).contains("no profile is set up"));
-    assert!(dev.home.failure(&[&DEV[..], &named].concat(), 2).contains("which runs"));
+    assert!(dev.home.expect_failure(&["topic", "list"], 2).contains("no profile is set up"));
+    assert!(dev.home.expect_failure(&[&DEV_ARGS[..], &named].concat(), 2).contains("which runs"));
     let (home, _) = dev.stop();
     assert!(!file.exists());
 
@@ -50,16 +51,16 @@ fn a_profile_file_is_written_and_the_default_is_not_changed() {
     let user = dev.home.stdout(&["user", "create", "billing", "--profile", path(&file)]);
     let billing = dev.home.file("billing.toml", &user);
     let (home, _) = dev.stop();
-    let message = home.failure(&[&DEV[..], &["--profile", path(&billing)]].concat(), 2);
+    let message = home.expect_failure(&[&DEV_ARGS[..], &["--profile", path(&billing)]].concat(), 2);
     assert!(message.contains("has not written"), "{message}");
     assert!(fs::read_to_string(billing).expect("it exists") == user, "a user's only key is kept");
     let kept = fs::read(&file).expect("a broker that keeps its data keeps its profile");
-    home.quire(&DEV).env("QUIRE_PROFILE", &file).assert().code(2);
+    home.quire(&DEV_ARGS).env("QUIRE_PROFILE", &file).assert().code(2);
     assert!(fs::read(&file).expect("it exists") == kept);
 
     let other = home.file("Cargo.toml", "[package]\n");
     for (given, why) in [(path(&other), "is not a profile"), ("a b", "cannot be a profile's name")] {
-        let message = home.failure(&[&DEV[..], &["--ephemeral", "--profile", given]].concat(), 2);
+        let message = home.expect_failure(&[&DEV_ARGS[..], &["--ephemeral", "--profile", given]].concat(), 2);
         assert!(message.contains(why) && !message.contains("sync"), "{message}");
     }
     assert_eq!(fs::read_to_string(other).expect("it exists"), "[package]\n");
@@ -68,7 +69,7 @@ fn a_profile_file_is_written_and_the_default_is_not_changed() {
 #[test]
 fn variables_are_applied_refused_or_named_in_a_warning() {
     let home = Home::new();
-    let refused = home.quire(&DEV).env("QUIRE_KAFKA_AUTO_CREATE_TOPIC", "false").assert().code(2);
+    let refused = home.quire(&DEV_ARGS).env("QUIRE_KAFKA_AUTO_CREATE_TOPIC", "false").assert().code(2);
     assert!(text(&refused.get_output().stderr).contains("did you mean \"QUIRE_KAFKA_AUTO_CREATE_TOPICS\""));
 
     let real = home.path().join("real");
@@ -77,7 +78,7 @@ fn variables_are_applied_refused_or_named_in_a_warning() {
         ("QUIRE_BROKER_DATA_DIR", &real),
         ("QUIRE_NETWORK_LISTEN", Path::new("127.0.0.1:0")),
     ];
-    let mut broker = home.spawn_with(&DEV, &variables);
+    let mut broker = home.spawn_with(&DEV_ARGS, &variables);
     broker.line();
     assert!(home.status(&[]).to_string().contains("rack-7"));
     broker.signal(Signal::TERM);
@@ -91,13 +92,15 @@ fn kafkas_clients_are_sent_to_the_address_in_a_file_that_arrives_later() {
     let home = Home::new();
     let file = home.path().join("advertise");
     let flags = ["--kafka", "127.0.0.1:0", "--kafka-advertise-file", path(&file)];
-    let mut broker = home.spawn(&[&DEV[..6], &flags].concat());
+    let mut broker = home.spawn(&[&DEV_ARGS[..6], &flags].concat());
     assert!(broker.error_line().starts_with("waiting for HOST:PORT"));
     home.file("advertise", "127.0.0.1:1\n");
     assert!(broker.line().contains(r#""kafka":"127.0.0.1:1""#));
 
     home.file("advertise", "no port");
-    assert!(home.failure(&[&DEV[..6], &flags].concat(), 2).contains("advertise: expected HOST:PORT"));
+    assert!(
+        home.expect_failure(&[&DEV_ARGS[..6], &flags].concat(), 2).contains("advertise: expected HOST:PORT")
+    );
 }
 
 #[test]
@@ -106,5 +109,5 @@ fn the_health_check_passes_only_while_the_broker_runs() {
     let admin = dev.ready["admin"].as_str().expect("an address").replace("http://", "");
     dev.home.quire(&["health"]).env("QUIRE_ADMIN_LISTEN", &admin).assert().success().stdout("ready\n");
     let (home, _) = dev.stop();
-    assert!(home.failure(&["health", "--admin", &admin], 1).contains(&admin));
+    assert!(home.expect_failure(&["health", "--admin", &admin], 1).contains(&admin));
 }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::{Dev, Home, path, text, wait_until};
 
-fn children(parent: u32) -> Vec<Pid> {
+fn child_pids(parent: u32) -> Vec<Pid> {
     let threads = std::fs::read_dir(format!("/proc/{parent}/task")).into_iter().flatten().flatten();
     let ids: String =
         threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok()).collect();
@@ -17,7 +17,7 @@ fn children(parent: u32) -> Vec<Pid> {
 fn first_children(parent: u32) -> Vec<Pid> {
     let mut found = Vec::new();
     wait_until("a broker starts", || {
-        found = children(parent);
+        found = child_pids(parent);
         !found.is_empty()
     });
     found
@@ -118,7 +118,7 @@ fn invalid_flags_are_rejected() {
         (&["drill", "--profile", "p"][..], "add --cluster"),
         (&["drill", "--keep", path(home.path().parent().expect("it is in a folder"))][..], "is not empty"),
     ] {
-        let failure = home.failure(args, 2);
+        let failure = home.expect_failure(args, 2);
         assert!(failure.contains(what), "{args:?}: {failure}");
     }
 }

@@ -12,13 +12,13 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::support::{Dev, Home, path, text, words};
-use crate::three::Three;
+use crate::three::ThreeBrokers;
 
 const VALUES: [&str; 5] = ["first", "second", "DAMAGED", "fourth", "fifth"];
-const INTACT: &str = "0 first\n1 second\n3 fourth\n4 fifth\n";
+const INTACT_VALUES: &str = "0 first\n1 second\n3 fourth\n4 fifth\n";
 
 /// Produces each value in its own batch.
-fn fill(home: &Home, options: &[&str]) {
+fn produce_values(home: &Home, options: &[&str]) {
     home.stdout(&[&["topic", "create", "orders", "--partitions", "1"], options].concat());
     for value in VALUES {
         home.stdout_unchecked(&["produce", "orders", value]);
@@ -26,7 +26,7 @@ fn fill(home: &Home, options: &[&str]) {
 }
 
 /// The segment that holds the third value, and the value's position.
-fn third_value(data: &Path) -> (PathBuf, usize) {
+fn locate_third_value(data: &Path) -> (PathBuf, usize) {
     let entries =
         |dir: PathBuf| fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry").path());
     let mut files = entries(data.join("topics")).flat_map(entries).flat_map(entries);
@@ -37,37 +37,37 @@ fn third_value(data: &Path) -> (PathBuf, usize) {
     found.expect("the record is stored")
 }
 
-fn damage(data: &Path) {
-    let (file, position) = third_value(data);
-    flip(&file, &[position]);
+fn corrupt_third_value(data: &Path) {
+    let (file, position) = locate_third_value(data);
+    flip_bits(&file, &[position]);
 }
 
 fn position_of(value: &str, bytes: &[u8]) -> Option<usize> {
     bytes.windows(value.len()).position(|window| window == value.as_bytes())
 }
 
-fn flip(file: &Path, positions: &[usize]) {
+fn flip_bits(file: &Path, positions: &[usize]) {
     let mut bytes = fs::read(file).expect("a file");
     positions.iter().for_each(|position| bytes[*position] ^= 1);
     fs::write(file, bytes).expect("it is writable");
 }
 
-fn consumed(home: &Home, count: &str) -> String {
+fn consume_values(home: &Home, count: &str) -> String {
     home.stdout_unchecked(&["consume", "orders", "--from", "beginning", "-n", count, "--format", "%o %s\\n"])
 }
 
 /// Corrupts the leader's log and deletes the other two replicas. Returns the leader, which restarts last.
-fn lose_two_and_damage_one(three: &mut Three, options: &[&str]) -> u32 {
-    fill(&three.home, &[&["--replicas", "3"], options].concat());
+fn lose_two_and_damage_one(three: &mut ThreeBrokers, options: &[&str]) -> u32 {
+    produce_values(&three.home, &[&["--replicas", "3"], options].concat());
     let leader =
         three.home.json(&["topic", "describe", "orders", "--json"])[0]["partitions"][0]["leader"].as_u64();
     let leader = leader.expect("it has a leader") as u32;
     (1..=3).for_each(|broker| three.kill(broker));
     for broker in (1..=3).filter(|broker| *broker != leader) {
-        let (segment, _) = third_value(&three.data(broker));
+        let (segment, _) = locate_third_value(&three.data(broker));
         fs::remove_dir_all(segment.parent().expect("the log")).expect("it is writable");
     }
-    damage(&three.data(leader));
+    corrupt_third_value(&three.data(leader));
     let others = [leader % 3 + 1, (leader + 1) % 3 + 1];
     others.into_iter().for_each(|broker| three.restart(broker));
     others.into_iter().for_each(|broker| three.wait_responsive(broker));
@@ -79,17 +79,17 @@ fn lose_two_and_damage_one(three: &mut Three, options: &[&str]) -> u32 {
     leader
 }
 
-fn check_repaired(three: &Three) {
+fn check_repaired(three: &ThreeBrokers) {
     three.wait_for_status(1, "all replicas are in sync", |status| status["is_well"] == true);
     three.home.stdout_unchecked(&["produce", "orders", "sixth"]);
-    assert_eq!(consumed(&three.home, "5"), format!("{INTACT}5 sixth\n"));
+    assert_eq!(consume_values(&three.home, "5"), format!("{INTACT_VALUES}5 sixth\n"));
 }
 
 /// Regression: an empty replica was elected, and the damaged one deleted its log to follow it.
 #[test]
 #[ignore = "slow"]
 fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
-    let mut three = Three::start();
+    let mut three = ThreeBrokers::start();
     let leader = lose_two_and_damage_one(&mut three, &[]);
     three.wait_for_status(1, "all serve, and the partition is offline", |status| {
         let brokers = status["brokers"].as_array().into_iter().flatten();
@@ -102,7 +102,7 @@ fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
         format!("orders partition 0: broker {leader} would lead, and 1 record would be lost (offsets 2)");
     assert!(shown.starts_with(&headline) && shown.contains("4  0 to 1, 3 to 4  damaged"), "{shown}");
     assert!(!shown.contains("log export"), "no other replica holds the lost record: {shown}");
-    assert!(home.failure(&["cluster", "elect"], 1).contains("--yes"));
+    assert!(home.expect_failure(&["cluster", "elect"], 1).contains("--yes"));
 
     let elected = home.quire(&["cluster", "elect", "--yes", "--json"]).output().expect("it runs");
     let elected: serde_json::Value = serde_json::from_slice(&elected.stdout).expect("one partition");
@@ -113,7 +113,7 @@ fn the_replica_with_the_most_intact_records_is_shown_and_elected() {
 #[test]
 #[ignore = "slow"]
 fn automatic_unclean_election_picks_fullest_replica() {
-    let mut three = Three::start();
+    let mut three = ThreeBrokers::start();
     let leader = lose_two_and_damage_one(&mut three, &["-c", "unclean.leader.election.enable=true"]);
     three.wait_for_status(leader, "all have started again", |status| {
         status["brokers"].as_array().is_some_and(|brokers| brokers.iter().all(|it| it["epoch"] == 2))
@@ -124,17 +124,17 @@ fn automatic_unclean_election_picks_fullest_replica() {
 #[test]
 #[ignore = "slow"]
 fn plan_lists_brokers_that_may_hold_lost_records() {
-    let mut three = Three::start();
-    fill(&three.home, &["--replicas", "3"]);
+    let mut three = ThreeBrokers::start();
+    produce_values(&three.home, &["--replicas", "3"]);
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
     (1..=3).for_each(|broker| three.kill(broker));
-    damage(&three.data(1));
-    damage(&three.data(3));
-    let (file, _) = third_value(&three.data(2));
+    corrupt_third_value(&three.data(1));
+    corrupt_third_value(&three.data(3));
+    let (file, _) = locate_third_value(&three.data(2));
     let bytes = fs::read(&file).expect("a file");
     let damaged = ["second", "fourth"].map(|value| position_of(value, &bytes).expect("it is stored"));
-    flip(&file, &damaged);
-    let plan = |three: &Three, expected: &str| {
+    flip_bits(&file, &damaged);
+    let plan = |three: &ThreeBrokers, expected: &str| {
         let shown = three
             .home
             .stdout_unchecked(&words("--profile broker-1 topic elect orders --unclean 0 --dry-run"));
@@ -162,18 +162,18 @@ fn damaged_sole_replica_accepts_writes_after_unclean_election() {
     let home = Home::new();
     let data = home.path().join("data");
     let dev = Dev::start_in(home, &["--data", path(&data)]);
-    fill(&dev.home, &[]);
+    produce_values(&dev.home, &[]);
     let elect = ["topic", "elect", "orders", "--unclean", "0"];
-    assert!(dev.home.failure(&elect, 1).contains("no damage has been found"));
-    let unknown = dev.home.failure(&["topic", "elect", "orders", "--unclean", "7", "--dry-run"], 1);
+    assert!(dev.home.expect_failure(&elect, 1).contains("no damage has been found"));
+    let unknown = dev.home.expect_failure(&["topic", "elect", "orders", "--unclean", "7", "--dry-run"], 1);
     assert!(unknown.contains("UNKNOWN_PARTITION"), "{unknown}");
     let (home, _) = dev.stop();
-    damage(&data);
+    corrupt_third_value(&data);
 
     let dev = Dev::start_in(home, &["--data", path(&data)]);
     let consume = ["consume", "orders", "--from", "beginning", "--no-follow"];
-    assert!(dev.home.failure(&consume, 1).contains("damaged"));
-    assert!(dev.home.failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
+    assert!(dev.home.expect_failure(&consume, 1).contains("damaged"));
+    assert!(dev.home.expect_failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
 
     // Regression: after a restart, damage found by a reader was no longer reported, but writes still failed.
     dev.broker.signal(Signal::INT);
@@ -181,14 +181,14 @@ fn damaged_sole_replica_accepts_writes_after_unclean_election() {
     let dev = Dev::start_in(dev.home, &["--data", path(&data)]);
     let home = &dev.home;
     assert_eq!(home.status(&[])["is_well"], false);
-    assert!(home.failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
+    assert!(home.expect_failure(&["produce", "orders", "refused"], 1).contains("--unclean"));
     let elected = home.quire(&elect).output().expect("it runs");
     assert!(
         elected.status.success() && text(&elected.stderr).contains("1 record would be lost (offsets 2)"),
         "{elected:?}"
     );
     home.stdout_unchecked(&["produce", "orders", "sixth"]);
-    assert_eq!(consumed(home, "5"), format!("{INTACT}5 sixth\n"));
+    assert_eq!(consume_values(home, "5"), format!("{INTACT_VALUES}5 sixth\n"));
     let (home, _) = dev.stop();
     home.stdout_unchecked(&["log", "verify", path(&data)]);
 }
@@ -199,11 +199,11 @@ fn export_reads_the_segments_that_a_reset_has_set_aside() {
     let home = Home::new();
     let data = home.path().join("data");
     let dev = Dev::start_in(home, &["--data", path(&data)]);
-    fill(&dev.home, &[]);
+    produce_values(&dev.home, &[]);
     let (home, _) = dev.stop();
-    let dir = third_value(&data).0.parent().expect("the log").to_owned();
+    let dir = locate_third_value(&data).0.parent().expect("the log").to_owned();
     let partition = inspect(&OsDisk, &dir).expect("a log").partition.expect("a manifest");
-    damage(&data);
+    corrupt_third_value(&data);
     let (mut log, _) = Log::open(Arc::new(OsDisk), &dir, partition, LogOptions::default()).expect("a log");
     log.restart_at(Offset::ZERO);
     log.run_jobs(JobOptions { sync: true });
@@ -211,6 +211,6 @@ fn export_reads_the_segments_that_a_reset_has_set_aside() {
     assert!(home.stdout_unchecked(&["log", "verify", path(&data)]).contains("set aside"));
     assert_eq!(
         home.stdout_unchecked(&["log", "export", path(&data), "orders", "--format", "%o %s\\n"]),
-        INTACT
+        INTACT_VALUES
     );
 }

@@ -8,17 +8,17 @@ fn unknown_topic_suggests_nearest_name() {
     let expected = "error: no topic \"fligths\" (UNKNOWN_TOPIC, not retriable)\n  \
                     did you mean \"flights\"?   or: quire topic create fligths\n";
     for command in [["produce", "fligths"], ["consume", "fligths"]] {
-        assert_eq!(dev.home.failure(&command, 1), expected);
+        assert_eq!(dev.home.expect_failure(&command, 1), expected);
     }
-    assert_eq!(dev.home.failure(&["topic", "describe", "fligths"], 1), expected);
+    assert_eq!(dev.home.expect_failure(&["topic", "describe", "fligths"], 1), expected);
 }
 
 #[test]
 fn failed_command_closes_its_connection() {
     let dev = Dev::with_topic("t");
-    dev.home.failure(&["consume", "t", "--from", "99"], 1);
-    dev.home.failure(&["consume", "u"], 1);
-    dev.home.failure(&["produce", "u"], 1);
+    dev.home.expect_failure(&["consume", "t", "--from", "99"], 1);
+    dev.home.expect_failure(&["consume", "u"], 1);
+    dev.home.expect_failure(&["produce", "u"], 1);
     let (_, last) = dev.stop();
     assert!(last.contains("stopping: 0 clients told, "), "{last}");
 }
@@ -26,8 +26,8 @@ fn failed_command_closes_its_connection() {
 #[test]
 fn an_offset_out_of_range_names_the_range() {
     let dev = Dev::with_topic("t");
-    dev.home.pipe(&["produce", "t"], "a\nb\n");
-    let failure = dev.home.failure(&["consume", "t", "--from", "99"], 1);
+    dev.home.run_with_stdin(&["produce", "t"], "a\nb\n");
+    let failure = dev.home.expect_failure(&["consume", "t", "--from", "99"], 1);
     assert!(failure.contains("OFFSET_OUT_OF_RANGE, not retriable"), "{failure}");
     assert!(failure.contains("99") && failure.contains('0') && failure.contains('2'), "{failure}");
 }
@@ -36,7 +36,7 @@ fn an_offset_out_of_range_names_the_range() {
 fn unknown_partition_error_lists_valid_range() {
     let dev = Dev::with_partitions("t", "2");
     for command in [["produce", "t", "--partition", "5"], ["consume", "t", "--partition", "5"]] {
-        let failure = dev.home.failure(&command, 1);
+        let failure = dev.home.expect_failure(&command, 1);
         assert!(
             failure.contains("\"t\" has partitions 0 to 1, not 5 (UNKNOWN_PARTITION, not retriable)"),
             "{failure}"
@@ -72,10 +72,10 @@ fn a_record_that_is_too_large_is_not_retriable() {
 
 #[test]
 fn missing_profile_error_has_hint() {
-    let failure = Home::new().failure(&["topic", "list"], 2);
+    let failure = Home::new().expect_failure(&["topic", "list"], 2);
     assert!(failure.starts_with("error: no profile is set up on this machine"), "{failure}");
     assert!(failure.contains("'quire dev'"), "{failure}");
-    let failure = Home::new().failure(&["topic", "list", "--profile", "prod"], 2);
+    let failure = Home::new().expect_failure(&["topic", "list", "--profile", "prod"], 2);
     assert!(failure.contains("there is no profile \"prod\""), "{failure}");
 }
 
@@ -84,8 +84,8 @@ fn unreachable_broker_exits_with_3() {
     // A broker with persistent data keeps its profile after it stops.
     let (home, _) = Dev::start_in(Home::new(), &[]).stop();
     let (gone, _) = Dev::start().stop();
-    assert!(gone.failure(&["topic", "list"], 2).contains("no profile is set up"));
-    let failure = home.failure(&["topic", "list"], 3);
+    assert!(gone.expect_failure(&["topic", "list"], 2).contains("no profile is set up"));
+    let failure = home.expect_failure(&["topic", "list"], 3);
     assert!(failure.starts_with("error: no broker answers at 127.0.0.1:"), "{failure}");
     assert!(failure.contains("\n  check that the broker runs"), "{failure}");
 }
@@ -97,7 +97,7 @@ fn a_certificate_of_another_cluster_is_refused_with_exit_code_4() {
     let address = |dev: &Dev| dev.ready["address"].as_str().expect("an address").to_owned();
     let text = std::fs::read_to_string(&profile).expect("dev wrote it");
     std::fs::write(&profile, text.replace(&address(&one), &address(&other))).expect("it can be written");
-    let failure = one.home.failure(&["topic", "list"], 4);
+    let failure = one.home.expect_failure(&["topic", "list"], 4);
     assert!(failure.contains("certificate"), "{failure}");
 }
 
@@ -114,7 +114,7 @@ fn usage_errors_suggest_what_was_meant() {
         (&["produce", "t", "-i", "ndjson", "-k", ":"], "--key-separator goes with --input lines only"),
     ] {
         // The command, not clap, detects the last case, before it connects.
-        let failure = home.failure(args, 2);
+        let failure = home.expect_failure(args, 2);
         assert!(failure.contains(expected), "{args:?}: {failure}");
     }
 }
@@ -125,6 +125,6 @@ fn dropped_datagrams_are_explained_with_udp_and_the_port() {
     let dev = Dev::start();
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").expect("a free port");
     let at = silent.local_addr().expect("it is bound");
-    let failure = dev.home.failure(&["topic", "list", "--broker", &at.to_string()], 3);
+    let failure = dev.home.expect_failure(&["topic", "list", "--broker", &at.to_string()], 3);
     assert!(failure.contains(&format!("allow UDP to port {};", at.port())), "{failure}");
 }

@@ -4,19 +4,19 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
-use crate::support::{Dev, Running, ignores, text};
+use crate::support::{ChildProcess, Dev, ignores_signal, text};
 
-fn filled(dev: &Dev) {
+fn fill_topic(dev: &Dev) {
     dev.create_topic("flights", "2");
     let lines: String = (0..100).map(|number| format!("{number}:{number}\n")).collect();
-    dev.home.pipe(&["produce", "flights", "--key-separator", ":"], lines.as_str());
+    dev.home.run_with_stdin(&["produce", "flights", "--key-separator", ":"], lines.as_str());
 }
 
 #[test]
 fn group_resumes_resets_and_is_deleted() {
     let dev = Dev::start();
     let home = &dev.home;
-    filled(&dev);
+    fill_topic(&dev);
     let first =
         home.stdout(&["consume", "flights", "--group", "billing", "-n", "60", "--format", "%p:%o\\n"]);
     let second = home.stdout(&["consume", "flights", "-g", "billing", "-n", "40", "--format", "%p:%o\\n"]);
@@ -55,7 +55,7 @@ fn group_resumes_resets_and_is_deleted() {
     assert!(!again.is_empty());
 
     assert_eq!(home.stdout(&["group", "delete", "billing"]), "deleted group billing\n");
-    let gone = home.failure(&["group", "describe", "billing"], 1);
+    let gone = home.expect_failure(&["group", "describe", "billing"], 1);
     assert!(gone.contains("(UNKNOWN_GROUP, not retriable)") && gone.contains("quire group list"), "{gone}");
 }
 
@@ -63,13 +63,13 @@ fn group_resumes_resets_and_is_deleted() {
 fn invalid_group_commands_are_rejected() {
     let dev = Dev::start();
     let home = &dev.home;
-    let gone = home.failure(&["group", "reset", "nobody", "--to", "end"], 2);
+    let gone = home.expect_failure(&["group", "reset", "nobody", "--to", "end"], 2);
     assert!(gone.contains("--topic TOPIC"), "{gone}");
-    let gone = home.failure(&["consume", "nothing", "--group", "g"], 1);
+    let gone = home.expect_failure(&["consume", "nothing", "--group", "g"], 1);
     assert!(gone.contains("quire topic create nothing"), "{gone}");
     for name in ["", "two\nlines", "bell\u{7}"] {
-        home.failure(&["consume", "t", "--group", name], 2);
-        home.failure(&["group", "reset", name, "--to", "end", "--topic", "t"], 2);
+        home.expect_failure(&["consume", "t", "--group", name], 2);
+        home.expect_failure(&["group", "reset", name, "--to", "end", "--topic", "t"], 2);
     }
     for line in [
         "consume t --group g --partition 1",
@@ -79,12 +79,12 @@ fn invalid_group_commands_are_rejected() {
         "group reset g --to end --shift 1",
         "group reset g",
     ] {
-        home.failure(&line.split(' ').collect::<Vec<_>>(), 2);
+        home.expect_failure(&line.split(' ').collect::<Vec<_>>(), 2);
     }
 }
 
 /// Waits until the consumer has partitions, then sends SIGINT.
-fn stop_when_it_reads(mut consumer: Running) {
+fn interrupt_once_assigned(mut consumer: ChildProcess) {
     loop {
         let line = consumer.error_line();
         assert!(!line.is_empty(), "it ended: {}", text(&consumer.end().stderr));
@@ -100,7 +100,7 @@ fn stop_when_it_reads(mut consumer: Running) {
 fn new_group_has_lag_and_shift_needs_committed_offsets() {
     let dev = Dev::with_partitions("t", "2");
     let home = &dev.home;
-    stop_when_it_reads(home.spawn(&["consume", "t", "--group", "sp ace"]));
+    interrupt_once_assigned(home.spawn(&["consume", "t", "--group", "sp ace"]));
     let described = &home.json(&["group", "describe", "sp ace", "--json"])[0];
     assert_eq!((&described["lag"], &described["behind_ms"]), (&0.into(), &().into()), "{described}");
     assert_eq!(
@@ -111,7 +111,7 @@ fn new_group_has_lag_and_shift_needs_committed_offsets() {
     assert!(page.contains("lag 0 records") && page.contains("quire group explain 'sp ace'"), "{page}");
     assert!(page.contains("committed offsets are kept as long as their topics"), "{page}");
 
-    let refused = home.failure(&["group", "reset", "nobody", "--shift", "10", "--topic", "t"], 1);
+    let refused = home.expect_failure(&["group", "reset", "nobody", "--shift", "10", "--topic", "t"], 1);
     assert!(
         refused.contains("\"nobody\" has committed nothing in t") && refused.contains("use --to"),
         "{refused}"
@@ -119,7 +119,7 @@ fn new_group_has_lag_and_shift_needs_committed_offsets() {
     assert_eq!(home.json(&["group", "list", "--json"]).len(), 1, "nothing was made");
 
     // One partition has an offset 5, the other is shorter.
-    home.pipe(&["produce", "t", "--partition", "0"], "0\n1\n2\n3\n4\n5\n6\n");
+    home.run_with_stdin(&["produce", "t", "--partition", "0"], "0\n1\n2\n3\n4\n5\n6\n");
     let moved = home.stdout(&["group", "reset", "made", "--to", "5", "--topic", "t"]);
     assert!(moved.contains("! 5 is beyond the end"), "{moved}");
     let partitions = home.json(&["group", "describe", "made", "--json"])[0]["partitions"].clone();
@@ -132,10 +132,10 @@ fn new_group_has_lag_and_shift_needs_committed_offsets() {
 fn departed_static_member_blocks_reset_and_delete() {
     let dev = Dev::start();
     let home = &dev.home;
-    filled(&dev);
-    stop_when_it_reads(home.spawn(&["consume", "flights", "--group", "g", "--instance-id", "k"]));
+    fill_topic(&dev);
+    interrupt_once_assigned(home.spawn(&["consume", "flights", "--group", "g", "--instance-id", "k"]));
     for args in [&["group", "reset", "g", "--to", "end"][..], &["group", "delete", "g"]] {
-        let refused = home.failure(args, 1);
+        let refused = home.expect_failure(args, 1);
         assert!(refused.contains("static member k left") && refused.contains("\n  wait "), "{refused}");
         assert!(!refused.contains("stop its consumers"), "they are: {refused}");
     }
@@ -150,7 +150,7 @@ fn member_with_full_stdout_commits_and_stops() {
     let home = &dev.home;
     let lines: String = (0..40_000).map(|number| format!("line-{number:06}\n")).collect();
     home.stdout(&["topic", "create", "slow"]);
-    home.pipe(&["produce", "slow"], lines.as_str());
+    home.run_with_stdin(&["produce", "slow"], lines.as_str());
     let mut consumer = home.spawn(&["consume", "slow", "--group", "g"]);
     for number in 0..10 {
         assert_eq!(consumer.line(), format!("line-{number:06}"));
@@ -162,7 +162,7 @@ fn member_with_full_stdout_commits_and_stops() {
         assert!(Instant::now() < end, "nothing is committed while the output is full");
     }
     consumer.signal(Signal::TERM);
-    let ended = consumer.end_unread();
+    let ended = consumer.wait_without_reading();
     let out = text(&ended.stdout);
     assert!(out.ends_with('\n'), "records are written whole");
     // Bounded by the buffers of the pipe and its reader.
@@ -178,7 +178,7 @@ fn member_with_full_stdout_commits_and_stops() {
 fn no_follow_stops_group_at_log_end() {
     let dev = Dev::start();
     let home = &dev.home;
-    filled(&dev);
+    fill_topic(&dev);
     let read = home.stdout(&["consume", "flights", "--group", "g", "--no-follow"]);
     assert_eq!(read.lines().count(), 100);
     assert_eq!(home.stdout(&["consume", "flights", "--group", "g", "--no-follow"]), "", "nothing is left");
@@ -191,7 +191,7 @@ fn no_follow_stops_group_at_log_end() {
 fn member_leaves_on_closed_stdout_or_hangup() {
     let dev = Dev::start();
     let home = &dev.home;
-    filled(&dev);
+    fill_topic(&dev);
     let members = || home.json(&["group", "describe", "g", "--json"])[0]["members"].as_array().map(Vec::len);
     let mut consumer = home.spawn(&["consume", "flights", "--group", "g"]);
     for _ in 0..100 {
@@ -203,7 +203,7 @@ fn member_leaves_on_closed_stdout_or_hangup() {
     assert_eq!(members(), Some(0));
 
     // Under nohup, the member ignores SIGHUP.
-    let signal = if ignores(Signal::HUP) { Signal::TERM } else { Signal::HUP };
+    let signal = if ignores_signal(Signal::HUP) { Signal::TERM } else { Signal::HUP };
     let mut consumer = home.spawn(&["consume", "flights", "--group", "g"]);
     while !consumer.error_line().starts_with("reading ") {}
     consumer.signal(signal);

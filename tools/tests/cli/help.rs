@@ -100,16 +100,16 @@ fn version_matches_package() {
 }
 
 /// Collects the field names of a JSON value recursively.
-fn fields(answer: &serde_json::Value, known: &mut Vec<String>) {
+fn collect_field_names(answer: &serde_json::Value, known: &mut Vec<String>) {
     match answer {
         serde_json::Value::Object(object) => object.iter().for_each(|(name, value)| {
             known.push(name.clone());
             // The keys of these maps are settings, which are not documented as fields.
             if !matches!(name.as_str(), "config" | "overrides") {
-                fields(value, known);
+                collect_field_names(value, known);
             }
         }),
-        serde_json::Value::Array(items) => items.iter().for_each(|item| fields(item, known)),
+        serde_json::Value::Array(items) => items.iter().for_each(|item| collect_field_names(item, known)),
         _ => {}
     }
 }
@@ -121,9 +121,9 @@ fn every_json_field_is_documented() {
     let data = Home::new();
     let dev = crate::support::Dev::start_in(Home::new(), &["--data", crate::support::path(data.path())]);
     let mut known = Vec::new();
-    fields(&dev.ready, &mut known);
+    collect_field_names(&dev.ready, &mut known);
     let home = &dev.home;
-    home.pipe(&["topic", "create", "t"], "");
+    home.run_with_stdin(&["topic", "create", "t"], "");
     let [always, interval] = ["always", "interval"].map(crate::bench_compare::fixture);
     for args in [
         &["bench", "compare", &always, &interval, "--json"][..],
@@ -145,9 +145,10 @@ fn every_json_field_is_documented() {
         &["topic", "delete", "t", "--json"],
         &["demo", "--json"],
     ] {
-        let out = home.pipe(args, "a record\n");
+        let out = home.run_with_stdin(args, "a record\n");
         assert!(!out.is_empty(), "{args:?} answers");
-        out.lines().for_each(|line| fields(&serde_json::from_str(line).expect(line), &mut known));
+        out.lines()
+            .for_each(|line| collect_field_names(&serde_json::from_str(line).expect(line), &mut known));
     }
     known.sort_unstable();
     known.dedup();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::support::{Dev, Home, Running, path};
+use crate::support::{ChildProcess, Dev, Home, path};
 
 const METADATA: u8 = 3;
 const API_VERSIONS: u8 = 18;
@@ -19,8 +19,9 @@ fn connect(dev: &Dev) -> TcpStream {
 
 /// Sends a request of version 0.
 fn send(mut stream: &TcpStream, key: u8, fields: &[&[u8]]) {
-    let request = [&[0, key, 0, 0, 0, 0, 0, 1][..], &text("consumer-billing"), &fields.concat()].concat();
-    stream.write_all(&bytes(&request)).expect("it reads");
+    let request =
+        [&[0, key, 0, 0, 0, 0, 0, 1][..], &encode_string("consumer-billing"), &fields.concat()].concat();
+    stream.write_all(&encode_bytes(&request)).expect("it reads");
 }
 
 /// Reads the body of the next response.
@@ -32,21 +33,21 @@ fn receive(mut stream: &TcpStream) -> Vec<u8> {
     answer.split_off(4)
 }
 
-fn ask(stream: &TcpStream, key: u8, fields: &[&[u8]]) -> Vec<u8> {
+fn round_trip(stream: &TcpStream, key: u8, fields: &[&[u8]]) -> Vec<u8> {
     send(stream, key, fields);
     receive(stream)
 }
 
-fn text(text: &str) -> Vec<u8> {
+fn encode_string(text: &str) -> Vec<u8> {
     [&(text.len() as u16).to_be_bytes(), text.as_bytes()].concat()
 }
 
-fn bytes(bytes: &[u8]) -> Vec<u8> {
+fn encode_bytes(bytes: &[u8]) -> Vec<u8> {
     [&(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
 
 /// Returns the broker's anonymous memory (KiB) and CPU time (hundredths of a second).
-fn usage(dev: &Dev) -> (u64, u64) {
+fn memory_and_cpu(dev: &Dev) -> (u64, u64) {
     let read = |file| std::fs::read_to_string(format!("/proc/{}/{file}", dev.broker.id())).expect("it runs");
     let number = |word: &str| word.parse::<u64>().expect("a number");
     let memory = read("status").split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1).map(number);
@@ -57,11 +58,11 @@ fn usage(dev: &Dev) -> (u64, u64) {
 }
 
 /// Returns the CPU time of the quieter of two seconds, because metrics are aggregated periodically.
-fn busy_ms(dev: &Dev) -> u64 {
+fn cpu_ms_per_second(dev: &Dev) -> u64 {
     let one_second = || {
-        let before = usage(dev).1;
+        let before = memory_and_cpu(dev).1;
         std::thread::sleep(Duration::from_secs(1));
-        10 * (usage(dev).1 - before)
+        10 * (memory_and_cpu(dev).1 - before)
     };
     one_second().min(one_second())
 }
@@ -72,20 +73,20 @@ fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).expect("it may be raised");
     let dev = Dev::start();
-    let (alone_ms, before) = (busy_ms(&dev), usage(&dev).0);
+    let (alone_ms, before) = (cpu_ms_per_second(&dev), memory_and_cpu(&dev).0);
     let (mut idle, mut waits) = (Vec::new(), Vec::new());
     for count in 0..5000 {
         let (began, stream) = (Instant::now(), connect(&dev));
         if count % 50 == 0 {
-            ask(&stream, API_VERSIONS, &[]);
+            round_trip(&stream, API_VERSIONS, &[]);
             waits.push(began.elapsed());
         }
         send(&stream, API_VERSIONS, &[]);
         idle.push(stream);
     }
     idle.iter().for_each(|stream| drop(receive(stream)));
-    let each = usage(&dev).0.saturating_sub(before) * 1024 / 5000;
-    let (busy_ms, fastest) = (busy_ms(&dev), waits[1..].iter().min());
+    let each = memory_and_cpu(&dev).0.saturating_sub(before) * 1024 / 5000;
+    let (busy_ms, fastest) = (cpu_ms_per_second(&dev), waits[1..].iter().min());
     println!("{each} bytes a connection; {busy_ms} ms a second, {alone_ms} without; answered in {fastest:?}");
     assert!(each < 32 * 1024 && busy_ms <= alone_ms + 30);
     // Uses the fastest response, to tolerate a busy machine.
@@ -97,36 +98,42 @@ fn five_thousand_idle_connections_cost_little_memory_and_no_time() {
 fn idle_connections_leave_descriptors_for_the_logs() {
     let (home, free) = (Home::new(), "127.0.0.1:0");
     let args = ["dev", "--json", "--ephemeral", "--listen", free, "--admin", free, "--kafka", free];
-    let mut broker = home.spawn_limited(&args, 256);
+    let mut broker = home.spawn_with_fd_limit(&args, 256);
     let ready = serde_json::from_str(&broker.line()).expect("it is ready");
     let dev = Dev { home, broker, ready };
     let admin = dev.ready["admin"].as_str().expect("it says where").trim_start_matches("http://");
     let scraper = || TcpStream::connect(admin).expect("it listens");
     let _idle: Vec<_> = (0..260).map(|_| (connect(&dev), scraper())).collect();
     dev.create_topic("flights", "8");
-    dev.home.pipe(&["produce", "flights"], "a\nb\n");
-    assert_eq!(dev.home.consume_each("flights", 8).lines().count(), 2);
+    dev.home.run_with_stdin(&["produce", "flights"], "a\nb\n");
+    assert_eq!(dev.home.consume_by_partition("flights", 8).lines().count(), 2);
 }
 
 #[test]
 fn group_commands_work_on_classic_groups() {
     let dev = Dev::with_topic("flights");
     let (stream, one) = (connect(&dev), &1_u32.to_be_bytes()[..]);
-    let subscription = [&[0, 0], one, &text("flights")].concat();
+    let subscription = [&[0, 0], one, &encode_string("flights")].concat();
     let assignment = [&subscription, one, &[0; 4]].concat();
     // Joins and assigns itself the partition. Returns the length-prefixed member id.
     let enter = |group: &str, kind: &str| {
-        let group = text(group);
-        let (session, protocol) = (600_000_u32.to_be_bytes(), [text("range"), bytes(&subscription)].concat());
+        let group = encode_string(group);
+        let (session, protocol) =
+            (600_000_u32.to_be_bytes(), [encode_string("range"), encode_bytes(&subscription)].concat());
         let mut tries = (0..3000).map(|_| {
-            ask(&stream, 10, &[&group]);
+            round_trip(&stream, 10, &[&group]);
             std::thread::sleep(Duration::from_millis(20));
-            ask(&stream, 11, &[&group, &session, &text(""), &text(kind), one, &protocol])
+            round_trip(
+                &stream,
+                11,
+                &[&group, &session, &encode_string(""), &encode_string(kind), one, &protocol],
+            )
         });
         let joined = tries.find(|answer| answer[..2] == [0, 0]).expect("the coordinator starts");
         let (generation, member) = (&joined[2..6], &joined[13..15 + usize::from(joined[14])]);
         assert_eq!(
-            ask(&stream, 14, &[&group, generation, member, one, member, &bytes(&assignment)])[..2],
+            round_trip(&stream, 14, &[&group, generation, member, one, member, &encode_bytes(&assignment)])
+                [..2],
             [0, 0]
         );
         member.to_vec()
@@ -147,8 +154,8 @@ fn group_commands_work_on_classic_groups() {
         "{explained}"
     );
     let reset = ["group", "reset", "billing", "--topic", "flights", "--to", "beginning"];
-    dev.home.failure(&reset, 1);
-    ask(&stream, 13, &[&text("billing"), &member]);
+    dev.home.expect_failure(&reset, 1);
+    round_trip(&stream, 13, &[&encode_string("billing"), &member]);
     dev.home.stdout(&reset);
 }
 
@@ -173,7 +180,7 @@ fn new_topics_get_the_clusters_defaults() {
 }
 
 /// Starts a broker with these `[kafka]` settings and writes its profile. Also returns the Kafka address.
-fn broker(lines: &str) -> (Home, Running, String) {
+fn start_broker(lines: &str) -> (Home, ChildProcess, String) {
     let home = Home::new();
     let (config, data) = (home.file("quire.toml", format!("[kafka]\n{lines}")), home.path().join("broker"));
     let free = "127.0.0.1:0";
@@ -185,7 +192,7 @@ fn broker(lines: &str) -> (Home, Running, String) {
 }
 
 /// Reads the broker's log up to the address of its listener.
-fn kafka_address(broker: &mut Running) -> String {
+fn kafka_address(broker: &mut ChildProcess) -> String {
     let address = (0..1000).find_map(|_| {
         Some(broker.error_line().split_once("clients are served on ")?.1.split(';').next()?.to_owned())
     });
@@ -194,7 +201,7 @@ fn kafka_address(broker: &mut Running) -> String {
 
 #[test]
 fn check_and_client_config_cover_tls_and_sasl() {
-    let (home, mut broker, at) = broker("listen = ['127.0.0.1:0']\nsecurity = ['sasl_tls']");
+    let (home, mut broker, at) = start_broker("listen = ['127.0.0.1:0']\nsecurity = ['sasl_tls']");
     let (right, wrong) = (home.file("right", "pencil"), home.file("wrong", "pen"));
     home.stdout(&["user", "create", "billing", "--password-file", path(&right)]);
     let checked = home.stdout(&["kafka", "check", &at, "--user", "billing", "--password-file", path(&right)]);
@@ -212,7 +219,7 @@ fn check_and_client_config_cover_tls_and_sasl() {
             "the login of billing failed",
         ),
     ] {
-        let refused = home.failure(&[&["kafka", "check", &at], flags].concat(), 1);
+        let refused = home.expect_failure(&[&["kafka", "check", &at], flags].concat(), 1);
         assert!(refused.contains(expected), "{refused}");
         let line = (0..1000)
             .map(|_| broker.error_line())
@@ -233,20 +240,20 @@ fn check_and_client_config_cover_tls_and_sasl() {
         assert_eq!(err.contains("only bootstrap server"), !is_asked);
         assert!(!out.contains("pencil"));
     }
-    home.failure(&["kafka", "client-config", "--for", "java", "--security", "mtls"], 2);
+    home.expect_failure(&["kafka", "client-config", "--for", "java", "--security", "mtls"], 2);
 }
 
 #[test]
 fn check_finds_a_wrong_advertised_address() {
-    let (_other_home, _other, elsewhere) = broker("");
-    let (home, _broker, at) = broker(&format!("listen = ['127.0.0.1:0']\nadvertise = ['{elsewhere}']"));
+    let (_other_home, _other, elsewhere) = start_broker("");
+    let (home, _broker, at) = start_broker(&format!("listen = ['127.0.0.1:0']\nadvertise = ['{elsewhere}']"));
     let expected = format!("broker 1 at {elsewhere}: a broker of another cluster answers there\n");
     home.quire(&["kafka", "check", &at]).assert().code(1).stdout(expected);
 }
 
 #[test]
 fn client_config_names_every_broker() {
-    let (home, _first, at) = broker("");
+    let (home, _first, at) = start_broker("");
     let (data, free) = (home.path().join("second"), "127.0.0.1:0");
     let native = home.json(&["profile", "show", "--json"])[0]["address"]
         .as_str()
@@ -280,7 +287,7 @@ fn environment_controls_dev_topic_auto_creation() {
         let mut broker = home.spawn_with(&args, &[("QUIRE_KAFKA_AUTO_CREATE_TOPICS", creates.as_ref())]);
         let ready = serde_json::from_str(&broker.line()).expect("it is ready");
         let dev = Dev { home, broker, ready };
-        ask(&connect(&dev), METADATA, &[&1_u32.to_be_bytes(), &text("flights")]);
+        round_trip(&connect(&dev), METADATA, &[&1_u32.to_be_bytes(), &encode_string("flights")]);
         assert_eq!(dev.home.json(&["topic", "list", "--json"]).len(), topics);
     }
 }

@@ -4,11 +4,11 @@ use quire::drill::relay::Conditions;
 use serde_json::Value;
 
 use crate::support::text;
-use crate::three::Three;
+use crate::three::ThreeBrokers;
 
 #[test]
 fn status_names_a_broken_link_until_it_is_repaired() {
-    let three = Three::start_with_relays();
+    let three = ThreeBrokers::start_with_relays();
     three.home.stdout(&["topic", "create", "t", "--partitions", "6", "--replicas", "3"]);
     let controller = three.status(1)["controller"].as_u64().expect("a controller") as u32;
     let (one, other) = (controller % 3 + 1, (controller + 1) % 3 + 1);

@@ -2,25 +2,25 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::support::{Dev, Home, path, sample};
+use crate::support::{Dev, Home, path, sample_file};
 
 /// Returns a home, and the data directory of a stopped broker that holds the sample.
-fn stopped() -> (Home, Home) {
+fn stopped_broker_data() -> (Home, Home) {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
     dev.create_topic("flights", "2");
-    dev.home.stdout(&["produce", "flights", "--file", path(&sample()), "--input", "ndjson"]);
+    dev.home.stdout(&["produce", "flights", "--file", path(&sample_file()), "--input", "ndjson"]);
     (dev.stop().0, data)
 }
 
 /// The directory of partition 1.
-fn partition(data: &Path) -> PathBuf {
+fn partition_dir(data: &Path) -> PathBuf {
     let topics = std::fs::read_dir(data.join("topics")).expect("there are topics");
     let topic = topics.map(|entry| entry.expect("it can be listed").path()).next().expect("there is one");
     topic.join("1")
 }
 
-fn segment(partition: &Path) -> PathBuf {
+fn segment_file(partition: &Path) -> PathBuf {
     let mut files =
         std::fs::read_dir(partition).expect("it is a directory").map(|entry| entry.expect("listed").path());
     files.find(|file| file.extension().is_some_and(|extension| extension == "log")).expect("it has a segment")
@@ -34,7 +34,7 @@ fn flip_a_bit(segment: &Path) {
 
 #[test]
 fn a_whole_data_directory_is_inspected_and_verified() {
-    let (home, data) = stopped();
+    let (home, data) = stopped_broker_data();
     let inspected = home.stdout(&["log", "inspect", path(data.path())]);
     assert_eq!(inspected.matches("closed cleanly at offset").count(), 3, "{inspected}");
     assert!(inspected.contains(" SEGMENT ") && inspected.contains(".log"), "{inspected}");
@@ -48,7 +48,7 @@ fn a_whole_data_directory_is_inspected_and_verified() {
     let logs = home.json(&["log", "verify", path(data.path()), "--json"]);
     let records: u64 = logs[1..].iter().filter_map(|log| log["records"].as_u64()).sum();
     assert_eq!((logs[0]["log"].as_str(), records), (Some("metadata/journal"), 11_045));
-    let one = home.json(&["log", "inspect", path(&partition(data.path())), "--json"]);
+    let one = home.json(&["log", "inspect", path(&partition_dir(data.path())), "--json"]);
     assert_eq!(
         (one.len(), &one[0]["partition"], &one[0]["manifest"]["state"]),
         (1, &1.into(), &"intact".into())
@@ -57,19 +57,19 @@ fn a_whole_data_directory_is_inspected_and_verified() {
 
 #[test]
 fn records_are_shown_of_all_logs_of_one_or_of_a_segment() {
-    let (home, data) = stopped();
-    let partition = partition(data.path());
+    let (home, data) = stopped_broker_data();
+    let partition = partition_dir(data.path());
     let records = |path: &Path| home.stdout(&["log", "inspect", crate::support::path(path), "--records"]);
     let all = records(data.path());
     assert_eq!(all.lines().count(), 11_045);
     assert_eq!(all, home.stdout(&["log", "export", path(data.path()), "flights"]));
     let of_partition = records(&partition);
     assert!(of_partition.starts_with(r#"{"topic":"flights","partition":1,"offset":0,"#), "{of_partition}");
-    assert_eq!(records(&segment(&partition)), of_partition, "it has one segment");
-    let missing = home.failure(&["log", "inspect", path(&data.file("no.log", ""))], 1);
+    assert_eq!(records(&segment_file(&partition)), of_partition, "it has one segment");
+    let missing = home.expect_failure(&["log", "inspect", path(&data.file("no.log", ""))], 1);
     assert!(missing.contains("no.log is not a segment of this log"), "{missing}");
 
-    let log = &home.json(&["log", "inspect", path(&segment(&partition)), "--json"])[0];
+    let log = &home.json(&["log", "inspect", path(&segment_file(&partition)), "--json"])[0];
     let (last, end) = (&log["segments"][0], &log["closed_at"]["next_offset"]);
     assert_eq!((&last["end_offset"], &last["sealed"]), (end, &false.into()));
     assert!(last["last_append_time"].as_i64() > Some(1_700_000_000_000), "{last}");
@@ -77,9 +77,9 @@ fn records_are_shown_of_all_logs_of_one_or_of_a_segment() {
 
 #[test]
 fn a_flipped_bit_is_found_at_its_byte_and_is_exit_code_1() {
-    let (home, data) = stopped();
-    let partition = partition(data.path());
-    let file = segment(&partition);
+    let (home, data) = stopped_broker_data();
+    let partition = partition_dir(data.path());
+    let file = segment_file(&partition);
     flip_a_bit(&file);
 
     for dir in [data.path(), &partition] {
@@ -96,9 +96,9 @@ fn a_flipped_bit_is_found_at_its_byte_and_is_exit_code_1() {
 #[test]
 fn directory_without_logs_is_an_error() {
     let home = Home::new();
-    let failure = home.failure(&["log", "verify", path(home.path())], 1);
+    let failure = home.expect_failure(&["log", "verify", path(home.path())], 1);
     assert!(failure.contains("holds no log") && failure.contains("data directory"), "{failure}");
-    let failure = home.failure(&["log", "inspect", "/nowhere/at/all"], 1);
+    let failure = home.expect_failure(&["log", "inspect", "/nowhere/at/all"], 1);
     assert!(failure.contains("no such file or directory"), "{failure}");
 }
 
@@ -112,9 +112,9 @@ fn a_running_brokers_directory_is_warned_about() {
 
 #[test]
 fn logs_are_labelled_with_topic_name() {
-    let (home, data) = stopped();
+    let (home, data) = stopped_broker_data();
     for command in ["inspect", "verify"] {
-        for (dir, of_topic) in [(data.path().to_owned(), 2), (partition(data.path()), 1)] {
+        for (dir, of_topic) in [(data.path().to_owned(), 2), (partition_dir(data.path()), 1)] {
             let shown = home.stdout(&["log", command, path(&dir)]);
             assert!(shown.contains("flights/1 (") && shown.contains("…)"), "{shown}");
             let logs = home.json(&["log", command, path(&dir), "--json"]);
@@ -125,8 +125,8 @@ fn logs_are_labelled_with_topic_name() {
 
 #[test]
 fn missing_log_is_reported_as_damage() {
-    let (home, data) = stopped();
-    let lost = partition(data.path()).with_file_name("0");
+    let (home, data) = stopped_broker_data();
+    let lost = partition_dir(data.path()).with_file_name("0");
     std::fs::remove_dir_all(&lost).expect("it was there");
     for is_empty_there in [false, true] {
         if is_empty_there {
@@ -146,8 +146,8 @@ fn missing_log_is_reported_as_damage() {
 
 #[test]
 fn orphaned_directory_is_reported() {
-    let (home, data) = stopped();
-    let topic = partition(data.path()).with_file_name("");
+    let (home, data) = stopped_broker_data();
+    let topic = partition_dir(data.path()).with_file_name("");
     let stray = data.path().join("topics").join("ab".repeat(16)).join("0");
     std::fs::create_dir_all(&stray).expect("a new folder");
     let passed_over = home.stdout(&["log", "verify", path(data.path())]);
@@ -169,11 +169,11 @@ fn records_are_exported_as_they_are_consumed() {
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
     let home = &dev.home;
     home.stdout(&["topic", "create", "flights", "--partitions", "2"]);
-    home.stdout(&["produce", "flights", "--file", path(&sample()), "--input", "ndjson"]);
-    let consumed = home.consume_each("flights", 2);
+    home.stdout(&["produce", "flights", "--file", path(&sample_file()), "--input", "ndjson"]);
+    let consumed = home.consume_by_partition("flights", 2);
     let by_time = ["--from", "2013-01-08", "--until", "2013-01-09"];
     let on_one_day = home.stdout(&[&["consume", "flights", "--no-follow", "--json"][..], &by_time].concat());
-    let running = home.failure(&["log", "export", path(data.path()), "flights"], 1);
+    let running = home.expect_failure(&["log", "export", path(data.path()), "flights"], 1);
     assert!(running.contains("a broker runs in") && running.contains("quire consume"), "{running}");
 
     let home = dev.stop().0;
@@ -211,9 +211,9 @@ fn records_are_exported_as_they_are_consumed() {
     assert_eq!(export(&["-p", "0", "--from", "5", "--until", "7", "--format", "%o "]), "5 6 ");
     assert_eq!(state(), before, "nothing was changed");
 
-    let beyond = home.failure(&["log", "export", path(data.path()), "flights", "-p", "2"], 1);
+    let beyond = home.expect_failure(&["log", "export", path(data.path()), "flights", "-p", "2"], 1);
     assert!(beyond.contains("no partition 2: topic \"flights\" has 2 partitions"), "{beyond}");
-    let unknown = home.failure(&["log", "export", path(data.path()), "fligths"], 1);
+    let unknown = home.expect_failure(&["log", "export", path(data.path()), "fligths"], 1);
     assert!(
         unknown.contains("no topic \"fligths\"") && unknown.contains("did you mean \"flights\"?"),
         "{unknown}"
@@ -222,15 +222,15 @@ fn records_are_exported_as_they_are_consumed() {
 
 #[test]
 fn export_continues_after_corruption() {
-    let (home, data) = stopped();
-    flip_a_bit(&segment(&partition(data.path())));
+    let (home, data) = stopped_broker_data();
+    flip_a_bit(&segment_file(&partition_dir(data.path())));
     let ran = home.quire(&["log", "export", path(data.path()), "flights"]).assert().failure().code(1);
     let (out, err) = (&ran.get_output().stdout, crate::support::text(&ran.get_output().stderr));
     assert!(err.contains("at byte ") && err.contains("were on disk and are damaged"), "{err}");
     let records = crate::support::text(out).lines().count();
     assert!(records > 0 && records < 11_045, "{records}");
 
-    let lost = partition(data.path()).with_file_name("0");
+    let lost = partition_dir(data.path()).with_file_name("0");
     std::fs::remove_dir_all(lost).expect("it was there");
     let ran =
         home.quire(&["log", "export", path(data.path()), "flights", "-p", "0"]).assert().failure().code(1);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::support::{Dev, Home, numbered, path};
-use crate::three::Three;
+use crate::three::ThreeBrokers;
 
 #[test]
 fn cluster_and_acl_commands_work_on_one_broker() {
@@ -26,21 +26,21 @@ fn cluster_and_acl_commands_work_on_one_broker() {
     let broker = status["brokers"][0]["broker"].to_string();
 
     assert_eq!(home.stdout(&["cluster", "rebalance"]), "balanced: nothing to move\n");
-    let way_out = home.failure(&["cluster", "drain", &broker, "--json"], 1);
+    let way_out = home.expect_failure(&["cluster", "drain", &broker, "--json"], 1);
     assert!(way_out.contains("quire topic alter TOPIC --replicas 2"), "{way_out}");
     let (drained, _) = home.output(&["cluster", "drain", &broker], 1);
     assert_eq!(drained, format!("broker {broker} still leads 3 partitions\n"));
     assert!(home.stdout(&["cluster", "status"]).contains("draining"));
     let undone = home.stdout(&["cluster", "drain", &broker, "--undo"]);
     assert_eq!(undone, format!("broker {broker} may lead again\n"));
-    let unknown = home.failure(&["cluster", "drain", "77"], 1);
+    let unknown = home.expect_failure(&["cluster", "drain", "77"], 1);
     assert!(unknown.contains("no broker 77 in this cluster (UNKNOWN_BROKER, not retriable)"), "{unknown}");
-    let own = home.failure(&["cluster", "remove", &broker], 1);
+    let own = home.expect_failure(&["cluster", "remove", &broker], 1);
     assert!(own.contains("ask another one to remove it"), "{own}");
 
     let same = home.stdout(&["topic", "reassign", "flights", "1", "--replicas", &broker]);
     assert_eq!(same, format!("flights partition 1 is held by {broker}\n"));
-    let unknown = home.failure(&["topic", "reassign", "flights", "1", "--replicas", "77"], 1);
+    let unknown = home.expect_failure(&["topic", "reassign", "flights", "1", "--replicas", "77"], 1);
     assert!(unknown.contains("no broker 77"), "{unknown}");
     let elected = home.stdout(&["topic", "elect", "flights"]);
     assert_eq!(elected, "flights: 0 partitions with another leader\n");
@@ -54,7 +54,7 @@ fn cluster_and_acl_commands_work_on_one_broker() {
     assert_eq!(listed["topic_prefix"], "bill.");
     assert!(home.stdout(&["acl", "list"]).contains("bill.*"));
     home.stdout(&["acl", "remove", "billing", "produce", "--prefix", "bill."]);
-    let again = home.failure(&["acl", "remove", "billing", "produce", "--prefix", "bill."], 1);
+    let again = home.expect_failure(&["acl", "remove", "billing", "produce", "--prefix", "bill."], 1);
     assert!(again.contains("no such permission was granted"), "{again}");
 }
 
@@ -89,11 +89,11 @@ fn join_permission_applies_to_groups() {
     ] {
         for verb in ["add", "remove"] {
             let args: Vec<&str> = ["acl", verb].into_iter().chain(line.split(' ')).collect();
-            let refused = home.failure(&args, 2);
+            let refused = home.expect_failure(&args, 2);
             assert!(refused.contains(todo), "{refused}");
         }
     }
-    let odd = home.failure(&["acl", "add", "billing-service", "join", "--group", "two\nlines"], 1);
+    let odd = home.expect_failure(&["acl", "add", "billing-service", "join", "--group", "two\nlines"], 1);
     assert!(odd.contains("control characters"), "{odd}");
     let remove = ["acl", "remove", "billing-service", "join", "--group", "billing"];
     let (revoked, note) = home.output(&remove, 0);
@@ -109,9 +109,9 @@ fn numbers(value: &Value) -> Vec<u64> {
 #[test]
 #[ignore = "slow"]
 fn status_agrees_across_brokers_and_shows_dead_broker() {
-    let mut three = Three::start();
+    let mut three = ThreeBrokers::start();
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
-    three.home.pipe(&["produce", "flights"], numbered(0..600));
+    three.home.run_with_stdin(&["produce", "flights"], numbered(0..600));
 
     let vote = |status: &Value| numbers(&status["voters"]) == [1, 2, 3] && status["controller"].is_u64();
     let statuses = [1, 2, 3].map(|broker| three.wait_for_status(broker, "all of them vote", vote));
@@ -157,39 +157,40 @@ fn status_agrees_across_brokers_and_shows_dead_broker() {
 }
 
 /// Returns the leader counts of brokers 1 to 3.
-fn leads(status: &Value) -> Vec<u64> {
+fn leader_counts(status: &Value) -> Vec<u64> {
     (0..3).filter_map(|at| status["brokers"][at]["leads"].as_u64()).collect()
 }
 
 #[test]
 #[ignore = "slow"]
 fn restarted_broker_regains_leadership() {
-    let mut three = Three::start_with(&["QUIRE_CLUSTER_LEADER_RETURN_MS=500"]);
+    let mut three = ThreeBrokers::start_with(&["QUIRE_CLUSTER_LEADER_RETURN_MS=500"]);
     three.home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "6"]);
-    three.wait_for_status(1, "leaderships are even", |status| leads(status) == [2, 2, 2]);
+    three.wait_for_status(1, "leaderships are even", |status| leader_counts(status) == [2, 2, 2]);
     three.kill(3);
     three.wait_for_status(1, "the dead broker leads nothing", |status| {
-        leads(status)[2] == 0 && status["offline"] == 0
+        leader_counts(status)[2] == 0 && status["offline"] == 0
     });
     three.restart(3);
-    let status = three.wait_for_status(1, "it leads what it did", |status| leads(status) == [2, 2, 2]);
+    let status =
+        three.wait_for_status(1, "it leads what it did", |status| leader_counts(status) == [2, 2, 2]);
     assert_eq!((&status["not_on_preferred_leader"], &status["under_replicated"]), (&0.into(), &0.into()));
 }
 
 #[test]
 fn rebalance_plans_then_empties_a_broker() {
-    let mut three = Three::start();
+    let mut three = ThreeBrokers::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "flights", "--replicas", "2", "--partitions", "6"]);
-    home.pipe(&["produce", "flights"], numbered(0..600));
+    home.run_with_stdin(&["produce", "flights"], numbered(0..600));
     assert_eq!(home.stdout(&["cluster", "rebalance"]), "balanced: nothing to move\n");
 
     let plan = home.stdout(&["cluster", "rebalance", "--without", "3"]);
     assert!(plan.contains("moves, 4 copied"), "each broker holds four of twelve replicas: {plan}");
     let status = three.status(1);
     assert_eq!(status["brokers"][2]["replicas"], 4, "a plan changes nothing");
-    home.failure(&["cluster", "rebalance", "--pace", "1MB"], 2);
-    let in_use = home.failure(&["cluster", "remove", "3"], 1);
+    home.expect_failure(&["cluster", "rebalance", "--pace", "1MB"], 2);
+    let in_use = home.expect_failure(&["cluster", "remove", "3"], 1);
     assert!(in_use.contains("4 replicas") && in_use.contains("rebalance --without 3"), "{in_use}");
 
     let moving = ["cluster", "rebalance", "--without", "3", "--execute", "--at-once", "2", "--pace", "1GB"];
@@ -204,16 +205,16 @@ fn rebalance_plans_then_empties_a_broker() {
     assert!(home.stdout(&["cluster", "remove", "3"]).contains("its number is not given again"));
     // A removed broker cannot restart.
     three.kill(3);
-    let [why] = three.restart_failing([3]);
+    let [why] = three.restart_expecting_failure([3]);
     assert!(why.contains("was removed from the cluster") && why.contains("quire cluster token"), "{why}");
 }
 
 #[test]
 fn a_topic_gets_more_replicas_and_fewer() {
-    let three = Three::start();
+    let three = ThreeBrokers::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "orders", "--replicas", "1", "--partitions", "3"]);
-    home.pipe(&["produce", "orders"], numbered(0..300));
+    home.run_with_stdin(&["produce", "orders"], numbered(0..300));
     let altered = home.stdout(&["topic", "alter", "orders", "--replicas", "3"]);
     assert!(
         altered.starts_with("altered orders   3 partitions   3 replicas   min.insync.replicas 2"),
@@ -226,17 +227,17 @@ fn a_topic_gets_more_replicas_and_fewer() {
     let altered = home.stdout(&["topic", "alter", "orders", "--replicas", "1"]);
     assert!(altered.starts_with("altered orders   3 partitions   1 replica   sync"), "{altered}");
     assert_eq!(home.stdout(&["consume", "orders", "--no-follow"]).lines().count(), 300);
-    let too_many = home.failure(&["topic", "alter", "orders", "--replicas", "4"], 1);
+    let too_many = home.expect_failure(&["topic", "alter", "orders", "--replicas", "4"], 1);
     assert!(too_many.contains("need 4 brokers, and the cluster has 3"), "{too_many}");
 }
 
 #[test]
 #[ignore = "slow"]
 fn rack_aware_consumer_fails_over_to_another_rack() {
-    let mut three = Three::start();
+    let mut three = ThreeBrokers::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "flights", "--replicas", "3", "--partitions", "3"]);
-    home.pipe(&["produce", "flights"], numbered(0..300));
+    home.run_with_stdin(&["produce", "flights"], numbered(0..300));
     for rack in ["rack-2", "nowhere"] {
         let consumed = home.stdout(&["consume", "flights", "--rack", rack, "--no-follow"]);
         assert_eq!(consumed.lines().count(), 300, "{rack}");
@@ -244,7 +245,7 @@ fn rack_aware_consumer_fails_over_to_another_rack() {
     let mut following = home.spawn(&["consume", "flights", "--rack", "rack-2", "--follow"]);
     let mut read: BTreeSet<String> = (0..300).map(|_| following.line()).collect();
     three.kill(2);
-    three.home.pipe(&["produce", "flights"], numbered(300..330));
+    three.home.run_with_stdin(&["produce", "flights"], numbered(300..330));
     read.extend((300..330).map(|_| following.line()));
     assert_eq!(read, (0..330).map(|number| number.to_string()).collect(), "each once, none left out");
 }
@@ -254,7 +255,7 @@ fn a_replica_whose_log_is_gone_is_shown_as_suspect() {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
     dev.create_topic("flights", "2");
-    dev.home.pipe(&["produce", "flights"], "1\n2\n3\n");
+    dev.home.run_with_stdin(&["produce", "flights"], "1\n2\n3\n");
     let (home, _) = dev.stop();
     let topics = std::fs::read_dir(data.path().join("topics")).expect("there are topics");
     let topic = topics.map(|entry| entry.expect("it can be listed").path()).next().expect("there is one");

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 
 use crate::support::{Dev, words};
-use crate::three::Three;
+use crate::three::ThreeBrokers;
 
 /// Fetches an admin page. Returns whether the status is 200, and the body.
-fn page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, String)> {
+fn fetch_admin_page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, String)> {
     let mut stream = TcpStream::connect(admin).ok()?;
     write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").ok()?;
     let answer = std::io::read_to_string(stream).ok()?;
@@ -20,7 +20,7 @@ fn page(admin: impl ToSocketAddrs, path: &str) -> Option<(bool, String)> {
 /// Regression: `/readyz` returned 200 during catch-up, so stopping the next broker blocked all writes.
 #[test]
 fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
-    let mut three = Three::start();
+    let mut three = ThreeBrokers::start();
     three.home.stdout(&["topic", "create", "single", "--replicas", "1"]);
     three.home.stdout(&words("topic create t --replicas 3 --config catch.up.bytes.per.second=65536"));
     let ready = three.home.json(&["cluster", "ready", "--wait", "50s", "--json"]).remove(0);
@@ -28,23 +28,27 @@ fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
 
     three.kill(3);
     // Checked before the controller fences the broker.
-    let (is_ok, why) = page(three.admin(1), "/readyz?in_sync").expect("it runs");
+    let (is_ok, why) = fetch_admin_page(three.admin(1), "/readyz?in_sync").expect("it runs");
     assert!(!is_ok, "{why}");
     three.wait_for_status(1, "broker 3 is fenced", |status| status["brokers"][2]["state"] == "fenced");
-    three.home.pipe(&["produce", "t"], format!("{}\n", "x".repeat(1000)).repeat(20_000));
+    three.home.run_with_stdin(&["produce", "t"], format!("{}\n", "x".repeat(1000)).repeat(20_000));
     three.restart(3);
-    three.wait_for_status(1, "broker 3 is ready", |_| page(three.admin(3), "/readyz").is_some_and(|it| it.0));
+    three.wait_for_status(1, "broker 3 is ready", |_| {
+        fetch_admin_page(three.admin(3), "/readyz").is_some_and(|it| it.0)
+    });
     three.wait_for_status(1, "broker 3 serves", |status| status["brokers"][2]["state"] == "serving");
     let behind = "partition t-0 has replicas that are not in sync\n";
     for path in ["/readyz?in_sync", "/readyz?verbose&in_sync=true"] {
-        assert_eq!(page(three.admin(3), path), Some((false, behind.to_owned())));
+        assert_eq!(fetch_admin_page(three.admin(3), path), Some((false, behind.to_owned())));
     }
     let refused = three.home.quire(&["cluster", "ready", "--wait", "300ms"]).assert().code(1);
     refused.stdout(format!("no broker may stop yet: {behind}"));
 
     three.home.stdout(&["topic", "alter", "t", "--unset", "catch.up.bytes.per.second"]);
     assert_eq!(three.home.stdout(&["cluster", "ready", "--wait", "50s"]), "the next broker may stop\n");
-    three.wait_for_status(1, "in sync", |_| page(three.admin(3), "/readyz?in_sync").is_some_and(|it| it.0));
+    three.wait_for_status(1, "in sync", |_| {
+        fetch_admin_page(three.admin(3), "/readyz?in_sync").is_some_and(|it| it.0)
+    });
     three.kill(2);
     three.home.stdout(&["produce", "t", "written"]);
 }
@@ -52,7 +56,7 @@ fn the_next_broker_may_stop_only_once_the_last_one_is_in_sync() {
 /// Regression: the status showed the isolated broker's stale metadata, in which it still led.
 #[test]
 fn commands_are_not_misled_by_a_broker_that_is_cut_off() {
-    let three = Three::start_with_relays();
+    let three = ThreeBrokers::start_with_relays();
     three.home.stdout(&["topic", "create", "t", "--partitions", "3", "--replicas", "3"]);
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
     three.cut_off(1);
@@ -71,7 +75,7 @@ fn commands_are_not_misled_by_a_broker_that_is_cut_off() {
 /// Regression: each command waited two seconds for the fenced broker.
 #[test]
 fn no_command_waits_for_a_fenced_broker() {
-    let mut three = Three::start();
+    let mut three = ThreeBrokers::start();
     three.home.stdout(&["topic", "create", "t", "--partitions", "3", "--replicas", "3"]);
     three.home.stdout(&["cluster", "ready", "--wait", "50s"]);
     three.pause(1);
@@ -96,7 +100,7 @@ fn no_command_waits_for_a_fenced_broker() {
 /// Regression: a command waited for the handshake with the old coordinator to time out.
 #[test]
 fn a_client_stops_connecting_to_a_broker_that_is_fenced_meanwhile() {
-    let mut three = Three::start();
+    let mut three = ThreeBrokers::start();
     three.home.stdout(&["topic", "create", "t", "--replicas", "3"]);
     three.home.stdout(&["produce", "t", "one"]);
     // Enough groups for each broker to coordinate one.
@@ -127,7 +131,7 @@ fn a_command_ends_at_once_after_a_slow_handshake_and_the_broker_notices() {
     assert!(answered.elapsed() < Duration::from_millis(1500), "{:?}", answered.elapsed());
 
     let admin = dev.ready["admin"].as_str().expect("it says where").trim_start_matches("http://");
-    while !page(admin, "/metrics").expect("it runs").1.contains("\nquire_connections 0\n") {
+    while !fetch_admin_page(admin, "/metrics").expect("it runs").1.contains("\nquire_connections 0\n") {
         assert!(
             answered.elapsed() < Duration::from_secs(8),
             "the broker waits for the connection to time out"

@@ -10,13 +10,13 @@ fn profiles_are_listed_chosen_shown_and_removed() {
     let home = &dev.home;
     let (_second, ready) = Dev::spawn(home, &["--ephemeral", "--profile", "staging"]);
     home.stdout(&["topic", "create", "orders", "--profile", "staging"]);
-    let unknown = home.failure(&["consume", "orders"], 1);
+    let unknown = home.expect_failure(&["consume", "orders"], 1);
     assert!(
         unknown.ends_with("profile in use: dev (the default); choose another: quire profile use NAME\n"),
         "{unknown}"
     );
-    assert!(home.failure(&["group", "describe", "billing"], 1).contains("profile in use: dev"));
-    assert!(home.failure(&["profile", "use", "stagign"], 2).contains("choose one of dev, staging"));
+    assert!(home.expect_failure(&["group", "describe", "billing"], 1).contains("profile in use: dev"));
+    assert!(home.expect_failure(&["profile", "use", "stagign"], 2).contains("choose one of dev, staging"));
 
     home.stdout(&["profile", "use", "staging"]);
     home.quire(&["consume", "orders"]).env("QUIRE_PROFILE", "").assert().success();
@@ -30,12 +30,12 @@ fn profiles_are_listed_chosen_shown_and_removed() {
     assert_eq!(rows, ["\"broken\" false false", "\"dev\" false true", "\"staging\" true true"]);
     let shown = home.stdout(&["profile", "show"]);
     assert!(shown.contains(ready["address"].as_str().expect("text")) && !shown.contains("BEGIN"), "{shown}");
-    let broken = home.failure(&["profile", "use", "broken"], 2);
+    let broken = home.expect_failure(&["profile", "use", "broken"], 2);
     assert!(broken.contains("line 1: a quote is not closed") && !broken.contains("SECRET"), "{broken}");
 
-    assert!(home.failure(&["profile", "remove", "staging"], 1).contains("--yes"));
+    assert!(home.expect_failure(&["profile", "remove", "staging"], 1).contains("--yes"));
     home.stdout(&["profile", "remove", "staging", "--yes"]);
-    let none = home.failure(&["topic", "list"], 2);
+    let none = home.expect_failure(&["topic", "list"], 2);
     assert!(none.contains("no profile is the default\n  choose one of broken, dev:"), "{none}");
 }
 
@@ -54,15 +54,15 @@ fn a_profile_is_also_a_file_and_its_address_can_be_replaced() {
 
     let other = Dev::start();
     home.file("billing.toml", profile.replace(address, other.ready["address"].as_str().expect("text")));
-    assert!(home.failure(&["profile", "use", path(&file)], 1).contains("exists already"));
+    assert!(home.expect_failure(&["profile", "use", path(&file)], 1).contains("exists already"));
     let list = ["topic", "list", "--profile", path(&file)];
-    assert!(home.failure(&list, 4).contains(&format!("profile in use: {}", file.display())));
+    assert!(home.expect_failure(&list, 4).contains(&format!("profile in use: {}", file.display())));
     home.stdout(&[&list[..], &["--broker", address.trim_start_matches("quire://")]].concat());
-    home.failure(&list, 4);
+    home.expect_failure(&list, 4);
     home.stdout(&["cluster", "profile", "--profile", path(&file), "--broker", address]);
     home.stdout(&list);
-    assert!(home.failure(&["demo", "--broker", address], 2).contains("leave out --broker"));
-    assert!(home.failure(&["profile", "list", "--broker", "2"], 2).contains("host and port"));
+    assert!(home.expect_failure(&["demo", "--broker", address], 2).contains("leave out --broker"));
+    assert!(home.expect_failure(&["profile", "list", "--broker", "2"], 2).contains("host and port"));
 }
 
 #[test]
@@ -101,12 +101,14 @@ fn a_join_token_is_in_no_log_and_no_error() {
 fn acl_principals_and_prefixes_are_validated() {
     let dev = Dev::start();
     let home = &dev.home;
-    assert!(home.failure(&["acl", "add", "User:alice", "consume"], 2).ends_with(": alice\n"));
+    assert!(home.expect_failure(&["acl", "add", "User:alice", "consume"], 2).ends_with(": alice\n"));
     for (prefix, message) in [("", "--all-topics"), ("*", "--all-topics"), ("*.eu", "not a pattern")] {
-        assert!(home.failure(&["acl", "add", "alice", "consume", "--prefix", prefix], 2).contains(message));
+        assert!(
+            home.expect_failure(&["acl", "add", "alice", "consume", "--prefix", prefix], 2).contains(message)
+        );
     }
     for flag in ["--group=", "--all-topics"] {
-        assert!(home.failure(&["acl", "add", "alice", "join", flag], 2).contains("--all-groups"));
+        assert!(home.expect_failure(&["acl", "add", "alice", "join", flag], 2).contains("--all-groups"));
     }
     for (flag, prefix) in [("--prefix=orders*", "orders"), ("--all-topics", "")] {
         home.stdout(&["acl", "add", "alice", "consume", flag]);

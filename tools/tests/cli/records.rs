@@ -5,12 +5,13 @@ use std::io::Write;
 
 use serde_json::{Value, json};
 
-use crate::support::{Dev, path, sample, text};
+use crate::support::{Dev, path, sample_file, text};
 
 #[test]
 fn keyed_lines_round_trip() {
     let dev = Dev::with_partitions("users", "1");
-    let acknowledged = dev.home.pipe(&["produce", "users", "--key-separator", ":"], "ann:1:2\nbob:\n");
+    let acknowledged =
+        dev.home.run_with_stdin(&["produce", "users", "--key-separator", ":"], "ann:1:2\nbob:\n");
     assert!(acknowledged.starts_with("users   2 records acknowledged   "), "{acknowledged}");
     assert!(acknowledged.contains("    0        2  0 to 1   1 replica\n"), "{acknowledged}");
     let consumed = dev.home.stdout(&["consume", "users", "--format", r"%t %p:%o [%k] [%s] %%\n"]);
@@ -27,7 +28,7 @@ fn ndjson_keeps_the_text_the_time_and_the_headers_of_each_record() {
         "\n",
         r#"{"key_base64":"//4=","value":"plain \"text\""}"#,
     );
-    let acknowledged = dev.home.pipe(&["produce", "events", "--input", "ndjson", "--json"], lines);
+    let acknowledged = dev.home.run_with_stdin(&["produce", "events", "--input", "ndjson", "--json"], lines);
     assert_eq!(
         serde_json::from_str::<Value>(&acknowledged).expect("one object"),
         json!({"topic":"events","partition":0,"records":3,"base_offset":0,"last_offset":2,"replicas_on_disk":1})
@@ -47,7 +48,7 @@ fn ndjson_keeps_the_text_the_time_and_the_headers_of_each_record() {
 
     dev.create_topic("copy", "1");
     let written = dev.home.stdout(&["consume", "events", "--json"]);
-    dev.home.pipe(&["produce", "copy", "--input", "ndjson"], written);
+    dev.home.run_with_stdin(&["produce", "copy", "--input", "ndjson"], written);
     let mut copied = dev.home.json(&["consume", "copy", "--json"]);
     copied.iter_mut().for_each(|record| record["topic"] = json!("events"));
     assert_eq!(copied, records, "what consume writes, produce reads");
@@ -76,7 +77,7 @@ fn from_and_until_select_records() {
         let lines: String = (first..first + 5)
             .map(|n| format!("{{\"value\":\"{n}\",\"timestamp\":\"2013-01-0{}\"}}\n", n % 10 + 1))
             .collect();
-        dev.home.pipe(&["produce", "t", "--input", "ndjson", "--partition", partition], lines);
+        dev.home.run_with_stdin(&["produce", "t", "--input", "ndjson", "--partition", partition], lines);
     }
     let read = |flags: &[&str]| {
         let out = dev.home.stdout(&[&["consume", "t", "--format", "%s "], flags].concat());
@@ -103,7 +104,7 @@ fn from_and_until_select_records() {
 fn the_sample_adds_up_and_every_aircraft_keeps_its_order() {
     let dev = Dev::with_partitions("flights", "8");
     let acknowledged =
-        dev.home.json(&["produce", "flights", "--file", path(&sample()), "--input", "ndjson", "--json"]);
+        dev.home.json(&["produce", "flights", "--file", path(&sample_file()), "--input", "ndjson", "--json"]);
     let produced: u64 = acknowledged.iter().filter_map(|partition| partition["records"].as_u64()).sum();
     assert_eq!((acknowledged.len(), produced), (8, 11_045));
     assert!(acknowledged.iter().all(|partition| partition["replicas_on_disk"] == 1));
@@ -112,14 +113,14 @@ fn the_sample_adds_up_and_every_aircraft_keeps_its_order() {
         dev.home.stdout(&["consume", "flights", "--from", "beginning", "--until", "end", "--json"]);
     let tally = crate::year::tally(consumed.lines());
     assert_eq!((tally.events, tally.delay_min), (11_045, 72_532));
-    assert_eq!(tally.keys, crate::year::keys(&sample()));
+    assert_eq!(tally.keys, crate::year::events_by_key(&sample_file()));
 }
 
 #[test]
 fn records_spread_by_key_and_keys_stay_together() {
     let dev = Dev::with_partitions("t", "4");
     let lines: String = (0..100).map(|n| format!("key{}:{n}\n", n % 10)).collect();
-    dev.home.pipe(&["produce", "t", "-k", ":"], lines);
+    dev.home.run_with_stdin(&["produce", "t", "-k", ":"], lines);
     let mut homes: HashMap<Value, Value> = HashMap::new();
     for record in dev.home.json(&["consume", "t", "--json"]) {
         let home = homes.entry(record["key"].clone()).or_insert_with(|| record["partition"].clone());
@@ -131,7 +132,7 @@ fn records_spread_by_key_and_keys_stay_together() {
 #[test]
 fn consume_exits_quietly_on_closed_stdout() {
     let dev = Dev::with_partitions("t", "1");
-    dev.home.pipe(&["produce", "t"], ("x".repeat(100) + "\n").repeat(20_000));
+    dev.home.run_with_stdin(&["produce", "t"], ("x".repeat(100) + "\n").repeat(20_000));
     let mut consume = dev.home.spawn(&["consume", "t"]);
     assert_eq!(consume.line(), "x".repeat(100));
     consume.close_stdout();
@@ -161,11 +162,11 @@ fn one_record_is_produced_from_the_command_line() {
     let headers = json!([{"key":"source","value":"sign=up"},{"key":"a","value":""}]);
     assert_eq!(record["headers"], headers);
     // `--key` applies to every line, and '-' means stdin.
-    dev.home.pipe(&["produce", "users", "-", "--key", "bob"], "1\n2\n");
+    dev.home.run_with_stdin(&["produce", "users", "-", "--key", "bob"], "1\n2\n");
     let read = dev.home.stdout(&["consume", "users", "--key", "bob", "--format", "%k=%s "]);
     assert_eq!(read, "bob=1 bob=2 ");
     assert_eq!(dev.home.stdout(&["consume", "users", "-H", "source=sign=up", "--format", "%k"]), "ann");
-    let refused = dev.home.failure(&["produce", "users", "x", "--file", "y"], 2);
+    let refused = dev.home.expect_failure(&["produce", "users", "x", "--file", "y"], 2);
     assert!(refused.contains("--file"), "{refused}");
 }
 
@@ -174,7 +175,7 @@ fn an_empty_input_is_no_failure_and_a_carriage_return_can_be_kept() {
     let dev = Dev::with_partitions("t", "1");
     let empty = dev.home.quire(&["produce", "t"]).write_stdin("").assert().success();
     assert_eq!(text(&empty.get_output().stderr), "no records in the input\n");
-    dev.home.pipe(&["produce", "t"], "a\r\n");
-    dev.home.pipe(&["produce", "t", "--keep-cr"], "b\r\n");
+    dev.home.run_with_stdin(&["produce", "t"], "a\r\n");
+    dev.home.run_with_stdin(&["produce", "t", "--keep-cr"], "b\r\n");
     assert_eq!(dev.home.stdout(&["consume", "t", "--format", "[%s]"]), "[a][b\r]");
 }

@@ -1,32 +1,32 @@
 //! `quire cluster recover`: two of three machines are permanently lost.
 
 use crate::support::{Home, numbered, path, text, wait_until};
-use crate::three::Three;
+use crate::three::ThreeBrokers;
 
 #[test]
 #[ignore = "slow"]
 fn cluster_recovers_from_one_surviving_broker() {
-    let mut three = Three::start();
+    let mut three = ThreeBrokers::start();
     let home = &three.home;
     home.stdout(&["topic", "create", "orders", "--partitions", "4", "--replicas", "3"]);
     home.stdout(&["topic", "create", "thin", "--partitions", "6", "--replicas", "1"]);
-    home.pipe(&["produce", "orders"], numbered(0..2_000));
-    home.pipe(&["produce", "thin"], numbered(0..600));
+    home.run_with_stdin(&["produce", "orders"], numbered(0..2_000));
+    home.run_with_stdin(&["produce", "thin"], numbered(0..600));
     let read = home.stdout(&["consume", "orders", "--group", "billing", "-n", "500"]);
     assert_eq!(read.lines().count(), 500);
     home.stdout(&["acl", "add", "billing-service", "consume", "--prefix", "orders"]);
     let partitions_of_thin = home.stdout(&["consume", "thin", "--no-follow", "--format", "%p "]);
     wait_until("all of them vote", || home.status(&[])["voters"] == serde_json::json!([1, 2, 3]));
     let cluster = home.status(&[])["cluster_id"].clone();
-    let consumed = home.consume_each("orders", 4);
+    let consumed = home.consume_by_partition("orders", 4);
 
     // Recovery is rejected while other brokers respond or the directory is in use.
     three.kill(3);
     let (home, dir) = (&three.home, three.data(3));
     let recover = ["cluster", "recover", path(&dir)];
-    let lost = home.failure(&[&recover[..], &["--yes"]].concat(), 1);
+    let lost = home.expect_failure(&[&recover[..], &["--yes"]].concat(), 1);
     assert!(lost.contains("answers at") && lost.contains("the cluster is not lost"), "{lost}");
-    let used = home.failure(&["cluster", "recover", path(&three.data(1)), "--yes"], 1);
+    let used = home.expect_failure(&["cluster", "recover", path(&three.data(1)), "--yes"], 1);
     assert!(used.contains("a broker runs in"), "{used}");
     three.kill(2);
     let output = three.home.quire(&["cluster", "status"]).assert().code(1).get_output().stdout.clone();
@@ -54,7 +54,7 @@ fn cluster_recovers_from_one_surviving_broker() {
         thin["lost"].as_array().expect("a list").iter().map(|index| index.to_string()).collect();
     let kept = partitions_of_thin.split_whitespace().filter(|index| !lost.iter().any(|l| l == index)).count();
     assert_eq!(of("orders").expect("it is named")["lost"].as_array().map(Vec::len), Some(0));
-    assert!(home.failure(&[&recover[..], &["--yes"]].concat(), 1).contains("nothing to recover"));
+    assert!(home.expect_failure(&[&recover[..], &["--yes"]].concat(), 1).contains("nothing to recover"));
 
     three.restart(3);
     let home = &three.home;
@@ -72,16 +72,16 @@ fn cluster_recovers_from_one_surviving_broker() {
     assert_eq!(all("orders"), 2_000);
     assert_eq!(all("thin"), kept, "partitions {lost:?} are lost, and nothing else");
     assert!(home.stdout(&["acl", "list"]).contains("billing-service"));
-    home.pipe(&["produce", "orders"], numbered(0..100));
-    home.pipe(&["produce", "thin"], numbered(0..100));
+    home.run_with_stdin(&["produce", "orders"], numbered(0..100));
+    home.run_with_stdin(&["produce", "thin"], numbered(0..100));
     let rest = home.stdout(&["consume", "orders", "--group", "billing", "-n", "1600"]);
     assert_eq!(rest.lines().count(), 1_600, "the group goes on where it was");
 
     // The lost brokers would form a quorum of the old cluster, so both are rejected. A new broker joins.
-    for why in three.restart_failing([1, 2]) {
+    for why in three.restart_expecting_failure([1, 2]) {
         assert!(why.contains("join with a new data directory and a new token"), "{why}");
     }
-    three.grow(3);
+    three.add_broker(3);
     let home = &three.home;
     let new = home.status(&[])["brokers"][1]["broker"].clone();
     home.stdout(&["topic", "reassign", "orders", "0", "--replicas", &format!("3,{new}")]);
@@ -92,17 +92,17 @@ fn cluster_recovers_from_one_surviving_broker() {
     });
     home.stdout(&["topic", "alter", "orders", "--replicas", "2"]);
     home.stdout(&["topic", "alter", "orders", "--config", "min.insync.replicas=2"]);
-    home.pipe(&["produce", "orders"], numbered(0..100));
+    home.run_with_stdin(&["produce", "orders"], numbered(0..100));
 }
 
 #[test]
 fn recover_rejects_empty_and_standalone_directories() {
     let (home, data) = (Home::new(), Home::new());
-    let nothing = home.failure(&["cluster", "recover", path(data.path()), "--yes"], 1);
+    let nothing = home.expect_failure(&["cluster", "recover", path(data.path()), "--yes"], 1);
     assert!(nothing.contains("holds no broker"), "{nothing}");
     assert_eq!(std::fs::read_dir(data.path()).expect("it is there").count(), 0, "it is left as it was");
     let dev = crate::support::Dev::start_in(home, &["--data", path(data.path())]);
     let (home, _) = dev.stop();
-    let alone = home.failure(&["cluster", "recover", path(data.path()), "--yes"], 1);
+    let alone = home.expect_failure(&["cluster", "recover", path(data.path()), "--yes"], 1);
     assert!(alone.contains("the only broker of its cluster"), "{alone}");
 }

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Dev, Home, path, sample, text};
+use crate::support::{Dev, Home, path, sample_file, text};
 
 /// Starts a broker with ten records in two partitions: timestamp n s + 7 ms, key n % 2, and a `half` header.
-fn with_ten() -> Dev {
+fn dev_with_ten_records() -> Dev {
     let dev = Dev::with_partitions("t", "2");
     for partition in [0, 1] {
         let line = |n: u64| {
@@ -18,7 +18,7 @@ fn with_ten() -> Dev {
         };
         let lines: Vec<_> = (0..10).filter(|n| n % 2 == partition).map(line).collect();
         let to = partition.to_string();
-        dev.home.pipe(&["produce", "t", "--input", "ndjson", "--partition", &to], lines.join("\n"));
+        dev.home.run_with_stdin(&["produce", "t", "--input", "ndjson", "--partition", &to], lines.join("\n"));
     }
     dev
 }
@@ -26,7 +26,7 @@ fn with_ten() -> Dev {
 #[test]
 fn replay_merges_partitions_by_timestamp() {
     let dev = Dev::with_partitions("flights", "8");
-    dev.home.stdout(&["produce", "flights", "--file", path(&sample()), "--input", "ndjson"]);
+    dev.home.stdout(&["produce", "flights", "--file", path(&sample_file()), "--input", "ndjson"]);
     let day = ["replay", "flights", "--from", "2013-01-08", "--until", "2013-01-09"];
     let (out, stderr) = dev.home.output(&[&day[..], &["--speed", "86400", "--format", "%T\\n"]].concat(), 0);
     let times: Vec<i64> = out.lines().map(|line| line.parse().expect(line)).collect();
@@ -40,7 +40,7 @@ fn replay_merges_partitions_by_timestamp() {
 
 #[test]
 fn filters_and_bounds_select_records() {
-    let dev = with_ten();
+    let dev = dev_with_ten_records();
     let replay = |flags: &[&str]| {
         let out = dev.home.stdout(&[&["replay", "t", "--flat-out", "--format", "%s "], flags].concat());
         out.trim_end().to_owned()
@@ -61,7 +61,7 @@ fn filters_and_bounds_select_records() {
 
 #[test]
 fn pace_follows_timestamps_speed_and_max_gap() {
-    let dev = with_ten();
+    let dev = dev_with_ten_records();
     let took = |flags: &[&str]| {
         let start = Instant::now();
         let out = dev.home.stdout(&[&["replay", "t", "-n", "3"], flags].concat());
@@ -78,7 +78,7 @@ fn pace_follows_timestamps_speed_and_max_gap() {
 
 #[test]
 fn dry_run_estimates_records_and_duration() {
-    let dev = with_ten();
+    let dev = dev_with_ten_records();
     let dry_run = |flags: &[&str]| dev.home.stdout(&[&["replay", "t", "--dry-run"], flags].concat());
     assert_eq!(
         dry_run(&["--speed", "2"]),
@@ -109,7 +109,7 @@ fn records_without_a_key_are_spread_over_all_partitions() {
     let dev = Dev::with_partitions("source", "4");
     dev.create_topic("copy", "4");
     let lines: String = (0..RECORDS).map(|number| format!("{number:0500}\n")).collect();
-    dev.home.pipe(&["produce", "source"], lines);
+    dev.home.run_with_stdin(&["produce", "source"], lines);
     dev.home.json(&["replay", "source", "--flat-out", "--into", "copy", "--json"]);
     for name in ["source", "copy"] {
         let described = dev.home.json(&["topic", "describe", name, "--json"]);
@@ -123,7 +123,7 @@ fn records_without_a_key_are_spread_over_all_partitions() {
 
 #[test]
 fn replay_into_topic_adds_origin_headers() {
-    let dev = with_ten();
+    let dev = dev_with_ten_records();
     dev.create_topic("copy", "1");
     let started = quire::time::now().0;
     let answer = dev.home.json(&["replay", "t", "--flat-out", "--from", "-2", "--into", "copy", "--json"]);
@@ -161,13 +161,14 @@ fn replay_into_topic_adds_origin_headers() {
 
 #[test]
 fn a_topic_is_replayed_into_another_cluster() {
-    let dev = with_ten();
+    let dev = dev_with_ten_records();
     let (other, _) = Dev::spawn(&dev.home, &["--ephemeral", "--profile", "other"]);
     // Explicit, because the profile written last may be the default.
     let first = ["--profile", "dev"];
-    let failure = dev
-        .home
-        .failure(&[&["replay", "t", "--into", "t", "--into-profile", "other"], &first[..]].concat(), 1);
+    let failure = dev.home.expect_failure(
+        &[&["replay", "t", "--into", "t", "--into-profile", "other"], &first[..]].concat(),
+        1,
+    );
     assert!(failure.contains("no topic \"t\""), "{failure}");
     dev.home.stdout(&["topic", "create", "t", "--profile", "other"]);
     let flat_out = ["replay", "t", "--into", "t", "--into-profile", "other", "--flat-out"];
@@ -183,17 +184,17 @@ fn unacknowledged_records_fail_the_replay() {
     let dev = Dev::with_partitions("t", "1");
     dev.home.stdout(&["topic", "create", "small", "--config", "max.message.bytes=1024"]);
     for length in [10, 5000] {
-        dev.home.pipe(&["produce", "t"], "x".repeat(length));
+        dev.home.run_with_stdin(&["produce", "t"], "x".repeat(length));
     }
-    let failure = dev.home.failure(&["replay", "t", "--into", "small", "--flat-out"], 1);
+    let failure = dev.home.expect_failure(&["replay", "t", "--into", "small", "--flat-out"], 1);
     assert!(failure.starts_with("error: "), "{failure}");
     assert!(failure.contains("before it, 1 record acknowledged by \"small\", 1 not\n"), "{failure}");
 }
 
 #[test]
 fn invalid_arguments_fail_before_replay() {
-    let dev = with_ten();
-    let failure = |args: &[&str], code: i32| dev.home.failure(&[&["replay"], args].concat(), code);
+    let dev = dev_with_ten_records();
+    let failure = |args: &[&str], code: i32| dev.home.expect_failure(&[&["replay"], args].concat(), code);
     for speed in ["0", "-1", "nan", "inf", "fast"] {
         let stderr = failure(&["t", "--speed", speed], 2);
         assert!(stderr.contains("a number above 0"), "{stderr}");
@@ -205,12 +206,12 @@ fn invalid_arguments_fail_before_replay() {
     assert!(failure(&["t", "--partition", "7"], 1).contains("has partitions 0 to 1, not 7"));
     failure(&["t", "--into", "t", "--into-profile", "none"], 2);
     let nobody = Home::new();
-    nobody.failure(&["replay", "t"], 2);
+    nobody.expect_failure(&["replay", "t"], 2);
 }
 
 #[test]
 fn ctrl_c_ends_a_replay_with_its_count() {
-    let dev = with_ten();
+    let dev = dev_with_ten_records();
     let mut replay = dev.home.spawn(&["replay", "t", "--speed", "0.001"]);
     assert_eq!(replay.line(), "0");
     replay.signal(Signal::INT);
@@ -222,7 +223,7 @@ fn ctrl_c_ends_a_replay_with_its_count() {
 
 #[test]
 fn idle_replay_exits_on_closed_stdout() {
-    let dev = with_ten();
+    let dev = dev_with_ten_records();
     let mut replay = dev.home.spawn(&["replay", "t", "--speed", "0.00001"]);
     assert_eq!(replay.line(), "0");
     replay.close_stdout();

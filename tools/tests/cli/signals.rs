@@ -12,7 +12,7 @@ fn ctrl_c_stops_dev_cleanly_and_its_data_stays() {
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
     assert_eq!(dev.ready["ephemeral"], false);
     dev.create_topic("t", "2");
-    dev.home.pipe(&["produce", "t"], "kept\n");
+    dev.home.run_with_stdin(&["produce", "t"], "kept\n");
     let (home, last) = dev.stop();
     assert!(last.starts_with("stopping: ") && last.contains("2 partitions synced, clean ("), "{last}");
 
@@ -34,7 +34,7 @@ fn sigterm_stops_dev_as_well_and_hangup_does_not() {
 fn a_data_folder_belongs_to_one_broker() {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
-    let failure = dev.home.failure(&dev_args(data.path()), 1);
+    let failure = dev.home.expect_failure(&dev_args(data.path()), 1);
     assert!(failure.contains("is in use by another broker"), "{failure}");
     assert!(failure.contains("--data DIR"), "{failure}");
 }
@@ -42,7 +42,7 @@ fn a_data_folder_belongs_to_one_broker() {
 #[test]
 fn ctrl_c_ends_a_following_consume_with_its_count() {
     let dev = Dev::with_topic("t");
-    dev.home.pipe(&["produce", "t"], "one\ntwo\n");
+    dev.home.run_with_stdin(&["produce", "t"], "one\ntwo\n");
     let mut consume = dev.home.spawn(&["consume", "t", "--follow"]);
     assert_eq!((consume.line(), consume.line()), ("one".to_owned(), "two".to_owned()));
     consume.signal(Signal::INT);

@@ -53,40 +53,40 @@ impl Home {
         command
     }
 
-    pub fn spawn(&self, args: &[&str]) -> Running {
+    pub fn spawn(&self, args: &[&str]) -> ChildProcess {
         self.spawn_with(args, &[])
     }
 
-    pub fn spawn_with(&self, args: &[&str], environment: &[(&str, &Path)]) -> Running {
+    pub fn spawn_with(&self, args: &[&str], environment: &[(&str, &Path)]) -> ChildProcess {
         Home::run(self.command(env!("CARGO_BIN_EXE_quire")).args(args).envs(environment.iter().copied()))
     }
 
     /// As [`Home::spawn`], with a limit of open files.
-    pub fn spawn_limited(&self, args: &[&str], files: u32) -> Running {
+    pub fn spawn_with_fd_limit(&self, args: &[&str], files: u32) -> ChildProcess {
         let script = format!("ulimit -n {files} && exec \"$@\"");
         Home::run(self.command("sh").args(["-c", &script, "sh", env!("CARGO_BIN_EXE_quire")]).args(args))
     }
 
     /// As [`Home::spawn`], with the default action for SIGINT. A shell's background job ignores it, and children inherit that.
-    pub fn spawn_interruptible(&self, args: &[&str]) -> Running {
+    pub fn spawn_interruptible(&self, args: &[&str]) -> ChildProcess {
         let mut env = self.command("env");
         // Only GNU's `env` has this option.
-        if cfg!(target_os = "linux") && ignores(Signal::INT) {
+        if cfg!(target_os = "linux") && ignores_signal(Signal::INT) {
             env.arg("--default-signal=INT");
         }
         Home::run(env.arg(env!("CARGO_BIN_EXE_quire")).args(args))
     }
 
-    fn run(command: &mut Command) -> Running {
+    fn run(command: &mut Command) -> ChildProcess {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().expect("the binary starts");
         let stdout = child.stdout.take().expect("it is piped");
         let stderr = BufReader::new(child.stderr.take().expect("it is piped"));
-        Running { child, stdout: Some(BufReader::new(stdout)), stderr }
+        ChildProcess { child, stdout: Some(BufReader::new(stdout)), stderr }
     }
 
     /// Consumes a topic as JSON, partition by partition.
-    pub fn consume_each(&self, topic: &str, partitions: u32) -> String {
+    pub fn consume_by_partition(&self, topic: &str, partitions: u32) -> String {
         let partitions = (0..partitions).map(|index| index.to_string());
         let consume = |index: String| self.stdout(&["consume", topic, "--no-follow", "--json", "-p", &index]);
         partitions.map(consume).collect()
@@ -120,12 +120,12 @@ impl Home {
     }
 
     /// Expects exit code `code` and returns stderr.
-    pub fn failure(&self, args: &[&str], code: i32) -> String {
+    pub fn expect_failure(&self, args: &[&str], code: i32) -> String {
         self.output(args, code).1
     }
 
     /// Writes `input` to the binary's standard input, and expects success.
-    pub fn pipe(&self, args: &[&str], input: impl Into<Vec<u8>>) -> String {
+    pub fn run_with_stdin(&self, args: &[&str], input: impl Into<Vec<u8>>) -> String {
         text(&self.quire(args).write_stdin(input).assert().success().get_output().stdout)
     }
 }
@@ -135,7 +135,7 @@ pub fn text(bytes: &[u8]) -> String {
 }
 
 /// Whether this process ignores a signal, which its children inherit. Only Linux reports it; elsewhere a test must expect it.
-pub fn ignores(signal: Signal) -> bool {
+pub fn ignores_signal(signal: Signal) -> bool {
     if !cfg!(target_os = "linux") {
         return true;
     }
@@ -146,13 +146,13 @@ pub fn ignores(signal: Signal) -> bool {
 }
 
 /// A child process that is killed on drop.
-pub struct Running {
+pub struct ChildProcess {
     child: Child,
     stdout: Option<BufReader<ChildStdout>>,
     stderr: BufReader<ChildStderr>,
 }
 
-impl Running {
+impl ChildProcess {
     pub fn id(&self) -> u32 {
         self.child.id()
     }
@@ -187,7 +187,7 @@ impl Running {
     }
 
     /// Waits for the exit without reading, then returns the remaining output.
-    pub fn end_unread(mut self) -> Output {
+    pub fn wait_without_reading(mut self) -> Output {
         let deadline = Instant::now() + Duration::from_secs(30);
         while self.child.try_wait().expect("it is a child").is_none() {
             assert!(Instant::now() < deadline, "it does not exit while its stdout is full");
@@ -208,7 +208,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         // The process may have exited already.
         let _ = self.child.kill();
@@ -219,7 +219,7 @@ impl Drop for Running {
 /// A running `quire dev` and its home.
 pub struct Dev {
     pub home: Home,
-    pub broker: Running,
+    pub broker: ChildProcess,
     pub ready: Value,
 }
 
@@ -251,7 +251,7 @@ impl Dev {
     }
 
     /// Starts a broker in an existing home.
-    pub fn spawn(home: &Home, flags: &[&str]) -> (Running, Value) {
+    pub fn spawn(home: &Home, flags: &[&str]) -> (ChildProcess, Value) {
         let mut args = vec!["dev", "--json"];
         args.extend(
             ["--listen", "--admin", "--kafka"].into_iter().flat_map(|option| [option, "127.0.0.1:0"]),
@@ -293,7 +293,7 @@ pub fn numbered(numbers: std::ops::Range<u32>) -> String {
     numbers.map(|number| format!("{number}\n")).collect()
 }
 
-pub fn sample() -> PathBuf {
+pub fn sample_file() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../config/samples/flights.ndjson.gz")
 }
 

@@ -28,7 +28,7 @@ impl Terminal {
     pub fn start(home: &Home, args: &[&str]) -> Terminal {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let out = BufReader::new(file.reopen().expect("it is there"));
-        Terminal::start_into(home, args, out, file.into_file().into())
+        Terminal::start_with_stdout(home, args, out, file.into_file().into())
     }
 
     /// Starts with /dev/null as stdin.
@@ -36,20 +36,20 @@ impl Terminal {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let out = BufReader::new(file.reopen().expect("it is there"));
         let shell = ["sh", "-c", "exec \"$@\" < /dev/null", "sh"];
-        Terminal::start_through(&shell, home, args, out, file.into_file().into())
+        Terminal::start_via_shell(&shell, home, args, out, file.into_file().into())
     }
 
     /// Starts with stdout on the terminal too.
     pub fn start_on_screen(home: &Home, args: &[&str]) -> Terminal {
         let unused = BufReader::new(tempfile::tempfile().expect("a temporary file"));
-        Terminal::start_through(&["sh", "-c", "exec \"$@\" >&2", "sh"], home, args, unused, Stdio::null())
+        Terminal::start_via_shell(&["sh", "-c", "exec \"$@\" >&2", "sh"], home, args, unused, Stdio::null())
     }
 
-    pub fn start_into(home: &Home, args: &[&str], out: BufReader<File>, stdout: Stdio) -> Terminal {
-        Terminal::start_through(&[], home, args, out, stdout)
+    pub fn start_with_stdout(home: &Home, args: &[&str], out: BufReader<File>, stdout: Stdio) -> Terminal {
+        Terminal::start_via_shell(&[], home, args, out, stdout)
     }
 
-    fn start_through(
+    fn start_via_shell(
         shell: &[&str],
         home: &Home,
         args: &[&str],
@@ -94,7 +94,7 @@ impl Terminal {
     }
 
     /// Waits for the next line of stdout.
-    pub fn data(&mut self) -> String {
+    pub fn stdout_line(&mut self) -> String {
         let deadline = Instant::now() + Duration::from_secs(30);
         let mut line = String::new();
         while self.out.read_line(&mut line).is_ok() && !line.ends_with('\n') {
@@ -105,7 +105,7 @@ impl Terminal {
     }
 
     /// Waits until `text` appears after the previous match.
-    pub fn shows(&mut self, text: &str) {
+    pub fn wait_for_text(&mut self, text: &str) {
         let deadline = Instant::now() + Duration::from_secs(30);
         loop {
             if let Some(at) = self.screen.find(text) {
@@ -125,7 +125,7 @@ impl Terminal {
         modes.contains(LocalModes::ECHO | LocalModes::ICANON)
     }
 
-    pub fn ends(&mut self) -> Option<i32> {
+    pub fn wait_for_exit(&mut self) -> Option<i32> {
         self.child.wait().expect("it ends").code()
     }
 }

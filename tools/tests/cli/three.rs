@@ -16,29 +16,29 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Brokers 1 to 3 in the racks `rack-1` to `rack-3`. The profile `broker-N` asks that broker first.
-pub struct Three {
+pub struct ThreeBrokers {
     // Declared first, so that the brokers stop before the home is removed.
     cluster: Cluster,
     runtime: Runtime,
     pub home: Home,
 }
 
-impl Three {
-    pub fn start() -> Three {
-        Three::start_with(&[])
+impl ThreeBrokers {
+    pub fn start() -> ThreeBrokers {
+        ThreeBrokers::start_with(&[])
     }
 
     /// Starts with these `NAME=value` environment variables.
-    pub fn start_with(environment: &[&str]) -> Three {
-        Three::start_by(environment, None)
+    pub fn start_with(environment: &[&str]) -> ThreeBrokers {
+        ThreeBrokers::start_cluster(environment, None)
     }
 
-    /// Starts with relays between the brokers, for [`Three::cut_off`].
-    pub fn start_with_relays() -> Three {
-        Three::start_by(&[], Some(1))
+    /// Starts with relays between the brokers, for [`ThreeBrokers::cut_off`].
+    pub fn start_with_relays() -> ThreeBrokers {
+        ThreeBrokers::start_cluster(&[], Some(1))
     }
 
-    fn start_by(environment: &[&str], peer_relays: Option<u64>) -> Three {
+    fn start_cluster(environment: &[&str], peer_relays: Option<u64>) -> ThreeBrokers {
         let home = Home::new();
         let wrapper = |broker: u32| {
             let rack = format!("QUIRE_BROKER_RACK=rack-{broker}");
@@ -57,7 +57,7 @@ impl Three {
             .build()
             .expect("a runtime");
         let cluster = runtime.block_on(Cluster::start(setup)).expect("they start");
-        let three = Three { cluster, runtime, home };
+        let three = ThreeBrokers { cluster, runtime, home };
         three.home.stdout(&["cluster", "profile", "--data", path(&three.data(1))]);
         for broker in 1..=3 {
             let (name, data) = (format!("broker-{broker}"), three.data(broker));
@@ -114,7 +114,7 @@ impl Three {
     }
 
     /// Restarts these brokers together and expects each to fail. Returns their log tails.
-    pub fn restart_failing<const N: usize>(&mut self, brokers: [u32; N]) -> [String; N] {
+    pub fn restart_expecting_failure<const N: usize>(&mut self, brokers: [u32; N]) -> [String; N] {
         for broker in brokers {
             std::fs::remove_file(self.node(broker).log()).expect("it has run before");
             self.restart(broker);
@@ -134,8 +134,8 @@ impl Three {
     }
 
     /// Adds a broker, which joins through `through`.
-    pub fn grow(&mut self, through: u32) {
-        self.runtime.block_on(self.cluster.grow(BrokerId(through))).expect("it joins");
+    pub fn add_broker(&mut self, through: u32) {
+        self.runtime.block_on(self.cluster.add_broker(BrokerId(through))).expect("it joins");
     }
 
     /// Returns the cluster status, requested from this broker.

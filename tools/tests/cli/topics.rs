@@ -19,7 +19,7 @@ fn topic_is_created_altered_and_deleted() {
     let names: Vec<_> = home.json(&["topic", "list", "--json"]).iter().map(|t| t["name"].clone()).collect();
     assert_eq!(names, ["events", "flights"]);
 
-    home.pipe(&["produce", "flights", "--partition", "1"], "a\nb\n");
+    home.run_with_stdin(&["produce", "flights", "--partition", "1"], "a\nb\n");
     let described = home.stdout(&["topic", "describe", "flights"]);
     assert!(
         described.starts_with("flights   3 partitions   1 replica   sync always   retention 1h\n"),
@@ -39,7 +39,7 @@ fn topic_is_created_altered_and_deleted() {
     assert_eq!(altered, "altered flights   4 partitions   1 replica   sync interval   retention 7d\n");
 
     assert_eq!(home.stdout(&["topic", "delete", "flights"]), "deleted flights\n");
-    let gone = home.failure(&["topic", "describe", "flights"], 1);
+    let gone = home.expect_failure(&["topic", "describe", "flights"], 1);
     assert!(gone.contains("(UNKNOWN_TOPIC, not retriable)"), "{gone}");
 }
 
@@ -47,18 +47,19 @@ fn topic_is_created_altered_and_deleted() {
 fn topic_errors_have_code_and_hint() {
     let dev = Dev::with_topic("flights");
     let home = &dev.home;
-    let twice = home.failure(&["topic", "create", "flights"], 1);
+    let twice = home.expect_failure(&["topic", "create", "flights"], 1);
     assert!(twice.contains("(TOPIC_ALREADY_EXISTS, not retriable)\n  use the existing topic"), "{twice}");
-    let name = home.failure(&["topic", "create", "a/b"], 1);
+    let name = home.expect_failure(&["topic", "create", "a/b"], 1);
     assert!(name.contains("INVALID_TOPIC_NAME"), "{name}");
-    let config = home.failure(&["topic", "create", "t", "-c", "retention.mss=5"], 1);
+    let config = home.expect_failure(&["topic", "create", "t", "-c", "retention.mss=5"], 1);
     assert!(
         config.contains("INVALID_CONFIG") && config.contains("did you mean \"retention.ms\"?"),
         "{config}"
     );
-    let shrunk = home.failure(&["topic", "alter", "flights", "--partitions", "1", "-c", "sync=never"], 1);
+    let shrunk =
+        home.expect_failure(&["topic", "alter", "flights", "--partitions", "1", "-c", "sync=never"], 1);
     assert!(shrunk.contains("always or interval"), "{shrunk}");
-    let nothing = home.failure(&["topic", "alter", "flights"], 2);
+    let nothing = home.expect_failure(&["topic", "alter", "flights"], 2);
     assert!(nothing.contains("--partitions"), "{nothing}");
 }
 
@@ -80,14 +81,14 @@ fn a_script_that_sets_up_topics_can_run_twice() {
     let (_, stderr) = home.output(&["topic", "create", "a", "-p", "1", "--if-not-exists"], 0);
     assert_eq!(stderr, "a stays as it is: it has 2 partitions, not 1\n");
 
-    let slip = home.failure(&["topic", "delete", "a", "bb"], 1);
+    let slip = home.expect_failure(&["topic", "delete", "a", "bb"], 1);
     assert!(slip.contains("no topic \"bb\""), "{slip}");
     assert_eq!(home.json(&["topic", "list", "--json"]).len(), 2, "a slip deletes nothing");
     let tear_down = ["topic", "delete", "a", "b", "--if-exists"];
     assert_eq!(home.stdout(&tear_down), "deleted a\ndeleted b\n");
     assert_eq!(home.stdout(&tear_down), "");
     home.stdout(&["topic", "create", "flights"]);
-    let slip = home.failure(&["topic", "delete", "fligths"], 1);
+    let slip = home.expect_failure(&["topic", "delete", "fligths"], 1);
     assert!(slip.contains("did you mean \"flights\"?"), "{slip}");
 }
 
@@ -95,7 +96,7 @@ fn a_script_that_sets_up_topics_can_run_twice() {
 fn list_shows_sizes_and_hides_internal_topics() {
     let dev = Dev::with_partitions("t", "2");
     let home = &dev.home;
-    home.pipe(&["produce", "t"], "a\nb\nc\n");
+    home.run_with_stdin(&["produce", "t"], "a\nb\nc\n");
     home.stdout(&["consume", "t", "--group", "g", "--no-follow"]);
     let listed = home.json(&["topic", "list", "--json"]);
     let t = listed.iter().find(|topic| topic["name"] == "t").expect("it is there");
@@ -115,7 +116,7 @@ fn trim_needs_confirmation() {
     }
     let planned = home.json(&["topic", "trim", "t", "--before", "-1", "--dry-run", "--json"]);
     assert_eq!((&planned[0]["from"], &planned[0]["to"]), (&0.into(), &2.into()));
-    let refused = home.failure(&["topic", "trim", "t", "--before", "2"], 1);
+    let refused = home.expect_failure(&["topic", "trim", "t", "--before", "2"], 1);
     assert!(refused.contains("--yes"), "{refused}");
     assert_eq!(home.stdout(&["consume", "t"]), "a\nb\nc\n");
     let trimmed = home.stdout(&["topic", "trim", "t", "--before", "2", "--yes"]);
@@ -129,8 +130,8 @@ fn trim_needs_confirmation() {
 fn trimmed_topic_is_read_from_log_start() {
     let dev = Dev::with_topic("t");
     let home = &dev.home;
-    home.pipe(&["produce", "t"], "0\n1\n2\n");
-    home.pipe(&["produce", "t"], "3\n4\n");
+    home.run_with_stdin(&["produce", "t"], "0\n1\n2\n");
+    home.run_with_stdin(&["produce", "t"], "3\n4\n");
     let (table, notes) = home.output(&["topic", "trim", "t", "--before", "2", "--dry-run"], 0);
     assert!(table.ends_with("    0          0   0        0\n"), "what is deleted in fact: {table}");
     assert!(notes.starts_with("2 records before that position stay"), "{notes}");
@@ -144,16 +145,16 @@ fn trimmed_topic_is_read_from_log_start() {
             "{notes}"
         );
     }
-    let gone = home.failure(&["consume", "t", "--from", "1"], 1);
+    let gone = home.expect_failure(&["consume", "t", "--from", "1"], 1);
     assert!(gone.contains("--from beginning reads what there is; partition 0 begins at 3"), "{gone}");
-    let beyond = home.failure(&["consume", "t", "--from", "9"], 1);
+    let beyond = home.expect_failure(&["consume", "t", "--from", "9"], 1);
     assert!(beyond.contains("the next record will have offset 5"), "{beyond}");
 }
 
 #[test]
 fn nothing_is_suggested_where_no_setting_is_near() {
     let dev = Dev::start();
-    let stderr = |setting| dev.home.failure(&["topic", "create", "t", "--config", setting], 1);
+    let stderr = |setting| dev.home.expect_failure(&["topic", "create", "t", "--config", setting], 1);
     assert!(!stderr("foo=1").contains("did you mean"), "{}", stderr("foo=1"));
     assert!(stderr("snyc=always").contains("did you mean \"sync\"?"), "{}", stderr("snyc=always"));
 }

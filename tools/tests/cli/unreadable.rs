@@ -13,7 +13,7 @@ use quire_storage::{AppendContext, JobOptions, Log, LogOptions, NewBatch, inspec
 use crate::support::{Dev, Home, path, text};
 
 /// Builds a batch with these keys, applies `change`, and recomputes the checksum.
-fn forged(keys: &[&'static str], headers: usize, change: impl FnOnce(&mut [u8])) -> NewBatch {
+fn forge_batch(keys: &[&'static str], headers: usize, change: impl FnOnce(&mut [u8])) -> NewBatch {
     let mut builder = BatchBuilder::new(Compression::None);
     for key in keys {
         let headers = vec![Header { key: "retry".into(), value: None }; headers];
@@ -53,17 +53,17 @@ fn append(data: &Path, batches: Vec<NewBatch>) {
 }
 
 /// Offsets 1 to 2, the last of 3 to 4, and 6 cannot be read. Offset 5 has 1,025 headers.
-fn old_data() -> (Home, Home) {
+fn data_with_bad_batches() -> (Home, Home) {
     let data = Home::new();
     let dev = Dev::start_in(Home::new(), &["--data", path(data.path())]);
     dev.create_topic("t", "1");
-    dev.home.pipe(&["produce", "t"], "first\n");
+    dev.home.run_with_stdin(&["produce", "t"], "first\n");
     let home = dev.stop().0;
-    let false_gzip = |keys| forged(keys, 0, |bytes| bytes[22] = Compression::Gzip.number());
-    let last_malformed = forged(&["c", "d"], 0, |bytes| bytes[bytes.len() - 1] = 2);
+    let false_gzip = |keys| forge_batch(keys, 0, |bytes| bytes[22] = Compression::Gzip.number());
+    let last_malformed = forge_batch(&["c", "d"], 0, |bytes| bytes[bytes.len() - 1] = 2);
     append(
         data.path(),
-        vec![false_gzip(&["a", "b"]), last_malformed, forged(&["e"], 1025, |_| {}), false_gzip(&["f"])],
+        vec![false_gzip(&["a", "b"]), last_malformed, forge_batch(&["e"], 1025, |_| {}), false_gzip(&["f"])],
     );
     (home, data)
 }
@@ -85,7 +85,7 @@ fn assert_reads(home: &Home, command: &[&str], offsets: &str, skipped: &[&str]) 
 
 #[test]
 fn readers_report_and_skip_unreadable_batches() {
-    let (home, data) = old_data();
+    let (home, data) = data_with_bad_batches();
     let all = ["1 to 2", "3 to 4", "6 to 6"];
     let export = ["log", "export", path(data.path()), "t"];
     assert_reads(&home, &export, "0 3 5", &all);
@@ -102,7 +102,7 @@ fn readers_report_and_skip_unreadable_batches() {
     assert_eq!(home.json(&["replay", "t", "--dry-run", "-n", "9", "--json"])[0]["records"], 3);
     let group = ["consume", "t", "--group", "g", "--from", "beginning", "--no-follow"];
     assert_reads(home, &group, "0 3 5", &all);
-    home.pipe(&["produce", "t"], "last\n");
+    home.run_with_stdin(&["produce", "t"], "last\n");
     assert_reads(home, &group, "7", &[]);
 
     home.stdout(&["topic", "create", "copy"]);

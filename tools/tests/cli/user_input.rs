@@ -9,7 +9,7 @@ fn utf16_and_xz_input_is_rejected_with_hint() {
     let dev = Dev::with_topic("t");
     let utf16: Vec<u8> = "\u{feff}INFO start\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
     let file = dev.home.file("app.log", &utf16);
-    let stderr = dev.home.failure(&["produce", "t", "--file", path(&file)], 1);
+    let stderr = dev.home.expect_failure(&["produce", "t", "--file", path(&file)], 1);
     let expected = format!(
         "error: {0}: it is text in UTF-16, not UTF-8\n  iconv -f UTF-16 -t UTF-8 {0} | quire produce t\n",
         file.display()
@@ -24,7 +24,7 @@ fn utf16_and_xz_input_is_rejected_with_hint() {
 #[test]
 fn accepts_tab_separator_and_blank_last_line() {
     let dev = Dev::with_topic("t");
-    dev.home.pipe(&["produce", "t", "--key-separator", r"\t"], "1001\tAnna\n1002\tBen\n\n");
+    dev.home.run_with_stdin(&["produce", "t", "--key-separator", r"\t"], "1001\tAnna\n1002\tBen\n\n");
     let written = dev.home.stdout(&["consume", "t", "--format", "%k=%s\\n"]);
     assert_eq!(written, "1001=Anna\n1002=Ben\n");
 }
@@ -42,7 +42,7 @@ fn seconds_in_place_of_milliseconds_are_noted_once() {
 #[test]
 fn offset_that_looks_like_a_date_is_rejected() {
     let dev = Dev::with_topic("t");
-    dev.home.pipe(&["produce", "t"], "a\nb\n");
+    dev.home.run_with_stdin(&["produce", "t"], "a\nb\n");
     for command in [
         &["consume", "t", "--until", "1371081600000"][..],
         &["consume", "t", "--from", "1371081600"],
@@ -64,7 +64,7 @@ fn offset_that_looks_like_a_date_is_rejected() {
 fn format_without_placeholder_is_rejected() {
     let home = Home::new();
     for format in ["json", ""] {
-        let stderr = home.failure(&["consume", "t", "--group", "g", "--format", format], 2);
+        let stderr = home.expect_failure(&["consume", "t", "--group", "g", "--format", format], 2);
         assert!(stderr.contains("use --json for JSON"), "{stderr}");
     }
 }
@@ -72,10 +72,10 @@ fn format_without_placeholder_is_rejected() {
 #[test]
 fn text_null_round_trips_through_json() {
     let dev = Dev::with_topic("t");
-    dev.home.pipe(&["produce", "t"], "null\n\"quoted\"\n{\"a\": 1}\n");
+    dev.home.run_with_stdin(&["produce", "t"], "null\n\"quoted\"\n{\"a\": 1}\n");
     dev.home.stdout(&["topic", "create", "copy"]);
     let parsed = dev.home.stdout(&["consume", "t", "--json", "--parse-json"]);
-    dev.home.pipe(&["produce", "copy", "--input", "ndjson"], parsed);
+    dev.home.run_with_stdin(&["produce", "copy", "--input", "ndjson"], parsed);
     assert_eq!(dev.home.stdout(&["consume", "copy"]), "null\n\"quoted\"\n{\"a\": 1}\n");
 }
 
@@ -85,7 +85,7 @@ fn topic_settings_accept_units_and_suggest_right_key() {
     dev.home.stdout(&["topic", "alter", "t", "-c", "retention.ms=7d", "-c", "retention.bytes=1GiB"]);
     let overrides = &dev.home.json(&["topic", "describe", "t", "--json"])[0]["overrides"];
     assert_eq!(*overrides, json!({"retention.bytes": "1073741824", "retention.ms": "604800000"}));
-    let stderr = dev.home.failure(&["topic", "alter", "t", "-c", "retention.hours=168"], 1);
+    let stderr = dev.home.expect_failure(&["topic", "alter", "t", "-c", "retention.hours=168"], 1);
     assert!(stderr.contains("write retention.ms=604800000"), "{stderr}");
 }
 
@@ -102,10 +102,12 @@ fn a_reversed_range_and_a_group_that_does_not_exist_are_named() {
     let dev = Dev::with_topic("t");
     for command in [&["consume", "t"][..], &["replay", "t"], &["log", "export", path(dev.home.path()), "t"]] {
         for range in [["--from=5", "--until=2"], ["--from=end", "--until=beginning"]] {
-            assert!(dev.home.failure(&[command, &range].concat(), 2).contains("ends before it begins"));
+            assert!(
+                dev.home.expect_failure(&[command, &range].concat(), 2).contains("ends before it begins")
+            );
         }
     }
-    let failure = dev.home.failure(&["group", "reset", "biling", "--to", "end"], 2);
+    let failure = dev.home.expect_failure(&["group", "reset", "biling", "--to", "end"], 2);
     assert!(failure.starts_with("error: no group \"biling\""), "{failure}");
 }
 
@@ -116,10 +118,10 @@ fn kafkas_flags_work_and_are_not_in_the_help() {
     home.stdout(&["topic", "create", "t", "--replication-factor", "1", "--bootstrap-server", at]);
     home.stdout(&["topic", "alter", "t", "--add-config", "retention.ms=7d"]);
     home.stdout(&["topic", "alter", "t", "--delete-config", "retention.ms"]);
-    home.pipe(&["produce", "t", "--compression-codec", "lz4", "--broker-list", at], "a\nb\n");
+    home.run_with_stdin(&["produce", "t", "--compression-codec", "lz4", "--broker-list", at], "a\nb\n");
     for command in ["consume", "replay"] {
         assert_eq!(home.stdout(&[command, "t", "--from-beginning", "--max-messages", "1"]), "a\n");
-        home.failure(&[command, "t", "--from-beginning", "--from", "end"], 2);
+        home.expect_failure(&[command, "t", "--from-beginning", "--from", "end"], 2);
         let help = home.stdout(&[command, "--help"]);
         assert!(
             ["--from-beginning", "--max-messages", "--bootstrap"].iter().all(|flag| !help.contains(flag))

@@ -24,7 +24,8 @@ fn new_user_gets_private_profile_with_granted_permissions() {
 
     assert_eq!(home.stdout(&["consume", "flights", "--no-follow", "--profile", path(&file)]), "one\n");
     assert!(
-        home.failure(&["produce", "flights", "two", "--profile", path(&file)], 4).contains("may not produce")
+        home.expect_failure(&["produce", "flights", "two", "--profile", path(&file)], 4)
+            .contains("may not produce")
     );
     let user = &home.json(&["user", "list", "--json"])[0];
     assert!(user["seen_at"].is_i64() && user["has_password"] == true, "{user}");
@@ -32,9 +33,9 @@ fn new_user_gets_private_profile_with_granted_permissions() {
     for (name, why) in
         [("billing", "exists"), ("admin", "exists"), ("broker-7", "reserved"), ("a/b", "letters")]
     {
-        assert!(home.failure(&["user", "create", name], 1).contains(why), "{name}");
+        assert!(home.expect_failure(&["user", "create", name], 1).contains(why), "{name}");
     }
-    assert!(home.failure(&["user", "revoke", "billing"], 1).contains("--yes"));
+    assert!(home.expect_failure(&["user", "revoke", "billing"], 1).contains("--yes"));
     home.stdout(&["user", "revoke", "billing", "--yes"]);
     assert_eq!(home.json(&["user", "list", "--json"])[0]["has_password"], false);
 }
@@ -45,7 +46,7 @@ fn a_revoked_administrator_gets_in_again_with_the_data_directory() {
     let data = home.path().join("broker");
     let dev = Dev::start_in(home, &["--data", path(&data)]);
     dev.home.stdout(&["user", "revoke", "admin", "--yes"]);
-    assert!(dev.home.failure(&["topic", "list"], 4).contains("revoked"));
+    assert!(dev.home.expect_failure(&["topic", "list"], 4).contains("revoked"));
     dev.home.stdout(&["cluster", "profile", "--data", path(&data)]);
     dev.home.stdout(&["topic", "create", "flights"]);
     dev.home.stdout(&["produce", "flights", "one"]);
@@ -63,18 +64,18 @@ fn out_writes_a_profile_and_a_failure_destroys_nothing() {
     assert_private(&file);
     let first = fs::read(&file).expect("written");
     let (notes, missing) = (home.file("notes", "mine"), home.path().join("missing/b.toml"));
-    home.failure(&["user", "create", "billing", "--out", out], 1);
-    home.failure(&["user", "create", "other", "--out", out], 1);
-    home.failure(&["user", "create", "other", "--out", path(&missing)], 1);
-    home.failure(&["user", "renew", "nobody", "--out", out], 1);
-    home.failure(&["user", "renew", "billing", "--out", path(&notes)], 1);
+    home.expect_failure(&["user", "create", "billing", "--out", out], 1);
+    home.expect_failure(&["user", "create", "other", "--out", out], 1);
+    home.expect_failure(&["user", "create", "other", "--out", path(&missing)], 1);
+    home.expect_failure(&["user", "renew", "nobody", "--out", out], 1);
+    home.expect_failure(&["user", "renew", "billing", "--out", path(&notes)], 1);
     assert!(fs::read(&file).expect("kept") == first && fs::read(notes).expect("kept") == b"mine");
     assert!(!home.stdout(&["user", "list"]).contains("other"));
 
     home.stdout(&["user", "renew", "billing", "--out", out]);
     assert!(fs::read(&file).expect("replaced") != first);
     home.file("billing.toml", "");
-    let empty = home.failure(&["topic", "list", "--profile", out], 2);
+    let empty = home.expect_failure(&["topic", "list", "--profile", out], 2);
     assert!(empty.contains("the file is empty") && empty.contains("user renew NAME --out"), "{empty}");
     home.stdout(&["user", "renew", "billing", "--out", out]);
     home.stdout(&["topic", "list", "--profile", out]);

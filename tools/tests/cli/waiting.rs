@@ -43,9 +43,9 @@ fn reaching_log_end_is_reported_on_terminal() {
     dev.home.stdout(&["produce", "t", "one"]);
     for args in [&["consume", "t", "--follow"][..], &["consume", "t", "--group", "g"]] {
         let mut terminal = Terminal::start(&dev.home, args);
-        terminal.shows("reached the end: waiting for new records, Ctrl-C stops");
+        terminal.wait_for_text("reached the end: waiting for new records, Ctrl-C stops");
         terminal.press(b"\x03");
-        assert_eq!(terminal.ends(), Some(130), "{args:?}");
-        terminal.shows("1 record, interrupted");
+        assert_eq!(terminal.wait_for_exit(), Some(130), "{args:?}");
+        terminal.wait_for_text("1 record, interrupted");
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use flate2::read::GzDecoder;
 use serde::Deserialize;
 
-use crate::support::{Dev, path, sample, text};
+use crate::support::{Dev, path, sample_file, text};
 
 #[derive(Deserialize)]
 struct Produced {
@@ -41,37 +41,37 @@ pub fn tally<'a>(lines: impl Iterator<Item = &'a str>) -> Tally {
         let value: serde_json::Value = serde_json::from_str(&record.value).expect(line);
         tally.events += 1;
         tally.delay_min += value["delay_min"].as_i64().expect(line);
-        tally.keys.entry(record.key).or_default().push((record.timestamp, flight(&value)));
+        tally.keys.entry(record.key).or_default().push((record.timestamp, flight_number(&value)));
     }
     tally
 }
 
 /// Returns every key's events in file order.
-pub fn keys(file: &Path) -> HashMap<String, Events> {
+pub fn events_by_key(file: &Path) -> HashMap<String, Events> {
     let file = std::fs::File::open(file).expect("the file is there");
     let mut keys: HashMap<String, Events> = HashMap::new();
     for line in BufReader::new(GzDecoder::new(file)).lines() {
         let line = line.expect("the file is whole");
         let record: Produced = serde_json::from_str(&line).expect("a line is a record");
-        keys.entry(record.key).or_default().push((record.timestamp, flight(&record.value)));
+        keys.entry(record.key).or_default().push((record.timestamp, flight_number(&record.value)));
     }
     keys
 }
 
-fn flight(value: &serde_json::Value) -> u64 {
+fn flight_number(value: &serde_json::Value) -> u64 {
     value["flight"].as_u64().expect("a flight has a number")
 }
 
 const YEAR_RECORDS: u64 = 328_521;
 
-fn year() -> PathBuf {
+fn year_file() -> PathBuf {
     let folder = std::env::var_os("QUIRE_TEST_DATA");
     let folder = folder.expect("set QUIRE_TEST_DATA to the folder with the year's flights.ndjson.gz");
     PathBuf::from(folder).join("flights.ndjson.gz")
 }
 
 /// Starts a broker with the `records` of a file in the topic `flights`.
-fn with_departures(file: &Path, records: u64) -> Dev {
+fn dev_with_departures(file: &Path, records: u64) -> Dev {
     let dev = Dev::with_partitions("flights", "8");
     let acknowledged =
         dev.home.json(&["produce", "flights", "--file", path(file), "--input", "ndjson", "--json"]);
@@ -83,13 +83,16 @@ fn with_departures(file: &Path, records: u64) -> Dev {
 #[test]
 #[ignore = "slow; needs QUIRE_TEST_DATA"]
 fn year_round_trips_in_order() {
-    let file = year();
-    let dev = with_departures(&file, YEAR_RECORDS);
+    let file = year_file();
+    let dev = dev_with_departures(&file, YEAR_RECORDS);
     let consumed =
         dev.home.stdout(&["consume", "flights", "--from", "beginning", "--until", "end", "--json"]);
     let tally = tally(consumed.lines());
     assert_eq!((tally.events, tally.delay_min), (YEAR_RECORDS, 4_152_200));
-    assert!(tally.keys == keys(&file), "every aircraft's departures, in the order they were produced");
+    assert!(
+        tally.keys == events_by_key(&file),
+        "every aircraft's departures, in the order they were produced"
+    );
 }
 
 /// A day with departures at 00:00 and at 23:59.
@@ -104,7 +107,7 @@ struct Day {
 /// Returns the day's events, sorted by time and flight.
 fn departures_of(day: &Day, file: &Path) -> Events {
     let day = day.midnight..day.midnight + 86_400_000;
-    let mut departures: Events = keys(file).into_values().flatten().collect();
+    let mut departures: Events = events_by_key(file).into_values().flatten().collect();
     departures.retain(|(at, _)| day.contains(at));
     departures.sort_unstable();
     departures
@@ -115,7 +118,7 @@ fn departures_of(day: &Day, file: &Path) -> Events {
 fn a_day_of_the_sample_replays_in_24_seconds_with_every_departure_in_its_time() {
     let day =
         Day { date: "2013-01-09", next_date: "2013-01-10", midnight: 1_357_689_600_000, departures: 901 };
-    check_replay(&sample(), 11_045, &day);
+    check_replay(&sample_file(), 11_045, &day);
 }
 
 #[test]
@@ -123,11 +126,11 @@ fn a_day_of_the_sample_replays_in_24_seconds_with_every_departure_in_its_time() 
 fn a_day_of_the_year_replays_in_24_seconds_with_every_departure_in_its_time() {
     let day =
         Day { date: "2013-06-13", next_date: "2013-06-14", midnight: 1_371_081_600_000, departures: 851 };
-    check_replay(&year(), YEAR_RECORDS, &day);
+    check_replay(&year_file(), YEAR_RECORDS, &day);
 }
 
 fn check_replay(file: &Path, records: u64, day: &Day) {
-    let dev = with_departures(file, records);
+    let dev = dev_with_departures(file, records);
     let args = ["replay", "flights", "--from", day.date, "--until", day.next_date, "--speed", "3600"];
     let rehearsed = dev.home.stdout(&[&args[..], &["--dry-run"]].concat());
     let at_most = format!("at most {} records", day.departures);
@@ -144,7 +147,7 @@ fn check_replay(file: &Path, records: u64, day: &Day) {
         let now = Instant::now();
         let record: Consumed = serde_json::from_str(&line).expect(&line);
         let value: serde_json::Value = serde_json::from_str(&record.value).expect(&line);
-        departures.push((record.timestamp, flight(&value)));
+        departures.push((record.timestamp, flight_number(&value)));
         let start = *start.get_or_insert(now);
         // The day's first departure is at midnight, on the minute as all of them are.
         let due = start + Duration::from_millis((record.timestamp - day.midnight) as u64) / 3600;

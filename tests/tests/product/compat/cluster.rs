@@ -15,7 +15,7 @@ use quire_tests::process::free_address;
 use tempfile::TempDir;
 
 use super::fixture::{pack, unpack};
-use super::{IDLE, PARTITIONS, TOPICS, check, client_of, fill, record};
+use super::{EMPTY_TOPIC, PARTITIONS, TOPICS, check_test_data, client_of, record, write_test_data};
 use crate::support::eventually;
 
 const BROKERS: usize = 3;
@@ -30,7 +30,7 @@ fn config(data: &Path) -> Result<Config> {
 }
 
 /// Writes the cluster fixture.
-pub async fn freeze(target: &Path) -> Result<()> {
+pub async fn write_fixture(target: &Path) -> Result<()> {
     let start = |_, dir: &Path, first_start| {
         let mut config = config(dir).expect("free ports");
         config.first_start = first_start;
@@ -38,8 +38,8 @@ pub async fn freeze(target: &Path) -> Result<()> {
     };
     let EmbeddedCluster { dirs: folders, brokers } = EmbeddedCluster::start_by(BROKERS, start).await?;
     let client = client_of(&brokers[0]).await?;
-    fill(&client).await?;
-    in_sync(&client).await?;
+    write_test_data(&client).await?;
+    wait_in_sync(&client).await?;
     client.close().await;
     let mut number = BROKERS;
     for (broker, folder) in brokers.into_iter().zip(&folders).rev() {
@@ -56,8 +56,8 @@ pub async fn freeze(target: &Path) -> Result<()> {
     Ok(())
 }
 
-async fn in_sync(client: &Client) -> Result<()> {
-    for topic in TOPICS.iter().chain([&IDLE]) {
+async fn wait_in_sync(client: &Client) -> Result<()> {
+    for topic in TOPICS.iter().chain([&EMPTY_TOPIC]) {
         eventually(async || {
             let found = client.admin().describe_topic(topic).await?.partitions;
             let is_in_sync = found.iter().all(|partition| partition.in_sync_replicas.len() == BROKERS);
@@ -70,7 +70,7 @@ async fn in_sync(client: &Client) -> Result<()> {
 }
 
 /// Starts the current brokers on the fixture twice, on new ports.
-pub async fn open(fixture: &Path, version: &str) -> Result<()> {
+pub async fn check_fixture_opens(fixture: &Path, version: &str) -> Result<()> {
     let folders: Vec<TempDir> = (0..BROKERS).map(|_| tempfile::tempdir()).collect::<Result<_, _>>()?;
     for (number, folder) in (1..).zip(&folders) {
         unpack(&fixture.join(number.to_string()), folder.path())?;
@@ -87,11 +87,11 @@ pub async fn open(fixture: &Path, version: &str) -> Result<()> {
         // Starts them together, because each waits for a quorum.
         let brokers = try_join_all(configs.into_iter().map(Broker::from_config)).await?;
         let client = client_of(&brokers[0]).await?;
-        in_sync(&client).await?;
-        check(&client, version).await?;
+        wait_in_sync(&client).await?;
+        check_test_data(&client, version).await?;
         let producer = client.producer().build();
         for partition in 0..PARTITIONS {
-            producer.send_to(IDLE, PartitionIndex(partition), record(partition, start)).await?;
+            producer.send_to(EMPTY_TOPIC, PartitionIndex(partition), record(partition, start)).await?;
         }
         producer.close().await?;
         client.admin().create_topic(NewTopic::new("later")).await?;

@@ -23,10 +23,10 @@ const VERSIONS: &[&str] = &["v1", "v2", "v3"];
 /// Topics with records, named after their sync policy.
 const TOPICS: &[&str] = &["always", "interval"];
 /// An empty topic, whose logs are only markers; since `v2`.
-const IDLE: &str = "idle";
+const EMPTY_TOPIC: &str = "idle";
 /// A group that has committed some records of the first topic; since `v3`.
 const GROUP: &str = "billing";
-const COMMITTED: u64 = 30;
+const COMMITTED_RECORDS: u64 = 30;
 const PARTITIONS: u32 = 2;
 const RECORDS: u64 = 40;
 const COMPRESSIONS: [Compression; 5] =
@@ -42,7 +42,7 @@ fn record(partition: u32, number: u64) -> Record {
     }
 }
 
-fn has_idle(version: &str) -> bool {
+fn has_empty_topic(version: &str) -> bool {
     version != "v1"
 }
 
@@ -58,14 +58,14 @@ async fn client_of(broker: &Broker) -> Result<Client> {
     Ok(Client::connect_with(quire::embedded::profile(broker)).await?)
 }
 
-async fn fill(client: &Client) -> Result<()> {
+async fn write_test_data(client: &Client) -> Result<()> {
     let admin = client.admin();
     for topic in TOPICS {
         let new =
             NewTopic::new(*topic).partitions(PARTITIONS).config("retention.ms", "-1").config("sync", *topic);
         admin.create_topic(new).await?;
     }
-    admin.create_topic(NewTopic::new(IDLE).partitions(PARTITIONS)).await?;
+    admin.create_topic(NewTopic::new(EMPTY_TOPIC).partitions(PARTITIONS)).await?;
     admin.create_topic(NewTopic::new("deleted")).await?;
     admin.delete_topic("deleted").await?;
     for topic in TOPICS {
@@ -79,39 +79,39 @@ async fn fill(client: &Client) -> Result<()> {
             producer.close().await?;
         }
     }
-    let mut member = member(client)?;
-    for _ in 0..COMMITTED {
+    let mut member = join_group(client)?;
+    for _ in 0..COMMITTED_RECORDS {
         member.next().await?;
     }
     member.commit_sync().await?;
     Ok(member.leave().await?)
 }
 
-fn member(client: &Client) -> Result<GroupConsumer> {
+fn join_group(client: &Client) -> Result<GroupConsumer> {
     let group = client.consumer().group(GROUP).topics([TOPICS[0]]);
     Ok(group.from(Position::Beginning).commit_manually().build()?)
 }
 
 /// Checks that the group resumes at its committed offsets.
 async fn check_group(client: &Client) -> Result<()> {
-    let mut member = member(client)?;
+    let mut member = join_group(client)?;
     let next = member.next().await?;
     let committed = client.admin().describe_group(GROUP).await?.offsets;
     let all: u64 = committed.iter().map(|partition| partition.offset.0).sum();
-    ensure!(all == COMMITTED, "the group has committed {committed:?}");
+    ensure!(all == COMMITTED_RECORDS, "the group has committed {committed:?}");
     let at = committed.iter().find(|found| found.id.partition == next.partition);
     ensure!(next.offset == at.map_or(Offset(0), |found| found.offset), "the group goes on at {next:?}");
     Ok(member.leave().await?)
 }
 
-/// Checks that everything [`fill`] wrote in this version is present.
-async fn check(client: &Client, version: &str) -> Result<()> {
+/// Checks that everything [`write_test_data`] wrote in this version is present.
+async fn check_test_data(client: &Client, version: &str) -> Result<()> {
     let mut names: Vec<_> = client.admin().list_topics().await?.into_iter().map(|topic| topic.name).collect();
     // Ignores internal topics.
     names.retain(|name| !name.starts_with("__"));
     names.sort();
     let mut expected = TOPICS.to_vec();
-    expected.extend(has_idle(version).then_some(IDLE));
+    expected.extend(has_empty_topic(version).then_some(EMPTY_TOPIC));
     expected.sort_unstable();
     ensure!(names == expected, "the topics are {names:?}");
     for topic in TOPICS {
@@ -151,15 +151,15 @@ async fn check_partition(client: &Client, topic: &str, partition: u32) -> Result
 }
 
 /// Starts the current broker on a fixture twice, appending each time.
-async fn open(fixture: &Path, version: &str) -> Result<()> {
+async fn check_fixture_opens(fixture: &Path, version: &str) -> Result<()> {
     let data = tempfile::tempdir()?;
     unpack(fixture, data.path())?;
     let mut ends: Vec<_> = TOPICS.iter().map(|topic| (*topic, RECORDS)).collect();
-    ends.extend(has_idle(version).then_some((IDLE, 0)));
+    ends.extend(has_empty_topic(version).then_some((EMPTY_TOPIC, 0)));
     for start in 0..2 {
         let broker = Broker::builder().data_dir(data.path()).start().await?;
         let client = client_of(&broker).await?;
-        check(&client, version).await?;
+        check_test_data(&client, version).await?;
         let producer = client.producer().build();
         for (topic, end) in &ends {
             let sent = producer.send_to(topic, PartitionIndex(0), record(0, end + start)).await?;
@@ -171,19 +171,19 @@ async fn open(fixture: &Path, version: &str) -> Result<()> {
     Ok(())
 }
 
-fn fixtures() -> PathBuf {
+fn fixtures_dir() -> PathBuf {
     root().join("tests/fixtures")
 }
 
 #[tokio::test]
 async fn directories_of_every_version_open() -> Result<()> {
-    if std::env::var_os("QUIRE_FREEZE").is_some() && !fixtures().join(VERSION).exists() {
-        freeze(&fixtures().join(VERSION)).await?;
+    if std::env::var_os("QUIRE_FREEZE").is_some() && !fixtures_dir().join(VERSION).exists() {
+        write_fixtures(&fixtures_dir().join(VERSION)).await?;
     }
     for version in VERSIONS {
         for name in ["stopped", "killed"] {
-            let fixture = fixtures().join(version).join(name);
-            open(&fixture, version).await.with_context(|| fixture.display().to_string())?;
+            let fixture = fixtures_dir().join(version).join(name);
+            check_fixture_opens(&fixture, version).await.with_context(|| fixture.display().to_string())?;
         }
     }
     Ok(())
@@ -192,21 +192,23 @@ async fn directories_of_every_version_open() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn clusters_of_every_version_open() -> Result<()> {
     for version in VERSIONS.iter().filter(|version| has_cluster(version)) {
-        let fixture = fixtures().join(version).join("cluster");
-        cluster::open(&fixture, version).await.with_context(|| fixture.display().to_string())?;
+        let fixture = fixtures_dir().join(version).join("cluster");
+        cluster::check_fixture_opens(&fixture, version)
+            .await
+            .with_context(|| fixture.display().to_string())?;
     }
     Ok(())
 }
 
 /// Writes the fixtures of a killed broker, a stopped broker and a cluster.
-async fn freeze(target: &Path) -> Result<()> {
+async fn write_fixtures(target: &Path) -> Result<()> {
     let data = tempfile::tempdir()?;
     let broker = Broker::builder().data_dir(data.path()).start().await?;
     let client = client_of(&broker).await?;
-    fill(&client).await?;
+    write_test_data(&client).await?;
     client.close().await;
     pack(data.path(), &target.join("killed"), &["tls"])?;
     ensure!(broker.shutdown().await.clean);
     pack(data.path(), &target.join("stopped"), &["tls"])?;
-    cluster::freeze(&target.join("cluster")).await
+    cluster::write_fixture(&target.join("cluster")).await
 }

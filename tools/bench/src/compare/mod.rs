@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quire_command::failure::{Exit, Failure};
-use quire_command::flags::{JsonArg, path};
+use quire_command::flags::{JsonArg, path_parser};
 use quire_command::output::{self, Palette};
 use serde::Serialize;
 
@@ -23,10 +23,10 @@ Ratios are to the first. Better or worse is said only where all repetitions of o
 both have three or more; else it is within the spread, whatever the medians say.")]
 pub struct CompareArgs {
     /// Reports of 'quire bench': JSON or HTML
-    #[arg(required = true, value_name = "FILE", value_parser = path())]
+    #[arg(required = true, value_name = "FILE", value_parser = path_parser())]
     files: Vec<PathBuf>,
     /// Write one self-contained page of HTML
-    #[arg(long, value_name = "FILE", value_parser = path())]
+    #[arg(long, value_name = "FILE", value_parser = path_parser())]
     report: Option<PathBuf>,
     #[command(flatten)]
     output: JsonArg,
@@ -40,7 +40,7 @@ pub fn run(args: &CompareArgs) -> Result<Exit, Failure> {
     let mut files = Vec::new();
     let mut reports = Vec::new();
     for path in &args.files {
-        for report in read::reports(path)? {
+        for report in read::read_reports(path)? {
             files.push(path.as_path());
             reports.push(report);
         }
@@ -51,7 +51,7 @@ pub fn run(args: &CompareArgs) -> Result<Exit, Failure> {
     if args.output.json {
         output::print_json(&ComparisonJson::new(&files, &reports))?;
     } else {
-        output::print(&table::page(&files, &reports, Palette::stdout()))?;
+        output::print(&table::format_comparison(&files, &reports, Palette::stdout()))?;
     }
     if let Some(page) = &args.report {
         output::note(&format!("report: {}", page.display()));
@@ -60,11 +60,11 @@ pub fn run(args: &CompareArgs) -> Result<Exit, Failure> {
 }
 
 /// Returns the label of the report at `index`: A to Z, then AA and so on.
-pub fn label(index: usize) -> String {
+pub fn report_label(index: usize) -> String {
     let letter = char::from(b'A' + (index % 26) as u8);
     match index / 26 {
         0 => letter.to_string(),
-        more => format!("{}{letter}", label(more - 1)),
+        more => format!("{}{letter}", report_label(more - 1)),
     }
 }
 
@@ -127,7 +127,8 @@ impl<'a> ComparisonJson<'a> {
 impl FigureJson {
     /// Collects the figure from every report; `None` if no report has it.
     fn new(figure: &'static Figure, reports: &[Report]) -> Option<FigureJson> {
-        let measured: Vec<Option<FigureValues>> = reports.iter().map(|report| figure.of(report)).collect();
+        let measured: Vec<Option<FigureValues>> =
+            reports.iter().map(|report| figure.values_in(report)).collect();
         measured.iter().any(Option::is_some).then_some(())?;
         let compare =
             |this: &Option<FigureValues>| Some(figure.compare(measured[0].as_ref()?, this.as_ref()?));
@@ -137,14 +138,16 @@ impl FigureJson {
             unit: figure.unit.name(),
             better: figure.better.word(),
             spreads: measured.iter().map(|this| this.as_ref().map(|measured| measured.spread)).collect(),
-            ratios: after_none(compared.iter().map(|compared| compared.as_ref()?.ratio)),
-            verdicts: after_none(compared.iter().map(|compared| Some(compared.as_ref()?.verdict.key()))),
+            ratios: prepend_none(compared.iter().map(|compared| compared.as_ref()?.ratio)),
+            verdicts: prepend_none(
+                compared.iter().map(|compared| Some(compared.as_ref()?.verdict.json_name())),
+            ),
         })
     }
 }
 
 /// Prepends `None` for the first report, which is the baseline.
-fn after_none<T>(others: impl Iterator<Item = Option<T>>) -> Vec<Option<T>> {
+fn prepend_none<T>(others: impl Iterator<Item = Option<T>>) -> Vec<Option<T>> {
     std::iter::once(None).chain(others).collect()
 }
 
@@ -173,6 +176,6 @@ mod tests {
 
     #[test]
     fn labels_continue_after_z() {
-        assert_eq!([0, 25, 26, 51, 52, 702].map(label), ["A", "Z", "AA", "AZ", "BA", "AAA"]);
+        assert_eq!([0, 25, 26, 51, 52, 702].map(report_label), ["A", "Z", "AA", "AZ", "BA", "AAA"]);
     }
 }

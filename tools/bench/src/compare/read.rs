@@ -9,13 +9,13 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::html;
-use crate::report::{FORMAT, Report};
+use crate::report::{FORMAT_VERSION, Report};
 
 /// Returns the reports in a file, at least one.
 ///
 /// # Errors
 /// If the file is unreadable, or holds anything but reports in a supported format.
-pub(super) fn reports(path: &Path) -> Result<Vec<Report>, Failure> {
+pub(super) fn read_reports(path: &Path) -> Result<Vec<Report>, Failure> {
     let bytes = whole_file::read(path, limits::BENCH_REPORT_BYTES_MAX)
         .map_err(|error| Failure::file(path, &error))?;
     parse(&bytes).map_err(|what| {
@@ -26,7 +26,7 @@ pub(super) fn reports(path: &Path) -> Result<Vec<Report>, Failure> {
 
 /// The fields that identify a report of any version.
 #[derive(Deserialize)]
-struct Head {
+struct ReportHeader {
     format: Option<u32>,
     version: Option<String>,
 }
@@ -36,7 +36,7 @@ fn parse(bytes: &[u8]) -> Result<Vec<Report>, String> {
         std::str::from_utf8(bytes).map_err(|error| format!("no text: byte {}", error.valid_up_to()))?;
     let text = match text.trim_start() {
         page if page.starts_with('<') => {
-            html::embedded(page).ok_or("a page, but not one of 'quire bench'")?
+            html::extract_embedded_json(page).ok_or("a page, but not one of 'quire bench'")?
         }
         json => json,
     };
@@ -45,26 +45,26 @@ fn parse(bytes: &[u8]) -> Result<Vec<Report>, String> {
         match value.map_err(|error| format!("not JSON: {error}"))? {
             Value::Array(values) => {
                 for value in values {
-                    reports.push(report(value, reports.len())?);
+                    reports.push(parse_report(value, reports.len())?);
                 }
             }
-            value => reports.push(report(value, reports.len())?),
+            value => reports.push(parse_report(value, reports.len())?),
         }
     }
     if reports.is_empty() { Err("there is no report in it".to_owned()) } else { Ok(reports) }
 }
 
 /// Parses one report. `before` is its index in the file.
-fn report(value: Value, before: usize) -> Result<Report, String> {
+fn parse_report(value: Value, before: usize) -> Result<Report, String> {
     let place = if before == 0 { String::new() } else { format!("object {}: ", before + 1) };
-    let head = Head::deserialize(&value).ok();
-    let Some(Head { format: Some(format), version }) = head else {
+    let head = ReportHeader::deserialize(&value).ok();
+    let Some(ReportHeader { format: Some(format), version }) = head else {
         return Err(format!("{place}not a report of 'quire bench': it has no \"format\""));
     };
-    if format > FORMAT {
+    if format > FORMAT_VERSION {
         let version = version.map(|version| format!(" by Quire {version}")).unwrap_or_default();
         return Err(format!(
-            "{place}written{version} in format {format}; this Quire reads up to format {FORMAT}: use the newer one"
+            "{place}written{version} in format {format}; this Quire reads up to format {FORMAT_VERSION}: use the newer one"
         ));
     }
     let report: Report = serde_json::from_value(value)

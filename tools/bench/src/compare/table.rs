@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quire_command::output::{Align, Palette, Table, counted};
 
-use super::label;
+use super::report_label;
 use crate::figure::{Comparison, FIGURES, FigureValues, Unit};
 use crate::quantity;
 use crate::report::Report;
@@ -13,7 +13,7 @@ use crate::{remark, setting};
 /// Up to this many reports are shown as columns; more are shown as rows.
 const COLUMNS_MAX: usize = 4;
 /// The figures shown when reports are rows.
-const ROW: [(&str, &str, &str); 10] = [
+const ROW_FIGURES: [(&str, &str, &str); 10] = [
     ("produced_records_per_second", "PRODUCED", "÷ A"),
     ("produced_bytes_per_second", "BYTES", "÷ A"),
     ("consumed_records_per_second", "CONSUMED", "÷ A"),
@@ -25,33 +25,38 @@ const ROW: [(&str, &str, &str); 10] = [
     ("client_cpu_seconds_per_gb", "CLIENT CPU", "÷ A"),
     ("broker_cpu_seconds_per_gb", "BROKER CPU", "÷ A"),
 ];
-const FILES: [(&str, &str); COLUMNS_MAX] = [("A", ""), ("B", "B ÷ A"), ("C", "C ÷ A"), ("D", "D ÷ A")];
+const COLUMN_HEADINGS: [(&str, &str); COLUMNS_MAX] =
+    [("A", ""), ("B", "B ÷ A"), ("C", "C ÷ A"), ("D", "D ÷ A")];
 
-pub(super) fn page(files: &[&Path], reports: &[Report], palette: Palette) -> String {
+pub(super) fn format_comparison(files: &[&Path], reports: &[Report], palette: Palette) -> String {
     let mut page = String::new();
     for (index, (file, report)) in files.iter().zip(reports).enumerate() {
-        page.push_str(&entry(index, file, report, palette));
+        page.push_str(&format_report_entry(index, file, report, palette));
     }
-    for warning in setting::warnings(reports).into_iter().chain(remark::of(reports)) {
+    for warning in setting::warnings(reports).into_iter().chain(remark::warnings_for(reports)) {
         page.push_str(&format!("{} {warning}\n", palette.warning("!")));
     }
     let is_wide = reports.len() > COLUMNS_MAX;
     let differing = setting::differing(reports);
     if !differing.is_empty() && !is_wide {
-        page.push_str(&format!("\n{}", settings(&differing, palette)));
+        page.push_str(&format!("\n{}", format_settings(&differing, palette)));
     }
     page.push('\n');
-    page.push_str(&if is_wide { rows(reports, &differing, palette) } else { columns(reports, palette) });
+    page.push_str(&if is_wide {
+        reports_as_rows(reports, &differing, palette)
+    } else {
+        reports_as_columns(reports, palette)
+    });
     if reports.len() > 1 {
-        page.push_str(&format!("\n{}\n", palette.dim(READING)));
+        page.push_str(&format!("\n{}\n", palette.dim(LEGEND)));
     }
     page
 }
 
-const READING: &str = "medians, and the smallest to the largest repetition; ≈ the spreads overlap: no difference shown; \
+const LEGEND: &str = "medians, and the smallest to the largest repetition; ≈ the spreads overlap: no difference shown; \
                        ? fewer than three repetitions";
 
-fn entry(index: usize, file: &Path, report: &Report, palette: Palette) -> String {
+fn format_report_entry(index: usize, file: &Path, report: &Report, palette: Palette) -> String {
     let verified = match report.summary.is_clean {
         Some(true) => ", verified".to_owned(),
         Some(false) => format!(", {}", palette.bad("verification found faults")),
@@ -68,13 +73,13 @@ fn entry(index: usize, file: &Path, report: &Report, palette: Palette) -> String
         counted(report.runs.len() as u64, "repetition")
     );
     let title = printable(&report.title);
-    format!("{}  {title}\n   {}{verified}{failed}\n", palette.bold(&label(index)), palette.dim(&about))
+    format!("{}  {title}\n   {}{verified}{failed}\n", palette.bold(&report_label(index)), palette.dim(&about))
 }
 
-fn settings(differing: &[(&'static str, Vec<String>)], palette: Palette) -> String {
+fn format_settings(differing: &[(&'static str, Vec<String>)], palette: Palette) -> String {
     let mut columns = vec![("SETTINGS THAT DIFFER", Align::Left)];
     let count = differing.first().map_or(0, |(_, values)| values.len());
-    columns.extend(FILES.iter().take(count).map(|(name, _)| (*name, Align::Left)));
+    columns.extend(COLUMN_HEADINGS.iter().take(count).map(|(name, _)| (*name, Align::Left)));
     let mut table = Table::new(&columns);
     for (name, values) in differing {
         table.row(
@@ -85,9 +90,9 @@ fn settings(differing: &[(&'static str, Vec<String>)], palette: Palette) -> Stri
 }
 
 /// Figures as rows, reports as columns.
-fn columns(reports: &[Report], palette: Palette) -> String {
+fn reports_as_columns(reports: &[Report], palette: Palette) -> String {
     let mut columns = vec![("FIGURE", Align::Left)];
-    for (name, ratio) in FILES.iter().take(reports.len()) {
+    for (name, ratio) in COLUMN_HEADINGS.iter().take(reports.len()) {
         columns.extend([(*name, Align::Right), ("", Align::Left)]);
         if !ratio.is_empty() {
             columns.extend([(*ratio, Align::Right), ("", Align::Left)]);
@@ -95,16 +100,16 @@ fn columns(reports: &[Report], palette: Palette) -> String {
     }
     let mut table = Table::new(&columns);
     for figure in FIGURES {
-        let measured: Vec<_> = reports.iter().map(|report| figure.of(report)).collect();
+        let measured: Vec<_> = reports.iter().map(|report| figure.values_in(report)).collect();
         if measured.iter().all(Option::is_none) {
             continue;
         }
         let mut row = vec![figure.label.to_owned()];
         for (index, this) in measured.iter().enumerate() {
-            row.extend(value(figure.unit, this.as_ref()));
+            row.extend(value_cells(figure.unit, this.as_ref()));
             if index > 0 {
                 let compared = measured[0].as_ref().zip(this.as_ref());
-                row.extend(remark(compared.map(|(first, this)| figure.compare(first, this))));
+                row.extend(comparison_cells(compared.map(|(first, this)| figure.compare(first, this))));
             }
         }
         table.row(row);
@@ -113,12 +118,19 @@ fn columns(reports: &[Report], palette: Palette) -> String {
 }
 
 /// Reports as rows, with only the main figures.
-fn rows(reports: &[Report], differing: &[(&'static str, Vec<String>)], palette: Palette) -> String {
-    let known: Vec<_> = ROW
+fn reports_as_rows(
+    reports: &[Report],
+    differing: &[(&'static str, Vec<String>)],
+    palette: Palette,
+) -> String {
+    let known: Vec<_> = ROW_FIGURES
         .iter()
         .filter_map(|(key, heading, ratio)| {
             let figure = FIGURES.iter().find(|figure| figure.key == *key)?;
-            reports.iter().any(|report| figure.of(report).is_some()).then_some((figure, *heading, *ratio))
+            reports
+                .iter()
+                .any(|report| figure.values_in(report).is_some())
+                .then_some((figure, *heading, *ratio))
         })
         .collect();
     let mut columns = vec![("", Align::Left)];
@@ -128,13 +140,13 @@ fn rows(reports: &[Report], differing: &[(&'static str, Vec<String>)], palette: 
     }
     let mut table = Table::new(&columns);
     for (index, report) in reports.iter().enumerate() {
-        let mut row = vec![label(index)];
+        let mut row = vec![report_label(index)];
         row.extend(
             differing.iter().filter_map(|(_, values)| values.get(index)).map(|value| printable(value)),
         );
         for (figure, _, _) in &known {
-            let this = figure.of(report);
-            let compared = figure.of(&reports[0]).filter(|_| index > 0).zip(this.as_ref());
+            let this = figure.values_in(report);
+            let compared = figure.values_in(&reports[0]).filter(|_| index > 0).zip(this.as_ref());
             row.push(this.as_ref().map_or("-".to_owned(), |this| figure.unit.show(this.spread.median)));
             row.push(compared.map_or(String::new(), |(first, this)| figure.compare(&first, this).short()));
         }
@@ -143,7 +155,7 @@ fn rows(reports: &[Report], differing: &[(&'static str, Vec<String>)], palette: 
     table.render(palette)
 }
 
-fn value(unit: Unit, measured: Option<&FigureValues>) -> [String; 2] {
+fn value_cells(unit: Unit, measured: Option<&FigureValues>) -> [String; 2] {
     let Some(measured) = measured else { return ["-".to_owned(), String::new()] };
     let range = match measured.values.len() {
         1 => String::new(),
@@ -152,10 +164,10 @@ fn value(unit: Unit, measured: Option<&FigureValues>) -> [String; 2] {
     [unit.show(measured.spread.median), range]
 }
 
-fn remark(comparison: Option<Comparison>) -> [String; 2] {
+fn comparison_cells(comparison: Option<Comparison>) -> [String; 2] {
     let Some(comparison) = comparison else { return [String::new(), String::new()] };
     let ratio = comparison.ratio.map(quantity::ratio).unwrap_or_default();
-    [ratio, comparison.verdict.words().to_owned()]
+    [ratio, comparison.verdict.label().to_owned()]
 }
 
 /// Replaces control characters in text from a report file, so that it cannot control the terminal.
@@ -168,9 +180,9 @@ mod tests {
     use super::*;
     use crate::sample;
 
-    fn shown(reports: &[Report]) -> String {
+    fn render(reports: &[Report]) -> String {
         let files: Vec<_> = (0..reports.len()).map(|_| Path::new("x.json")).collect();
-        page(&files, reports, Palette::PLAIN)
+        format_comparison(&files, reports, Palette::PLAIN)
     }
 
     #[test]
@@ -178,7 +190,7 @@ mod tests {
         let a = sample::report("first", &[100.0, 110.0, 120.0]);
         let mut b = sample::report("second", &[200.0, 220.0, 240.0]);
         b.settings.sync = "interval".to_owned();
-        let page = shown(&[a, b]);
+        let page = render(&[a, b]);
         let remark =
             page.lines().find(|line| line.starts_with("! flat out: ")).expect("the queueing warning");
         let page = page.replace(&format!("{remark}\n"), "");
@@ -212,7 +224,7 @@ mod tests {
                 report
             })
             .collect();
-        let page = shown(&reports);
+        let page = render(&reports);
         let last: Vec<_> =
             page.lines().find(|line| line.starts_with(" F")).expect("the last").split_whitespace().collect();
         assert_eq!(last[..4], ["F", "6", "185/s", "1.68×"], "{page}");
@@ -224,6 +236,6 @@ mod tests {
     fn control_characters_in_reports_are_removed() {
         let mut report = sample::report("\u{1b}[2Jgone\u{7}", &[1.0]);
         report.version = "\u{9b}31m".to_owned();
-        assert!(!shown(&[report]).chars().any(|c| c.is_control() && c != '\n'));
+        assert!(!render(&[report]).chars().any(|c| c.is_control() && c != '\n'));
     }
 }

@@ -4,10 +4,10 @@ use super::scale::Scale;
 use super::svg::{Anchor, Canvas};
 use crate::figure::{FigureValues, Unit};
 
-const ROW: f64 = 28.0;
-const TOP: f64 = 4.0;
+const ROW_HEIGHT: f64 = 28.0;
+const TOP_MARGIN: f64 = 4.0;
 /// Width reserved for a value, its unit and its ratio (pixels).
-const VALUE: f64 = 152.0;
+const VALUE_WIDTH: f64 = 152.0;
 
 /// One bar.
 #[derive(Debug)]
@@ -24,19 +24,19 @@ pub struct Bar<'a> {
 
 /// Draws the chart. Labels take `label_width` of its `width`.
 pub fn draw(title: &str, unit: Unit, bars: &[Bar<'_>], class: &str, width: f64, label_width: f64) -> String {
-    let height = TOP + bars.len() as f64 * ROW;
+    let height = TOP_MARGIN + bars.len() as f64 * ROW_HEIGHT;
     let largest = bars.iter().filter_map(|bar| bar.measured).map(|measured| measured.spread.max);
     let scale = Scale::Linear { low: 0.0, high: largest.fold(f64::MIN_POSITIVE, f64::max), step: 1.0 };
-    let length = width - label_width - VALUE;
+    let length = width - label_width - VALUE_WIDTH;
     let mut canvas = Canvas::new(width, height);
     for (index, bar) in bars.iter().enumerate() {
-        let middle = TOP + (index as f64 + 0.5) * ROW;
+        let middle = TOP_MARGIN + (index as f64 + 0.5) * ROW_HEIGHT;
         canvas.text(&format!("bar-label {}", bar.class), (0.0, middle + 4.5), Anchor::Start, &bar.label);
         let Some(measured) = bar.measured else {
             canvas.text("axis", (label_width + 8.0, middle + 4.5), Anchor::Start, "not measured");
             continue;
         };
-        let x = |value: f64| label_width + scale.place(value) * length;
+        let x = |value: f64| label_width + scale.position_of(value) * length;
         let end = x(measured.spread.median);
         canvas.rect(&format!("bar {}", bar.class), (label_width, middle - 8.0), (end, middle + 8.0));
         let (min, max) = (x(measured.spread.min), x(measured.spread.max));

@@ -2,23 +2,23 @@
 
 use quire_command::output::counted;
 
-use super::distribution::{self, Distribution, Point};
+use super::distribution::{self, Distribution, PercentilePoint};
 use super::plot::Size;
 use super::svg::escape;
 use super::timeline::{Interval, Kind, Line, SecondAxis, Timeline, intervals};
-use crate::compare::label;
+use crate::compare::report_label;
 use crate::figure::{FIGURES, FigureValues, Unit, latency_of, median_run};
 use crate::quantity;
 use crate::report::{Latency, LatencyKind, Report, Run, Second};
 
 /// Above this many cores the capacity line is omitted, because it would flatten the usage curve.
-const LEVEL_CORES_MAX: f64 = 8.0;
+const CAPACITY_LINE_CORES_MAX: f64 = 8.0;
 
 /// Extracts a value from a timeline entry, given the entry's length in seconds.
-type Value = fn(&Second, f64) -> Option<f64>;
+type ValueExtractor = fn(&Second, f64) -> Option<f64>;
 
 /// Returns a captioned chart, drawn for both wide and narrow screens. `title` and `note` are plain text.
-pub fn figure(size: Size, title: &str, note: &str, draw: impl Fn(Size) -> String) -> String {
+pub fn captioned_chart(size: Size, title: &str, note: &str, draw: impl Fn(Size) -> String) -> String {
     let class = if size == Size::Full { "full" } else { "half" };
     format!(
         "<figure class=\"{class}\"><figcaption><b>{}</b> {}</figcaption>\n{}{}</figure>\n",
@@ -32,7 +32,7 @@ pub fn figure(size: Size, title: &str, note: &str, draw: impl Fn(Size) -> String
 /// Charts records per second over time, and bytes per second if the reports' record sizes differ.
 pub fn throughput(reports: &[Report]) -> String {
     let mut page = String::new();
-    let sides: [(&str, Value, Value); 2] = [
+    let sides: [(&str, ValueExtractor, ValueExtractor); 2] = [
         (
             "Produced",
             |second, length| Some(second.produced_records as f64 / length),
@@ -56,17 +56,20 @@ pub fn throughput(reports: &[Report]) -> String {
         if let [only] = reports {
             line.right = bytes_axis(only, name == "Produced");
         }
-        let note = format!("in each second; {}", weights(reports));
-        page.push_str(&figure(Size::Full, name, &note, |size| line.draw(size)));
-        if has_other_sizes(reports) {
+        let note = format!("in each second; {}", line_weight_legend(reports));
+        page.push_str(&captioned_chart(Size::Full, name, &note, |size| line.draw(size)));
+        if record_sizes_differ(reports) {
             let mut line =
                 timeline(reports, &format!("{name}, bytes"), "bytes a second", |run, second, length| {
                     bytes(second, length).filter(|_| has(run))
                 });
             line.show = quantity::bytes_per_second;
-            page.push_str(&figure(Size::Full, &line.title, "because the record sizes differ", |size| {
-                line.draw(size)
-            }));
+            page.push_str(&captioned_chart(
+                Size::Full,
+                &line.title,
+                "because the record sizes differ",
+                |size| line.draw(size),
+            ));
         }
     }
     page
@@ -83,17 +86,17 @@ pub fn latency(reports: &[Report], kind: LatencyKind) -> String {
         return String::new();
     }
     let what = kind_name(kind);
-    let mut page = figure(
+    let mut page = captioned_chart(
         Size::Full,
         "Percentiles",
         &format!(
             "on an axis of nines; dots: medians over the repetitions, bars: their spread; {}",
-            weights(reports)
+            line_weight_legend(reports)
         ),
         |size| distribution::percentiles(&format!("{what}, percentiles"), &distributions, size),
     );
     page.push_str("<div class=\"pair\">");
-    page.push_str(&figure(Size::Half, "Distribution", "all repetitions together", |size| {
+    page.push_str(&captioned_chart(Size::Half, "Distribution", "all repetitions together", |size| {
         distribution::histogram(&format!("{what}, distribution"), &distributions, size)
     }));
     page.push_str(&latency_over_time(reports, kind));
@@ -102,7 +105,7 @@ pub fn latency(reports: &[Report], kind: LatencyKind) -> String {
 }
 
 fn latency_over_time(reports: &[Report], kind: LatencyKind) -> String {
-    let [p50, p99]: [Value; 2] = match kind {
+    let [p50, p99]: [ValueExtractor; 2] = match kind {
         LatencyKind::Acknowledgement => {
             [|second, _| second.acknowledgement_p50_us, |second, _| second.acknowledgement_p99_us]
         }
@@ -130,11 +133,11 @@ fn latency_over_time(reports: &[Report], kind: LatencyKind) -> String {
     if slow.is_empty() {
         return String::new();
     }
-    figure(Size::Half, &slow.title, "of each second", |size| slow.draw(size))
+    captioned_chart(Size::Half, &slow.title, "of each second", |size| slow.draw(size))
 }
 
 /// Charts CPU time, memory and syncs over time.
-pub fn cost(reports: &[Report]) -> String {
+pub fn resource_charts(reports: &[Report]) -> String {
     let syncs =
         timeline(reports, "Syncs", "syncs a second", |_, second, length| Some(second.syncs? as f64 / length));
     let mut memory = timeline(reports, "Broker memory", "resident, files included", |_, second, _| {
@@ -143,16 +146,17 @@ pub fn cost(reports: &[Report]) -> String {
     memory.show = quantity::memory;
     memory.kind = Kind::Memory;
     let drawings = [
-        (processor(reports), processor_note(reports)),
+        (cpu_timeline(reports), cpu_caption(reports)),
         (memory, "at the end of each second"),
         (syncs, "of logs"),
     ];
     let drawn = drawings.iter().filter(|(line, _)| !line.is_empty());
-    let drawn = drawn.map(|(line, note)| figure(Size::Half, &line.title, note, |size| line.draw(size)));
+    let drawn =
+        drawn.map(|(line, note)| captioned_chart(Size::Half, &line.title, note, |size| line.draw(size)));
     format!("<div class=\"pair\">{}</div>", drawn.collect::<String>())
 }
 
-fn processor_note(reports: &[Report]) -> &'static str {
+fn cpu_caption(reports: &[Report]) -> &'static str {
     match reports.iter().flat_map(|report| &report.runs).all(|run| run.broker.is_some()) {
         true => "cores in use, client and broker",
         false => "cores in use; where the broker's are not known, the client's alone",
@@ -160,9 +164,9 @@ fn processor_note(reports: &[Report]) -> &'static str {
 }
 
 /// Charts CPU usage: client and broker stacked for one report, or their sum for each of several.
-fn processor(reports: &[Report]) -> Timeline {
-    let client: Value = |second, length| Some(second.client_cpu_seconds / length);
-    let broker: Value = |second, length| Some(second.broker_cpu_seconds? / length);
+fn cpu_timeline(reports: &[Report]) -> Timeline {
+    let client: ValueExtractor = |second, length| Some(second.client_cpu_seconds / length);
+    let broker: ValueExtractor = |second, length| Some(second.broker_cpu_seconds? / length);
     let [report] = reports else {
         return timeline(reports, "Processor", "cores", move |_, second, length| {
             Some(client(second, length)? + broker(second, length).unwrap_or(0.0))
@@ -179,7 +183,7 @@ fn processor(reports: &[Report]) -> Timeline {
         })
         .collect();
     let cores = f64::from(report.machine.cores);
-    if report.machine.is_shared && cores <= LEVEL_CORES_MAX && !line.is_empty() {
+    if report.machine.is_shared && cores <= CAPACITY_LINE_CORES_MAX && !line.is_empty() {
         line.level = Some((cores, counted(u64::from(report.machine.cores), "core") + " in all"));
     }
     line
@@ -202,7 +206,7 @@ fn timeline(
                 continue;
             }
             if number == median {
-                let name = if reports.len() == 1 { String::new() } else { label(index) };
+                let name = if reports.len() == 1 { String::new() } else { report_label(index) };
                 front.push(Line { class: colour(index), name: Some(name), intervals });
             } else {
                 background.push(Line { class: format!("{} faint", colour(index)), name: None, intervals });
@@ -233,14 +237,14 @@ fn distribution_of<'a>(
     let median = runs.iter().position(|latency| front.is_some_and(|front| std::ptr::eq(front, *latency)));
     (!runs.is_empty()).then(|| Distribution {
         class: colour(index),
-        name: (reports.len() > 1).then(|| label(index)),
+        name: (reports.len() > 1).then(|| report_label(index)),
         runs,
         median: median.unwrap_or(0),
-        points: points(report, kind),
+        points: percentile_points(report, kind),
     })
 }
 
-fn points(report: &Report, kind: LatencyKind) -> Vec<Point> {
+fn percentile_points(report: &Report, kind: LatencyKind) -> Vec<PercentilePoint> {
     let prefix = match kind {
         LatencyKind::Acknowledgement => "acknowledgement",
         LatencyKind::EndToEnd => "end_to_end",
@@ -250,7 +254,7 @@ fn points(report: &Report, kind: LatencyKind) -> Vec<Point> {
         .filter_map(|(name, key, share)| {
             let key = format!("{prefix}_{key}");
             let figure = FIGURES.iter().find(|figure| figure.key == key)?;
-            Some(Point { name, share, spread: figure.of(report)?.spread })
+            Some(PercentilePoint { name, share, spread: figure.values_in(report)?.spread })
         })
         .collect()
 }
@@ -270,12 +274,12 @@ fn bytes_axis(report: &Report, is_produced: bool) -> Option<SecondAxis> {
 }
 
 /// Returns whether the reports' mean record sizes differ, which makes bytes the better comparison.
-pub fn has_other_sizes(reports: &[Report]) -> bool {
+pub fn record_sizes_differ(reports: &[Report]) -> bool {
     let sizes = || reports.iter().map(|report| report.settings.record_size_mean);
     sizes().fold(0.0, f64::max) > sizes().fold(f64::INFINITY, f64::min) * 1.01
 }
 
-fn weights(reports: &[Report]) -> String {
+fn line_weight_legend(reports: &[Report]) -> String {
     match reports {
         [only] if only.runs.len() > 1 => {
             let faint = only.runs.len() - 1;
@@ -304,7 +308,7 @@ pub fn colour(index: usize) -> String {
 }
 
 /// Formats a figure as `median (min – max)`.
-pub fn spread(unit: Unit, measured: &FigureValues) -> String {
+pub fn format_spread(unit: Unit, measured: &FigureValues) -> String {
     let shown = |value| escape(&unit.show(value));
     let range = format!("{} – {}", shown(measured.spread.min), shown(measured.spread.max));
     let range = if measured.values.len() > 1 { range } else { "one repetition".to_owned() };

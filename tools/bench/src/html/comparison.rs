@@ -6,7 +6,7 @@ use super::plot::Size;
 use super::single;
 use super::svg::escape;
 use super::tables;
-use crate::compare::label;
+use crate::compare::report_label;
 use crate::figure::{Comparison, FIGURES, Figure, Significance, Unit};
 use crate::quantity;
 use crate::report::{LatencyKind, Report};
@@ -15,7 +15,7 @@ use crate::{FailedCombination, remark, setting};
 /// Most reports whose lines are overlaid in one chart.
 pub const OVERLAID_MAX: usize = 6;
 
-const BARS: [&str; 11] = [
+const BAR_FIGURES: [&str; 11] = [
     "produced_records_per_second",
     "produced_bytes_per_second",
     "consumed_records_per_second",
@@ -41,48 +41,52 @@ pub fn page(reports: &[Report], missing: &[FailedCombination]) -> String {
     let differing = setting::differing(reports);
     let mut page =
         format!("<p class=\"over\">quire bench compare</p>\n<h1>{}</h1>\n", heading(reports, &differing));
-    page.push_str(&contents(reports));
-    page.push_str(&super::not_measured(missing));
+    page.push_str(&list_reports(reports));
+    page.push_str(&super::failures_callout(missing));
     page.push_str(&super::callout("Compare with care", &setting::warnings(reports)));
-    page.push_str(&super::callout("Read with care", &remark::of(reports)));
+    page.push_str(&super::callout("Read with care", &remark::warnings_for(reports)));
     page.push_str(&settings_that_differ(reports, &differing));
     page.push_str(&overview(reports, &differing));
     if reports.len() <= OVERLAID_MAX {
-        page.push_str(&overlays(reports));
-        page.push_str(&format!("<h2>Every figure</h2>\n<p>{RATIOS}</p>\n{}", tables::comparison(reports)));
+        page.push_str(&overlaid_charts(reports));
+        page.push_str(&format!(
+            "<h2>Every figure</h2>\n<p>{RATIOS_NOTE}</p>\n{}",
+            tables::comparison(reports)
+        ));
     }
     page.push_str("<h2>Every repetition</h2>\n");
     for (index, report) in reports.iter().enumerate() {
-        page.push_str(&format!("<h3>{} {}</h3>\n", chip(reports, index), escape(&report.title)));
+        page.push_str(&format!("<h3>{} {}</h3>\n", report_badge(reports, index), escape(&report.title)));
         page.push_str(&tables::repetitions(report));
     }
     page.push_str(&format!(
         "<h2>Settings and machines</h2>\n{}<h3>Machines</h3>\n{}",
-        tables::beside(reports, |report| setting::settings(&report.settings)),
-        tables::beside(reports, |report| setting::machine(&report.machine))
+        tables::side_by_side(reports, |report| setting::setting_rows(&report.settings)),
+        tables::side_by_side(reports, |report| setting::machine_rows(&report.machine))
     ));
     let commands = reports.iter().enumerate();
-    let commands = commands.map(|(index, report)| format!("# {}\n{}", label(index), single::command(report)));
+    let commands =
+        commands.map(|(index, report)| format!("# {}\n{}", report_label(index), single::command(report)));
     page.push_str(&format!(
         "<h3>Again</h3>\n<pre>{}</pre>\n{}",
         commands.collect::<Vec<_>>().join("\n\n"),
-        single::how_to_read()
+        single::glossary()
     ));
     page
 }
 
-const RATIOS: &str = "Ratios are to A. Better or worse is said only where every repetition of one lies beyond every \
+const RATIOS_NOTE: &str = "Ratios are to A. Better or worse is said only where every repetition of one lies beyond every \
                       repetition of the other, and each has three or more.";
 
 /// Formats the ratio to the first report, and whether it is significant.
-pub fn remark(comparison: &Comparison) -> String {
+pub fn format_ratio(comparison: &Comparison) -> String {
     let class = match comparison.verdict {
         Significance::Better => "good",
         Significance::Worse => "bad",
         Significance::WithinSpread | Significance::TooFew => "",
     };
     let ratio = comparison.ratio.map(quantity::ratio).unwrap_or_default();
-    format!("<small class=\"{class}\">{ratio} {}</small>", comparison.verdict.words())
+    format!("<small class=\"{class}\">{ratio} {}</small>", comparison.verdict.label())
 }
 
 fn heading(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> String {
@@ -94,11 +98,11 @@ fn heading(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> Str
     }
 }
 
-fn contents(reports: &[Report]) -> String {
+fn list_reports(reports: &[Report]) -> String {
     let item = |(index, report): (usize, &Report)| {
         format!(
             "<li>{}<div>{}<p>{}; {}</p></div></li>\n",
-            chip(reports, index),
+            report_badge(reports, index),
             escape(&report.title),
             single::byline(report).trim_start_matches("quire bench · "),
             reliability_summary(report)
@@ -128,7 +132,7 @@ fn settings_that_differ(reports: &[Report], differing: &[(&'static str, Vec<Stri
         [] => "<h2>Settings that differ</h2>\n<p>None: the same was asked of all.</p>\n".to_owned(),
         rows if reports.len() <= OVERLAID_MAX => format!(
             "<h2>Settings that differ</h2>\n<p>Everything else is the same; all of it is below.</p>\n{}",
-            tables::differing(reports, rows)
+            tables::differing_settings(reports, rows)
         ),
         _ => String::new(),
     }
@@ -137,9 +141,9 @@ fn settings_that_differ(reports: &[Report], differing: &[(&'static str, Vec<Stri
 fn overview(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> String {
     let is_matrix = reports.len() > OVERLAID_MAX;
     let mut drawn = String::new();
-    for figure in BARS.iter().filter_map(|key| FIGURES.iter().find(|figure| figure.key == *key)) {
-        let measured: Vec<_> = reports.iter().map(|report| figure.of(report)).collect();
-        let is_redundant = figure.unit == Unit::BytesPerSecond && !charts::has_other_sizes(reports);
+    for figure in BAR_FIGURES.iter().filter_map(|key| FIGURES.iter().find(|figure| figure.key == *key)) {
+        let measured: Vec<_> = reports.iter().map(|report| figure.values_in(report)).collect();
+        let is_redundant = figure.unit == Unit::BytesPerSecond && !charts::record_sizes_differ(reports);
         if is_redundant || measured.iter().all(Option::is_none) {
             continue;
         }
@@ -148,8 +152,10 @@ fn overview(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> St
             each.map(|(index, this)| Bar {
                 class: if is_matrix { charts::colour(0) } else { charts::colour(index) },
                 label: match (is_matrix, size) {
-                    (true, Size::Full) => format!("{}  {}", label(index), differing_values(differing, index)),
-                    _ => label(index),
+                    (true, Size::Full) => {
+                        format!("{}  {}", report_label(index), differing_values(differing, index))
+                    }
+                    _ => report_label(index),
                 },
                 measured: this.as_ref(),
                 remark: measured[0]
@@ -162,7 +168,7 @@ fn overview(reports: &[Report], differing: &[(&'static str, Vec<String>)]) -> St
         };
         let note = format!("{} is better", figure.better.word());
         let wide = if is_matrix { Size::Full } else { Size::Half };
-        drawn.push_str(&charts::figure(wide, figure.label, &note, |size| {
+        drawn.push_str(&charts::captioned_chart(wide, figure.label, &note, |size| {
             draw_bars(figure, &bars(size), size)
         }));
     }
@@ -187,7 +193,7 @@ fn differing_values(differing: &[(&'static str, Vec<String>)], index: usize) -> 
     differing.iter().filter_map(|(_, values)| values.get(index).cloned()).collect::<Vec<_>>().join(", ")
 }
 
-fn overlays(reports: &[Report]) -> String {
+fn overlaid_charts(reports: &[Report]) -> String {
     let mut page = String::new();
     let throughput = charts::throughput(reports);
     if !throughput.is_empty() {
@@ -199,10 +205,10 @@ fn overlays(reports: &[Report]) -> String {
             page.push_str(&format!("<h2>{}</h2>\n{drawn}", charts::kind_name(kind)));
         }
     }
-    page.push_str(&format!("<h2>Cost</h2>\n{}", charts::cost(reports)));
+    page.push_str(&format!("<h2>Cost</h2>\n{}", charts::resource_charts(reports)));
     page
 }
 
-fn chip(reports: &[Report], index: usize) -> String {
-    format!("<span class=\"chip {}\">{}</span>", tables::chip(reports, index), label(index))
+fn report_badge(reports: &[Report], index: usize) -> String {
+    format!("<span class=\"chip {}\">{}</span>", tables::colour_class(reports, index), report_label(index))
 }

@@ -1,6 +1,6 @@
 //! Charts of latency distributions, on log scales: a percentile plot and a histogram.
 
-use super::plot::{CHARACTER, EndLabel, Plot, Size, widest};
+use super::plot::{CHARACTER_WIDTH, EndLabel, Plot, Size, longest_label_len};
 use super::scale::{Scale, percent};
 use super::svg::Anchor;
 use crate::figure::Unit;
@@ -23,12 +23,12 @@ pub struct Distribution<'a> {
     /// The index in `runs` of the median repetition, which is drawn in front.
     pub median: usize,
     /// The highlighted percentiles.
-    pub points: Vec<Point>,
+    pub points: Vec<PercentilePoint>,
 }
 
 /// A highlighted percentile.
 #[derive(Debug, Clone)]
-pub struct Point {
+pub struct PercentilePoint {
     /// Its name: `p99`.
     pub name: &'static str,
     /// The percentile as a fraction: 0.99.
@@ -42,19 +42,24 @@ pub fn percentiles(title: &str, distributions: &[Distribution<'_>], size: Size) 
     let runs = || distributions.iter().flat_map(|distribution| &distribution.runs);
     let largest = runs().map(|latency| latency.count).max().unwrap_or(1);
     let y = Scale::log(runs().flat_map(|latency| [latency.min_us, latency.p50_us, latency.max_us]));
-    let names = widest(distributions.iter().filter_map(|distribution| distribution.name.as_deref()));
+    let names =
+        longest_label_len(distributions.iter().filter_map(|distribution| distribution.name.as_deref()));
     let mut plot = Plot::new(size, Scale::nines(largest), y, names);
-    plot.vertical("latency, log scale", quantity::latency);
-    plot.horizontal(true, percent);
+    plot.draw_y_axis("latency, log scale", quantity::latency);
+    plot.draw_x_axis(true, percent);
     for distribution in distributions {
         draw_background(&mut plot, distribution);
     }
     for distribution in distributions {
-        draw_front(&mut plot, distribution, distributions.len() == 1);
+        draw_median_run(&mut plot, distribution, distributions.len() == 1);
     }
     let ends = distributions.iter().filter_map(|distribution| {
         let class = format!("label {}", distribution.class);
-        Some(EndLabel { class, value: distribution.front()?.max_us, text: distribution.name.clone()? })
+        Some(EndLabel {
+            class,
+            value: distribution.median_run_latency()?.max_us,
+            text: distribution.name.clone()?,
+        })
     });
     plot.end_labels(ends.collect());
     let description = distributions.iter().map(Distribution::description).collect::<Vec<_>>().join(" ");
@@ -65,11 +70,12 @@ pub fn percentiles(title: &str, distributions: &[Distribution<'_>], size: Size) 
 pub fn histogram(title: &str, distributions: &[Distribution<'_>], size: Size) -> String {
     let runs = || distributions.iter().flat_map(|distribution| &distribution.runs);
     let x = Scale::log(runs().flat_map(|latency| [latency.min_us, latency.max_us]));
-    let bars: Vec<Vec<f64>> = distributions.iter().map(|distribution| bars(&distribution.runs, x)).collect();
+    let bars: Vec<Vec<f64>> =
+        distributions.iter().map(|distribution| bar_fractions(&distribution.runs, x)).collect();
     let highest = bars.iter().flatten().copied().fold(0.0, f64::max);
     let mut plot = Plot::new(size, x, Scale::from_zero(highest, 4.0), 0);
-    plot.vertical("share of records a bar", quantity::share);
-    plot.horizontal(false, quantity::latency);
+    plot.draw_y_axis("share of records a bar", quantity::percentage);
+    plot.draw_x_axis(false, quantity::latency);
     for (distribution, bars) in distributions.iter().zip(&bars) {
         draw_bars(&mut plot, distribution, bars, x);
     }
@@ -81,7 +87,7 @@ pub fn histogram(title: &str, distributions: &[Distribution<'_>], size: Size) ->
 }
 
 impl Distribution<'_> {
-    fn front(&self) -> Option<&Latency> {
+    fn median_run_latency(&self) -> Option<&Latency> {
         self.runs.get(self.median).copied()
     }
 
@@ -103,20 +109,21 @@ fn draw_background(plot: &mut Plot, distribution: &Distribution<'_>) {
     }
 }
 
-fn draw_front(plot: &mut Plot, distribution: &Distribution<'_>, with_labels: bool) {
-    if let Some(front) = distribution.front() {
+fn draw_median_run(plot: &mut Plot, distribution: &Distribution<'_>, with_labels: bool) {
+    if let Some(front) = distribution.median_run_latency() {
         draw_curve(plot, front, &format!("line {}", distribution.class));
     }
-    let count = distribution.front().map_or(1, |latency| latency.count.max(1));
+    let count = distribution.median_run_latency().map_or(1, |latency| latency.count.max(1));
     for point in &distribution.points {
         let share = point.share.min(1.0 - 1.0 / count as f64);
-        let [low, middle, high] =
-            [point.spread.min, point.spread.median, point.spread.max].map(|value| plot.at(share, value));
+        let [low, middle, high] = [point.spread.min, point.spread.median, point.spread.max]
+            .map(|value| plot.to_pixels(share, value));
         plot.canvas.line(&format!("whisker {}", distribution.class), low, high);
         plot.canvas.dot(&format!("dot {}", distribution.class), middle, 4.0);
         if with_labels {
             let text = format!("{} {}", point.name, Unit::Microseconds.show(point.spread.median));
-            let is_at_left = middle.0 - text.chars().count() as f64 * CHARACTER < plot.corners().0.0 + 10.0;
+            let is_at_left =
+                middle.0 - text.chars().count() as f64 * CHARACTER_WIDTH < plot.corners().0.0 + 10.0;
             // The line rises, so the label goes above left of the dot, or below right if there is no room.
             let (at, anchor) = match is_at_left {
                 true => ((middle.0 + 6.0, middle.1 + 17.0), Anchor::Start),
@@ -128,12 +135,13 @@ fn draw_front(plot: &mut Plot, distribution: &Distribution<'_>, with_labels: boo
 }
 
 fn draw_curve(plot: &mut Plot, latency: &Latency, class: &str) {
-    let points: Vec<_> = curve(latency).into_iter().map(|(share, value)| plot.at(share, value)).collect();
+    let points: Vec<_> =
+        percentile_curve(latency).into_iter().map(|(share, value)| plot.to_pixels(share, value)).collect();
     plot.canvas.path(class, &points);
 }
 
 /// Returns (fraction, latency) for the minimum, each bucket's upper bound and the maximum (at 1 - 1/count).
-fn curve(latency: &Latency) -> Vec<(f64, f64)> {
+fn percentile_curve(latency: &Latency) -> Vec<(f64, f64)> {
     let total: u64 = latency.buckets.iter().fold(0, |sum, bucket| sum.saturating_add(bucket.count));
     if total == 0 {
         return Vec::new();
@@ -150,7 +158,7 @@ fn curve(latency: &Latency) -> Vec<(f64, f64)> {
 }
 
 /// Returns the fraction of all latencies in each bar of a log axis.
-fn bars(runs: &[&Latency], x: Scale) -> Vec<f64> {
+fn bar_fractions(runs: &[&Latency], x: Scale) -> Vec<f64> {
     let Scale::Log { low, high } = x else { return Vec::new() };
     let count = ((high / low).log10() * BARS_PER_DECADE).ceil().clamp(1.0, 1_000.0) as usize;
     let mut bars = vec![0.0; count];
@@ -158,7 +166,7 @@ fn bars(runs: &[&Latency], x: Scale) -> Vec<f64> {
     for latency in runs {
         let mut before = latency.min_us;
         for bucket in &latency.buckets {
-            add(&mut bars, before, bucket, x);
+            add_bucket_to_bars(&mut bars, before, bucket, x);
             total += bucket.count as f64;
             before = bucket.upper_us;
         }
@@ -170,9 +178,10 @@ fn bars(runs: &[&Latency], x: Scale) -> Vec<f64> {
 }
 
 /// Spreads a bucket's count evenly over the bars that it overlaps.
-fn add(bars: &mut [f64], before: f64, bucket: &Bucket, x: Scale) {
+fn add_bucket_to_bars(bars: &mut [f64], before: f64, bucket: &Bucket, x: Scale) {
     let lower = before.max(bucket.upper_us / BUCKET_FACTOR_MAX);
-    let (from, to) = (x.place(lower) * bars.len() as f64, x.place(bucket.upper_us) * bars.len() as f64);
+    let (from, to) =
+        (x.position_of(lower) * bars.len() as f64, x.position_of(bucket.upper_us) * bars.len() as f64);
     let last = bars.len() - 1;
     if to - from < 1e-9 {
         bars[(to as usize).min(last)] += bucket.count as f64;
@@ -189,14 +198,14 @@ fn draw_bars(plot: &mut Plot, distribution: &Distribution<'_>, bars: &[f64], x: 
     let edge = |index: usize| low * (high / low).powf(index as f64 / bars.len() as f64);
     let steps =
         bars.iter().enumerate().flat_map(|(index, &bar)| [(edge(index), bar), (edge(index + 1), bar)]);
-    let mut around = vec![plot.at(low, 0.0)];
-    around.extend(steps.map(|(at, bar)| plot.at(at, bar)));
-    around.push(plot.at(high, 0.0));
+    let mut around = vec![plot.to_pixels(low, 0.0)];
+    around.extend(steps.map(|(at, bar)| plot.to_pixels(at, bar)));
+    around.push(plot.to_pixels(high, 0.0));
     plot.canvas.area(&format!("area {}", distribution.class), &around);
     plot.canvas.path(&format!("line {}", distribution.class), &around);
     let peak = bars.iter().enumerate().max_by(|(_, a), (_, b)| a.total_cmp(b));
     if let (Some(name), Some((index, &bar))) = (&distribution.name, peak) {
-        let (x, y) = plot.at(edge(index), bar);
+        let (x, y) = plot.to_pixels(edge(index), bar);
         plot.canvas.text(&format!("label {}", distribution.class), (x + 3.0, y - 5.0), Anchor::Middle, name);
     }
 }
@@ -207,7 +216,7 @@ fn draw_points(plot: &mut Plot, distribution: &Distribution<'_>) {
     let mut taken = f64::NEG_INFINITY;
     let mut row = 0.0;
     for point in &distribution.points {
-        let (x, _) = plot.at(point.spread.median, 0.0);
+        let (x, _) = plot.to_pixels(point.spread.median, 0.0);
         row = if x - taken < 34.0 { row + 1.0 } else { 0.0 };
         taken = x;
         plot.canvas.line("mark", (x, top), (x, bottom));
@@ -240,15 +249,15 @@ mod tests {
 
     #[test]
     fn curve_ends_at_the_slowest_record() {
-        let points = curve(&latency(&[(200.0, 90), (400.0, 9), (5_000.0, 1)], 100.0));
+        let points = percentile_curve(&latency(&[(200.0, 90), (400.0, 9), (5_000.0, 1)], 100.0));
         assert_eq!(points, [(0.0, 100.0), (0.9, 200.0), (0.99, 400.0), (0.99, 5_000.0), (0.99, 5_000.0)]);
-        assert!(curve(&latency(&[], 0.0)).is_empty());
+        assert!(percentile_curve(&latency(&[], 0.0)).is_empty());
     }
 
     #[test]
     fn a_coarse_bucket_is_spread_over_its_bars() {
         let scale = Scale::Log { low: 100.0, high: 1_000.0 };
-        let fine = bars(&[&latency(&[(125.0, 100)], 100.0)], scale);
+        let fine = bar_fractions(&[&latency(&[(125.0, 100)], 100.0)], scale);
         let filled: Vec<_> = fine.iter().copied().filter(|bar| *bar > 0.0).collect();
         assert_eq!((fine.len(), filled.len()), (20, 2), "{fine:?}");
         assert!((filled.iter().sum::<f64>() - 1.0).abs() < 1e-9);
@@ -257,7 +266,7 @@ mod tests {
     #[test]
     fn gap_between_buckets_stays_empty() {
         let scale = Scale::Log { low: 100.0, high: 10_000.0 };
-        let bars = bars(&[&latency(&[(101.0, 9), (9_000.0, 1)], 100.0)], scale);
+        let bars = bar_fractions(&[&latency(&[(101.0, 9), (9_000.0, 1)], 100.0)], scale);
         let between = &bars[1..bars.len() - 4];
         assert!(between.iter().all(|bar| *bar == 0.0), "{bars:?}");
         assert!((bars.iter().sum::<f64>() - 1.0).abs() < 1e-9);
@@ -267,7 +276,7 @@ mod tests {
     fn percentile_is_placed_by_its_nines_on_a_log_scale() {
         let slow = latency(&[(1_000.0, 99), (100_000.0, 1)], 1_000.0);
         let spread = Spread { median: 10_000.0, min: 1_000.0, max: 100_000.0 };
-        let points = vec![Point { name: "p90", share: 0.9, spread }];
+        let points = vec![PercentilePoint { name: "p90", share: 0.9, spread }];
         let drawn = percentiles(
             "T",
             &[Distribution { class: "c0".to_owned(), name: None, runs: vec![&slow], median: 0, points }],

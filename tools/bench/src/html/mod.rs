@@ -48,7 +48,7 @@ pub fn render(reports: &[Report], missing: &[FailedCombination]) -> String {
          {DATA_BEGIN}{data}{DATA_END}\n</body>\n</html>\n",
         version = env!("CARGO_PKG_VERSION"),
         title = escape(&title),
-        data = data(reports),
+        data = embeddable_json(reports),
     )
 }
 
@@ -58,7 +58,7 @@ pub fn write(path: &Path, reports: &[Report], missing: &[FailedCombination]) -> 
 }
 
 /// Returns the JSON that [`render`] embedded in `page`, if any.
-pub fn embedded(page: &str) -> Option<&str> {
+pub fn extract_embedded_json(page: &str) -> Option<&str> {
     let start = page.find(DATA_BEGIN)? + DATA_BEGIN.len();
     let length = page[start..].find(DATA_END)?;
     Some(&page[start..start + length])
@@ -77,14 +77,15 @@ fn callout(heading: &str, lines: &[String]) -> String {
 }
 
 /// Returns a box with the combinations that could not be measured, and their errors.
-fn not_measured(missing: &[FailedCombination]) -> String {
-    let lines =
-        missing.iter().map(|FailedCombination { settings, why }| format!("{}: {why}", title::of(settings)));
+fn failures_callout(missing: &[FailedCombination]) -> String {
+    let lines = missing
+        .iter()
+        .map(|FailedCombination { settings, why }| format!("{}: {why}", title::format_title(settings)));
     callout("Not measured", &lines.collect::<Vec<_>>())
 }
 
 /// Serializes the reports as JSON, escaped so that it cannot close the `<script>` element.
-fn data(reports: &[Report]) -> String {
+fn embeddable_json(reports: &[Report]) -> String {
     let json = serde_json::to_string(reports).expect("a report is numbers and text, which JSON can hold");
     json.replace('&', "\\u0026").replace('<', "\\u003c").replace('>', "\\u003e")
 }
@@ -95,7 +96,7 @@ mod tests {
     use crate::report::{LatencyKind, Run};
     use crate::sample;
 
-    fn five() -> Report {
+    fn five_runs() -> Report {
         sample::report("T", &[100.0, 105.0, 110.0, 115.0, 120.0])
     }
 
@@ -112,12 +113,12 @@ mod tests {
 
     #[test]
     fn page_has_no_external_resources_or_scripts() {
-        for reports in [vec![five()], vec![five(), five()], vec![five(); 9]] {
+        for reports in [vec![five_runs()], vec![five_runs(), five_runs()], vec![five_runs(); 9]] {
             let page = page_of(&reports);
             for outside in
                 ["http:", "https:", "//", "src=", "href=", "url(", "@import", "<link", "<iframe", "onload"]
             {
-                let data = embedded(&page).expect("it carries its data");
+                let data = extract_embedded_json(&page).expect("it carries its data");
                 assert!(!page.replace(data, "").contains(outside), "{outside}");
             }
             assert_eq!(page.matches("<script").count(), 1, "the data alone");
@@ -126,7 +127,7 @@ mod tests {
 
     #[test]
     fn every_repetition_is_drawn_and_listed() {
-        let page = page_of(&[five()]);
+        let page = page_of(&[five_runs()]);
         let throughput = section(&page, "Throughput");
         // Each chart is drawn twice, for wide and narrow screens.
         assert_eq!(throughput.matches("class=\"line c0 faint\"").count(), 2 * 4);
@@ -143,7 +144,7 @@ mod tests {
 
     #[test]
     fn the_headline_is_a_median_with_its_spread() {
-        let page = page_of(&[five()]);
+        let page = page_of(&[five_runs()]);
         assert!(page.contains("<div class=\"figure\">110 <span>records/s</span></div>"), "{page}");
         assert!(page.contains("<p>100/s – 120/s</p>"));
         assert!(page.contains("medians of 5 repetitions"));
@@ -153,25 +154,25 @@ mod tests {
     #[test]
     fn report_text_is_escaped() {
         let evil = "</script><script>alert(1)</script><b title=\"x\">&'";
-        let mut report = five();
+        let mut report = five_runs();
         report.title = evil.to_owned();
         report.machine.cpu = evil.to_owned();
         report.settings.broker = Some(evil.to_owned());
         report.settings.sync = evil.to_owned();
         report.version = evil.to_owned();
-        for reports in [vec![report.clone()], vec![five(), report.clone()], vec![report; 8]] {
+        for reports in [vec![report.clone()], vec![five_runs(), report.clone()], vec![report; 8]] {
             let page = page_of(&reports);
             assert!(!page.contains("<script>") && !page.contains("<b title"), "{page}");
             assert_eq!(page.matches("</script>").count(), 1);
             let back: Vec<Report> =
-                serde_json::from_str(embedded(&page).expect("it is there")).expect("JSON");
+                serde_json::from_str(extract_embedded_json(&page).expect("it is there")).expect("JSON");
             assert_eq!(back, reports, "and the data is as it was");
         }
     }
 
     #[test]
     fn failures_are_shown_prominently() {
-        let mut report = five();
+        let mut report = five_runs();
         report.summary.is_clean = Some(false);
         report.summary.failed = 12;
         let found = report.runs[1].verification.as_mut().expect("it was verified");
@@ -179,14 +180,14 @@ mod tests {
         let page = page_of(&[report.clone()]);
         assert!(page.contains("✗ verification found faults") && page.contains("✗ 12 records failed"));
         assert!(section(&page, "Every repetition").contains("3 lost, 1,500 out of order"));
-        assert!(page_of(&[five(), report]).contains("<b class=\"bad\">verification found faults</b>"));
+        assert!(page_of(&[five_runs(), report]).contains("<b class=\"bad\">verification found faults</b>"));
     }
 
     #[test]
     fn warnings_and_failed_combinations_precede_the_figures() {
         let missing =
             FailedCombination { settings: sample::settings(), why: "<the disk is full>".to_owned() };
-        for reports in [vec![five()], vec![five(), five()], vec![five(); 8]] {
+        for reports in [vec![five_runs()], vec![five_runs(), five_runs()], vec![five_runs(); 8]] {
             let page = render(&reports, std::slice::from_ref(&missing));
             let figures = page.find("<h2>").expect("headings");
             let above = &page[..figures];
@@ -198,7 +199,7 @@ mod tests {
 
     #[test]
     fn page_states_whether_coordinated_omission_is_corrected() {
-        let mut report = five();
+        let mut report = five_runs();
         assert!(page_of(&[report.clone()]).contains("not corrected for coordinated omission"));
         report.runs.iter_mut().for_each(|run| run.latencies[0].is_corrected = true);
         assert!(page_of(&[report]).contains("wanted the record sent, however late it was"));
@@ -218,8 +219,8 @@ mod tests {
 
     #[test]
     fn command_wraps_only_between_flags() {
-        let page = page_of(&[five()]);
-        let text = crate::setting::command(&five().settings);
+        let page = page_of(&[five_runs()]);
+        let text = crate::setting::repro_command(&five_runs().settings);
         let shown =
             page.split("<pre>").nth(1).and_then(|rest| rest.split("</pre>").next()).expect("it is there");
         assert!(shown.starts_with("<span>quire bench produce</span> <span>--producers 1</span> "), "{shown}");
@@ -228,10 +229,10 @@ mod tests {
 
     #[test]
     fn differing_settings_and_machines_are_shown() {
-        let mut other = five();
+        let mut other = five_runs();
         other.settings.sync = "interval".to_owned();
         other.machine.cores = 64;
-        let page = page_of(&[five(), other]);
+        let page = page_of(&[five_runs(), other]);
         assert!(page.contains("<h1>Sync: always beside interval</h1>"), "{page}");
         assert!(page.contains("Compare with care") && page.contains("the machines differ: cores in use"));
         assert!(section(&page, "Settings that differ").contains("<td>always</td><td>interval</td>"));
@@ -241,7 +242,7 @@ mod tests {
     fn many_reports_are_bars_labelled_by_differing_settings() {
         let sizes = [100, 1_024, 4_096, 16_384, 32_768, 65_536, 131_072];
         let reports = sizes.map(|size| {
-            let mut report = five();
+            let mut report = five_runs();
             report.settings.record_size = size.to_string();
             report.settings.record_size_mean = f64::from(size);
             report
@@ -261,14 +262,14 @@ mod tests {
             produced: None,
             ..sample::run(1.0)
         };
-        let mut nothing = five();
+        let mut nothing = five_runs();
         nothing.runs = vec![bare];
-        let mut empty_seconds = five();
+        let mut empty_seconds = five_runs();
         empty_seconds.runs.iter_mut().flat_map(|run| &mut run.timeline).for_each(|second| {
             (second.produced_records, second.acknowledgement_p50_us, second.acknowledgement_p99_us) =
                 (0, None, None);
         });
-        let mut absurd = five();
+        let mut absurd = five_runs();
         for run in &mut absurd.runs {
             run.seconds = f64::MAX;
             run.latencies[0].max_us = f64::MAX;
@@ -279,10 +280,10 @@ mod tests {
             run.timeline[2].broker_memory_bytes = Some(u64::MAX);
         }
         absurd.started_at = i64::MAX;
-        let mut only_end_to_end = five();
+        let mut only_end_to_end = five_runs();
         only_end_to_end.runs.iter_mut().for_each(|run| run.latencies[0].kind = LatencyKind::EndToEnd);
         for report in [nothing, empty_seconds, absurd, only_end_to_end] {
-            for reports in [vec![report.clone()], vec![five(), report.clone()], vec![report; 8]] {
+            for reports in [vec![report.clone()], vec![five_runs(), report.clone()], vec![report; 8]] {
                 let page = page_of(&reports);
                 assert!(!page.contains("NaN") && !page.contains("inf\""), "{page}");
             }

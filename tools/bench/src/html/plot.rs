@@ -3,13 +3,13 @@
 use super::scale::Scale;
 use super::svg::{Anchor, Canvas};
 
-const TOP: f64 = 30.0;
-const BOTTOM: f64 = 30.0;
+const TOP_MARGIN: f64 = 30.0;
+const BOTTOM_MARGIN: f64 = 30.0;
 const LABEL_LEFT: f64 = 54.0;
 /// The approximate width of a label character (pixels).
-pub const CHARACTER: f64 = 6.9;
+pub const CHARACTER_WIDTH: f64 = 6.9;
 /// The height of a line of labels (pixels).
-const LINE: f64 = 15.0;
+const LINE_HEIGHT: f64 = 15.0;
 
 /// A chart's size. Each chart is drawn both wide and narrow, so that scaling never makes its text unreadable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ impl Size {
     }
 
     /// Returns about how many ticks fit on the time axis.
-    pub fn marks(self) -> f64 {
+    pub fn tick_count(self) -> f64 {
         if self == Size::Full { 12.0 } else { 6.0 }
     }
 
@@ -67,33 +67,34 @@ impl Plot {
     /// Creates an empty chart, with room for labels of `label_characters` on its right.
     pub fn new(size: Size, x: Scale, y: Scale, label_characters: usize) -> Plot {
         let (width, height) = size.pixels();
-        let margin = if label_characters == 0 { 12.0 } else { label_characters as f64 * CHARACTER + 14.0 };
+        let margin =
+            if label_characters == 0 { 12.0 } else { label_characters as f64 * CHARACTER_WIDTH + 14.0 };
         Plot {
             canvas: Canvas::new(width, height),
             size,
             x,
             y,
             right: width - margin,
-            bottom: height - BOTTOM,
+            bottom: height - BOTTOM_MARGIN,
         }
     }
 
     /// Converts a pair of values to pixel coordinates.
-    pub fn at(&self, x: f64, y: f64) -> (f64, f64) {
-        let (width, height) = (self.right - LABEL_LEFT, self.bottom - TOP);
-        (LABEL_LEFT + self.x.place(x) * width, self.bottom - self.y.place(y) * height)
+    pub fn to_pixels(&self, x: f64, y: f64) -> (f64, f64) {
+        let (width, height) = (self.right - LABEL_LEFT, self.bottom - TOP_MARGIN);
+        (LABEL_LEFT + self.x.position_of(x) * width, self.bottom - self.y.position_of(y) * height)
     }
 
     /// Returns the top left and bottom right corners of the plot area.
     pub fn corners(&self) -> ((f64, f64), (f64, f64)) {
-        ((LABEL_LEFT, TOP), (self.right, self.bottom))
+        ((LABEL_LEFT, TOP_MARGIN), (self.right, self.bottom))
     }
 
     /// Draws the vertical axis: its name, tick labels and grid lines.
-    pub fn vertical(&mut self, name: &str, show: impl Fn(f64) -> String) {
+    pub fn draw_y_axis(&mut self, name: &str, show: impl Fn(f64) -> String) {
         self.canvas.text("axis name", (0.0, 12.0), Anchor::Start, name);
-        for mark in self.y.marks() {
-            let (_, y) = self.at(0.0, mark);
+        for mark in self.y.ticks() {
+            let (_, y) = self.to_pixels(0.0, mark);
             let is_base = (y - self.bottom).abs() < 0.1;
             self.canvas.line(if is_base { "base" } else { "grid" }, (LABEL_LEFT, y), (self.right, y));
             self.canvas.text("axis", (LABEL_LEFT - 8.0, y + 4.0), Anchor::End, &show(mark));
@@ -102,12 +103,12 @@ impl Plot {
     }
 
     /// Draws a second vertical axis on the right, whose values are `factor` times those on the left.
-    pub fn vertical_right(&mut self, name: &str, factor: f64, show: impl Fn(f64) -> String) {
+    pub fn draw_right_axis(&mut self, name: &str, factor: f64, show: impl Fn(f64) -> String) {
         let Scale::Linear { high, .. } = self.y else { return };
         self.canvas.text("axis name", (self.canvas_width(), 12.0), Anchor::End, name);
-        for mark in Scale::from_zero(high * factor, 4.0).marks() {
+        for mark in Scale::from_zero(high * factor, 4.0).ticks() {
             if mark <= high * factor * 1.001 {
-                let (_, y) = self.at(0.0, mark / factor);
+                let (_, y) = self.to_pixels(0.0, mark / factor);
                 self.canvas.line("tick", (self.right, y), (self.right + 4.0, y));
                 self.canvas.text("axis", (self.right + 8.0, y + 4.0), Anchor::Start, &show(mark));
             }
@@ -115,15 +116,15 @@ impl Plot {
     }
 
     /// Draws the horizontal axis, omitting labels that would overlap the previous one.
-    pub fn horizontal(&mut self, lines: bool, show: impl Fn(f64) -> String) {
+    pub fn draw_x_axis(&mut self, lines: bool, show: impl Fn(f64) -> String) {
         let mut free_from = 0.0;
-        for mark in self.x.marks() {
-            let (x, _) = self.at(mark, 0.0);
+        for mark in self.x.ticks() {
+            let (x, _) = self.to_pixels(mark, 0.0);
             if lines && x > LABEL_LEFT + 1.0 {
-                self.canvas.line("grid", (x, TOP), (x, self.bottom));
+                self.canvas.line("grid", (x, TOP_MARGIN), (x, self.bottom));
             }
             let label = show(mark);
-            let half = label.chars().count() as f64 * CHARACTER / 2.0;
+            let half = label.chars().count() as f64 * CHARACTER_WIDTH / 2.0;
             if x - half >= free_from {
                 self.canvas.line("tick", (x, self.bottom), (x, self.bottom + 4.0));
                 let inside = x.min(self.canvas_width() - half);
@@ -136,8 +137,8 @@ impl Plot {
     /// Draws labels to the right of their lines, moved apart if they would overlap.
     pub fn end_labels(&mut self, mut labels: Vec<EndLabel>) {
         labels.sort_by(|a, b| b.value.total_cmp(&a.value));
-        let mut heights: Vec<f64> = labels.iter().map(|label| self.at(0.0, label.value).1).collect();
-        spread_out(&mut heights, TOP, self.bottom);
+        let mut heights: Vec<f64> = labels.iter().map(|label| self.to_pixels(0.0, label.value).1).collect();
+        separate_labels(&mut heights, TOP_MARGIN, self.bottom);
         for (label, y) in labels.iter().zip(heights) {
             self.canvas.text(&label.class, (self.right + 8.0, y + 4.0), Anchor::Start, &label.text);
         }
@@ -154,19 +155,19 @@ impl Plot {
 }
 
 /// Returns the length of the longest label, in characters.
-pub fn widest<'a>(labels: impl Iterator<Item = &'a str>) -> usize {
+pub fn longest_label_len<'a>(labels: impl Iterator<Item = &'a str>) -> usize {
     labels.map(|label| label.chars().count()).max().unwrap_or(0)
 }
 
 /// Moves ascending y coordinates at least one line apart, keeping them between `top` and `bottom`.
-fn spread_out(heights: &mut [f64], top: f64, bottom: f64) {
+fn separate_labels(heights: &mut [f64], top: f64, bottom: f64) {
     for index in 1..heights.len() {
-        heights[index] = heights[index].max(heights[index - 1] + LINE);
+        heights[index] = heights[index].max(heights[index - 1] + LINE_HEIGHT);
     }
     let mut below = bottom;
     for height in heights.iter_mut().rev() {
         *height = height.min(below).max(top);
-        below = *height - LINE;
+        below = *height - LINE_HEIGHT;
     }
 }
 
@@ -177,18 +178,18 @@ mod tests {
     #[test]
     fn labels_that_would_overlap_are_moved_apart() {
         let mut heights = [100.0, 101.0, 103.0, 190.0];
-        spread_out(&mut heights, 0.0, 200.0);
+        separate_labels(&mut heights, 0.0, 200.0);
         assert_eq!(heights, [100.0, 115.0, 130.0, 190.0]);
         let mut heights = [195.0, 198.0, 199.0];
-        spread_out(&mut heights, 0.0, 200.0);
+        separate_labels(&mut heights, 0.0, 200.0);
         assert_eq!(heights, [170.0, 185.0, 200.0]);
     }
 
     #[test]
     fn values_are_clamped_to_the_plot_area() {
         let plot = Plot::new(Size::Full, Scale::seconds(10.0, 5.0), Scale::from_zero(100.0, 4.0), 0);
-        assert_eq!(plot.at(0.0, 0.0), (LABEL_LEFT, 270.0));
-        assert_eq!(plot.at(10.0, 100.0), (908.0, TOP));
-        assert_eq!(plot.at(99.0, -5.0), (908.0, 270.0), "values out of range are clamped");
+        assert_eq!(plot.to_pixels(0.0, 0.0), (LABEL_LEFT, 270.0));
+        assert_eq!(plot.to_pixels(10.0, 100.0), (908.0, TOP_MARGIN));
+        assert_eq!(plot.to_pixels(99.0, -5.0), (908.0, 270.0), "values out of range are clamped");
     }
 }

@@ -28,13 +28,13 @@ const SECONDS_STEPS: [f64; 16] = [
     43_200.0,
 ];
 /// Values are clamped to this range, which covers everything that a benchmark measures.
-const SMALLEST: f64 = 1e-9;
-const LARGEST: f64 = 1e18;
+const VALUE_MIN: f64 = 1e-9;
+const VALUE_MAX: f64 = 1e18;
 
 impl Scale {
     /// Returns a scale from zero to a round number at or above `largest`, with about `marks` ticks.
     pub fn from_zero(largest: f64, marks: f64) -> Scale {
-        let largest = if largest > 0.0 { largest.clamp(SMALLEST, LARGEST) } else { 1.0 };
+        let largest = if largest > 0.0 { largest.clamp(VALUE_MIN, VALUE_MAX) } else { 1.0 };
         let wanted = largest / marks;
         let power = 10f64.powf(wanted.log10().floor());
         let factor = LINEAR_STEPS.iter().find(|&&step| step * power >= wanted * 0.999).unwrap_or(&10.0);
@@ -43,7 +43,7 @@ impl Scale {
 
     /// Returns a scale from zero for bytes of memory, whose step is a power of two.
     pub fn from_zero_binary(largest: f64) -> Scale {
-        let largest = if largest > 0.0 { largest.clamp(1.0, LARGEST) } else { 1.0 };
+        let largest = if largest > 0.0 { largest.clamp(1.0, VALUE_MAX) } else { 1.0 };
         Scale::up_to(largest, (largest / 5.0).log2().ceil().exp2())
     }
 
@@ -53,7 +53,7 @@ impl Scale {
 
     /// Returns a scale from zero to exactly `seconds`, with ticks at round times.
     pub fn seconds(seconds: f64, marks: f64) -> Scale {
-        let seconds = if seconds > 0.0 { seconds.min(LARGEST) } else { 1.0 };
+        let seconds = if seconds > 0.0 { seconds.min(VALUE_MAX) } else { 1.0 };
         let small = (seconds < 2.0).then_some(0.2);
         let step = small.or_else(|| SECONDS_STEPS.iter().copied().find(|step| seconds / step <= marks));
         Scale::Linear { low: 0.0, high: seconds, step: step.unwrap_or(seconds / marks) }
@@ -61,7 +61,7 @@ impl Scale {
 
     /// Returns a log scale of at least a decade around the positive `values`, rounded outwards to 1, 2 or 5.
     pub fn log(values: impl Iterator<Item = f64>) -> Scale {
-        let positive = values.filter(|value| *value > 0.0).map(|value| value.clamp(SMALLEST, LARGEST));
+        let positive = values.filter(|value| *value > 0.0).map(|value| value.clamp(VALUE_MIN, VALUE_MAX));
         let (smallest, largest) =
             positive.fold((f64::INFINITY, 0.0f64), |(low, high), value| (low.min(value), high.max(value)));
         if largest == 0.0 {
@@ -78,7 +78,7 @@ impl Scale {
     }
 
     /// Returns the position of `value`, clamped between 0 at the start of the axis and 1 at its end.
-    pub fn place(&self, value: f64) -> f64 {
+    pub fn position_of(&self, value: f64) -> f64 {
         let place = match *self {
             Scale::Linear { low, high, .. } => (value - low) / (high - low),
             Scale::Log { low, .. } if value <= low => 0.0,
@@ -89,7 +89,7 @@ impl Scale {
     }
 
     /// Returns the values that get a tick and a label.
-    pub fn marks(&self) -> Vec<f64> {
+    pub fn ticks(&self) -> Vec<f64> {
         match *self {
             Scale::Linear { low, high, step } => {
                 let count = ((high - low) / step + 1e-6).floor().min(100.0) as u32;
@@ -149,10 +149,10 @@ mod tests {
             panic!("it is linear")
         };
         assert_eq!((low, high, step), (0.0, 500_000.0, 100_000.0));
-        assert_eq!(Scale::from_zero(441_260.0, 5.0).marks().len(), 6);
+        assert_eq!(Scale::from_zero(441_260.0, 5.0).ticks().len(), 6);
         let mib = 1_048_576.0;
         let memory = Scale::from_zero_binary(984.0 * mib);
-        assert_eq!(memory.marks(), [0.0, 256.0, 512.0, 768.0, 1024.0].map(|count| count * mib));
+        assert_eq!(memory.ticks(), [0.0, 256.0, 512.0, 768.0, 1024.0].map(|count| count * mib));
     }
 
     #[test]
@@ -160,10 +160,10 @@ mod tests {
         let scale = Scale::log([120.0, 87_000.0].into_iter());
         assert_eq!(scale, Scale::Log { low: 100.0, high: 100_000.0 });
         for (value, place) in [(100.0, 0.0), (1_000.0, 1.0 / 3.0), (10_000.0, 2.0 / 3.0), (100_000.0, 1.0)] {
-            assert!(near(scale.place(value), place), "{value}");
+            assert!(near(scale.position_of(value), place), "{value}");
         }
-        assert_eq!(scale.marks().len(), 10, "1, 2 and 5 of three decades, and the end");
-        let wide = Scale::log([1.0, 1e7].into_iter()).marks();
+        assert_eq!(scale.ticks().len(), 10, "1, 2 and 5 of three decades, and the end");
+        let wide = Scale::log([1.0, 1e7].into_iter()).ticks();
         assert!(wide.len() == 8 && wide.iter().all(|mark| near(mark.log10().fract(), 0.0)), "{wide:?}");
     }
 
@@ -172,18 +172,18 @@ mod tests {
         let scale = Scale::nines(100_000);
         for (share, place) in [(0.0, 0.0), (0.9, 0.2), (0.99, 0.4), (0.999, 0.6), (0.99999, 1.0), (1.0, 1.0)]
         {
-            assert!(near(scale.place(share), place), "{share}");
+            assert!(near(scale.position_of(share), place), "{share}");
         }
-        let labels: Vec<_> = scale.marks().into_iter().map(percent).collect();
+        let labels: Vec<_> = scale.ticks().into_iter().map(percent).collect();
         assert_eq!(labels, ["0 %", "50 %", "90 %", "99 %", "99.9 %", "99.99 %", "99.999 %"]);
     }
 
     #[test]
     fn time_axis_has_round_ticks() {
-        assert_eq!(Scale::seconds(30.0, 8.0).marks(), [0.0, 5.0, 10.0, 15.0, 20.0, 25.0, 30.0]);
-        assert_eq!(Scale::seconds(47.3, 8.0).marks(), [0.0, 10.0, 20.0, 30.0, 40.0]);
-        assert_eq!(Scale::seconds(3600.0, 8.0).marks().len(), 7);
-        assert_eq!(Scale::seconds(1.0, 8.0).marks().len(), 6);
+        assert_eq!(Scale::seconds(30.0, 8.0).ticks(), [0.0, 5.0, 10.0, 15.0, 20.0, 25.0, 30.0]);
+        assert_eq!(Scale::seconds(47.3, 8.0).ticks(), [0.0, 10.0, 20.0, 30.0, 40.0]);
+        assert_eq!(Scale::seconds(3600.0, 8.0).ticks().len(), 7);
+        assert_eq!(Scale::seconds(1.0, 8.0).ticks().len(), 6);
     }
 
     #[test]
@@ -199,8 +199,8 @@ mod tests {
                 Scale::nines(u64::MAX),
             ];
             for scale in scales {
-                assert!(scale.marks().len() <= 101, "{scale:?}");
-                for place in odd.map(|value| scale.place(value)) {
+                assert!(scale.ticks().len() <= 101, "{scale:?}");
+                for place in odd.map(|value| scale.position_of(value)) {
                     assert!((0.0..=1.0).contains(&place), "{scale:?}: {place}");
                 }
             }

@@ -16,8 +16,8 @@ pub fn page(report: &Report, missing: &[FailedCombination]) -> String {
     let reports = std::slice::from_ref(report);
     let mut page = format!("<p class=\"over\">{}</p>\n<h1>{}</h1>\n", byline(report), escape(&report.title));
     page.push_str(&badges(report));
-    page.push_str(&super::not_measured(missing));
-    page.push_str(&super::callout("Read with care", &remark::of(reports)));
+    page.push_str(&super::failures_callout(missing));
+    page.push_str(&super::callout("Read with care", &remark::warnings_for(reports)));
     page.push_str(&tiles(report));
     let throughput = charts::throughput(reports);
     if !throughput.is_empty() {
@@ -29,11 +29,15 @@ pub fn page(report: &Report, missing: &[FailedCombination]) -> String {
             page.push_str(&format!(
                 "<h2>{}</h2>\n<p>{}</p>\n{drawn}",
                 charts::kind_name(kind),
-                since(report, kind)
+                latency_explanation(report, kind)
             ));
         }
     }
-    page.push_str(&format!("<h2>Cost</h2>\n<p>{}</p>\n{}", cost_note(report), charts::cost(reports)));
+    page.push_str(&format!(
+        "<h2>Cost</h2>\n<p>{}</p>\n{}",
+        resource_caption(report),
+        charts::resource_charts(reports)
+    ));
     page.push_str(&format!(
         "<h2>Every figure</h2>\n<p>Over {}.</p>\n{}",
         repetitions(report),
@@ -43,8 +47,8 @@ pub fn page(report: &Report, missing: &[FailedCombination]) -> String {
         "<h2>Every repetition</h2>\n<p>In the order in which they ran; none is left out.</p>\n{}",
         tables::repetitions(report)
     ));
-    page.push_str(&set_up(report));
-    page.push_str(&how_to_read());
+    page.push_str(&setup_section(report));
+    page.push_str(&glossary());
     page
 }
 
@@ -88,21 +92,23 @@ fn tiles(report: &Report) -> String {
         ("broker_memory_bytes_max", "broker_anonymous_bytes_max", "without files "),
         ("syncs_per_batch", "syncs_per_record", "a record "),
     ];
-    let tiles =
-        chosen.iter().filter_map(|(key, beside, words)| tile(report, find(key)?, find(beside), words));
+    let tiles = chosen
+        .iter()
+        .filter_map(|(key, beside, words)| tile(report, find_figure(key)?, find_figure(beside), words));
     format!("<div class=\"tiles\">\n{}</div>\n", tiles.collect::<String>())
 }
 
-fn find(key: &str) -> Option<&'static Figure> {
+fn find_figure(key: &str) -> Option<&'static Figure> {
     FIGURES.iter().find(|figure| figure.key == key)
 }
 
 fn tile(report: &Report, figure: &Figure, beside: Option<&Figure>, words: &str) -> Option<String> {
-    let measured = figure.of(report)?;
+    let measured = figure.values_in(report)?;
     let shown = figure.unit.show(measured.spread.median);
     let (number, unit) = split_unit(&shown, figure.unit);
-    let second =
-        beside.and_then(|other| Some(format!("{words}{}", other.unit.show(other.of(report)?.spread.median))));
+    let second = beside.and_then(|other| {
+        Some(format!("{words}{}", other.unit.show(other.values_in(report)?.spread.median)))
+    });
     let range = match measured.values.len() {
         1 => "one repetition".to_owned(),
         _ => format!("{} – {}", figure.unit.show(measured.spread.min), figure.unit.show(measured.spread.max)),
@@ -111,16 +117,16 @@ fn tile(report: &Report, figure: &Figure, beside: Option<&Figure>, words: &str) 
         "<div class=\"tile\"><h3>{}</h3><div class=\"figure\">{number} <span>{unit}</span></div>{}<p>{range}</p>\
          <p>{}</p></div>\n",
         figure.label,
-        strip(figure, &measured),
+        draw_spread_strip(figure, &measured),
         second.unwrap_or_default(),
     ))
 }
 
 /// Marks each repetition on a track from zero, which shows their spread relative to their size.
-fn strip(figure: &Figure, measured: &FigureValues) -> String {
+fn draw_spread_strip(figure: &Figure, measured: &FigureValues) -> String {
     const WIDTH: f64 = 270.0;
     let scale = Scale::Linear { low: 0.0, high: measured.spread.max.max(f64::MIN_POSITIVE), step: 1.0 };
-    let x = |value: f64| scale.place(value) * (WIDTH - 2.0) + 1.0;
+    let x = |value: f64| scale.position_of(value) * (WIDTH - 2.0) + 1.0;
     let mut canvas = Canvas::new(WIDTH, 14.0);
     canvas.rect("track", (0.0, 5.0), (WIDTH, 9.0));
     canvas.rect("filled", (0.0, 5.0), (x(measured.spread.median), 9.0));
@@ -141,7 +147,7 @@ fn split_unit(shown: &str, unit: Unit) -> (&str, &str) {
 }
 
 /// Explains where the latency starts and ends.
-fn since(report: &Report, kind: LatencyKind) -> String {
+fn latency_explanation(report: &Report, kind: LatencyKind) -> String {
     let corrected =
         report.runs.iter().filter_map(|run| latency_of(run, kind)).map(|latency| latency.is_corrected);
     let end = match kind {
@@ -165,7 +171,7 @@ fn since(report: &Report, kind: LatencyKind) -> String {
     }
 }
 
-fn cost_note(report: &Report) -> String {
+fn resource_caption(report: &Report) -> String {
     let shared = match report.machine.is_shared {
         true => "Client and broker share the machine's cores: each would be faster alone.",
         false => "The broker has a machine of its own.",
@@ -182,7 +188,7 @@ fn repetitions(report: &Report) -> String {
     counted(report.runs.len() as u64, "repetition")
 }
 
-fn set_up(report: &Report) -> String {
+fn setup_section(report: &Report) -> String {
     let verified = report.runs.iter().filter_map(|run| run.verification.as_ref());
     let (records, links) = verified.fold((0u64, 0u64), |(records, links), found| {
         (records.saturating_add(found.records), links.saturating_add(found.chain_links))
@@ -198,22 +204,22 @@ fn set_up(report: &Report) -> String {
     format!(
         "<h2>Settings and machine</h2>\n{check}<div class=\"pair\">\n<div>{}</div>\n<div>{}<h3>Again</h3>\n\
          <pre>{}</pre></div>\n</div>\n",
-        tables::pairs(&setting::settings(&report.settings)),
-        tables::pairs(&setting::machine(&report.machine)),
+        tables::name_value_table(&setting::setting_rows(&report.settings)),
+        tables::name_value_table(&setting::machine_rows(&report.machine)),
         command(report),
     )
 }
 
 /// Returns the command line that reproduces the report, marked up to wrap only between flags.
 pub fn command(report: &Report) -> String {
-    let command = setting::command(&report.settings);
+    let command = setting::repro_command(&report.settings);
     let mut parts = command.split(" --");
     let first = format!("<span>{}</span>", escape(parts.next().unwrap_or_default()));
     parts.fold(first, |line, flag| format!("{line} <span>--{}</span>", escape(flag)))
 }
 
 /// Returns the page's glossary.
-pub fn how_to_read() -> String {
+pub fn glossary() -> String {
     let terms = [
         (
             "Medians and spreads",

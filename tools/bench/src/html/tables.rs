@@ -2,24 +2,24 @@
 
 use quire_command::output;
 
-use super::charts::{colour, spread};
+use super::charts::{colour, format_spread};
 use super::svg::escape;
-use crate::compare::label;
+use crate::compare::report_label;
 use crate::figure::{FIGURES, Figure, median_run};
 use crate::report::{Report, Run, Verification};
 use crate::setting::Row;
 
-const NONE: &str = "–";
+const EMPTY_CELL: &str = "–";
 
 /// Returns a table of names and values.
-pub fn pairs(rows: &[Row]) -> String {
+pub fn name_value_table(rows: &[Row]) -> String {
     let row =
         |(name, value): &Row| format!("<tr><th scope=\"row\">{name}</th><td>{}</td></tr>\n", escape(value));
     format!("<table>\n{}</table>\n", rows.iter().map(row).collect::<String>())
 }
 
 /// Returns a table with one column per report. Rows whose values differ are highlighted.
-pub fn beside(reports: &[Report], rows: impl Fn(&Report) -> Vec<Row>) -> String {
+pub fn side_by_side(reports: &[Report], rows: impl Fn(&Report) -> Vec<Row>) -> String {
     let columns: Vec<_> = reports.iter().map(rows).collect();
     let mut body = String::new();
     for (index, (name, first)) in columns[0].iter().enumerate() {
@@ -32,7 +32,7 @@ pub fn beside(reports: &[Report], rows: impl Fn(&Report) -> Vec<Row>) -> String 
 }
 
 /// Returns a table of the settings that differ, with one column per report.
-pub fn differing(reports: &[Report], rows: &[(&'static str, Vec<String>)]) -> String {
+pub fn differing_settings(reports: &[Report], rows: &[(&'static str, Vec<String>)]) -> String {
     let line = |(name, values): &(&str, Vec<String>)| {
         let cells: String = values.iter().map(|value| format!("<td>{}</td>", escape(value))).collect();
         format!("<tr><th scope=\"row\">{name}</th>{cells}</tr>\n")
@@ -43,7 +43,7 @@ pub fn differing(reports: &[Report], rows: &[(&'static str, Vec<String>)]) -> St
 /// Returns a table of every figure's median, minimum and maximum.
 pub fn figures(report: &Report) -> String {
     let row = |figure: &Figure| {
-        let measured = figure.of(report)?;
+        let measured = figure.values_in(report)?;
         let [median, min, max] = [measured.spread.median, measured.spread.min, measured.spread.max]
             .map(|value| format!("<td class=\"number\">{}</td>", figure.unit.show(value)));
         Some(format!("<tr><th scope=\"row\">{}</th>{median}{min}{max}</tr>\n", figure.label))
@@ -54,7 +54,7 @@ pub fn figures(report: &Report) -> String {
 
 /// Returns a table with one row per repetition.
 pub fn repetitions(report: &Report) -> String {
-    let known: Vec<&Figure> = FIGURES.iter().filter(|figure| is_column(figure, report)).collect();
+    let known: Vec<&Figure> = FIGURES.iter().filter(|figure| has_run_column(figure, report)).collect();
     let median = median_run(report);
     let names = known.iter().map(|figure| format!("<th class=\"number\">{}</th>", column_name(figure)));
     let head = format!(
@@ -65,7 +65,7 @@ pub fn repetitions(report: &Report) -> String {
         let class = if index == median && report.runs.len() > 1 { " class=\"median\"" } else { "" };
         let name = if class.is_empty() { "" } else { " median" };
         let values = known.iter().map(|figure| {
-            let value = (figure.of_run)(run).map_or(NONE.to_owned(), |value| figure.unit.show(value));
+            let value = (figure.of_run)(run).map_or(EMPTY_CELL.to_owned(), |value| figure.unit.show(value));
             format!("<td class=\"number\">{value}</td>")
         });
         format!(
@@ -73,7 +73,7 @@ pub fn repetitions(report: &Report) -> String {
             index + 1,
             values.collect::<String>(),
             output::thousands(run.failed),
-            run.verification.as_ref().map_or("no".to_owned(), verdict),
+            run.verification.as_ref().map_or("no".to_owned(), describe_verification),
         )
     };
     let body: String = report.runs.iter().enumerate().map(row).collect();
@@ -81,7 +81,7 @@ pub fn repetitions(report: &Report) -> String {
 }
 
 /// Describes the result of a verification.
-pub fn verdict(found: &Verification) -> String {
+pub fn describe_verification(found: &Verification) -> String {
     let of = |count: u64, what: &str| (count > 0).then(|| format!("{} {what}", output::thousands(count)));
     let faults: Vec<_> = [
         of(found.lost, "lost"),
@@ -103,17 +103,17 @@ pub fn verdict(found: &Verification) -> String {
 pub fn comparison(reports: &[Report]) -> String {
     let mut body = String::new();
     for figure in FIGURES {
-        let measured: Vec<_> = reports.iter().map(|report| figure.of(report)).collect();
+        let measured: Vec<_> = reports.iter().map(|report| figure.values_in(report)).collect();
         if measured.iter().all(Option::is_none) {
             continue;
         }
         let cells = measured.iter().enumerate().map(|(index, this)| {
-            let Some(this) = this else { return format!("<td class=\"number\">{NONE}</td>") };
+            let Some(this) = this else { return format!("<td class=\"number\">{EMPTY_CELL}</td>") };
             let compared =
                 measured[0].as_ref().filter(|_| index > 0).map(|first| figure.compare(first, this));
             let remark =
-                compared.map(|comparison| super::comparison::remark(&comparison)).unwrap_or_default();
-            format!("<td class=\"number\">{}{remark}</td>", spread(figure.unit, this))
+                compared.map(|comparison| super::comparison::format_ratio(&comparison)).unwrap_or_default();
+            format!("<td class=\"number\">{}{remark}</td>", format_spread(figure.unit, this))
         });
         let cells: String = cells.collect();
         let name = format!("{}<small>{} is better</small>", figure.label, figure.better.word());
@@ -125,13 +125,17 @@ pub fn comparison(reports: &[Report]) -> String {
 /// Returns a header row: an empty corner, then each report's letter.
 fn header(reports: &[Report], class: &str) -> String {
     let letter = |index: usize| {
-        format!("<th{class}><span class=\"chip {}\">{}</span></th>", chip(reports, index), label(index))
+        format!(
+            "<th{class}><span class=\"chip {}\">{}</span></th>",
+            colour_class(reports, index),
+            report_label(index)
+        )
     };
     format!("<th></th>{}", (0..reports.len()).map(letter).collect::<String>())
 }
 
 /// Returns the colour class of a report's letter. All reports share one colour if there are too many.
-pub fn chip(reports: &[Report], index: usize) -> String {
+pub fn colour_class(reports: &[Report], index: usize) -> String {
     if reports.len() > super::comparison::OVERLAID_MAX { colour(0) } else { colour(index) }
 }
 
@@ -142,7 +146,7 @@ fn table(head: &str, body: &str) -> String {
 }
 
 /// Returns whether the table of repetitions shows this figure. Derived and minor figures are omitted.
-fn is_column(figure: &Figure, report: &Report) -> bool {
+fn has_run_column(figure: &Figure, report: &Report) -> bool {
     let is_left_out =
         ["_bytes_per_second", "_p999_us", "_anonymous_bytes_max", "syncs_per_record", "syncs_per_batch"]
             .iter()

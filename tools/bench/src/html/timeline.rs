@@ -1,6 +1,6 @@
 //! Time series charts, with a line for each repetition.
 
-use super::plot::{EndLabel, Plot, Size, widest};
+use super::plot::{EndLabel, Plot, Size, longest_label_len};
 use super::scale::Scale;
 use super::svg::Anchor;
 use crate::quantity;
@@ -85,12 +85,12 @@ pub fn intervals(run: &Run, value: impl Fn(&Second, f64) -> Option<f64>) -> Vec<
         intervals.push(Interval { from, to: second.at, value: value(second, length) });
         from = second.at;
     }
-    join_short_end(&mut intervals);
+    merge_short_last_interval(&mut intervals);
     intervals
 }
 
 /// Merges a short last interval into the previous one, with their mean weighted by length.
-fn join_short_end(intervals: &mut Vec<Interval>) {
+fn merge_short_last_interval(intervals: &mut Vec<Interval>) {
     let [.., before, last] = intervals.as_mut_slice() else { return };
     let lengths = (before.to - before.from, last.to - last.from);
     if lengths.1 >= LAST_SECOND_MIN {
@@ -111,19 +111,19 @@ impl Timeline {
 
     pub fn draw(&self, size: Size) -> String {
         let end = self.lines.iter().flat_map(|line| line.intervals.last()).map(|last| last.to);
-        let seconds = Scale::seconds(end.fold(0.0, f64::max), size.marks());
+        let seconds = Scale::seconds(end.fold(0.0, f64::max), size.tick_count());
         let mut plot = Plot::new(size, seconds, self.scale(), self.label_characters());
-        plot.vertical(&self.name, |value| (self.show)(value));
-        plot.horizontal(false, |value| format!("{} s", quantity::count(value)));
+        plot.draw_y_axis(&self.name, |value| (self.show)(value));
+        plot.draw_x_axis(false, |value| format!("{} s", quantity::count(value)));
         if let Some(axis) = self.right {
-            plot.vertical_right(axis.name, axis.factor, axis.show);
+            plot.draw_right_axis(axis.name, axis.factor, axis.show);
         }
         match self.kind {
             Kind::Stacked => self.draw_stack(&mut plot),
             Kind::Linear | Kind::Memory | Kind::Log => self.draw_lines(&mut plot),
         }
-        self.draw_level(&mut plot);
-        self.draw_columns(&mut plot);
+        self.draw_reference_line(&mut plot);
+        self.draw_hover_columns(&mut plot);
         plot.finish(&self.title, &self.description())
     }
 
@@ -137,22 +137,22 @@ impl Timeline {
             Kind::Log => Scale::log(self.values()),
             Kind::Linear => Scale::from_zero(self.values().fold(level, f64::max), 5.0),
             Kind::Memory => Scale::from_zero_binary(self.values().fold(level, f64::max)),
-            Kind::Stacked => Scale::from_zero(self.tops().into_iter().fold(level, f64::max), 4.0),
+            Kind::Stacked => Scale::from_zero(self.stacked_totals().into_iter().fold(level, f64::max), 4.0),
         }
     }
 
     fn label_characters(&self) -> usize {
         match &self.right {
-            Some(axis) => widest([(axis.show)(888e6).as_str()].into_iter()),
-            None => widest(self.lines.iter().filter_map(|line| line.name.as_deref())),
+            Some(axis) => longest_label_len([(axis.show)(888e6).as_str()].into_iter()),
+            None => longest_label_len(self.lines.iter().filter_map(|line| line.name.as_deref())),
         }
     }
 
     fn draw_lines(&self, plot: &mut Plot) {
         for line in &self.lines {
-            for piece in pieces(&line.intervals) {
+            for piece in split_at_gaps(&line.intervals) {
                 let points: Vec<_> =
-                    outline(piece).into_iter().map(|(at, value)| plot.at(at, value)).collect();
+                    line_points(piece).into_iter().map(|(at, value)| plot.to_pixels(at, value)).collect();
                 plot.canvas.path(&format!("line {}", line.class), &points);
             }
         }
@@ -183,7 +183,7 @@ impl Timeline {
                 let placed = line.intervals.iter().enumerate();
                 let placed: Vec<_> =
                     placed.map(|(index, at)| Interval { value: Some(values(index)), ..*at }).collect();
-                outline(&placed).into_iter().map(|(at, value)| plot.at(at, value)).collect()
+                line_points(&placed).into_iter().map(|(at, value)| plot.to_pixels(at, value)).collect()
             };
             let lower = with(&|index| floor.get(index).copied().unwrap_or(0.0));
             let upper = with(&|index| sums[index]);
@@ -200,22 +200,22 @@ impl Timeline {
         plot.end_labels(labels);
     }
 
-    fn tops(&self) -> Vec<f64> {
+    fn stacked_totals(&self) -> Vec<f64> {
         let count = self.lines.iter().map(|line| line.intervals.len()).max().unwrap_or(0);
         let at = |index: usize| self.lines.iter().filter_map(move |line| line.intervals.get(index)?.value);
         (0..count).map(|index| at(index).sum()).collect()
     }
 
-    fn draw_level(&self, plot: &mut Plot) {
+    fn draw_reference_line(&self, plot: &mut Plot) {
         let Some((level, name)) = &self.level else { return };
         let ((left, _), (right, _)) = plot.corners();
-        let (_, y) = plot.at(0.0, *level);
+        let (_, y) = plot.to_pixels(0.0, *level);
         plot.canvas.line("level", (left, y), (right, y));
         plot.canvas.text("axis", (left + 6.0, y - 5.0), Anchor::Start, name);
     }
 
     /// Draws invisible columns that show their values on hover.
-    fn draw_columns(&self, plot: &mut Plot) {
+    fn draw_hover_columns(&self, plot: &mut Plot) {
         let named: Vec<_> = self.lines.iter().filter(|line| line.name.is_some()).collect();
         let longest = named.iter().max_by_key(|line| line.intervals.len());
         let (Some(longest), false) = (longest, plot.size == Size::Narrow) else { return };
@@ -227,7 +227,7 @@ impl Timeline {
             let end = longest.intervals[(index + stride - 1).min(longest.intervals.len() - 1)].to;
             let hover_text = self.hover_text(&named, index);
             let ((_, top), (_, bottom)) = plot.corners();
-            let (from, to) = (plot.at(interval.from, 0.0).0, plot.at(end, 0.0).0);
+            let (from, to) = (plot.to_pixels(interval.from, 0.0).0, plot.to_pixels(end, 0.0).0);
             let ((right, _), middle) = (plot.corners().1, (from + to) / 2.0);
             plot.canvas.group("column", |canvas| {
                 canvas.rect("hit", (from, top), (to, bottom));
@@ -267,12 +267,12 @@ impl Timeline {
     }
 }
 
-fn pieces(intervals: &[Interval]) -> impl Iterator<Item = &[Interval]> {
+fn split_at_gaps(intervals: &[Interval]) -> impl Iterator<Item = &[Interval]> {
     intervals.split(|interval| interval.value.is_none()).filter(|piece| !piece.is_empty())
 }
 
 /// Returns a gapless series as steps if it is short, as local extremes if very long, or else as midpoints.
-fn outline(piece: &[Interval]) -> Vec<(f64, f64)> {
+fn line_points(piece: &[Interval]) -> Vec<(f64, f64)> {
     let value = |interval: &Interval| interval.value.unwrap_or(0.0);
     let middle = |interval: &Interval| (interval.from + interval.to) / 2.0;
     if piece.len() <= STEPS_MAX {
@@ -297,7 +297,7 @@ fn outline(piece: &[Interval]) -> Vec<(f64, f64)> {
 mod tests {
     use super::*;
 
-    fn steps(values: &[(f64, f64, Option<f64>)]) -> Vec<Interval> {
+    fn test_intervals(values: &[(f64, f64, Option<f64>)]) -> Vec<Interval> {
         values.iter().map(|&(from, to, value)| Interval { from, to, value }).collect()
     }
 
@@ -321,18 +321,18 @@ mod tests {
     #[test]
     fn short_last_interval_is_merged() {
         let mut intervals =
-            steps(&[(0.0, 1.0, Some(100.0)), (1.0, 2.0, Some(100.0)), (2.0, 2.1, Some(210.0))]);
-        join_short_end(&mut intervals);
-        assert_eq!(intervals, steps(&[(0.0, 1.0, Some(100.0)), (1.0, 2.1, Some(110.0))]));
-        let whole = steps(&[(0.0, 1.0, Some(1.0)), (1.0, 1.6, Some(2.0))]);
+            test_intervals(&[(0.0, 1.0, Some(100.0)), (1.0, 2.0, Some(100.0)), (2.0, 2.1, Some(210.0))]);
+        merge_short_last_interval(&mut intervals);
+        assert_eq!(intervals, test_intervals(&[(0.0, 1.0, Some(100.0)), (1.0, 2.1, Some(110.0))]));
+        let whole = test_intervals(&[(0.0, 1.0, Some(1.0)), (1.0, 1.6, Some(2.0))]);
         let mut same = whole.clone();
-        join_short_end(&mut same);
+        merge_short_last_interval(&mut same);
         assert_eq!(same, whole);
     }
 
     #[test]
     fn a_gap_breaks_the_line() {
-        let gap = steps(&[(0.0, 1.0, Some(1.0)), (1.0, 2.0, None), (2.0, 3.0, Some(2.0))]);
+        let gap = test_intervals(&[(0.0, 1.0, Some(1.0)), (1.0, 2.0, None), (2.0, 3.0, Some(2.0))]);
         let drawn = timeline(Kind::Linear, vec![gap]).draw(Size::Full);
         assert_eq!(drawn.matches("<path").count(), 2);
         assert!(drawn.contains("2 s"), "{drawn}");
@@ -340,7 +340,7 @@ mod tests {
 
     #[test]
     fn a_second_without_records_is_drawn_at_zero() {
-        let stall = steps(&[(0.0, 1.0, Some(8.0)), (1.0, 2.0, Some(0.0))]);
+        let stall = test_intervals(&[(0.0, 1.0, Some(8.0)), (1.0, 2.0, Some(0.0))]);
         let drawn = timeline(Kind::Linear, vec![stall]).draw(Size::Full);
         assert!(drawn.contains("L473.1 270L892.2 270"), "the end of the line lies on the axis: {drawn}");
     }
@@ -351,7 +351,7 @@ mod tests {
             .map(|at| Interval { from: f64::from(at), to: f64::from(at + 1), value: Some(5.0) })
             .collect();
         long[7_777].value = Some(0.0);
-        let points = outline(&long);
+        let points = line_points(&long);
         assert!(points.len() <= POINTS_MAX);
         assert!(points.contains(&(7_777.5, 0.0)));
         assert!(
@@ -362,15 +362,15 @@ mod tests {
 
     #[test]
     fn stacked_scale_covers_the_sum() {
-        let one = steps(&[(0.0, 1.0, Some(1.0)), (1.0, 2.0, Some(1.0))]);
+        let one = test_intervals(&[(0.0, 1.0, Some(1.0)), (1.0, 2.0, Some(1.0))]);
         let stack = timeline(Kind::Stacked, vec![one.clone(), one]);
-        assert_eq!(stack.tops(), [2.0, 2.0]);
+        assert_eq!(stack.stacked_totals(), [2.0, 2.0]);
         assert_eq!(stack.scale(), Scale::Linear { low: 0.0, high: 2.0, step: 0.5 });
     }
 
     #[test]
     fn timeline_without_values_is_empty() {
-        assert!(timeline(Kind::Log, vec![steps(&[(0.0, 1.0, None)])]).is_empty());
+        assert!(timeline(Kind::Log, vec![test_intervals(&[(0.0, 1.0, None)])]).is_empty());
         assert!(timeline(Kind::Log, Vec::new()).is_empty());
     }
 }

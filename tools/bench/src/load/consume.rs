@@ -8,14 +8,14 @@ use quire_client::{Client, ConsumeError, ConsumedRecord, Consumer, PartitionInde
 use tokio::sync::{Notify, watch};
 
 use crate::measure::{Clock, Meter, Tally};
-use crate::payload::{Phase, Stamp};
+use crate::payload::{Phase, RecordStamp};
 
 /// Records consumed between two checks of the stop signal.
-const RECORDS_PER_TURN: usize = 256;
+const RECORDS_PER_STOP_CHECK: usize = 256;
 
 /// Which records a consumer counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Counting {
+pub enum CountedRecords {
     /// All records, without latencies.
     Every,
     /// Only records of the measured phase, with their latency since their scheduled send time.
@@ -24,7 +24,7 @@ pub enum Counting {
 
 /// The number of records that all consumers have received, which a task can wait on.
 #[derive(Debug)]
-pub struct Arrivals {
+pub struct ArrivalCounter {
     count: AtomicU64,
     awaited: AtomicU64,
     reached: Notify,
@@ -32,9 +32,9 @@ pub struct Arrivals {
     last_ns: AtomicU64,
 }
 
-impl Default for Arrivals {
-    fn default() -> Arrivals {
-        Arrivals {
+impl Default for ArrivalCounter {
+    fn default() -> ArrivalCounter {
+        ArrivalCounter {
             count: AtomicU64::new(0),
             awaited: AtomicU64::new(u64::MAX),
             reached: Notify::new(),
@@ -43,7 +43,7 @@ impl Default for Arrivals {
     }
 }
 
-impl Arrivals {
+impl ArrivalCounter {
     /// Returns the records received so far.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::Acquire)
@@ -55,7 +55,7 @@ impl Arrivals {
     }
 
     /// Waits until `count` records have arrived.
-    pub async fn reach(&self, count: u64) {
+    pub async fn wait_for_count(&self, count: u64) {
         self.awaited.store(count, Ordering::SeqCst);
         while self.count.load(Ordering::SeqCst) < count {
             self.reached.notified().await;
@@ -85,7 +85,7 @@ pub struct LoadConsumer {
     /// This consumer's counters.
     pub meter: Arc<Meter>,
     /// The count shared by all consumers.
-    pub arrivals: Arc<Arrivals>,
+    pub arrivals: Arc<ArrivalCounter>,
 }
 
 impl LoadConsumer {
@@ -102,7 +102,7 @@ impl LoadConsumer {
     pub async fn run(
         &self,
         mut consumer: Consumer,
-        counting: Counting,
+        counting: CountedRecords,
         is_over: &mut watch::Receiver<bool>,
     ) -> Result<(), ConsumeError> {
         loop {
@@ -112,7 +112,7 @@ impl LoadConsumer {
                 _ = is_over.wait_for(|over| *over) => return Ok(()),
             };
             let Some(first) = first else { return Ok(()) };
-            self.take(first?, &mut consumer, counting)?;
+            self.count_buffered(first?, &mut consumer, counting)?;
             if *is_over.borrow() {
                 return Ok(());
             }
@@ -122,15 +122,15 @@ impl LoadConsumer {
     }
 
     /// Counts `first` and the records that are already buffered after it.
-    fn take(
+    fn count_buffered(
         &self,
         first: ConsumedRecord,
         consumer: &mut Consumer,
-        counting: Counting,
+        counting: CountedRecords,
     ) -> Result<(), ConsumeError> {
         let mut tally = self.meter.tally();
         let mut counted = u64::from(self.count(&first, counting, &mut tally));
-        for _ in 1..RECORDS_PER_TURN {
+        for _ in 1..RECORDS_PER_STOP_CHECK {
             let Some(Some(next)) = consumer.next().now_or_never() else { break };
             counted += u64::from(self.count(&next?, counting, &mut tally));
         }
@@ -141,16 +141,16 @@ impl LoadConsumer {
         Ok(())
     }
 
-    fn count(&self, record: &ConsumedRecord, counting: Counting, tally: &mut Tally) -> bool {
+    fn count(&self, record: &ConsumedRecord, counting: CountedRecords, tally: &mut Tally) -> bool {
         let value = record.value.as_deref().unwrap_or_default();
         let bytes = (record.key.as_ref().map_or(0, |key| key.len()) + value.len()) as u64;
-        if counting == Counting::Every {
+        if counting == CountedRecords::Every {
             tally.count(bytes);
             return true;
         }
-        let measured = Stamp::decode(value).filter(|stamp| stamp.phase == Phase::Measured);
+        let measured = RecordStamp::decode(value).filter(|stamp| stamp.phase == Phase::Measured);
         if let Some(stamp) = measured {
-            tally.count_with(bytes, self.clock.now_ns().saturating_sub(stamp.time_ns));
+            tally.count_with_latency(bytes, self.clock.now_ns().saturating_sub(stamp.time_ns));
         }
         measured.is_some()
     }
@@ -177,11 +177,11 @@ mod tests {
 
     #[tokio::test]
     async fn last_arrival_wakes_the_waiter() {
-        let arrivals = Arc::new(Arrivals::default());
+        let arrivals = Arc::new(ArrivalCounter::default());
         arrivals.add(1, 5);
         let waiting = tokio::spawn({
             let arrivals = Arc::clone(&arrivals);
-            async move { arrivals.reach(3).await }
+            async move { arrivals.wait_for_count(3).await }
         });
         tokio::task::yield_now().await;
         arrivals.add(1, 9);
@@ -189,6 +189,6 @@ mod tests {
         arrivals.add(1, 7);
         waiting.await.expect("it does not panic");
         assert_eq!((arrivals.count(), arrivals.last_ns()), (3, 9));
-        arrivals.reach(2).await;
+        arrivals.wait_for_count(2).await;
     }
 }

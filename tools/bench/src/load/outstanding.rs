@@ -87,20 +87,20 @@ impl Outstanding {
     }
 
     /// Waits for a completion, then collects all of them. Never returns if none is in flight. Cancel safe.
-    pub async fn arrived(&mut self, clock: Clock, meter: &Meter, outcomes: &mut Outcomes) {
-        std::future::poll_fn(|context| self.poll_arrived(context, clock, meter, outcomes)).await;
+    pub async fn wait_for_completions(&mut self, clock: Clock, meter: &Meter, outcomes: &mut Outcomes) {
+        std::future::poll_fn(|context| self.poll_completions(context, clock, meter, outcomes)).await;
     }
 
     /// Collects the completed records without waiting.
-    pub async fn take_arrived(&mut self, clock: Clock, meter: &Meter, outcomes: &mut Outcomes) {
+    pub async fn collect_completed(&mut self, clock: Clock, meter: &Meter, outcomes: &mut Outcomes) {
         std::future::poll_fn(|context| {
-            let _ = self.poll_arrived(context, clock, meter, outcomes);
+            let _ = self.poll_completions(context, clock, meter, outcomes);
             Poll::Ready(())
         })
         .await;
     }
 
-    fn poll_arrived(
+    fn poll_completions(
         &mut self,
         context: &mut Context<'_>,
         clock: Clock,
@@ -112,15 +112,15 @@ impl Outstanding {
         };
         let now_ns = clock.now_ns();
         let mut completion = Completion { now_ns, meter, outcomes };
-        self.take_lane(first, context, &mut completion);
+        self.collect_partition(first, context, &mut completion);
         while let Poll::Ready(Some(next)) = Pin::new(&mut self.fronts).poll_next(context) {
-            self.take_lane(next, context, &mut completion);
+            self.collect_partition(next, context, &mut completion);
         }
         Poll::Ready(())
     }
 
     /// Collects a partition's oldest record, which has completed, and the completed records after it.
-    fn take_lane(
+    fn collect_partition(
         &mut self,
         front: CompletedRecord,
         context: &mut Context<'_>,
@@ -131,7 +131,7 @@ impl Outstanding {
         let mut newest = None;
         let mut take = |sent: &Sent, outcome: Result<RecordMetadata, SendError>| match outcome {
             Ok(metadata) => {
-                tally.count_with(sent.bytes, completion.now_ns.saturating_sub(sent.since_ns));
+                tally.count_with_latency(sent.bytes, completion.now_ns.saturating_sub(sent.since_ns));
                 newest = Some((metadata.offset, metadata.chain));
             }
             Err(error) => completion.outcomes.fail(sent.sequence, error),

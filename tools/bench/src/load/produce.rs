@@ -9,10 +9,10 @@ use quire_command::schedule::Schedule;
 use super::outstanding::{Outcomes, Outstanding, Sent};
 use crate::measure::{Clock, Meter, nanos};
 use crate::pacer::DueSignal;
-use crate::payload::{Phase, RecordGenerator, Stamp};
+use crate::payload::{Phase, RecordGenerator, RecordStamp};
 
 /// Work units between two yields to the runtime. A record costs one unit, plus one per `BYTES_PER_WORK`.
-const WORK_PER_TURN: u64 = 64;
+const WORK_PER_YIELD: u64 = 64;
 const BYTES_PER_WORK: u64 = 4096;
 
 /// When a producer sends its records.
@@ -33,7 +33,7 @@ pub enum Pace {
 
 /// The end of a load phase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Limit {
+pub enum PhaseLimit {
     /// After this many records.
     Records(u64),
     /// At this time (nanoseconds on the [`Clock`]).
@@ -48,7 +48,7 @@ pub struct PhasePlan {
     /// When records are sent.
     pub pace: Pace,
     /// When the phase ends.
-    pub limit: Limit,
+    pub limit: PhaseLimit,
 }
 
 /// A producer with its own connection.
@@ -138,13 +138,13 @@ impl LoadProducer {
                 }
             };
             while self.outstanding.len() >= self.in_flight_max {
-                self.arrived().await;
+                self.wait_for_completions().await;
             }
             self.send(part.phase, since_ns.unwrap_or_else(|| self.clock.now_ns())).await;
             number += 1;
         }
         while !self.outstanding.is_empty() {
-            self.arrived().await;
+            self.wait_for_completions().await;
         }
     }
 
@@ -155,33 +155,33 @@ impl LoadProducer {
         self.client.close().await;
     }
 
-    fn is_over(&self, limit: Limit, number: u64) -> bool {
+    fn is_over(&self, limit: PhaseLimit, number: u64) -> bool {
         let is_fatal = self.outcomes.first_failure.as_ref().is_some_and(|error| !error.is_retriable());
         is_fatal
             || match limit {
-                Limit::Records(records) => number >= records,
-                Limit::Until(time_ns) => self.clock.now_ns() >= time_ns,
+                PhaseLimit::Records(records) => number >= records,
+                PhaseLimit::Until(time_ns) => self.clock.now_ns() >= time_ns,
             }
     }
 
     async fn wait_until_due(&mut self, number: u64, gate: &DueSignal) {
-        while gate.due() <= number {
+        while gate.due_count() <= number {
             tokio::select! {
                 biased;
                 () = gate.changed() => {}
-                () = self.outstanding.arrived(self.clock, &self.meter, &mut self.outcomes) => {}
+                () = self.outstanding.wait_for_completions(self.clock, &self.meter, &mut self.outcomes) => {}
             }
         }
     }
 
-    async fn arrived(&mut self) {
-        self.outstanding.arrived(self.clock, &self.meter, &mut self.outcomes).await;
+    async fn wait_for_completions(&mut self) {
+        self.outstanding.wait_for_completions(self.clock, &self.meter, &mut self.outcomes).await;
     }
 
     async fn send(&mut self, phase: Phase, since_ns: u64) {
         let sequence = self.next_sequence;
         self.next_sequence += 1;
-        let stamp = Stamp { producer: self.number, phase, sequence, time_ns: since_ns };
+        let stamp = RecordStamp { producer: self.number, phase, sequence, time_ns: since_ns };
         let (record, bytes) = self.generator.generate(stamp);
         let enqueued = {
             let mut enqueue = std::pin::pin!(self.producer.enqueue(&self.topic, record));
@@ -189,7 +189,7 @@ impl LoadProducer {
                 tokio::select! {
                     biased;
                     enqueued = &mut enqueue => break enqueued,
-                    () = self.outstanding.arrived(self.clock, &self.meter, &mut self.outcomes) => {}
+                    () = self.outstanding.wait_for_completions(self.clock, &self.meter, &mut self.outcomes) => {}
                 }
             }
         };
@@ -198,23 +198,23 @@ impl LoadProducer {
             Err(error) => self.outcomes.fail(sequence, error),
         }
         self.work += 1 + bytes / BYTES_PER_WORK;
-        if self.work >= WORK_PER_TURN {
+        if self.work >= WORK_PER_YIELD {
             self.work = 0;
             // Enqueuing may never block. Yield, so that other tasks run and acks are timed promptly.
             tokio::task::yield_now().await;
-            self.outstanding.take_arrived(self.clock, &self.meter, &mut self.outcomes).await;
+            self.outstanding.collect_completed(self.clock, &self.meter, &mut self.outcomes).await;
         }
     }
 }
 
 /// Returns how many of `total` records `producer` sends.
-pub fn share(total: u64, producers: u32, producer: u32) -> u64 {
+pub fn records_for_producer(total: u64, producers: u32, producer: u32) -> u64 {
     let (each, rest) = (total / u64::from(producers), total % u64::from(producers));
     each + u64::from(u64::from(producer) < rest)
 }
 
 /// Returns how many of a producer's records are scheduled before `length` has passed.
-pub fn due_before(schedule: Schedule, producer: u32, length: Duration) -> u64 {
+pub fn count_due_before(schedule: Schedule, producer: u32, length: Duration) -> u64 {
     schedule.due_count(producer, length.saturating_sub(Duration::from_nanos(1)))
 }
 
@@ -225,7 +225,8 @@ mod tests {
     #[test]
     fn shares_add_up() {
         for (total, producers) in [(0, 3), (2, 3), (10, 3), (2000, 7)] {
-            let sum: u64 = (0..producers).map(|producer| share(total, producers, producer)).sum();
+            let sum: u64 =
+                (0..producers).map(|producer| records_for_producer(total, producers, producer)).sum();
             assert_eq!(sum, total);
         }
     }
@@ -233,7 +234,8 @@ mod tests {
     #[test]
     fn scheduled_record_count_matches_the_rate() {
         let schedule = Schedule::new(1000.0, 3);
-        let sum: u64 = (0..3).map(|producer| due_before(schedule, producer, Duration::from_secs(2))).sum();
+        let sum: u64 =
+            (0..3).map(|producer| count_due_before(schedule, producer, Duration::from_secs(2))).sum();
         assert_eq!(sum, 2000);
     }
 }

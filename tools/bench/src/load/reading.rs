@@ -8,12 +8,12 @@ use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 
-use super::consume::{Arrivals, Counting, LoadConsumer};
+use super::consume::{ArrivalCounter, CountedRecords, LoadConsumer};
 
 /// After this long without any arrival, acknowledged records that were not consumed count as failed.
 const ARRIVAL_TIME_MAX: Duration = Duration::from_secs(10);
 
-type Ended = Result<Result<(), ConsumeError>, JoinError>;
+type TaskResult = Result<Result<(), ConsumeError>, JoinError>;
 
 /// The running consumer tasks. Dropping it aborts them.
 #[derive(Debug)]
@@ -30,7 +30,11 @@ impl Default for ConsumerTasks {
 
 impl ConsumerTasks {
     /// Starts consumers that read from the log start and then wait for new records.
-    pub async fn follow(&mut self, consumers: &[LoadConsumer], counting: Counting) -> Result<(), Failure> {
+    pub async fn start_tailing(
+        &mut self,
+        consumers: &[LoadConsumer],
+        counting: CountedRecords,
+    ) -> Result<(), Failure> {
         for load in consumers {
             let (load, consumer, mut over) = (load.clone(), load.open(true).await?, self.over.subscribe());
             self.tasks.spawn(async move { load.run(consumer, counting, &mut over).await });
@@ -42,8 +46,9 @@ impl ConsumerTasks {
     pub fn read_once(&mut self, consumers: &[LoadConsumer]) {
         for load in consumers {
             let (load, mut over) = (load.clone(), self.over.subscribe());
-            self.tasks
-                .spawn(async move { load.run(load.open(false).await?, Counting::Every, &mut over).await });
+            self.tasks.spawn(async move {
+                load.run(load.open(false).await?, CountedRecords::Every, &mut over).await
+            });
         }
     }
 
@@ -53,7 +58,7 @@ impl ConsumerTasks {
             let (load, mut over) = (load.clone(), self.over.subscribe());
             self.tasks.spawn(async move {
                 while !*over.borrow() {
-                    load.run(load.open(false).await?, Counting::Every, &mut over).await?;
+                    load.run(load.open(false).await?, CountedRecords::Every, &mut over).await?;
                 }
                 Ok(())
             });
@@ -61,9 +66,9 @@ impl ConsumerTasks {
     }
 
     /// Waits until a consumer fails, and never returns if none does. Cancel-safe.
-    pub async fn failed(&mut self) -> Failure {
+    pub async fn wait_for_failure(&mut self) -> Failure {
         while let Some(ended) = self.tasks.join_next().await {
-            if let Err(failure) = outcome(ended) {
+            if let Err(failure) = check_task_result(ended) {
                 return failure;
             }
         }
@@ -71,12 +76,12 @@ impl ConsumerTasks {
     }
 
     /// Waits until `count` records have arrived or arrivals stall, and returns how many are missing.
-    pub async fn await_arrivals(&mut self, arrivals: &Arrivals, count: u64) -> Result<u64, Failure> {
+    pub async fn await_arrivals(&mut self, arrivals: &ArrivalCounter, count: u64) -> Result<u64, Failure> {
         loop {
             let then = arrivals.count();
             let reached = tokio::select! {
-                reached = timeout(ARRIVAL_TIME_MAX, arrivals.reach(count)) => reached,
-                failed = self.failed() => return Err(failed),
+                reached = timeout(ARRIVAL_TIME_MAX, arrivals.wait_for_count(count)) => reached,
+                failed = self.wait_for_failure() => return Err(failed),
             };
             if reached.is_ok() || arrivals.count() == then {
                 return Ok(count.saturating_sub(arrivals.count()));
@@ -85,8 +90,8 @@ impl ConsumerTasks {
     }
 
     /// Lets the consumers run for `length`, then stops them.
-    pub async fn until(mut self, length: Duration) -> Result<(), Failure> {
-        match timeout(length, self.failed()).await {
+    pub async fn run_for(mut self, length: Duration) -> Result<(), Failure> {
+        match timeout(length, self.wait_for_failure()).await {
             Ok(failed) => Err(failed),
             Err(_) => self.end().await,
         }
@@ -101,13 +106,13 @@ impl ConsumerTasks {
     /// Waits until the consumers finish.
     pub async fn finish(mut self) -> Result<(), Failure> {
         while let Some(ended) = self.tasks.join_next().await {
-            outcome(ended)?;
+            check_task_result(ended)?;
         }
         Ok(())
     }
 }
 
-fn outcome(ended: Ended) -> Result<(), Failure> {
+fn check_task_result(ended: TaskResult) -> Result<(), Failure> {
     match ended {
         Ok(read) => Ok(read?),
         Err(error) => Err(Failure::failed(format!("a consumer ended: {error}"))),

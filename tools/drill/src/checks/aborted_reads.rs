@@ -1,6 +1,6 @@
 //! Aborted reads: a value was read although its write definitely failed.
 
-use super::state::{HistoryState, Outcome};
+use super::state::{HistoryState, SendOutcome};
 use super::{Check, Event, EventContext, Findings};
 
 pub(super) struct AbortedReads;
@@ -11,10 +11,10 @@ impl Check for AbortedReads {
             // Report it only on the first read.
             Event::Read { read, .. } => {
                 let sent = state.sent(read.value).filter(|sent| sent.read_at.is_none());
-                (read.value, sent.is_some_and(|sent| sent.outcome == Outcome::Refused))
+                (read.value, sent.is_some_and(|sent| sent.outcome == SendOutcome::Refused))
             }
             Event::Refused { value } => {
-                let sent = state.sent(value).filter(|sent| sent.outcome == Outcome::Pending);
+                let sent = state.sent(value).filter(|sent| sent.outcome == SendOutcome::Pending);
                 (value, sent.is_some_and(|sent| sent.read_at.is_some()))
             }
             _ => return,

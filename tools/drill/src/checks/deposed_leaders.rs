@@ -54,7 +54,7 @@ impl Check for DeposedLeaders {
         }
     }
 
-    fn conclude(&mut self, _: &HistoryState, found: &mut Findings) {
+    fn check_at_end(&mut self, _: &HistoryState, found: &mut Findings) {
         for ((partition, offset), (value, epoch)) in &self.acknowledged {
             let range = (*partition, Offset::ZERO)..=(*partition, *offset);
             // Nothing can be checked if no replica was read, or retention deleted the batch.

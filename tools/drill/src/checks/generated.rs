@@ -8,7 +8,7 @@ use quire_command::random::hash;
 use quire_protocol::frame::Chain;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartition};
 
-use super::{Property, Verdict, check};
+use super::{CheckReport, Property, check};
 use crate::history::{Action, Kind, Operation, Phase, Process, Read, Value};
 
 const PARTITIONS: u32 = 2;
@@ -16,11 +16,11 @@ const PRODUCERS: u32 = 3;
 const CONSUMERS: u32 = 2;
 const BROKERS: u32 = 3;
 /// The process that planted violations use, apart from the regular producers and consumers.
-const PLANTER: Process = Process(50);
+const VIOLATING_PROCESS: Process = Process(50);
 const FINAL_READER: Process = Process(100);
 
 /// A model of correct partitions and their clients, which generates a history.
-struct World {
+struct HistoryModel {
     seed: u64,
     drawn: u64,
     history: Vec<Operation>,
@@ -38,9 +38,9 @@ fn partition(index: u32) -> TopicPartition {
     TopicPartition { topic: TopicId([7; 16]), partition: PartitionIndex(index) }
 }
 
-impl World {
-    fn new(seed: u64) -> World {
-        let mut world = World {
+impl HistoryModel {
+    fn new(seed: u64) -> HistoryModel {
+        let mut world = HistoryModel {
             seed,
             drawn: 0,
             history: Vec::new(),
@@ -58,7 +58,7 @@ impl World {
         world
     }
 
-    fn draw(&mut self, below: u64) -> u64 {
+    fn random_below(&mut self, below: u64) -> u64 {
         self.drawn += 1;
         hash(self.seed, self.drawn) % below
     }
@@ -102,12 +102,12 @@ impl World {
     }
 
     /// Sends, appends and acknowledges a value in `epoch`.
-    fn write_in(&mut self, epoch: LeaderEpoch) -> Offset {
-        let value = self.invoke(PLANTER, 0);
+    fn write_in_epoch(&mut self, epoch: LeaderEpoch) -> Offset {
+        let value = self.invoke(VIOLATING_PROCESS, 0);
         let offset = self.append(0, value);
         let partition = partition(0);
         let acknowledged = Action::Send { partition, value, offset: Some(offset), epoch: Some(epoch) };
-        self.push(PLANTER, Kind::Ok, acknowledged);
+        self.push(VIOLATING_PROCESS, Kind::Ok, acknowledged);
         offset
     }
 
@@ -132,31 +132,31 @@ impl World {
     }
 
     fn step(&mut self) {
-        match self.draw(10) {
+        match self.random_below(10) {
             0..=3 => {
-                let producer = self.draw(u64::from(PRODUCERS)) as usize;
-                let index = self.draw(u64::from(PARTITIONS)) as u32;
+                let producer = self.random_below(u64::from(PRODUCERS)) as usize;
+                let index = self.random_below(u64::from(PARTITIONS)) as u32;
                 let value = self.invoke(Process(producer as u32), index);
                 self.waiting[producer].push_back((index, value));
             }
             4..=5 => {
-                let producer = self.draw(u64::from(PRODUCERS)) as usize;
-                self.append_or_not(producer);
+                let producer = self.random_below(u64::from(PRODUCERS)) as usize;
+                self.resolve_append(producer);
             }
-            6..=7 => self.complete_one(),
+            6..=7 => self.complete_one_send(),
             8 => {
-                let consumer = self.draw(u64::from(CONSUMERS)) as usize;
-                let index = self.draw(u64::from(PARTITIONS)) as usize;
+                let consumer = self.random_below(u64::from(CONSUMERS)) as usize;
+                let index = self.random_below(u64::from(PARTITIONS)) as usize;
                 let from = self.positions[consumer][index];
                 let end = self.logs[index].len();
-                let to = from + self.draw((end - from) as u64 + 1) as usize;
+                let to = from + self.random_below((end - from) as u64 + 1) as usize;
                 self.positions[consumer][index] = to;
                 self.poll(Process(20 + consumer as u32), Phase::Live, index as u32, from..to);
             }
             _ => {
-                let index = self.draw(u64::from(PARTITIONS)) as usize;
+                let index = self.random_below(u64::from(PARTITIONS)) as usize;
                 let kept = self.logs[index].len() - 4;
-                let start = self.log_starts[index] + self.draw(3) as usize;
+                let start = self.log_starts[index] + self.random_below(3) as usize;
                 if start <= kept {
                     self.move_log_start(index as u32, start);
                 }
@@ -164,10 +164,10 @@ impl World {
         }
     }
 
-    fn append_or_not(&mut self, producer: usize) {
+    fn resolve_append(&mut self, producer: usize) {
         let Some((index, value)) = self.waiting[producer].pop_front() else { return };
         let process = Process(producer as u32);
-        match self.draw(8) {
+        match self.random_below(8) {
             0 => self.send(process, Kind::Fail, index, value, None),
             1 => self.send(process, Kind::Info, index, value, None),
             _ => {
@@ -177,13 +177,13 @@ impl World {
         }
     }
 
-    fn complete_one(&mut self) {
+    fn complete_one_send(&mut self) {
         if self.appended.is_empty() {
             return;
         }
-        let at = self.draw(self.appended.len() as u64) as usize;
+        let at = self.random_below(self.appended.len() as u64) as usize;
         let (process, index, value, offset) = self.appended.remove(at);
-        match self.draw(8) {
+        match self.random_below(8) {
             0 => self.send(process, Kind::Info, index, value, None),
             _ => self.send(process, Kind::Ok, index, value, Some(offset)),
         }
@@ -192,7 +192,7 @@ impl World {
     fn move_log_start(&mut self, index: u32, start: usize) {
         self.log_starts[index as usize] = start;
         let offset = Offset(start as u64);
-        self.push(PLANTER, Kind::Info, Action::LogStart { partition: partition(index), offset });
+        self.push(VIOLATING_PROCESS, Kind::Info, Action::LogStart { partition: partition(index), offset });
         for consumer in 0..CONSUMERS {
             let position = &mut self.positions[consumer as usize][index as usize];
             if *position < start {
@@ -202,14 +202,14 @@ impl World {
         }
     }
 
-    fn settle(&mut self) {
+    fn complete_all_sends(&mut self) {
         while !self.appended.is_empty() {
-            self.complete_one();
+            self.complete_one_send();
         }
     }
 
     /// Runs the final read, which skips the partition and offset in `stepped_over`.
-    fn read_finally(&mut self, stepped_over: Option<(u32, usize)>) {
+    fn run_final_read(&mut self, stepped_over: Option<(u32, usize)>) {
         for index in 0..PARTITIONS {
             let (start, end) = (self.log_starts[index as usize], self.logs[index as usize].len());
             self.seek(FINAL_READER, index, start as u64);
@@ -245,57 +245,57 @@ impl World {
 }
 
 /// Returns a model after `steps` random steps, with every append completed and no final read yet.
-fn simulate(seed: u64, steps: usize) -> World {
-    let mut world = World::new(seed);
+fn simulate(seed: u64, steps: usize) -> HistoryModel {
+    let mut world = HistoryModel::new(seed);
     (0..steps).for_each(|_| world.step());
-    world.settle();
+    world.complete_all_sends();
     world
 }
 
 /// Plants one violation, finishes the history, and returns the properties that must fail.
-fn plant(world: &mut World, property: Property) -> Vec<Property> {
+fn inject_violation(world: &mut HistoryModel, property: Property) -> Vec<Property> {
     let start = world.log_starts[0];
     let mut stepped_over = None;
     match property {
         Property::InconsistentOffsets => {
-            let other = world.send_with_unknown_outcome(PLANTER, 0);
-            world.seek(PLANTER, 0, start as u64);
+            let other = world.send_with_unknown_outcome(VIOLATING_PROCESS, 0);
+            world.seek(VIOLATING_PROCESS, 0, start as u64);
             let records = vec![Read { offset: Offset(start as u64), value: other }];
             let poll = Action::Poll { partition: partition(0), phase: Phase::Live, records };
-            world.push(PLANTER, Kind::Ok, poll);
+            world.push(VIOLATING_PROCESS, Kind::Ok, poll);
         }
         Property::Duplicates => {
             let value = world.logs[0][start];
             world.append(0, value);
         }
         Property::LostWrites => {
-            world.write(PLANTER, 0);
+            world.write(VIOLATING_PROCESS, 0);
             stepped_over = Some((0, world.logs[0].len() - 1));
-            world.write(PLANTER, 0);
+            world.write(VIOLATING_PROCESS, 0);
         }
         Property::Unseen => {
-            let value = world.invoke(PLANTER, 0);
+            let value = world.invoke(VIOLATING_PROCESS, 0);
             let end = world.end(0);
-            world.send(PLANTER, Kind::Ok, 0, value, Some(end));
+            world.send(VIOLATING_PROCESS, Kind::Ok, 0, value, Some(end));
         }
         Property::AbortedReads => {
-            let value = world.invoke(PLANTER, 0);
-            world.send(PLANTER, Kind::Fail, 0, value, None);
+            let value = world.invoke(VIOLATING_PROCESS, 0);
+            world.send(VIOLATING_PROCESS, Kind::Fail, 0, value, None);
             world.append(0, value);
         }
         Property::Skips => {
-            world.seek(PLANTER, 0, start as u64);
-            world.poll(PLANTER, Phase::Live, 0, [start, start + 2]);
+            world.seek(VIOLATING_PROCESS, 0, start as u64);
+            world.poll(VIOLATING_PROCESS, Phase::Live, 0, [start, start + 2]);
         }
         Property::NonMonotonicPolls => {
-            world.seek(PLANTER, 0, start as u64);
-            world.poll(PLANTER, Phase::Live, 0, [start, start + 1, start]);
+            world.seek(VIOLATING_PROCESS, 0, start as u64);
+            world.poll(VIOLATING_PROCESS, Phase::Live, 0, [start, start + 1, start]);
         }
         Property::NonMonotonicSends => {
-            let (first, second) = (world.invoke(PLANTER, 0), world.invoke(PLANTER, 0));
+            let (first, second) = (world.invoke(VIOLATING_PROCESS, 0), world.invoke(VIOLATING_PROCESS, 0));
             let (below, above) = (world.append(0, second), world.append(0, first));
-            world.send(PLANTER, Kind::Ok, 0, first, Some(above));
-            world.send(PLANTER, Kind::Ok, 0, second, Some(below));
+            world.send(VIOLATING_PROCESS, Kind::Ok, 0, first, Some(above));
+            world.send(VIOLATING_PROCESS, Kind::Ok, 0, second, Some(below));
         }
         Property::ExternalOrder => {
             let first = world.invoke(Process(60), 0);
@@ -311,23 +311,23 @@ fn plant(world: &mut World, property: Property) -> Vec<Property> {
         }
         Property::Resurrections => {
             world.move_log_start(0, start.max(1));
-            world.seek(PLANTER, 0, 0);
-            world.poll(PLANTER, Phase::Live, 0, [0]);
+            world.seek(VIOLATING_PROCESS, 0, 0);
+            world.poll(VIOLATING_PROCESS, Phase::Live, 0, [0]);
         }
-        Property::DeposedLeaders => match world.draw(2) {
+        Property::DeposedLeaders => match world.random_below(2) {
             0 => {
-                world.write_in(LeaderEpoch(2));
-                world.write_in(LeaderEpoch(1));
+                world.write_in_epoch(LeaderEpoch(2));
+                world.write_in_epoch(LeaderEpoch(1));
             }
             _ => {
-                let offset = world.write_in(LeaderEpoch(1));
+                let offset = world.write_in_epoch(LeaderEpoch(1));
                 world.read_frame(BrokerId(1), offset.0, LeaderEpoch(2), 1);
             }
         },
         Property::ReplicaDivergence => {
-            world.read_finally(None);
+            world.run_final_read(None);
             let other = Value { producer: 9, counter: u64::MAX };
-            match world.draw(4) {
+            match world.random_below(4) {
                 0 => world.read_replica(BrokerId(1), 0, |records| records[0].value = other),
                 1 => world.read_replica(BrokerId(1), 0, |records| {
                     records.retain(|read| read.offset.0 != start as u64 + 1)
@@ -341,12 +341,12 @@ fn plant(world: &mut World, property: Property) -> Vec<Property> {
             return vec![property];
         }
     }
-    world.read_finally(stepped_over);
+    world.run_final_read(stepped_over);
     world.read_replicas();
     vec![property]
 }
 
-fn verdict(world: &World) -> Verdict {
+fn check_history(world: &HistoryModel) -> CheckReport {
     check(&world.history)
 }
 
@@ -354,9 +354,9 @@ proptest! {
     #[test]
     fn a_clean_history_passes(seed: u64, steps in 0usize..400) {
         let mut world = simulate(seed, steps);
-        world.read_finally(None);
+        world.run_final_read(None);
         world.read_replicas();
-        let verdict = verdict(&world);
+        let verdict = check_history(&world);
         prop_assert!(verdict.is_clean(), "{}", verdict);
         prop_assert!(verdict.acknowledged > 0 && verdict.sent >= verdict.acknowledged + verdict.refused);
     }
@@ -364,9 +364,9 @@ proptest! {
     #[test]
     fn a_planted_violation_fails_its_property_and_no_other(seed: u64, steps in 0usize..200, which in 0..Property::ALL.len()) {
         let mut world = simulate(seed, steps);
-        let expected = plant(&mut world, Property::ALL[which]);
-        let verdict = verdict(&world);
-        prop_assert_eq!(verdict.violated(), expected, "{}", verdict);
+        let expected = inject_violation(&mut world, Property::ALL[which]);
+        let verdict = check_history(&world);
+        prop_assert_eq!(verdict.violated_properties(), expected, "{}", verdict);
         prop_assert_eq!(verdict.count(Property::ALL[which]), 1, "{}", verdict);
         prop_assert_eq!(verdict.examples(Property::ALL[which]).len(), 1);
     }
@@ -375,47 +375,50 @@ proptest! {
 /// An unclean election replaces an acknowledged record. The record is lost, and its offset has two values.
 #[test]
 fn overwritten_acknowledged_record_is_lost() {
-    let mut world = World::new(1);
+    let mut world = HistoryModel::new(1);
     world.write(Process(1), 0);
     let other = world.send_with_unknown_outcome(Process(2), 0);
     *world.logs[0].last_mut().expect("just written") = other;
-    world.read_finally(None);
+    world.run_final_read(None);
     world.read_replicas();
-    assert_eq!(verdict(&world).violated(), [Property::InconsistentOffsets, Property::LostWrites]);
+    assert_eq!(
+        check_history(&world).violated_properties(),
+        [Property::InconsistentOffsets, Property::LostWrites]
+    );
 }
 
 /// A record that was read and is gone at the end is lost, even if it was never acknowledged.
 #[test]
 fn a_record_that_was_read_and_is_gone_is_lost() {
-    let mut world = World::new(1);
+    let mut world = HistoryModel::new(1);
     let value = world.send_with_unknown_outcome(Process(2), 0);
     let offset = world.append(0, value);
-    world.seek(PLANTER, 0, offset.0);
-    world.poll(PLANTER, Phase::Live, 0, [offset.0 as usize]);
+    world.seek(VIOLATING_PROCESS, 0, offset.0);
+    world.poll(VIOLATING_PROCESS, Phase::Live, 0, [offset.0 as usize]);
     world.logs[0].pop();
-    world.read_finally(None);
-    assert_eq!(verdict(&world).violated(), [Property::LostWrites]);
+    world.run_final_read(None);
+    assert_eq!(check_history(&world).violated_properties(), [Property::LostWrites]);
 }
 
 #[test]
 fn one_offset_is_not_acknowledged_twice() {
-    let mut world = World::new(1);
+    let mut world = HistoryModel::new(1);
     let value = world.write(Process(1), 0);
     world.send(Process(1), Kind::Ok, 0, value, Some(Offset(world.end(0).0 - 1)));
-    world.read_finally(None);
-    assert_eq!(verdict(&world).violated(), [Property::ExternalOrder]);
+    world.run_final_read(None);
+    assert_eq!(check_history(&world).violated_properties(), [Property::ExternalOrder]);
 }
 
 #[test]
 fn max_lag_counts_only_live_reads() {
-    let mut world = World::new(1);
+    let mut world = HistoryModel::new(1);
     let written = world.history.last().expect("it is acknowledged").time;
     let end = world.logs[1].len();
     for _ in 0..500 {
-        world.push(PLANTER, Kind::Info, Action::Note("time goes by".to_owned()));
+        world.push(VIOLATING_PROCESS, Kind::Info, Action::Note("time goes by".to_owned()));
     }
     world.poll(Process(20), Phase::Live, 1, end - 1..end);
     let read = world.history.last().expect("it is read").time;
-    world.read_finally(None);
-    assert_eq!(verdict(&world).lag_max, read - written);
+    world.run_final_read(None);
+    assert_eq!(check_history(&world).lag_max, read - written);
 }

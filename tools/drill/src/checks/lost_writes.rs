@@ -3,7 +3,7 @@
 //! A write is definite if it was acknowledged or read. If there was a final read, a value that it did not
 //! return is lost, even if it was read earlier.
 
-use super::state::{HistoryState, Outcome, Partition, Sent};
+use super::state::{HistoryState, Partition, SendOutcome, SentValue};
 use super::{Check, Event, EventContext, Findings};
 
 pub(super) struct LostWrites;
@@ -11,7 +11,7 @@ pub(super) struct LostWrites;
 impl Check for LostWrites {
     fn observe(&mut self, _: &EventContext, _: &Event, _: &HistoryState, _: &mut Findings) {}
 
-    fn conclude(&mut self, state: &HistoryState, found: &mut Findings) {
+    fn check_at_end(&mut self, state: &HistoryState, found: &mut Findings) {
         for (value, sent) in state.all_sent() {
             let Some(partition) = state.partition(sent.partition) else { continue };
             let Some(offset) = sent.offset().filter(|offset| *offset >= partition.log_start) else {
@@ -19,8 +19,8 @@ impl Check for LostWrites {
             };
             if is_lost(sent, partition) {
                 let how = match (sent.outcome, sent.read_at) {
-                    (Outcome::Acknowledged { .. }, None) => "acknowledged, never read",
-                    (Outcome::Acknowledged { .. }, Some(_)) => "acknowledged and read, then gone",
+                    (SendOutcome::Acknowledged { .. }, None) => "acknowledged, never read",
+                    (SendOutcome::Acknowledged { .. }, Some(_)) => "acknowledged and read, then gone",
                     _ => "read, then gone",
                 };
                 found.add(|| format!("{} offset {offset}: {value} was {how}", sent.partition));
@@ -29,9 +29,9 @@ impl Check for LostWrites {
     }
 }
 
-fn is_lost(sent: &Sent, partition: &Partition) -> bool {
+fn is_lost(sent: &SentValue, partition: &Partition) -> bool {
     let Some(offset) = sent.offset() else { return false };
-    let is_acknowledged = matches!(sent.outcome, Outcome::Acknowledged { .. });
+    let is_acknowledged = matches!(sent.outcome, SendOutcome::Acknowledged { .. });
     if partition.final_end.is_none() {
         return is_acknowledged && sent.read_at.is_none() && offset < partition.read_end;
     }
@@ -40,7 +40,7 @@ fn is_lost(sent: &Sent, partition: &Partition) -> bool {
     }
     if is_acknowledged {
         // A value that was never read, with no read above it, is only unseen.
-        return offset < partition.judged_end() || sent.read_at.is_some();
+        return offset < partition.checked_end_offset() || sent.read_at.is_some();
     }
     // It was read but not acknowledged. A replaced value is reported as an inconsistent offset.
     partition.slots.get(&offset).is_none_or(|slot| !slot.is_read_finally)

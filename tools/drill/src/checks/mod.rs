@@ -13,10 +13,10 @@
 //! for line in history.lines() {
 //!     checker.observe(&line.parse::<Operation>()?);
 //! }
-//! let verdict = checker.verdict();
+//! let verdict = checker.finish();
 //! assert_eq!(verdict.acknowledged, 1);
 //! // The value was acknowledged but never read.
-//! assert_eq!(verdict.violated(), [Property::Unseen]);
+//! assert_eq!(verdict.violated_properties(), [Property::Unseen]);
 //! # Ok::<(), quire_drill::history::InvalidOperation>(())
 //! ```
 
@@ -154,7 +154,7 @@ trait Check {
     fn observe(&mut self, context: &EventContext, event: &Event, state: &HistoryState, found: &mut Findings);
 
     /// Reports the violations that can only be detected at the end of the history.
-    fn conclude(&mut self, _account: &HistoryState, _found: &mut Findings) {}
+    fn check_at_end(&mut self, _account: &HistoryState, _found: &mut Findings) {}
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -252,12 +252,12 @@ impl Checker {
     }
 
     /// Returns the verdict on all observed operations.
-    pub fn verdict(mut self) -> Verdict {
+    pub fn finish(mut self) -> CheckReport {
         for (_, check, found) in &mut self.checks {
-            check.conclude(&self.state, found);
+            check.check_at_end(&self.state, found);
         }
         let tally = self.state.tally();
-        Verdict {
+        CheckReport {
             sent: tally.sent,
             acknowledged: tally.acknowledged,
             refused: tally.refused,
@@ -283,15 +283,15 @@ impl fmt::Debug for Checker {
 }
 
 /// Checks a whole history.
-pub fn check<'a>(history: impl IntoIterator<Item = &'a Operation>) -> Verdict {
+pub fn check<'a>(history: impl IntoIterator<Item = &'a Operation>) -> CheckReport {
     let mut checker = Checker::default();
     history.into_iter().for_each(|operation| checker.observe(operation));
-    checker.verdict()
+    checker.finish()
 }
 
 /// The totals of a history and its violations.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Verdict {
+pub struct CheckReport {
     /// Values sent.
     pub sent: u64,
     /// Values acknowledged.
@@ -307,7 +307,7 @@ pub struct Verdict {
     findings: Vec<(Property, Findings)>,
 }
 
-impl Verdict {
+impl CheckReport {
     /// Returns whether every property holds.
     pub fn is_clean(&self) -> bool {
         self.findings.iter().all(|(_, found)| found.count == 0)
@@ -325,7 +325,7 @@ impl Verdict {
     }
 
     /// Returns the properties that were violated.
-    pub fn violated(&self) -> Vec<Property> {
+    pub fn violated_properties(&self) -> Vec<Property> {
         self.findings.iter().filter(|(_, found)| found.count > 0).map(|(property, _)| *property).collect()
     }
 
@@ -349,9 +349,9 @@ impl Verdict {
 }
 
 /// Writes the totals, then one line per example of a violation.
-impl fmt::Display for Verdict {
+impl fmt::Display for CheckReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Verdict { sent, acknowledged, refused, unknown, read_back, .. } = self;
+        let CheckReport { sent, acknowledged, refused, unknown, read_back, .. } = self;
         write!(
             f,
             "{sent} sent, {acknowledged} acknowledged, {refused} refused, {unknown} unknown, {read_back} read back"

@@ -2,7 +2,7 @@
 
 use quire_protocol::{Offset, TopicPartition};
 
-use super::state::{HistoryState, Outcome};
+use super::state::{HistoryState, SendOutcome};
 use super::{Check, Event, EventContext, Findings};
 use crate::history::{Process, Value};
 
@@ -11,9 +11,9 @@ pub(super) struct NonMonotonicSends;
 impl Check for NonMonotonicSends {
     fn observe(&mut self, _: &EventContext, _: &Event, _: &HistoryState, _: &mut Findings) {}
 
-    fn conclude(&mut self, state: &HistoryState, found: &mut Findings) {
+    fn check_at_end(&mut self, state: &HistoryState, found: &mut Findings) {
         let acknowledged = state.all_sent().filter_map(|(value, sent)| match sent.outcome {
-            Outcome::Acknowledged { offset, .. } => {
+            SendOutcome::Acknowledged { offset, .. } => {
                 Some((sent.process, sent.partition, sent.invoked, offset, *value))
             }
             _ => None,

@@ -12,12 +12,12 @@ use super::{Check, Event, EventContext, Findings};
 /// Tracks the progress of the current pass over each replica.
 #[derive(Default)]
 pub(super) struct ReplicaDivergence {
-    passes: BTreeMap<(TopicPartition, BrokerId), Pass>,
+    passes: BTreeMap<(TopicPartition, BrokerId), ReplicaScan>,
     /// The first hash chain value reported for each stored batch.
     chains: BTreeMap<(TopicPartition, Offset), (BrokerId, Chain)>,
 }
 
-struct Pass {
+struct ReplicaScan {
     first: Offset,
     next: Offset,
     is_dense: bool,
@@ -28,7 +28,7 @@ impl Check for ReplicaDivergence {
         match *event {
             Event::Replica { partition, broker, read } => {
                 let (offset, value) = (read.offset, read.value);
-                let start = Pass { first: offset, next: offset, is_dense: true };
+                let start = ReplicaScan { first: offset, next: offset, is_dense: true };
                 let pass = self.passes.entry((partition, broker)).or_insert(start);
                 pass.is_dense &= pass.next == offset;
                 pass.next = Offset(offset.0 + 1);
@@ -58,7 +58,7 @@ impl Check for ReplicaDivergence {
                 }
             }
             Event::ReplicaRead { partition, broker, from, to } => {
-                let nothing = Pass { first: from, next: from, is_dense: true };
+                let nothing = ReplicaScan { first: from, next: from, is_dense: true };
                 let pass = self.passes.remove(&(partition, broker)).unwrap_or(nothing);
                 if !pass.is_dense || pass.first != from || pass.next != to {
                     found.add(|| {

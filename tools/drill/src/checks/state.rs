@@ -11,7 +11,7 @@ use crate::history::{Phase, Process, Value};
 /// A summary of the history so far.
 #[derive(Debug, Default)]
 pub(super) struct HistoryState {
-    sent: BTreeMap<Value, Sent>,
+    sent: BTreeMap<Value, SentValue>,
     partitions: BTreeMap<TopicPartition, Partition>,
     /// The next offset that each consumer should receive.
     positions: BTreeMap<(Process, TopicPartition), Offset>,
@@ -19,22 +19,22 @@ pub(super) struct HistoryState {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Sent {
+pub(super) struct SentValue {
     pub process: Process,
     pub partition: TopicPartition,
     /// The index of its invocation in the history.
     pub invoked: u64,
     /// The highest offset of its partition that was acknowledged when it was sent.
     pub acknowledged_before: Option<Offset>,
-    pub outcome: Outcome,
+    pub outcome: SendOutcome,
     /// The offset at which it was first read.
     pub read_at: Option<Offset>,
     pub is_read_finally: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Outcome {
-    /// Not completed yet, which counts as [`Outcome::Unknown`].
+pub(super) enum SendOutcome {
+    /// Not completed yet, which counts as [`SendOutcome::Unknown`].
     Pending,
     Acknowledged {
         offset: Offset,
@@ -47,7 +47,7 @@ pub(super) enum Outcome {
 /// A partition's offsets.
 #[derive(Debug, Default)]
 pub(super) struct Partition {
-    pub slots: BTreeMap<Offset, Slot>,
+    pub slots: BTreeMap<Offset, OffsetValues>,
     pub log_start: Offset,
     /// The highest offset acknowledged.
     pub acknowledged: Option<Offset>,
@@ -59,7 +59,7 @@ pub(super) struct Partition {
 
 /// The values observed at one offset. Only the first of each kind is kept: a different one is a violation.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Slot {
+pub(super) struct OffsetValues {
     pub acknowledged: Option<Value>,
     pub read: Option<Value>,
     pub is_read_finally: bool,
@@ -80,12 +80,12 @@ pub(super) struct Tally {
 }
 
 impl HistoryState {
-    pub fn sent(&self, value: Value) -> Option<&Sent> {
+    pub fn sent(&self, value: Value) -> Option<&SentValue> {
         self.sent.get(&value)
     }
 
     /// Returns every value, ordered by producer and counter.
-    pub fn all_sent(&self) -> impl Iterator<Item = (&Value, &Sent)> {
+    pub fn all_sent(&self) -> impl Iterator<Item = (&Value, &SentValue)> {
         self.sent.iter()
     }
 
@@ -93,7 +93,7 @@ impl HistoryState {
         self.partitions.get(&partition)
     }
 
-    pub fn slot(&self, partition: TopicPartition, offset: Offset) -> Slot {
+    pub fn slot(&self, partition: TopicPartition, offset: Offset) -> OffsetValues {
         let slot = self.partitions.get(&partition).and_then(|partition| partition.slots.get(&offset));
         slot.copied().unwrap_or_default()
     }
@@ -112,12 +112,12 @@ impl HistoryState {
         for sent in self.sent.values() {
             tally.sent += 1;
             match sent.outcome {
-                Outcome::Acknowledged { .. } => {
+                SendOutcome::Acknowledged { .. } => {
                     tally.acknowledged += 1;
                     tally.read_back += u64::from(sent.read_at.is_some());
                 }
-                Outcome::Refused => tally.refused += 1,
-                Outcome::Pending | Outcome::Unknown => tally.unknown += 1,
+                SendOutcome::Refused => tally.refused += 1,
+                SendOutcome::Pending | SendOutcome::Unknown => tally.unknown += 1,
             }
         }
         tally
@@ -127,26 +127,26 @@ impl HistoryState {
         match *event {
             Event::Invoked { partition, value } => {
                 let acknowledged_before = self.partitions.entry(partition).or_default().acknowledged;
-                self.sent.entry(value).or_insert(Sent {
+                self.sent.entry(value).or_insert(SentValue {
                     process: context.process,
                     partition,
                     invoked: context.index,
                     acknowledged_before,
-                    outcome: Outcome::Pending,
+                    outcome: SendOutcome::Pending,
                     read_at: None,
                     is_read_finally: false,
                 });
             }
             Event::Acknowledged { partition, value, offset, .. } => {
-                self.complete(value, Outcome::Acknowledged { offset, time: context.time });
+                self.complete_send(value, SendOutcome::Acknowledged { offset, time: context.time });
                 let partition = self.partitions.entry(partition).or_default();
                 partition.acknowledged = partition.acknowledged.max(Some(offset));
                 let slot = partition.slots.entry(offset).or_default();
                 slot.is_contested |= slot.read.is_some_and(|read| read != value);
                 slot.acknowledged.get_or_insert(value);
             }
-            Event::Refused { value } => self.complete(value, Outcome::Refused),
-            Event::Unknown { value } => self.complete(value, Outcome::Unknown),
+            Event::Refused { value } => self.complete_send(value, SendOutcome::Refused),
+            Event::Unknown { value } => self.complete_send(value, SendOutcome::Unknown),
             Event::Seek { partition, offset } => {
                 self.positions.insert((context.process, partition), offset);
             }
@@ -170,8 +170,8 @@ impl HistoryState {
     }
 
     /// Records the outcome of a send. Only the first outcome counts.
-    fn complete(&mut self, value: Value, outcome: Outcome) {
-        if let Some(sent) = self.sent.get_mut(&value).filter(|sent| sent.outcome == Outcome::Pending) {
+    fn complete_send(&mut self, value: Value, outcome: SendOutcome) {
+        if let Some(sent) = self.sent.get_mut(&value).filter(|sent| sent.outcome == SendOutcome::Pending) {
             sent.outcome = outcome;
         }
     }
@@ -182,23 +182,23 @@ impl HistoryState {
         if sent.read_at.replace(sent.read_at.unwrap_or(offset)).is_some() || phase == Phase::Final {
             return;
         }
-        if let Outcome::Acknowledged { time, .. } = sent.outcome {
+        if let SendOutcome::Acknowledged { time, .. } = sent.outcome {
             self.lag_max = self.lag_max.max(context.time.saturating_sub(time));
         }
     }
 }
 
-impl Sent {
+impl SentValue {
     /// Returns the offset at which the value was acknowledged, or else read.
     pub fn offset(&self) -> Option<Offset> {
         match self.outcome {
-            Outcome::Acknowledged { offset, .. } => Some(offset),
+            SendOutcome::Acknowledged { offset, .. } => Some(offset),
             _ => self.read_at,
         }
     }
 }
 
-impl Slot {
+impl OffsetValues {
     /// Returns the value that clients saw. A read takes precedence over an acknowledgement.
     pub fn client_value(&self) -> Option<Value> {
         self.read.or(self.acknowledged)
@@ -219,7 +219,7 @@ impl Partition {
     }
 
     /// Returns the end of the final read, or else of all reads. Every lower offset should have been read.
-    pub fn judged_end(&self) -> Offset {
+    pub fn checked_end_offset(&self) -> Offset {
         self.final_end.unwrap_or(self.read_end)
     }
 }

@@ -1,6 +1,6 @@
 //! Unseen: a value was acknowledged, but neither it nor any higher offset was ever read.
 
-use super::state::{HistoryState, Outcome};
+use super::state::{HistoryState, SendOutcome};
 use super::{Check, Event, EventContext, Findings};
 
 pub(super) struct Unseen;
@@ -8,12 +8,12 @@ pub(super) struct Unseen;
 impl Check for Unseen {
     fn observe(&mut self, _: &EventContext, _: &Event, _: &HistoryState, _: &mut Findings) {}
 
-    fn conclude(&mut self, state: &HistoryState, found: &mut Findings) {
+    fn check_at_end(&mut self, state: &HistoryState, found: &mut Findings) {
         for (value, sent) in state.all_sent().filter(|(_, sent)| sent.read_at.is_none()) {
-            let Outcome::Acknowledged { offset, .. } = sent.outcome else { continue };
+            let SendOutcome::Acknowledged { offset, .. } = sent.outcome else { continue };
             let Some(partition) = state.partition(sent.partition) else { continue };
-            if offset >= partition.judged_end().max(partition.log_start) {
-                let end = partition.judged_end();
+            if offset >= partition.checked_end_offset().max(partition.log_start) {
+                let end = partition.checked_end_offset();
                 found.add(|| {
                     format!("{} offset {offset}: {value} was acknowledged; read up to {end}", sent.partition)
                 });

@@ -91,7 +91,7 @@ impl FaultInjector {
     }
 
     /// Returns the copies of the next datagram that arrive: none, one or two.
-    pub fn decide(&mut self, conditions: &Conditions) -> impl Iterator<Item = Arrival> + use<> {
+    pub fn next_arrivals(&mut self, conditions: &Conditions) -> impl Iterator<Item = Arrival> + use<> {
         // Each decision has its own random number, so enabling one fault does not change the others.
         let place = hash(self.seed, self.decided);
         self.decided += 1;
@@ -167,7 +167,7 @@ impl LinkControl {
     }
 
     /// Returns the current conditions for a sender.
-    pub fn of(&self, sender: SocketAddr, direction: Direction) -> Conditions {
+    pub fn conditions_for(&self, sender: SocketAddr, direction: Direction) -> Conditions {
         let rules = self.shared.read().unwrap_or_else(PoisonError::into_inner);
         let of_host = || rules.of_hosts.get(&(sender.ip(), direction));
         let found = rules.particular.get(&(sender, direction)).or_else(of_host);
@@ -180,7 +180,7 @@ impl LinkControl {
 }
 
 /// Flips the bit at index `bit`, modulo the length of `bytes` in bits.
-fn flip(bytes: &mut [u8], bit: u64) {
+fn flip_bit(bytes: &mut [u8], bit: u64) {
     let bits = bytes.len() as u64 * 8;
     if let Some(bit) = bit.checked_rem(bits) {
         bytes[(bit / 8) as usize] ^= 1 << (bit % 8);
@@ -191,7 +191,7 @@ fn flip(bytes: &mut [u8], bit: u64) {
 mod tests {
     use super::*;
 
-    const ROUGH: Conditions = Conditions {
+    const FAULTY_LINK: Conditions = Conditions {
         is_cut: false,
         delay: Duration::from_millis(5),
         jitter: Duration::from_millis(3),
@@ -203,18 +203,18 @@ mod tests {
 
     fn decisions(seed: u64, conditions: &Conditions) -> Vec<Vec<Arrival>> {
         let mut injector = FaultInjector::new(seed);
-        (0..10_000).map(|_| injector.decide(conditions).collect()).collect()
+        (0..10_000).map(|_| injector.next_arrivals(conditions).collect()).collect()
     }
 
     #[test]
     fn same_seed_gives_the_same_faults() {
-        assert_eq!(decisions(7, &ROUGH), decisions(7, &ROUGH));
-        assert_ne!(decisions(7, &ROUGH), decisions(8, &ROUGH));
+        assert_eq!(decisions(7, &FAULTY_LINK), decisions(7, &FAULTY_LINK));
+        assert_ne!(decisions(7, &FAULTY_LINK), decisions(8, &FAULTY_LINK));
     }
 
     #[test]
     fn fault_rates_match_the_conditions() {
-        let decided = decisions(7, &ROUGH);
+        let decided = decisions(7, &FAULTY_LINK);
         let share = |is_one: &dyn Fn(&Vec<Arrival>) -> bool| {
             decided.iter().filter(|copies| is_one(copies)).count() as f64 / decided.len() as f64
         };
@@ -225,19 +225,20 @@ mod tests {
             share(&|copies| copies.first().is_some_and(|copy| copy.flipped_bit.is_some())),
             0.9 * 0.4
         ));
-        let late = ROUGH.delay + ROUGH.jitter;
+        let late = FAULTY_LINK.delay + FAULTY_LINK.jitter;
         assert!(is_near(share(&|copies| copies.first().is_some_and(|copy| copy.after > late)), 0.9 * 0.3));
         let all = decided.iter().flatten();
         assert!(
-            all.into_iter().all(|copy| (ROUGH.delay..late + FaultInjector::HELD_BACK).contains(&copy.after))
+            all.into_iter()
+                .all(|copy| (FAULTY_LINK.delay..late + FaultInjector::HELD_BACK).contains(&copy.after))
         );
     }
 
     #[test]
     fn enabling_one_fault_does_not_change_the_others() {
-        let more = Conditions { corruption: 0.0, duplication: 0.0, ..ROUGH };
+        let more = Conditions { corruption: 0.0, duplication: 0.0, ..FAULTY_LINK };
         let lost = |conditions| -> Vec<bool> { decisions(7, conditions).iter().map(Vec::is_empty).collect() };
-        assert_eq!(lost(&ROUGH), lost(&more));
+        assert_eq!(lost(&FAULTY_LINK), lost(&more));
     }
 
     #[test]
@@ -251,24 +252,24 @@ mod tests {
     fn sender_conditions_override_general_ones() {
         let (one, other) = (SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2)));
         let link = LinkControl::default();
-        link.set(Direction::ToTarget, ROUGH);
+        link.set(Direction::ToTarget, FAULTY_LINK);
         link.set_for_sender(one, Direction::ToTarget, Conditions::CUT);
-        assert_eq!(link.of(one, Direction::ToTarget), Conditions::CUT);
-        assert_eq!(link.of(other, Direction::ToTarget), ROUGH);
-        assert_eq!(link.of(one, Direction::FromTarget), Conditions::default());
+        assert_eq!(link.conditions_for(one, Direction::ToTarget), Conditions::CUT);
+        assert_eq!(link.conditions_for(other, Direction::ToTarget), FAULTY_LINK);
+        assert_eq!(link.conditions_for(one, Direction::FromTarget), Conditions::default());
         link.set_for_host(one.ip(), Direction::FromTarget, Conditions::CUT);
-        assert_eq!(link.of(other, Direction::FromTarget), Conditions::CUT);
+        assert_eq!(link.conditions_for(other, Direction::FromTarget), Conditions::CUT);
         let elsewhere = SocketAddr::from(([127, 0, 0, 2], 1));
-        assert_eq!(link.of(elsewhere, Direction::FromTarget), Conditions::default());
+        assert_eq!(link.conditions_for(elsewhere, Direction::FromTarget), Conditions::default());
         link.clear();
-        assert_eq!(link.of(one, Direction::ToTarget), Conditions::default());
+        assert_eq!(link.conditions_for(one, Direction::ToTarget), Conditions::default());
     }
 
     #[test]
     fn flip_wraps_the_bit_index() {
         let mut bytes = [0; 3];
-        flip(&mut bytes, 24 + 9);
+        flip_bit(&mut bytes, 24 + 9);
         assert_eq!(bytes, [0, 2, 0]);
-        flip(&mut [], 5);
+        flip_bit(&mut [], 5);
     }
 }

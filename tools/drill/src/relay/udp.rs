@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Conditions, Direction, FaultInjector, LinkControl, QUEUED_MAX, SENDERS_MAX, flip};
+use super::{Conditions, Direction, FaultInjector, LinkControl, QUEUED_MAX, SENDERS_MAX, flip_bit};
 
 const DATAGRAM_BYTES_MAX: usize = 65_536;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(1);
@@ -38,7 +38,7 @@ impl UdpRelay {
         socket.writable().await?;
         let link = LinkControl::default();
         let relaying =
-            Relaying { socket, target, seed, link: link.clone(), senders: BTreeMap::new(), known: 0 };
+            RelayTask { socket, target, seed, link: link.clone(), senders: BTreeMap::new(), known: 0 };
         Ok(UdpRelay { address, link, running: tokio::spawn(relaying.run()) })
     }
 
@@ -59,7 +59,7 @@ impl Drop for UdpRelay {
     }
 }
 
-struct Relaying {
+struct RelayTask {
     socket: Arc<UdpSocket>,
     target: SocketAddr,
     seed: u64,
@@ -71,13 +71,13 @@ struct Relaying {
 
 /// One sender's path to the target. A background task runs the return path.
 struct Sender {
-    to_target: Lane,
+    to_target: OneWayLink,
     last_active: Instant,
     /// Aborted when the sender is dropped.
     _tasks: JoinSet<()>,
 }
 
-impl Relaying {
+impl RelayTask {
     async fn run(mut self) {
         let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
         loop {
@@ -86,9 +86,9 @@ impl Relaying {
                 tokio::time::sleep(PAUSE_AFTER_ERROR).await;
                 continue;
             };
-            let conditions = self.link.of(from, Direction::ToTarget);
+            let conditions = self.link.conditions_for(from, Direction::ToTarget);
             match self.sender(from).await {
-                Ok(sender) => sender.to_target.pass(&buffer[..len], &conditions),
+                Ok(sender) => sender.to_target.forward(&buffer[..len], &conditions),
                 Err(error) => tracing::warn!(%error, %from, "no socket for a sender: its datagram is lost"),
             }
         }
@@ -97,7 +97,7 @@ impl Relaying {
     async fn sender(&mut self, from: SocketAddr) -> io::Result<&mut Sender> {
         if !self.senders.contains_key(&from) {
             let sender = self.new_sender(from).await?;
-            self.make_room();
+            self.evict_idle_sender();
             self.senders.insert(from, sender);
         }
         let sender = self.senders.get_mut(&from).expect("it is there, or was just added");
@@ -113,11 +113,11 @@ impl Relaying {
         let seed = hash(self.seed, self.known);
         self.known += 1;
         let mut tasks = JoinSet::new();
-        let to_target = Lane::new(FaultInjector::new(hash(seed, 0)), &mut tasks, {
+        let to_target = OneWayLink::new(FaultInjector::new(hash(seed, 0)), &mut tasks, {
             let socket = Arc::clone(&socket);
             move |bytes| drop(socket.try_send(bytes))
         });
-        let mut from_target = Lane::new(FaultInjector::new(hash(seed, 1)), &mut tasks, {
+        let mut from_target = OneWayLink::new(FaultInjector::new(hash(seed, 1)), &mut tasks, {
             let socket = Arc::clone(&self.socket);
             move |bytes| drop(socket.try_send_to(bytes, from))
         });
@@ -127,7 +127,8 @@ impl Relaying {
             loop {
                 match socket.recv(&mut buffer).await {
                     Ok(len) => {
-                        from_target.pass(&buffer[..len], &link.of(from, Direction::FromTarget));
+                        from_target
+                            .forward(&buffer[..len], &link.conditions_for(from, Direction::FromTarget));
                     }
                     // The target is down, but a killed broker will be restarted.
                     Err(_) => tokio::time::sleep(PAUSE_AFTER_ERROR).await,
@@ -137,7 +138,7 @@ impl Relaying {
         Ok(Sender { to_target, last_active: Instant::now(), _tasks: tasks })
     }
 
-    fn make_room(&mut self) {
+    fn evict_idle_sender(&mut self) {
         if self.senders.len() < SENDERS_MAX {
             return;
         }
@@ -147,32 +148,32 @@ impl Relaying {
 }
 
 /// One direction of one sender. Undelayed datagrams are sent at once, or dropped if the socket is full.
-struct Lane {
+struct OneWayLink {
     injector: FaultInjector,
     send: Forward,
     late: mpsc::Sender<(Instant, Vec<u8>)>,
 }
 
-impl Lane {
+impl OneWayLink {
     fn new(
         injector: FaultInjector,
         tasks: &mut JoinSet<()>,
         send: impl Fn(&[u8]) + Send + Sync + 'static,
-    ) -> Lane {
+    ) -> OneWayLink {
         let send: Forward = Arc::new(send);
         let (late, queue) = mpsc::channel(QUEUED_MAX);
-        tasks.spawn(deliver_late(queue, Arc::clone(&send)));
-        Lane { injector, send, late }
+        tasks.spawn(deliver_delayed(queue, Arc::clone(&send)));
+        OneWayLink { injector, send, late }
     }
 
-    fn pass(&mut self, bytes: &[u8], conditions: &Conditions) {
-        for copy in self.injector.decide(conditions) {
+    fn forward(&mut self, bytes: &[u8], conditions: &Conditions) {
+        for copy in self.injector.next_arrivals(conditions) {
             if copy.after.is_zero() && copy.flipped_bit.is_none() {
                 (self.send)(bytes);
                 continue;
             }
             let mut bytes = bytes.to_vec();
-            copy.flipped_bit.into_iter().for_each(|bit| flip(&mut bytes, bit));
+            copy.flipped_bit.into_iter().for_each(|bit| flip_bit(&mut bytes, bit));
             // A full queue drops the datagram.
             let _ = self.late.try_send((Instant::now() + copy.after, bytes));
         }
@@ -180,7 +181,7 @@ impl Lane {
 }
 
 /// Sends each delayed datagram when it is due. Ties are sent in arrival order.
-async fn deliver_late(mut queue: mpsc::Receiver<(Instant, Vec<u8>)>, send: Forward) {
+async fn deliver_delayed(mut queue: mpsc::Receiver<(Instant, Vec<u8>)>, send: Forward) {
     let mut waiting: BinaryHeap<Reverse<(Instant, u64, Vec<u8>)>> = BinaryHeap::new();
     let mut arrived = 0;
     loop {
@@ -205,9 +206,9 @@ mod tests {
     use super::*;
     use tokio::time::timeout;
 
-    const SOON: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
     /// Long enough for a datagram to arrive on loopback.
-    const A_WHILE: Duration = Duration::from_millis(100);
+    const SILENCE_WAIT: Duration = Duration::from_millis(100);
 
     struct Pair {
         relay: UdpRelay,
@@ -224,17 +225,19 @@ mod tests {
         near.connect(relay.address()).await.expect("loopback");
         near.send(b"hello").await.expect("loopback");
         let mut buffer = [0; 100];
-        let (_, near_from_far) =
-            timeout(SOON, far.recv_from(&mut buffer)).await.expect("it arrives in time").expect("loopback");
+        let (_, near_from_far) = timeout(TIMEOUT, far.recv_from(&mut buffer))
+            .await
+            .expect("it arrives in time")
+            .expect("loopback");
         Pair { relay, near, far, near_from_far }
     }
 
     impl Pair {
-        async fn there(&self, bytes: &[u8]) {
+        async fn send_to_target(&self, bytes: &[u8]) {
             self.near.send(bytes).await.expect("loopback");
         }
 
-        async fn back(&self, bytes: &[u8]) {
+        async fn send_back(&self, bytes: &[u8]) {
             self.far.send_to(bytes, self.near_from_far).await.expect("loopback");
         }
     }
@@ -248,26 +251,26 @@ mod tests {
     #[tokio::test]
     async fn datagrams_pass_both_ways() {
         let pair = pair().await;
-        pair.there(b"one").await;
-        assert_eq!(received(&pair.far, SOON).await.as_deref(), Some(&b"one"[..]));
-        pair.back(b"two").await;
-        assert_eq!(received(&pair.near, SOON).await.as_deref(), Some(&b"two"[..]));
+        pair.send_to_target(b"one").await;
+        assert_eq!(received(&pair.far, TIMEOUT).await.as_deref(), Some(&b"one"[..]));
+        pair.send_back(b"two").await;
+        assert_eq!(received(&pair.near, TIMEOUT).await.as_deref(), Some(&b"two"[..]));
     }
 
     #[tokio::test]
     async fn cut_drops_one_or_both_directions_until_cleared() {
         let pair = pair().await;
         pair.relay.link().set(Direction::FromTarget, Conditions::CUT);
-        pair.back(b"lost").await;
-        pair.there(b"passes").await;
-        assert_eq!(received(&pair.far, SOON).await.as_deref(), Some(&b"passes"[..]));
-        assert_eq!(received(&pair.near, A_WHILE).await, None);
+        pair.send_back(b"lost").await;
+        pair.send_to_target(b"passes").await;
+        assert_eq!(received(&pair.far, TIMEOUT).await.as_deref(), Some(&b"passes"[..]));
+        assert_eq!(received(&pair.near, SILENCE_WAIT).await, None);
         pair.relay.link().cut();
-        pair.there(b"lost").await;
-        assert_eq!(received(&pair.far, A_WHILE).await, None);
+        pair.send_to_target(b"lost").await;
+        assert_eq!(received(&pair.far, SILENCE_WAIT).await, None);
         pair.relay.link().clear();
-        pair.there(b"again").await;
-        assert_eq!(received(&pair.far, SOON).await.as_deref(), Some(&b"again"[..]));
+        pair.send_to_target(b"again").await;
+        assert_eq!(received(&pair.far, TIMEOUT).await.as_deref(), Some(&b"again"[..]));
     }
 
     #[tokio::test]
@@ -275,11 +278,11 @@ mod tests {
         let pair = pair().await;
         let near = pair.near.local_addr().expect("bound");
         pair.relay.link().set_for_sender(near, Direction::ToTarget, Conditions::CUT);
-        pair.there(b"lost").await;
+        pair.send_to_target(b"lost").await;
         let other = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         other.send_to(b"passes", pair.relay.address()).await.expect("loopback");
-        assert_eq!(received(&pair.far, SOON).await.as_deref(), Some(&b"passes"[..]));
-        assert_eq!(received(&pair.far, A_WHILE).await, None);
+        assert_eq!(received(&pair.far, TIMEOUT).await.as_deref(), Some(&b"passes"[..]));
+        assert_eq!(received(&pair.far, SILENCE_WAIT).await, None);
     }
 
     #[tokio::test]
@@ -291,14 +294,14 @@ mod tests {
             Conditions { delay, duplication: 1.0, corruption: 1.0, ..Conditions::default() },
         );
         let sent = Instant::now();
-        pair.there(b"word").await;
+        pair.send_to_target(b"word").await;
         for _ in 0..2 {
-            let bytes = received(&pair.far, SOON).await.expect("both copies arrive");
+            let bytes = received(&pair.far, TIMEOUT).await.expect("both copies arrive");
             let flipped: u32 = bytes.iter().zip(b"word").map(|(a, b)| (a ^ b).count_ones()).sum();
             assert_eq!((bytes.len(), flipped), (4, 1));
         }
         assert!(sent.elapsed() >= delay);
-        assert_eq!(received(&pair.far, A_WHILE).await, None);
+        assert_eq!(received(&pair.far, SILENCE_WAIT).await, None);
     }
 
     #[tokio::test]
@@ -307,11 +310,11 @@ mod tests {
         let conditions = Conditions { reordering: 0.5, ..Conditions::default() };
         pair.relay.link().set(Direction::ToTarget, conditions);
         for number in 0..50u8 {
-            pair.there(&[number]).await;
+            pair.send_to_target(&[number]).await;
         }
         let mut arrived = Vec::new();
         for _ in 0..50 {
-            arrived.extend(received(&pair.far, SOON).await.expect("no datagram is lost"));
+            arrived.extend(received(&pair.far, TIMEOUT).await.expect("no datagram is lost"));
         }
         assert!(!arrived.is_sorted(), "some are overtaken");
         arrived.sort_unstable();

@@ -6,19 +6,19 @@ use quire_client::{
     GroupDescription, GroupMember, GroupProgress, GroupState, MemberPartition, ProgressLog, RemovedMember,
     RewoundOffset, Timestamp,
 };
-use quire_command::output::{counted, quoted, thousands};
+use quire_command::output::{counted, shell_quote, thousands};
 use quire_command::time;
 
 /// A member that is alive sends a heartbeat within this time.
-const SILENT_FROM: Duration = Duration::from_secs(8);
+const HEARTBEAT_AGE_MAX: Duration = Duration::from_secs(8);
 /// A lagging partition is reported if its member has not committed for this long.
-const UNCOMMITTED_FROM: Duration = Duration::from_secs(10);
+const COMMIT_AGE_MAX: Duration = Duration::from_secs(10);
 /// Retention is reported if it will reach the group's position within this time.
-const RETENTION_SOON: Duration = Duration::from_secs(24 * 60 * 60);
+const RETENTION_WARNING_TIME: Duration = Duration::from_secs(24 * 60 * 60);
 /// How long a removed member or a rewound offset is reported.
-const REMOVED_FOR: Duration = Duration::from_secs(60 * 60);
+const RECENT_EVENT_WINDOW: Duration = Duration::from_secs(60 * 60);
 /// The most partitions listed in one message.
-const NAMED_MAX: usize = 4;
+const LISTED_PARTITIONS_MAX: usize = 4;
 
 /// How serious a finding is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,35 +75,37 @@ pub struct Snapshot {
 /// Returns all findings, worst first. `earlier` is a previous snapshot, used to measure rates.
 pub fn explain(earlier: &Snapshot, now: &Snapshot) -> Vec<Finding> {
     let mut findings = Vec::new();
-    lost(now, &mut findings);
-    beyond_end(now, &mut findings);
-    rewound(now, &mut findings);
-    empty_group(now, &mut findings);
-    removed(now, &mut findings);
-    unassigned(now, &mut findings);
-    members(now, &mut findings);
-    partitions(now, &mut findings);
-    pace(earlier, now, &mut findings);
-    retention(now, &mut findings);
+    check_lost_records(now, &mut findings);
+    check_beyond_end(now, &mut findings);
+    check_rewound(now, &mut findings);
+    check_empty_group(now, &mut findings);
+    check_removed_members(now, &mut findings);
+    check_unassigned(now, &mut findings);
+    check_members(now, &mut findings);
+    check_partitions(now, &mut findings);
+    check_lag_growth(earlier, now, &mut findings);
+    check_retention(now, &mut findings);
     findings.sort_by_key(|finding| finding.weight);
     findings
 }
 
-fn add(findings: &mut Vec<Finding>, weight: Severity, what: String, todo: impl Into<String>) {
+fn add_finding(findings: &mut Vec<Finding>, weight: Severity, what: String, todo: impl Into<String>) {
     findings.push(Finding { weight, what, todo: todo.into() });
 }
 
-fn name(group: &Snapshot) -> &str {
+fn group_name(group: &Snapshot) -> &str {
     &group.group.summary.name
 }
 
 /// Returns a member's instance id, or else its shortened member id.
 pub fn member_name(member: &GroupMember) -> String {
-    quire_command::output::one_line(&member.instance_id.clone().unwrap_or_else(|| short(&member.id)))
+    quire_command::output::one_line(
+        &member.instance_id.clone().unwrap_or_else(|| short_member_id(&member.id)),
+    )
 }
 
 /// Shortens a member id. A classic id is a shared client name plus 32 random digits; only digits are used.
-fn short(id: &str) -> String {
+fn short_member_id(id: &str) -> String {
     let drawn = id.rsplit_once('-').map(|(_, drawn)| drawn).filter(|drawn| drawn.len() == 32);
     drawn.unwrap_or(id).chars().take(8).collect()
 }
@@ -113,7 +115,7 @@ fn member_label(member: &GroupMember) -> String {
 }
 
 /// Formats `partition 3` or `partitions 1, 2, 3, 4 and 12 more`, with topic names if there are several.
-fn listed(partitions: &[(&str, u32)]) -> String {
+fn format_partitions(partitions: &[(&str, u32)]) -> String {
     let topics: std::collections::BTreeSet<_> = partitions.iter().map(|(topic, _)| *topic).collect();
     let one = |(topic, partition): &(&str, u32)| match topics.len() {
         1 => partition.to_string(),
@@ -123,25 +125,25 @@ fn listed(partitions: &[(&str, u32)]) -> String {
         1 => "partition ".to_owned(),
         _ => "partitions ".to_owned(),
     };
-    text.push_str(&partitions.iter().take(NAMED_MAX).map(one).collect::<Vec<_>>().join(", "));
-    if partitions.len() > NAMED_MAX {
-        text.push_str(&format!(" and {} more", partitions.len() - NAMED_MAX));
+    text.push_str(&partitions.iter().take(LISTED_PARTITIONS_MAX).map(one).collect::<Vec<_>>().join(", "));
+    if partitions.len() > LISTED_PARTITIONS_MAX {
+        text.push_str(&format!(" and {} more", partitions.len() - LISTED_PARTITIONS_MAX));
     }
     text
 }
 
-fn of_member(partitions: &[MemberPartition]) -> String {
+fn format_assignment(partitions: &[MemberPartition]) -> String {
     let named: Vec<_> =
         partitions.iter().map(|partition| (partition.topic.as_str(), partition.id.partition.0)).collect();
-    listed(&named)
+    format_partitions(&named)
 }
 
-fn lost(now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_lost_records(now: &Snapshot, findings: &mut Vec<Finding>) {
     for progress in &now.progress {
         let Ok(log) = &progress.log else { continue };
         if log.lost > 0 {
             let (topic, partition) = (&progress.topic, progress.id.partition);
-            add(
+            add_finding(
                 findings,
                 Severity::Stuck,
                 format!(
@@ -161,11 +163,11 @@ pub fn is_beyond_end(progress: &GroupProgress) -> bool {
     progress.log.as_ref().is_ok_and(|log| progress.committed.is_some_and(|committed| committed > log.end))
 }
 
-fn beyond_end(now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_beyond_end(now: &Snapshot, findings: &mut Vec<Finding>) {
     for progress in now.progress.iter().filter(|progress| is_beyond_end(progress)) {
         let (Some(committed), Ok(log)) = (progress.committed, &progress.log) else { continue };
         let (topic, partition) = (&progress.topic, progress.id.partition);
-        add(
+        add_finding(
             findings,
             Severity::Stuck,
             format!(
@@ -177,25 +179,25 @@ fn beyond_end(now: &Snapshot, findings: &mut Vec<Finding>) {
             format!(
                 "before the log grows past it, start a consumer, which goes back, or choose the position: quire group reset {} \
                  --topic {} --partition {partition} --to beginning",
-                quoted(name(now)),
-                quoted(topic)
+                shell_quote(group_name(now)),
+                shell_quote(topic)
             ),
         );
     }
 }
 
-fn rewound(now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_rewound(now: &Snapshot, findings: &mut Vec<Finding>) {
     for RewoundOffset { topic, partition, from, to, ago } in
-        now.rewound.iter().filter(|it| it.ago < REMOVED_FOR)
+        now.rewound.iter().filter(|it| it.ago < RECENT_EVENT_WINDOW)
     {
-        add(
+        add_finding(
             findings,
             Severity::Note,
             format!(
                 "partition {partition} of {topic}: a member moved the committed offset back from {} to {}, {} ago",
                 thousands(from.0),
                 thousands(to.0),
-                time::show_took(*ago)
+                time::format_elapsed(*ago)
             ),
             "members do so when the log lacks the offset, as after a migration or a truncation: records may be processed twice",
         );
@@ -206,14 +208,17 @@ fn lag(now: &Snapshot) -> u64 {
     now.progress.iter().filter_map(|progress| progress.log.as_ref().ok()).map(|log| log.lag).sum()
 }
 
-fn empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
     if now.group.summary.state != GroupState::Empty {
         return;
     }
-    let since = now.group.since.map(|since| format!(" for {}", time::show_took(since))).unwrap_or_default();
+    let since =
+        now.group.since.map(|since| format!(" for {}", time::format_elapsed(since))).unwrap_or_default();
     let topic = now.progress.first().map_or("TOPIC", |progress| progress.topic.as_str());
     let is_known = now.progress.iter().all(|progress| progress.log.is_ok() && !is_beyond_end(progress));
-    let start = || format!("start its consumers, e.g. quire consume {topic} --group {}", quoted(name(now)));
+    let start = || {
+        format!("start its consumers, e.g. quire consume {topic} --group {}", shell_quote(group_name(now)))
+    };
     let (weight, waiting, todo) = match lag(now) {
         _ if now.progress.is_empty() => (Severity::Stuck, "it has committed nothing".to_owned(), start()),
         0 if is_known => (Severity::Note, "it has processed all records".to_owned(), idle_advice(now)),
@@ -223,14 +228,14 @@ fn empty_group(now: &Snapshot, findings: &mut Vec<Finding>) {
             (Severity::Stuck, format!("no member processes its {waiting}"), start())
         }
     };
-    add(findings, weight, format!("the group has had no members{since}: {waiting}"), todo);
+    add_finding(findings, weight, format!("the group has had no members{since}: {waiting}"), todo);
 }
 
 fn idle_advice(now: &Snapshot) -> String {
     let next = "nothing to do: a consumer that joins continues with the next record";
     match (now.offsets_retention, now.group.since) {
         (Some(kept), Some(since)) => {
-            let left = time::show_took(kept.saturating_sub(since));
+            let left = time::format_elapsed(kept.saturating_sub(since));
             format!("{next}, unless none joins within {left}: then the group's offsets are deleted")
         }
         _ => next.to_owned(),
@@ -238,37 +243,37 @@ fn idle_advice(now: &Snapshot) -> String {
 }
 
 /// Reports recently removed members that have not rejoined.
-fn removed(now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_removed_members(now: &Snapshot, findings: &mut Vec<Finding>) {
     let is_back = |gone: &&RemovedMember| now.group.members.iter().any(|member| member.id == gone.id);
-    for gone in now.removed.iter().filter(|gone| gone.ago < REMOVED_FOR && !is_back(gone)) {
+    for gone in now.removed.iter().filter(|gone| gone.ago < RECENT_EVENT_WINDOW && !is_back(gone)) {
         let why = match gone.kept_partitions {
             true => "it did not give up partitions in time",
             false => "it sent no heartbeat for its whole session",
         };
-        let (id, ago) = (short(&gone.id), time::show_took(gone.ago));
+        let (id, ago) = (short_member_id(&gone.id), time::format_elapsed(gone.ago));
         let todo = match now.group.members.is_empty() {
             true => "if it should still run, see its log, and start it again",
             false => {
                 "the other members have its partitions; if it should still run, see its log, and start it again"
             }
         };
-        add(findings, Severity::Note, format!("member {id} was removed {ago} ago: {why}"), todo);
+        add_finding(findings, Severity::Note, format!("member {id} was removed {ago} ago: {why}"), todo);
     }
 }
 
-fn unassigned(now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_unassigned(now: &Snapshot, findings: &mut Vec<Finding>) {
     let (partitions, members) = (&now.unassigned, now.group.members.len() as u64);
     if partitions.is_empty() {
         return;
     }
     let topics: std::collections::BTreeSet<_> =
         partitions.iter().map(|partition| partition.topic.as_str()).collect();
-    add(
+    add_finding(
         findings,
         Severity::Stuck,
         format!(
             "{} of {}: not assigned to a member, because the group's {} can read no more partitions of one broker",
-            of_member(partitions),
+            format_assignment(partitions),
             topics.into_iter().collect::<Vec<_>>().join(", "),
             counted(members, "member")
         ),
@@ -276,17 +281,17 @@ fn unassigned(now: &Snapshot, findings: &mut Vec<Finding>) {
     );
 }
 
-fn members(now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_members(now: &Snapshot, findings: &mut Vec<Finding>) {
     let members = &now.group.members;
     for member in members {
-        one_member(now, member, findings);
+        check_member(now, member, findings);
     }
-    if let Some(finding) = without_assignment(now) {
+    if let Some(finding) = check_missing_assignment(now) {
         return findings.push(finding);
     }
     if now.group.summary.state == GroupState::Reconciling {
-        let since = now.group.since.map(|since| format!(" for {}", time::show_took(since)));
-        add(
+        let since = now.group.since.map(|since| format!(" for {}", time::format_elapsed(since)));
+        add_finding(
             findings,
             Severity::Note,
             format!(
@@ -300,8 +305,9 @@ fn members(now: &Snapshot, findings: &mut Vec<Finding>) {
     let idle: Vec<_> =
         members.iter().filter(|member| member.target.is_empty() && member.assigned.is_empty()).collect();
     if !idle.is_empty() && idle.len() < members.len() {
-        let names: Vec<_> = idle.iter().take(NAMED_MAX).map(|member| member_name(member)).collect();
-        add(
+        let names: Vec<_> =
+            idle.iter().take(LISTED_PARTITIONS_MAX).map(|member| member_name(member)).collect();
+        add_finding(
             findings,
             Severity::Note,
             format!(
@@ -315,7 +321,7 @@ fn members(now: &Snapshot, findings: &mut Vec<Finding>) {
     }
     if !members.is_empty() && idle.len() == members.len() {
         let topics = now.group.summary.topics.join(", ");
-        add(
+        add_finding(
             findings,
             Severity::Stuck,
             format!("no member has a partition; they subscribe to {topics}"),
@@ -325,13 +331,13 @@ fn members(now: &Snapshot, findings: &mut Vec<Finding>) {
 }
 
 /// Explains why a classic group has no meaningful assignment, if that is so.
-fn without_assignment(now: &Snapshot) -> Option<Finding> {
+fn check_missing_assignment(now: &Snapshot) -> Option<Finding> {
     let group = Some(&now.group).filter(|group| group.protocol == "classic")?;
     let since = group.since.unwrap_or_default();
     match group.summary.state {
 GroupState::Reconciling => Some(Finding {
-weight: if since >= UNCOMMITTED_FROM { Severity::Slow } else { Severity::Note },
-what: format!("the group has been rebalancing for {}: all members must join again", time::show_took(since)),
+weight: if since >= COMMIT_AGE_MAX { Severity::Slow } else { Severity::Note },
+what: format!("the group has been rebalancing for {}: all members must join again", time::format_elapsed(since)),
 todo: "a member joins at its next poll, or is removed after its max.poll.interval.ms: check which one is busy".into(), }),
 GroupState::Stable if group.summary.topics.is_empty() => Some(Finding {
 weight: Severity::Note,
@@ -340,40 +346,41 @@ todo: "nothing to do if they share other work, as Kafka Connect's workers do".in
 _ => None, }
 }
 
-fn one_member(now: &Snapshot, member: &GroupMember, findings: &mut Vec<Finding>) {
+fn check_member(now: &Snapshot, member: &GroupMember, findings: &mut Vec<Finding>) {
     if member.is_away {
         let left = member.session_timeout.saturating_sub(member.silent_for.unwrap_or_default());
-        add(
+        add_finding(
             findings,
             Severity::Slow,
             format!("static member {} left for a while and keeps its partitions", member_label(member)),
-            format!("start it again, or wait {}: then others take over", time::show_took(left)),
+            format!("start it again, or wait {}: then others take over", time::format_elapsed(left)),
         );
         return;
     }
-    if let Some(silent) = member.silent_for.filter(|silent| *silent >= SILENT_FROM) {
-        let left = time::show_took(member.session_timeout.saturating_sub(silent));
+    if let Some(silent) = member.silent_for.filter(|silent| *silent >= HEARTBEAT_AGE_MAX) {
+        let left = time::format_elapsed(member.session_timeout.saturating_sub(silent));
         let unread = match member.assigned.as_slice() {
             [] => String::new(),
-            assigned => format!(", and no member reads its {}", of_member(assigned)),
+            assigned => format!(", and no member reads its {}", format_assignment(assigned)),
         };
-        let has_others = now.group.members.iter().any(|other| other.id != member.id && !is_silent(other));
+        let has_others =
+            now.group.members.iter().any(|other| other.id != member.id && !is_heartbeat_overdue(other));
         let next = match has_others {
             true => "the other members get its partitions".to_owned(),
             false if now.group.protocol == "classic" => "its partitions wait for a new one".to_owned(),
             false => format!(
                 "its partitions wait for a new one: quire consume {} --group {}",
                 member.topics.first().map_or("TOPIC", String::as_str),
-                quoted(name(now))
+                shell_quote(group_name(now))
             ),
         };
-        add(
+        add_finding(
             findings,
             Severity::Stuck,
             format!(
                 "member {} has sent no heartbeat for {}{unread}",
                 member_label(member),
-                time::show_took(silent)
+                time::format_elapsed(silent)
             ),
             format!("check whether it still runs; in {left} the group removes it, and {next}"),
         );
@@ -381,41 +388,41 @@ fn one_member(now: &Snapshot, member: &GroupMember, findings: &mut Vec<Finding>)
     if !member.revoking.is_empty() {
         let since = member.revoking_for.unwrap_or_default();
         let left = member.rebalance_timeout.saturating_sub(since);
-        add(
+        add_finding(
             findings,
-            if since >= UNCOMMITTED_FROM { Severity::Stuck } else { Severity::Note },
+            if since >= COMMIT_AGE_MAX { Severity::Stuck } else { Severity::Note },
             format!(
                 "member {} was asked {} ago to give up {}, and has not",
                 member_label(member),
-                time::show_took(since),
-                of_member(&member.revoking)
+                time::format_elapsed(since),
+                format_assignment(&member.revoking)
             ),
             format!(
                 "it does so when it requests its next record: check what it is busy with; the group removes it in {}",
-                time::show_took(left)
+                time::format_elapsed(left)
             ),
         );
     }
     if let Some((_, owner)) = member.awaited.first() {
         let partitions: Vec<_> = member.awaited.iter().map(|(partition, _)| partition.clone()).collect();
         let owner: String = owner.chars().take(8).collect();
-        add(
+        add_finding(
             findings,
             Severity::Note,
             format!(
                 "member {} waits for {}, which {owner} still has",
                 member_label(member),
-                of_member(&partitions)
+                format_assignment(&partitions)
             ),
             "see the entry of that member",
         );
     }
 }
 
-fn partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     for progress in &now.progress {
         if let Err(error) = &progress.log {
-            add(
+            add_finding(
                 findings,
                 Severity::Stuck,
                 format!("partition {} of {}: {error}", progress.id.partition, progress.topic),
@@ -427,9 +434,9 @@ fn partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     for (index, member) in now.group.members.iter().enumerate() {
         let stale = |progress: &&GroupProgress| {
             // Ignore lag from records too new to have been committed.
-            let waits = |log: &ProgressLog| log.behind.is_none_or(|behind| behind >= UNCOMMITTED_FROM);
+            let waits = |log: &ProgressLog| log.behind.is_none_or(|behind| behind >= COMMIT_AGE_MAX);
             let has_lag = progress.log.as_ref().is_ok_and(|log| log.lag > 0 && waits(log));
-            progress.member == Some(index) && has_lag && uncommitted_for(progress, now) >= UNCOMMITTED_FROM
+            progress.member == Some(index) && has_lag && time_since_commit(progress, now) >= COMMIT_AGE_MAX
         };
         let stale: Vec<_> = now.progress.iter().filter(stale).collect();
         if stale.is_empty() {
@@ -440,22 +447,22 @@ fn partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
         let named: Vec<_> =
             stale.iter().map(|progress| (progress.topic.as_str(), progress.id.partition.0)).collect();
         let committed = stale.iter().filter(|progress| progress.committed_at.is_some());
-        let since = match committed.map(|progress| uncommitted_for(progress, now)).min() {
+        let since = match committed.map(|progress| time_since_commit(progress, now)).min() {
             Some(since) if stale.iter().all(|progress| progress.committed_at.is_some()) => {
-                format!("has committed nothing for {}", time::show_took(since))
+                format!("has committed nothing for {}", time::format_elapsed(since))
             }
             _ => "has not committed anything yet".to_owned(),
         };
-        add(
+        add_finding(
             findings,
             Severity::Slow,
             format!(
                 "{}: member {} {since}, and {} wait",
-                listed(&named),
+                format_partitions(&named),
                 member_label(member),
                 counted(records, "record")
             ),
-            match is_silent(member) {
+            match is_heartbeat_overdue(member) {
                 true => "see the entry of that member",
                 false => "check whether it is stuck on a record, or lacks a manual commit",
             },
@@ -463,11 +470,11 @@ fn partitions(now: &Snapshot, findings: &mut Vec<Finding>) {
     }
 }
 
-fn is_silent(member: &GroupMember) -> bool {
-    member.is_away || member.silent_for.is_some_and(|silent| silent >= SILENT_FROM)
+fn is_heartbeat_overdue(member: &GroupMember) -> bool {
+    member.is_away || member.silent_for.is_some_and(|silent| silent >= HEARTBEAT_AGE_MAX)
 }
 
-fn uncommitted_for(progress: &GroupProgress, now: &Snapshot) -> Duration {
+fn time_since_commit(progress: &GroupProgress, now: &Snapshot) -> Duration {
     match progress.committed_at {
         Some(at) => Duration::from_millis(now.at.0.saturating_sub(at.0).max(0) as u64),
         None => Duration::MAX,
@@ -475,7 +482,7 @@ fn uncommitted_for(progress: &GroupProgress, now: &Snapshot) -> Duration {
 }
 
 /// Compares the produce rate with the commit rate between the two snapshots.
-fn pace(earlier: &Snapshot, now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_lag_growth(earlier: &Snapshot, now: &Snapshot, findings: &mut Vec<Finding>) {
     let seconds = now.at.0.saturating_sub(earlier.at.0).max(1) as f64 / 1000.0;
     let (mut came, mut done, mut behind) = (0, 0, Vec::new());
     for progress in &now.progress {
@@ -496,12 +503,12 @@ fn pace(earlier: &Snapshot, now: &Snapshot, findings: &mut Vec<Finding>) {
         return;
     }
     let rate = |count: u64| thousands((count as f64 / seconds).round() as u64);
-    add(
+    add_finding(
         findings,
         Severity::Slow,
         format!(
             "{}: {} records/s come in and {}/s are processed: the group falls behind",
-            listed(&behind),
+            format_partitions(&behind),
             rate(came),
             rate(done)
         ),
@@ -509,20 +516,20 @@ fn pace(earlier: &Snapshot, now: &Snapshot, findings: &mut Vec<Finding>) {
     );
 }
 
-fn retention(now: &Snapshot, findings: &mut Vec<Finding>) {
+fn check_retention(now: &Snapshot, findings: &mut Vec<Finding>) {
     let soon = now.progress.iter().filter_map(|progress| {
         let left = progress.log.as_ref().ok().filter(|log| log.lost == 0)?.retention_in?;
-        (left < RETENTION_SOON).then_some((left, progress))
+        (left < RETENTION_WARNING_TIME).then_some((left, progress))
     });
     let Some((left, progress)) = soon.min_by_key(|(left, _)| *left) else { return };
-    add(
+    add_finding(
         findings,
         Severity::Slow,
         format!(
             "partition {} of {}: in {} retention removes records that the group has not processed",
             progress.id.partition,
             progress.topic,
-            time::show_took(left)
+            time::format_elapsed(left)
         ),
         format!(
             "process faster, or keep them longer: quire topic alter {} --config retention.ms=…",
