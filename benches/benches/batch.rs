@@ -154,8 +154,8 @@ fn bench_idempotence(c: &mut Criterion) {
             frame.base_offset = Offset(appended);
             let numbering = header.numbering().expect("it has one").expect("it is numbered");
             states.admit(&numbering, UnknownProducerPolicy::Reject).expect("it is the next");
-            states.appended(&numbering, frame);
-            states.settle();
+            states.on_appended(&numbering, frame);
+            states.clear_admitted();
             appended += 1;
         };
         group.throughput(Throughput::Elements(1));

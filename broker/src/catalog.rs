@@ -68,7 +68,7 @@ impl Catalog {
 
     /// Returns the topic name closest to a mistyped one, if any is close.
     pub fn nearest_name(&self, name: &str) -> Option<String> {
-        self.image.nearest_name(name).map(|name| name.to_string())
+        self.image.closest_topic_name(name).map(|name| name.to_string())
     }
 
     /// Returns the name of a topic, even one that is being deleted.
@@ -92,7 +92,7 @@ impl Catalog {
     pub fn held(&self) -> impl Iterator<Item = TopicPartition> + '_ {
         let broker = self.broker();
         self.image.topics().flat_map(move |topic| {
-            let is_ours = move |index| broker.is_some_and(|broker| topic.is_held(index, broker));
+            let is_ours = move |index| broker.is_some_and(|broker| topic.expects_log_on_disk(index, broker));
             topic
                 .partitions
                 .iter()

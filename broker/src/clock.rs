@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use quire_engine::Time;
-use quire_engine::controller::clocks::ClockVerdict;
+use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::wall_clock::{TimestampFloor, WallClock};
 use quire_protocol::{Timestamp, limits};
 use tokio::sync::watch;
@@ -73,23 +73,23 @@ const SAMPLE_INTERVAL_MS: i64 = 1000;
 impl SystemClock {
     /// Creates the clock of a standalone broker. Its monotonic time starts now.
     pub fn new() -> SystemClock {
-        SystemClock::with_skew_check(ClockVerdict::Alone)
+        SystemClock::with_skew_check(ClockStatus::Alone)
     }
 
     /// Creates the clock of a cluster member, not yet compared with other brokers' clocks.
     pub(crate) fn for_cluster_member() -> SystemClock {
-        SystemClock::with_skew_check(ClockVerdict::Pending)
+        SystemClock::with_skew_check(ClockStatus::Pending)
     }
 
-    fn with_skew_check(verdict: ClockVerdict) -> SystemClock {
+    fn with_skew_check(verdict: ClockStatus) -> SystemClock {
         let state = ClockState {
             wall: Mutex::new(WallClock::new(verdict)),
             is_trusted: AtomicBool::new(false),
             ahead_ms: AtomicI64::new(0),
-            awaits_verdict: AtomicBool::new(verdict == ClockVerdict::Pending),
+            awaits_verdict: AtomicBool::new(verdict == ClockStatus::Pending),
             lead_ms: AtomicI64::new(TimestampFloor::NONE.0),
             next_sample_ms: AtomicI64::new(0),
-            allows_set_back: AtomicBool::new(verdict == ClockVerdict::Alone),
+            allows_set_back: AtomicBool::new(verdict == ClockStatus::Alone),
         };
         SystemClock { origin: Instant::now(), state: Arc::new(state), jumps: watch::Sender::new(()) }
     }
@@ -100,9 +100,9 @@ impl SystemClock {
     }
 
     /// Applies the controller's verdict on an earlier reading of this clock.
-    pub(crate) fn on_skew_check(&self, shown: Now, verdict: ClockVerdict) {
+    pub(crate) fn on_skew_check(&self, shown: Now, verdict: ClockStatus) {
         let mut wall = self.lock_wall_clock();
-        wall.on_verdict(shown.time, verdict);
+        wall.on_clock_status(shown.time, verdict);
         self.publish_trust(&wall, shown.time);
     }
 
@@ -120,11 +120,9 @@ impl SystemClock {
 
     /// Returns how far a wrong wall clock is ahead of other brokers' clocks (ms); negative if it is behind.
     pub(crate) fn wrong_by_ms(&self) -> Option<i64> {
-        match self.lock_wall_clock().verdict() {
-            ClockVerdict::Wrong { ahead_ms } => Some(ahead_ms),
-            ClockVerdict::Pending | ClockVerdict::Uncompared | ClockVerdict::Alone | ClockVerdict::Right => {
-                None
-            }
+        match self.lock_wall_clock().status() {
+            ClockStatus::Wrong { ahead_ms } => Some(ahead_ms),
+            ClockStatus::Pending | ClockStatus::Uncompared | ClockStatus::Alone | ClockStatus::Right => None,
         }
     }
 
@@ -137,7 +135,7 @@ impl SystemClock {
         let is_trusted = wall.is_trusted(time);
         let next_sample_ms = if is_trusted { i64::MAX } else { elapsed_ms(time) + SAMPLE_INTERVAL_MS };
         self.state.lead_ms.store(wall.timestamp_floor(time).0, Ordering::Relaxed);
-        self.state.awaits_verdict.store(wall.awaits_verdict(), Ordering::Release);
+        self.state.awaits_verdict.store(wall.awaits_first_check(), Ordering::Release);
         self.state.is_trusted.store(is_trusted, Ordering::Relaxed);
         self.state.next_sample_ms.store(next_sample_ms, Ordering::Relaxed);
         is_trusted
@@ -146,7 +144,7 @@ impl SystemClock {
     /// Checks the wall clock for a jump, and returns whether it is trusted.
     fn check_for_jump(&self, time: Time, shown: Timestamp, ahead_ms: i64) -> bool {
         let mut wall = self.lock_wall_clock();
-        let jump = wall.sample(time, shown);
+        let jump = wall.detect_jump(time, shown);
         let is_trusted = self.publish_trust(&wall, time);
         self.state.ahead_ms.store(ahead_ms, Ordering::Relaxed);
         drop(wall);
@@ -202,14 +200,14 @@ impl Clock for SystemClock {
         };
         let may_set_back = is_trusted && state.allows_set_back.load(Ordering::Relaxed);
         let awaits_verdict = state.awaits_verdict.load(Ordering::Acquire);
-        let timestamp = TimestampFloor(state.lead_ms.load(Ordering::Relaxed)).stamp(time, wall);
+        let timestamp = TimestampFloor(state.lead_ms.load(Ordering::Relaxed)).next_timestamp(time, wall);
         Now { time, timestamp, wall, is_trusted, may_set_back, awaits_verdict }
     }
 
     fn check_not_before(&self, earlier: Timestamp) {
         let Now { time, wall: shown, .. } = self.now();
         let mut wall = self.lock_wall_clock();
-        let is_doubtful = wall.remember(time, shown, earlier);
+        let is_doubtful = wall.check_against_last_run(time, shown, earlier);
         self.publish_trust(&wall, time);
         drop(wall);
         if is_doubtful {
@@ -248,9 +246,9 @@ mod tests {
     async fn slow_clock_is_corrected_after_the_first_verdict() {
         const DAY_MS: i64 = 24 * 3600 * 1000;
         let clock = SystemClock::for_cluster_member();
-        clock.on_skew_check(clock.now(), ClockVerdict::Pending);
+        clock.on_skew_check(clock.now(), ClockStatus::Pending);
         assert!(clock.now().awaits_verdict && clock.wait_for_skew_check().now_or_never().is_none());
-        clock.on_skew_check(clock.now(), ClockVerdict::Wrong { ahead_ms: -DAY_MS });
+        clock.on_skew_check(clock.now(), ClockStatus::Wrong { ahead_ms: -DAY_MS });
         let now = clock.now();
         assert!(!now.awaits_verdict && clock.wait_for_skew_check().now_or_never().is_some());
         assert!((now.timestamp.0 - now.wall.0).abs_diff(DAY_MS) <= DRIFT_MS_MAX, "{now:?}");

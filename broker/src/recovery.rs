@@ -105,9 +105,10 @@ impl Recovery {
         let plan = match offline.interrupted_node_id(identity.broker) {
             Some(node) => Plan::Finish { node },
             None => {
-                let recovered = recovery::recover(&offline.image, identity.broker).ok_or_else(|| {
-                    unreadable("it does not name this broker, which never finished joining".to_owned())
-                })?;
+                let recovered =
+                    recovery::recover_from_survivor(&offline.image, identity.broker).ok_or_else(|| {
+                        unreadable("it does not name this broker, which never finished joining".to_owned())
+                    })?;
                 if recovered.removed.is_empty() && offline.is_only_voter() {
                     return Err(RecoveryError::Complete(identity.broker));
                 }

@@ -13,9 +13,9 @@ pub mod sim;
 /// Runs the Rust examples of README.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
-pub struct Readme;
+pub struct ReadmeDoctests;
 
 /// Runs the examples of docs/rust.md as doctests.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rust.md")]
-pub struct ClientPage;
+pub struct RustGuideDoctests;

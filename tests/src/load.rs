@@ -14,22 +14,25 @@ use tokio::time::timeout;
 /// The producers' topic. The caller creates it.
 pub const TOPIC: &str = "numbered";
 /// Records a producer keeps unacknowledged.
-const IN_FLIGHT: usize = 200;
+const IN_FLIGHT_RECORDS: usize = 200;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The state that a producer shares with its test.
 #[derive(Debug, Default)]
-pub struct Load {
+pub struct ProducerControl {
     /// Stops the producer.
     pub stop: AtomicBool,
     /// Records acknowledged so far.
     pub acknowledged: watch::Sender<u64>,
 }
 
-impl Load {
+impl ProducerControl {
     /// Starts a producer for each partition. All of them count in the returned load.
-    pub fn start(client: &Client, partitions: u32) -> (Arc<Load>, Vec<JoinHandle<Result<SendLog>>>) {
-        let load = Arc::new(Load::default());
+    pub fn start(
+        client: &Client,
+        partitions: u32,
+    ) -> (Arc<ProducerControl>, Vec<JoinHandle<Result<SendLog>>>) {
+        let load = Arc::new(ProducerControl::default());
         let start = |partition| tokio::spawn(produce(client.clone(), partition, Arc::clone(&load)));
         let producers = (0..partitions).map(start).collect();
         (load, producers)
@@ -60,14 +63,14 @@ pub struct SendLog {
 /// One producer for each partition of the topic.
 #[derive(Debug)]
 pub struct Producers {
-    loads: Vec<Arc<Load>>,
+    loads: Vec<Arc<ProducerControl>>,
     tasks: Vec<JoinHandle<Result<SendLog>>>,
 }
 
 impl Producers {
     /// Starts the producers.
     pub fn start(client: &Client, partitions: u32) -> Producers {
-        let loads: Vec<Arc<Load>> = (0..partitions).map(|_| Arc::default()).collect();
+        let loads: Vec<Arc<ProducerControl>> = (0..partitions).map(|_| Arc::default()).collect();
         let start = |(partition, load)| tokio::spawn(produce(client.clone(), partition, load));
         let tasks = (0..partitions).zip(loads.iter().cloned()).map(start).collect();
         Producers { loads, tasks }
@@ -77,7 +80,7 @@ impl Producers {
     ///
     /// # Errors
     /// On a timeout.
-    pub async fn acknowledged(&self, more: u64) -> Result<()> {
+    pub async fn wait_for_acks(&self, more: u64) -> Result<()> {
         for load in &self.loads {
             load.wait_for(more).await?;
         }
@@ -85,7 +88,7 @@ impl Producers {
     }
 
     /// How many records of each partition are acknowledged.
-    pub fn counts(&self) -> Vec<u64> {
+    pub fn acked_counts(&self) -> Vec<u64> {
         self.loads.iter().map(|load| *load.acknowledged.borrow()).collect()
     }
 
@@ -103,30 +106,30 @@ impl Producers {
     }
 }
 
-fn value(partition: u32, counter: u64) -> String {
+fn record_value(partition: u32, counter: u64) -> String {
     // Lengths vary so that batches end anywhere in a page.
     format!("{partition}:{counter}:{}", "x".repeat((counter % 700) as usize))
 }
 
-fn parse(value: &[u8]) -> Result<(u32, u64)> {
+fn parse_value(value: &[u8]) -> Result<(u32, u64)> {
     let text = std::str::from_utf8(value)?;
     let mut fields = text.splitn(3, ':');
     let mut number = || fields.next().context("a field is missing")?.parse::<u64>().context("not a number");
     Ok((number()? as u32, number()?))
 }
 
-/// Sends records until [`Load::stop`] is set.
+/// Sends records until [`ProducerControl::stop`] is set.
 ///
 /// # Errors
 /// If a record is not delivered in time.
-pub async fn produce(client: Client, partition: u32, load: Arc<Load>) -> Result<SendLog> {
+pub async fn produce(client: Client, partition: u32, load: Arc<ProducerControl>) -> Result<SendLog> {
     let producer = client.producer().delivery_timeout(Duration::from_secs(60)).build();
     let mut account = SendLog::default();
     let mut in_flight = std::collections::VecDeque::new();
     while !load.stop.load(Ordering::Relaxed) {
-        while in_flight.len() < IN_FLIGHT {
+        while in_flight.len() < IN_FLIGHT_RECORDS {
             let counter = account.sent;
-            let record = Record { value: Some(value(partition, counter).into()), ..Record::default() };
+            let record = Record { value: Some(record_value(partition, counter).into()), ..Record::default() };
             let delivery = producer.enqueue_to(TOPIC, PartitionIndex(partition), record).await?;
             in_flight.push_back((counter, delivery));
             account.sent += 1;
@@ -146,14 +149,14 @@ pub async fn produce(client: Client, partition: u32, load: Arc<Load>) -> Result<
 ///
 /// # Errors
 /// If reading fails, or a record was never sent.
-pub async fn read(client: &Client, partition: u32) -> Result<BTreeMap<Offset, u64>> {
+pub async fn read_partition(client: &Client, partition: u32) -> Result<BTreeMap<Offset, u64>> {
     let consumer = client.consumer().topic(TOPIC).partitions([PartitionIndex(partition)]);
     let mut consumer = consumer.from(Position::Beginning).until(Position::End).build().await?;
     let mut found = BTreeMap::new();
     while let Some(record) = consumer.next().await {
         let record = record?;
         let (of_partition, counter) =
-            parse(&record.value.context("a record without a value was never sent")?)?;
+            parse_value(&record.value.context("a record without a value was never sent")?)?;
         ensure!(
             of_partition == partition,
             "partition {partition} holds a record of partition {of_partition}"
@@ -167,7 +170,7 @@ pub async fn read(client: &Client, partition: u32) -> Result<BTreeMap<Offset, u6
 ///
 /// # Errors
 /// The first mismatch.
-pub fn check(partition: u32, account: &SendLog, found: &BTreeMap<Offset, u64>) -> Result<()> {
+pub fn check_acked_records(partition: u32, account: &SendLog, found: &BTreeMap<Offset, u64>) -> Result<()> {
     for (index, (offset, counter)) in found.iter().enumerate() {
         ensure!(offset.0 == index as u64, "partition {partition}: a gap before offset {offset}");
         ensure!(*counter < account.sent, "partition {partition}: record {counter} was never sent");

@@ -44,7 +44,7 @@ impl LossyDisk {
     /// If a step fails.
     pub fn new(folder: &Path, bytes: u64) -> Result<LossyDisk> {
         // Leave room for the overhead of tmpfs.
-        LossyDisk::with(folder, bytes, bytes + bytes / 8, &[])
+        LossyDisk::create_and_mount(folder, bytes, bytes + bytes / 8, &[])
     }
 
     /// Mounts a file system whose write-back fails after `device_bytes`. It has no journal, whose failure
@@ -53,10 +53,10 @@ impl LossyDisk {
     /// # Errors
     /// If a step fails.
     pub fn with_small_device(folder: &Path, bytes: u64, device_bytes: u64) -> Result<LossyDisk> {
-        LossyDisk::with(folder, bytes, device_bytes, &["-O", "^has_journal"])
+        LossyDisk::create_and_mount(folder, bytes, device_bytes, &["-O", "^has_journal"])
     }
 
-    fn with(folder: &Path, bytes: u64, device_bytes: u64, options: &[&str]) -> Result<LossyDisk> {
+    fn create_and_mount(folder: &Path, bytes: u64, device_bytes: u64, options: &[&str]) -> Result<LossyDisk> {
         let (memory, point) = (folder.join("device"), folder.join("data"));
         fs::create_dir_all(&memory)?;
         fs::create_dir_all(&point)?;
@@ -65,7 +65,7 @@ impl LossyDisk {
         File::create_new(&image)?.set_len(bytes)?;
         // Inode tables are written at once: a thread that writes them later would meet the full device before the test.
         let lazy = ["-E", "lazy_itable_init=0,lazy_journal_init=0,nodiscard"];
-        run(Command::new("mkfs.ext4").args(["-q", "-F"]).args(lazy).args(options).arg(&image))?;
+        run_command(Command::new("mkfs.ext4").args(["-q", "-F"]).args(lazy).args(options).arg(&image))?;
         let mut disk =
             LossyDisk { mount: None, point, image, filler: memory.join("filler"), _memory: device };
         disk.mount()?;
@@ -128,7 +128,7 @@ impl LossyDisk {
         let mut mount = Command::new("mount");
         // Device errors must reach `fsync`, and not stop the machine.
         mount.args(["-t", "ext4", "-o", "loop,errors=continue"]).arg(&self.image).arg(&self.point);
-        run(&mut mount).context("mounting ext4 on a loop device")?;
+        run_command(&mut mount).context("mounting ext4 on a loop device")?;
         self.mount = Some(Mount(self.point.clone()));
         Ok(())
     }
@@ -160,8 +160,8 @@ impl SmallDisk {
     ///
     /// # Errors
     /// If the file cannot be created.
-    pub fn fill(&self) -> Result<Filler> {
-        let filler = Filler(self.path().join("filler"));
+    pub fn fill(&self) -> Result<FillerFile> {
+        let filler = FillerFile(self.path().join("filler"));
         let mut file = File::create(&filler.0)?;
         for len in [1 << 20, 4096, 1] {
             let block = vec![0x5a; len];
@@ -173,9 +173,9 @@ impl SmallDisk {
 
 /// The file that fills a [`SmallDisk`].
 #[derive(Debug)]
-pub struct Filler(PathBuf);
+pub struct FillerFile(PathBuf);
 
-impl Drop for Filler {
+impl Drop for FillerFile {
     fn drop(&mut self) {
         // Best effort: the disk is removed after the test.
         let _ = fs::remove_file(&self.0);
@@ -189,7 +189,7 @@ struct Mount(PathBuf);
 impl Mount {
     fn tmpfs(point: &Path, bytes: u64) -> Result<Mount> {
         let size = format!("size={bytes}");
-        run(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(point))
+        run_command(Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(point))
             .context("this test needs root and tmpfs mounts")?;
         Ok(Mount(point.to_owned()))
     }
@@ -198,7 +198,7 @@ impl Mount {
     fn unmount(self) -> Result<()> {
         let started = Instant::now();
         loop {
-            match run(Command::new("umount").arg(&self.0)) {
+            match run_command(Command::new("umount").arg(&self.0)) {
                 Ok(()) => break,
                 Err(error) if started.elapsed() > UNMOUNT_TIME_MAX => return Err(error),
                 // The kernel has no event for an unused mount.
@@ -217,7 +217,7 @@ impl Drop for Mount {
     }
 }
 
-fn run(command: &mut Command) -> Result<()> {
+fn run_command(command: &mut Command) -> Result<()> {
     let output = command.output().with_context(|| format!("running {command:?}"))?;
     if !output.status.success() {
         bail!("{command:?}: {}", String::from_utf8_lossy(&output.stderr).trim());

@@ -54,19 +54,19 @@ impl FailingSyncs {
     ///
     /// # Errors
     /// If strace cannot start.
-    pub fn of(process: u32) -> Result<FailingSyncs> {
-        FailingSyncs::with(process, "error=EIO:when=1")
+    pub fn fail_next(process: u32) -> Result<FailingSyncs> {
+        FailingSyncs::attach_strace(process, "error=EIO:when=1")
     }
 
     /// Delays each sync by `seconds`.
     ///
     /// # Errors
-    /// As [`FailingSyncs::of`].
-    pub fn hanging(process: u32, seconds: u32) -> Result<FailingSyncs> {
-        FailingSyncs::with(process, &format!("delay_enter={seconds}s"))
+    /// As [`FailingSyncs::fail_next`].
+    pub fn delay_each(process: u32, seconds: u32) -> Result<FailingSyncs> {
+        FailingSyncs::attach_strace(process, &format!("delay_enter={seconds}s"))
     }
 
-    fn with(process: u32, what: &str) -> Result<FailingSyncs> {
+    fn attach_strace(process: u32, what: &str) -> Result<FailingSyncs> {
         let tracer = Command::new("strace")
             .args(["-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync"])
             .args(["-e", &format!("inject=fdatasync:{what}"), "-p", &process.to_string()])
@@ -105,12 +105,12 @@ impl FakeClock {
         let mut libraries = folders.map(|folder| folder.join("faketime/libfaketimeMT.so.1"));
         let library = libraries.find(|library| library.exists()).context("this test needs libfaketime")?;
         let clock = FakeClock { library, file: folder.join("clock") };
-        clock.set(0)?;
+        clock.set_offset(0)?;
         Ok(clock)
     }
 
     /// The command prefix that makes a program use this clock.
-    pub fn wrapper(&self) -> Vec<String> {
+    pub fn command_prefix(&self) -> Vec<String> {
         let settings = [
             format!("LD_PRELOAD={}", self.library.display()),
             format!("FAKETIME_TIMESTAMP_FILE={}", self.file.display()),
@@ -126,7 +126,7 @@ impl FakeClock {
     ///
     /// # Errors
     /// If the file cannot be written.
-    pub fn set(&self, ahead_seconds: i64) -> Result<()> {
+    pub fn set_offset(&self, ahead_seconds: i64) -> Result<()> {
         let next = self.file.with_extension("next");
         fs::write(&next, format!("{ahead_seconds:+}\n"))?;
         Ok(fs::rename(next, &self.file)?)
@@ -145,7 +145,7 @@ pub fn node_setup(folder: &Path, id: u32, first_start: FirstStart) -> Result<Nod
 ///
 /// # Errors
 /// If the binary is missing or cannot be started.
-pub async fn standalone(data: &Path, wrapper: Vec<String>) -> Result<Node> {
+pub async fn start_standalone(data: &Path, wrapper: Vec<String>) -> Result<Node> {
     let setup = node_setup(data.parent().context("data lies in a folder")?, 1, FirstStart::Standalone)?;
     let mut node = Node::new(NodeSetup { data: Some(data.to_owned()), wrapper, ..setup }).await?;
     node.start()?;

@@ -31,7 +31,7 @@ impl SourceFile {
 }
 
 /// The folder that holds the workspace.
-pub fn root() -> PathBuf {
+pub fn repo_root() -> PathBuf {
     let tests = Path::new(env!("CARGO_MANIFEST_DIR"));
     tests.parent().expect("the tests' crate stands in the workspace").to_owned()
 }
@@ -39,15 +39,15 @@ pub fn root() -> PathBuf {
 /// The paths of all files that belong to the repository, sorted: those that git tracks, or without git (a source
 /// archive) those that lie in the folder.
 pub fn tracked_paths() -> Vec<String> {
-    let git = Command::new("git").args(["ls-files", "-z"]).current_dir(root()).output();
+    let git = Command::new("git").args(["ls-files", "-z"]).current_dir(repo_root()).output();
     let mut paths = match git {
         Ok(output) if output.status.success() => {
             let names = String::from_utf8(output.stdout).expect("paths are UTF-8");
-            names.split('\0').filter(|name| root().join(name).is_file()).map(str::to_owned).collect()
+            names.split('\0').filter(|name| repo_root().join(name).is_file()).map(str::to_owned).collect()
         }
         _ => {
             let mut found = Vec::new();
-            walk(&root(), &root(), &mut found);
+            collect_paths(&repo_root(), &repo_root(), &mut found);
             found
         }
     };
@@ -57,7 +57,8 @@ pub fn tracked_paths() -> Vec<String> {
 
 /// All tracked files that are text.
 pub fn tracked_files() -> Vec<SourceFile> {
-    let read = |path: String| Some(SourceFile { text: fs::read_to_string(root().join(&path)).ok()?, path });
+    let read =
+        |path: String| Some(SourceFile { text: fs::read_to_string(repo_root().join(&path)).ok()?, path });
     tracked_paths().into_iter().filter_map(read).collect()
 }
 
@@ -92,7 +93,7 @@ fn test_modules(file: &SourceFile) -> Vec<String> {
     modules.map(|module| format!("{folder}/{module}")).collect()
 }
 
-fn walk(root: &Path, folder: &Path, found: &mut Vec<String>) {
+fn collect_paths(root: &Path, folder: &Path, found: &mut Vec<String>) {
     for entry in fs::read_dir(folder).expect("a readable folder").flatten() {
         let path = entry.path();
         let name = entry.file_name();
@@ -100,7 +101,7 @@ fn walk(root: &Path, folder: &Path, found: &mut Vec<String>) {
             continue;
         }
         if path.is_dir() {
-            walk(root, &path, found);
+            collect_paths(root, &path, found);
         } else if let Ok(relative) = path.strip_prefix(root) {
             found.push(relative.to_string_lossy().replace('\\', "/"));
         }

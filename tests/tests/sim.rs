@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use quire_engine::mutant::Mutant;
-use quire_tests::chaos::{quick_or_usual, rounds};
+use quire_tests::chaos::{quick_or_chaos_rounds, rounds};
 use quire_tests::sim::mutants;
 use quire_tests::sim::world::membership::{self, Change};
-use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
+use quire_tests::sim::world::{Coverage, Options, World, try_seed, years};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -16,7 +16,7 @@ const SWEEP_FIRST_SEED: u64 = 100_000;
 const SWEEP_SECONDS: u64 = 5;
 
 fn run_seed(seed: u64) -> Coverage {
-    outcome(seed).unwrap_or_else(|what| panic!("{what}\n`sweep {seed:#x}` prints the trace"))
+    try_seed(seed).unwrap_or_else(|what| panic!("{what}\n`sweep {seed:#x}` prints the trace"))
 }
 
 #[test]
@@ -150,11 +150,11 @@ fn seeds_that_failed_once_are_clean() {
 
 #[test]
 fn a_seed_repeats_its_run() {
-    let seeds = u64::from(quick_or_usual(1, 5));
+    let seeds = u64::from(quick_or_chaos_rounds(1, 5));
     let digests: BTreeMap<u64, _> =
-        (0..seeds).map(|seed| (seed, World::new(Options::of(seed)).run().expect("clean").1)).collect();
+        (0..seeds).map(|seed| (seed, World::new(Options::from_seed(seed)).run().expect("clean").1)).collect();
     for (seed, digest) in digests {
-        assert_eq!(World::new(Options::of(seed)).run().expect("clean").1, digest, "seed {seed}");
+        assert_eq!(World::new(Options::from_seed(seed)).run().expect("clean").1, digest, "seed {seed}");
     }
 }
 
@@ -172,13 +172,13 @@ fn a_rule_left_out_is_noticed() {
         Mutant::ElectByContents,
     ];
     for mutant in rules {
-        assert!(mutants::kill(mutant, 500).is_some(), "{mutant:?} was not noticed in 500 seeds");
+        assert!(mutants::find_killing_seed(mutant, 500).is_some(), "{mutant:?} was not noticed in 500 seeds");
     }
 }
 
 #[test]
 fn membership_changes_lose_nothing_and_pause_no_producer_for_two_seconds() {
-    let seeds = quick_or_usual(1, rounds(5, 200));
+    let seeds = quick_or_chaos_rounds(1, rounds(5, 200));
     for change in [Change::ControllerIsReplaced, Change::ShrinksToOne, Change::VotersDieInTurn] {
         let mut longest = Duration::ZERO;
         for seed in 0..seeds.into() {
@@ -212,7 +212,9 @@ fn voters_are_not_replaced_without_a_majority() {
 #[ignore = "slow"]
 fn a_leader_that_was_put_back_needs_a_witness() {
     run_seed(
-        mutants::kill(Mutant::WitnessFirst, 500).expect("without witnesses some run loses records").seed,
+        mutants::find_killing_seed(Mutant::WitnessFirst, 500)
+            .expect("without witnesses some run loses records")
+            .seed,
     );
 }
 
@@ -266,7 +268,7 @@ fn a_cluster_lives_for_ten_years() {
     let years::Measurements { footprint, failovers, coverage, replaced, .. } = run_within_bounds(days);
     assert!(replaced > 60 && coverage.tombstone_releases > 100, "{replaced} replaced, {coverage:?}");
     let epochs = footprint[footprint.len() - 1].1["leader epochs of a compacted log"];
-    let compare = |what: &str, cost: fn(&years::Failover) -> u64, allowance: u64| {
+    let compare = |what: &str, cost: fn(&years::FailoverCost) -> u64, allowance: u64| {
         let mean = |from: usize| {
             let year = failovers.iter().filter(|(day, _)| (from..from + YEAR).contains(day));
             year.clone().map(|(_, failover)| cost(failover)).sum::<u64>() / year.count() as u64

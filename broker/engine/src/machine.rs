@@ -5,7 +5,7 @@ use quire_protocol::Timestamp;
 use crate::{Random, Time};
 
 /// A state machine that turns each input into actions, which its owner executes in order.
-pub trait Reactive {
+pub trait EventMachine {
     /// The events that it handles.
     type Input;
     /// The effects that it requests.
@@ -31,8 +31,8 @@ pub struct Decision<Record, Response> {
 ///
 /// decide → append → (pending) → commit → apply → respond. Decisions see applied *and* pending records, so
 /// two requests in flight cannot contradict each other. A replica that loses leadership calls
-/// [`Replicated::discard_pending`] before it applies another leader's records.
-pub trait Replicated {
+/// [`ReplicatedMachine::discard_pending`] before it applies another leader's records.
+pub trait ReplicatedMachine {
     /// Its requests.
     type Request;
     /// Its responses.

@@ -95,7 +95,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// The rules of groups.
-    pub const OF_GROUPS: &'static [Mutant] = &[
+    pub const GROUP_MUTANTS: &'static [Mutant] = &[
         Mutant::MemberEpochOnCommit,
         Mutant::RevokeBeforeAssign,
         Mutant::AnswerWhenCommitted,
@@ -106,7 +106,7 @@ impl Mutant {
     ];
 
     /// The rules of groups with classic members.
-    pub const OF_CLASSIC_GROUPS: &'static [Mutant] = &[
+    pub const CLASSIC_GROUP_MUTANTS: &'static [Mutant] = &[
         Mutant::AnswerWhenCommitted,
         Mutant::GenerationOnCommit,
         Mutant::GenerationOnSync,
@@ -157,17 +157,17 @@ mod switch {
     use super::Mutant;
 
     std::thread_local! {
-        static ON: Cell<Option<Mutant>> = const { Cell::new(None) };
+        static ACTIVE_MUTANT: Cell<Option<Mutant>> = const { Cell::new(None) };
     }
 
     /// Disables this rule, or none, in every machine that this thread drives.
     pub fn set(mutant: Option<Mutant>) {
-        ON.set(mutant);
+        ACTIVE_MUTANT.set(mutant);
     }
 
     /// Whether this rule is disabled.
     pub fn is_on(mutant: Mutant) -> bool {
-        ON.get() == Some(mutant)
+        ACTIVE_MUTANT.get() == Some(mutant)
     }
 }
 

@@ -16,7 +16,7 @@
 use quire_protocol::{Timestamp, limits};
 
 use crate::Time;
-use crate::controller::clocks::ClockVerdict;
+use crate::controller::clocks::ClockStatus;
 use crate::mutant::{self, Mutant};
 
 /// The minimum offset of new timestamps from the monotonic clock (ms).
@@ -28,7 +28,7 @@ impl TimestampFloor {
     pub const NONE: TimestampFloor = TimestampFloor(i64::MIN);
 
     /// Returns the timestamp for a record written now. It follows forward jumps, as a suspend causes them.
-    pub fn stamp(self, now: Time, wall: Timestamp) -> Timestamp {
+    pub fn next_timestamp(self, now: Time, wall: Timestamp) -> Timestamp {
         wall.max(Timestamp(self.0.saturating_add(elapsed_ms(now))))
     }
 }
@@ -36,7 +36,7 @@ impl TimestampFloor {
 /// Tracks whether a broker's wall clock can be trusted.
 #[derive(Debug)]
 pub struct WallClock {
-    verdict: ClockVerdict,
+    verdict: ClockStatus,
     /// The offset from the monotonic clock at the last sample (ms); `None` before the first.
     ahead_ms: Option<i64>,
     /// That offset when the clock was last trusted; the largest offset so far if it never was.
@@ -50,19 +50,19 @@ pub struct WallClock {
 
 impl WallClock {
     /// Creates the state before the first sample.
-    pub fn new(verdict: ClockVerdict) -> WallClock {
+    pub fn new(verdict: ClockStatus) -> WallClock {
         WallClock {
             verdict,
             ahead_ms: None,
             trusted_ahead_ms: None,
             was_trusted: false,
             jumped_at: None,
-            awaits_verdict: verdict == ClockVerdict::Pending,
+            awaits_verdict: verdict == ClockStatus::Pending,
         }
     }
 
     /// Samples the wall clock. Returns by how much it has jumped since the last sample (ms), if it has.
-    pub fn sample(&mut self, now: Time, wall: Timestamp) -> Option<i64> {
+    pub fn detect_jump(&mut self, now: Time, wall: Timestamp) -> Option<i64> {
         let ahead_ms = wall.0.saturating_sub(elapsed_ms(now));
         let before = self.ahead_ms.replace(ahead_ms)?;
         if self.is_trusted(now) {
@@ -81,7 +81,7 @@ impl WallClock {
 
     /// Compares the clock with a time from before this start, and returns whether the gap counts as a jump. A
     /// broker that was stopped for days looks the same as a clock that is days ahead.
-    pub fn remember(&mut self, now: Time, wall: Timestamp, earlier: Timestamp) -> bool {
+    pub fn check_against_last_run(&mut self, now: Time, wall: Timestamp, earlier: Timestamp) -> bool {
         let since_ms = wall.0.saturating_sub(earlier.0);
         let is_behind = since_ms < -(limits::CLOCK_JUMP_MIN.as_millis() as i64);
         let is_doubtful = is_behind || since_ms > limits::CLOCK_RESTART_GAP_MAX.as_millis() as i64;
@@ -90,20 +90,20 @@ impl WallClock {
     }
 
     /// Applies the controller's verdict on the sample taken at `looked_at`.
-    pub fn on_verdict(&mut self, looked_at: Time, verdict: ClockVerdict) {
-        if matches!(verdict, ClockVerdict::Pending | ClockVerdict::Uncompared) {
+    pub fn on_clock_status(&mut self, looked_at: Time, verdict: ClockStatus) {
+        if matches!(verdict, ClockStatus::Pending | ClockStatus::Uncompared) {
             // With no other clock to compare, waiting would not help.
-            self.awaits_verdict &= verdict == ClockVerdict::Pending;
+            self.awaits_verdict &= verdict == ClockStatus::Pending;
             return;
         }
         self.verdict = verdict;
         // The reported difference is useless if the clock has jumped since.
         let is_current = self.jumped_at.is_none_or(|jumped_at| jumped_at <= looked_at);
-        self.awaits_verdict &= matches!(verdict, ClockVerdict::Wrong { .. }) && !is_current;
-        if verdict == ClockVerdict::Right {
+        self.awaits_verdict &= matches!(verdict, ClockStatus::Wrong { .. }) && !is_current;
+        if verdict == ClockStatus::Right {
             self.jumped_at.take_if(|jumped_at| *jumped_at <= looked_at);
         }
-        if let ClockVerdict::Wrong { ahead_ms: wrong_ms } = verdict
+        if let ClockStatus::Wrong { ahead_ms: wrong_ms } = verdict
             && !self.was_trusted
             && is_current
         {
@@ -121,21 +121,21 @@ impl WallClock {
 
     /// Whether appends wait for the first verdict. A clock that is behind would give records old timestamps,
     /// and retention would delete them early.
-    pub fn awaits_verdict(&self) -> bool {
+    pub fn awaits_first_check(&self) -> bool {
         self.awaits_verdict && !mutant::is_on(Mutant::VerdictBeforeAppend)
     }
 
     /// The last verdict.
-    pub fn verdict(&self) -> ClockVerdict {
+    pub fn status(&self) -> ClockStatus {
         self.verdict
     }
 
     /// Whether time-based retention may use this clock.
     pub fn is_trusted(&self, now: Time) -> bool {
         match self.verdict {
-            ClockVerdict::Pending | ClockVerdict::Uncompared | ClockVerdict::Wrong { .. } => false,
-            ClockVerdict::Right => self.jumped_at.is_none(),
-            ClockVerdict::Alone => {
+            ClockStatus::Pending | ClockStatus::Uncompared | ClockStatus::Wrong { .. } => false,
+            ClockStatus::Right => self.jumped_at.is_none(),
+            ClockStatus::Alone => {
                 self.jumped_at.is_none_or(|at| now.since(at) >= limits::CLOCK_JUMP_SETTLE_TIME)
             }
         }

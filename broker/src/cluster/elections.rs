@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, join_all};
-use quire_engine::controller::election::{self, Plan};
+use quire_engine::controller::election::{self, UncleanElectionPlan};
 use quire_engine::controller::{Feature, Image, Request};
 use quire_protocol::contents::LogContents;
 use quire_protocol::rpc::peer::{Failure, SurveyRequest, SurveyResponse, request, response};
@@ -46,7 +46,7 @@ pub(crate) struct Survey {
     leader_epoch: LeaderEpoch,
     pub(crate) replicas: Vec<(BrokerId, ReplicaSurvey)>,
     /// `None` while a replica is pending, or if none can lead.
-    pub(crate) plan: Option<Plan>,
+    pub(crate) plan: Option<UncleanElectionPlan>,
 }
 
 type LocalSurvey = Shared<BoxFuture<'static, Result<LogContents, RequestError>>>;
@@ -87,7 +87,7 @@ impl ClusterView {
         let logs = BTreeMap::from_iter(replicas.iter().filter_map(read));
         let mut survey = Survey { partition: id, leader_epoch, replicas, plan: None };
         if !survey.is_pending() {
-            survey.plan = election::plan(partition, &logs);
+            survey.plan = election::plan_unclean_election(partition, &logs);
         }
         Some(survey)
     }
@@ -214,7 +214,7 @@ pub(super) async fn run_unclean_elections(cluster: ClusterView) {
                 ),
             )
         };
-        pending = election::pending(&image).into_iter().map(wait).collect();
+        pending = election::partitions_to_elect(&image).into_iter().map(wait).collect();
         if pending.is_empty() && images.changed().await.is_err() {
             return;
         }

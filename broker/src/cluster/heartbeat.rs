@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::clocks::ClockVerdict;
+use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::{Feature, Level};
 use quire_protocol::rpc::peer::{self, ClockState, HeartbeatRequest, request, response};
 use tokio::sync::watch;
@@ -202,12 +202,12 @@ impl Heartbeats {
     /// Applies the controller's verdict on this broker's wall clock, and the feature level sent with it.
     fn on_clock_verdict(&self, shown: Now, reply: Option<&peer::ClockVerdict>) {
         // An older controller compares no clocks.
-        let verdict = reply.map_or(ClockVerdict::Alone, |reply| match reply.state() {
-            ClockState::Pending => ClockVerdict::Pending,
-            ClockState::Uncompared => ClockVerdict::Uncompared,
-            ClockState::Alone => ClockVerdict::Alone,
-            ClockState::Right => ClockVerdict::Right,
-            ClockState::Wrong => ClockVerdict::Wrong { ahead_ms: reply.ahead_ms },
+        let verdict = reply.map_or(ClockStatus::Alone, |reply| match reply.state() {
+            ClockState::Pending => ClockStatus::Pending,
+            ClockState::Uncompared => ClockStatus::Uncompared,
+            ClockState::Alone => ClockStatus::Alone,
+            ClockState::Right => ClockStatus::Right,
+            ClockState::Wrong => ClockStatus::Wrong { ahead_ms: reply.ahead_ms },
         });
         self.metadata.set_reported_level(Level(reply.is_some_and(|reply| reply.is_sent_by_all).into()));
         self.clock.allow_set_back(self.metadata.supports(Feature::DecreasingAppendTimes));

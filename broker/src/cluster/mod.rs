@@ -508,7 +508,7 @@ impl Cluster {
         let epoch = self.registration.epoch.borrow().unwrap_or_default();
         let mut images = self.metadata.changes();
         let is_current = |image: &Arc<Image>| {
-            image.broker(broker).is_some_and(|known| known.epoch >= epoch) || image.is_removed(broker)
+            image.broker(broker).is_some_and(|known| known.epoch >= epoch) || image.is_broker_removed(broker)
         };
         if images.wait_for(is_current).await.is_ok() {
             renewing.run_once().await;

@@ -19,7 +19,7 @@ pub(super) async fn sync_with_metadata(metadata: RaftMetadata, peers: Peers, rev
     loop {
         let image = images.borrow_and_update().clone();
         known = update_addresses(&image, &peers, &known);
-        let serials: BTreeSet<_> = image.revoked().map(|serial| serial.to_vec()).collect();
+        let serials: BTreeSet<_> = image.revoked_serials().map(|serial| serial.to_vec()).collect();
         if revoked.replace(serials) {
             peers.close_revoked(&revoked);
         }

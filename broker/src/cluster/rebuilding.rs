@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::rebuild::{self, Absences, Obstacle, Plan};
+use quire_engine::controller::rebuild::{self, FencedSince, Obstacle, Plan};
 use quire_engine::controller::usage::Usage;
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{BrokerId, TopicPartition};
@@ -33,11 +33,11 @@ type Replica = (TopicPartition, BrokerId);
 
 /// Rebuilds the replicas of brokers that are fenced for `delay`.
 pub(super) async fn rebuild_lost_replicas(cluster: ClusterView, delay: Duration) {
-    let (origin, mut absences) = (Instant::now(), Absences::default());
+    let (origin, mut absences) = (Instant::now(), FencedSince::default());
     let mut stalls = StallTracker::new(delay.clamp(STALL_TIME_MIN, STALL_TIME_MAX));
     loop {
         let now = Time::after_origin(origin.elapsed());
-        let mut absent = absences.observe(now, &cluster.metadata.image());
+        let mut absent = absences.update_downtimes(now, &cluster.metadata.image());
         // A broker that merely restarts is seen fenced at most once, and needs no report.
         absent.retain(|_, time| !time.is_zero());
         let is_busy = if !absent.is_empty() && cluster.is_controller() {
@@ -109,7 +109,7 @@ fn pending_copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<
         let target = match plan.start.iter().find(|reassign| reassign.partition == id) {
             Some(reassign) => reassign.replicas.clone().unwrap_or_default(),
             None if partition.removing.iter().any(|broker| lost.contains(broker)) => {
-                partition.target().collect()
+                partition.target_replicas().collect()
             }
             None => continue,
         };
@@ -121,9 +121,10 @@ fn pending_copies(image: &Image, lost: &BTreeSet<BrokerId>, plan: &Plan) -> Vec<
 }
 
 fn remaining_bytes(copies: Vec<Replica>, usage: &Usage, sizes: &ReplicaSizes) -> Vec<(Replica, u64)> {
-    let bytes = |copy: Replica| usage.bytes(copy.0).saturating_sub(sizes.get(&copy).copied().unwrap_or(0));
+    let bytes =
+        |copy: Replica| usage.replica_bytes(copy.0).saturating_sub(sizes.get(&copy).copied().unwrap_or(0));
     // Each replica compacts by itself, so a copy may be the largest while it is behind. Its size then says nothing about progress.
-    let is_largest = |copy: &Replica| bytes(*copy) == 0 && usage.bytes(copy.0) > 0;
+    let is_largest = |copy: &Replica| bytes(*copy) == 0 && usage.replica_bytes(copy.0) > 0;
     copies.into_iter().filter(|copy| !is_largest(copy)).map(|copy| (copy, bytes(copy))).collect()
 }
 

@@ -7,7 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use quinn::{RecvStream, SendStream};
 use quire_engine::controller::Level;
-use quire_engine::controller::clocks::ClockVerdict;
+use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::{Request, Response};
 use quire_protocol::rpc::join::Seed;
 use quire_protocol::rpc::peer::{
@@ -131,7 +131,7 @@ async fn handle_heartbeat(
     from: BrokerId,
     request: HeartbeatRequest,
 ) -> HeartbeatResponse {
-    if metadata.image().is_removed(from) {
+    if metadata.image().is_broker_removed(from) {
         return HeartbeatResponse { is_removed: true, is_stale: true, ..HeartbeatResponse::default() };
     }
     let HeartbeatRequest { broker_epoch, applied, wants_drain, cannot_write, wall_clock, starting } = request;
@@ -168,13 +168,13 @@ async fn handle_heartbeat(
     }
 }
 
-fn encode_clock_verdict(clock: ClockVerdict, supported: Level) -> peer::ClockVerdict {
+fn encode_clock_verdict(clock: ClockStatus, supported: Level) -> peer::ClockVerdict {
     let (state, ahead_ms) = match clock {
-        ClockVerdict::Pending => (ClockState::Pending, 0),
-        ClockVerdict::Uncompared => (ClockState::Uncompared, 0),
-        ClockVerdict::Alone => (ClockState::Alone, 0),
-        ClockVerdict::Right => (ClockState::Right, 0),
-        ClockVerdict::Wrong { ahead_ms } => (ClockState::Wrong, ahead_ms),
+        ClockStatus::Pending => (ClockState::Pending, 0),
+        ClockStatus::Uncompared => (ClockState::Uncompared, 0),
+        ClockStatus::Alone => (ClockState::Alone, 0),
+        ClockStatus::Right => (ClockState::Right, 0),
+        ClockStatus::Wrong { ahead_ms } => (ClockState::Wrong, ahead_ms),
     };
     peer::ClockVerdict { state: state.into(), ahead_ms, is_sent_by_all: supported >= Level(1) }
 }

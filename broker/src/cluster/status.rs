@@ -61,12 +61,12 @@ impl ClusterView {
     fn image_if_safe_to_stop(&self) -> Result<std::sync::Arc<Image>, String> {
         let image = self.metadata.image();
         if !image.is_active(self.broker) {
-            return Err(rolling::Obstacle::Fenced(self.broker).to_string());
+            return Err(rolling::RestartBlocker::Fenced(self.broker).to_string());
         }
         if !*self.heartbeat.watch_session().borrow() {
             return Err(format!("broker {} reaches no controller", self.broker));
         }
-        rolling::obstacle(&image, &self.metadata.quorum().voters)
+        rolling::find_restart_blocker(&image, &self.metadata.quorum().voters)
             .map_or(Ok(image), |why| Err(why.to_string()))
     }
 }

@@ -71,7 +71,7 @@ impl ClusterView {
 
     /// Whether this broker was removed. The metadata record may never reach it.
     pub(crate) fn is_removed(&self) -> bool {
-        self.heartbeat.is_removed() || self.metadata.image().is_removed(self.broker)
+        self.heartbeat.is_removed() || self.metadata.image().is_broker_removed(self.broker)
     }
 
     /// Waits until this broker learns of its removal. Its metadata then freezes, so it must not serve.

@@ -7,7 +7,7 @@ use quire_engine::coordination::Now;
 use quire_engine::group::classic::request::ClassicRequest;
 use quire_engine::group::coordinator::{GroupMachine, Notice};
 use quire_engine::group::request::{Commit, ResetOffsets};
-use quire_engine::group::{Evicted, GroupSettings, Request};
+use quire_engine::group::{EvictedGroup, GroupSettings, Request};
 use quire_protocol::{OFFSETS_TOPIC, limits};
 
 use super::hosted::HostedCoordinator;
@@ -69,7 +69,7 @@ impl HostedCoordinator for GroupMachine {
                      more members"
                 );
             }
-            Notice::Evicted(Evicted { group, owner, unused_since, offsets }) => {
+            Notice::Evicted(EvictedGroup { group, owner, unused_since, offsets }) => {
                 let days = now.wall.0.saturating_sub(unused_since.0).max(0) / (24 * 60 * 60 * 1000);
                 tracing::warn!(
                     group = %group.escape_debug(), %owner, offsets, unused_for_days = days,

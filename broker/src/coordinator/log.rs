@@ -73,9 +73,12 @@ fn read_frame(from: Offset, frames: &mut Bytes, entries: &mut Vec<KeyValue>) -> 
     let header = BatchHeader::parse(&batch).map_err(|_| LogError::Batch(at))?;
     for record in Records::open(&header, &batch).map_err(|_| LogError::Batch(at))? {
         let record = record.map_err(|_| LogError::Batch(at))?;
-        let header = record.headers.iter().find(|header| header.key == note::HEADER);
+        let header = record.headers.iter().find(|header| header.key == note::HEADER_KEY);
         let note = header.and_then(|header| header.value.as_deref()).unwrap_or_default();
-        entries.push((record.key.unwrap_or_default(), record.value.map(|value| note::attach(value, note))));
+        entries.push((
+            record.key.unwrap_or_default(),
+            record.value.map(|value| note::prepend_note(value, note)),
+        ));
     }
     Ok(())
 }
@@ -143,10 +146,10 @@ impl Appender {
 fn to_record(key: &Bytes, value: Option<&Bytes>) -> Record {
     let mut record = Record { key: Some(key.clone()), ..Record::default() };
     if let Some(bytes) = value {
-        let (value, note) = note::detach(bytes);
+        let (value, note) = note::split_note(bytes);
         record.value = Some(bytes.slice_ref(value));
         if !note.is_empty() {
-            record.headers.push(Header { key: note::HEADER.into(), value: Some(bytes.slice_ref(note)) });
+            record.headers.push(Header { key: note::HEADER_KEY.into(), value: Some(bytes.slice_ref(note)) });
         }
     }
     record
@@ -160,8 +163,8 @@ mod tests {
     #[test]
     fn a_note_is_not_stored_in_the_value() {
         let value = Bytes::from_static(&[1, 2, 3]);
-        let record = to_record(&"key".into(), Some(&note::attach(value.clone(), b"billing")));
+        let record = to_record(&"key".into(), Some(&note::prepend_note(value.clone(), b"billing")));
         assert_eq!(record.value, Some(value));
-        assert_eq!(record.headers, [Header { key: note::HEADER.into(), value: Some("billing".into()) }]);
+        assert_eq!(record.headers, [Header { key: note::HEADER_KEY.into(), value: Some("billing".into()) }]);
     }
 }

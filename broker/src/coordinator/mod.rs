@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quire_engine::group::coordinator::{Coordinator, GroupMachine};
-use quire_engine::group::description::GroupPosition;
+use quire_engine::group::description::GroupOffsets;
 use quire_engine::group::{CoordinatorError, GroupSettings, Request, Response};
 use quire_protocol::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, limits};
 use tokio::sync::oneshot;
@@ -146,13 +146,13 @@ impl Coordinators {
 
     /// Returns the committed offsets of the groups that this broker coordinates, sorted by group id, for metrics. They are read
     /// from memory, because a request would wait for a commit, and may include uncommitted changes.
-    pub(crate) async fn committed_offsets(&self) -> Vec<GroupPosition> {
+    pub(crate) async fn committed_offsets(&self) -> Vec<GroupOffsets> {
         let mut replies = Vec::new();
         for queue in self.groups.lock_queues().values() {
             let (sender, reply) = oneshot::channel();
             let inspect = |coordinator: &Coordinator| {
                 // One more than is shown, so that the excess is reported.
-                let _ = sender.send(coordinator.groups().positions(limits::METRIC_SERIES_MAX + 1));
+                let _ = sender.send(coordinator.groups().committed_offsets(limits::METRIC_SERIES_MAX + 1));
             };
             if queue.messages.try_send(Message::Inspect(Box::new(inspect))).is_ok() {
                 replies.push(timeout(OFFSET_METRICS_TIMEOUT, reply));

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quire_engine::SplitMix64;
 use quire_engine::controller::Feature;
 use quire_engine::coordination::{
-    Command, Driver, Event, Input, KeyValue, Load, Now, Rejection, RequestId, Serial,
+    AppendSerial, Command, Driver, Event, Input, KeyValue, LoadId, Now, Rejection, RequestId,
 };
 use quire_engine::group::Topics;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition, limits};
@@ -48,7 +48,7 @@ pub(super) struct Runner<M: HostedCoordinator> {
 struct PendingAppends {
     appender: Appender,
     replies: mpsc::Receiver<ProduceReply>,
-    serials: VecDeque<Serial>,
+    serials: VecDeque<AppendSerial>,
 }
 
 impl<M: HostedCoordinator> Runner<M> {
@@ -159,7 +159,7 @@ impl<M: HostedCoordinator> Runner<M> {
         let now = self.clock.now();
         let has_older_brokers = !self.metadata.supports(Feature::ClassicGroups);
         let now = Now { time: now.time, wall: now.timestamp, is_trusted: now.is_trusted, has_older_brokers };
-        let had_failed = self.driver.coordinator().failure().is_some();
+        let had_failed = self.driver.coordinator().load_error().is_some();
         let mut next = Some(event);
         while let Some(event) = next.take() {
             for command in self.driver.handle(now, event, &mut self.random) {
@@ -187,7 +187,7 @@ impl<M: HostedCoordinator> Runner<M> {
                 }
             }
         }
-        if let Some(failure) = self.driver.coordinator().failure().filter(|_| !had_failed) {
+        if let Some(failure) = self.driver.coordinator().load_error().filter(|_| !had_failed) {
             tracing::error!(partition = %handle, %failure, "the {}s of this partition cannot be read", M::ENTITY_NAME);
         }
     }
@@ -196,7 +196,7 @@ impl<M: HostedCoordinator> Runner<M> {
         &mut self,
         handle: &PartitionHandle,
         leader_epoch: LeaderEpoch,
-        serial: Serial,
+        serial: AppendSerial,
         records: &[KeyValue],
     ) -> Result<(), RequestError> {
         let appending = self.appending.get_or_insert_with(|| {
@@ -245,7 +245,7 @@ async fn sleep_or_forever(time: Option<Duration>) {
 /// dropped after a rejected one.
 async fn drain_appends<M: HostedCoordinator>(
     handle: PartitionHandle,
-    load: Load,
+    load: LoadId,
     replies: Option<mpsc::Receiver<ProduceReply>>,
     events: mpsc::Sender<Event<M>>,
 ) {
@@ -258,7 +258,7 @@ async fn drain_appends<M: HostedCoordinator>(
 /// Reads the log below `end`. Retries after a disk error while this broker leads in the load's epoch.
 async fn read_log<M: HostedCoordinator>(
     handle: PartitionHandle,
-    load: Load,
+    load: LoadId,
     end: Offset,
     chunks: mpsc::Sender<Event<M>>,
 ) {

@@ -52,7 +52,7 @@ pub(crate) async fn remove_broker(caller: &Caller, broker: BrokerId) -> Result<(
     let metadata = &caller.context.metadata;
     let removed = metadata.propose(Request::RemoveBroker { broker }).await;
     if matches!(removed, Err(ProposeError::Refused(_)))
-        && matches!(removal::check(&metadata.image(), broker), Err(Refusal::BrokerInUse { .. }))
+        && matches!(removal::check_removable(&metadata.image(), broker), Err(Refusal::BrokerInUse { .. }))
     {
         // The rejection recommends a rebalance. If that is impossible, return the plan's error, which lists
         // the alternatives.
@@ -134,7 +134,7 @@ pub(super) fn find_topic(caller: &Caller, name: &str) -> Result<Arc<Topic>, Requ
     let image = caller.image();
     let unknown = || Refusal::UnknownTopic {
         name: name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect(),
-        nearest: image.nearest_name(name),
+        nearest: image.closest_topic_name(name),
     };
     Ok(image.topic_named(name).cloned().ok_or_else(unknown)?)
 }

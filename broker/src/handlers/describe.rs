@@ -91,7 +91,7 @@ pub(crate) fn find_topics(
         Ok(None) => Err(TopicLookupError {
             error: RequestError::new(ErrorCode::UnknownTopic, format!("no topic \"{name}\"")),
             suggestion: is_typed
-                .then(|| image.nearest_name(name))
+                .then(|| image.closest_topic_name(name))
                 .flatten()
                 .filter(|name| may_describe(name)),
         }),

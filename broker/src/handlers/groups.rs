@@ -95,7 +95,7 @@ pub(crate) async fn heartbeat(
 ) -> Result<Option<HeartbeatResponse>, RequestError> {
     let group = Arc::clone(&heartbeat.group);
     check_group_name(&group)?;
-    if heartbeat.epoch >= Generation::JOINS {
+    if heartbeat.epoch >= Generation::JOIN_EPOCH {
         access::check_group(caller, "join", &group)?;
         for topic in heartbeat.topics.iter().flatten() {
             access::authorize(caller, Operation::Consume, topic)?;

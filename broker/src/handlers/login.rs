@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_engine::controller::logins::{Issued, LoginRequest, Password, UserChange};
+use quire_engine::controller::logins::{IssuedCertificate, LoginRequest, Password, UserChange};
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{Timestamp, limits};
 use rustls_pki_types::{CertificateDer, UnixTime};
@@ -117,7 +117,7 @@ impl Login {
             if image
                 .logins()
                 .user(&self.principal)
-                .is_some_and(|user| user.needs_seen_update(authority::now()))
+                .is_some_and(|user| user.is_last_seen_stale(authority::now()))
             {
                 self.update_user(context, UserChange::Seen);
             }
@@ -153,7 +153,7 @@ impl Login {
         if image.logins().user(&self.principal).is_some() {
             self.update_user(
                 context,
-                UserChange::Certify(Issued { series, expires_at: signed.certificate.expires_at }),
+                UserChange::Certify(IssuedCertificate { series, expires_at: signed.certificate.expires_at }),
             );
         }
         self.proof = Credential::Cluster(Arc::new(signed.certificate.clone()));
@@ -223,5 +223,5 @@ fn has_same_access(before: &Image, now: &Image) -> bool {
         .map(|image| image.logins().users().map(|user| (&user.name, user.series, &user.password)));
     (Arc::ptr_eq(before.logins(), now.logins()) || users_before.eq(users_now))
         && before.acls().eq(now.acls())
-        && before.revoked().eq(now.revoked())
+        && before.revoked_serials().eq(now.revoked_serials())
 }

@@ -36,7 +36,8 @@ pub(crate) async fn next_id_if_producer(caller: &Caller) -> Result<ProducerId, R
 pub(crate) fn is_producer(caller: &Caller) -> bool {
     let (image, principal) = (caller.image(), caller.principal.as_str());
     let is_granted = |acl: &Acl| {
-        acl.operation == Operation::Produce && [principal, Acl::EVERYBODY].contains(&acl.principal.as_str())
+        acl.operation == Operation::Produce
+            && [principal, Acl::WILDCARD_PRINCIPAL].contains(&acl.principal.as_str())
     };
     image.is_allowed(principal, Operation::Produce, "") || image.acls().any(is_granted)
 }

@@ -92,7 +92,7 @@ pub(crate) async fn check_safe_to_stop(
     access::authorize(caller, Operation::Administer, "")?;
     let Context { cluster, metadata, .. } = &*caller.context;
     let waiting_for = cluster.check_safe_to_stop().await.err();
-    Ok((waiting_for, rolling::warnings(&metadata.image(), &metadata.quorum().voters)))
+    Ok((waiting_for, rolling::restart_warnings(&metadata.image(), &metadata.quorum().voters)))
 }
 
 /// Lists this broker's replicas that may lack acknowledged records, by their own state or by the metadata. A

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quire_engine::SplitMix64;
 use quire_engine::controller::image::{Operation, Topic};
 use quire_engine::controller::{AlterTopic, Controller, CreateTopic, Image, Request, Response};
-use quire_engine::machine::Replicated;
+use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::topic_config::kafka::REQUESTED;
 use quire_protocol::{BrokerId, ErrorCode, Timestamp, TopicId, is_internal_topic, limits};
 use tokio::time::timeout;
@@ -186,10 +186,9 @@ async fn wait_until_open(context: &Context, topic: &Topic) {
 pub(crate) async fn wait_for_isr_open(context: &Context, id: TopicId) {
     let is_open = |image: &Arc<Image>| {
         let Some(topic) = image.topic(id) else { return true };
-        topic
-            .partitions
-            .iter()
-            .all(|partition| partition.in_sync.iter().all(|broker| topic.is_held(partition.index, *broker)))
+        topic.partitions.iter().all(|partition| {
+            partition.in_sync.iter().all(|broker| topic.expects_log_on_disk(partition.index, *broker))
+        })
     };
     // The topic exists even if this times out.
     let _ = timeout(OPEN_WAIT_MAX, context.metadata.changes().wait_for(is_open)).await;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quire_engine::controller::image::Operation;
-use quire_engine::controller::logins::{Issued, LoginRequest, Series, User, UserChange};
+use quire_engine::controller::logins::{IssuedCertificate, LoginRequest, Series, User, UserChange};
 use quire_protocol::limits;
 
 use super::access;
@@ -65,12 +65,12 @@ async fn sign_certificate(
     name: &str,
     series: Series,
     key: &[u8],
-) -> Result<(SignedCert, Issued), RequestError> {
+) -> Result<(SignedCert, IssuedCertificate), RequestError> {
     access::authorize(caller, Operation::Administer, "")?;
     let key =
         PublicKey::from_bytes(key).ok_or_else(|| RequestError::invalid("the key is not a point of P-256"))?;
     let signed = caller.context.certificates.sign_client(Subject::client(name, series), key).await?;
-    let issued = Issued { series, expires_at: signed.certificate.expires_at };
+    let issued = IssuedCertificate { series, expires_at: signed.certificate.expires_at };
     Ok((signed, issued))
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::controller::{ChangeInSync, Image, Request, Response};
-use quire_engine::replication::Proposal;
+use quire_engine::replication::IsrProposal;
 use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 
 use crate::metadata_log::{Metadata, ProposeError};
@@ -19,9 +19,9 @@ pub(super) async fn propose_isr_change(
     router: Router,
     broker: BrokerId,
     partition: TopicPartition,
-    proposal: Proposal,
+    proposal: IsrProposal,
 ) {
-    let Proposal { number, leader_epoch, partition_epoch, in_sync } = proposal;
+    let IsrProposal { number, leader_epoch, partition_epoch, in_sync } = proposal;
     tracing::debug!(%partition, ?in_sync, "requesting a change of the in-sync replicas");
     let request = ChangeInSync { partition, leader: broker, leader_epoch, partition_epoch, in_sync };
     let outcome = match metadata.propose(Request::ChangeInSync(request)).await {
@@ -91,7 +91,7 @@ pub(super) async fn report_suspect_leader(
 /// Sends one suspect report. Returns whether to retry.
 async fn send_suspect_report(metadata: &dyn Metadata, broker: BrokerId, partition: TopicPartition) -> bool {
     let image = metadata.image();
-    let is_counted = image.partition(partition).is_some_and(|known| known.counts_on(broker));
+    let is_counted = image.partition(partition).is_some_and(|known| known.relies_on_replica(broker));
     let Some(epoch) = image.broker(broker).map(|known| known.epoch).filter(|_| is_counted) else {
         return false;
     };

@@ -121,7 +121,7 @@ impl Assigner {
                     under_way.spawn(assigner.clone().remove_topic_task(topic.clone()));
                 }
             }
-            for topic in image.topics().filter(|topic| !topic.is_all_held(assigner.broker)) {
+            for topic in image.topics().filter(|topic| !topic.has_all_logs(assigner.broker)) {
                 if assigner.local_partitions(topic).next().is_some()
                     && holdings.insert((topic.id, topic.partitions.len()))
                 {
@@ -216,7 +216,7 @@ impl Assigner {
     }
 
     fn forget_removed(&self, before: &Image, image: &Image) {
-        for broker in before.brokers().filter(|broker| image.is_removed(broker.id)) {
+        for broker in before.brokers().filter(|broker| image.is_broker_removed(broker.id)) {
             self.senders.iter().for_each(|sender| sender.direct.send(Event::BrokerRemoved(broker.id)));
         }
     }
@@ -234,7 +234,7 @@ impl Assigner {
         partition: &Partition,
     ) -> Arc<SharedPartition> {
         let requests = self.shard_sender(id).requests.clone();
-        let is_held = topic.is_held(id.partition, self.broker);
+        let is_held = topic.expects_log_on_disk(id.partition, self.broker);
         let assignment = Arc::new(self.assignment(now, partition));
         Arc::new(
             SharedPartition::new(id, is_held, requests, assignment, topic.config.clone())

@@ -62,7 +62,7 @@ impl Assignment {
             leader_epoch,
             broker_epoch: 1,
             is_current: true,
-            membership: Membership::alone(broker, 1),
+            membership: Membership::single_replica(broker, 1),
             is_counted: true,
             unclean_epoch: None,
             election: Election::Clean,
@@ -97,10 +97,10 @@ impl Assignment {
                 replicas,
                 in_sync: partition.in_sync.iter().copied().collect::<BTreeSet<_>>(),
             },
-            is_counted: partition.counts_on(broker),
+            is_counted: partition.relies_on_replica(broker),
             unclean_epoch: partition.unclean_epoch,
             election: Election::of(image, partition),
-            absent_witnesses: partition.awaited().filter(|_| is_stuck).collect(),
+            absent_witnesses: partition.awaited_witnesses().filter(|_| is_stuck).collect(),
         }
     }
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quire_engine::Time;
 use quire_engine::mutant::{self, Mutant};
-use quire_engine::producer::{ProducerStates, Truncated};
-use quire_engine::replication::{Health, Mandate, Progress, Proposal, Trust};
+use quire_engine::producer::{ProducerStates, TruncationOutcome};
+use quire_engine::replication::{Completeness, ElectionKind, Health, IsrProposal, Progress};
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 use quire_storage::{
@@ -87,7 +87,7 @@ pub(super) enum Outbound {
     /// Asks the leader to stop sending.
     Unfollow { leader: BrokerId, slot: u32 },
     /// Asks the controller to change the ISR.
-    Propose(Proposal),
+    Propose(IsrProposal),
     /// Reports this replica to the controller as suspect.
     ReportSuspect,
     /// Reports the leader's replica to the controller as suspect.
@@ -175,9 +175,9 @@ impl PartitionCore {
             return;
         }
         let mandate = match assignment.election {
-            _ if self.shared.accept_election(assignment) => Mandate::Unclean,
-            Election::Clean if assignment.membership.replicas.len() != 1 => Mandate::Clean,
-            _ => Mandate::OnlyCopy,
+            _ if self.shared.accept_election(assignment) => ElectionKind::Unclean,
+            Election::Clean if assignment.membership.replicas.len() != 1 => ElectionKind::Clean,
+            _ => ElectionKind::OnlyCopy,
         };
         self.health.on_elected(mandate, self.is_intact(), self.log.has_records_aside());
     }
@@ -203,7 +203,7 @@ impl PartitionCore {
                 tracing::info!(target: RESOLVED_TARGET, partition = %self.shared, "this replica has caught up and is no longer suspect");
             }
         }
-        if self.health.trust() == Trust::Trusted && self.log.suspicion().is_suspect() {
+        if self.health.completeness() == Completeness::Trusted && self.log.suspicion().is_suspect() {
             self.log.clear_suspicion();
         }
     }
@@ -238,7 +238,7 @@ impl PartitionCore {
 
     /// Resumes writes that waited for the metadata to reach the log's epoch. Returns whether they resumed.
     pub(super) fn resume_if_epoch_reached(&mut self, assignment: &Assignment) -> bool {
-        if assignment.leader_epoch < self.log.leader_epoch() || !self.health.on_epoch_reached() {
+        if assignment.leader_epoch < self.log.leader_epoch() || !self.health.on_metadata_caught_up() {
             return false;
         }
         tracing::info!(partition = %self.shared, "the metadata has reached the leader epoch of the log");
@@ -339,7 +339,7 @@ impl PartitionCore {
     fn truncate_producers(&mut self, is_reset: bool) {
         if is_reset {
             self.producers = ProducerStates::default();
-        } else if self.producers.truncate(self.log.end_offset()) == Truncated::Rebuild {
+        } else if self.producers.truncate(self.log.end_offset()) == TruncationOutcome::Rebuild {
             // One producer had more uncommitted batches than its window. That is rare enough to block for.
             self.producers = self.shared.span().in_scope(|| producers::load(&self.log));
         }
@@ -439,7 +439,7 @@ impl PartitionCore {
 
     /// Checks whether a shortage has ended. No append finds that out if another broker leads by now.
     pub(super) fn check_shortage_ended(&mut self) {
-        if self.health.awaits_room() {
+        if self.health.is_blocked_by_shortage() {
             self.log.request_allocation();
             self.on_allocation_done();
         }
@@ -447,7 +447,7 @@ impl PartitionCore {
 
     /// Handles the end of an attempt to allocate space.
     pub(super) fn on_allocation_done(&mut self) {
-        if !self.health.awaits_room() {
+        if !self.health.is_blocked_by_shortage() {
             return;
         }
         if self.log.has_allocated_space() {

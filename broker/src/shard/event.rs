@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quire_engine::replication::{Membership, Progress, Proposal};
+use quire_engine::replication::{IsrProposal, Membership, Progress};
 use quire_protocol::replicate::{Follow, LeaderMessage};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, TopicPartition};
@@ -166,7 +166,7 @@ pub enum Outgoing {
         /// The partition.
         partition: TopicPartition,
         /// The requested change.
-        proposal: Proposal,
+        proposal: IsrProposal,
     },
     /// Report this broker's replica to the controller as suspect.
     ReportSuspect {

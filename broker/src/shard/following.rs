@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quire_engine::Time;
-use quire_engine::machine::Reactive;
+use quire_engine::machine::EventMachine;
 use quire_engine::replication::{EpochEnd, Follower, FollowerAction, FollowerInput, FollowerStart};
 use quire_protocol::frame::{self, Chain};
 use quire_protocol::replicate::{LeaderMessage, Progress};
@@ -395,7 +395,7 @@ impl FollowerRole {
             }
             AppendFramesErrorKind::Append(AppendErrorKind::Poisoned(_)) => self.fail(core, now),
             AppendFramesErrorKind::Append(AppendErrorKind::Corrupt) => self.on_damage(core, now),
-            AppendFramesErrorKind::Unfitting { .. } if self.follower.may_meet_new_chain() => {
+            AppendFramesErrorKind::Unfitting { .. } if self.follower.may_see_new_checksum_chain() => {
                 self.cancel_follow(core);
                 self.handle_input(core, now, FollowerInput::FramesMismatch);
             }

@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use quire_engine::Time;
-use quire_engine::machine::Reactive;
+use quire_engine::machine::EventMachine;
 use quire_engine::producer::{AppendedBatch, ProducerStates, SequenceCheck, UnknownProducerPolicy};
 use quire_engine::replication::{
-    EpochEnd, Follow, FollowRejection, FollowResponse, Leader, LeaderAction, LeaderInput, LeaderStart,
+    EpochEnd, FollowRejection, FollowRequest, FollowResponse, Leader, LeaderAction, LeaderInput, LeaderStart,
     ProposalOutcome,
 };
 use quire_protocol::batch::{BatchHeader, Numbering, TimestampType};
@@ -196,7 +196,7 @@ impl LeaderRole {
             let (epoch, end) = core.log.epochs().end_offset_for(last, core.log.end_offset())?;
             Some(EpochEnd { epoch, end })
         });
-        let follow = Follow {
+        let follow = FollowRequest {
             follower: link.follower(),
             broker_epoch: request.broker_epoch,
             leader_epoch: request.leader_epoch,
@@ -337,7 +337,7 @@ impl LeaderRole {
 
     /// Lets the log drop the tombstones that every replica has, and followers drop those that the log has dropped.
     pub(super) fn release_tombstones(&mut self, core: &mut PartitionCore) {
-        let (everywhere, gone) = (self.leader.end_on_every_disk(), core.log.tombstones_removed_to());
+        let (everywhere, gone) = (self.leader.min_durable_end(), core.log.tombstones_removed_to());
         core.log.allow_tombstone_removal(everywhere);
         let end = if gone <= everywhere { gone } else { Offset::ZERO };
         let (partition, leader_epoch) = (core.shared.id, self.leader.leader_epoch());
@@ -386,7 +386,7 @@ impl LeaderRole {
             leader: assignment.leader,
             leader_epoch: self.leader.leader_epoch(),
             is_leading: true,
-            is_settled: self.leader.is_settled(),
+            is_settled: self.leader.has_committed_epoch_start(),
             is_readable: true,
             has_enough_replicas: self.leader.has_enough_replicas(),
         }
@@ -441,14 +441,14 @@ impl LeaderRole {
             Ok(frames) => {
                 for (frame, numbering) in frames.iter().zip(numberings) {
                     if let Some(numbering) = numbering {
-                        core.producers.appended(&numbering, frame);
+                        core.producers.on_appended(&numbering, frame);
                     }
                 }
                 self.on_appended(core, now, &frames, replies);
             }
             Err(AppendError { kind, batches }) => self.on_append_error(core, now, kind, batches, replies),
         }
-        core.producers.settle();
+        core.producers.clear_admitted();
     }
 
     /// Returns how many queued batches go into the next write, at least one, or why the first must not be

@@ -50,7 +50,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::replication::{Progress, Trust};
+use quire_engine::replication::{Completeness, Progress};
 use quire_protocol::{BrokerId, ErrorCode, TopicId, TopicPartition};
 use quire_storage::disk::Disk;
 use quire_storage::{CloseError, OpenError, RecoveryReport, ResourceShortage};
@@ -412,9 +412,9 @@ impl Shard {
                 }
                 let (broker, limits, metrics) = (self.broker, self.limits, self.metrics.clone());
                 let trust = match is_suspect {
-                    false => Trust::Trusted,
-                    true if is_salvaged || !shared.is_replicated() => Trust::Suspect,
-                    true => Trust::Unreported(None),
+                    false => Completeness::Trusted,
+                    true if is_salvaged || !shared.is_replicated() => Completeness::Suspect,
+                    true => Completeness::Unreported(None),
                 };
                 let opened =
                     OpenedPartition { log, producers, trust, shortage: self.shortages.get(&id).copied() };

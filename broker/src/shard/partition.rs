@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use quire_engine::Time;
 use quire_engine::producer::ProducerStates;
-use quire_engine::replication::{Health, Trust, Writes};
+use quire_engine::replication::{Completeness, Health, WriteStatus};
 use quire_protocol::replicate::{Follow, LeaderMessage, Progress};
 use quire_protocol::topic_config::TopicConfig;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, Offset};
@@ -55,7 +55,7 @@ pub(super) struct Partition {
 pub(super) struct OpenedPartition {
     pub(super) log: Log,
     pub(super) producers: ProducerStates,
-    pub(super) trust: Trust,
+    pub(super) trust: Completeness,
     /// The shortage that failed the log before it was reopened. It counts against the broker until it ends.
     pub(super) shortage: Option<ResourceShortage>,
 }
@@ -99,12 +99,13 @@ impl Partition {
         let outdated = stale_metadata_reason(assignment.leader_epoch, log.leader_epoch());
         let (writes, state) = match (damage, outdated) {
             (Some(what), _) => {
-                (Writes::Damaged(RequestError::corrupt_log(&what)), PartitionState::Corrupt { what })
+                (WriteStatus::Damaged(RequestError::corrupt_log(&what)), PartitionState::Corrupt { what })
             }
-            (None, Some(what)) => {
-                (Writes::Outdated(RequestError::storage_failed(&what)), PartitionState::Outdated { what })
-            }
-            (None, None) => (Writes::Accepted, PartitionState::Online),
+            (None, Some(what)) => (
+                WriteStatus::Outdated(RequestError::storage_failed(&what)),
+                PartitionState::Outdated { what },
+            ),
+            (None, None) => (WriteStatus::Accepted, PartitionState::Online),
         };
         let health = Health::new(trust, writes, shortage);
         let reader = log.reader();
@@ -161,7 +162,7 @@ impl Partition {
     }
 
     pub(super) fn awaits_salvage(&self) -> bool {
-        self.core.health.trust() == Trust::Salvaging
+        self.core.health.completeness() == Completeness::Salvaging
     }
 
     /// Returns the leader that this replica follows.
@@ -243,7 +244,7 @@ impl Partition {
             }
             // An elected replica that cannot lead reports itself, so that another is elected. One with
             // outdated metadata just waits.
-            Some(leader) if leader == self.core.broker && !self.core.health.is_outdated() => {
+            Some(leader) if leader == self.core.broker && !self.core.health.is_metadata_behind() => {
                 self.core.outbound.push(Outbound::ReportSuspect);
                 Role::Idle
             }

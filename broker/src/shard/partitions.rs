@@ -157,7 +157,7 @@ impl Partitions {
                 .peekable();
             // A broker without a replica never reports the topic as held.
             held.peek().is_none()
-                || topic.is_all_held(self.broker)
+                || topic.has_all_logs(self.broker)
                 || !held
                     .all(|partition| is_open(TopicPartition { topic: topic.id, partition: partition.index }))
         };

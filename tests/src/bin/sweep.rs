@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use quire_engine::mutant::Mutant;
 use quire_tests::sim::mutants;
-use quire_tests::sim::world::{Coverage, Options, World, outcome, years};
+use quire_tests::sim::world::{Coverage, Options, World, try_seed, years};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -21,16 +21,16 @@ const SEEDS_TO_KILL_MAX: u64 = 500;
 
 fn main() -> ExitCode {
     if std::env::args().nth(1).as_deref() == Some("mutants") {
-        return mutants(&std::env::args().skip(2).collect::<Vec<_>>());
+        return check_mutants(&std::env::args().skip(2).collect::<Vec<_>>());
     }
-    let numbers: Vec<u64> = std::env::args().skip(1).filter_map(|word| parse(&word)).collect();
+    let numbers: Vec<u64> = std::env::args().skip(1).filter_map(|word| parse_number(&word)).collect();
     match numbers[..] {
         [from, count] if std::env::args().nth(1).as_deref() == Some("copies") => {
-            sweep(from, count, |seed| Options::of(*seed).may_hide_a_copy())
+            sweep_seeds(from, count, |seed| Options::from_seed(*seed).allows_hidden_rollback())
         }
-        [from, count] => sweep(from, count, |_| true),
-        [days] if std::env::args().nth(1).as_deref() == Some("days") => measurements(days as usize),
-        [seed] => one(seed),
+        [from, count] => sweep_seeds(from, count, |_| true),
+        [days] if std::env::args().nth(1).as_deref() == Some("days") => print_long_run_report(days as usize),
+        [seed] => run_one_seed(seed),
         _ => {
             eprintln!(
                 "usage: sweep [copies] FROM COUNT, or: sweep SEED (decimal, or hexadecimal after 0x), or: sweep days COUNT, or: sweep mutants [RULE]..."
@@ -40,16 +40,16 @@ fn main() -> ExitCode {
     }
 }
 
-fn parse(word: &str) -> Option<u64> {
+fn parse_number(word: &str) -> Option<u64> {
     match word.strip_prefix("0x") {
         Some(digits) => u64::from_str_radix(digits, 16).ok(),
         None => word.parse().ok(),
     }
 }
 
-fn one(seed: u64) -> ExitCode {
-    println!("{:?}", Options::of(seed));
-    match World::new(Options::of(seed)).run() {
+fn run_one_seed(seed: u64) -> ExitCode {
+    println!("{:?}", Options::from_seed(seed));
+    match World::new(Options::from_seed(seed)).run() {
         Ok((coverage, digest)) => {
             println!("clean: {coverage:?}\ntrace {digest}");
             ExitCode::SUCCESS
@@ -61,7 +61,7 @@ fn one(seed: u64) -> ExitCode {
     }
 }
 
-fn measurements(days: usize) -> ExitCode {
+fn print_long_run_report(days: usize) -> ExitCode {
     match years::run(days, 0) {
         Ok(measurements) => {
             measurements.footprint.iter().for_each(|(day, footprint)| println!("day {day}: {footprint:?}"));
@@ -76,7 +76,7 @@ fn measurements(days: usize) -> ExitCode {
     }
 }
 
-fn mutants(names: &[String]) -> ExitCode {
+fn check_mutants(names: &[String]) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let mut code = ExitCode::SUCCESS;
     println!("| rule left out | seeds | noticed by |\n|---|---|---|");
@@ -86,8 +86,8 @@ fn mutants(names: &[String]) -> ExitCode {
         [] => !matches!(**mutant, Mutant::ConfirmBeforeAnswer | Mutant::ReadableAssignment),
         names => names.contains(&format!("{mutant:?}")),
     };
-    for mutant in Mutant::ALL.iter().chain(Mutant::OF_GROUPS).filter(is_wanted) {
-        match mutants::kill(*mutant, SEEDS_TO_KILL_MAX) {
+    for mutant in Mutant::ALL.iter().chain(Mutant::GROUP_MUTANTS).filter(is_wanted) {
+        match mutants::find_killing_seed(*mutant, SEEDS_TO_KILL_MAX) {
             Some(killed) => println!("| {mutant:?} | {} | {} |", killed.seeds, killed.how.replace('|', "/")),
             None => {
                 println!("| {mutant:?} | more than {SEEDS_TO_KILL_MAX} | **nothing** |");
@@ -99,11 +99,11 @@ fn mutants(names: &[String]) -> ExitCode {
 }
 
 /// Runs `count` of the wanted seeds, and prints a line for each that fails.
-fn sweep(from: u64, count: u64, is_wanted: fn(&u64) -> bool) -> ExitCode {
+fn sweep_seeds(from: u64, count: u64, is_wanted: fn(&u64) -> bool) -> ExitCode {
     std::panic::set_hook(Box::new(|_| {}));
     let (mut sum, mut failed) = (Coverage::default(), 0);
     for (done, seed) in (1..=count).zip((from..=u64::MAX).filter(is_wanted)) {
-        match outcome(seed) {
+        match try_seed(seed) {
             Ok(coverage) => sum.add(&coverage),
             Err(what) => {
                 println!("sweep {seed:#x}: {what}");

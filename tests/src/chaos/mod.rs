@@ -1,7 +1,7 @@
 //! Fault injection into clusters of real processes under load, built from the drill's parts.
 //!
 //! ```text
-//! Trial::start ─► the test's faults, each with Trial::fault and Trial::resumed ─► Trial::finish
+//! Trial::start ─► the test's faults, each with Trial::start_fault and Trial::wait_for_writes ─► Trial::finish
 //!                                                                     everything runs again, every partition is read,
 //!                                                                     the cluster is whole, each replica is read, verdict
 //! ```
@@ -31,26 +31,26 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::process::quire_binary;
 
 /// Scales the rounds of a test: `few`, as `.ci/run` sets it, or `full`. It never decides whether a test runs.
-const VARIABLE: &str = "QUIRE_CHAOS";
+const ROUNDS_ENV_VAR: &str = "QUIRE_CHAOS";
 /// The timeout of every wait.
-const TIME_MAX: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-static ALONE: Mutex<()> = Mutex::const_new(());
+static CLUSTER_LOCK: Mutex<()> = Mutex::const_new(());
 
 /// Takes the lock that allows one cluster of processes at a time.
-pub async fn alone() -> MutexGuard<'static, ()> {
-    ALONE.lock().await
+pub async fn lock_cluster() -> MutexGuard<'static, ()> {
+    CLUSTER_LOCK.lock().await
 }
 
 /// The rounds of a test that plain `cargo test` runs: `quick` unless `QUIRE_CHAOS` is set.
-pub fn quick_or_usual(quick: u32, usual: u32) -> u32 {
-    if std::env::var_os(VARIABLE).is_none() { quick } else { usual }
+pub fn quick_or_chaos_rounds(quick: u32, usual: u32) -> u32 {
+    if std::env::var_os(ROUNDS_ENV_VAR).is_none() { quick } else { usual }
 }
 
 /// Returns `all` with `QUIRE_CHAOS=full`, and `few` otherwise.
 pub fn rounds(few: u32, all: u32) -> u32 {
-    match std::env::var(VARIABLE) {
+    match std::env::var(ROUNDS_ENV_VAR) {
         Ok(value) if value == "full" => all,
         _ => few,
     }
@@ -73,7 +73,7 @@ pub fn standard_load(seed: u64) -> WorkloadConfig {
 }
 
 async fn partitions_of(client: &Client, topic: &str) -> Result<Vec<PartitionDescription>> {
-    let topic = timeout(TIME_MAX, client.admin().describe_topic(topic)).await.context("no answer")??;
+    let topic = timeout(WAIT_TIMEOUT, client.admin().describe_topic(topic)).await.context("no answer")??;
     Ok(topic.partitions)
 }
 
@@ -100,7 +100,7 @@ pub struct Trial {
 
 /// The results of a successful trial.
 #[derive(Debug)]
-pub struct Finished {
+pub struct TrialResults {
     /// The result of checking the history.
     pub verdict: CheckReport,
     /// The write outage after each fault, shortest first.
@@ -119,7 +119,7 @@ impl Trial {
         seed: u64,
         prepare: impl FnOnce(&mut ClusterSetup, &mut WorkloadConfig),
     ) -> Result<Trial> {
-        let alone = alone().await;
+        let alone = lock_cluster().await;
         let folder = tempfile::tempdir()?;
         let mut setup = ClusterSetup::new(&quire_binary()?, folder.path(), 3);
         let mut load = standard_load(seed);
@@ -155,22 +155,22 @@ impl Trial {
     }
 
     /// Returns a random number below `below`.
-    pub fn draw(&mut self, below: u64) -> u64 {
+    pub fn random_below(&mut self, below: u64) -> u64 {
         self.random.next_u64() % below.max(1)
     }
 
     /// Returns a random duration in `min..=max`.
-    pub fn draw_time(&mut self, min: Duration, max: Duration) -> Duration {
-        min + Duration::from_millis(self.draw((max.saturating_sub(min)).as_millis() as u64 + 1))
+    pub fn random_duration(&mut self, min: Duration, max: Duration) -> Duration {
+        min + Duration::from_millis(self.random_below((max.saturating_sub(min)).as_millis() as u64 + 1))
     }
 
     /// Records the start of a fault. Later outages are attributed to it.
-    pub fn fault(&self, what: &str) {
+    pub fn start_fault(&self, what: &str) {
         self.record.start_fault(what);
     }
 
     /// Ends a fault before writes have resumed everywhere, because another follows.
-    pub fn fault_goes_over(&self) {
+    pub fn end_fault_early(&self) {
         self.record.end_fault();
     }
 
@@ -178,7 +178,7 @@ impl Trial {
     ///
     /// # Errors
     /// After [`RESUME_TIME_MAX`].
-    pub async fn resumed(&mut self) -> Result<Duration> {
+    pub async fn wait_for_writes(&mut self) -> Result<Duration> {
         if !wait_for_writes(&self.record).await {
             bail!("{}: writes did not resume within {RESUME_TIME_MAX:?}", self.describe());
         }
@@ -250,7 +250,7 @@ impl Trial {
         what: &str,
         mut is_so: impl FnMut(&[PartitionDescription]) -> bool,
     ) -> Result<()> {
-        let deadline = Instant::now() + TIME_MAX;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let found = partitions_of(client, topic).await;
             match &found {
@@ -265,7 +265,7 @@ impl Trial {
     ///
     /// # Errors
     /// After 30 s.
-    pub async fn moved_away(&self, from: BrokerId) -> Result<()> {
+    pub async fn wait_leaders_moved(&self, from: BrokerId) -> Result<()> {
         // Ask another broker: this one may be cut off and have stale metadata.
         let other =
             self.cluster.nodes().iter().find(|node| node.id() != from).context("there is no other broker")?;
@@ -278,7 +278,7 @@ impl Trial {
     ///
     /// # Errors
     /// If one is not after half a minute.
-    pub async fn whole(&self) -> Result<()> {
+    pub async fn wait_in_sync(&self) -> Result<()> {
         let is_whole = |found: &PartitionDescription| {
             found.leader.is_some() && found.in_sync_replicas.len() == found.replicas.len()
         };
@@ -291,14 +291,14 @@ impl Trial {
     /// If a broker does not start, or on a timeout.
     pub async fn heal(&mut self) -> Result<()> {
         self.cluster.heal().await?;
-        self.whole().await
+        self.wait_in_sync().await
     }
 
     /// Reassigns every partition to `brokers`, and waits until the first leads.
     ///
     /// # Errors
     /// If the request is rejected, or on a timeout.
-    pub async fn place(&self, brokers: &[BrokerId]) -> Result<()> {
+    pub async fn reassign_all(&self, brokers: &[BrokerId]) -> Result<()> {
         let admin = self.client.admin();
         for partition in self.partitions().await? {
             admin.reassign(&self.load.topic, partition.partition, Some(brokers)).await?;
@@ -319,7 +319,7 @@ impl Trial {
     ///
     /// # Errors
     /// The check that failed.
-    pub async fn finish(mut self) -> Result<Finished> {
+    pub async fn finish(mut self) -> Result<TrialResults> {
         self.cluster.heal().await?;
         let ended = self.workload.stop_producers().await;
         ended.with_context(|| format!("{}: a producer gave up", self.describe()))?;
@@ -334,7 +334,7 @@ impl Trial {
         healed.map_err(anyhow::Error::msg).with_context(|| self.describe())?;
         let holders = ReplicaAssignment::fetch(&self.client, &self.load.topic).await?;
         self.client.close().await;
-        let recoveries = self.logged("the log was recovered");
+        let recoveries = self.count_in_logs("the log was recovered");
         self.cluster.terminate().await.with_context(|| self.describe())?;
         let data: BTreeMap<BrokerId, PathBuf> =
             self.cluster.nodes().iter().map(|node| (node.id(), node.data())).collect();
@@ -343,17 +343,17 @@ impl Trial {
         let replicas = tokio::task::block_in_place(|| replicas::read(&holders, data, seed, record))?;
         let (verdict, _) = self.record.end()?;
         ensure!(verdict.is_clean(), "{}: {verdict}", self.describe());
-        ensure!(self.logged("panicked at") == 0, "{}: a broker panicked", self.describe());
+        ensure!(self.count_in_logs("panicked at") == 0, "{}: a broker panicked", self.describe());
         let mut outages = std::mem::take(&mut self.outages);
         outages.sort_unstable();
-        println!("{}: {verdict}; {replicas} replicas alike{}", self.name, show_outages(&outages));
+        println!("{}: {verdict}; {replicas} replicas alike{}", self.name, format_outages(&outages));
         // Only failed trials keep their files.
         drop(self.folder.take());
-        Ok(Finished { verdict, outages, recoveries })
+        Ok(TrialResults { verdict, outages, recoveries })
     }
 
     /// Counts a text in the brokers' logs.
-    pub fn logged(&self, what: &str) -> usize {
+    pub fn count_in_logs(&self, what: &str) -> usize {
         let logs = self.cluster.nodes().iter().filter_map(|node| std::fs::read(node.log()).ok());
         logs.map(|log| String::from_utf8_lossy(&log).matches(what).count()).sum()
     }
@@ -374,7 +374,7 @@ impl Drop for Trial {
 }
 
 /// Formats the median, 99th percentile and maximum of the outages, if there are any.
-pub fn show_outages(sorted: &[Duration]) -> String {
+pub fn format_outages(sorted: &[Duration]) -> String {
     let seconds = |share| percentile(sorted, share).unwrap_or_default().as_secs_f64();
     match sorted {
         [] => String::new(),

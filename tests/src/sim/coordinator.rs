@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quire_broker::simulation::{Now, PartitionHandle, ProduceReply, ProduceRequest};
 use quire_engine::coordination::{
-    self, Command, Driver, Event, KeyValue, Leadership, Load, RequestId, Serial,
+    self, AppendSerial, Command, Driver, Event, KeyValue, Leadership, LoadId, RequestId,
 };
 use quire_engine::group::coordinator::{GroupMachine, Input, Notice};
 use quire_engine::group::{CoordinatorError, GroupSettings, Request, Response, Topics};
@@ -17,7 +17,7 @@ use quire_protocol::stream::Acks;
 use quire_protocol::{LeaderEpoch, Offset, limits};
 use tokio::sync::{Semaphore, mpsc};
 
-use super::group_log::{rebuilt, records};
+use super::group_log::{read_batches, replay_groups};
 
 /// A coordinator's response.
 pub type GroupResult = Result<Response, CoordinatorError>;
@@ -44,26 +44,26 @@ pub struct SimCoordinator {
     driver: Driver<GroupMachine>,
     random: SplitMix64,
     requests: Vec<(RequestId, Request)>,
-    appending: Option<Appending>,
-    loading: Option<Loading>,
+    appending: Option<InFlightAppends>,
+    loading: Option<LoadStep>,
     leadership: Option<Leadership>,
     outputs: Vec<Output>,
 }
 
 /// Appends in flight, in order.
 #[derive(Debug)]
-struct Appending {
+struct InFlightAppends {
     leader_epoch: LeaderEpoch,
     reply: mpsc::Sender<ProduceReply>,
     replies: mpsc::Receiver<ProduceReply>,
-    serials: VecDeque<Serial>,
+    serials: VecDeque<AppendSerial>,
 }
 
 /// The current step of loading the log.
 #[derive(Debug)]
-enum Loading {
-    Draining(Load, Option<mpsc::Receiver<ProduceReply>>),
-    Reading(Load, Offset),
+enum LoadStep {
+    Draining(LoadId, Option<mpsc::Receiver<ProduceReply>>),
+    Reading(LoadId, Offset),
 }
 
 impl SimCoordinator {
@@ -94,7 +94,7 @@ impl SimCoordinator {
 
     /// The next deadline; `now` while it reads its log.
     pub fn deadline(&self, now: Time) -> Option<Time> {
-        if matches!(self.loading, Some(Loading::Reading(..))) {
+        if matches!(self.loading, Some(LoadStep::Reading(..))) {
             Some(now)
         } else {
             self.driver.coordinator().deadline()
@@ -103,45 +103,45 @@ impl SimCoordinator {
 
     /// Handles all pending input. Requests come before or after a leadership change, at random.
     pub fn run(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) -> Vec<Output> {
-        self.input(now, Input::Topics(Arc::clone(topics)));
+        self.handle_input(now, Input::Topics(Arc::clone(topics)));
         let requests_first = self.random.next_u64().is_multiple_of(2);
         if !requests_first {
-            self.follow_partition(now, handle);
+            self.track_leadership(now, handle);
         }
         for (id, request) in std::mem::take(&mut self.requests) {
-            self.input(now, Input::Request { id, request });
+            self.handle_input(now, Input::Request { id, request });
         }
         while let Some(appending) = &mut self.appending
             && let Ok(reply) = appending.replies.try_recv()
         {
             let Some(serial) = appending.serials.pop_front() else { continue };
-            self.report(now, Event::Appended(serial, reply.map(drop).map_err(|error| error.code)));
+            self.handle_event(now, Event::Appended(serial, reply.map(drop).map_err(|error| error.code)));
         }
         if requests_first {
-            self.follow_partition(now, handle);
+            self.track_leadership(now, handle);
         }
-        self.drain(now, handle);
-        self.read(now, handle, topics);
-        self.input(now, Input::TimePassed);
+        self.drain_appends(now, handle);
+        self.load_log(now, handle, topics);
+        self.handle_input(now, Input::TimePassed);
         std::mem::take(&mut self.outputs)
     }
 
     /// Fails the pending requests, because the replica was removed.
-    pub fn end(&mut self, now: Now) -> Vec<Output> {
-        self.report(now, Event::Partition(None));
+    pub fn fail_pending(&mut self, now: Now) -> Vec<Output> {
+        self.handle_event(now, Event::Partition(None));
         std::mem::take(&mut self.outputs)
     }
 
-    fn follow_partition(&mut self, now: Now, handle: &PartitionHandle) {
+    fn track_leadership(&mut self, now: Now, handle: &PartitionHandle) {
         self.leadership = handle.leadership();
-        self.report(now, Event::Partition(self.leadership));
+        self.handle_event(now, Event::Partition(self.leadership));
     }
 
-    fn input(&mut self, now: Now, input: Input) {
-        self.report(now, Event::Input(input));
+    fn handle_input(&mut self, now: Now, input: Input) {
+        self.handle_event(now, Event::Input(input));
     }
 
-    fn report(&mut self, now: Now, event: Event<GroupMachine>) {
+    fn handle_event(&mut self, now: Now, event: Event<GroupMachine>) {
         let Now { time, timestamp: wall, is_trusted, .. } = now;
         let present = coordination::Now { time, wall, is_trusted, has_older_brokers: false };
         let deciding = self.driver.coordinator().active_epoch();
@@ -152,9 +152,9 @@ impl SimCoordinator {
                 }
                 Command::Drain(load) => {
                     let replies = self.appending.take().map(|appending| appending.replies);
-                    self.loading = Some(Loading::Draining(load, replies));
+                    self.loading = Some(LoadStep::Draining(load, replies));
                 }
-                Command::Read(load, end) => self.loading = Some(Loading::Reading(load, end)),
+                Command::Read(load, end) => self.loading = Some(LoadStep::Reading(load, end)),
                 Command::Respond(id, result) => self.outputs.push(Output::Respond(id, result)),
                 Command::Notice(Notice::Removed { .. }) => self.outputs.push(Output::Removed),
                 Command::Notice(Notice::Unassigned { .. } | Notice::Evicted(_)) => {}
@@ -167,10 +167,10 @@ impl SimCoordinator {
         }
     }
 
-    fn append(&mut self, now: Now, leader_epoch: LeaderEpoch, serial: Serial, records: &[KeyValue]) {
+    fn append(&mut self, now: Now, leader_epoch: LeaderEpoch, serial: AppendSerial, records: &[KeyValue]) {
         let appending = self.appending.get_or_insert_with(|| {
             let (reply, replies) = mpsc::channel(limits::GROUP_APPENDS_MAX + 1);
-            Appending { leader_epoch, reply, replies, serials: VecDeque::new() }
+            InFlightAppends { leader_epoch, reply, replies, serials: VecDeque::new() }
         });
         let mut builder = BatchBuilder::new(Compression::None);
         for (key, value) in records {
@@ -191,17 +191,17 @@ impl SimCoordinator {
         }));
     }
 
-    fn drain(&mut self, now: Now, handle: &PartitionHandle) {
-        let Some(Loading::Draining(load, replies)) = &self.loading else { return };
+    fn drain_appends(&mut self, now: Now, handle: &PartitionHandle) {
+        let Some(LoadStep::Draining(load, replies)) = &self.loading else { return };
         if replies.as_ref().is_none_or(mpsc::Receiver::is_closed) {
             let drained = Event::Drained(*load, handle.reader().end_offset());
             self.loading = None;
-            self.report(now, drained);
+            self.handle_event(now, drained);
         }
     }
 
-    fn read(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) {
-        let Some(Loading::Reading(load, end)) = self.loading else { return };
+    fn load_log(&mut self, now: Now, handle: &PartitionHandle, topics: &Arc<Topics>) {
+        let Some(LoadStep::Reading(load, end)) = self.loading else { return };
         let Some(leadership) = self.leadership.filter(|led| led.leader_epoch == load.leader_epoch) else {
             self.loading = None;
             return;
@@ -210,14 +210,14 @@ impl SimCoordinator {
         if self.random.next_u64().is_multiple_of(2) {
             return;
         }
-        match records(handle, handle.reader().log_start(), end) {
+        match read_batches(handle, handle.reader().log_start(), end) {
             Ok(batches) => {
                 self.loading = None;
-                let expected = rebuilt(&batches, self.settings.clone(), Arc::clone(topics));
+                let expected = replay_groups(&batches, self.settings.clone(), Arc::clone(topics));
                 for records in batches {
-                    self.input(now, Input::Loaded { load, records });
+                    self.handle_input(now, Input::Loaded { load, records });
                 }
-                self.input(now, Input::LoadEnd(load));
+                self.handle_input(now, Input::LoadEnd(load));
                 // The states are comparable unless the coordinator appended right after loading.
                 let has_decided = self.outputs.iter().any(|output| matches!(output, Output::Append(_)));
                 let is_active =

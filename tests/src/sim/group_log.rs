@@ -9,7 +9,7 @@ use quire_engine::group::records::{
     CurrentAssignment, DecodeError, GroupRecord, KeyValue, NO_OP_KEY, Protocol,
 };
 use quire_engine::group::{Generation, GroupSettings, Groups, Partitions, Record, Topics};
-use quire_engine::machine::Replicated;
+use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::batch::{BatchHeader, RecordView, Records};
 use quire_protocol::frame::{FrameHeader, HEADER_LEN};
 use quire_protocol::{Offset, PartitionIndex, TopicPartition};
@@ -46,7 +46,7 @@ struct GroupState {
 
 impl GroupLog {
     /// Reads the newly committed records of a replica of the offsets topic.
-    pub fn observe(&mut self, handle: &PartitionHandle) -> Result<(), Violation> {
+    pub fn read_new_commits(&mut self, handle: &PartitionHandle) -> Result<(), Violation> {
         let (read, shown) = self.read.entry(handle.id()).or_default();
         let high = handle.reader().high_watermark();
         *shown = high.max(*shown);
@@ -54,16 +54,16 @@ impl GroupLog {
             return Ok(());
         }
         // If this replica is damaged, another provides the records.
-        let Ok(batches) = records(handle, *read, high) else { return Ok(()) };
+        let Ok(batches) = read_batches(handle, *read, high) else { return Ok(()) };
         *read = high;
         for batch in batches {
-            self.add(handle.id(), batch).map_err(|what| Violation::Group { what })?;
+            self.apply_batch(handle.id(), batch).map_err(|what| Violation::Group { what })?;
         }
         Ok(())
     }
 
     /// Applies a batch, and checks the resulting state.
-    fn add(&mut self, id: TopicPartition, batch: Vec<KeyValue>) -> Result<(), String> {
+    fn apply_batch(&mut self, id: TopicPartition, batch: Vec<KeyValue>) -> Result<(), String> {
         let mut changed = BTreeSet::new();
         for (key, value) in batch.iter().filter(|(key, _)| key != NO_OP_KEY) {
             let record = Record::decode(key, value.as_deref()).map_err(|error| error.to_string())?;
@@ -80,9 +80,9 @@ impl GroupLog {
                 Record::Group { group, value } => {
                     let is_classic = |value: &GroupRecord| matches!(value.protocol, Protocol::Classic(_));
                     state.is_classic = value.as_ref().is_some_and(is_classic);
-                    let generation = value.map_or(Generation::JOINS, |value| value.generation);
+                    let generation = value.map_or(Generation::JOIN_EPOCH, |value| value.generation);
                     let before = std::mem::replace(&mut state.generation, generation);
-                    if generation < before && generation != Generation::JOINS {
+                    if generation < before && generation != Generation::JOIN_EPOCH {
                         return Err(format!("{group}: generation {generation} follows {before}"));
                     }
                 }
@@ -116,7 +116,7 @@ impl GroupLog {
     }
 
     /// A member's epoch.
-    pub fn epoch(&self, group: &str, member: &str) -> Option<Generation> {
+    pub fn member_epoch(&self, group: &str, member: &str) -> Option<Generation> {
         Some(self.groups.get(group)?.members.get(member)?.epoch)
     }
 
@@ -126,12 +126,12 @@ impl GroupLog {
     }
 
     /// The offsets that a coordinator reported as committed.
-    pub fn reported(&self, group: &str) -> Offsets {
+    pub fn acked_offsets(&self, group: &str) -> Offsets {
         self.groups.get(group).map(|state| state.reported.clone()).unwrap_or_default()
     }
 
     /// Checks that the log has an offset that was reported as committed, or a later one.
-    pub fn check_reported(
+    pub fn check_acked_offset(
         &mut self,
         group: &Arc<str>,
         partition: TopicPartition,
@@ -161,7 +161,7 @@ pub fn partition_of(group: &str, partitions: usize) -> PartitionIndex {
 ///
 /// # Errors
 /// If a record cannot be decoded.
-pub fn rebuilt(
+pub fn replay_groups(
     batches: &[Vec<KeyValue>],
     settings: GroupSettings,
     topics: Arc<Topics>,
@@ -177,7 +177,7 @@ pub fn rebuilt(
 ///
 /// # Errors
 /// If the log cannot be read.
-pub fn records(
+pub fn read_batches(
     handle: &PartitionHandle,
     from: Offset,
     below: Offset,

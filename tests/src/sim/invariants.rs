@@ -100,7 +100,7 @@ impl fmt::Display for Violation {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Write {
+enum WriteState {
     /// Not sent yet.
     Held,
     /// Sent at least once.
@@ -138,7 +138,7 @@ impl Frame {
 
 /// A replica's log at the last check.
 #[derive(Debug, Default)]
-struct Log {
+struct ObservedLog {
     start: Offset,
     frames: Vec<Frame>,
     high_watermark: Offset,
@@ -165,7 +165,7 @@ struct History {
     written: BTreeMap<(LeaderEpoch, u64), Chain>,
     /// The value at each offset and leader epoch.
     values: BTreeMap<(u64, LeaderEpoch), Value>,
-    logs: BTreeMap<BrokerId, Log>,
+    logs: BTreeMap<BrokerId, ObservedLog>,
     /// When each frame was first seen, by end offset.
     seen_at: BTreeMap<u64, Time>,
     /// When a log first reached each end offset behind damage, which hides its frames.
@@ -180,7 +180,7 @@ pub struct Invariants {
     partitions: BTreeMap<TopicPartition, History>,
     /// Partitions that had an unclean election. They are no longer checked.
     given_up: BTreeSet<TopicPartition>,
-    writes: BTreeMap<Value, Write>,
+    writes: BTreeMap<Value, WriteState>,
     /// The pending writes, with their start times.
     open: BTreeMap<Value, Time>,
     /// The longest latency of a write.
@@ -204,12 +204,12 @@ impl Invariants {
     }
 
     /// Stops checking a partition, because an operator accepted data loss.
-    pub fn give_up(&mut self, partition: TopicPartition) {
+    pub fn accept_data_loss(&mut self, partition: TopicPartition) {
         self.partitions.remove(&partition);
         self.given_up.insert(partition);
     }
 
-    pub fn is_given_up(&self, partition: TopicPartition) -> bool {
+    pub fn is_loss_accepted(&self, partition: TopicPartition) -> bool {
         self.given_up.contains(&partition)
     }
 
@@ -223,12 +223,12 @@ impl Invariants {
     }
 
     /// The highest high watermark that any replica ever had.
-    pub fn exposed(&self, partition: TopicPartition) -> u64 {
+    pub fn max_high_watermark(&self, partition: TopicPartition) -> u64 {
         self.partitions.get(&partition).map_or(0, |history| history.exposed)
     }
 
     /// The committed offset in a replica's last synced frame, which survives a power loss.
-    pub fn knows_committed(
+    pub fn durable_commit_offset(
         &self,
         partition: TopicPartition,
         broker: BrokerId,
@@ -240,7 +240,7 @@ impl Invariants {
     }
 
     /// The offset up to which a replica matches the committed history; `None` if it was not seen yet.
-    pub fn has_committed(&self, partition: TopicPartition, broker: BrokerId) -> Option<Offset> {
+    pub fn matching_commit_end(&self, partition: TopicPartition, broker: BrokerId) -> Option<Offset> {
         let history = self.partitions.get(&partition)?;
         let log = history.logs.get(&broker)?;
         let is_committed = |frame: &&Frame| {
@@ -250,7 +250,7 @@ impl Invariants {
     }
 
     /// Whether the partition syncs records before it acknowledges them.
-    pub fn is_synced(&self, partition: TopicPartition) -> bool {
+    pub fn syncs_before_ack(&self, partition: TopicPartition) -> bool {
         self.partitions.get(&partition).is_some_and(|history| history.is_synced)
     }
 
@@ -262,15 +262,15 @@ impl Invariants {
     /// Records that a producer accepted a value.
     pub fn on_write(&mut self, now: Time, value: Value) {
         self.open.insert(value, now);
-        self.writes.insert(value, Write::Held);
+        self.writes.insert(value, WriteState::Held);
     }
 
     /// Records that a batch was sent. Returns its values.
-    pub fn sent(&mut self, batch: &bytes::Bytes) -> Vec<Value> {
-        let values = values(batch).expect("a client's own batch");
+    pub fn on_batch_sent(&mut self, batch: &bytes::Bytes) -> Vec<Value> {
+        let values = record_values(batch).expect("a client's own batch");
         for value in &values {
-            if let Some(write @ Write::Held) = self.writes.get_mut(value) {
-                *write = Write::Sent;
+            if let Some(write @ WriteState::Held) = self.writes.get_mut(value) {
+                *write = WriteState::Sent;
             }
         }
         values
@@ -279,7 +279,7 @@ impl Invariants {
     /// Records that a write failed.
     pub fn on_failed(&mut self, value: Value) {
         if let Some(write) = self.writes.get_mut(&value) {
-            *write = if *write == Write::Held { Write::Failed } else { Write::Unknown };
+            *write = if *write == WriteState::Held { WriteState::Failed } else { WriteState::Unknown };
         }
     }
 
@@ -295,7 +295,7 @@ impl Invariants {
     }
 
     /// Checks an acknowledgement. A producer's values increase in the order of sending.
-    pub fn acknowledged(
+    pub fn check_ack(
         &mut self,
         client: u32,
         value: Value,
@@ -306,7 +306,9 @@ impl Invariants {
         let history = self.partitions.entry(partition).or_default();
         let is_its_own = history.values.get(&(offset.0, leader_epoch)) == Some(&value);
         let is_its_own = is_its_own || history.is_damaged;
-        if !is_its_own || offset.0 >= history.exposed || history.is_committed_otherwise(offset, leader_epoch)
+        if !is_its_own
+            || offset.0 >= history.exposed
+            || history.is_committed_in_other_epoch(offset, leader_epoch)
         {
             return Err(Violation::FalseAcknowledgement { value, partition, offset });
         }
@@ -324,7 +326,7 @@ impl Invariants {
             return Err(Violation::Reordered { value: Value(*later), offset: *before, after: offset });
         }
         own.insert(value.0, offset);
-        self.writes.insert(value, Write::Acknowledged(partition, offset));
+        self.writes.insert(value, WriteState::Acknowledged(partition, offset));
         Ok(())
     }
 
@@ -348,7 +350,7 @@ impl Invariants {
     }
 
     /// Drops the observed logs of a process that ended.
-    pub fn forget(&mut self, broker: BrokerId) {
+    pub fn forget_broker_logs(&mut self, broker: BrokerId) {
         for history in self.partitions.values_mut() {
             history.logs.remove(&broker);
         }
@@ -362,7 +364,7 @@ impl Invariants {
     }
 
     /// Checks the changes in a replica's log. Returns whether there were any.
-    pub fn observe(
+    pub fn check_replica_log(
         &mut self,
         now: Time,
         broker: BrokerId,
@@ -370,7 +372,7 @@ impl Invariants {
         retention: Option<Duration>,
     ) -> Result<bool, Violation> {
         let partition = handle.id();
-        if self.is_given_up(partition) {
+        if self.is_loss_accepted(partition) {
             return Ok(false);
         }
         let history = self.partitions.entry(partition).or_default();
@@ -379,14 +381,15 @@ impl Invariants {
         let (start, end, high_watermark) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
         // A newly opened log may reveal frames that were written long ago.
         let written_at = if history.logs.contains_key(&broker) { now } else { Time::ZERO };
-        let log = history.logs.entry(broker).or_insert_with(|| Log { start, ..Log::default() });
+        let log =
+            history.logs.entry(broker).or_insert_with(|| ObservedLog { start, ..ObservedLog::default() });
         let known_end = log.frames.last().map_or(log.start, |frame| frame.end);
         // A truncated log contacts its leader before it grows, so equal ends mean equal frames.
         if (log.start, known_end) == (start, end) {
             if std::mem::replace(&mut log.high_watermark, high_watermark) == high_watermark {
                 return Ok(false);
             }
-            return history.expose(broker, partition, handle.leader_epoch()).map(|()| true);
+            return history.extend_committed(broker, partition, handle.leader_epoch()).map(|()| true);
         }
         if start > log.start && handle.role().is_leading {
             let deleted = history.seen_at.range(..=start.0).next_back();
@@ -399,12 +402,12 @@ impl Invariants {
         // Find the truncation point, and the frames after it.
         let is_kept = |frames: &[Frame]| {
             let last = frames.last().expect("not empty");
-            last.end <= end && (last.end <= start || agrees(handle, frames))
+            last.end <= end && (last.end <= start || has_last_frame(handle, frames))
         };
         // Most often the log has only grown, which the chain of the first new frame proves.
         let last = log.frames.last().filter(|last| start <= last.end && last.end < end);
         let grown = last.and_then(|last| {
-            let read = frames(broker, handle, last.end, end).ok()?;
+            let read = read_frames(broker, handle, last.end, end).ok()?;
             let (header, batch) = read.first()?;
             (header.chain_after(&last.chain, batch) == header.chain).then_some(read)
         });
@@ -423,7 +426,7 @@ impl Invariants {
         log.frames.drain(..log.frames.partition_point(|frame| frame.end <= start));
         log.start = start;
         let from = log.frames.last().map_or(start, |frame| frame.end);
-        let read = grown.map_or_else(|| frames(broker, handle, from, end), Ok)?;
+        let read = grown.map_or_else(|| read_frames(broker, handle, from, end), Ok)?;
         if read.last().map_or(from, |(header, _)| header.next_offset()) < end {
             history.is_damaged = true;
             history.grown_unseen_at.entry(end.0).or_insert(written_at);
@@ -437,8 +440,11 @@ impl Invariants {
                 return Err(Violation::TwoBatches { broker, partition, offset, leader_epoch });
             }
             if known.is_none() && !history.is_internal {
-                let found =
-                    values(&batch).map_err(|what| Violation::Unreadable { broker, partition, what })?;
+                let found = record_values(&batch).map_err(|what| Violation::Unreadable {
+                    broker,
+                    partition,
+                    what,
+                })?;
                 history.values.extend((frame.base.0..).map(|offset| (offset, frame.leader_epoch)).zip(found));
             }
             let unseen_since = history.grown_unseen_at.range(frame.end.0..).next();
@@ -446,12 +452,12 @@ impl Invariants {
             log.frames.push(frame);
         }
         log.high_watermark = high_watermark;
-        history.expose(broker, partition, handle.leader_epoch())?;
+        history.extend_committed(broker, partition, handle.leader_epoch())?;
         Ok(true)
     }
 
     /// Checks that a consumer received the next committed frames, without a gap.
-    pub fn consumed(
+    pub fn check_consumed(
         &mut self,
         consumer: u32,
         partition: TopicPartition,
@@ -480,7 +486,7 @@ impl Invariants {
 
     /// Checks a settled leader's response that a consumer is beyond the end. Returns whether the consumer
     /// must rewind: only unsynced records may be lost. A deposed leader may just be behind.
-    pub fn ends_before(
+    pub fn check_out_of_range(
         &self,
         partition: TopicPartition,
         read_to: Offset,
@@ -498,7 +504,7 @@ impl Invariants {
     }
 
     /// Checks that a settled leader's high watermark is not below that of earlier epochs.
-    pub fn settled(
+    pub fn check_leader_watermark(
         &self,
         broker: BrokerId,
         partition: TopicPartition,
@@ -526,7 +532,7 @@ impl Invariants {
         for handle in logs {
             let reader = handle.reader();
             let is_internal = self.partitions.get(&handle.id()).is_some_and(|history| history.is_internal);
-            let read = frames(BrokerId(0), handle, reader.log_start(), reader.end_offset())?;
+            let read = read_frames(BrokerId(0), handle, reader.log_start(), reader.end_offset())?;
             if read.last().is_some_and(|(frame, _)| frame.next_offset() < reader.end_offset()) {
                 let what = format!("after {:?}", read.last().map(|(frame, _)| frame.next_offset()));
                 return Err(Violation::Unreadable { broker: BrokerId(0), partition: handle.id(), what });
@@ -534,14 +540,14 @@ impl Invariants {
             for (frame, batch) in read.into_iter().filter(|_| !is_internal) {
                 let unreadable =
                     |what| Violation::Unreadable { broker: BrokerId(0), partition: handle.id(), what };
-                let found = values(&batch).map_err(unreadable)?;
+                let found = record_values(&batch).map_err(unreadable)?;
                 for (at, value) in found.into_iter().enumerate() {
                     let again = Offset(frame.base_offset.0 + at as u64);
                     if let Some(offset) = seen.insert(value, again) {
                         let partition = handle.id();
                         return Err(Violation::Duplicated { value, partition, offset, again });
                     }
-                    if matches!(self.writes.get(&value), None | Some(Write::Failed | Write::Held)) {
+                    if matches!(self.writes.get(&value), None | Some(WriteState::Failed | WriteState::Held)) {
                         return Err(Violation::Phantom { value });
                     }
                     there.insert((handle.id(), again), value);
@@ -550,11 +556,11 @@ impl Invariants {
         }
         let starts: BTreeMap<_, _> =
             logs.iter().map(|handle| (handle.id(), handle.reader().log_start())).collect();
-        for handle in logs.iter().filter(|handle| self.is_synced(handle.id())) {
+        for handle in logs.iter().filter(|handle| self.syncs_before_ack(handle.id())) {
             let (partition, reader) = (handle.id(), handle.reader());
             for (_, read) in self.consumed.iter().filter(|((_, read), _)| *read == partition) {
                 let is_kept = read.end > reader.log_start();
-                if is_kept && (read.end > reader.end_offset() || !agrees(handle, &[*read])) {
+                if is_kept && (read.end > reader.end_offset() || !has_last_frame(handle, &[*read])) {
                     let (read_to, ends) = (read.end, reader.end_offset());
                     return Err(Violation::ReadAndLost { partition, read_to, ends });
                 }
@@ -562,7 +568,7 @@ impl Invariants {
         }
         for (value, write) in &self.writes {
             match write {
-                Write::Acknowledged(partition, offset) => {
+                WriteState::Acknowledged(partition, offset) => {
                     // Deleted with its topic, or by retention.
                     let is_kept = starts.get(partition).is_some_and(|start| offset >= start);
                     let is_to_last = is_kept && self.partitions[partition].is_synced;
@@ -574,10 +580,10 @@ impl Invariants {
                         });
                     }
                 }
-                Write::Held | Write::Sent => {
+                WriteState::Held | WriteState::Sent => {
                     return Err(Violation::NotHealed { what: format!("value {} has no answer", value.0) });
                 }
-                Write::Failed | Write::Unknown => {}
+                WriteState::Failed | WriteState::Unknown => {}
             }
         }
         Ok(seen.len() as u64)
@@ -586,13 +592,13 @@ impl Invariants {
 
 impl History {
     /// Whether the record committed at `offset` has another leader epoch.
-    fn is_committed_otherwise(&self, offset: Offset, leader_epoch: LeaderEpoch) -> bool {
+    fn is_committed_in_other_epoch(&self, offset: Offset, leader_epoch: LeaderEpoch) -> bool {
         let there = self.committed.range(offset.0 + 1..).next().filter(|(_, frame)| frame.base <= offset);
         self.is_synced && there.is_some_and(|(_, frame)| frame.leader_epoch != leader_epoch)
     }
 
     /// Adds a replica's frames below its high watermark to the committed history.
-    fn expose(
+    fn extend_committed(
         &mut self,
         broker: BrokerId,
         partition: TopicPartition,
@@ -619,7 +625,7 @@ impl History {
 }
 
 /// Whether a log still has the last of these frames.
-fn agrees(handle: &PartitionHandle, frames: &[Frame]) -> bool {
+fn has_last_frame(handle: &PartitionHandle, frames: &[Frame]) -> bool {
     let Some(last) = frames.last() else { return true };
     match handle.reader().chain_at(last.end, Residency::Any) {
         Ok(found) => found == Some((last.end, last.chain)),
@@ -630,7 +636,7 @@ fn agrees(handle: &PartitionHandle, frames: &[Frame]) -> bool {
 }
 
 /// The frames of a log in a range, with their batches, as far as they can be read.
-fn frames(
+fn read_frames(
     broker: BrokerId,
     handle: &PartitionHandle,
     from: Offset,
@@ -651,7 +657,7 @@ fn frames(
         if slice.bytes == 0 {
             break;
         }
-        let mut bytes = joined(slice.frames);
+        let mut bytes = concat_bytes(slice.frames);
         while !bytes.is_empty() {
             let header = FrameHeader::parse(&bytes).expect("a reader serves frames that it has checked");
             let frame = bytes.split_to(header.frame_len());
@@ -665,12 +671,12 @@ fn frames(
 }
 
 /// Concatenates buffers, without a copy if there is only one.
-pub fn joined(mut pieces: Vec<bytes::Bytes>) -> bytes::Bytes {
+pub fn concat_bytes(mut pieces: Vec<bytes::Bytes>) -> bytes::Bytes {
     if pieces.len() == 1 { pieces.remove(0) } else { pieces.concat().into() }
 }
 
 /// The values of a batch's records.
-fn values(batch: &bytes::Bytes) -> Result<Vec<Value>, String> {
+fn record_values(batch: &bytes::Bytes) -> Result<Vec<Value>, String> {
     let header = BatchHeader::check_stored(batch).map_err(|error| error.to_string())?;
     // Clients compress nothing here: this is a malformed batch of `world/damage.rs`.
     if header.compression == Compression::Gzip {

@@ -9,7 +9,7 @@ use quire_engine::group::request::HeartbeatResponse;
 use quire_engine::group::{Generation, Heartbeat, Partitions};
 
 /// The node number of the first member.
-pub const MEMBERS: u32 = 401;
+pub const FIRST_MEMBER_NODE: u32 = 401;
 pub const TIMEOUT: Duration = Duration::from_millis(700);
 
 /// A consumer process, across its restarts.
@@ -82,7 +82,7 @@ impl Member {
     }
 
     /// The partitions that it may process now. This holds for a paused member too.
-    pub fn owned(&self, now: Time) -> Option<&Partitions> {
+    pub fn owned_partitions(&self, now: Time) -> Option<&Partitions> {
         let member = self.membership.as_ref()?;
         let is_in_time = now < member.session_ends && member.revoke_by.is_none_or(|by| now < by);
         is_in_time.then_some(&member.owned)
@@ -91,8 +91,8 @@ impl Member {
     /// Handles timeouts and due revocations. Returns the revoked partitions.
     pub fn handle_timeouts(&mut self, now: Time) -> Partitions {
         let mut given_up = Partitions::new();
-        if self.membership.is_some() && self.owned(now).is_none() {
-            given_up = self.lose_all();
+        if self.membership.is_some() && self.owned_partitions(now).is_none() {
+            given_up = self.drop_membership();
         }
         if let Some(member) = &mut self.membership
             && member.revokes_at.is_some_and(|at| at <= now)
@@ -114,7 +114,7 @@ impl Member {
     }
 
     /// Drops its membership, to rejoin. Returns the partitions that it owned.
-    pub fn lose_all(&mut self) -> Partitions {
+    pub fn drop_membership(&mut self) -> Partitions {
         self.pending_heartbeat = None;
         self.fetching = None;
         self.sends_full_state = true;
@@ -123,7 +123,7 @@ impl Member {
 
     /// Restarts the process at `at`. Returns the partitions that it owned.
     pub fn restart(&mut self, at: Time) -> Partitions {
-        let owned = self.lose_all();
+        let owned = self.drop_membership();
         self.incarnation += 1;
         self.starts_at = at;
         self.beats_at = at;
@@ -142,7 +142,7 @@ impl Member {
         Heartbeat {
             group: self.group.clone(),
             member: self.id(),
-            epoch: member.map_or(Generation::JOINS, |member| member.epoch),
+            epoch: member.map_or(Generation::JOIN_EPOCH, |member| member.epoch),
             instance: self.is_static.then(|| format!("i{}", self.number).into()),
             session: Some(self.session),
             rebalance: Some(self.session * 2),
@@ -154,8 +154,8 @@ impl Member {
     }
 
     /// The epoch of its leave request; a static member may leave temporarily.
-    pub fn leaves_with(&self, is_back: bool) -> Generation {
-        if self.is_static && is_back { Generation::LEAVES_TEMPORARILY } else { Generation::LEAVES }
+    pub fn leave_epoch(&self, is_back: bool) -> Generation {
+        if self.is_static && is_back { Generation::STATIC_LEAVE_EPOCH } else { Generation::LEAVE_EPOCH }
     }
 
     /// Handles a heartbeat response. Returns the added partitions. Revoking takes `slowness`.

@@ -2,11 +2,11 @@
 
 use quire_engine::mutant::{self, Mutant};
 
-use super::world::{Options, outcome};
+use super::world::{Options, try_seed};
 
 /// A detected mutant.
 #[derive(Debug)]
-pub struct Killed {
+pub struct KilledMutant {
     /// The number of seeds that ran.
     pub seeds: u64,
     /// The seed that failed.
@@ -16,18 +16,19 @@ pub struct Killed {
 }
 
 /// Disables a rule and runs seeds until one fails; `None` if `seeds_max` seeds pass.
-pub fn kill(mutant: Mutant, seeds_max: u64) -> Option<Killed> {
-    leave_out(Some(mutant));
+pub fn find_killing_seed(mutant: Mutant, seeds_max: u64) -> Option<KilledMutant> {
+    set_mutant(Some(mutant));
     // Witnesses matter only where a disk may be rolled back unnoticed.
-    let seeds = (0..).filter(|seed| mutant != Mutant::WitnessFirst || Options::of(*seed).may_hide_a_copy());
+    let seeds = (0..)
+        .filter(|seed| mutant != Mutant::WitnessFirst || Options::from_seed(*seed).allows_hidden_rollback());
     let killed = (1..=seeds_max)
         .zip(seeds)
-        .find_map(|(seeds, seed)| outcome(seed).err().map(|how| Killed { seeds, seed, how }));
-    leave_out(None);
+        .find_map(|(seeds, seed)| try_seed(seed).err().map(|how| KilledMutant { seeds, seed, how }));
+    set_mutant(None);
     killed
 }
 
-fn leave_out(mutant: Option<Mutant>) {
+fn set_mutant(mutant: Option<Mutant>) {
     mutant::set(mutant);
     quire_storage::mutant::forget_synced_end(mutant == Some(Mutant::SyncedEndNoted));
     quire_storage::mutant::delete_before_refetch(mutant == Some(Mutant::KeepUntilReplaced));

@@ -21,17 +21,17 @@ pub struct StreamId(pub u64);
 
 /// An end of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum End {
+pub enum StreamEnd {
     Opener,
     Accepter,
 }
 
-impl End {
+impl StreamEnd {
     /// The opposite end.
-    pub fn other(self) -> End {
+    pub fn other(self) -> StreamEnd {
         match self {
-            End::Opener => End::Accepter,
-            End::Accepter => End::Opener,
+            StreamEnd::Opener => StreamEnd::Accepter,
+            StreamEnd::Accepter => StreamEnd::Opener,
         }
     }
 }
@@ -99,17 +99,17 @@ impl<M> Default for Channel<M> {
 }
 
 impl<M> Stream<M> {
-    fn channel(&mut self, to: End) -> &mut Channel<M> {
+    fn channel(&mut self, to: StreamEnd) -> &mut Channel<M> {
         match to {
-            End::Opener => &mut self.to_opener,
-            End::Accepter => &mut self.to_accepter,
+            StreamEnd::Opener => &mut self.to_opener,
+            StreamEnd::Accepter => &mut self.to_accepter,
         }
     }
 
-    fn node(&self, end: End) -> Node {
+    fn node(&self, end: StreamEnd) -> Node {
         match end {
-            End::Opener => self.opener,
-            End::Accepter => self.accepter,
+            StreamEnd::Opener => self.opener,
+            StreamEnd::Accepter => self.accepter,
         }
     }
 }
@@ -141,11 +141,11 @@ impl<M> Network<M> {
     }
 
     /// When a call that is sent now arrives; `None`: never.
-    pub fn call(&mut self, now: Time, from: Node, to: Node) -> Option<Time> {
+    pub fn call_arrival_time(&mut self, now: Time, from: Node, to: Node) -> Option<Time> {
         let is_lost = self.rng.chance(self.conditions.loss_per_mille);
         let delay = match self.rng.chance(self.conditions.stray_per_mille) {
             true => Duration::from_micros(self.rng.below(self.conditions.stray_delay_max.as_micros() as u64)),
-            false => self.rng.wait(self.conditions.delay_min, self.conditions.delay_max),
+            false => self.rng.latency(self.conditions.delay_min, self.conditions.delay_max),
         };
         (!is_lost && !self.is_cut(from, to)).then_some(now + delay)
     }
@@ -160,10 +160,10 @@ impl<M> Network<M> {
         id
     }
 
-    /// Sends a message. Returns when [`Network::arrived`] has it; `None` if that end is closed.
-    pub fn send(&mut self, now: Time, id: StreamId, to: End, message: M) -> Option<Time> {
+    /// Sends a message. Returns when [`Network::take_arrived`] has it; `None` if that end is closed.
+    pub fn send(&mut self, now: Time, id: StreamId, to: StreamEnd, message: M) -> Option<Time> {
         let stream = self.streams.get_mut(&id)?;
-        let mut delay = self.rng.wait(self.conditions.delay_min, self.conditions.delay_max);
+        let mut delay = self.rng.latency(self.conditions.delay_min, self.conditions.delay_max);
         if self.rng.chance(self.conditions.loss_per_mille) {
             delay += self.conditions.resend;
         }
@@ -177,7 +177,7 @@ impl<M> Network<M> {
     }
 
     /// The messages that have arrived at an end by now, in order. None while the link is cut.
-    pub fn arrived(&mut self, now: Time, id: StreamId, at: End) -> Vec<M> {
+    pub fn take_arrived(&mut self, now: Time, id: StreamId, at: StreamEnd) -> Vec<M> {
         let Some(stream) = self.streams.get_mut(&id) else { return Vec::new() };
         let (from, to) = (stream.node(at.other()), stream.node(at));
         if self.cut.contains(&(from, to)) {
@@ -192,12 +192,12 @@ impl<M> Network<M> {
     }
 
     /// The opener and accepter of a stream.
-    pub fn nodes(&self, id: StreamId) -> Option<(Node, Node)> {
+    pub fn stream_nodes(&self, id: StreamId) -> Option<(Node, Node)> {
         self.streams.get(&id).map(|stream| (stream.opener, stream.accepter))
     }
 
     /// Closes one end. Its sent messages still arrive. The stream is removed when both ends are closed.
-    pub fn end(&mut self, id: StreamId, at: End) {
+    pub fn close_end(&mut self, id: StreamId, at: StreamEnd) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         let channel = stream.channel(at);
         channel.is_ended = true;
@@ -208,18 +208,18 @@ impl<M> Network<M> {
     }
 
     /// Closes a stopped node's streams; only a prefix of its messages arrives. Returns the open peer ends.
-    pub fn stop(&mut self, node: Node) -> Vec<(StreamId, End)> {
+    pub fn disconnect_node(&mut self, node: Node) -> Vec<(StreamId, StreamEnd)> {
         let mut left = Vec::new();
         let mine = |stream: &Stream<M>| stream.opener == node || stream.accepter == node;
         let ids: Vec<_> = self.streams.iter().filter(|(_, s)| mine(s)).map(|(id, _)| *id).collect();
         for id in ids {
             let stream = self.streams.get_mut(&id).expect("just listed");
-            let here = if stream.opener == node { End::Opener } else { End::Accepter };
+            let here = if stream.opener == node { StreamEnd::Opener } else { StreamEnd::Accepter };
             let away = stream.channel(here.other());
             let kept = self.rng.below(away.queue.len() as u64 + 1) as usize;
             away.queue.truncate(kept);
             let is_peer_open = !away.is_ended;
-            self.end(id, here);
+            self.close_end(id, here);
             if is_peer_open {
                 left.push((id, here.other()));
             }
@@ -228,7 +228,7 @@ impl<M> Network<M> {
     }
 
     /// Every stream between two nodes.
-    pub fn between(&self, one: Node, other: Node) -> Vec<StreamId> {
+    pub fn streams_between(&self, one: Node, other: Node) -> Vec<StreamId> {
         let is_between = |stream: &Stream<M>| {
             (stream.opener, stream.accepter) == (one, other)
                 || (stream.opener, stream.accepter) == (other, one)
@@ -237,11 +237,14 @@ impl<M> Network<M> {
     }
 
     /// Every stream, with the next arrival at each end.
-    pub fn pending(&self) -> Vec<(StreamId, End, Time)> {
+    pub fn pending_arrivals(&self) -> Vec<(StreamId, StreamEnd, Time)> {
         let next =
             |id: StreamId, end, channel: &Channel<M>| channel.queue.front().map(|(due, _)| (id, end, *due));
         let ends = |(id, stream): (&StreamId, &Stream<M>)| {
-            [next(*id, End::Opener, &stream.to_opener), next(*id, End::Accepter, &stream.to_accepter)]
+            [
+                next(*id, StreamEnd::Opener, &stream.to_opener),
+                next(*id, StreamEnd::Accepter, &stream.to_accepter),
+            ]
         };
         self.streams.iter().flat_map(ends).flatten().collect()
     }
@@ -251,10 +254,10 @@ impl<M> Network<M> {
 mod tests {
     use super::*;
 
-    const A: Node = Node(1);
-    const B: Node = Node(2);
+    const NODE_A: Node = Node(1);
+    const NODE_B: Node = Node(2);
 
-    fn later() -> Time {
+    fn time_after_delivery() -> Time {
         Time::ZERO + Duration::from_secs(60)
     }
 
@@ -266,41 +269,47 @@ mod tests {
     fn stream_keeps_order_despite_retransmissions() {
         let mut network = network();
         network.conditions.loss_per_mille = 300;
-        let id = network.open(A, B);
+        let id = network.open(NODE_A, NODE_B);
         for message in 0..200 {
-            network.send(Time::ZERO, id, End::Accepter, message);
+            network.send(Time::ZERO, id, StreamEnd::Accepter, message);
         }
-        assert_eq!(network.arrived(later(), id, End::Accepter), (0..200).collect::<Vec<_>>());
+        assert_eq!(
+            network.take_arrived(time_after_delivery(), id, StreamEnd::Accepter),
+            (0..200).collect::<Vec<_>>()
+        );
     }
 
     #[test]
     fn one_way_cut_delays_messages_until_healed() {
         let mut network = network();
-        let id = network.open(A, B);
-        network.cut(A, B);
-        network.send(Time::ZERO, id, End::Accepter, 1);
-        network.send(Time::ZERO, id, End::Opener, 2);
-        assert_eq!(network.call(Time::ZERO, A, B), None);
-        assert!(network.arrived(later(), id, End::Accepter).is_empty());
-        assert_eq!(network.arrived(later(), id, End::Opener), [2]);
+        let id = network.open(NODE_A, NODE_B);
+        network.cut(NODE_A, NODE_B);
+        network.send(Time::ZERO, id, StreamEnd::Accepter, 1);
+        network.send(Time::ZERO, id, StreamEnd::Opener, 2);
+        assert_eq!(network.call_arrival_time(Time::ZERO, NODE_A, NODE_B), None);
+        assert!(network.take_arrived(time_after_delivery(), id, StreamEnd::Accepter).is_empty());
+        assert_eq!(network.take_arrived(time_after_delivery(), id, StreamEnd::Opener), [2]);
         network.heal();
-        assert_eq!(network.arrived(later(), id, End::Accepter), [1]);
+        assert_eq!(network.take_arrived(time_after_delivery(), id, StreamEnd::Accepter), [1]);
     }
 
     #[test]
     fn stopped_node_delivers_a_prefix_of_its_messages() {
         let mut network = network();
-        let id = network.open(A, B);
+        let id = network.open(NODE_A, NODE_B);
         for message in 0..50 {
-            network.send(Time::ZERO, id, End::Accepter, message);
-            network.send(Time::ZERO, id, End::Opener, message);
+            network.send(Time::ZERO, id, StreamEnd::Accepter, message);
+            network.send(Time::ZERO, id, StreamEnd::Opener, message);
         }
-        assert_eq!(network.stop(A), [(id, End::Accepter)]);
-        assert!(network.arrived(later(), id, End::Opener).is_empty(), "nothing arrives where nothing runs");
-        let arrived = network.arrived(later(), id, End::Accepter);
+        assert_eq!(network.disconnect_node(NODE_A), [(id, StreamEnd::Accepter)]);
+        assert!(
+            network.take_arrived(time_after_delivery(), id, StreamEnd::Opener).is_empty(),
+            "nothing arrives where nothing runs"
+        );
+        let arrived = network.take_arrived(time_after_delivery(), id, StreamEnd::Accepter);
         assert!(arrived.len() < 50);
         assert_eq!(arrived, (0..arrived.len() as u32).collect::<Vec<_>>());
-        network.end(id, End::Accepter);
-        assert_eq!(network.nodes(id), None);
+        network.close_end(id, StreamEnd::Accepter);
+        assert_eq!(network.stream_nodes(id), None);
     }
 }

@@ -25,7 +25,7 @@ pub struct Entry<T> {
 
 impl Entry<proposals::Entry> {
     /// The entry as input for a controller.
-    pub fn committed(&self) -> Input {
+    pub fn to_input(&self) -> Input {
         Input::Committed { leadership: RaftTerm(self.term), entry: self.payload.clone() }
     }
 }
@@ -44,7 +44,7 @@ pub struct Quorum<T> {
 
 /// The immediate result of a proposal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Proposed {
+pub enum ProposeResult {
     /// Appended at this index, but not committed yet.
     At(Index),
     /// Dropped without a response, because the proposer is deposed.
@@ -67,7 +67,7 @@ impl<T: Clone> Quorum<T> {
     }
 
     /// How many entries are committed.
-    pub fn committed(&self) -> usize {
+    pub fn committed_count(&self) -> usize {
         self.committed
     }
 
@@ -105,13 +105,13 @@ impl<T: Clone> Quorum<T> {
     ///
     /// # Panics
     /// If the node does not act as leader.
-    pub fn propose(&mut self, node: Node, payload: T) -> Proposed {
+    pub fn propose(&mut self, node: Node, payload: T) -> ProposeResult {
         let term = self.claimed_term(node).expect("only who believes to lead proposes");
         if self.leader != Some(node) || term != self.term {
-            return Proposed::Dropped;
+            return ProposeResult::Dropped;
         }
         self.entries.push(Entry { term, payload: Some(payload) });
-        Proposed::At(self.entries.len() - 1)
+        ProposeResult::At(self.entries.len() - 1)
     }
 
     /// Whether there are uncommitted entries and a leader.
@@ -134,21 +134,25 @@ impl<T: Clone> Quorum<T> {
 mod tests {
     use super::*;
 
-    const A: Node = Node(1);
-    const B: Node = Node(2);
+    const NODE_A: Node = Node(1);
+    const NODE_B: Node = Node(2);
 
     #[test]
     fn election_drops_only_uncommitted_entries() {
         let (mut kept, mut lost) = (0, 0);
         for seed in 0..50 {
             let mut quorum = Quorum::new(Rng::new(seed));
-            quorum.elect(A);
-            quorum.propose(A, 1);
+            quorum.elect(NODE_A);
+            quorum.propose(NODE_A, 1);
             while quorum.commit() {}
             let before = quorum.committed_from(0).to_vec();
-            quorum.propose(A, 2);
-            quorum.elect(B);
-            assert_eq!(quorum.propose(A, 3), Proposed::Dropped, "it leads no more, and does not know");
+            quorum.propose(NODE_A, 2);
+            quorum.elect(NODE_B);
+            assert_eq!(
+                quorum.propose(NODE_A, 3),
+                ProposeResult::Dropped,
+                "it leads no more, and does not know"
+            );
             while quorum.commit() {}
             let after = quorum.committed_from(0);
             assert!(after.starts_with(&before));
@@ -164,10 +168,10 @@ mod tests {
     #[test]
     fn nothing_is_committed_without_a_leader() {
         let mut quorum = Quorum::new(Rng::new(1));
-        quorum.elect(A);
-        quorum.propose(A, ());
+        quorum.elect(NODE_A);
+        quorum.propose(NODE_A, ());
         quorum.depose_leader();
         assert!(!quorum.commit());
-        assert_eq!(quorum.claimed_term(A), Some(1), "it has not heard of it");
+        assert_eq!(quorum.claimed_term(NODE_A), Some(1), "it has not heard of it");
     }
 }

@@ -21,7 +21,7 @@ pub struct Registrations {
 
 impl Registrations {
     /// Checks the next metadata record: no process registers after its successor.
-    pub fn committed(&mut self, record: &Record) -> Result<(), Violation> {
+    pub fn check_record(&mut self, record: &Record) -> Result<(), Violation> {
         match record {
             Record::BrokerRegistered(broker) => {
                 self.epochs.insert(broker.id, broker.epoch);
@@ -44,7 +44,11 @@ impl Registrations {
     }
 
     /// Checks that an accepted ISR change named each replica's current broker epoch.
-    pub fn check_named<E>(&self, request: &Request, answer: &Result<Response, E>) -> Result<(), Violation> {
+    pub fn check_isr_broker_epochs<E>(
+        &self,
+        request: &Request,
+        answer: &Result<Response, E>,
+    ) -> Result<(), Violation> {
         let (Request::ChangeInSync(change), Ok(Response::Partition { state, .. })) = (request, answer) else {
             return Ok(());
         };

@@ -39,7 +39,7 @@ impl Rng {
     }
 
     /// Returns a delay in the range, skewed towards `shortest` like real latencies.
-    pub fn wait(&mut self, shortest: Duration, longest: Duration) -> Duration {
+    pub fn latency(&mut self, shortest: Duration, longest: Duration) -> Duration {
         let range = (longest.saturating_sub(shortest)).as_micros() as u64;
         let scaled = range >> self.below(8);
         shortest + Duration::from_micros(self.below(scaled + 1))

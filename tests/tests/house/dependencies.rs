@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
-use quire_tests::repository::root;
+use quire_tests::repository::repo_root;
 use toml::{Table, Value};
 
 /// A crate's allowed and forbidden dependencies, apart from dev-dependencies.
@@ -94,7 +94,7 @@ const CRATES: &[CrateRules] = &[
 ];
 
 fn manifest(folder: &str) -> Table {
-    let path = root().join(folder).join("Cargo.toml");
+    let path = repo_root().join(folder).join("Cargo.toml");
     fs::read_to_string(&path).expect("a crate has a manifest").parse().expect("a manifest is TOML")
 }
 
@@ -155,7 +155,7 @@ fn built_crates() -> Vec<BuiltCrate> {
     let tree = Command::new(cargo)
         .args(["tree", "--workspace", "--locked", "--offline", "--edges", "normal,build,dev"])
         .args(["--prefix", "none", "--format", "{p}\t{l}"])
-        .current_dir(root())
+        .current_dir(repo_root())
         .output()
         .expect("cargo runs");
     assert!(tree.status.success(), "cargo tree: {}", String::from_utf8_lossy(&tree.stderr));
@@ -173,7 +173,7 @@ fn toml_strings(value: &Value) -> Vec<String> {
 }
 
 fn read_deny_toml() -> Table {
-    fs::read_to_string(root().join("deny.toml")).expect("deny.toml").parse().expect("deny.toml is TOML")
+    fs::read_to_string(repo_root().join("deny.toml")).expect("deny.toml").parse().expect("deny.toml is TOML")
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn nothing_banned_is_built() {
 
 #[test]
 fn every_crate_comes_from_the_registry() {
-    let lock = fs::read_to_string(root().join("Cargo.lock")).expect("Cargo.lock");
+    let lock = fs::read_to_string(repo_root().join("Cargo.lock")).expect("Cargo.lock");
     let lock: Table = lock.parse().expect("Cargo.lock is TOML");
     let registries = toml_strings(&read_deny_toml()["sources"]["allow-registry"]);
     for package in lock["package"].as_array().expect("a list") {

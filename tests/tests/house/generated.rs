@@ -5,13 +5,13 @@
 
 use std::fs;
 
-use quire_tests::repository::{SourceFile, root, tracked_files};
+use quire_tests::repository::{SourceFile, repo_root, tracked_files};
 
 const END_MARKER: &str = "\n<!-- end -->\n";
 const REWRITE_COMMAND: &str = "QUIRE_WRITE_DOCS=1 cargo test -p quire-tests --test house";
 
 pub fn read(path: &str) -> String {
-    fs::read_to_string(root().join(path)).expect(path)
+    fs::read_to_string(repo_root().join(path)).expect(path)
 }
 
 /// The pages for users.
@@ -56,7 +56,7 @@ pub fn assert_generated(path: &str, name: &str, expected: &str) {
         return;
     }
     if std::env::var_os("QUIRE_WRITE_DOCS").is_some() {
-        return fs::write(root().join(path), format!("{before}{start}{expected}{END_MARKER}{after}"))
+        return fs::write(repo_root().join(path), format!("{before}{start}{expected}{END_MARKER}{after}"))
             .expect(path);
     }
     let only_in = |text: &str, other: &str| {

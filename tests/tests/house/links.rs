@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quire_tests::repository::{root, tracked_files};
+use quire_tests::repository::{repo_root, tracked_files};
 
 use crate::generated::{manual_pages, read};
 
@@ -21,7 +21,7 @@ fn anchors(page: &str) -> Vec<String> {
 fn links_between_pages_lead_somewhere() {
     let mut broken = Vec::new();
     for page in tracked_files().into_iter().filter(|file| file.path.ends_with(".md")) {
-        let own = root().join(&page.path);
+        let own = repo_root().join(&page.path);
         let targets = page.text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         for target in targets.filter(|target| !target.contains("://")) {
             let (file, anchor) = target.split_once('#').unwrap_or((target, ""));

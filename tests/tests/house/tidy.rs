@@ -3,7 +3,9 @@
 use std::fs;
 
 use quire_protocol::limits;
-use quire_tests::repository::{SourceFile, root, rust_files, shipped_files, tracked_files, tracked_paths};
+use quire_tests::repository::{
+    SourceFile, repo_root, rust_files, shipped_files, tracked_files, tracked_paths,
+};
 
 const FILE_LINES_MAX: usize = 900;
 const CRATE_FOLDERS: &[&str] = &[
@@ -225,7 +227,7 @@ fn every_module_has_a_doc_comment() {
 
 #[test]
 fn every_limit_is_in_use() {
-    let file = fs::read_to_string(root().join("protocol/src/limits.rs")).expect("limits.rs");
+    let file = fs::read_to_string(repo_root().join("protocol/src/limits.rs")).expect("limits.rs");
     let names: Vec<_> = file
         .lines()
         .filter_map(|line| line.strip_prefix("pub const ")?.split(':').next().map(str::to_owned))
@@ -242,7 +244,7 @@ fn every_limit_is_in_use() {
 
 #[test]
 fn the_format_states_the_limits_that_hold() {
-    let format = fs::read_to_string(root().join("protocol/FORMAT.md")).expect("FORMAT.md");
+    let format = fs::read_to_string(repo_root().join("protocol/FORMAT.md")).expect("FORMAT.md");
     let stated = [
         (limits::BATCH_BYTES_MAX, 16 << 20, "at most 16 MiB"),
         (limits::BATCH_RECORDS_MAX, 1_000_000, "1 to 1,000,000"),

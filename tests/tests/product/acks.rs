@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use quire_client::{NewTopic, PartitionIndex, Record};
-use quire_tests::process::{require_strace, standalone};
+use quire_tests::process::{require_strace, start_standalone};
 
 const RECORDS: usize = 40;
 
@@ -81,7 +81,7 @@ async fn ack_follows_fdatasync() -> Result<()> {
     let trace_path = trace.to_str().context("a plain path")?;
     // With -D the broker, not strace, is our direct child, so it receives our signals.
     let strace = "strace -D -f -ttt -T -y -e trace=pwritev,pwrite64,fdatasync -o".split(' ');
-    let mut broker = standalone(&data, strace.chain([trace_path]).map(String::from).collect()).await?;
+    let mut broker = start_standalone(&data, strace.chain([trace_path]).map(String::from).collect()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("watched").partitions(1)).await?;
 

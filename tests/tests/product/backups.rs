@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use quire::drill::cluster::{FirstStart, Node};
 use quire_client::{BrokerState, Client, NewTopic, PartitionIndex, Position, Record};
-use quire_tests::chaos::alone;
+use quire_tests::chaos::lock_cluster;
 use quire_tests::load::{self, Producers, TOPIC};
 use quire_tests::process::{node_setup, quire_binary};
 use tokio::time::{Instant, sleep};
@@ -97,7 +97,7 @@ async fn committed_offsets(client: &Client) -> Result<Vec<(PartitionIndex, u64)>
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
-    let _alone = alone().await;
+    let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
     let (original, copies) = (folder.path().join("original"), folder.path().join("copies"));
     let (mut cluster, client) = start_three(&original).await?;
@@ -105,15 +105,15 @@ async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "65536");
     client.admin().create_topic(topic).await?;
     let producers = Producers::start(&client, PARTITIONS);
-    producers.acknowledged(ACKS_PER_STEP.0).await?;
+    producers.wait_for_acks(ACKS_PER_STEP.0).await?;
     let group = consume_and_commit(&client).await?;
     ensure!(group.iter().map(|(_, offset)| offset).sum::<u64>() >= COMMITTED_RECORDS as u64, "{group:?}");
 
-    let before = producers.counts();
+    let before = producers.acked_counts();
     for node in cluster.nodes() {
         let name = format!("broker-{}", node.id());
         copy_all(&node.data(), &copies.join(name))?;
-        producers.acknowledged(ACKS_PER_STEP.1).await?;
+        producers.wait_for_acks(ACKS_PER_STEP.1).await?;
     }
     let mut accounts = producers.stop().await?;
     client.close().await;
@@ -125,7 +125,7 @@ async fn directories_copied_from_running_brokers_are_a_backup() -> Result<()> {
     wait_in_sync(&client, &copies).await?;
     for ((partition, account), before) in (0..PARTITIONS).zip(&mut accounts).zip(&before) {
         account.acknowledged.truncate(*before as usize);
-        load::check(partition, account, &load::read(&client, partition).await?)?;
+        load::check_acked_records(partition, account, &load::read_partition(&client, partition).await?)?;
     }
     ensure!(committed_offsets(&client).await? == group, "the group is elsewhere");
     let producer = client.producer().build();

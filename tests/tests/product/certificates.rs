@@ -24,7 +24,7 @@ impl FakeClockCluster<'_> {
     async fn start(home: &Path, brokers: u32) -> Result<FakeClockCluster<'_>> {
         let clock = FakeClock::new(home)?;
         let mut setup = ClusterSetup::new(&quire_binary()?, home, brokers);
-        setup.wrappers.extend((1..=brokers).map(|id| (BrokerId(id), clock.wrapper())));
+        setup.wrappers.extend((1..=brokers).map(|id| (BrokerId(id), clock.command_prefix())));
         let world = FakeClockCluster { cluster: Cluster::start(setup).await?, clock, home };
         world.cluster.profile()?.save(&home.join("admin.toml"))?;
         world.run_quire("./admin.toml", "topic create t --partitions 1 --config retention.ms=-1")?;
@@ -36,7 +36,7 @@ impl FakeClockCluster<'_> {
     }
 
     fn run_quire(&self, profile: &str, line: &str) -> Result<String> {
-        let wrapper = self.clock.wrapper();
+        let wrapper = self.clock.command_prefix();
         let mut command = Command::new(&wrapper[0]);
         command.args(&wrapper[1..]).arg(quire_binary()?).args(["--profile", profile]).args(line.split(' '));
         let done = command.current_dir(self.home).env("XDG_CONFIG_HOME", self.home).output()?;
@@ -47,7 +47,7 @@ impl FakeClockCluster<'_> {
     /// Kills all brokers and restarts them on `day`.
     async fn restart_on_day(&mut self, day: i64) -> Result<()> {
         self.cluster.nodes_mut().iter_mut().try_for_each(|node| node.kill())?;
-        self.clock.set(day * DAY)?;
+        self.clock.set_offset(day * DAY)?;
         Ok(self.cluster.heal().await?)
     }
 
@@ -55,19 +55,19 @@ impl FakeClockCluster<'_> {
     async fn renew_with_clock_ahead(&mut self, days: i64) -> Result<()> {
         let folder = tempfile::tempdir()?;
         let ahead = FakeClock::new(folder.path())?;
-        ahead.set(days * DAY)?;
+        ahead.set_offset(days * DAY)?;
         let node = &mut self.cluster.nodes_mut()[1];
         let certificate = node.data().join("tls/broker.pem");
         let (before, began) = (fs::read(&certificate)?, Instant::now());
         node.kill()?;
-        node.set_wrapper(ahead.wrapper());
+        node.set_wrapper(ahead.command_prefix());
         node.start()?;
         while fs::read(&certificate)? == before {
             ensure!(began.elapsed() < Duration::from_secs(60), "no renewal: {}", node.log_tail());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         node.kill()?;
-        node.set_wrapper(self.clock.wrapper());
+        node.set_wrapper(self.clock.command_prefix());
         Ok(self.cluster.heal().await?)
     }
 

@@ -52,15 +52,15 @@ async fn kill_random_brokers() -> Result<()> {
     let mut restarts = Vec::new();
     while killed < kills {
         // One bit per broker.
-        let drawn = 1 + trial.draw(7);
+        let drawn = 1 + trial.random_below(7);
         let subset: Vec<BrokerId> =
             BROKERS.into_iter().filter(|broker| drawn & (1 << (broker.0 - 1)) != 0).collect();
-        trial.fault(&format!("kill -9 {subset:?}"));
+        trial.start_fault(&format!("kill -9 {subset:?}"));
         for broker in &subset {
             trial.node(*broker)?.kill()?;
             killed += 1;
         }
-        sleep(trial.draw_time(ms(0), ms(500))).await;
+        sleep(trial.random_duration(ms(0), ms(500))).await;
         for broker in &subset {
             trial.node(*broker)?.start()?;
         }
@@ -70,11 +70,11 @@ async fn kill_random_brokers() -> Result<()> {
                 for broker in &subset {
                     restarts.push(trial.node(*broker)?.wait_ready().await?);
                 }
-                trial.resumed().await?;
+                trial.wait_for_writes().await?;
             }
             _ => {
-                sleep(trial.draw_time(ms(500), ms(1500))).await;
-                trial.fault_goes_over();
+                sleep(trial.random_duration(ms(500), ms(1500))).await;
+                trial.end_fault_early();
             }
         }
         round += 1;
@@ -92,14 +92,14 @@ async fn kill_random_brokers() -> Result<()> {
 async fn failover_time_after_a_leader_is_killed() -> Result<()> {
     let mut trial = Trial::start("failover", 0x50, |_, _| {}).await?;
     for _ in 0..rounds(1, 50) {
-        let partition = trial.draw(8) as usize;
+        let partition = trial.random_below(8) as usize;
         let leader = trial.leader(partition).await?;
-        trial.fault(&format!("kill -9 broker {leader}"));
+        trial.start_fault(&format!("kill -9 broker {leader}"));
         trial.node(leader)?.kill()?;
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
         trial.heal().await?;
         trial.client.admin().elect_preferred_leaders(None).await?;
-        sleep(trial.draw_time(ms(200), ms(700))).await;
+        sleep(trial.random_duration(ms(200), ms(700))).await;
     }
     trial.finish().await?;
     Ok(())
@@ -118,17 +118,17 @@ async fn power_loss_of_one() -> Result<()> {
     })
     .await?;
     for _ in 0..rounds(2, 30) {
-        trial.fault("broker 1 is paused");
+        trial.start_fault("broker 1 is paused");
         trial.node(first)?.pause()?;
-        trial.resumed().await?;
-        trial.fault("broker 2 loses power, broker 3 is paused; 1 and 2 come back");
+        trial.wait_for_writes().await?;
+        trial.start_fault("broker 2 loses power, broker 3 is paused; 1 and 2 come back");
         disk.cut_power()?;
         trial.node(second)?.kill()?;
         disk.restore_power()?;
         trial.node(third)?.pause()?;
         trial.node(first)?.resume()?;
         trial.node(second)?.start()?;
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
         trial.node(third)?.resume()?;
         trial.heal().await?;
     }
@@ -151,8 +151,8 @@ async fn power_loss_of_all() -> Result<()> {
     })
     .await?;
     for _ in 0..rounds(8, 30) {
-        sleep(trial.draw_time(ms(100), ms(1000))).await;
-        trial.fault("all lose power");
+        sleep(trial.random_duration(ms(100), ms(1000))).await;
+        trial.start_fault("all lose power");
         for disk in &disks {
             disk.cut_power()?;
         }
@@ -162,15 +162,15 @@ async fn power_loss_of_all() -> Result<()> {
         for disk in &mut disks {
             disk.restore_power()?;
         }
-        let begin = trial.draw(3) as u32;
-        let step = 1 + trial.draw(2) as u32;
+        let begin = trial.random_below(3) as u32;
+        let step = 1 + trial.random_below(2) as u32;
         for place in 0..3 {
             let broker = BrokerId((begin + place * step) % 3 + 1);
             trial.node(broker)?.start()?;
-            sleep(trial.draw_time(ms(0), ms(300))).await;
+            sleep(trial.random_duration(ms(0), ms(300))).await;
         }
         trial.cluster.heal().await?;
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
     }
     trial.finish().await?;
     Ok(())
@@ -193,29 +193,29 @@ async fn failed_syncs() -> Result<()> {
     for _ in 0..rounds(1, 10) {
         let leads = trial.partitions().await?.iter().filter(|found| found.leader == Some(failing)).count();
         ensure!(leads > 0, "broker {failing} leads nothing: the test is vacuous");
-        trial.fault("a sync of each of broker 2's threads fails");
+        trial.start_fault("a sync of each of broker 2's threads fails");
         let process = trial.node(failing)?.pid().context("it runs")?;
-        let before = trial.logged("a write or sync failed");
-        let syncs = FailingSyncs::of(process)?;
+        let before = trial.count_in_logs("a write or sync failed");
+        let syncs = FailingSyncs::fail_next(process)?;
         let end = Instant::now() + Duration::from_secs(10);
-        while trial.logged("a write or sync failed") == before {
+        while trial.count_in_logs("a write or sync failed") == before {
             ensure!(Instant::now() < end, "no sync failed: the test is vacuous");
             sleep(ms(20)).await;
         }
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
         drop(syncs);
-        failed += trial.logged("a write or sync failed") - before;
+        failed += trial.count_in_logs("a write or sync failed") - before;
 
-        trial.fault("broker 2 is killed, starts, and loses power");
+        trial.start_fault("broker 2 is killed, starts, and loses power");
         trial.node(failing)?.kill()?;
         trial.node(failing)?.start()?;
         trial.node(failing)?.wait_ready().await?;
-        sleep(trial.draw_time(ms(0), ms(1000))).await;
+        sleep(trial.random_duration(ms(0), ms(1000))).await;
         disk.cut_power()?;
         trial.node(failing)?.kill()?;
         disk.restore_power()?;
         trial.node(failing)?.start()?;
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
         trial.heal().await?;
         trial.client.admin().elect_preferred_leaders(None).await?;
     }
@@ -235,7 +235,7 @@ async fn shrink_then_lose_the_leader() -> Result<()> {
         load.partitions = 2;
     })
     .await?;
-    trial.place(&[leader, one, other]).await?;
+    trial.reassign_all(&[leader, one, other]).await?;
     let probe = NewTopic::new("probe").partitions(1).replicas(3).config("min.insync.replicas", "2");
     trial.client.admin().create_topic(probe).await?;
     trial.client.admin().reassign("probe", PartitionIndex(0), Some(&[leader, one, other])).await?;
@@ -245,7 +245,7 @@ async fn shrink_then_lose_the_leader() -> Result<()> {
     trial.wait_for_topic("probe", "it did not move", has_moved).await?;
     trial.client.admin().elect_preferred_leaders(None).await?;
     for _ in 0..rounds(1, 10) {
-        trial.fault("the followers are paused");
+        trial.start_fault("the followers are paused");
         trial.node(one)?.pause()?;
         trial.node(other)?.pause()?;
         wait_for_sole_replica(&trial, leader).await?;
@@ -261,8 +261,8 @@ async fn shrink_then_lose_the_leader() -> Result<()> {
         trial.node(other)?.resume()?;
         sleep(SESSION_EXPIRY).await;
         trial.cluster.heal().await?;
-        trial.resumed().await?;
-        trial.whole().await?;
+        trial.wait_for_writes().await?;
+        trial.wait_in_sync().await?;
         trial.client.admin().elect_preferred_leaders(None).await?;
     }
     trial.finish().await?;
@@ -282,14 +282,14 @@ async fn the_last_replica_standing() -> Result<()> {
         load.in_sync_min = 1;
     })
     .await?;
-    trial.place(&replicas).await?;
+    trial.reassign_all(&replicas).await?;
     for _ in 0..rounds(1, 10) {
-        trial.fault("kill -9 two of three");
+        trial.start_fault("kill -9 two of three");
         trial.node(first)?.kill()?;
         trial.node(second)?.kill()?;
         wait_for_sole_replica(&trial, last).await?;
-        trial.resumed().await?;
-        trial.fault("kill -9 the last one; the two others come back");
+        trial.wait_for_writes().await?;
+        trial.start_fault("kill -9 the last one; the two others come back");
         trial.node(last)?.kill()?;
         for broker in [first, second] {
             trial.node(broker)?.start()?;
@@ -306,8 +306,8 @@ async fn the_last_replica_standing() -> Result<()> {
         }
         wait_for_all(&trial, "the last one still counts as leader", |it| it.leader.is_none()).await?;
         trial.node(last)?.start()?;
-        trial.resumed().await?;
-        trial.whole().await?;
+        trial.wait_for_writes().await?;
+        trial.wait_in_sync().await?;
     }
     trial.finish().await?;
     Ok(())
@@ -320,30 +320,30 @@ async fn zombie_leader() -> Result<()> {
     let mut trial = Trial::start("zombie leader", 13, |setup, _| setup.peer_relays = Some(13)).await?;
     for _ in 0..rounds(1, 10) {
         let leader = trial.leader(0).await?;
-        trial.fault(&format!("SIGSTOP broker {leader}"));
+        trial.start_fault(&format!("SIGSTOP broker {leader}"));
         trial.node(leader)?.pause()?;
         sleep(SESSION_EXPIRY).await;
         trial.node(leader)?.resume()?;
-        trial.resumed().await?;
-        trial.whole().await?;
+        trial.wait_for_writes().await?;
+        trial.wait_in_sync().await?;
 
         // Only its outgoing packets to other brokers are dropped.
         let leader = trial.leader(0).await?;
-        trial.fault(&format!("broker {leader} cannot send to the others"));
+        trial.start_fault(&format!("broker {leader} cannot send to the others"));
         set_outbound(&trial, leader, Conditions::CUT);
-        trial.moved_away(leader).await?;
-        trial.resumed().await?;
+        trial.wait_leaders_moved(leader).await?;
+        trial.wait_for_writes().await?;
         set_outbound(&trial, leader, Conditions::default());
-        trial.whole().await?;
+        trial.wait_in_sync().await?;
 
         // Only its incoming packets from other brokers are dropped.
         let leader = trial.leader(0).await?;
-        trial.fault(&format!("broker {leader} cannot receive from the others"));
+        trial.start_fault(&format!("broker {leader} cannot receive from the others"));
         set_inbound(&trial, leader, Conditions::CUT);
-        trial.moved_away(leader).await?;
-        trial.resumed().await?;
+        trial.wait_leaders_moved(leader).await?;
+        trial.wait_for_writes().await?;
         set_inbound(&trial, leader, Conditions::default());
-        trial.whole().await?;
+        trial.wait_in_sync().await?;
     }
     trial.finish().await?;
     Ok(())
@@ -362,23 +362,23 @@ async fn failover_storm() -> Result<()> {
     let mut changed = 0;
     for _ in 0..rounds(1, 10) {
         let before = epochs(&trial.partitions().await?);
-        trial.fault("leaders change every 50 to 300 ms");
+        trial.start_fault("leaders change every 50 to 300 ms");
         let end = Instant::now() + Duration::from_secs(10);
         while Instant::now() < end {
             let (topic, partitions) =
-                if trial.draw(4) == 0 { (UNWRITTEN_TOPIC, 2) } else { (written.as_str(), 8) };
-            let partition = PartitionIndex(trial.draw(partitions) as u32);
+                if trial.random_below(4) == 0 { (UNWRITTEN_TOPIC, 2) } else { (written.as_str(), 8) };
+            let partition = PartitionIndex(trial.random_below(partitions) as u32);
             let mut order = BROKERS;
-            order.rotate_left(trial.draw(3) as usize);
+            order.rotate_left(trial.random_below(3) as usize);
             // The same replicas with another preferred leader.
             let admin = trial.client.admin();
             admin.reassign(topic, partition, Some(&order)).await?;
             admin.elect_preferred_leaders(Some(topic)).await?;
-            sleep(trial.draw_time(ms(50), ms(300))).await;
+            sleep(trial.random_duration(ms(50), ms(300))).await;
         }
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
         changed += epochs(&trial.partitions().await?) - before;
-        trial.whole().await?;
+        trial.wait_in_sync().await?;
     }
     ensure!(changed > 10 * rounds(1, 10), "leaders changed {changed} times: no storm");
     trial.finish().await?;
@@ -393,42 +393,42 @@ async fn network_partitions() -> Result<()> {
     let mut trial = Trial::start("partition shapes", 15, |setup, _| setup.peer_relays = Some(15)).await?;
     for round in 0..rounds(1, 10) {
         let alone = BROKERS[(round % 3) as usize];
-        trial.fault(&format!("minority: broker {alone} and the others do not reach each other"));
+        trial.start_fault(&format!("minority: broker {alone} and the others do not reach each other"));
         set_outbound(&trial, alone, Conditions::CUT);
         set_inbound(&trial, alone, Conditions::CUT);
-        trial.moved_away(alone).await?;
-        trial.resumed().await?;
+        trial.wait_leaders_moved(alone).await?;
+        trial.wait_for_writes().await?;
         set_outbound(&trial, alone, Conditions::default());
         set_inbound(&trial, alone, Conditions::default());
-        trial.whole().await?;
+        trial.wait_in_sync().await?;
 
         let (one, other) = (BROKERS[((round + 1) % 3) as usize], BROKERS[((round + 2) % 3) as usize]);
-        trial.fault(&format!("bridge: brokers {one} and {other} reach each other only over {alone}"));
+        trial.start_fault(&format!("bridge: brokers {one} and {other} reach each other only over {alone}"));
         trial.cluster.set_link(one, other, Conditions::CUT);
         trial.cluster.set_link(other, one, Conditions::CUT);
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
         sleep(SESSION_EXPIRY).await;
         trial.heal().await?;
 
-        trial.fault(&format!("one way: broker {one} cannot send to {other}"));
+        trial.start_fault(&format!("one way: broker {one} cannot send to {other}"));
         trial.cluster.set_link(one, other, Conditions::CUT);
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
         sleep(SESSION_EXPIRY).await;
         trial.heal().await?;
 
-        trial.fault("flapping: links are cut and come back");
+        trial.start_fault("flapping: links are cut and come back");
         let end = Instant::now() + Duration::from_secs(3);
         while Instant::now() < end {
-            let (from, to) = (trial.draw(3) as usize, trial.draw(3) as usize);
+            let (from, to) = (trial.random_below(3) as usize, trial.random_below(3) as usize);
             trial.cluster.set_link(BROKERS[from], BROKERS[to], Conditions::CUT);
-            sleep(trial.draw_time(ms(50), ms(400))).await;
-            if trial.draw(2) == 0 {
+            sleep(trial.random_duration(ms(50), ms(400))).await;
+            if trial.random_below(2) == 0 {
                 trial.cluster.heal().await?;
             }
         }
         trial.cluster.heal().await?;
-        trial.resumed().await?;
-        trial.whole().await?;
+        trial.wait_for_writes().await?;
+        trial.wait_in_sync().await?;
     }
     trial.finish().await?;
     Ok(())
@@ -447,7 +447,7 @@ async fn disk_full_on_one_broker() -> Result<()> {
     })
     .await?;
     for _ in 0..rounds(1, 10) {
-        trial.fault("the disk of broker 2 is full");
+        trial.start_fault("the disk of broker 2 is full");
         let filler = disk.fill()?;
         let end = Instant::now() + Duration::from_secs(7);
         while Instant::now() < end {
@@ -455,8 +455,8 @@ async fn disk_full_on_one_broker() -> Result<()> {
             sleep(ms(100)).await;
         }
         drop(filler);
-        trial.resumed().await?;
-        trial.whole().await?;
+        trial.wait_for_writes().await?;
+        trial.wait_in_sync().await?;
     }
     trial.finish().await?;
     Ok(())
@@ -469,12 +469,12 @@ async fn rolling_restart() -> Result<()> {
     let mut trial = Trial::start("rolling restart", 22, |_, _| {}).await?;
     for _ in 0..rounds(1, 10) {
         for broker in BROKERS {
-            trial.fault(&format!("SIGTERM broker {broker}"));
+            trial.start_fault(&format!("SIGTERM broker {broker}"));
             trial.node(broker)?.terminate().await?;
             trial.node(broker)?.start()?;
             trial.node(broker)?.wait_ready().await?;
-            trial.resumed().await?;
-            trial.whole().await?;
+            trial.wait_for_writes().await?;
+            trial.wait_in_sync().await?;
         }
     }
     let finished = trial.finish().await?;
@@ -537,22 +537,22 @@ async fn slow_disk() -> Result<()> {
         })
         .await?;
     let usual = produce_p99(&trial).await?;
-    trial.fault("syncs of broker 3 take 7 s");
+    trial.start_fault("syncs of broker 3 take 7 s");
     trial.node(slow)?.terminate().await?;
     let inject = "inject=fdatasync:delay_exit=7s";
     let strace = ["strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", inject];
     trial.node(slow)?.set_wrapper(strace.map(str::to_owned).into());
     trial.node(slow)?.start()?;
-    trial.resumed().await?;
+    trial.wait_for_writes().await?;
     wait_for_all(&trial, "the slow broker is still in sync", |it| !it.in_sync_replicas.contains(&slow))
         .await?;
     trial.node(slow)?.wait_ready().await?;
-    trial.fault("the others go on");
+    trial.start_fault("the others go on");
     // The slow broker must stay responsive: serving threads do not block on the disk.
     let node = trial.cluster.nodes().iter().find(|node| node.id() == slow).context("it is one of three")?;
     let (slowest, now) = tokio::join!(slowest_response(node), produce_p99(&trial));
     let (slowest, now) = (slowest?, now?);
-    let gap = trial.resumed().await?;
+    let gap = trial.wait_for_writes().await?;
     ensure!(gap < Duration::from_secs(1), "a slow follower that is not in sync held writes back for {gap:?}");
     trial.node(slow)?.kill()?;
     trial.node(slow)?.set_wrapper(Vec::new());

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex, Record};
-use quire_tests::load::{Load, TOPIC};
-use quire_tests::process::{FakeClock, quire_binary, standalone};
+use quire_tests::load::{ProducerControl, TOPIC};
+use quire_tests::process::{FakeClock, quire_binary, start_standalone};
 use tokio::time::{sleep, timeout};
 
 use crate::support::{TIMEOUT, describe_partitions, until, verify_produced};
@@ -51,7 +51,7 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let clock = FakeClock::new(folder.path())?;
     let mut setup = ClusterSetup::new(&quire_binary()?, folder.path(), 3);
-    setup.wrappers.insert(SKEWED_BROKER, clock.wrapper());
+    setup.wrappers.insert(SKEWED_BROKER, clock.command_prefix());
     let mut cluster = Cluster::start(setup).await?;
     let client = Client::connect_with(cluster.profile()?).await?;
     let kept =
@@ -78,7 +78,7 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     })
     .await?;
 
-    let (load, producers) = Load::start(&client, PARTITIONS);
+    let (load, producers) = ProducerControl::start(&client, PARTITIONS);
     let mut acknowledged = load.acknowledged.subscribe();
     let producer = client.producer().build();
     // Each record gets its own segment.
@@ -90,7 +90,7 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN / 2)).await??;
 
     // The clock jumps while the broker leads.
-    clock.set(10 * 24 * 3600)?;
+    clock.set_offset(10 * 24 * 3600)?;
     until("the wrong clock is not reported", async || {
         Ok(clock_skew_ms(&client).await?.is_some_and(|ahead| (ahead - TEN_DAYS_MS).abs() < 30_000))
     })
@@ -129,7 +129,7 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     );
     ensure!(count_led_partitions(&client).await? == 0, "it leads again with a wrong clock");
 
-    clock.set(0)?;
+    clock.set_offset(0)?;
     until("the corrected clock is still reported", async || Ok(clock_skew_ms(&client).await?.is_none()))
         .await?;
     until("it does not lead again", async || {
@@ -160,16 +160,16 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
 async fn standalone_recovers_from_start_with_wrong_clock() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let clock = FakeClock::new(folder.path())?;
-    clock.set(20 * 365 * 24 * 3600)?;
-    let mut broker = standalone(&folder.path().join("data"), clock.wrapper()).await?;
+    clock.set_offset(20 * 365 * 24 * 3600)?;
+    let mut broker = start_standalone(&folder.path().join("data"), clock.command_prefix()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new(TOPIC)).await?;
-    let (load, producers) = Load::start(&client, 1);
+    let (load, producers) = ProducerControl::start(&client, 1);
     let mut acknowledged = load.acknowledged.subscribe();
     timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN / 2)).await??;
 
     broker.terminate().await?;
-    clock.set(0)?;
+    clock.set_offset(0)?;
     broker.start()?;
     let client = broker.client().await.context("it does not work with the right clock")?;
     timeout(TIMEOUT, acknowledged.wait_for(|count| *count >= ACKNOWLEDGED_MIN)).await??;

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterError, FirstStart, Node};
 use quire_client::{BrokerId, Client, NewTopic};
-use quire_tests::chaos::alone;
-use quire_tests::load::{Load, SendLog, TOPIC};
+use quire_tests::chaos::lock_cluster;
+use quire_tests::load::{ProducerControl, SendLog, TOPIC};
 use quire_tests::process::node_setup;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 struct LoadedCluster {
     cluster: Cluster,
     client: Client,
-    load: Arc<Load>,
+    load: Arc<ProducerControl>,
     producers: Vec<JoinHandle<Result<SendLog>>>,
 }
 
@@ -36,7 +36,7 @@ impl LoadedCluster {
         let (cluster, client) = start_three(folder).await?;
         let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
         client.admin().create_topic(topic).await?;
-        let (load, producers) = Load::start(&client, PARTITIONS);
+        let (load, producers) = ProducerControl::start(&client, PARTITIONS);
         Ok(LoadedCluster { cluster, client, load, producers })
     }
 
@@ -76,7 +76,7 @@ impl LoadedCluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn restoring_old_snapshot_loses_no_acked_record() -> Result<()> {
-    let _alone = alone().await;
+    let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
     let mut loaded = LoadedCluster::start(folder.path()).await?;
     for (round, restored) in BROKERS.into_iter().enumerate() {
@@ -110,7 +110,7 @@ async fn restoring_old_snapshot_loses_no_acked_record() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn restored_broker_catches_up_with_running_cluster() -> Result<()> {
-    let _alone = alone().await;
+    let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
     let mut loaded = LoadedCluster::start(folder.path()).await?;
     let (restored, copy) = (BROKERS[2], folder.path().join("copy"));
@@ -140,7 +140,7 @@ async fn restored_broker_catches_up_with_running_cluster() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn copy_of_running_broker_is_rejected() -> Result<()> {
-    let _alone = alone().await;
+    let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
     let mut loaded = LoadedCluster::start(folder.path()).await?;
     let original = BROKERS[1];

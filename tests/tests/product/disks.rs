@@ -10,9 +10,9 @@ use anyhow::{Context, Result, ensure};
 use quire_client::{Client, NewTopic, Offset, PartitionIndex, Position, Record};
 use quire_engine::{Random, SplitMix64};
 use quire_storage::disk::{Disk, OpenMode, OsDisk};
-use quire_tests::load::{self, Load, TOPIC};
+use quire_tests::load::{self, ProducerControl, TOPIC};
 use quire_tests::power_loss::{LossyDisk, SmallDisk};
-use quire_tests::process::standalone;
+use quire_tests::process::start_standalone;
 
 use crate::support::{TIMEOUT, eventually};
 
@@ -59,12 +59,12 @@ fn ensure_acked_present(acknowledged: &[(u64, Offset)], found: &BTreeMap<Offset,
 async fn acked_records_survive_power_loss() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::new(folder.path(), 512 * MIB)?;
-    let mut broker = standalone(disk.path(), Vec::new()).await?;
+    let mut broker = start_standalone(disk.path(), Vec::new()).await?;
     let client = broker.client().await?;
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
     client.admin().create_topic(topic).await?;
 
-    let (load, producers) = Load::start(&client, PARTITIONS);
+    let (load, producers) = ProducerControl::start(&client, PARTITIONS);
     let mut random = SplitMix64::new(0x0ff);
     for loss in 0..POWER_LOSSES {
         let more = 1 + random.next_u64() % ACKNOWLEDGED_MAX;
@@ -86,8 +86,8 @@ async fn acked_records_survive_power_loss() -> Result<()> {
     let mut all = 0;
     for (partition, producer) in (0..PARTITIONS).zip(producers) {
         let account = producer.await??;
-        let found = load::read(&client, partition).await?;
-        load::check(partition, &account, &found).with_context(|| broker.log_tail())?;
+        let found = load::read_partition(&client, partition).await?;
+        load::check_acked_records(partition, &account, &found).with_context(|| broker.log_tail())?;
         all += account.sent;
     }
     println!("{POWER_LOSSES} power losses, {all} records acknowledged, none lost");
@@ -120,7 +120,7 @@ fn power_loss_drops_unsynced_data() -> Result<()> {
 async fn acked_records_survive_failed_write_back() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut disk = LossyDisk::with_small_device(folder.path(), 256 * MIB, 160 * MIB)?;
-    let mut broker = standalone(disk.path(), Vec::new()).await?;
+    let mut broker = start_standalone(disk.path(), Vec::new()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("failing").partitions(1)).await?;
     let producer = client.producer().delivery_timeout(Duration::from_secs(5)).build();
@@ -176,7 +176,7 @@ async fn acked_records_survive_failed_write_back() -> Result<()> {
 async fn a_broker_on_a_full_disk_serves_reads_and_resumes_by_itself() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let disk = SmallDisk::new(folder.path(), 64 * MIB)?;
-    let mut broker = standalone(disk.path(), Vec::new()).await?;
+    let mut broker = start_standalone(disk.path(), Vec::new()).await?;
     let client = broker.client().await?;
     client.admin().create_topic(NewTopic::new("full").partitions(1)).await?;
     let producer = client.producer().delivery_timeout(Duration::from_secs(2)).build();

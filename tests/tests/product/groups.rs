@@ -18,7 +18,7 @@ use quire_engine::{Random, SplitMix64};
 use quire_protocol::{OFFSETS_TOPIC, limits};
 use quire_tests::chaos::rounds;
 use quire_tests::process::quire_binary;
-use quire_tests::repository::root;
+use quire_tests::repository::repo_root;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -236,7 +236,7 @@ fn tally_outputs(outputs: &[PathBuf]) -> Result<(CarrierTotals, u64)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn two_groups_process_the_sample_while_members_and_brokers_are_killed() -> Result<()> {
-    process_under_faults(&root().join("config/samples/flights.ndjson.gz"), 11_045, 72_532).await
+    process_under_faults(&repo_root().join("config/samples/flights.ndjson.gz"), 11_045, 72_532).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

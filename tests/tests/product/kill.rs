@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context, Result, ensure};
 use quire_client::NewTopic;
 use quire_engine::{Random, SplitMix64};
-use quire_tests::chaos::quick_or_usual;
-use quire_tests::load::{Load, TOPIC, check, read};
-use quire_tests::process::standalone;
+use quire_tests::chaos::quick_or_chaos_rounds;
+use quire_tests::load::{ProducerControl, TOPIC, check_acked_records, read_partition};
+use quire_tests::process::start_standalone;
 
 const PARTITIONS: u32 = 4;
 const ACKNOWLEDGED_BEFORE_KILL_MAX: u64 = 10_000;
@@ -16,15 +16,15 @@ const ACKNOWLEDGED_BEFORE_KILL_MAX: u64 = 10_000;
 async fn acked_records_survive_kills() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let data = folder.path().join("data");
-    let mut broker = standalone(&data, Vec::new()).await?;
+    let mut broker = start_standalone(&data, Vec::new()).await?;
     let client = broker.client().await?;
     // Small segments, so that some kills hit a segment roll.
     let topic = NewTopic::new(TOPIC).partitions(PARTITIONS).config("segment.bytes", "1048576");
     client.admin().create_topic(topic).await?;
 
-    let (load, producers) = Load::start(&client, PARTITIONS);
+    let (load, producers) = ProducerControl::start(&client, PARTITIONS);
     let mut random = SplitMix64::new(0x5eed);
-    let kills = quick_or_usual(5, 50);
+    let kills = quick_or_chaos_rounds(5, 50);
     for kill in 0..kills {
         // Each process acknowledges at least one record before it is killed.
         let more = 1 + random.next_u64() % ACKNOWLEDGED_BEFORE_KILL_MAX;
@@ -38,8 +38,8 @@ async fn acked_records_survive_kills() -> Result<()> {
     let mut acknowledged = 0;
     for (partition, producer) in (0..PARTITIONS).zip(producers) {
         let account = producer.await??;
-        let found = read(&client, partition).await?;
-        check(partition, &account, &found).with_context(|| broker.log_tail())?;
+        let found = read_partition(&client, partition).await?;
+        check_acked_records(partition, &account, &found).with_context(|| broker.log_tail())?;
         ensure!(account.acknowledged.len() as u64 == account.sent, "every record is acknowledged in the end");
         acknowledged += account.sent;
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, ClusterReport, NewTopic, PartitionDescription, PartitionIndex};
-use quire_tests::load::{Load, SendLog, TOPIC};
+use quire_tests::load::{ProducerControl, SendLog, TOPIC};
 use quire_tests::power_loss::SmallDisk;
 use quire_tests::process::{FailingSyncs, quire_binary, require_strace};
 use tokio::task::JoinHandle;
@@ -29,7 +29,7 @@ const LEADER: BrokerId = BrokerId(2);
 struct Scenario {
     cluster: Cluster,
     client: Client,
-    load: Arc<Load>,
+    load: Arc<ProducerControl>,
     producers: Vec<JoinHandle<Result<SendLog>>>,
 }
 
@@ -54,7 +54,7 @@ impl Scenario {
         client.admin().elect_preferred_leaders(Some(TOPIC)).await?;
         let leads = |found: &[PartitionDescription]| found.iter().all(|found| found.leader == Some(LEADER));
         until("it does not lead", async || Ok(leads(&describe_partitions(&client).await?))).await?;
-        let (load, producers) = Load::start(&client, PARTITIONS);
+        let (load, producers) = ProducerControl::start(&client, PARTITIONS);
         let scenario = Scenario { cluster, client, load, producers };
         scenario.wait_for_acks("everything is well").await?;
         Ok(scenario)
@@ -137,7 +137,7 @@ async fn a_leader_with_a_hung_disk_hands_over() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut scenario = Scenario::new(folder.path(), |_| {}).await?;
     let process = scenario.cluster.node(LEADER).and_then(|node| node.pid()).context("it runs")?;
-    let hanging = FailingSyncs::hanging(process, 30)?;
+    let hanging = FailingSyncs::delay_each(process, 30)?;
     let why = scenario.wait_for_handover().await?;
     ensure!(why.starts_with("the disk does not answer in time: "), "{why}");
     drop(hanging);

@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use quire::drill::cluster::{ClusterError, FirstStart, Node};
 use quire::drill::relay::Conditions;
 use quire_client::{BrokerId, Client, PartitionIndex, Record};
-use quire_tests::chaos::alone;
+use quire_tests::chaos::lock_cluster;
 use quire_tests::process::{FailingSyncs, require_strace};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixDatagram};
@@ -38,7 +38,7 @@ async fn write_orders(operator: &Operator, replicas: u32) -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn the_controller_leaves_twice_under_load_and_nothing_is_lost() -> Result<()> {
-    let _alone = alone().await;
+    let _alone = lock_cluster().await;
     // Retries, because a busy machine lengthens some pauses. A slow handover lengthens all.
     let mut pauses = Vec::new();
     while pauses.last().is_none_or(|pause| *pause >= Duration::from_secs(2)) {
@@ -264,7 +264,7 @@ async fn round_trips_of_150_ms_are_reported_and_work_with_the_setting() -> Resul
 async fn a_broker_whose_metadata_log_failed_exits_with_5_and_starts_again() -> Result<()> {
     require_strace()?;
     let mut operator = Operator::start_three(&[], None).await?;
-    let syncs = FailingSyncs::of(operator.node(2).pid().context("it runs")?)?;
+    let syncs = FailingSyncs::fail_next(operator.node(2).pid().context("it runs")?)?;
     let status = eventually(async || {
         operator.try_run("cluster token").await?;
         match operator.node(2).check_running() {

@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use quire_tests::repository::root;
+use quire_tests::repository::repo_root;
 use serde_json::{Value, json};
 
 use crate::operator::{Operator, ensure_contains, http_get};
 use crate::support::eventually;
 
 fn shipped_file(name: &str) -> PathBuf {
-    root().join("config/monitoring").join(name)
+    repo_root().join("config/monitoring").join(name)
 }
 
 fn require_prometheus() -> Result<()> {
@@ -37,7 +37,10 @@ fn every_alert_has_instructions_and_a_test() -> Result<()> {
     let rules = read("rules.yml")?;
     for alert in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         ensure_contains(rules.clone(), &format!("docs/monitoring.md#{}\n", alert.to_lowercase()))?;
-        ensure_contains(fs::read_to_string(root().join("docs/monitoring.md"))?, &format!("\n### {alert}\n"))?;
+        ensure_contains(
+            fs::read_to_string(repo_root().join("docs/monitoring.md"))?,
+            &format!("\n### {alert}\n"),
+        )?;
         ensure_contains(read("rules.test.yml")?, &format!("- alertname: {alert}\n"))?;
     }
     Ok(())

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use quire_tests::process::{free_address, quire_binary};
-use quire_tests::repository::root;
+use quire_tests::repository::repo_root;
 
 const READY_TIME_MAX: Duration = Duration::from_secs(60);
 const BLOCK_SECONDS_MAX: &str = "300";
@@ -89,7 +89,7 @@ impl PageSandbox {
         let cargo = path.join("bin/cargo");
         fs::write(&cargo, FAKE_CARGO_SCRIPT)?;
         fs::set_permissions(&cargo, fs::Permissions::from_mode(0o755))?;
-        symlink(root().join("config"), path.join("checkout/config"))?;
+        symlink(repo_root().join("config"), path.join("checkout/config"))?;
         let address = free_address()?.to_string();
         Ok(PageSandbox { page, folder, addresses: [(DEFAULT_PORT.to_owned(), address)].into() })
     }
@@ -107,7 +107,7 @@ impl PageSandbox {
             .env("HOME", self.path("home"))
             .env("TMPDIR", self.path("home"))
             .env("PATH", format!("{}:{path}", self.path("bin").display()))
-            .env("REPOSITORY", root())
+            .env("REPOSITORY", repo_root())
             .env("QUIRE_NETWORK_LISTEN", &self.addresses[DEFAULT_PORT])
             .env("QUIRE_ADMIN_LISTEN", "127.0.0.1:0")
             .stdin(Stdio::null());
@@ -231,7 +231,7 @@ impl Drop for Server {
 }
 
 fn run_page_commands(page: &'static str) -> Result<()> {
-    let text = fs::read_to_string(root().join(page))?;
+    let text = fs::read_to_string(repo_root().join(page))?;
     let mut scratch = PageSandbox::new(page)?;
     let mut server: Option<Server> = None;
     for step in parse_steps(&text) {
@@ -276,12 +276,12 @@ fn the_commands_for_kafkas_clients_work() -> Result<()> {
 
 #[test]
 fn ci_runs_the_first_readme_commands() -> Result<()> {
-    let readme = fs::read_to_string(root().join("README.md"))?;
+    let readme = fs::read_to_string(repo_root().join("README.md"))?;
     let Some(Step::Run { script, .. }) = parse_steps(&readme).into_iter().next() else {
         bail!("no sh block")
     };
     assert_eq!(script, "cargo run -- demo\ncargo test --workspace");
-    let gate = fs::read_to_string(root().join(".ci/run"))?;
+    let gate = fs::read_to_string(repo_root().join(".ci/run"))?;
     // The gate builds the same program from its packages.
     for command in ["quire\" demo", "cargo test --workspace --locked"] {
         assert!(gate.contains(command), ".ci/run lacks {command}");
@@ -302,6 +302,6 @@ fn code_blocks_parse_into_steps() {
 fn files_used_by_the_readme_exist() {
     // tidy.rs checks links; scripts read these files.
     for path in ["config/quire.toml", "config/samples/flights.ndjson.gz", "tools/Cargo.toml"] {
-        assert!(Path::new(&root()).join(path).is_file(), "{path}");
+        assert!(Path::new(&repo_root()).join(path).is_file(), "{path}");
     }
 }

@@ -34,8 +34,8 @@ async fn read_to_offset(consumer: &mut Consumer, offset: Offset) -> Result<()> {
 
 /// Checks that the consumer reaches the new leader's log end after the failover.
 async fn check_follows_failover(trial: &mut Trial, consumer: &mut Consumer, lost: BrokerId) -> Result<()> {
-    trial.moved_away(lost).await?;
-    trial.resumed().await?;
+    trial.wait_leaders_moved(lost).await?;
+    trial.wait_for_writes().await?;
     let ends = trial.client.admin().list_offsets(trial.topic(), [(PARTITION, Position::End)]).await?;
     let end = ends.first().context("one was asked for")?.offset;
     let found = timeout(FAILOVER_TIME_MAX, read_to_offset(consumer, end)).await;
@@ -56,18 +56,18 @@ async fn consumer_leaves_deposed_leader() -> Result<()> {
     read_to_offset(&mut consumer, Offset(0)).await?;
 
     let leader = trial.leader(0).await?;
-    trial.fault(&format!("broker {leader} and the others do not reach each other"));
+    trial.start_fault(&format!("broker {leader} and the others do not reach each other"));
     set_links(&trial, leader, Conditions::CUT);
     check_follows_failover(&mut trial, &mut consumer, leader).await?;
     set_links(&trial, leader, Conditions::default());
-    trial.whole().await?;
+    trial.wait_in_sync().await?;
 
     let leader = trial.leader(0).await?;
-    trial.fault(&format!("SIGSTOP broker {leader}"));
+    trial.start_fault(&format!("SIGSTOP broker {leader}"));
     trial.node(leader)?.pause()?;
     check_follows_failover(&mut trial, &mut consumer, leader).await?;
     trial.node(leader)?.resume()?;
-    trial.whole().await?;
+    trial.wait_in_sync().await?;
 
     drop(consumer);
     client.close().await;
@@ -112,10 +112,10 @@ async fn deposed_leader_does_not_rewind_group() -> Result<()> {
         }
     };
 
-    trial.fault(&format!("broker {leader} and the others do not reach each other"));
+    trial.start_fault(&format!("broker {leader} and the others do not reach each other"));
     set_links(&trial, leader, Conditions::CUT);
-    trial.moved_away(leader).await?;
-    trial.resumed().await?;
+    trial.wait_leaders_moved(leader).await?;
+    trial.wait_for_writes().await?;
     let ends = client.admin().list_offsets(&topic, [(PARTITION, Position::End)]).await?;
     let end = ends.first().context("one was asked for")?.offset;
     timeout(FAILOVER_TIME_MAX, read_in_group(member(&client, &group)?, end)).await.context("not read")??;
@@ -126,7 +126,7 @@ async fn deposed_leader_does_not_rewind_group() -> Result<()> {
     let first = first.context("the group does not go on")??;
     ensure!(first >= end, "the group has committed {end} or more, and was given {first}");
     set_links(&trial, leader, Conditions::default());
-    trial.whole().await?;
+    trial.wait_in_sync().await?;
 
     client.close().await;
     late.close().await;
@@ -144,7 +144,7 @@ async fn a_consumer_that_is_built_during_a_failover_waits_for_the_leader() -> Re
     trial.client.admin().reassign("alone", PARTITION, Some(&[alone])).await?;
     let is_placed = |leader| move |found: &[quire_client::PartitionDescription]| found[0].leader == leader;
     trial.wait_for_topic("alone", "it did not move", is_placed(Some(alone))).await?;
-    trial.fault(&format!("kill -9 broker {alone}, with the one replica of a topic"));
+    trial.start_fault(&format!("kill -9 broker {alone}, with the one replica of a topic"));
     trial.node(alone)?.kill()?;
     trial.wait_for_topic("alone", "it has a leader still", is_placed(None)).await?;
 
@@ -158,7 +158,7 @@ async fn a_consumer_that_is_built_during_a_failover_waits_for_the_leader() -> Re
     ensure!(consumer?.next().await.is_none(), "the topic is empty");
 
     client.close().await;
-    trial.resumed().await?;
+    trial.wait_for_writes().await?;
     trial.finish().await?;
     Ok(())
 }

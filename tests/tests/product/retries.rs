@@ -50,21 +50,21 @@ async fn retries_after_lost_responses_are_deduplicated() -> Result<()> {
     .await?;
     let mut duplicates = DuplicateCounter::default();
     for _ in 0..rounds(3, 50) {
-        trial.fault("three answers of ten are lost");
+        trial.start_fault("three answers of ten are lost");
         set_response_links(&trial, None, Conditions { loss: PACKET_LOSS, ..Conditions::default() });
-        sleep(trial.draw_time(Duration::from_millis(500), Duration::from_secs(1))).await;
+        sleep(trial.random_duration(Duration::from_millis(500), Duration::from_secs(1))).await;
         set_response_links(&trial, None, Conditions::default());
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
 
-        let partition = trial.draw(8) as usize;
+        let partition = trial.random_below(8) as usize;
         let leader = trial.leader(partition).await?;
-        trial.fault(&format!("no answer of broker {leader} arrives, and it is killed"));
+        trial.start_fault(&format!("no answer of broker {leader} arrives, and it is killed"));
         set_response_links(&trial, Some(leader), Conditions::CUT);
         sleep(DROP_TIME).await;
         trial.node(leader)?.kill()?;
         set_response_links(&trial, Some(leader), Conditions::default());
         trial.node(leader)?.start()?;
-        trial.resumed().await?;
+        trial.wait_for_writes().await?;
         trial.heal().await?;
         duplicates.count(&trial).await?;
     }

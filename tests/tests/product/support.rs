@@ -85,7 +85,7 @@ pub async fn verify_produced(client: &Client, producers: Vec<JoinHandle<Result<S
     let mut all = 0;
     for (producer, partition) in producers.into_iter().zip(0..) {
         let sent = producer.await??;
-        load::check(partition, &sent, &load::read(client, partition).await?)?;
+        load::check_acked_records(partition, &sent, &load::read_partition(client, partition).await?)?;
         all += sent.acknowledged.len() as u64;
     }
     Ok(all)

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result, ensure};
 use quire::drill::cluster::{Cluster, ClusterSetup};
 use quire_client::{BrokerId, Client, NewTopic, Offset, PartitionIndex, Position, TopicAlteration};
-use quire_tests::chaos::alone;
+use quire_tests::chaos::lock_cluster;
 use quire_tests::load::{self, Producers, TOPIC};
 use quire_tests::process::quire_binary;
 use tokio::sync::watch;
@@ -83,7 +83,7 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
     let released = std::env::var_os(RELEASED_BINARY_VARIABLE).map(PathBuf::from);
     let released = released
         .with_context(|| format!("{RELEASED_BINARY_VARIABLE} does not name the quire binary of a release"))?;
-    let _alone = alone().await;
+    let _alone = lock_cluster().await;
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::start(ClusterSetup::new(&released, folder.path(), BROKERS)).await?;
     let client = Client::connect_with(cluster.profile()?).await?;
@@ -91,7 +91,7 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
     let producers = Producers::start(&client, PARTITIONS);
     let (ends, read_until) = watch::channel(None);
     let group = tokio::spawn(read_as_group(client.clone(), read_until));
-    producers.acknowledged(ACKS_PER_STEP).await?;
+    producers.wait_for_acks(ACKS_PER_STEP).await?;
 
     let current = quire_binary()?;
     let steps = [(1, &current), (2, &current), (3, &current), (2, &released), (2, &current)];
@@ -104,7 +104,7 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
         node.wait_ready().await.context(name.clone())?;
         change_topics(&client, step).await.context(name.clone())?;
         wait_in_sync(&client, &name).await?;
-        producers.acknowledged(ACKS_PER_STEP).await.context(name)?;
+        producers.wait_for_acks(ACKS_PER_STEP).await.context(name)?;
     }
     let accounts = producers.stop().await?;
     let last = |account: &load::SendLog| account.acknowledged.last().map(|(_, offset)| *offset);
@@ -114,8 +114,8 @@ async fn brokers_are_upgraded_one_by_one_while_they_serve() -> Result<()> {
     let given = group.await??;
     let mut all = 0;
     for (partition, account) in (0..PARTITIONS).zip(&accounts) {
-        let found = load::read(&client, partition).await?;
-        load::check(partition, account, &found)?;
+        let found = load::read_partition(&client, partition).await?;
+        load::check_acked_records(partition, account, &found)?;
         let missing = found.keys().find(|offset| !given.contains_key(&(PartitionIndex(partition), **offset)));
         ensure!(missing.is_none(), "the group was never given {missing:?} of partition {partition}");
         all += account.acknowledged.len();

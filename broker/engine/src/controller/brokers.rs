@@ -6,7 +6,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 
 use super::image::apply::is_new_directory;
 use super::image::{Broker, BrokerState, Image, KafkaAddress, Partition};
-use super::leadership::{self, ReconcileContext, reconcile};
+use super::leadership::{self, ReconcileContext, reconcile_partition};
 use super::records::Record;
 use super::{Refusal, RegisterBroker, settings, topics};
 use crate::mutant::{self, Mutant};
@@ -25,7 +25,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         }
         Some(_) => {}
     }
-    if image.is_removed(request.broker) {
+    if image.is_broker_removed(request.broker) {
         return Err(Refusal::BrokerRemoved { broker: request.broker });
     }
     if request.level < image.level() {
@@ -45,7 +45,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
         return Err(Refusal::OtherRegistration { broker: known.id, epoch: known.epoch });
     }
     let has_new_directory = known.is_some_and(|known| is_new_directory(known.directory, request.directory));
-    let is_older = known.is_some_and(|known| is_older_copy(known, request.remembered_epoch));
+    let is_older = known.is_some_and(|known| is_stale_data_dir(known, request.remembered_epoch));
     let suspects: BTreeSet<_> = request.suspects.iter().copied().collect();
     let broker = Broker {
         id: request.broker,
@@ -66,9 +66,9 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
     };
     let (id, epoch) = (broker.id, broker.epoch);
     records.push(Record::BrokerRegistered(broker));
-    records.extend(settings::repeat_defaults(image));
-    let after = image.after(&records);
-    records.extend(leadership::changes(&after, |topic, partition| {
+    records.extend(settings::rewrite_defaults_record(image));
+    let after = image.with_records(&records);
+    records.extend(leadership::change_all_partitions(&after, |topic, partition| {
         if !partition.replicas.contains(&id) {
             return None;
         }
@@ -80,7 +80,7 @@ pub(super) fn register(image: &Image, request: RegisterBroker) -> Result<(u64, V
             restarted: Some(id),
             ..ReconcileContext::new(&after, topic)
         };
-        reconcile(context, partition, partition.clone())
+        reconcile_partition(context, partition, partition.clone())
     }));
     Ok((epoch, records))
 }
@@ -92,19 +92,19 @@ pub(super) fn advertise_kafka(
     epoch: u64,
     addresses: Vec<KafkaAddress>,
 ) -> Result<Vec<Record>, Refusal> {
-    current(image, broker, epoch)?;
+    registered_broker(image, broker, epoch)?;
     let record = |cluster_id| Record::KafkaAdvertised { cluster_id, broker, epoch, addresses };
     Ok(image.cluster_id.clone().map(record).into_iter().collect())
 }
 
 /// Whether the data directory is an older copy: the broker has served in a later epoch than the stored one. A
 /// broker stores its epoch before it serves, so an interrupted start is not mistaken for a copy.
-fn is_older_copy(known: &Broker, remembered: Option<u64>) -> bool {
+fn is_stale_data_dir(known: &Broker, remembered: Option<u64>) -> bool {
     remembered.is_some_and(|epoch| epoch < known.served_epoch) && !mutant::is_on(Mutant::RememberedEpoch)
 }
 
 pub(super) fn fence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
-    let state = current(image, broker, epoch)?.state;
+    let state = registered_broker(image, broker, epoch)?.state;
     change_state(image, broker, epoch, (state, BrokerState::Fenced))
 }
 
@@ -112,7 +112,7 @@ pub(super) fn fence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<R
 ///
 /// A cluster's only broker registers unfenced. It still gets one record, with its serving epoch.
 pub(super) fn unfence(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
-    let known = current(image, broker, epoch)?;
+    let known = registered_broker(image, broker, epoch)?;
     let (state, is_noted) = (known.state, !known.is_remembered || known.served_epoch == epoch);
     if state == BrokerState::Unfenced && !is_noted {
         return Ok(vec![Record::BrokerStateChanged { broker, epoch, state }]);
@@ -130,19 +130,23 @@ fn change_state(
         return Ok(Vec::new());
     }
     let mut records = vec![Record::BrokerStateChanged { broker, epoch, state }];
-    let after = image.after(&records);
-    records.extend(leadership::changes(&after, |topic, partition| {
+    let after = image.with_records(&records);
+    records.extend(leadership::change_all_partitions(&after, |topic, partition| {
         if !partition.replicas.contains(&broker) {
             return None;
         }
-        reconcile(ReconcileContext::new(&after, topic), partition, partition.clone())
+        reconcile_partition(ReconcileContext::new(&after, topic), partition, partition.clone())
     }));
     Ok(records)
 }
 
 /// Moves leaderships off a broker. Also returns how many cannot move yet.
-pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32, Vec<Record>), Refusal> {
-    let state = current(image, broker, epoch)?.state;
+pub(super) fn drain_leaderships(
+    image: &Image,
+    broker: BrokerId,
+    epoch: u64,
+) -> Result<(u32, Vec<Record>), Refusal> {
+    let state = registered_broker(image, broker, epoch)?.state;
     if state == BrokerState::Fenced {
         // A fenced broker leads nothing.
         return Ok((0, Vec::new()));
@@ -151,12 +155,12 @@ pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32,
     if state != BrokerState::Draining {
         records.push(Record::BrokerStateChanged { broker, epoch, state: BrokerState::Draining });
     }
-    let after = image.after(&records);
-    records.extend(leadership::changes(&after, |topic, partition| {
-        let draft = handed_over(&after, partition, broker)?;
-        reconcile(ReconcileContext::new(&after, topic), partition, draft)
+    let after = image.with_records(&records);
+    records.extend(leadership::change_all_partitions(&after, |topic, partition| {
+        let draft = transfer_leadership(&after, partition, broker)?;
+        reconcile_partition(ReconcileContext::new(&after, topic), partition, draft)
     }));
-    let drained = image.after(&records);
+    let drained = image.with_records(&records);
     let partitions = drained.topics().flat_map(|topic| &topic.partitions);
     let left = partitions.filter(|partition| partition.leader == Some(broker)).count() as u32;
     Ok((left, records))
@@ -166,8 +170,8 @@ pub(super) fn drain(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u32,
 ///
 /// The broker also leaves their ISRs if enough replicas remain, so that commits do not wait for it. A
 /// relieved broker is never the new leader, so full brokers do not pass a partition back and forth.
-pub(super) fn relieve(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
-    let mut records = match current(image, broker, epoch)?.state {
+pub(super) fn demote_broker(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec<Record>, Refusal> {
+    let mut records = match registered_broker(image, broker, epoch)?.state {
         BrokerState::Unfenced => {
             vec![Record::BrokerStateChanged { broker, epoch, state: BrokerState::Relieved }]
         }
@@ -175,20 +179,20 @@ pub(super) fn relieve(image: &Image, broker: BrokerId, epoch: u64) -> Result<Vec
         // These brokers have already given up every leadership that can move.
         BrokerState::Draining | BrokerState::Fenced => return Ok(Vec::new()),
     };
-    let after = image.after(&records);
-    records.extend(leadership::changes(&after, |topic, partition| {
-        let mut draft = handed_over(&after, partition, broker)?;
+    let after = image.with_records(&records);
+    records.extend(leadership::change_all_partitions(&after, |topic, partition| {
+        let mut draft = transfer_leadership(&after, partition, broker)?;
         if draft.in_sync.len() > topic.config.min_insync_replicas as usize {
             draft.in_sync.retain(|id| *id != broker);
         }
-        reconcile(ReconcileContext::new(&after, topic), partition, draft)
+        reconcile_partition(ReconcileContext::new(&after, topic), partition, draft)
     }));
     Ok(records)
 }
 
 /// Returns the partition with another in-sync, unfenced replica as leader. `None` if `from` is not the
 /// leader, or there is no such replica.
-fn handed_over(image: &Image, partition: &Partition, from: BrokerId) -> Option<Partition> {
+fn transfer_leadership(image: &Image, partition: &Partition, from: BrokerId) -> Option<Partition> {
     if partition.leader != Some(from) {
         return None;
     }
@@ -204,7 +208,7 @@ pub(super) fn report_suspect(
     id: TopicPartition,
     leader_epoch: Option<LeaderEpoch>,
 ) -> Result<Vec<Record>, Refusal> {
-    current(image, broker, epoch)?;
+    registered_broker(image, broker, epoch)?;
     let (topic, partition) = topics::find_partition(image, id)?;
     if let Some(given) = leader_epoch {
         let have = partition.leader_epoch;
@@ -216,12 +220,12 @@ pub(super) fn report_suspect(
         }
     }
     let context = ReconcileContext { suspect: Some(broker), ..ReconcileContext::new(image, topic) };
-    let changed = reconcile(context, partition, Partition::clone(partition));
+    let changed = reconcile_partition(context, partition, Partition::clone(partition));
     Ok(leadership::partitions_record(id.topic, changed.into_iter().collect()).into_iter().collect())
 }
 
 /// Returns the broker if it is registered with this epoch.
-pub(super) fn current(image: &Image, broker: BrokerId, epoch: u64) -> Result<&Broker, Refusal> {
+pub(super) fn registered_broker(image: &Image, broker: BrokerId, epoch: u64) -> Result<&Broker, Refusal> {
     let known = image.broker(broker).ok_or(Refusal::UnknownBroker { broker })?;
     if known.epoch != epoch {
         return Err(Refusal::StaleBrokerEpoch { broker, have: known.epoch, given: epoch });

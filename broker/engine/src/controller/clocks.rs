@@ -16,7 +16,7 @@ use crate::Time;
 
 /// The result of comparing a broker's wall clock with the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ClockVerdict {
+pub enum ClockStatus {
     /// A verdict follows within three session timeouts: some brokers have not sent their clocks yet, or this
     /// clock has only just diverged.
     Pending,
@@ -63,7 +63,7 @@ impl Clocks {
     }
 
     /// Records a broker's wall clock, and compares it with the others.
-    pub fn compare(&mut self, now: Time, image: &Image, broker: BrokerId, wall: Timestamp) -> ClockVerdict {
+    pub fn check_skew(&mut self, now: Time, image: &Image, broker: BrokerId, wall: Timestamp) -> ClockStatus {
         let elapsed_ms = i64::try_from(now.since(Time::ZERO).as_millis()).unwrap_or(i64::MAX);
         self.brokers.retain(|id, _| image.broker(*id).is_some());
         let offset_ms = wall.0.saturating_sub(elapsed_ms);
@@ -78,45 +78,45 @@ impl Clocks {
         let is_known = |id: BrokerId| self.brokers.contains_key(&id);
         let has_all_clocks = image.brokers().all(|other| !other.is_active() || is_known(other.id));
         if !has_all_clocks && now < self.wait_until {
-            return ClockVerdict::Pending;
+            return ClockStatus::Pending;
         }
-        let verdict = self.judge(image, broker, offset_ms);
+        let verdict = self.classify_offset(image, broker, offset_ms);
         let known = self.brokers.get_mut(&broker).expect("it was just inserted");
         // After a restart of all brokers the others are fenced, and about to send their clocks.
-        if verdict == ClockVerdict::Uncompared && now < known.since + 2 * self.session {
-            return ClockVerdict::Pending;
+        if verdict == ClockStatus::Uncompared && now < known.since + 2 * self.session {
+            return ClockStatus::Pending;
         }
-        if !matches!(verdict, ClockVerdict::Wrong { .. }) {
+        if !matches!(verdict, ClockStatus::Wrong { .. }) {
             known.wrong_from = None;
-            known.is_starting &= verdict != ClockVerdict::Right;
+            known.is_starting &= verdict != ClockStatus::Right;
             return verdict;
         }
         // After the controller's machine or all are suspended, all clocks jump, and the first report differs.
         let wrong_from = known.wrong_from.get_or_insert(now + self.session);
         // A broker whose clock has been behind since startup needs the correct time before it appends.
-        if known.is_starting && matches!(verdict, ClockVerdict::Wrong { ahead_ms: ..0 }) {
+        if known.is_starting && matches!(verdict, ClockStatus::Wrong { ahead_ms: ..0 }) {
             *wrong_from = now;
         }
-        if now >= *wrong_from { verdict } else { ClockVerdict::Pending }
+        if now >= *wrong_from { verdict } else { ClockStatus::Pending }
     }
 
     /// Drops the clock of a broker that sends none, for example after a rollback.
-    pub fn forget(&mut self, broker: BrokerId) {
+    pub fn remove_clock(&mut self, broker: BrokerId) {
         self.brokers.remove(&broker);
     }
 
-    fn judge(&self, image: &Image, broker: BrokerId, offset_ms: i64) -> ClockVerdict {
+    fn classify_offset(&self, image: &Image, broker: BrokerId, offset_ms: i64) -> ClockStatus {
         if self.brokers.len() == 1 {
             // After a power loss the first broker back may have a wrong clock, and the others start later.
             let is_only_broker = image.brokers().count() == 1;
-            return if is_only_broker { ClockVerdict::Alone } else { ClockVerdict::Uncompared };
+            return if is_only_broker { ClockStatus::Alone } else { ClockStatus::Uncompared };
         }
         let offsets = self.brokers.values().map(|known| known.offset_ms);
         let agree = offsets.filter(|other| other.abs_diff(offset_ms) <= self.offset_max_ms);
         if agree.count() * 2 > self.brokers.len() {
-            return ClockVerdict::Right;
+            return ClockStatus::Right;
         }
-        ClockVerdict::Wrong { ahead_ms: offset_ms.saturating_sub(self.median_of_others(broker, offset_ms)) }
+        ClockStatus::Wrong { ahead_ms: offset_ms.saturating_sub(self.median_of_others(broker, offset_ms)) }
     }
 
     /// Returns the median of the other clocks; of two middle values, the one closer to the broker's.

@@ -15,14 +15,14 @@ use crate::mutant::{self, Mutant};
 
 /// The outcome that an unclean election would have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Plan {
+pub struct UncleanElectionPlan {
     /// The replica that leads.
     pub leader: BrokerId,
     /// Offsets that the new leader lacks, and that another replica holds or knows to be committed.
     pub lost: Vec<Range<Offset>>,
 }
 
-impl Plan {
+impl UncleanElectionPlan {
     /// How many offsets are lost.
     pub fn lost_offsets(&self) -> u64 {
         self.lost.iter().map(|lost| lost.end.since(lost.start)).sum()
@@ -30,7 +30,10 @@ impl Plan {
 }
 
 /// Plans the election among the replicas whose logs were read; `None` if there is none.
-pub fn plan(partition: &Partition, logs: &BTreeMap<BrokerId, LogContents>) -> Option<Plan> {
+pub fn plan_unclean_election(
+    partition: &Partition,
+    logs: &BTreeMap<BrokerId, LogContents>,
+) -> Option<UncleanElectionPlan> {
     let start = logs.values().map(|log| log.start).max()?;
     let epoch_starts = epoch_starts(logs.values());
     // An earlier unclean election invalidates a replica's high watermark, unless it has fetched since.
@@ -54,18 +57,18 @@ pub fn plan(partition: &Partition, logs: &BTreeMap<BrokerId, LogContents>) -> Op
         (Reverse(records), log.is_damaged, partition.suspects.contains(id))
     })?;
 
-    let mut lost = difference(start..logs.values().map(committed).max()?, &log.ranges());
+    let mut lost = subtract_ranges(start..logs.values().map(committed).max()?, &log.ranges());
     for run in logs.values().flat_map(counted) {
         let first = log.runs.partition_point(|own| own.leader_epoch < run.leader_epoch);
         let same_epoch = log.runs[first..].iter().take_while(|own| own.leader_epoch == run.leader_epoch);
-        lost.extend(difference(run.offsets, &Vec::from_iter(same_epoch.map(|own| own.offsets.clone()))));
+        lost.extend(subtract_ranges(run.offsets, &Vec::from_iter(same_epoch.map(|own| own.offsets.clone()))));
     }
-    Some(Plan { leader, lost: union(lost) })
+    Some(UncleanElectionPlan { leader, lost: union(lost) })
 }
 
 /// Returns the leaderless partitions that allow unclean elections and have a live replica. The controller has
 /// not elected one because all live replicas are suspect or new.
-pub fn pending(image: &Image) -> Vec<TopicPartition> {
+pub fn partitions_to_elect(image: &Image) -> Vec<TopicPartition> {
     let topics = image.topics().filter(|topic| topic.config.is_unclean_election_enabled);
     let partitions = topics.flat_map(|topic| topic.partitions.iter().map(|partition| (topic.id, partition)));
     partitions
@@ -87,7 +90,7 @@ fn epoch_starts<'a>(logs: impl Iterator<Item = &'a LogContents>) -> BTreeMap<Lea
 }
 
 /// The parts of `range` that lie outside the sorted ranges `held`.
-fn difference(range: Range<Offset>, held: &[Range<Offset>]) -> Vec<Range<Offset>> {
+fn subtract_ranges(range: Range<Offset>, held: &[Range<Offset>]) -> Vec<Range<Offset>> {
     let starts = [range.start].into_iter().chain(held.iter().map(|held| held.end.max(range.start)));
     let ends = held.iter().map(|held| held.start.min(range.end)).chain([range.end]);
     starts.zip(ends).map(|(start, end)| start..end).filter(|part| !part.is_empty()).collect()

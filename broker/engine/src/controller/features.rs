@@ -41,10 +41,10 @@ impl Level {
     /// The level of this version.
     pub const CURRENT: Level = Level(2);
     /// The level of 0.1.1, the last one that is never recorded.
-    pub const UNRECORDED_MAX: Level = Level(1);
+    pub const IMPLICIT_LEVEL_MAX: Level = Level(1);
 
     /// Returns the first release with this level; `None` for the current level, which has no earlier release to roll back to.
-    pub fn earlier_release(self) -> Option<&'static str> {
+    pub fn first_release(self) -> Option<&'static str> {
         const RELEASES: [&str; Level::CURRENT.0 as usize] = ["0.1.0", "0.1.1"];
         RELEASES.get(self.0 as usize).copied()
     }
@@ -72,7 +72,7 @@ impl Feature {
 
 impl Request {
     /// Returns the request that enables a feature whose data is written outside the metadata log.
-    pub fn enable(feature: Feature) -> Request {
+    pub fn enable_feature(feature: Feature) -> Request {
         Request::RaiseLevel { level: feature.level() }
     }
 }
@@ -107,28 +107,28 @@ impl Image {
 
     /// The first broker that is not known to have this level. The cluster's level counts for all, because a copy of the metadata that an
     /// older broker wrote lacks the brokers' levels.
-    fn broker_below(&self, level: Level) -> Option<&Broker> {
+    fn broker_below_level(&self, level: Level) -> Option<&Broker> {
         self.brokers().find(|broker| broker.known_level().max(self.level) < level)
     }
 }
 
 /// Raises the cluster's level to at least `level`. A decision that uses a feature puts these records first.
-pub(super) fn raise(image: &Image, level: Level) -> Result<Vec<Record>, Refusal> {
-    match image.broker_below(level) {
+pub(super) fn raise_level(image: &Image, level: Level) -> Result<Vec<Record>, Refusal> {
+    match image.broker_below_level(level) {
         Some(older) => Err(Refusal::OlderBroker { broker: older.id, level }),
-        None if level <= image.level.max(Level::UNRECORDED_MAX) => Ok(Vec::new()),
+        None if level <= image.level.max(Level::IMPLICIT_LEVEL_MAX) => Ok(Vec::new()),
         None => Ok(vec![Record::LevelRaised { level }]),
     }
 }
 
 /// Records a broker's level, even if this image has it, because another broker's image may not.
-pub(super) fn announce(
+pub(super) fn record_broker_level(
     image: &Image,
     broker: BrokerId,
     epoch: u64,
     level: Level,
 ) -> Result<Vec<Record>, Refusal> {
-    brokers::current(image, broker, epoch)?;
+    brokers::registered_broker(image, broker, epoch)?;
     let record = |cluster_id| Record::LevelAnnounced { cluster_id, broker, epoch, level };
     Ok(image.cluster_id.clone().map(record).into_iter().collect())
 }

@@ -2,16 +2,16 @@
 
 use quire_protocol::BrokerId;
 
-use super::brokers::current;
+use super::brokers::registered_broker;
 use super::image::{Image, Partition};
-use super::leadership::{ReconcileContext, partitions_record, reconcile};
+use super::leadership::{ReconcileContext, partitions_record, reconcile_partition};
 use super::records::Record;
 use super::{ChangeInSync, Refusal, topics};
 use crate::mutant::{self, Mutant};
 
 /// Changes the ISR. A retry of a successful request is rejected because the partition epoch has advanced; the
 /// image shows the outcome.
-pub(super) fn change(image: &Image, request: ChangeInSync) -> Result<Vec<Record>, Refusal> {
+pub(super) fn change_isr(image: &Image, request: ChangeInSync) -> Result<Vec<Record>, Refusal> {
     let (topic, before) = topics::find_partition(image, request.partition)?;
     check_proposer(before, &request)?;
     check_members(image, before, &request)?;
@@ -21,7 +21,7 @@ pub(super) fn change(image: &Image, request: ChangeInSync) -> Result<Vec<Record>
         is_recovering: before.is_recovering && request.in_sync.len() < 2,
         ..Partition::clone(before)
     };
-    let changed = reconcile(ReconcileContext::new(image, topic), before, draft);
+    let changed = reconcile_partition(ReconcileContext::new(image, topic), before, draft);
     // A leader that does not know the outcome of an earlier request proposes the current ISR. Bumping the
     // partition epoch guarantees that the earlier request can no longer be applied.
     let counted = || Partition { partition_epoch: before.partition_epoch + 1, ..Partition::clone(before) };
@@ -53,7 +53,8 @@ fn check_members(image: &Image, before: &Partition, request: &ChangeInSync) -> R
     if !request.in_sync.iter().any(|(id, _)| *id == request.leader) {
         return refuse(request.leader, "it leads, and so has to be among them");
     }
-    let has_witness = before.awaited().any(|witness| request.in_sync.iter().any(|(id, _)| *id == witness));
+    let has_witness =
+        before.awaited_witnesses().any(|witness| request.in_sync.iter().any(|(id, _)| *id == witness));
     for (at, (id, epoch)) in request.in_sync.iter().enumerate() {
         if request.in_sync[..at].iter().any(|(earlier, _)| earlier == id) {
             return refuse(*id, "it is named twice");
@@ -67,7 +68,7 @@ fn check_members(image: &Image, before: &Partition, request: &ChangeInSync) -> R
         if mutant::is_on(Mutant::BrokerEpochInProposal) {
             continue;
         }
-        if !current(image, *id, *epoch)?.is_active() {
+        if !registered_broker(image, *id, *epoch)?.is_active() {
             return refuse(*id, "it is fenced");
         }
     }

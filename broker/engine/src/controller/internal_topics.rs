@@ -12,11 +12,11 @@ use std::time::Duration;
 use quire_protocol::{BrokerId, TopicPartition, is_internal_topic};
 
 use super::image::{BrokerState, Image, Partition, Topic};
-use super::settings::requested_name;
-use super::topics::{MIN_IN_SYNC, MIN_IN_SYNC_DEFAULT, MIN_IN_SYNC_FROM_REPLICAS, REPLICAS_DEFAULT};
+use super::settings::requested_value_key;
+use super::topics::{MIN_IN_SYNC_DEFAULT, MIN_ISR_KEY, REPLICAS_DEFAULT, REPLICAS_FOR_DEFAULT_MIN_ISR};
 use super::{AlterTopic, Reassign, Request};
 use crate::Time;
-use crate::machine::Reactive;
+use crate::machine::EventMachine;
 
 /// An event for [`InternalTopics`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl InternalTopics {
     }
 }
 
-impl Reactive for InternalTopics {
+impl EventMachine for InternalTopics {
     type Input = Input;
     type Action = Action;
 
@@ -69,7 +69,7 @@ impl Reactive for InternalTopics {
         if self.is_in_flight || self.check_at.is_none_or(|at| at > now) {
             return;
         }
-        let request = next(&self.image);
+        let request = next_request(&self.image);
         self.check_at = request.is_some().then(|| now + self.interval);
         self.is_in_flight = request.is_some();
         actions.extend(request.map(Action::Propose));
@@ -82,13 +82,13 @@ impl Reactive for InternalTopics {
 
 /// Whether an internal topic is about to get more replicas.
 pub(super) fn lacks_replicas(image: &Image) -> bool {
-    image.topics().any(|topic| is_internal_topic(&topic.name) && grow(image, topic).is_some())
+    image.topics().any(|topic| is_internal_topic(&topic.name) && add_replicas(image, topic).is_some())
 }
 
 /// The next change that a topic needs.
-fn next(image: &Image) -> Option<Request> {
+fn next_request(image: &Image) -> Option<Request> {
     let mut own = image.topics().filter(|topic| is_internal_topic(&topic.name));
-    own.find_map(|topic| grow(image, topic).or_else(|| default_min_isr(topic)))
+    own.find_map(|topic| add_replicas(image, topic).or_else(|| set_default_min_isr(topic)))
         .or_else(|| image.topics().find_map(|topic| uncap_min_isr(topic)))
 }
 
@@ -97,18 +97,18 @@ fn uncap_min_isr(topic: &Topic) -> Option<Request> {
     if topic.notes.inert.is_empty() || topic.config.min_insync_replicas >= topic.replicas {
         return None;
     }
-    let requested = topic.requested(MIN_IN_SYNC)?;
+    let requested = topic.requested_value(MIN_ISR_KEY)?;
     topic.partitions.iter().all(|partition| !partition.is_reassigning()).then(|| {
         Request::AlterTopic(AlterTopic {
             name: topic.name.to_string(),
-            set_config: [(requested_name(MIN_IN_SYNC), requested.to_owned())].into(),
+            set_config: [(requested_value_key(MIN_ISR_KEY), requested.to_owned())].into(),
             ..AlterTopic::default()
         })
     })
 }
 
 /// Requests more replicas for the first partition that needs them.
-fn grow(image: &Image, topic: &Topic) -> Option<Request> {
+fn add_replicas(image: &Image, topic: &Topic) -> Option<Request> {
     let is_settled = |partition: &&Arc<Partition>| partition.leader.is_some() && !partition.is_reassigning();
     topic.partitions.iter().filter(is_settled).find_map(|partition| {
         let mut replicas = partition.replicas.clone();
@@ -137,14 +137,14 @@ fn pick_broker(image: &Image, replicas: &[BrokerId]) -> Option<BrokerId> {
 }
 
 /// Sets the default `min.insync.replicas` at three replicas, so that commits survive the loss of a broker.
-fn default_min_isr(topic: &Topic) -> Option<Request> {
-    let is_due = topic.replicas >= MIN_IN_SYNC_FROM_REPLICAS
-        && !topic.overrides.contains_key(MIN_IN_SYNC)
+fn set_default_min_isr(topic: &Topic) -> Option<Request> {
+    let is_due = topic.replicas >= REPLICAS_FOR_DEFAULT_MIN_ISR
+        && !topic.overrides.contains_key(MIN_ISR_KEY)
         && topic.partitions.iter().all(|partition| !partition.is_reassigning());
     is_due.then(|| {
         Request::AlterTopic(AlterTopic {
             name: topic.name.to_string(),
-            set_config: [(MIN_IN_SYNC.to_owned(), MIN_IN_SYNC_DEFAULT.to_owned())].into(),
+            set_config: [(MIN_ISR_KEY.to_owned(), MIN_IN_SYNC_DEFAULT.to_owned())].into(),
             ..AlterTopic::default()
         })
     })

@@ -1,6 +1,6 @@
 //! Leader election and ISR maintenance after a change to a partition or its brokers.
 //!
-//! [`reconcile`] takes a partition and a draft of the change, and restores these invariants:
+//! [`reconcile_partition`] takes a partition and a draft of the change, and restores these invariants:
 //!
 //! - No fenced or suspect replica is in the ISR.
 //! - A reassignment completes as soon as it can.
@@ -14,7 +14,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, TopicId, TopicPartition};
 
 use super::image::{Image, Partition, Topic};
 use super::records::Record;
-use super::successors::Successors;
+use super::successors::LeaderChooser;
 use super::{Feature, Refusal, reassignment, topics};
 use crate::mutant::{self, Mutant};
 
@@ -47,7 +47,7 @@ impl<'a> ReconcileContext<'a> {
 
 /// Completes `draft` so that the invariants hold; `None` if the result equals `before`. The draft must still
 /// have the epochs and eligible leader replicas of `before`.
-pub(super) fn reconcile(
+pub(super) fn reconcile_partition(
     context: ReconcileContext<'_>,
     before: &Partition,
     mut draft: Partition,
@@ -60,14 +60,15 @@ pub(super) fn reconcile(
         draft.suspects.retain(|id| *id != suspect);
         draft.suspects.push(suspect);
     }
-    reassignment::complete(&mut draft);
-    draft.eligible = eligible(context, before, &draft);
+    reassignment::complete_if_in_sync(&mut draft);
+    draft.eligible = eligible_replicas(context, before, &draft);
     if context.restarted.is_some_and(|id| draft.eligible.contains(&id)) {
-        draft.witnesses = draft.replicas.iter().copied().filter(|id| !is_new(&draft, *id)).collect();
+        draft.witnesses =
+            draft.replicas.iter().copied().filter(|id| !is_adding_replica(&draft, *id)).collect();
     }
-    let is_unclean = elect(context, &mut draft);
+    let is_unclean = ensure_leader(context, &mut draft);
     // The election may have put the last missing target replica into the ISR.
-    reassignment::complete(&mut draft);
+    reassignment::complete_if_in_sync(&mut draft);
     let is_enough = draft.in_sync.len() >= context.min_in_sync();
     let Partition { replicas, eligible, suspects, in_sync, .. } = &mut draft;
     eligible.retain(|id| !is_enough && replicas.contains(id));
@@ -91,7 +92,7 @@ pub(super) fn reconcile(
 
 /// Returns the replicas that left the ISR while it was too small to commit, and so have every committed
 /// record. Replicas that left while the ISR was still large enough do not qualify.
-fn eligible(context: ReconcileContext<'_>, before: &Partition, after: &Partition) -> Vec<BrokerId> {
+fn eligible_replicas(context: ReconcileContext<'_>, before: &Partition, after: &Partition) -> Vec<BrokerId> {
     if after.in_sync.len() >= context.min_in_sync() {
         return Vec::new();
     }
@@ -101,33 +102,36 @@ fn eligible(context: ReconcileContext<'_>, before: &Partition, after: &Partition
 }
 
 /// Keeps the leader if it is in sync, and otherwise elects one. Returns whether the election was unclean.
-fn elect(context: ReconcileContext<'_>, partition: &mut Partition) -> bool {
+fn ensure_leader(context: ReconcileContext<'_>, partition: &mut Partition) -> bool {
     if partition.leader.is_some_and(|leader| partition.in_sync.contains(&leader)) {
         return false;
     }
     partition.leader = None;
-    if let Some(leader) = first_live(context.image, &partition.in_sync) {
+    if let Some(leader) = first_live_replica(context.image, &partition.in_sync) {
         partition.leader = Some(leader);
-    } else if let Some(leader) = first_live(context.image, &partition.eligible) {
+    } else if let Some(leader) = first_live_replica(context.image, &partition.eligible) {
         partition.leader = Some(leader);
         partition.in_sync = vec![leader];
         partition.eligible.retain(|id| *id != leader);
-    } else if context.topic.config.is_unclean_election_enabled && !must_read_logs(context.image, partition) {
+    } else if context.topic.config.is_unclean_election_enabled
+        && !election_needs_logs(context.image, partition)
+    {
         return elect_any_replica(context.image, partition);
     }
     false
 }
 
 /// Whether every live replica is suspect or new, so that only their logs show which one loses least.
-fn must_read_logs(image: &Image, partition: &Partition) -> bool {
-    let is_intact =
-        |id: &BrokerId| image.is_active(*id) && !partition.suspects.contains(id) && !is_new(partition, *id);
+fn election_needs_logs(image: &Image, partition: &Partition) -> bool {
+    let is_intact = |id: &BrokerId| {
+        image.is_active(*id) && !partition.suspects.contains(id) && !is_adding_replica(partition, *id)
+    };
     image.supports(Feature::ElectionByContents) && !partition.replicas.iter().any(is_intact)
 }
 
 /// Whether a reassignment adds this replica, which may have no record yet.
-fn is_new(partition: &Partition, broker: BrokerId) -> bool {
-    partition.adding.contains(&broker) && !partition.counts_on(broker)
+fn is_adding_replica(partition: &Partition, broker: BrokerId) -> bool {
+    partition.adding.contains(&broker) && !partition.relies_on_replica(broker)
 }
 
 /// Drops witnesses that are suspect or no longer needed. None is needed if the leader commits alone, or
@@ -149,16 +153,17 @@ fn elect_any_replica(image: &Image, partition: &mut Partition) -> bool {
     let suspects = &partition.suspects;
     let mut trusted: Vec<_> =
         partition.replicas.iter().copied().filter(|id| !suspects.contains(id)).collect();
-    trusted.sort_by_key(|id| is_new(partition, *id));
-    let Some(leader) = first_live(image, &trusted).or_else(|| first_live(image, suspects)) else {
+    trusted.sort_by_key(|id| is_adding_replica(partition, *id));
+    let Some(leader) = first_live_replica(image, &trusted).or_else(|| first_live_replica(image, suspects))
+    else {
         return false;
     };
-    accept_loss(partition, leader);
+    accept_data_loss(partition, leader);
     true
 }
 
 /// Makes this replica's log authoritative, and gives up the records that it lacks.
-fn accept_loss(partition: &mut Partition, leader: BrokerId) {
+fn accept_data_loss(partition: &mut Partition, leader: BrokerId) {
     partition.leader = Some(leader);
     partition.in_sync = vec![leader];
     partition.eligible.clear();
@@ -167,22 +172,22 @@ fn accept_loss(partition: &mut Partition, leader: BrokerId) {
 }
 
 /// Returns the first live candidate. Draining and relieved brokers come last.
-fn first_live(image: &Image, candidates: &[BrokerId]) -> Option<BrokerId> {
+fn first_live_replica(image: &Image, candidates: &[BrokerId]) -> Option<BrokerId> {
     let first = |is_fit: &dyn Fn(BrokerId) -> bool| candidates.iter().copied().find(|id| is_fit(*id));
     first(&|id| image.is_unfenced(id)).or_else(|| first(&|id| image.is_active(id)))
 }
 
 /// Applies `change` to every partition, and returns one record per affected topic. Spreads new leaders over
 /// the brokers. `change` must reject unaffected partitions cheaply.
-pub(super) fn changes(
+pub(super) fn change_all_partitions(
     image: &Image,
     change: impl Fn(&Topic, &Partition) -> Option<Partition>,
 ) -> Vec<Record> {
-    let mut successors = Successors::new(image);
+    let mut successors = LeaderChooser::new(image);
     let of_topic = |topic: &Arc<Topic>| {
         let mut changed: Vec<_> =
             topic.partitions.iter().filter_map(|partition| change(topic, partition)).collect();
-        successors.choose(topic, &mut changed);
+        successors.choose_leaders(topic, &mut changed);
         partitions_record(topic.id, changed)
     };
     image.topics().filter_map(of_topic).collect()
@@ -195,12 +200,12 @@ pub(super) fn partitions_record(id: TopicId, partitions: Vec<Partition>) -> Opti
 
 /// Elects preferred leaders where possible. Also returns how many leaders changed.
 pub(super) fn elect_preferred(image: &Image, partitions: &[TopicPartition]) -> (u32, Vec<Record>) {
-    let records = changes(image, |topic, partition| {
+    let records = change_all_partitions(image, |topic, partition| {
         let id = TopicPartition { topic: topic.id, partition: partition.index };
         let is_requested = partitions.is_empty() || partitions.contains(&id);
         let preferred = preferred_leader(image, partition).filter(|_| is_requested)?;
         let draft = Partition { leader: Some(preferred), ..partition.clone() };
-        reconcile(ReconcileContext::new(image, topic), partition, draft)
+        reconcile_partition(ReconcileContext::new(image, topic), partition, draft)
     });
     let count = |record: &Record| match record {
         Record::PartitionsChanged { partitions, .. } => partitions.len() as u32,
@@ -224,11 +229,11 @@ pub(super) fn elect_unclean(image: &Image, id: TopicPartition) -> Result<Vec<Rec
     let (topic, before) = topics::find_partition(image, id)?;
     let mut draft = Partition::clone(before);
     match before.leader {
-        Some(leader) if before.lacks_witness(image) => accept_loss(&mut draft, leader),
+        Some(leader) if before.lacks_witness(image) => accept_data_loss(&mut draft, leader),
         Some(leader) => return Err(Refusal::HasLeader { partition: image.partition_name(id), leader }),
         None => _ = elect_any_replica(image, &mut draft),
     }
-    let changed = reconcile(ReconcileContext::new(image, topic), before, draft);
+    let changed = reconcile_partition(ReconcileContext::new(image, topic), before, draft);
     let changed = changed.ok_or_else(|| Refusal::NobodyToLead { partition: image.partition_name(id) })?;
     let changed = Partition { unclean_epoch: Some(changed.leader_epoch), ..changed };
     Ok(partitions_record(id.topic, vec![changed]).into_iter().collect())
@@ -254,8 +259,8 @@ pub(super) fn elect_replica(
     }
     let leaderless = Partition { leader: None, ..Partition::clone(before) };
     let mut draft = leaderless.clone();
-    accept_loss(&mut draft, leader);
-    let changed = reconcile(ReconcileContext::new(image, topic), &leaderless, draft)
+    accept_data_loss(&mut draft, leader);
+    let changed = reconcile_partition(ReconcileContext::new(image, topic), &leaderless, draft)
         .filter(|it| it.leader == Some(leader));
     let changed = changed.ok_or_else(|| Refusal::NobodyToLead { partition: image.partition_name(id) })?;
     let changed = Partition { unclean_epoch: Some(changed.leader_epoch), ..changed };

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use quire_protocol::BrokerId;
 
-use super::clocks::ClockVerdict;
+use super::clocks::ClockStatus;
 use super::image::{BrokerState, Image};
 use super::{Feature, Level, Request};
 use crate::Time;
-use crate::machine::Reactive;
+use crate::machine::EventMachine;
 use crate::mutant::{self, Mutant};
 
 /// A broker's heartbeat, as evaluated by the controller.
@@ -31,7 +31,7 @@ pub struct Heartbeat {
     /// Whether it cannot write records, for example because its disk is full.
     pub cannot_write: bool,
     /// The result of comparing its wall clock with the others.
-    pub clock: ClockVerdict,
+    pub clock: ClockStatus,
     /// The feature level that the heartbeat proves.
     pub level: Level,
 }
@@ -105,7 +105,7 @@ impl Liveness {
     }
 
     /// Returns when a broker's session expires.
-    pub fn session_ends(&self, broker: BrokerId) -> Option<Time> {
+    pub fn session_deadline(&self, broker: BrokerId) -> Option<Time> {
         self.sessions.get(&broker).map(|session| session.ends)
     }
 
@@ -133,7 +133,7 @@ impl Liveness {
             actions
                 .push(Action::Propose { broker, request: Request::AnnounceLevel { broker, epoch, level } });
         }
-        let is_unfit = is_unfit(&heartbeat, known.state)
+        let is_unfit = must_give_up_leadership(&heartbeat, known.state)
             && self.image.supports(Feature::RelievedBrokers)
             && !mutant::is_on(Mutant::RelievedOfLeading);
         let Some(session) = self.sessions.get_mut(&broker) else { return };
@@ -145,7 +145,7 @@ impl Liveness {
             BrokerState::Relieved if !is_unfit => BrokerState::Unfenced,
             // Leaderships that could not move before may be able to move now.
             BrokerState::Draining if wants_drain => {
-                actions.push(propose(broker, epoch, BrokerState::Draining));
+                actions.push(propose_broker_state(broker, epoch, BrokerState::Draining));
                 return;
             }
             // The same holds for a relieved broker, but only after an image change, which clears `requested`.
@@ -154,7 +154,7 @@ impl Liveness {
         };
         if session.requested != Some(wanted) && session.retry_at <= now {
             session.requested = Some(wanted);
-            actions.push(propose(broker, epoch, wanted));
+            actions.push(propose_broker_state(broker, epoch, wanted));
         }
     }
 
@@ -163,7 +163,7 @@ impl Liveness {
         self.sessions.len() == 1
     }
 
-    fn expire(&mut self, now: Time, actions: &mut Vec<Action>) {
+    fn expire_sessions(&mut self, now: Time, actions: &mut Vec<Action>) {
         if self.is_only_broker() {
             return;
         }
@@ -172,7 +172,7 @@ impl Liveness {
             let is_due = session.ends.max(session.retry_at) <= now;
             if is_due && !is_fenced && session.requested != Some(BrokerState::Fenced) {
                 session.requested = Some(BrokerState::Fenced);
-                actions.push(propose(*broker, session.epoch, BrokerState::Fenced));
+                actions.push(propose_broker_state(*broker, session.epoch, BrokerState::Fenced));
             }
         }
     }
@@ -180,16 +180,16 @@ impl Liveness {
 
 /// Whether the broker must give up its leaderships: it cannot write records, or would give them wrong
 /// timestamps. While the verdict on its clock is pending, the current state stands.
-fn is_unfit(heartbeat: &Heartbeat, state: BrokerState) -> bool {
+fn must_give_up_leadership(heartbeat: &Heartbeat, state: BrokerState) -> bool {
     let is_clock_wrong = match heartbeat.clock {
-        ClockVerdict::Wrong { .. } => true,
-        ClockVerdict::Pending | ClockVerdict::Uncompared => state == BrokerState::Relieved,
-        ClockVerdict::Alone | ClockVerdict::Right => false,
+        ClockStatus::Wrong { .. } => true,
+        ClockStatus::Pending | ClockStatus::Uncompared => state == BrokerState::Relieved,
+        ClockStatus::Alone | ClockStatus::Right => false,
     };
     heartbeat.cannot_write || is_clock_wrong
 }
 
-fn propose(broker: BrokerId, epoch: u64, wanted: BrokerState) -> Action {
+fn propose_broker_state(broker: BrokerId, epoch: u64, wanted: BrokerState) -> Action {
     let request = match wanted {
         BrokerState::Fenced => Request::FenceBroker { broker, epoch },
         BrokerState::Unfenced => Request::UnfenceBroker { broker, epoch },
@@ -199,7 +199,7 @@ fn propose(broker: BrokerId, epoch: u64, wanted: BrokerState) -> Action {
     Action::Propose { broker, request }
 }
 
-impl Reactive for Liveness {
+impl EventMachine for Liveness {
     type Input = Input;
     type Action = Action;
 
@@ -215,7 +215,7 @@ impl Reactive for Liveness {
             }
             Input::TimePassed => {}
         }
-        self.expire(now, actions);
+        self.expire_sessions(now, actions);
     }
 
     fn deadline(&self) -> Option<Time> {

@@ -1,6 +1,6 @@
 //! The controller: the replicated state machine that owns the cluster's metadata.
 //!
-//! [`Controller::decide`](Replicated::decide) turns a request into records and a response, based on applied
+//! [`Controller::decide`](ReplicatedMachine::decide) turns a request into records and a response, based on applied
 //! and pending state. The [`Image`] changes only by applying committed records.
 //!
 //! - Requests, by subject: `topics`, `settings`, `brokers`, `in_sync`, `reassignment`, `producers`, `access`,
@@ -52,7 +52,7 @@ use std::sync::Arc;
 use quire_protocol::{Timestamp, TopicId, TopicPartition};
 
 use crate::Random;
-use crate::machine::{Decision, Replicated};
+use crate::machine::{Decision, ReplicatedMachine};
 pub use features::{Feature, Level};
 pub use image::{Conflict, Image};
 pub use records::Record;
@@ -65,11 +65,11 @@ pub use topics::check_name as check_topic_name;
 #[derive(Debug, Clone, Default)]
 pub struct Controller {
     applied: Arc<Image>,
-    pending: Option<Pending>,
+    pending: Option<PendingImage>,
 }
 
 #[derive(Debug, Clone)]
-struct Pending {
+struct PendingImage {
     image: Image,
     /// Records decided and not yet applied; never 0.
     records: usize,
@@ -92,7 +92,7 @@ impl Controller {
     }
 
     /// Returns the image including pending records, which decisions are based on.
-    fn latest(&self) -> &Image {
+    fn pending_image(&self) -> &Image {
         self.pending.as_ref().map_or(&*self.applied, |pending| &pending.image)
     }
 
@@ -101,64 +101,71 @@ impl Controller {
         if records.is_empty() {
             return;
         }
-        let pending =
-            self.pending.get_or_insert_with(|| Pending { image: Image::clone(&self.applied), records: 0 });
+        let pending = self
+            .pending
+            .get_or_insert_with(|| PendingImage { image: Image::clone(&self.applied), records: 0 });
         for record in records {
             pending.image.apply(record).expect("a record decided on an image fits that image");
         }
         pending.records += records.len();
     }
 
-    fn decide_topic(
+    fn topic_decision(
         &mut self,
         id: TopicId,
         records: Vec<Record>,
         validate_only: bool,
     ) -> Decision<Record, Response> {
-        let after = self.latest().with_only(id).after(&records);
+        let after = self.pending_image().with_only_topic(id).with_records(&records);
         let topic = after.topic(id).expect("the topic was found or created").clone();
         let records = if validate_only { Vec::new() } else { records };
         Decision { records, response: Response::Topic(topic) }
     }
 
-    fn decide_partition(&self, id: TopicPartition, records: Vec<Record>) -> Decision<Record, Response> {
-        let after = self.latest().after(&records);
+    fn partition_decision(&self, id: TopicPartition, records: Vec<Record>) -> Decision<Record, Response> {
+        let after = self.pending_image().with_records(&records);
         let state = after.partition(id).expect("the partition was found").clone();
         Decision { records, response: Response::Partition { id, state } }
     }
 
-    fn decide_on_latest(
+    fn decide_request(
         &mut self,
         now: Timestamp,
         random: &mut dyn Random,
         request: Request,
     ) -> Result<Decision<Record, Response>, Refusal> {
-        let image = self.latest();
+        let image = self.pending_image();
         match request {
             Request::RegisterBroker(request) => {
                 let (epoch, records) = brokers::register(image, request)?;
                 Ok(Decision { records, response: Response::BrokerRegistered { epoch } })
             }
-            Request::FenceBroker { broker, epoch } => done(brokers::fence(image, broker, epoch)?),
-            Request::UnfenceBroker { broker, epoch } => done(brokers::unfence(image, broker, epoch)?),
+            Request::FenceBroker { broker, epoch } => empty_response(brokers::fence(image, broker, epoch)?),
+            Request::UnfenceBroker { broker, epoch } => {
+                empty_response(brokers::unfence(image, broker, epoch)?)
+            }
             Request::DrainBroker { broker, epoch } => {
-                let (leaderships, records) = brokers::drain(image, broker, epoch)?;
+                let (leaderships, records) = brokers::drain_leaderships(image, broker, epoch)?;
                 Ok(Decision { records, response: Response::Draining { leaderships } })
             }
-            Request::RelieveBroker { broker, epoch } => done(brokers::relieve(image, broker, epoch)?),
-            Request::RemoveBroker { broker } => done(removal::remove(image, random, broker)?),
+            Request::RelieveBroker { broker, epoch } => {
+                empty_response(brokers::demote_broker(image, broker, epoch)?)
+            }
+            Request::RemoveBroker { broker } => {
+                empty_response(removal::remove_broker(image, random, broker)?)
+            }
             Request::ReportSuspect { broker, epoch, partition, leader_epoch } => {
-                done(brokers::report_suspect(image, (broker, epoch), partition, leader_epoch)?)
+                empty_response(brokers::report_suspect(image, (broker, epoch), partition, leader_epoch)?)
             }
             Request::ChangeInSync(request) => {
                 let id = request.partition;
-                let records = in_sync::change(image, request)?;
-                Ok(self.decide_partition(id, records))
+                let records = in_sync::change_isr(image, request)?;
+                Ok(self.partition_decision(id, records))
             }
             Request::Reassign(request) => {
                 let id = request.partition;
                 let records = reassignment::reassign(image, request)?;
-                Ok(self.decide_partition(id, records))
+                Ok(self.partition_decision(id, records))
             }
             Request::ElectPreferred { partitions } => {
                 let (elected, records) = leadership::elect_preferred(image, &partitions);
@@ -166,58 +173,62 @@ impl Controller {
             }
             Request::ElectUnclean { partition } => {
                 let records = leadership::elect_unclean(image, partition)?;
-                Ok(self.decide_partition(partition, records))
+                Ok(self.partition_decision(partition, records))
             }
             Request::ElectReplica { partition, leader, leader_epoch } => {
                 let records = leadership::elect_replica(image, partition, leader, leader_epoch)?;
-                Ok(self.decide_partition(partition, records))
+                Ok(self.partition_decision(partition, records))
             }
             Request::AllocateProducerIds { broker, epoch } => {
-                let (first, record) = producers::allocate(image, broker, epoch)?;
+                let (first, record) = producers::allocate_id_block(image, broker, epoch)?;
                 let count = quire_protocol::limits::PRODUCER_ID_BLOCK;
                 Ok(Decision { records: vec![record], response: Response::ProducerIds { first, count } })
             }
-            Request::AddAcl(acl) => done(access::add_acl(image, acl)?),
-            Request::RemoveAcl(acl) => done(access::remove_acl(image, acl)?),
+            Request::AddAcl(acl) => empty_response(access::add_acl(image, acl)?),
+            Request::RemoveAcl(acl) => empty_response(access::remove_acl(image, acl)?),
             Request::IssueToken { hash, expires_at } => {
-                done(access::issue_token(image, now, hash, expires_at)?)
+                empty_response(access::issue_token(image, now, hash, expires_at)?)
             }
             Request::RedeemToken { hash, redeemer } => {
                 let (broker, records) = access::redeem_token(image, now, hash, redeemer)?;
                 Ok(Decision { records, response: Response::TokenRedeemed { broker } })
             }
-            Request::SetAuthority { sealed } => done(access::set_authority(image, sealed)?),
-            Request::Login(request) => done(users::decide(image, now, request)?),
-            Request::RevokeCertificate { serial } => done(access::revoke_certificate(image, serial)?),
+            Request::SetAuthority { sealed } => {
+                empty_response(access::set_certificate_authority(image, sealed)?)
+            }
+            Request::Login(request) => empty_response(users::decide_login(image, now, request)?),
+            Request::RevokeCertificate { serial } => {
+                empty_response(access::revoke_certificate(image, serial)?)
+            }
             Request::CreateTopic(request) => {
                 let validate_only = request.validate_only;
                 let (id, record) = topics::create(image, now, random, request, None)?;
-                Ok(self.decide_topic(id, vec![record], validate_only))
+                Ok(self.topic_decision(id, vec![record], validate_only))
             }
             Request::AlterTopic(request) => {
                 let (id, records) = topics::alter(image, random, request, None)?;
-                Ok(self.decide_topic(id, records, false))
+                Ok(self.topic_decision(id, records, false))
             }
             Request::CreateTopicOn { topic, replicas } => {
                 let validate_only = topic.validate_only;
                 let (id, record) = topics::create(image, now, random, topic, Some(&replicas))?;
-                Ok(self.decide_topic(id, vec![record], validate_only))
+                Ok(self.topic_decision(id, vec![record], validate_only))
             }
             Request::AddPartitionsOn { name, partitions, replicas } => {
                 let request = AlterTopic { name, partitions: Some(partitions), ..AlterTopic::default() };
                 let (id, records) = topics::alter(image, random, request, Some(&replicas))?;
-                Ok(self.decide_topic(id, records, false))
+                Ok(self.topic_decision(id, records, false))
             }
             Request::ChangeTopicDefaults { set, unset } => {
-                done(settings::change_defaults(image, set, &unset)?)
+                empty_response(settings::change_defaults(image, set, &unset)?)
             }
             Request::AdvertiseKafka { broker, epoch, addresses } => {
-                done(brokers::advertise_kafka(image, broker, epoch, addresses)?)
+                empty_response(brokers::advertise_kafka(image, broker, epoch, addresses)?)
             }
             Request::AnnounceLevel { broker, epoch, level } => {
-                done(features::announce(image, broker, epoch, level)?)
+                empty_response(features::record_broker_level(image, broker, epoch, level)?)
             }
-            Request::RaiseLevel { level } => done(features::raise(image, level)?),
+            Request::RaiseLevel { level } => empty_response(features::raise_level(image, level)?),
             Request::DeleteTopic { name } => {
                 let (id, record) = topics::delete(image, now, &name)?;
                 Ok(Decision { records: vec![record], response: Response::TopicDeleted { id } })
@@ -227,7 +238,8 @@ impl Controller {
                 Ok(Decision { records, response: Response::DeletionConfirmed })
             }
             Request::HoldTopic { id, broker, partitions, missing } => {
-                let records = topics::hold(image, id, broker, partitions, missing).into_iter().collect();
+                let records =
+                    topics::record_logs_on_disk(image, id, broker, partitions, missing).into_iter().collect();
                 Ok(Decision { records, response: Response::TopicHeld })
             }
         }
@@ -235,11 +247,11 @@ impl Controller {
 }
 
 /// Returns a decision with an empty response.
-fn done(records: Vec<Record>) -> Result<Decision<Record, Response>, Refusal> {
+fn empty_response(records: Vec<Record>) -> Result<Decision<Record, Response>, Refusal> {
     Ok(Decision { records, response: Response::Done })
 }
 
-impl Replicated for Controller {
+impl ReplicatedMachine for Controller {
     type Request = Request;
     type Response = Response;
     type Record = Record;
@@ -252,7 +264,7 @@ impl Replicated for Controller {
         random: &mut dyn Random,
         request: Request,
     ) -> Result<Decision<Record, Response>, Refusal> {
-        let decision = self.decide_on_latest(now, random, request)?;
+        let decision = self.decide_request(now, random, request)?;
         self.add_pending(&decision.records);
         Ok(decision)
     }

@@ -11,13 +11,13 @@ use crate::{Random, SplitMix64};
 /// The load of each registered broker, counted up as partitions are placed.
 #[derive(Debug)]
 pub(super) struct Placement<'a> {
-    candidates: Vec<Candidate<'a>>,
+    candidates: Vec<CandidateBroker<'a>>,
     /// Partitions placed since the tie-breakers were last randomized.
     placed: usize,
 }
 
 #[derive(Debug)]
-struct Candidate<'a> {
+struct CandidateBroker<'a> {
     broker: BrokerId,
     rack: &'a str,
     state: BrokerState,
@@ -39,7 +39,7 @@ impl<'a> Placement<'a> {
         for leader in partitions.filter_map(|partition| partition.replicas.first()) {
             *leaderships.entry(*leader).or_default() += 1;
         }
-        let candidate = |broker: &'a super::image::Broker| Candidate {
+        let candidate = |broker: &'a super::image::Broker| CandidateBroker {
             broker: broker.id,
             rack: &broker.rack,
             state: broker.state,
@@ -57,7 +57,7 @@ impl<'a> Placement<'a> {
     }
 
     /// Places one partition. Returns fewer replicas than requested only if there are too few brokers.
-    pub fn place(&mut self, partition: PartitionIndex, replicas: u32) -> Option<Partition> {
+    pub fn place_partition(&mut self, partition: PartitionIndex, replicas: u32) -> Option<Partition> {
         // Randomize again after one partition per broker. Otherwise brokers would form fixed groups, and the
         // leaderships of a stopped broker could move only within its group.
         if self.placed == self.candidates.len() {
@@ -78,24 +78,24 @@ impl<'a> Placement<'a> {
         })?;
         chosen.retain(|at| *at != leader);
         chosen.insert(0, leader);
-        self.take(partition, &chosen)
+        self.commit_placement(partition, &chosen)
     }
 
     /// Places one partition on these brokers, the preferred leader first.
     pub fn place_on(&mut self, partition: PartitionIndex, brokers: &[BrokerId]) -> Option<Partition> {
         let at = |id: &BrokerId| self.candidates.iter().position(|candidate| candidate.broker == *id);
         let chosen: Vec<usize> = brokers.iter().map(at).collect::<Option<_>>()?;
-        self.take(partition, &chosen)
+        self.commit_placement(partition, &chosen)
     }
 
-    fn take(&mut self, partition: PartitionIndex, chosen: &[usize]) -> Option<Partition> {
+    fn commit_placement(&mut self, partition: PartitionIndex, chosen: &[usize]) -> Option<Partition> {
         let leader = *chosen.first()?;
         for at in chosen {
             self.candidates[*at].replicas += 1;
         }
         self.candidates[leader].leaderships += 1;
         self.candidates[leader].new_leaderships += 1;
-        let of = |is_fit: &dyn Fn(&Candidate<'_>) -> bool| -> Vec<BrokerId> {
+        let of = |is_fit: &dyn Fn(&CandidateBroker<'_>) -> bool| -> Vec<BrokerId> {
             let candidates = chosen.iter().map(|at| &self.candidates[*at]);
             candidates.filter(|candidate| is_fit(candidate)).map(|candidate| candidate.broker).collect()
         };

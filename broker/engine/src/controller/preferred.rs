@@ -12,11 +12,11 @@ use quire_protocol::{BrokerId, TopicPartition};
 use super::image::{BrokerState, Image};
 use super::{Request, leadership};
 use crate::Time;
-use crate::machine::Reactive;
+use crate::machine::EventMachine;
 
 /// Limits on how fast leaderships move back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Pace {
+pub struct ElectionRateLimit {
     /// How long a broker must be unfenced before it gets leaderships back.
     pub delay: Duration,
     /// The pause after each batch of elections, and after a change of the image.
@@ -46,7 +46,7 @@ pub enum Action {
 /// Schedules preferred leader elections.
 #[derive(Debug)]
 pub struct PreferredLeaders {
-    pace: Pace,
+    pace: ElectionRateLimit,
     image: Arc<Image>,
     /// The epoch of each unfenced broker, and since when this controller has seen it continuously unfenced.
     unfenced_since: BTreeMap<BrokerId, (u64, Time)>,
@@ -57,7 +57,7 @@ pub struct PreferredLeaders {
 
 impl PreferredLeaders {
     /// Creates the state for a newly active controller. Every broker's waiting time starts now.
-    pub fn new(now: Time, pace: Pace, image: Arc<Image>) -> PreferredLeaders {
+    pub fn new(now: Time, pace: ElectionRateLimit, image: Arc<Image>) -> PreferredLeaders {
         assert!(pace.partitions_max > 0, "it would never end");
         let (unfenced_since, check_at) = (BTreeMap::new(), None);
         let mut preferred =
@@ -80,7 +80,7 @@ impl PreferredLeaders {
         self.check_at = Some(self.check_at.map_or(next, |at| at.min(next)));
     }
 
-    fn check(&mut self, now: Time, actions: &mut Vec<Action>) {
+    fn elect_due_leaders(&mut self, now: Time, actions: &mut Vec<Action>) {
         let (mut ready, mut next) = (Vec::new(), None::<Time>);
         for topic in self.image.topics() {
             for partition in topic.partitions.iter().filter(|partition| !partition.is_reassigning()) {
@@ -106,7 +106,7 @@ impl PreferredLeaders {
     }
 }
 
-impl Reactive for PreferredLeaders {
+impl EventMachine for PreferredLeaders {
     type Input = Input;
     type Action = Action;
 
@@ -117,7 +117,7 @@ impl Reactive for PreferredLeaders {
             Input::TimePassed => {}
         }
         if !self.is_in_flight && self.check_at.is_some_and(|at| at <= now) {
-            self.check(now, actions);
+            self.elect_due_leaders(now, actions);
         }
     }
 

@@ -17,7 +17,7 @@ const RESTART_TIMEOUT_DIVISOR: u32 = 3;
 
 /// The last heartbeat of each broker.
 #[derive(Debug, Clone)]
-pub struct Presence {
+pub struct LastHeartbeats {
     session: Duration,
     alive: BTreeMap<BrokerId, LiveProcess>,
 }
@@ -30,14 +30,14 @@ struct LiveProcess {
     challenged: Option<(Time, Time)>,
 }
 
-impl Presence {
+impl LastHeartbeats {
     /// Creates the state with no heartbeats.
-    pub fn new(session: Duration) -> Presence {
-        Presence { session, alive: BTreeMap::new() }
+    pub fn new(session: Duration) -> LastHeartbeats {
+        LastHeartbeats { session, alive: BTreeMap::new() }
     }
 
     /// Records a heartbeat. A broker that is shutting down does not count as alive.
-    pub fn note(&mut self, now: Time, broker: BrokerId, epoch: u64, wants_drain: bool) {
+    pub fn record_heartbeat(&mut self, now: Time, broker: BrokerId, epoch: u64, wants_drain: bool) {
         if wants_drain {
             self.alive.remove(&broker);
             return;
@@ -51,7 +51,7 @@ impl Presence {
     ///
     /// In a restart the old process ends before the new one starts. If a heartbeat arrives after the new
     /// process's first attempt, both are running, and the full session timeout applies.
-    pub fn served_at(
+    pub fn live_broker_address(
         &mut self,
         now: Time,
         image: &Image,
@@ -80,7 +80,8 @@ impl Presence {
         if image.broker(broker)?.incarnation == request.incarnation || mutant::is_on(Mutant::OneProcess) {
             return None;
         }
-        let address = self.served_at(now, image, broker, (&request.peer_host, request.peer_port))?;
+        let address =
+            self.live_broker_address(now, image, broker, (&request.peer_host, request.peer_port))?;
         Some(Refusal::ServedElsewhere { broker, address })
     }
 }

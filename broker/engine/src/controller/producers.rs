@@ -3,13 +3,17 @@
 use quire_protocol::{BrokerId, limits};
 
 use super::Refusal;
-use super::brokers::current;
+use super::brokers::registered_broker;
 use super::image::Image;
 use super::records::Record;
 
 /// Allocates a block, and returns its first id. A block whose response is lost is never reused.
-pub(super) fn allocate(image: &Image, broker: BrokerId, epoch: u64) -> Result<(u64, Record), Refusal> {
-    current(image, broker, epoch)?;
+pub(super) fn allocate_id_block(
+    image: &Image,
+    broker: BrokerId,
+    epoch: u64,
+) -> Result<(u64, Record), Refusal> {
+    registered_broker(image, broker, epoch)?;
     let first = image.next_producer_id();
     let next = first
         .checked_add(limits::PRODUCER_ID_BLOCK)

@@ -21,7 +21,7 @@ use quire_protocol::Timestamp;
 
 use super::{Conflict, Controller, Image, Record, Refusal, Request, Response};
 use crate::Random;
-use crate::machine::Replicated;
+use crate::machine::ReplicatedMachine;
 use crate::mutant::{self, Mutant};
 
 /// A Raft term. At most one node leads in it, and never again after a restart.
@@ -133,17 +133,17 @@ pub enum ProposalError {
 pub struct Proposals {
     controller: Controller,
     applied: Position,
-    active: Option<Active>,
+    active: Option<LeaderState>,
     /// The last term in which this node led. Its entries may still be in flight, so the node must not restart
     /// that term and reuse their serials.
     last_led_term: RaftTerm,
     /// Responses that wait for a commit, in log order.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingProposal>,
 }
 
 /// This node's state while it is the leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Active {
+struct LeaderState {
     leadership: RaftTerm,
     last_serial: u64,
     /// The serial that the next decision depends on.
@@ -153,7 +153,7 @@ struct Active {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct PendingProposal {
     proposal: ProposalId,
     /// The decision that has to be applied first.
     decision: Position,
@@ -172,21 +172,21 @@ impl Proposals {
     }
 
     /// Returns the applied position. Together with the image it forms a snapshot.
-    pub fn applied(&self) -> Position {
+    pub fn applied_position(&self) -> Position {
         self.applied
     }
 
     /// Returns the term in which this node is the active controller, if it is.
-    pub fn deciding(&self) -> Option<RaftTerm> {
+    pub fn active_term(&self) -> Option<RaftTerm> {
         let active = self.active?;
         let is_own_term_applied =
             self.applied.leadership == active.leadership || mutant::is_on(Mutant::DecideAfterOwnTerm);
-        (is_own_term_applied && self.serial_applied(active.leadership) >= active.decide_from)
+        (is_own_term_applied && self.last_applied_serial(active.leadership) >= active.decide_from)
             .then_some(active.leadership)
     }
 
     /// Returns how many requests wait for a commit.
-    pub fn waiting(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         self.waiting.len()
     }
 
@@ -202,8 +202,8 @@ impl Proposals {
         actions: &mut Vec<Action>,
     ) -> Result<(), Conflict> {
         match input {
-            Input::Leads(leadership) => self.lead(leadership),
-            Input::Follows => self.follow(),
+            Input::Leads(leadership) => self.become_leader(leadership),
+            Input::Follows => self.become_follower(),
             Input::Propose { proposal, now, request } => {
                 actions.extend(self.propose(proposal, now, random, request));
             }
@@ -212,26 +212,26 @@ impl Proposals {
             }
             Input::Lost(leadership) => {
                 if self.active.is_some_and(|active| active.leadership == leadership) {
-                    self.follow();
+                    self.become_follower();
                 }
             }
-            Input::Committed { leadership, entry } => self.committed(leadership, entry, actions)?,
-            Input::Installed { position, image } => self.install(position, image, actions),
+            Input::Committed { leadership, entry } => self.on_committed(leadership, entry, actions)?,
+            Input::Installed { position, image } => self.install_snapshot(position, image, actions),
         }
         Ok(())
     }
 
     /// Raft may report leadership repeatedly and late. A term older than the applied one has ended.
-    fn lead(&mut self, leadership: RaftTerm) {
+    fn become_leader(&mut self, leadership: RaftTerm) {
         if leadership < self.applied.leadership || leadership <= self.last_led_term {
             return;
         }
-        self.follow();
+        self.become_follower();
         self.last_led_term = leadership;
-        self.active = Some(Active { leadership, last_serial: 0, latest: 0, decide_from: 0 });
+        self.active = Some(LeaderState { leadership, last_serial: 0, latest: 0, decide_from: 0 });
     }
 
-    fn follow(&mut self) {
+    fn become_follower(&mut self) {
         self.active = None;
         self.controller.discard_pending();
     }
@@ -243,7 +243,7 @@ impl Proposals {
         random: &mut dyn Random,
         request: Request,
     ) -> Vec<Action> {
-        let Some(leadership) = self.deciding() else {
+        let Some(leadership) = self.active_term() else {
             return vec![Action::Respond { proposal, result: Err(ProposalError::NotActive) }];
         };
         let (records, outcome) = match self.controller.decide(now, random, request) {
@@ -266,7 +266,7 @@ impl Proposals {
             actions.push(Action::Append(entry));
         }
         let decision = Position { leadership, serial: active.latest };
-        self.waiting.push_back(Waiting { proposal, decision, outcome });
+        self.waiting.push_back(PendingProposal { proposal, decision, outcome });
         actions
     }
 
@@ -294,7 +294,7 @@ impl Proposals {
         self.controller.discard_pending();
     }
 
-    fn committed(
+    fn on_committed(
         &mut self,
         leadership: RaftTerm,
         entry: Option<Entry>,
@@ -327,7 +327,7 @@ impl Proposals {
         }
         self.applied = Position { leadership, serial: 0 };
         if self.active.is_some_and(|active| active.leadership < leadership) {
-            self.follow();
+            self.become_follower();
         }
         while let Some(waiting) = self.waiting.pop_front_if(|w| w.decision.leadership < leadership) {
             actions.push(waiting.into_failure(ProposalError::NotApplied));
@@ -335,11 +335,11 @@ impl Proposals {
     }
 
     /// Installs a snapshot. It may or may not contain the decisions that requests wait for.
-    fn install(&mut self, position: Position, image: Arc<Image>, actions: &mut Vec<Action>) {
+    fn install_snapshot(&mut self, position: Position, image: Arc<Image>, actions: &mut Vec<Action>) {
         if position < self.applied {
             return;
         }
-        self.follow();
+        self.become_follower();
         self.controller = Controller::with_image(image);
         self.applied = position;
         actions.push(Action::Publish(self.controller.image().clone()));
@@ -348,12 +348,12 @@ impl Proposals {
         }
     }
 
-    fn serial_applied(&self, leadership: RaftTerm) -> u64 {
+    fn last_applied_serial(&self, leadership: RaftTerm) -> u64 {
         if self.applied.leadership == leadership { self.applied.serial } else { 0 }
     }
 }
 
-impl Waiting {
+impl PendingProposal {
     fn into_response(self) -> Action {
         Action::Respond { proposal: self.proposal, result: self.outcome.map_err(ProposalError::Refused) }
     }

@@ -3,7 +3,7 @@
 use quire_protocol::{BrokerId, limits};
 
 use super::image::{Image, Partition, Topic};
-use super::leadership::{ReconcileContext, partitions_record, reconcile};
+use super::leadership::{ReconcileContext, partitions_record, reconcile_partition};
 use super::records::Record;
 use super::{Reassign, Refusal, topics};
 
@@ -12,12 +12,12 @@ pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>, 
     let draft = match &request.replicas {
         Some(target) => {
             check_target(image, topic, before, target)?;
-            with_target(before, target)
+            with_target_replicas(before, target)
         }
         None if !before.is_reassigning() => return Ok(Vec::new()),
-        None => cancelled(before),
+        None => revert_reassignment(before),
     };
-    let changed = reconcile(ReconcileContext::new(image, topic), before, draft);
+    let changed = reconcile_partition(ReconcileContext::new(image, topic), before, draft);
     if let Some(after) = &changed
         && before.leader.is_some()
         && after.leader.is_none()
@@ -28,8 +28,8 @@ pub(super) fn reassign(image: &Image, request: Reassign) -> Result<Vec<Record>, 
 }
 
 /// Completes a reassignment if all target replicas are in sync.
-pub(super) fn complete(partition: &mut Partition) {
-    let is_caught_up = partition.target().all(|id| partition.in_sync.contains(&id));
+pub(super) fn complete_if_in_sync(partition: &mut Partition) {
+    let is_caught_up = partition.target_replicas().all(|id| partition.in_sync.contains(&id));
     if !partition.is_reassigning() || !is_caught_up {
         return;
     }
@@ -41,11 +41,11 @@ pub(super) fn complete(partition: &mut Partition) {
 
 /// Returns the partition with both current and target replicas. Replicas that an earlier reassignment was
 /// adding still count as added, so that a cancellation removes them.
-fn with_target(before: &Partition, target: &[BrokerId]) -> Partition {
+fn with_target_replicas(before: &Partition, target: &[BrokerId]) -> Partition {
     let has = |id: &BrokerId| before.replicas.contains(id) && !before.adding.contains(id);
     let removing: Vec<_> = before.replicas.iter().copied().filter(|id| !target.contains(id)).collect();
     // Once a replica is no longer listed as added, only `suspects` shows that it has not caught up.
-    let is_partial = |id: &&BrokerId| !before.counts_on(**id) && !before.suspects.contains(id);
+    let is_partial = |id: &&BrokerId| !before.relies_on_replica(**id) && !before.suspects.contains(id);
     let abandoned = before.adding.iter().filter(|id| !target.contains(id)).filter(is_partial);
     Partition {
         suspects: before.suspects.iter().chain(abandoned).copied().collect(),
@@ -57,7 +57,7 @@ fn with_target(before: &Partition, target: &[BrokerId]) -> Partition {
 }
 
 /// Returns the partition with the replicas that it had before the reassignment.
-fn cancelled(before: &Partition) -> Partition {
+fn revert_reassignment(before: &Partition) -> Partition {
     let stays = |id: &BrokerId| !before.adding.contains(id);
     Partition {
         replicas: before.replicas.iter().copied().filter(stays).collect(),

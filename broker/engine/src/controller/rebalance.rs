@@ -28,9 +28,9 @@ pub struct Plan {
     /// The reassignments.
     pub moves: Vec<Move>,
     /// Each broker's load now.
-    pub before: BTreeMap<BrokerId, Load>,
+    pub before: BTreeMap<BrokerId, BrokerLoad>,
     /// Each broker's load after the moves.
-    pub after: BTreeMap<BrokerId, Load>,
+    pub after: BTreeMap<BrokerId, BrokerLoad>,
     /// Topics with replicas that must leave a broker, and that no other broker can take.
     pub stuck: Vec<Arc<str>>,
 }
@@ -48,7 +48,7 @@ pub struct Move {
 
 /// The replicas on one broker.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct BrokerLoad {
     /// How many there are.
     pub replicas: u32,
     /// Their size.
@@ -57,7 +57,7 @@ pub struct Load {
 
 impl Move {
     /// Whether records have to be copied; if not, only the preferred leader changes.
-    pub fn copies(&self) -> bool {
+    pub fn needs_data_copy(&self) -> bool {
         self.to.iter().any(|id| !self.from.contains(id))
     }
 }
@@ -65,27 +65,27 @@ impl Move {
 /// Plans a balanced cluster in which the brokers in `without` hold no replicas. Partitions that are being
 /// reassigned stay as they are.
 pub fn plan(image: &Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
-    let mut draft = Draft::new(image, without, usage);
+    let mut draft = DraftPlan::new(image, without, usage);
     let before = draft.loads.clone();
-    draft.vacate(without);
+    draft.evacuate_brokers(without);
     while draft.balance_replicas() | draft.balance_bytes() {}
     while draft.balance_leaders() {}
-    Plan { moves: draft.moves(), stuck: draft.stuck(without), before, after: draft.loads }
+    Plan { moves: draft.moves(), stuck: draft.unmovable_topics(without), before, after: draft.loads }
 }
 
-struct Draft<'a> {
+struct DraftPlan<'a> {
     image: &'a Image,
     /// The brokers that can take replicas.
     destinations: Vec<BrokerId>,
     /// The partitions that can move, topic by topic.
     partitions: Vec<PartitionDraft>,
     topics: Vec<TopicDraft>,
-    loads: BTreeMap<BrokerId, Load>,
+    loads: BTreeMap<BrokerId, BrokerLoad>,
 }
 
 struct PartitionDraft {
     id: TopicPartition,
-    /// Its position in `Draft::topics`.
+    /// Its position in `DraftPlan::topics`.
     topic: usize,
     replicas: Vec<BrokerId>,
     bytes: u64,
@@ -93,24 +93,25 @@ struct PartitionDraft {
 
 struct TopicDraft {
     name: Arc<str>,
-    /// Its positions in `Draft::partitions`.
+    /// Its positions in `DraftPlan::partitions`.
     partitions: Range<usize>,
-    replicas: Tally,
+    replicas: BrokerCounts,
 }
 
 /// A count for each broker.
 #[derive(Default)]
-struct Tally(BTreeMap<BrokerId, u32>);
+struct BrokerCounts(BTreeMap<BrokerId, u32>);
 
 #[derive(Clone, Copy)]
-struct Route {
+struct BrokerPair {
     from: BrokerId,
     to: BrokerId,
 }
 
-impl<'a> Draft<'a> {
-    fn new(image: &'a Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> Draft<'a> {
-        let mut loads: BTreeMap<_, _> = image.brokers().map(|broker| (broker.id, Load::default())).collect();
+impl<'a> DraftPlan<'a> {
+    fn new(image: &'a Image, without: &BTreeSet<BrokerId>, usage: &Usage) -> DraftPlan<'a> {
+        let mut loads: BTreeMap<_, _> =
+            image.brokers().map(|broker| (broker.id, BrokerLoad::default())).collect();
         let destinations =
             loads.keys().copied().filter(|id| image.is_unfenced(*id) && !without.contains(id)).collect();
         let (mut partitions, mut topics) = (Vec::new(), Vec::new());
@@ -118,10 +119,10 @@ impl<'a> Draft<'a> {
             let first = partitions.len();
             for partition in &topic.partitions {
                 let id = TopicPartition { topic: topic.id, partition: partition.index };
-                let bytes = usage.bytes(id);
-                for broker in partition.target() {
+                let bytes = usage.replica_bytes(id);
+                for broker in partition.target_replicas() {
                     let load = loads.entry(broker).or_default();
-                    *load = Load { replicas: load.replicas + 1, bytes: load.bytes + bytes };
+                    *load = BrokerLoad { replicas: load.replicas + 1, bytes: load.bytes + bytes };
                 }
                 if !partition.is_reassigning() {
                     partitions.push(PartitionDraft {
@@ -132,31 +133,33 @@ impl<'a> Draft<'a> {
                     });
                 }
             }
-            let replicas = Tally::count(topic.partitions.iter().flat_map(|partition| partition.target()));
+            let replicas = BrokerCounts::count(
+                topic.partitions.iter().flat_map(|partition| partition.target_replicas()),
+            );
             topics.push(TopicDraft {
                 name: Arc::clone(&topic.name),
                 partitions: first..partitions.len(),
                 replicas,
             });
         }
-        Draft { image, destinations, partitions, topics, loads }
+        DraftPlan { image, destinations, partitions, topics, loads }
     }
 
     /// Moves replicas off the brokers that leave, and off racks that hold more of their partition than necessary.
-    fn vacate(&mut self, without: &BTreeSet<BrokerId>) {
+    fn evacuate_brokers(&mut self, without: &BTreeSet<BrokerId>) {
         for at in 0..self.partitions.len() {
             let mut holders = self.partitions[at].replicas.clone();
             holders.sort_by_key(|id| !without.contains(id));
             for from in holders {
                 let PartitionDraft { replicas, topic, .. } = &self.partitions[at];
                 let free = self.destinations.iter().filter(|id| !replicas.contains(id));
-                let best = free.map(|to| Route { from, to: *to }).min_by_key(|route| {
-                    let of_topic = self.topics[*topic].replicas.of(route.to);
+                let best = free.map(|to| BrokerPair { from, to: *to }).min_by_key(|route| {
+                    let of_topic = self.topics[*topic].replicas.for_broker(route.to);
                     (self.rack_cost(at, *route), of_topic, self.loads[&route.to].replicas)
                 });
                 if let Some(route) = best.filter(|it| without.contains(&from) || self.rack_cost(at, *it) < 0)
                 {
-                    self.shift(at, route);
+                    self.move_replica(at, route);
                 }
             }
         }
@@ -166,46 +169,46 @@ impl<'a> Draft<'a> {
     fn balance_replicas(&mut self) -> bool {
         let mut has_moved = false;
         for topic in 0..self.topics.len() {
-            while let Some((at, route)) = self.step_of_topic(topic) {
-                self.shift(at, route);
+            while let Some((at, route)) = self.next_topic_move(topic) {
+                self.move_replica(at, route);
                 has_moved = true;
             }
         }
-        while let Some((at, route)) = self.step_of_all() {
-            self.shift(at, route);
+        while let Some((at, route)) = self.next_cluster_move() {
+            self.move_replica(at, route);
             has_moved = true;
         }
         has_moved
     }
 
-    fn step_of_topic(&self, topic: usize) -> Option<(usize, Route)> {
+    fn next_topic_move(&self, topic: usize) -> Option<(usize, BrokerPair)> {
         let TopicDraft { partitions, replicas, .. } = &self.topics[topic];
-        self.find_route(
-            |id| replicas.of(id).into(),
+        self.find_balancing_move(
+            |id| replicas.for_broker(id).into(),
             |route| partitions.clone().find(|at| self.can_move(*at, route)),
         )
     }
 
-    fn step_of_all(&self) -> Option<(usize, Route)> {
-        let first = |route| self.movable(route).find(|at| self.is_surplus(*at, route));
-        self.find_route(|id| self.loads[&id].replicas.into(), first)
+    fn next_cluster_move(&self) -> Option<(usize, BrokerPair)> {
+        let first = |route| self.movable_partitions(route).find(|at| self.keeps_topic_balanced(*at, route));
+        self.find_balancing_move(|id| self.loads[&id].replicas.into(), first)
     }
 
     /// Exchanges large replicas for small ones, which keeps the counts. Returns whether anything moved.
     fn balance_bytes(&mut self) -> bool {
         let mut has_moved = false;
         while let Some(((large, small), route)) =
-            self.find_route(|id| self.loads[&id].bytes, |it| self.exchange(it))
+            self.find_balancing_move(|id| self.loads[&id].bytes, |it| self.find_best_swap(it))
         {
-            self.shift(large, route);
-            self.shift(small, route.back());
+            self.move_replica(large, route);
+            self.move_replica(small, route.reversed());
             has_moved = true;
         }
         has_moved
     }
 
     /// Returns the swap that best narrows two brokers' gap, if the gain exceeds half the bytes copied.
-    fn exchange(&self, route: Route) -> Option<(usize, usize)> {
+    fn find_best_swap(&self, route: BrokerPair) -> Option<(usize, usize)> {
         let fuller = self.loads[&route.from].bytes;
         let gap = fuller - self.loads[&route.to].bytes;
         if gap < GAP_BYTES_MIN.max(fuller / 10) {
@@ -213,13 +216,14 @@ impl<'a> Draft<'a> {
         }
         let bytes = |at: &usize| self.partitions[*at].bytes;
         let returned = |topic: &TopicDraft| {
-            topic.partitions.clone().filter(|at| self.can_move(*at, route.back())).min_by_key(bytes)
+            topic.partitions.clone().filter(|at| self.can_move(*at, route.reversed())).min_by_key(bytes)
         };
         let smallest: Vec<_> = self.topics.iter().map(returned).collect();
-        let surplus = smallest.iter().flatten().copied().filter(|at| self.is_surplus(*at, route.back()));
+        let surplus =
+            smallest.iter().flatten().copied().filter(|at| self.keeps_topic_balanced(*at, route.reversed()));
         let smallest_surplus = surplus.min_by_key(bytes);
-        let pairs = self.movable(route).flat_map(|large| {
-            let of_other_topic = smallest_surplus.filter(|_| self.is_surplus(large, route));
+        let pairs = self.movable_partitions(route).flat_map(|large| {
+            let of_other_topic = smallest_surplus.filter(|_| self.keeps_topic_balanced(large, route));
             [smallest[self.partitions[large].topic], of_other_topic]
                 .into_iter()
                 .flatten()
@@ -236,22 +240,25 @@ impl<'a> Draft<'a> {
     /// Changes preferred leaders among the replicas that partitions have. Returns whether any changed.
     fn balance_leaders(&mut self) -> bool {
         let leaders =
-            |partitions: &[PartitionDraft]| Tally::count(partitions.iter().map(|it| it.replicas[0]));
+            |partitions: &[PartitionDraft]| BrokerCounts::count(partitions.iter().map(|it| it.replicas[0]));
         let (mut all, mut has_changed) = (leaders(&self.partitions), false);
         for topic in &self.topics {
             let partitions = &mut self.partitions[topic.partitions.clone()];
             let mut own = leaders(partitions);
             for PartitionDraft { replicas, .. } in partitions {
                 let able = (1..replicas.len()).filter(|slot| self.destinations.contains(&replicas[*slot]));
-                let Some(slot) = able.min_by_key(|it| (own.of(replicas[*it]), all.of(replicas[*it]))) else {
+                let Some(slot) =
+                    able.min_by_key(|it| (own.for_broker(replicas[*it]), all.for_broker(replicas[*it])))
+                else {
                     continue;
                 };
                 let (from, to) = (replicas[0], replicas[slot]);
-                let is_better = (own.of(from), all.of(from)) > (own.of(to) + 1, all.of(to) + 1);
+                let is_better = (own.for_broker(from), all.for_broker(from))
+                    > (own.for_broker(to) + 1, all.for_broker(to) + 1);
                 if is_better || !self.destinations.contains(&from) {
                     replicas.swap(0, slot);
-                    own.shift(Route { from, to });
-                    all.shift(Route { from, to });
+                    own.move_one(BrokerPair { from, to });
+                    all.move_one(BrokerPair { from, to });
                     has_changed = true;
                 }
             }
@@ -260,52 +267,52 @@ impl<'a> Draft<'a> {
     }
 
     /// Finds the first possible step between brokers whose weights differ by two or more, heaviest first.
-    fn find_route<T>(
+    fn find_balancing_move<T>(
         &self,
         weight: impl Fn(BrokerId) -> u64,
-        step: impl Fn(Route) -> Option<T>,
-    ) -> Option<(T, Route)> {
+        step: impl Fn(BrokerPair) -> Option<T>,
+    ) -> Option<(T, BrokerPair)> {
         let mut sorted: Vec<_> =
             self.destinations.iter().map(|id| (weight(*id), self.loads[id].replicas, *id)).collect();
         sorted.sort_unstable();
         sorted.iter().rev().find_map(|(most, _, from)| {
             let lighter = sorted.iter().take_while(|(least, ..)| least + 2 <= *most);
             lighter
-                .map(|(.., to)| Route { from: *from, to: *to })
+                .map(|(.., to)| BrokerPair { from: *from, to: *to })
                 .find_map(|route| Some((step(route)?, route)))
         })
     }
 
-    fn movable(&self, route: Route) -> impl Iterator<Item = usize> {
+    fn movable_partitions(&self, route: BrokerPair) -> impl Iterator<Item = usize> {
         (0..self.partitions.len()).filter(move |at| self.can_move(*at, route))
     }
 
-    fn can_move(&self, at: usize, route: Route) -> bool {
+    fn can_move(&self, at: usize, route: BrokerPair) -> bool {
         let replicas = &self.partitions[at].replicas;
         replicas.contains(&route.from) && !replicas.contains(&route.to) && self.rack_cost(at, route) <= 0
     }
 
     /// Whether the partition's topic is at least as balanced after the move.
-    fn is_surplus(&self, at: usize, route: Route) -> bool {
+    fn keeps_topic_balanced(&self, at: usize, route: BrokerPair) -> bool {
         let replicas = &self.topics[self.partitions[at].topic].replicas;
-        replicas.of(route.from) > replicas.of(route.to)
+        replicas.for_broker(route.from) > replicas.for_broker(route.to)
     }
 
     /// Returns the change in the number of the partition's replicas that share a rack with the moved one.
-    fn rack_cost(&self, at: usize, route: Route) -> i32 {
+    fn rack_cost(&self, at: usize, route: BrokerPair) -> i32 {
         let rack = |id: BrokerId| self.image.broker(id).map(|broker| broker.rack.as_str());
         let others = self.partitions[at].replicas.iter().filter(|id| **id != route.from).map(|id| rack(*id));
         others.map(|other| i32::from(other == rack(route.to)) - i32::from(other == rack(route.from))).sum()
     }
 
-    fn shift(&mut self, at: usize, route: Route) {
+    fn move_replica(&mut self, at: usize, route: BrokerPair) {
         let PartitionDraft { replicas, topic, bytes, .. } = &mut self.partitions[at];
         replicas.iter_mut().filter(|id| **id == route.from).for_each(|id| *id = route.to);
-        self.topics[*topic].replicas.shift(route);
+        self.topics[*topic].replicas.move_one(route);
         let from = self.loads.entry(route.from).or_default();
-        *from = Load { replicas: from.replicas - 1, bytes: from.bytes - *bytes };
+        *from = BrokerLoad { replicas: from.replicas - 1, bytes: from.bytes - *bytes };
         let to = self.loads.entry(route.to).or_default();
-        *to = Load { replicas: to.replicas + 1, bytes: to.bytes + *bytes };
+        *to = BrokerLoad { replicas: to.replicas + 1, bytes: to.bytes + *bytes };
     }
 
     fn moves(&self) -> Vec<Move> {
@@ -321,7 +328,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Internal topics shrink when a broker is removed, if all remaining brokers serve: see [`super::removal`].
-    fn stuck(&self, without: &BTreeSet<BrokerId>) -> Vec<Arc<str>> {
+    fn unmovable_topics(&self, without: &BTreeSet<BrokerId>) -> Vec<Arc<str>> {
         let can_shrink =
             !self.destinations.is_empty() && self.destinations.len() + without.len() == self.loads.len();
         let is_left = |placed: &PartitionDraft| placed.replicas.iter().any(|id| without.contains(id));
@@ -332,25 +339,25 @@ impl<'a> Draft<'a> {
     }
 }
 
-impl Tally {
-    fn count(brokers: impl Iterator<Item = BrokerId>) -> Tally {
-        let mut tally = Tally::default();
+impl BrokerCounts {
+    fn count(brokers: impl Iterator<Item = BrokerId>) -> BrokerCounts {
+        let mut tally = BrokerCounts::default();
         brokers.for_each(|broker| *tally.0.entry(broker).or_default() += 1);
         tally
     }
 
-    fn of(&self, broker: BrokerId) -> u32 {
+    fn for_broker(&self, broker: BrokerId) -> u32 {
         self.0.get(&broker).copied().unwrap_or(0)
     }
 
-    fn shift(&mut self, route: Route) {
+    fn move_one(&mut self, route: BrokerPair) {
         *self.0.entry(route.from).or_default() -= 1;
         *self.0.entry(route.to).or_default() += 1;
     }
 }
 
-impl Route {
-    fn back(self) -> Route {
-        Route { from: self.to, to: self.from }
+impl BrokerPair {
+    fn reversed(self) -> BrokerPair {
+        BrokerPair { from: self.to, to: self.from }
     }
 }

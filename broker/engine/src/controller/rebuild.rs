@@ -15,7 +15,7 @@ use crate::Time;
 
 /// Since when each fenced broker has been fenced.
 #[derive(Debug, Default)]
-pub struct Absences {
+pub struct FencedSince {
     /// By broker and broker epoch: a new registration starts the time again.
     since: BTreeMap<(BrokerId, u64), Time>,
 }
@@ -42,15 +42,15 @@ pub enum Obstacle {
     NoSpace,
 }
 
-struct Destination {
+struct CandidateBroker {
     replicas: u32,
     /// `None` if it did not report its disk.
     spare_bytes: Option<u64>,
 }
 
-impl Absences {
+impl FencedSince {
     /// Returns the fenced brokers, and for how long each has been fenced.
-    pub fn observe(&mut self, now: Time, image: &Image) -> BTreeMap<BrokerId, Duration> {
+    pub fn update_downtimes(&mut self, now: Time, image: &Image) -> BTreeMap<BrokerId, Duration> {
         let fenced = image.brokers().filter(|broker| !broker.is_active()).map(|it| (it.id, it.epoch));
         self.since = fenced.map(|key| (key, self.since.get(&key).copied().unwrap_or(now))).collect();
         self.since.iter().map(|((broker, _), since)| (*broker, now.since(*since))).collect()
@@ -59,22 +59,23 @@ impl Absences {
 
 /// Plans so that at most [`limits::REBUILD_COPIES_MAX`] partitions are rebuilt at once. Those with the fewest in-sync replicas go first.
 pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
-    let mut destinations = destinations(image, usage);
+    let mut destinations = candidate_brokers(image, usage);
     // An operator's moves do not count: they must not hold back a partition that lacks a replica.
     let rebuilding = partitions(image).filter(|(_, it)| it.removing.iter().any(|id| lost.contains(id)));
     // Nor do copies that wait for a witness, which may never return.
-    let is_copying = |it: &Partition| !it.lacks_witness(image) && copying_to(image, it).next().is_some();
+    let is_copying =
+        |it: &Partition| !it.lacks_witness(image) && catching_up_brokers(image, it).next().is_some();
     let copying = rebuilding.filter(|(_, it)| is_copying(it)).count();
     let mut affected: Vec<_> =
-        partitions(image).filter(|(_, it)| it.target().any(|id| lost.contains(&id))).collect();
+        partitions(image).filter(|(_, it)| it.target_replicas().any(|id| lost.contains(&id))).collect();
     affected.sort_by_key(|(_, partition)| partition.in_sync.len());
     let mut plan = Plan::default();
     for (id, partition) in affected {
-        let mut target: Vec<_> = partition.target().collect();
-        for (slot, broker) in partition.target().enumerate().filter(|(_, id)| lost.contains(id)) {
+        let mut target: Vec<_> = partition.target_replicas().collect();
+        for (slot, broker) in partition.target_replicas().enumerate().filter(|(_, id)| lost.contains(id)) {
             let taken = match partition.leader {
                 Some(_) if partition.lacks_witness(image) => Err(Obstacle::NoWitness),
-                Some(_) => reserve(image, &mut destinations, &target, usage.bytes(id)),
+                Some(_) => reserve_destination(image, &mut destinations, &target, usage.replica_bytes(id)),
                 None => Err(Obstacle::NoLeader),
             };
             match taken {
@@ -82,7 +83,7 @@ pub fn plan(image: &Image, lost: &BTreeSet<BrokerId>, usage: &Usage) -> Plan {
                 Err(obstacle) => *plan.blocked.entry((broker, obstacle)).or_default() += 1,
             }
         }
-        let is_changed = !partition.target().eq(target.iter().copied());
+        let is_changed = !partition.target_replicas().eq(target.iter().copied());
         if is_changed && copying + plan.start.len() < limits::REBUILD_COPIES_MAX {
             plan.start.push(Reassign { partition: id, replicas: Some(target) });
         }
@@ -97,27 +98,31 @@ fn partitions(image: &Image) -> impl Iterator<Item = (TopicPartition, &Partition
 }
 
 /// The brokers that are fetching a new replica of this partition.
-fn copying_to<'a>(image: &'a Image, partition: &'a Partition) -> impl Iterator<Item = BrokerId> + 'a {
+fn catching_up_brokers<'a>(
+    image: &'a Image,
+    partition: &'a Partition,
+) -> impl Iterator<Item = BrokerId> + 'a {
     let behind = partition.adding.iter().copied().filter(|id| !partition.in_sync.contains(id));
     behind.filter(|id| partition.leader.is_some() && image.is_unfenced(*id))
 }
 
 /// Returns the unfenced brokers, with their spare space reduced by the copies in progress.
-fn destinations(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Destination> {
+fn candidate_brokers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, CandidateBroker> {
     let counts = image.replica_counts();
     let destination = |broker: BrokerId| {
-        let arriving = partitions(image).filter(|(_, it)| copying_to(image, it).any(|id| id == broker));
-        let promised = arriving.map(|(id, _)| usage.bytes(id)).fold(0, u64::saturating_add);
+        let arriving =
+            partitions(image).filter(|(_, it)| catching_up_brokers(image, it).any(|id| id == broker));
+        let promised = arriving.map(|(id, _)| usage.replica_bytes(id)).fold(0, u64::saturating_add);
         let spare_bytes = usage.disks.get(&broker).map(|disk| disk.spare_bytes().saturating_sub(promised));
-        (broker, Destination { replicas: counts.get(&broker).copied().unwrap_or(0), spare_bytes })
+        (broker, CandidateBroker { replicas: counts.get(&broker).copied().unwrap_or(0), spare_bytes })
     };
     image.brokers().map(|broker| broker.id).filter(|id| image.is_unfenced(*id)).map(destination).collect()
 }
 
 /// Reserves a replica on the broker with space and fewest replicas, preferring racks with no live one.
-fn reserve(
+fn reserve_destination(
     image: &Image,
-    destinations: &mut BTreeMap<BrokerId, Destination>,
+    destinations: &mut BTreeMap<BrokerId, CandidateBroker>,
     replicas: &[BrokerId],
     bytes: u64,
 ) -> Result<BrokerId, Obstacle> {

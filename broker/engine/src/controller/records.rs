@@ -327,7 +327,7 @@ impl Record {
             },
             Body::BrokerRemoved(record) => Record::BrokerRemoved { broker: BrokerId(record.broker_id) },
             Body::TopicCreated(record) => Record::TopicCreated {
-                id: topic_id(&record.topic_id)?,
+                id: decode_topic_id(&record.topic_id)?,
                 name: record.name.into(),
                 replicas: record.replicas,
                 partitions: record.partitions.into_iter().map(Partition::from_stored).collect(),
@@ -336,28 +336,28 @@ impl Record {
                 created_at: Timestamp(record.created_at),
             },
             Body::TopicPartitionsAdded(record) => Record::TopicPartitionsAdded {
-                id: topic_id(&record.topic_id)?,
+                id: decode_topic_id(&record.topic_id)?,
                 partitions: record.partitions.into_iter().map(Partition::from_stored).collect(),
             },
             Body::PartitionsChanged(record) => Record::PartitionsChanged {
-                id: topic_id(&record.topic_id)?,
+                id: decode_topic_id(&record.topic_id)?,
                 partitions: record.partitions.into_iter().map(Partition::from_stored).collect(),
             },
             Body::TopicConfigChanged(record) => Record::TopicConfigChanged {
-                id: topic_id(&record.topic_id)?,
+                id: decode_topic_id(&record.topic_id)?,
                 config: record.config,
                 notes: ConfigNotes::from_stored(record.notes),
             },
             Body::TopicDeleted(record) => Record::TopicDeleted {
-                id: topic_id(&record.topic_id)?,
+                id: decode_topic_id(&record.topic_id)?,
                 deleted_at: Timestamp(record.deleted_at),
             },
             Body::TopicDeletionConfirmed(record) => Record::TopicDeletionConfirmed {
-                id: topic_id(&record.topic_id)?,
+                id: decode_topic_id(&record.topic_id)?,
                 broker: BrokerId(record.broker_id),
             },
             Body::TopicHeld(record) => Record::TopicHeld {
-                id: topic_id(&record.topic_id)?,
+                id: decode_topic_id(&record.topic_id)?,
                 broker: BrokerId(record.broker_id),
                 partitions: record.partitions,
                 missing: record.missing.into_iter().map(PartitionIndex).collect(),
@@ -368,16 +368,16 @@ impl Record {
             Body::AclAdded(record) => Record::AclAdded(Acl::from_stored(record.acl)?),
             Body::AclRemoved(record) => Record::AclRemoved(Acl::from_stored(record.acl)?),
             Body::TokenIssued(record) => Record::TokenIssued {
-                hash: fixed(&record.secret_hash, "secret hash")?,
+                hash: decode_array(&record.secret_hash, "secret hash")?,
                 expires_at: Timestamp(record.expires_at),
             },
             Body::TokenRedeemed(record) => Record::TokenRedeemed {
-                hash: fixed(&record.secret_hash, "secret hash")?,
-                redeemer: fixed(&record.redeemer, "redeemer")?,
+                hash: decode_array(&record.secret_hash, "secret hash")?,
+                redeemer: decode_array(&record.redeemer, "redeemer")?,
                 broker: BrokerId(record.broker_id),
             },
             Body::TokenRemoved(record) => {
-                Record::TokenRemoved { hash: fixed(&record.secret_hash, "secret hash")? }
+                Record::TokenRemoved { hash: decode_array(&record.secret_hash, "secret hash")? }
             }
             Body::AuthoritySet(record) => Record::AuthoritySet { sealed: record.sealed.into() },
             Body::Login(record) => Record::Login(LoginRecord::from_stored(record)?),
@@ -414,8 +414,8 @@ impl Broker {
         Ok(Broker {
             id: BrokerId(stored.broker_id),
             epoch: stored.broker_epoch,
-            incarnation: fixed_or_zeros(&stored.incarnation, "incarnation")?,
-            directory: fixed_or_zeros(&stored.directory, "directory")?,
+            incarnation: decode_id_or_zeros(&stored.incarnation, "incarnation")?,
+            directory: decode_id_or_zeros(&stored.directory, "directory")?,
             host: stored.host,
             port: port(stored.port, "port")?,
             peer_host: stored.peer_host,
@@ -557,15 +557,18 @@ impl Operation {
     }
 }
 
-pub(super) fn topic_id(bytes: &[u8]) -> Result<TopicId, DecodeError> {
+pub(super) fn decode_topic_id(bytes: &[u8]) -> Result<TopicId, DecodeError> {
     TopicId::from_slice(bytes).ok_or(DecodeError::Field("topic id"))
 }
 
-pub(super) fn fixed<const N: usize>(bytes: &[u8], field: &'static str) -> Result<[u8; N], DecodeError> {
+pub(super) fn decode_array<const N: usize>(
+    bytes: &[u8],
+    field: &'static str,
+) -> Result<[u8; N], DecodeError> {
     bytes.try_into().map_err(|_| DecodeError::Field(field))
 }
 
 /// Decodes a 16-byte id. An empty field, as in records that predate it, means zeros.
-pub(super) fn fixed_or_zeros(bytes: &[u8], field: &'static str) -> Result<[u8; 16], DecodeError> {
-    if bytes.is_empty() { Ok([0; 16]) } else { fixed(bytes, field) }
+pub(super) fn decode_id_or_zeros(bytes: &[u8], field: &'static str) -> Result<[u8; 16], DecodeError> {
+    if bytes.is_empty() { Ok([0; 16]) } else { decode_array(bytes, field) }
 }

@@ -12,9 +12,9 @@ use quire_protocol::{BrokerId, PartitionIndex, limits};
 use super::image::{Broker, BrokerState, Image, Partition, Topic};
 
 /// How many broker, leader and partition epochs, and blocks of producer ids, are skipped.
-const SKIPPED: u32 = 1 << 16;
-const SKIPPED_BROKERS: u32 = 10;
-const MIN_IN_SYNC: &str = "min.insync.replicas";
+const EPOCHS_SKIPPED: u32 = 1 << 16;
+const BROKER_IDS_SKIPPED: u32 = 10;
+const MIN_ISR_KEY: &str = "min.insync.replicas";
 
 /// The recovered single-broker cluster, and a report of the losses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,23 +46,23 @@ pub struct RecoveredTopic {
 }
 
 /// The cluster with `survivor` as its only broker; `None` if `survivor` is not one of its brokers.
-pub fn recover(image: &Image, survivor: BrokerId) -> Option<Recovery> {
+pub fn recover_from_survivor(image: &Image, survivor: BrokerId) -> Option<Recovery> {
     let known = image.broker(survivor)?;
     let mut recovered = image.clone();
     let removed: Vec<Broker> = image.brokers().filter(|broker| broker.id != survivor).cloned().collect();
     let broker = Broker {
-        epoch: known.epoch + u64::from(SKIPPED),
+        epoch: known.epoch + u64::from(EPOCHS_SKIPPED),
         // It registers when it starts.
         state: BrokerState::Unfenced,
         ..known.clone()
     };
     recovered.brokers = [(survivor, broker)].into();
     let next = recovered.next_broker.0;
-    recovered.next_broker = BrokerId(next.saturating_add(SKIPPED_BROKERS));
+    recovered.next_broker = BrokerId(next.saturating_add(BROKER_IDS_SKIPPED));
     let skipped = (next..recovered.next_broker.0).map(BrokerId);
     recovered.removed_brokers.extend(removed.iter().map(|broker| broker.id).chain(skipped));
     recovered.next_producer_id =
-        recovered.next_producer_id().saturating_add(u64::from(SKIPPED) * limits::PRODUCER_ID_BLOCK);
+        recovered.next_producer_id().saturating_add(u64::from(EPOCHS_SKIPPED) * limits::PRODUCER_ID_BLOCK);
     recovered.deleted.retain(|_, topic| {
         topic.unconfirmed.retain(|broker| *broker == survivor);
         !topic.unconfirmed.is_empty()
@@ -84,9 +84,10 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
     };
     let is_here = |partition: &Partition| partition.replicas.contains(&survivor);
     let lost = of_state(&|partition| !is_here(partition));
-    let behind = of_state(&|partition| is_here(partition) && !is_complete(partition, survivor));
+    let behind = of_state(&|partition| is_here(partition) && !has_all_acked_records(partition, survivor));
     for partition in &mut topic.partitions {
-        *partition = Arc::new(lead(partition, survivor, is_complete(partition, survivor)));
+        *partition =
+            Arc::new(make_sole_leader(partition, survivor, has_all_acked_records(partition, survivor)));
     }
     topic.replicas = 1;
     // No files are expected for partitions that had no replica here.
@@ -95,10 +96,10 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
         let never_had: BTreeSet<_> = lost.iter().copied().filter(|index| index.0 < held.partitions).collect();
         held.missing.extend(never_had);
     }
-    topic.notes.inert.remove(&super::settings::requested_name(MIN_IN_SYNC));
+    topic.notes.inert.remove(&super::settings::requested_value_key(MIN_ISR_KEY));
     let min_in_sync = Some(before.config.min_insync_replicas).filter(|min| *min > 1);
     if min_in_sync.is_some() {
-        topic.overrides.insert(MIN_IN_SYNC.to_owned(), "1".to_owned());
+        topic.overrides.insert(MIN_ISR_KEY.to_owned(), "1".to_owned());
         let config = TopicConfig::with_overrides(&topic.overrides);
         topic.config =
             Arc::new(config.expect("the settings were accepted, and one replica is always enough"));
@@ -115,18 +116,18 @@ fn recover_topic(before: &Topic, survivor: BrokerId) -> (Topic, RecoveredTopic) 
 }
 
 /// Whether, by the metadata, a broker's replica has every acknowledged record.
-fn is_complete(partition: &Partition, broker: BrokerId) -> bool {
+fn has_all_acked_records(partition: &Partition, broker: BrokerId) -> bool {
     partition.in_sync.contains(&broker) || partition.eligible.contains(&broker)
 }
 
 /// The partition with the survivor as its only replica and leader.
-fn lead(before: &Partition, survivor: BrokerId, is_complete: bool) -> Partition {
+fn make_sole_leader(before: &Partition, survivor: BrokerId, is_complete: bool) -> Partition {
     let mut after = Partition {
         index: before.index,
         replicas: vec![survivor],
         leader: Some(survivor),
         leader_epoch: before.leader_epoch,
-        partition_epoch: before.partition_epoch.saturating_add(SKIPPED),
+        partition_epoch: before.partition_epoch.saturating_add(EPOCHS_SKIPPED),
         in_sync: vec![survivor],
         eligible: Vec::new(),
         adding: Vec::new(),
@@ -136,7 +137,7 @@ fn lead(before: &Partition, survivor: BrokerId, is_complete: bool) -> Partition 
         unclean_epoch: before.unclean_epoch,
         witnesses: Vec::new(),
     };
-    after.leader_epoch.0 = before.leader_epoch.0.saturating_add(SKIPPED);
+    after.leader_epoch.0 = before.leader_epoch.0.saturating_add(EPOCHS_SKIPPED);
     if !is_complete {
         after.unclean_epoch = Some(after.leader_epoch);
     }

@@ -1,6 +1,6 @@
 //! Checks, from the metadata alone, whether the next broker of a rolling restart may stop.
 //!
-//! An [`Obstacle`] ends when brokers return and catch up. A topic with too few replicas is never safe, so it
+//! An [`RestartBlocker`] ends when brokers return and catch up. A topic with too few replicas is never safe, so it
 //! causes only a warning: waiting for it would never end.
 
 use std::collections::BTreeMap;
@@ -11,19 +11,19 @@ use super::image::{BrokerState, Image, Partition, Topic};
 use super::internal_topics;
 
 /// Most topics that a warning names.
-const TOPICS_NAMED: usize = 5;
+const WARNING_TOPICS_MAX: usize = 5;
 
 /// The broker of each node that votes in the metadata log.
 pub type Voters = BTreeMap<u64, BrokerId>;
 
 /// Why no broker may stop yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum RestartBlocker {
     /// A broker that holds replicas or votes is fenced.
     #[error("broker {0} is down, cut off or still starting")]
     Fenced(BrokerId),
     /// Partitions have no leader.
-    #[error("{} no leader", subject(first, *more))]
+    #[error("{} no leader", format_partitions(first, *more))]
     Offline {
         /// The name of one.
         first: String,
@@ -31,7 +31,7 @@ pub enum Obstacle {
         more: usize,
     },
     /// Partitions lack in-sync replicas.
-    #[error("{} replicas that are not in sync", subject(first, *more))]
+    #[error("{} replicas that are not in sync", format_partitions(first, *more))]
     Behind {
         /// The name of one.
         first: String,
@@ -47,32 +47,35 @@ pub enum Obstacle {
 }
 
 /// The first reason to wait, if there is one.
-pub fn obstacle(image: &Image, voters: &Voters) -> Option<Obstacle> {
+pub fn find_restart_blocker(image: &Image, voters: &Voters) -> Option<RestartBlocker> {
     let is_needed = |id: BrokerId| {
         voters.values().any(|voter| *voter == id)
-            || partitions(image).any(|(_, partition)| partition.target().any(|replica| replica == id))
+            || partitions(image)
+                .any(|(_, partition)| partition.target_replicas().any(|replica| replica == id))
     };
     if let Some(broker) = image.brokers().find(|broker| !broker.is_active() && is_needed(broker.id)) {
-        return Some(Obstacle::Fenced(broker.id));
+        return Some(RestartBlocker::Fenced(broker.id));
     }
-    if let Some((first, more)) = find(image, |_, partition| partition.leader.is_none()) {
-        return Some(Obstacle::Offline { first, more });
+    if let Some((first, more)) = find_affected_partitions(image, |_, partition| partition.leader.is_none()) {
+        return Some(RestartBlocker::Offline { first, more });
     }
-    if let Some((first, more)) = find(image, is_behind) {
-        return Some(Obstacle::Behind { first, more });
+    if let Some((first, more)) = find_affected_partitions(image, has_lagging_replica) {
+        return Some(RestartBlocker::Behind { first, more });
     }
     if internal_topics::lacks_replicas(image) {
-        return Some(Obstacle::InternalTopic);
+        return Some(RestartBlocker::InternalTopic);
     }
-    missing_voter(image, voters).map(Obstacle::Learner)
+    missing_voter(image, voters).map(RestartBlocker::Learner)
 }
 
 /// Warnings about the service that a stop interrupts even though every replica is in sync.
-pub fn warnings(image: &Image, voters: &Voters) -> Vec<String> {
-    let is_fragile = |topic: &Topic| topic.partitions.iter().any(|it| it.target().count() <= needed(topic));
+pub fn restart_warnings(image: &Image, voters: &Voters) -> Vec<String> {
+    let is_fragile = |topic: &Topic| {
+        topic.partitions.iter().any(|it| it.target_replicas().count() <= required_isr_size(topic))
+    };
     let mut fragile: Vec<_> = image.topics().filter(|topic| is_fragile(topic)).map(|it| &*it.name).collect();
     fragile.sort_unstable();
-    let (named, others) = fragile.split_at(fragile.len().min(TOPICS_NAMED));
+    let (named, others) = fragile.split_at(fragile.len().min(WARNING_TOPICS_MAX));
     let mut warnings = Vec::new();
     if !named.is_empty() {
         let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
@@ -89,14 +92,14 @@ pub fn warnings(image: &Image, voters: &Voters) -> Vec<String> {
 }
 
 /// The copies of a reassignment may take hours, and matter only if the partition has no spare replica without them.
-fn is_behind(topic: &Topic, partition: &Partition) -> bool {
-    let has_spare = partition.in_sync.len() > needed(topic);
+fn has_lagging_replica(topic: &Topic, partition: &Partition) -> bool {
+    let has_spare = partition.in_sync.len() > required_isr_size(topic);
     let is_awaited = |id: &BrokerId| !(has_spare && partition.adding.contains(id));
-    partition.target().filter(is_awaited).any(|id| !partition.in_sync.contains(&id))
+    partition.target_replicas().filter(is_awaited).any(|id| !partition.in_sync.contains(&id))
 }
 
 /// How many in-sync replicas a partition needs to accept records.
-fn needed(topic: &Topic) -> usize {
+fn required_isr_size(topic: &Topic) -> usize {
     topic.config.min_insync_replicas.max(1) as usize
 }
 
@@ -117,13 +120,16 @@ fn partitions(image: &Image) -> impl Iterator<Item = (&Topic, &Partition)> {
 }
 
 /// The name of the first affected partition, and the number of the others.
-fn find(image: &Image, is_affected: fn(&Topic, &Partition) -> bool) -> Option<(String, usize)> {
+fn find_affected_partitions(
+    image: &Image,
+    is_affected: fn(&Topic, &Partition) -> bool,
+) -> Option<(String, usize)> {
     let mut affected = partitions(image).filter(|(topic, partition)| is_affected(topic, partition));
     let (topic, partition) = affected.next()?;
     Some((format!("{}-{}", topic.name, partition.index), affected.count()))
 }
 
-fn subject(first: &str, more: usize) -> String {
+fn format_partitions(first: &str, more: usize) -> String {
     match more {
         0 => format!("partition {first} has"),
         _ => format!("partition {first} and {more} more have"),

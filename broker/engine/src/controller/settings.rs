@@ -16,12 +16,12 @@ use quire_protocol::{is_internal_topic, limits};
 use super::Refusal;
 use super::image::{Image, Topic};
 use super::records::Record;
-use super::topics::{MIN_IN_SYNC, MIN_IN_SYNC_DEFAULT, MIN_IN_SYNC_FROM_REPLICAS, REPLICAS_DEFAULT};
+use super::topics::{MIN_IN_SYNC_DEFAULT, MIN_ISR_KEY, REPLICAS_DEFAULT, REPLICAS_FOR_DEFAULT_MIN_ISR};
 
 /// The most overrides that a topic may have; more than there are keys.
-const ENTRIES_MAX: usize = 64;
+const OVERRIDES_MAX: usize = 64;
 const CLEANUP_POLICY: &str = "cleanup.policy";
-const RETENTIONS: [&str; 2] = ["retention.bytes", "retention.ms"];
+const RETENTION_KEYS: [&str; 2] = ["retention.bytes", "retention.ms"];
 const UNLIMITED: &str = "-1";
 
 /// Information stored beside a topic's effective settings.
@@ -57,8 +57,8 @@ impl TopicDefaults {
     /// Returns the overrides that a new topic with this replica count starts with.
     pub fn of_new_topic(&self, replicas: u32) -> BTreeMap<String, String> {
         let mut config = self.config(replicas);
-        if replicas >= MIN_IN_SYNC_FROM_REPLICAS {
-            config.entry(MIN_IN_SYNC.to_owned()).or_insert_with(|| MIN_IN_SYNC_DEFAULT.to_owned());
+        if replicas >= REPLICAS_FOR_DEFAULT_MIN_ISR {
+            config.entry(MIN_ISR_KEY.to_owned()).or_insert_with(|| MIN_IN_SYNC_DEFAULT.to_owned());
         }
         config
     }
@@ -66,8 +66,8 @@ impl TopicDefaults {
     /// Returns the defaults that are topic settings, with `min.insync.replicas` capped at `replicas`.
     fn config(&self, replicas: u32) -> BTreeMap<String, String> {
         let mut config = self.0.clone();
-        config.retain(|key, _| !is_count(key));
-        if let Some(min) = config.get_mut(MIN_IN_SYNC)
+        config.retain(|key, _| !is_count_setting(key));
+        if let Some(min) = config.get_mut(MIN_ISR_KEY)
             && min.parse().is_ok_and(|min: u32| min > replicas)
         {
             *min = replicas.to_string();
@@ -78,47 +78,51 @@ impl TopicDefaults {
 
 impl Topic {
     /// The value that was requested for a setting, if another one is in effect.
-    pub fn requested(&self, name: &str) -> Option<&str> {
-        let requested = self.notes.inert.get(&requested_name(name))?;
+    pub fn requested_value(&self, name: &str) -> Option<&str> {
+        let requested = self.notes.inert.get(&requested_value_key(name))?;
         let effect = self.overrides.get(name)?;
         // A released controller changes an override and leaves the requested value behind.
         let is_current = match name {
-            MIN_IN_SYNC => requested.parse().is_ok_and(|min: u32| min > self.config.min_insync_replicas),
-            _ if RETENTIONS.contains(&name) => effect == UNLIMITED,
+            MIN_ISR_KEY => requested.parse().is_ok_and(|min: u32| min > self.config.min_insync_replicas),
+            _ if RETENTION_KEYS.contains(&name) => effect == UNLIMITED,
             _ => kafka::nearest_effect(name, requested, self.replicas) == *effect,
         };
         is_current.then_some(requested)
     }
 
     /// The settings without effect, and the requested values as `NAME.requested`.
-    pub fn noted(&self) -> impl Iterator<Item = (String, String)> {
+    pub fn ineffective_settings(&self) -> impl Iterator<Item = (String, String)> {
         let is_current =
-            |name: &str| name.strip_suffix(REQUESTED).is_none_or(|name| self.requested(name).is_some());
+            |name: &str| name.strip_suffix(REQUESTED).is_none_or(|name| self.requested_value(name).is_some());
         self.notes.inert.clone().into_iter().filter(move |(name, _)| is_current(name))
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Settings {
+pub(super) struct SettingsBuilder {
     config: BTreeMap<String, String>,
     notes: ConfigNotes,
     replicas: u32,
 }
 
-impl Settings {
-    pub(super) fn of_new_topic(image: &Image, name: &str, replicas: u32) -> Settings {
+impl SettingsBuilder {
+    pub(super) fn of_new_topic(image: &Image, name: &str, replicas: u32) -> SettingsBuilder {
         let config = defaults_for(image, name).of_new_topic(replicas);
         let notes = ConfigNotes { inert: BTreeMap::new(), inherited: config.keys().cloned().collect() };
-        Settings { config, notes, replicas }
+        SettingsBuilder { config, notes, replicas }
     }
 
-    pub(super) fn of(topic: &Topic) -> Settings {
-        let notes = ConfigNotes { inert: topic.noted().collect(), inherited: topic.notes.inherited.clone() };
-        let mut settings = Settings { config: topic.overrides.clone(), notes, replicas: topic.replicas };
+    pub(super) fn of(topic: &Topic) -> SettingsBuilder {
+        let notes = ConfigNotes {
+            inert: topic.ineffective_settings().collect(),
+            inherited: topic.notes.inherited.clone(),
+        };
+        let mut settings =
+            SettingsBuilder { config: topic.overrides.clone(), notes, replicas: topic.replicas };
         // `finish` turns retention off again if the cleanup policy is still empty.
-        for name in RETENTIONS {
-            if let Some(value) = topic.requested(name) {
-                settings.request(name, value.to_owned());
+        for name in RETENTION_KEYS {
+            if let Some(value) = topic.requested_value(name) {
+                settings.note_requested_value(name, value.to_owned());
             }
         }
         settings
@@ -130,33 +134,34 @@ impl Settings {
                 self.notes.inert.insert(name, key.read(&value)?);
             } else if let Some(name) = name.strip_suffix(REQUESTED) {
                 self.notes.inherited.remove(name);
-                self.request(name, kafka::read(name, &value)?);
+                self.note_requested_value(name, kafka::read(name, &value)?);
             } else {
                 self.notes.inherited.remove(&name);
-                self.notes.inert.remove(&requested_name(&name));
+                self.notes.inert.remove(&requested_value_key(&name));
                 self.config.insert(name, value);
             }
         }
         Ok(())
     }
 
-    fn request(&mut self, name: &str, value: String) {
+    fn note_requested_value(&mut self, name: &str, value: String) {
         let effect = kafka::nearest_effect(name, &value, self.replicas);
         match effect == value {
-            true => self.notes.inert.remove(&requested_name(name)),
-            false => self.notes.inert.insert(requested_name(name), value),
+            true => self.notes.inert.remove(&requested_value_key(name)),
+            false => self.notes.inert.insert(requested_value_key(name), value),
         };
         self.config.insert(name.to_owned(), effect);
     }
 
     /// Returns the overrides and the notes to store. An empty cleanup policy keeps every record, so it turns retention off.
     pub(super) fn finish(mut self) -> Result<(BTreeMap<String, String>, ConfigNotes), Refusal> {
-        let effective = check(&self.config, self.replicas)?;
-        if self.notes.inert.contains_key(&requested_name(CLEANUP_POLICY)) {
-            let limits =
-                effective.entries().filter(|(name, value)| RETENTIONS.contains(name) && value != UNLIMITED);
+        let effective = parse_topic_config(&self.config, self.replicas)?;
+        if self.notes.inert.contains_key(&requested_value_key(CLEANUP_POLICY)) {
+            let limits = effective
+                .entries()
+                .filter(|(name, value)| RETENTION_KEYS.contains(name) && value != UNLIMITED);
             for (name, value) in limits {
-                self.notes.inert.insert(requested_name(name), value);
+                self.notes.inert.insert(requested_value_key(name), value);
                 if self.config.insert(name.to_owned(), UNLIMITED.to_owned()).is_none() {
                     self.notes.inherited.insert(name.to_owned());
                 }
@@ -169,14 +174,14 @@ impl Settings {
     pub(super) fn unset(&mut self, image: &Image, topic: &Topic, names: &[String]) -> Result<(), Refusal> {
         let defaults = defaults_for(image, &topic.name).config(topic.replicas);
         for name in names {
-            self.notes.inert.remove(&requested_name(name));
+            self.notes.inert.remove(&requested_value_key(name));
             if inert::find(name).is_some() {
                 self.notes.inert.remove(name);
             } else if let Some(value) = defaults.get(name) {
                 self.config.insert(name.clone(), value.clone());
                 self.notes.inherited.insert(name.clone());
             } else {
-                check_known(name)?;
+                check_setting_name(name)?;
                 self.config.remove(name);
                 self.notes.inherited.remove(name);
             }
@@ -192,8 +197,8 @@ pub(super) fn change_defaults(
 ) -> Result<Vec<Record>, Refusal> {
     let mut defaults = image.topic_defaults().clone();
     for name in unset {
-        if !is_count(name) {
-            check_known(name)?;
+        if !is_count_setting(name) {
+            check_setting_name(name)?;
         }
         defaults.0.remove(name);
     }
@@ -211,19 +216,19 @@ pub(super) fn change_defaults(
         };
         *value = count.ok_or_else(refusal)?.to_string();
     }
-    check(&defaults.config(u32::MAX), defaults.replicas(limits::REPLICAS_MAX))?;
+    parse_topic_config(&defaults.config(u32::MAX), defaults.replicas(limits::REPLICAS_MAX))?;
     Ok(defaults_record(image, defaults).into_iter().collect())
 }
 
 /// Repeats the defaults when a broker registers: it may have skipped that record while it ran at level 0.
-pub(super) fn repeat_defaults(image: &Image) -> Option<Record> {
+pub(super) fn rewrite_defaults_record(image: &Image) -> Option<Record> {
     let defaults = Some(image.topic_defaults()).filter(|defaults| !defaults.0.is_empty())?;
     defaults_record(image, defaults.clone())
 }
 
-fn check(config: &BTreeMap<String, String>, replicas: u32) -> Result<TopicConfig, Refusal> {
-    if config.len() > ENTRIES_MAX {
-        return Err(Refusal::TooManySettings { given: config.len(), max: ENTRIES_MAX });
+fn parse_topic_config(config: &BTreeMap<String, String>, replicas: u32) -> Result<TopicConfig, Refusal> {
+    if config.len() > OVERRIDES_MAX {
+        return Err(Refusal::TooManySettings { given: config.len(), max: OVERRIDES_MAX });
     }
     let effective = TopicConfig::with_overrides(config)?;
     effective.check()?;
@@ -233,7 +238,7 @@ fn check(config: &BTreeMap<String, String>, replicas: u32) -> Result<TopicConfig
     Ok(effective)
 }
 
-pub(super) fn requested_name(name: &str) -> String {
+pub(super) fn requested_value_key(name: &str) -> String {
     format!("{name}{REQUESTED}")
 }
 
@@ -247,11 +252,11 @@ pub(super) fn defaults_for<'a>(image: &'a Image, topic: &str) -> &'a TopicDefaul
     if is_internal_topic(topic) { &NONE } else { image.topic_defaults() }
 }
 
-fn is_count(name: &str) -> bool {
+fn is_count_setting(name: &str) -> bool {
     [TopicDefaults::PARTITIONS, TopicDefaults::REPLICAS].contains(&name)
 }
 
-fn check_known(name: &str) -> Result<(), TopicConfigError> {
+fn check_setting_name(name: &str) -> Result<(), TopicConfigError> {
     if topic_config::KEYS.iter().any(|key| key.name == name) {
         return Ok(());
     }

@@ -10,20 +10,20 @@ use super::image::{Image, Partition, Topic};
 
 /// Chooses the new leaders of one decision.
 #[derive(Debug)]
-pub(super) struct Successors<'a> {
+pub(super) struct LeaderChooser<'a> {
     image: &'a Image,
     /// The counts over all topics, computed when the first leadership moves.
-    leaderships: Option<Leaderships>,
+    leaderships: Option<LeaderCounts>,
 }
 
 /// How many partitions each broker leads.
 #[derive(Debug, Default)]
-struct Leaderships(BTreeMap<BrokerId, u32>);
+struct LeaderCounts(BTreeMap<BrokerId, u32>);
 
-impl<'a> Successors<'a> {
+impl<'a> LeaderChooser<'a> {
     /// `image` has the brokers as they are after the decision, and the partitions as they are before it.
-    pub fn new(image: &'a Image) -> Successors<'a> {
-        Successors { image, leaderships: None }
+    pub fn new(image: &'a Image) -> LeaderChooser<'a> {
+        LeaderChooser { image, leaderships: None }
     }
 
     /// Chooses the leader of each changed partition that gets a new one, among its in-sync replicas on unfenced brokers:
@@ -32,41 +32,46 @@ impl<'a> Successors<'a> {
     /// 2. a replica that no reassignment removes;
     /// 3. the broker that leads the fewest partitions of this topic, because topics differ in load;
     /// 4. the broker that leads the fewest partitions in all.
-    pub fn choose(&mut self, topic: &Topic, changed: &mut [Partition]) {
+    pub fn choose_leaders(&mut self, topic: &Topic, changed: &mut [Partition]) {
         let image = self.image;
         let mut of_topic = None;
         for partition in changed {
             let before = topic.partition(partition.index).and_then(|before| before.leader);
             let Some(elected) = partition.leader.filter(|leader| Some(*leader) != before) else { continue };
-            let of_topic = of_topic.get_or_insert_with(|| Leaderships::count([topic]));
+            let of_topic = of_topic.get_or_insert_with(|| LeaderCounts::count([topic]));
             let of_all =
-                self.leaderships.get_or_insert_with(|| Leaderships::count(image.topics().map(|it| &**it)));
+                self.leaderships.get_or_insert_with(|| LeaderCounts::count(image.topics().map(|it| &**it)));
             let able = partition.in_sync.iter().filter(|id| Some(**id) != before && image.is_unfenced(**id));
             let best = able.copied().min_by_key(|id| {
                 let is_preferred = partition.replicas.first() == Some(id);
-                (!is_preferred, partition.removing.contains(id), of_topic.of(*id), of_all.of(*id))
+                (
+                    !is_preferred,
+                    partition.removing.contains(id),
+                    of_topic.for_broker(*id),
+                    of_all.for_broker(*id),
+                )
             });
             let leader = best.unwrap_or(elected);
             partition.leader = Some(leader);
-            of_topic.add(leader);
-            of_all.add(leader);
+            of_topic.increment(leader);
+            of_all.increment(leader);
         }
     }
 }
 
-impl Leaderships {
-    fn count<'a>(topics: impl IntoIterator<Item = &'a Topic>) -> Leaderships {
-        let mut counts = Leaderships::default();
+impl LeaderCounts {
+    fn count<'a>(topics: impl IntoIterator<Item = &'a Topic>) -> LeaderCounts {
+        let mut counts = LeaderCounts::default();
         let partitions = topics.into_iter().flat_map(|topic| &topic.partitions);
-        partitions.filter_map(|partition| partition.leader).for_each(|leader| counts.add(leader));
+        partitions.filter_map(|partition| partition.leader).for_each(|leader| counts.increment(leader));
         counts
     }
 
-    fn of(&self, broker: BrokerId) -> u32 {
+    fn for_broker(&self, broker: BrokerId) -> u32 {
         self.0.get(&broker).copied().unwrap_or(0)
     }
 
-    fn add(&mut self, broker: BrokerId) {
+    fn increment(&mut self, broker: BrokerId) {
         *self.0.entry(broker).or_default() += 1;
     }
 }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, TopicPartition, limits};
 
 use super::image::{Image, Partition, Topic};
-use super::leadership::{self, ReconcileContext, reconcile};
+use super::leadership::{self, ReconcileContext, reconcile_partition};
 use super::placement::Placement;
 use super::records::Record;
-use super::settings::{self, Settings};
+use super::settings::{self, SettingsBuilder};
 use super::{AlterTopic, CreateTopic, Refusal};
 use crate::Random;
 
@@ -17,8 +17,8 @@ use crate::Random;
 pub(super) const REPLICAS_DEFAULT: usize = 3;
 /// Topics with at least this many replicas get [`MIN_IN_SYNC_DEFAULT`], so that acknowledged records survive
 /// the loss of any one broker.
-pub(super) const MIN_IN_SYNC_FROM_REPLICAS: u32 = 3;
-pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
+pub(super) const REPLICAS_FOR_DEFAULT_MIN_ISR: u32 = 3;
+pub(super) const MIN_ISR_KEY: &str = "min.insync.replicas";
 pub(super) const MIN_IN_SYNC_DEFAULT: &str = "2";
 
 /// Creates a topic. `chosen` is a manual replica assignment.
@@ -36,11 +36,11 @@ pub(super) fn create(
     check_partitions(request.partitions, 1)?;
     let default = settings::defaults_for(image, &request.name).replicas(image.brokers().len());
     let replicas = check_replicas(image, request.replicas.unwrap_or(default))?;
-    let mut settings = Settings::of_new_topic(image, &request.name, replicas);
+    let mut settings = SettingsBuilder::of_new_topic(image, &request.name, replicas);
     settings.set(request.config)?;
     let (config, notes) = settings.finish()?;
     let id = random_topic_id(image, random);
-    let partitions = assign(image, random, 0..request.partitions, replicas, chosen)?;
+    let partitions = assign_replicas(image, random, 0..request.partitions, replicas, chosen)?;
     let name = request.name.into();
     Ok((id, Record::TopicCreated { id, name, replicas, partitions, config, notes, created_at: now }))
 }
@@ -52,28 +52,28 @@ pub(super) fn alter(
     request: AlterTopic,
     chosen: Option<&[Vec<BrokerId>]>,
 ) -> Result<(TopicId, Vec<Record>), Refusal> {
-    let topic = find(image, &request.name)?;
+    let topic = find_topic(image, &request.name)?;
     let mut records = Vec::new();
-    let mut settings = Settings::of(topic);
+    let mut settings = SettingsBuilder::of(topic);
     settings.unset(image, topic, &request.unset_config)?;
     settings.set(request.set_config)?;
     let (config, notes) = settings.finish()?;
     if (&config, &notes) != (&topic.overrides, &topic.notes) {
         records.push(Record::TopicConfigChanged { id: topic.id, config, notes });
-        let after = image.after(&records);
+        let after = image.with_records(&records);
         records.extend(reconcile_topic(&after, topic.id));
     }
     let have = topic.partitions.len() as u32;
     if let Some(wanted) = request.partitions.filter(|wanted| *wanted != have) {
         check_partitions(wanted, have)?;
-        let partitions = assign(image, random, have..wanted, topic.replicas, chosen)?;
+        let partitions = assign_replicas(image, random, have..wanted, topic.replicas, chosen)?;
         records.push(Record::TopicPartitionsAdded { id: topic.id, partitions });
     }
     Ok((topic.id, records))
 }
 
 pub(super) fn delete(image: &Image, now: Timestamp, name: &str) -> Result<(TopicId, Record), Refusal> {
-    let id = find(image, name)?.id;
+    let id = find_topic(image, name)?.id;
     Ok((id, Record::TopicDeleted { id, deleted_at: now }))
 }
 
@@ -84,7 +84,7 @@ pub(super) fn confirm_deletion(image: &Image, id: TopicId, broker: BrokerId) -> 
 }
 
 /// Records which partition logs a broker has on disk, unless that is already known or the topic was deleted.
-pub(super) fn hold(
+pub(super) fn record_logs_on_disk(
     image: &Image,
     id: TopicId,
     broker: BrokerId,
@@ -92,7 +92,7 @@ pub(super) fn hold(
     missing: BTreeSet<PartitionIndex>,
 ) -> Option<Record> {
     let known = image.topic(id)?.held.get(&broker).cloned().unwrap_or_default();
-    (known.with(partitions, &missing) != known).then_some(Record::TopicHeld {
+    (known.merge_report(partitions, &missing) != known).then_some(Record::TopicHeld {
         id,
         broker,
         partitions,
@@ -105,7 +105,7 @@ pub(super) fn hold(
 fn reconcile_topic(after: &Image, id: TopicId) -> Option<Record> {
     let topic = after.topic(id)?;
     let settled = |partition: &Arc<Partition>| {
-        reconcile(ReconcileContext::new(after, topic), partition, Partition::clone(partition))
+        reconcile_partition(ReconcileContext::new(after, topic), partition, Partition::clone(partition))
     };
     leadership::partitions_record(id, topic.partitions.iter().filter_map(settled).collect())
 }
@@ -124,10 +124,10 @@ pub(super) fn find_partition(
     Ok((topic, partition))
 }
 
-fn find<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>, Refusal> {
+fn find_topic<'a>(image: &'a Image, name: &str) -> Result<&'a Arc<Topic>, Refusal> {
     image.topic_named(name).ok_or_else(|| Refusal::UnknownTopic {
         name: name.chars().take(limits::TOPIC_NAME_BYTES_MAX).collect(),
-        nearest: image.nearest_name(name),
+        nearest: image.closest_topic_name(name),
     })
 }
 
@@ -175,7 +175,7 @@ fn check_replicas(image: &Image, replicas: u32) -> Result<u32, Refusal> {
     Ok(replicas)
 }
 
-fn check_chosen(
+fn check_manual_assignment(
     image: &Image,
     chosen: &[Vec<BrokerId>],
     partitions: usize,
@@ -198,7 +198,7 @@ fn check_chosen(
     Ok(())
 }
 
-fn assign(
+fn assign_replicas(
     image: &Image,
     random: &mut dyn Random,
     partitions: std::ops::Range<u32>,
@@ -206,7 +206,7 @@ fn assign(
     chosen: Option<&[Vec<BrokerId>]>,
 ) -> Result<Vec<Partition>, Refusal> {
     if let Some(chosen) = chosen {
-        check_chosen(image, chosen, partitions.len(), replicas)?;
+        check_manual_assignment(image, chosen, partitions.len(), replicas)?;
     }
     let mut placement = Placement::new(image, random);
     let brokers = image.brokers().len();
@@ -214,7 +214,7 @@ fn assign(
         .enumerate()
         .map(|(at, index)| match chosen {
             Some(chosen) => placement.place_on(PartitionIndex(index), &chosen[at]),
-            None => placement.place(PartitionIndex(index), replicas),
+            None => placement.place_partition(PartitionIndex(index), replicas),
         })
         .collect::<Option<Vec<_>>>()
         .filter(|placed| placed.iter().all(|assignment| assignment.replicas.len() == replicas as usize))

@@ -24,7 +24,7 @@ pub struct DiskSpace {
 
 impl Usage {
     /// The size of one replica; 0 if no broker reported it.
-    pub fn bytes(&self, partition: TopicPartition) -> u64 {
+    pub fn replica_bytes(&self, partition: TopicPartition) -> u64 {
         self.partitions.get(&partition).copied().unwrap_or(0)
     }
 }

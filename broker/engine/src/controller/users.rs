@@ -9,7 +9,11 @@ use super::image::{Acl, Image};
 use super::logins::{LoginRecord, LoginRequest, Rotation, Series, User, UserChange};
 use super::records::Record;
 
-pub(super) fn decide(image: &Image, now: Timestamp, request: LoginRequest) -> Result<Vec<Record>, Refusal> {
+pub(super) fn decide_login(
+    image: &Image,
+    now: Timestamp,
+    request: LoginRequest,
+) -> Result<Vec<Record>, Refusal> {
     let set = |rotation| Record::Login(LoginRecord::RotationSet(rotation));
     let rotation = image.logins().rotation();
     match request {
@@ -26,20 +30,20 @@ pub(super) fn decide(image: &Image, now: Timestamp, request: LoginRequest) -> Re
         LoginRequest::SwitchAuthority => {
             let next = rotation.filter(|rotation| !rotation.is_switched).ok_or(Refusal::NotRotating)?;
             let other = image.authority().cloned().ok_or(Refusal::NotRotating)?;
-            check_all_alive(image)?;
+            check_brokers_alive(image)?;
             let switched = Rotation { other, is_switched: true, since: now };
             Ok(vec![Record::AuthoritySet { sealed: Arc::clone(&next.other) }, set(Some(switched))])
         }
         LoginRequest::EndRotation => {
             rotation.filter(|rotation| rotation.is_switched).ok_or(Refusal::NotRotating)?;
-            check_all_alive(image)?;
+            check_brokers_alive(image)?;
             Ok(vec![set(None)])
         }
     }
 }
 
 /// A broker that misses two rotation steps shares no authority with the rest, so cannot fetch the new one.
-fn check_all_alive(image: &Image) -> Result<(), Refusal> {
+fn check_brokers_alive(image: &Image) -> Result<(), Refusal> {
     match image.brokers().find(|broker| !broker.is_active()) {
         Some(down) => Err(Refusal::RotationNeedsBroker { broker: down.id }),
         None => Ok(()),
@@ -67,7 +71,7 @@ fn change_user(
     let shown = || name.chars().take(limits::USER_NAME_BYTES_MAX).collect();
     let user = match (known, change) {
         (None, UserChange::Create(issued)) => {
-            check_new(image, name)?;
+            check_new_user(image, name)?;
             User { series: issued.series, expires_at: Some(issued.expires_at), ..new() }
         }
         (None, _) => return Err(Refusal::UnknownUser { name: shown() }),
@@ -79,7 +83,7 @@ fn change_user(
             User { expires_at: Some(issued.expires_at), certified_at: now, ..user }
         }
         (Some(user), UserChange::SetPassword(password)) => User { password: Some(password), ..user },
-        (Some(user), UserChange::Seen) if !user.needs_seen_update(now) => return Ok(Vec::new()),
+        (Some(user), UserChange::Seen) if !user.is_last_seen_stale(now) => return Ok(Vec::new()),
         (Some(user), UserChange::Seen) => User { seen_at: Some(now), ..user },
         (Some(user), UserChange::Revoke(series)) => User { series, expires_at: None, password: None, ..user },
         (Some(_), UserChange::Delete) if is_administrator => {
@@ -96,7 +100,7 @@ fn change_user(
     Ok(vec![Record::Login(LoginRecord::UserSet(Arc::new(user)))])
 }
 
-fn check_new(image: &Image, name: &str) -> Result<(), Refusal> {
+fn check_new_user(image: &Image, name: &str) -> Result<(), Refusal> {
     let is_valid = name.len() <= limits::USER_NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.@".contains(&byte));

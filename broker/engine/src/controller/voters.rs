@@ -51,36 +51,37 @@ impl Voters {
     }
 
     /// The next set of voters, if the present one must change.
-    pub fn next(&mut self, now: Time, image: &Image, nodes: &[Node]) -> Option<BTreeSet<u64>> {
+    pub fn next_voter_set(&mut self, now: Time, image: &Image, nodes: &[Node]) -> Option<BTreeSet<u64>> {
         let all = voters(nodes, None);
         let followers = || all.iter().filter(|node| node.role == Role::Voter);
         let since = |node: &Node| self.away_since.get(&node.id).copied().unwrap_or(now);
         let away = followers().filter(|node| !is_available(image, node));
         self.away_since = away.map(|node| (node.id, since(node))).collect();
         if all.len() < limits::CONTROLLERS_MAX {
-            let added = successor(image, nodes, &all)?;
-            return with_majority(all, Some(added));
+            let added = pick_replacement(image, nodes, &all)?;
+            return voters_if_majority_alive(all, Some(added));
         }
         followers().find_map(|old| {
             let staying = voters(nodes, Some(old.broker));
-            let new = successor(image, nodes, &staying)?;
+            let new = pick_replacement(image, nodes, &staying)?;
             let is_due = match self.away_since.get(&old.id) {
                 Some(since) => now.since(*since) >= self.absence_max,
                 None => {
                     self.away_since.is_empty()
-                        && on_rack(image, &staying, &new) < on_rack(image, &staying, old)
+                        && count_on_same_rack(image, &staying, &new)
+                            < count_on_same_rack(image, &staying, old)
                 }
             };
-            is_due.then(|| with_majority(staying, Some(new)))?
+            is_due.then(|| voters_if_majority_alive(staying, Some(new)))?
         })
     }
 }
 
 /// The voters once a broker has left; a learner takes its place if one can. `None` if too few of them are alive to commit anything.
-pub fn without(image: &Image, nodes: &[Node], leaving: BrokerId) -> Option<BTreeSet<u64>> {
+pub fn voters_without(image: &Image, nodes: &[Node], leaving: BrokerId) -> Option<BTreeSet<u64>> {
     let staying = voters(nodes, Some(leaving));
-    let new = successor(image, nodes, &staying);
-    with_majority(staying, new)
+    let new = pick_replacement(image, nodes, &staying);
+    voters_if_majority_alive(staying, new)
 }
 
 /// Whether a node can become a voter or the leader.
@@ -92,17 +93,17 @@ fn voters(nodes: &[Node], except: Option<BrokerId>) -> Vec<Node> {
     nodes.iter().copied().filter(|node| node.role != Role::Learner && Some(node.broker) != except).collect()
 }
 
-fn successor(image: &Image, nodes: &[Node], staying: &[Node]) -> Option<Node> {
+fn pick_replacement(image: &Image, nodes: &[Node], staying: &[Node]) -> Option<Node> {
     let learners = nodes.iter().filter(|node| node.role == Role::Learner && is_available(image, node));
-    learners.min_by_key(|node| (on_rack(image, staying, node), node.broker)).copied()
+    learners.min_by_key(|node| (count_on_same_rack(image, staying, node), node.broker)).copied()
 }
 
-fn on_rack(image: &Image, others: &[Node], node: &Node) -> usize {
+fn count_on_same_rack(image: &Image, others: &[Node], node: &Node) -> usize {
     let rack = |node: &Node| image.broker(node.broker).map(|broker| broker.rack.as_str());
     others.iter().filter(|other| rack(other) == rack(node)).count()
 }
 
-fn with_majority(mut voters: Vec<Node>, added: Option<Node>) -> Option<BTreeSet<u64>> {
+fn voters_if_majority_alive(mut voters: Vec<Node>, added: Option<Node>) -> Option<BTreeSet<u64>> {
     voters.extend(added);
     let alive = voters.iter().filter(|node| node.is_alive).count();
     (2 * alive > voters.len()).then(|| voters.iter().map(|node| node.id).collect())

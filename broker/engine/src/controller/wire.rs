@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::image::snapshot::SnapshotError;
 use super::image::{Acl, KafkaAddress, Partition, Topic};
 use super::logins::LoginRequest;
-use super::records::{DecodeError, fixed, fixed_or_zeros, topic_id};
+use super::records::{DecodeError, decode_array, decode_id_or_zeros, decode_topic_id};
 use super::{
     AlterTopic, ChangeInSync, CreateTopic, Level, Reassign, Refusal, RegisterBroker, Request, Response,
 };
@@ -40,7 +40,7 @@ impl From<prost::DecodeError> for WireError {
 impl Request {
     /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
-        sent::Request { body: Some(self.to_sent()) }.encode_to_vec()
+        sent::Request { body: Some(self.to_wire()) }.encode_to_vec()
     }
 
     /// Decodes a request.
@@ -50,54 +50,54 @@ impl Request {
     pub fn decode(bytes: &[u8]) -> Result<Request, WireError> {
         check_length(bytes)?;
         let body = sent::Request::decode(bytes)?.body.ok_or(DecodeError::Unknown)?;
-        Ok(Request::from_sent(body)?)
+        Ok(Request::from_wire(body)?)
     }
 
-    fn to_sent(&self) -> Body {
+    fn to_wire(&self) -> Body {
         match self.clone() {
-            Request::RegisterBroker(request) => Body::RegisterBroker(request.to_sent()),
-            Request::FenceBroker { broker, epoch } => Body::FenceBroker(broker_epoch(broker, epoch)),
-            Request::UnfenceBroker { broker, epoch } => Body::UnfenceBroker(broker_epoch(broker, epoch)),
-            Request::DrainBroker { broker, epoch } => Body::DrainBroker(broker_epoch(broker, epoch)),
-            Request::RelieveBroker { broker, epoch } => Body::RelieveBroker(broker_epoch(broker, epoch)),
+            Request::RegisterBroker(request) => Body::RegisterBroker(request.to_wire()),
+            Request::FenceBroker { broker, epoch } => Body::FenceBroker(wire_epoch(broker, epoch)),
+            Request::UnfenceBroker { broker, epoch } => Body::UnfenceBroker(wire_epoch(broker, epoch)),
+            Request::DrainBroker { broker, epoch } => Body::DrainBroker(wire_epoch(broker, epoch)),
+            Request::RelieveBroker { broker, epoch } => Body::RelieveBroker(wire_epoch(broker, epoch)),
             Request::RemoveBroker { broker } => Body::RemoveBroker(broker.0),
-            Request::ChangeInSync(request) => Body::ChangeInSync(request.to_sent()),
+            Request::ChangeInSync(request) => Body::ChangeInSync(request.to_wire()),
             Request::ReportSuspect { broker, epoch, partition, leader_epoch } => {
                 Body::ReportSuspect(sent::ReportSuspect {
-                    broker: Some(broker_epoch(broker, epoch)),
-                    partition: Some(partition_id(partition)),
+                    broker: Some(wire_epoch(broker, epoch)),
+                    partition: Some(partition_to_wire(partition)),
                     leader_epoch: leader_epoch.map(|epoch| epoch.0),
                 })
             }
             Request::AllocateProducerIds { broker, epoch } => {
-                Body::AllocateProducerIds(broker_epoch(broker, epoch))
+                Body::AllocateProducerIds(wire_epoch(broker, epoch))
             }
             Request::Reassign(request) => Body::Reassign(sent::Reassign {
-                partition: Some(partition_id(request.partition)),
+                partition: Some(partition_to_wire(request.partition)),
                 is_given_up: request.replicas.is_none(),
                 replicas: request.replicas.into_iter().flatten().map(|id| id.0).collect(),
             }),
             Request::ElectPreferred { partitions } => Body::ElectPreferred(sent::ElectPreferred {
-                partitions: partitions.into_iter().map(partition_id).collect(),
+                partitions: partitions.into_iter().map(partition_to_wire).collect(),
             }),
-            Request::ElectUnclean { partition } => Body::ElectUnclean(partition_id(partition)),
+            Request::ElectUnclean { partition } => Body::ElectUnclean(partition_to_wire(partition)),
             Request::ElectReplica { partition, leader, leader_epoch } => {
                 Body::ElectReplica(sent::ElectReplica {
-                    partition: Some(partition_id(partition)),
+                    partition: Some(partition_to_wire(partition)),
                     leader: leader.0,
                     leader_epoch: leader_epoch.0,
                 })
             }
-            Request::CreateTopic(request) => Body::CreateTopic(request.into_sent()),
+            Request::CreateTopic(request) => Body::CreateTopic(request.into_wire()),
             Request::CreateTopicOn { topic, replicas } => Body::CreateTopicOn(sent::CreateTopicOn {
-                topic: Some(topic.into_sent()),
-                replicas: replicas_to_sent(&replicas),
+                topic: Some(topic.into_wire()),
+                replicas: replicas_to_wire(&replicas),
             }),
             Request::AddPartitionsOn { name, partitions, replicas } => {
                 Body::AddPartitionsOn(sent::AddPartitionsOn {
                     name,
                     partitions,
-                    replicas: replicas_to_sent(&replicas),
+                    replicas: replicas_to_wire(&replicas),
                 })
             }
             Request::ChangeTopicDefaults { set, unset } => {
@@ -141,14 +141,14 @@ impl Request {
                 redeemer: redeemer.to_vec(),
             }),
             Request::SetAuthority { sealed } => Body::SetAuthority(sealed.to_vec()),
-            Request::Login(request) => Body::Login(request.to_sent()),
+            Request::Login(request) => Body::Login(request.to_wire()),
             Request::RevokeCertificate { serial } => Body::RevokeCertificate(serial.to_vec()),
         }
     }
 
-    fn from_sent(body: Body) -> Result<Request, DecodeError> {
+    fn from_wire(body: Body) -> Result<Request, DecodeError> {
         Ok(match body {
-            Body::RegisterBroker(sent) => Request::RegisterBroker(RegisterBroker::from_sent(sent)?),
+            Body::RegisterBroker(sent) => Request::RegisterBroker(RegisterBroker::from_wire(sent)?),
             Body::FenceBroker(sent) => {
                 Request::FenceBroker { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
             }
@@ -162,13 +162,13 @@ impl Request {
                 Request::RelieveBroker { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
             }
             Body::RemoveBroker(broker) => Request::RemoveBroker { broker: BrokerId(broker) },
-            Body::ChangeInSync(sent) => Request::ChangeInSync(ChangeInSync::from_sent(sent)?),
+            Body::ChangeInSync(sent) => Request::ChangeInSync(ChangeInSync::from_wire(sent)?),
             Body::ReportSuspect(sent) => {
                 let broker = sent.broker.ok_or(DecodeError::Field("broker"))?;
                 Request::ReportSuspect {
                     broker: BrokerId(broker.broker_id),
                     epoch: broker.broker_epoch,
-                    partition: partition(sent.partition)?,
+                    partition: partition_from_wire(sent.partition)?,
                     leader_epoch: sent.leader_epoch.map(LeaderEpoch),
                 }
             }
@@ -176,31 +176,31 @@ impl Request {
                 Request::AllocateProducerIds { broker: BrokerId(sent.broker_id), epoch: sent.broker_epoch }
             }
             Body::Reassign(sent) => Request::Reassign(Reassign {
-                partition: partition(sent.partition)?,
+                partition: partition_from_wire(sent.partition)?,
                 replicas: (!sent.is_given_up).then(|| sent.replicas.into_iter().map(BrokerId).collect()),
             }),
             Body::ElectPreferred(sent) => Request::ElectPreferred {
                 partitions: sent
                     .partitions
                     .into_iter()
-                    .map(|id| partition(Some(id)))
+                    .map(|id| partition_from_wire(Some(id)))
                     .collect::<Result<_, _>>()?,
             },
-            Body::ElectUnclean(sent) => Request::ElectUnclean { partition: partition(Some(sent))? },
+            Body::ElectUnclean(sent) => Request::ElectUnclean { partition: partition_from_wire(Some(sent))? },
             Body::ElectReplica(sent) => Request::ElectReplica {
-                partition: partition(sent.partition)?,
+                partition: partition_from_wire(sent.partition)?,
                 leader: BrokerId(sent.leader),
                 leader_epoch: LeaderEpoch(sent.leader_epoch),
             },
-            Body::CreateTopic(sent) => Request::CreateTopic(CreateTopic::from_sent(sent)),
+            Body::CreateTopic(sent) => Request::CreateTopic(CreateTopic::from_wire(sent)),
             Body::CreateTopicOn(sent) => Request::CreateTopicOn {
-                topic: CreateTopic::from_sent(sent.topic.ok_or(DecodeError::Field("topic"))?),
-                replicas: replicas_from_sent(sent.replicas),
+                topic: CreateTopic::from_wire(sent.topic.ok_or(DecodeError::Field("topic"))?),
+                replicas: replicas_from_wire(sent.replicas),
             },
             Body::AddPartitionsOn(sent) => Request::AddPartitionsOn {
                 name: sent.name,
                 partitions: sent.partitions,
-                replicas: replicas_from_sent(sent.replicas),
+                replicas: replicas_from_wire(sent.replicas),
             },
             Body::ChangeTopicDefaults(sent) => {
                 Request::ChangeTopicDefaults { set: sent.set, unset: sent.unset }
@@ -224,11 +224,11 @@ impl Request {
             }),
             Body::DeleteTopic(name) => Request::DeleteTopic { name },
             Body::ConfirmTopicDeletion(sent) => Request::ConfirmTopicDeletion {
-                id: topic_id(&sent.topic_id)?,
+                id: decode_topic_id(&sent.topic_id)?,
                 broker: BrokerId(sent.broker_id),
             },
             Body::HoldTopic(sent) => Request::HoldTopic {
-                id: topic_id(&sent.topic_id)?,
+                id: decode_topic_id(&sent.topic_id)?,
                 broker: BrokerId(sent.broker_id),
                 partitions: sent.partitions,
                 missing: sent.missing.into_iter().map(PartitionIndex).collect(),
@@ -236,22 +236,22 @@ impl Request {
             Body::AddAcl(acl) => Request::AddAcl(Acl::from_stored(Some(acl))?),
             Body::RemoveAcl(acl) => Request::RemoveAcl(Acl::from_stored(Some(acl))?),
             Body::IssueToken(sent) => Request::IssueToken {
-                hash: fixed(&sent.secret_hash, "secret hash")?,
+                hash: decode_array(&sent.secret_hash, "secret hash")?,
                 expires_at: Timestamp(sent.expires_at),
             },
             Body::RedeemToken(sent) => Request::RedeemToken {
-                hash: fixed(&sent.secret_hash, "secret hash")?,
-                redeemer: fixed(&sent.redeemer, "redeemer")?,
+                hash: decode_array(&sent.secret_hash, "secret hash")?,
+                redeemer: decode_array(&sent.redeemer, "redeemer")?,
             },
             Body::SetAuthority(sealed) => Request::SetAuthority { sealed: sealed.into() },
-            Body::Login(request) => Request::Login(LoginRequest::from_sent(request)?),
+            Body::Login(request) => Request::Login(LoginRequest::from_wire(request)?),
             Body::RevokeCertificate(serial) => Request::RevokeCertificate { serial: serial.into() },
         })
     }
 }
 
 impl RegisterBroker {
-    fn to_sent(&self) -> sent::RegisterBroker {
+    fn to_wire(&self) -> sent::RegisterBroker {
         sent::RegisterBroker {
             cluster_id: self.cluster_id.clone(),
             broker_id: self.broker.0,
@@ -263,7 +263,7 @@ impl RegisterBroker {
             peer_port: self.peer_port.into(),
             rack: self.rack.clone(),
             node: self.node,
-            suspects: self.suspects.iter().copied().map(partition_id).collect(),
+            suspects: self.suspects.iter().copied().map(partition_to_wire).collect(),
             is_alone: self.is_alone,
             remembered_epoch: self.remembered_epoch,
             replaces: self.replaces,
@@ -272,14 +272,14 @@ impl RegisterBroker {
         }
     }
 
-    fn from_sent(sent: sent::RegisterBroker) -> Result<RegisterBroker, DecodeError> {
+    fn from_wire(sent: sent::RegisterBroker) -> Result<RegisterBroker, DecodeError> {
         let port = |port, field| u16::try_from(port).map_err(|_| DecodeError::Field(field));
-        let suspects = sent.suspects.into_iter().map(|id| partition(Some(id)));
+        let suspects = sent.suspects.into_iter().map(|id| partition_from_wire(Some(id)));
         Ok(RegisterBroker {
             cluster_id: sent.cluster_id,
             broker: BrokerId(sent.broker_id),
-            incarnation: fixed_or_zeros(&sent.incarnation, "incarnation")?,
-            directory: fixed_or_zeros(&sent.directory, "directory")?,
+            incarnation: decode_id_or_zeros(&sent.incarnation, "incarnation")?,
+            directory: decode_id_or_zeros(&sent.directory, "directory")?,
             host: sent.host,
             port: port(sent.port, "port")?,
             peer_host: sent.peer_host,
@@ -297,13 +297,13 @@ impl RegisterBroker {
 }
 
 impl CreateTopic {
-    fn into_sent(self) -> sent::CreateTopic {
+    fn into_wire(self) -> sent::CreateTopic {
         let CreateTopic { name, partitions, replicas, config, validate_only } = self;
         let (inert, config) = config.into_iter().partition(|(key, _)| inert::find(key).is_some());
         sent::CreateTopic { name, partitions, replicas, config, validate_only, inert }
     }
 
-    fn from_sent(sent: sent::CreateTopic) -> CreateTopic {
+    fn from_wire(sent: sent::CreateTopic) -> CreateTopic {
         let sent::CreateTopic { name, partitions, replicas, mut config, validate_only, inert } = sent;
         config.extend(inert);
         CreateTopic { name, partitions, replicas, config, validate_only }
@@ -311,20 +311,20 @@ impl CreateTopic {
 }
 
 impl ChangeInSync {
-    fn to_sent(&self) -> sent::ChangeInSync {
+    fn to_wire(&self) -> sent::ChangeInSync {
         sent::ChangeInSync {
-            partition: Some(partition_id(self.partition)),
+            partition: Some(partition_to_wire(self.partition)),
             leader: self.leader.0,
             leader_epoch: self.leader_epoch.0,
             partition_epoch: self.partition_epoch,
-            in_sync: self.in_sync.iter().map(|(broker, epoch)| broker_epoch(*broker, *epoch)).collect(),
+            in_sync: self.in_sync.iter().map(|(broker, epoch)| wire_epoch(*broker, *epoch)).collect(),
         }
     }
 
-    fn from_sent(sent: sent::ChangeInSync) -> Result<ChangeInSync, DecodeError> {
+    fn from_wire(sent: sent::ChangeInSync) -> Result<ChangeInSync, DecodeError> {
         let member = |sent: sent::BrokerEpoch| (BrokerId(sent.broker_id), sent.broker_epoch);
         Ok(ChangeInSync {
-            partition: partition(sent.partition)?,
+            partition: partition_from_wire(sent.partition)?,
             leader: BrokerId(sent.leader),
             leader_epoch: LeaderEpoch(sent.leader_epoch),
             partition_epoch: sent.partition_epoch,
@@ -370,14 +370,14 @@ impl Response {
             SentResponse::Draining(leaderships) => Response::Draining { leaderships },
             SentResponse::Partition(sent) => {
                 let state = Partition::from_stored(sent.state.ok_or(DecodeError::Field("partition"))?);
-                let id = TopicPartition { topic: topic_id(&sent.topic_id)?, partition: state.index };
+                let id = TopicPartition { topic: decode_topic_id(&sent.topic_id)?, partition: state.index };
                 Response::Partition { id, state: Arc::new(state) }
             }
             SentResponse::Elected(partitions) => Response::Elected { partitions },
             SentResponse::ProducerIds(sent) => Response::ProducerIds { first: sent.first, count: sent.count },
             SentResponse::TokenRedeemed(broker) => Response::TokenRedeemed { broker: BrokerId(broker) },
             SentResponse::Topic(topic) => Response::Topic(Arc::new(Topic::from_stored(topic)?)),
-            SentResponse::TopicDeleted(id) => Response::TopicDeleted { id: topic_id(&id)? },
+            SentResponse::TopicDeleted(id) => Response::TopicDeleted { id: decode_topic_id(&id)? },
             SentResponse::DeletionConfirmed(_) => Response::DeletionConfirmed,
             SentResponse::TopicHeld(_) => Response::TopicHeld,
         })
@@ -393,7 +393,7 @@ impl Refusal {
             sentence.truncate(end.unwrap_or_default());
         }
         let registered = match *self {
-            Refusal::OtherRegistration { broker, epoch } => Some(broker_epoch(broker, epoch)),
+            Refusal::OtherRegistration { broker, epoch } => Some(wire_epoch(broker, epoch)),
             _ => None,
         };
         sent::Refusal { code: self.code().number().into(), sentence, registered }.encode_to_vec()
@@ -418,27 +418,27 @@ fn check_length(bytes: &[u8]) -> Result<(), WireError> {
     if bytes.len() > limits::RPC_BYTES_MAX { Err(WireError::TooLong(bytes.len())) } else { Ok(()) }
 }
 
-fn replicas_to_sent(replicas: &[Vec<BrokerId>]) -> Vec<sent::Replicas> {
+fn replicas_to_wire(replicas: &[Vec<BrokerId>]) -> Vec<sent::Replicas> {
     replicas
         .iter()
         .map(|brokers| sent::Replicas { brokers: brokers.iter().map(|id| id.0).collect() })
         .collect()
 }
 
-fn replicas_from_sent(sent: Vec<sent::Replicas>) -> Vec<Vec<BrokerId>> {
+fn replicas_from_wire(sent: Vec<sent::Replicas>) -> Vec<Vec<BrokerId>> {
     sent.into_iter().map(|replicas| replicas.brokers.into_iter().map(BrokerId).collect()).collect()
 }
 
-fn broker_epoch(broker: BrokerId, epoch: u64) -> sent::BrokerEpoch {
+fn wire_epoch(broker: BrokerId, epoch: u64) -> sent::BrokerEpoch {
     sent::BrokerEpoch { broker_id: broker.0, broker_epoch: epoch }
 }
 
-fn partition_id(id: TopicPartition) -> sent::PartitionId {
+fn partition_to_wire(id: TopicPartition) -> sent::PartitionId {
     sent::PartitionId { topic_id: id.topic.0.to_vec(), partition: id.partition.0 }
 }
 
-fn partition(sent: Option<sent::PartitionId>) -> Result<TopicPartition, DecodeError> {
+fn partition_from_wire(sent: Option<sent::PartitionId>) -> Result<TopicPartition, DecodeError> {
     let sent = sent.ok_or(DecodeError::Field("partition"))?;
-    let topic = topic_id(&sent.topic_id)?;
+    let topic = decode_topic_id(&sent.topic_id)?;
     Ok(TopicPartition { topic, partition: PartitionIndex(sent.partition) })
 }

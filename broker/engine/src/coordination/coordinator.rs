@@ -13,7 +13,7 @@
 
 use quire_protocol::{ErrorCode, LeaderEpoch};
 
-use super::machine::{Action, Input, KeyValue, Load, Now, Rejection, Reply, Serial, StateMachine};
+use super::machine::{Action, AppendSerial, Input, KeyValue, LoadId, Now, Rejection, Reply, StateMachine};
 use super::output::Output;
 use crate::{Random, Time};
 
@@ -32,7 +32,7 @@ pub struct Coordinator<M: StateMachine> {
 #[derive(Debug)]
 enum State<E> {
     Follower,
-    Loading(Load),
+    Loading(LoadId),
     Loaded(LeaderEpoch),
     Active(LeaderEpoch),
     /// This release cannot decode the log. Lasts until the leadership changes.
@@ -57,18 +57,18 @@ impl<M: StateMachine> Coordinator<M> {
     }
 
     /// Returns the error that stopped the loading of the log.
-    pub fn failure(&self) -> Option<&M::DecodeError> {
+    pub fn load_error(&self) -> Option<&M::DecodeError> {
         if let State::Failed(error) = &self.state { Some(error) } else { None }
     }
 
     /// Returns the number of responses that wait for a commit.
-    pub fn waiting(&self) -> usize {
+    pub fn pending_responses(&self) -> usize {
         self.output.waiting.len()
     }
 
     /// Returns when to send [`Input::TimePassed`], unless another input comes first.
     pub fn deadline(&self) -> Option<Time> {
-        self.writable().and_then(|_| self.machine.deadline())
+        self.writable_epoch().and_then(|_| self.machine.deadline())
     }
 
     /// Handles an input, and appends the resulting actions to `actions`.
@@ -82,7 +82,7 @@ impl<M: StateMachine> Coordinator<M> {
         match input {
             Input::BecameLeader(leader_epoch) if self.last_led < Some(leader_epoch) => {
                 self.last_led = Some(leader_epoch);
-                self.load(leader_epoch);
+                self.start_load(leader_epoch);
             }
             Input::BecameFollower => {
                 self.state = State::Follower;
@@ -90,22 +90,24 @@ impl<M: StateMachine> Coordinator<M> {
                 self.unload();
             }
             Input::Loaded { load, records } if self.is_loading(load) => self.replay(&records),
-            Input::Unreadable { load, at } if self.is_loading(load) => self.fail(M::unreadable_batch(at)),
+            Input::Unreadable { load, at } if self.is_loading(load) => {
+                self.fail_load(M::unreadable_batch(at))
+            }
             Input::LoadEnd(load) if self.is_loading(load) => {
                 self.state = State::Loaded(load.leader_epoch);
                 self.activate(now);
             }
-            Input::Request { id, .. } if self.writable().is_none() => {
-                self.output.reject(id, self.unavailable())
+            Input::Request { id, .. } if self.writable_epoch().is_none() => {
+                self.output.reject(id, self.unavailable_error())
             }
             Input::Request { id, .. } if self.output.is_full() => self.output.reject(id, Rejection::Busy),
             Input::Request { id, request } => self.machine.decide(now, id, request, random, &mut self.output),
             Input::Committed(serial) => self.output.on_committed(serial),
             Input::Failed(serial) => self.on_append_failed(serial, None),
             Input::Rejected { serial, code } => self.on_append_failed(serial, Some(code)),
-            Input::Replicas { are_enough } => self.on_replicas(now, are_enough),
+            Input::Replicas { are_enough } => self.on_min_isr_change(now, are_enough),
             Input::Topics(topics) => {
-                let output = self.writable().map(|_| &mut self.output);
+                let output = self.writable_epoch().map(|_| &mut self.output);
                 self.machine.set_topics(now, topics, output);
                 self.has_topics = true;
                 self.activate(now);
@@ -114,7 +116,7 @@ impl<M: StateMachine> Coordinator<M> {
             Input::BecameLeader(_) | Input::Loaded { .. } | Input::Unreadable { .. } | Input::LoadEnd(_) => {}
             Input::TimePassed => {}
         }
-        if let Some(leader_epoch) = self.writable() {
+        if let Some(leader_epoch) = self.writable_epoch() {
             self.machine.tick(now, &mut self.output);
             self.output.flush(leader_epoch, self.machine.appends_max());
         }
@@ -123,17 +125,17 @@ impl<M: StateMachine> Coordinator<M> {
     }
 
     /// Returns the leader epoch if records can be committed now.
-    fn writable(&self) -> Option<LeaderEpoch> {
+    fn writable_epoch(&self) -> Option<LeaderEpoch> {
         self.active_epoch().filter(|_| self.has_enough_replicas)
     }
 
-    fn is_loading(&self, load: Load) -> bool {
+    fn is_loading(&self, load: LoadId) -> bool {
         matches!(self.state, State::Loading(current) if current == load)
     }
 
-    fn load(&mut self, leader_epoch: LeaderEpoch) {
+    fn start_load(&mut self, leader_epoch: LeaderEpoch) {
         self.unload();
-        let load = Load { leader_epoch, after: self.output.last_serial };
+        let load = LoadId { leader_epoch, after: self.output.last_serial };
         self.state = State::Loading(load);
         self.output.actions.push(Action::Load(load));
     }
@@ -149,12 +151,12 @@ impl<M: StateMachine> Coordinator<M> {
     fn replay(&mut self, records: &[KeyValue]) {
         let mut records = records.iter().filter(|(key, _)| key != M::NO_OP_KEY);
         if let Err(error) = records.try_for_each(|(key, value)| self.machine.replay(key, value.as_deref())) {
-            self.fail(error);
+            self.fail_load(error);
         }
     }
 
     /// Discards the state: the machine must not decide on a part of the log.
-    fn fail(&mut self, error: M::DecodeError) {
+    fn fail_load(&mut self, error: M::DecodeError) {
         self.machine.reset();
         self.state = State::Failed(error);
     }
@@ -168,7 +170,7 @@ impl<M: StateMachine> Coordinator<M> {
         }
     }
 
-    fn on_replicas(&mut self, now: Now, are_enough: bool) {
+    fn on_min_isr_change(&mut self, now: Now, are_enough: bool) {
         match (std::mem::replace(&mut self.has_enough_replicas, are_enough), are_enough) {
             // Appends in flight may still be committed later. No request waits for that.
             (true, false) => self.reject_pending(),
@@ -178,13 +180,13 @@ impl<M: StateMachine> Coordinator<M> {
     }
 
     /// Reloads the state. With a `code`, this append and all later ones are known not to be in the log.
-    fn on_append_failed(&mut self, serial: Serial, code: Option<ErrorCode>) {
+    fn on_append_failed(&mut self, serial: AppendSerial, code: Option<ErrorCode>) {
         let is_in_flight = self.output.in_flight.contains_key(&serial);
         let Some(leader_epoch) = self.active_epoch().filter(|_| is_in_flight) else { return };
-        let Some(code) = code else { return self.load(leader_epoch) };
+        let Some(code) = code else { return self.start_load(leader_epoch) };
         let first = self.output.waiting.partition_point(|waiting| waiting.after < serial);
         let not_appended = self.output.waiting.split_off(first);
-        self.load(leader_epoch);
+        self.start_load(leader_epoch);
         for waiting in not_appended {
             self.output.reject(waiting.id, Rejection::NotAppended { code });
         }
@@ -192,7 +194,7 @@ impl<M: StateMachine> Coordinator<M> {
 
     /// Fails the requests that wait for a commit, and those that the machine has parked.
     fn reject_pending(&mut self) {
-        let error = self.unavailable();
+        let error = self.unavailable_error();
         self.output.reject_waiting(&error);
         for id in self.machine.take_parked() {
             self.output.reject(id, error.clone());
@@ -200,7 +202,7 @@ impl<M: StateMachine> Coordinator<M> {
     }
 
     /// Returns the error for requests that cannot be served in the current state.
-    fn unavailable(&self) -> M::Error {
+    fn unavailable_error(&self) -> M::Error {
         match &self.state {
             State::Follower => Rejection::NotCoordinator.into(),
             State::Failed(error) => error.clone().into(),

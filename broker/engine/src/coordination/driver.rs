@@ -7,7 +7,7 @@
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset};
 
 use super::coordinator::Coordinator;
-use super::machine::{Action, Input, KeyValue, Load, Now, Reply, RequestId, Serial, StateMachine};
+use super::machine::{Action, AppendSerial, Input, KeyValue, LoadId, Now, Reply, RequestId, StateMachine};
 use crate::Random;
 
 /// The state of a partition that this broker leads.
@@ -28,9 +28,9 @@ pub enum Event<M: StateMachine> {
     /// The partition's state; `None` if this broker does not lead it. Cheap to repeat.
     Partition(Option<Leadership>),
     /// The outcome of [`Command::Append`]: committed, or the error of the partition.
-    Appended(Serial, Result<(), ErrorCode>),
+    Appended(AppendSerial, Result<(), ErrorCode>),
     /// [`Command::Drain`] is done, and this is the log end offset afterwards.
-    Drained(Load, Offset),
+    Drained(LoadId, Offset),
 }
 
 /// I/O that the driver's owner must perform.
@@ -40,14 +40,14 @@ pub enum Command<M: StateMachine> {
         /// The leader epoch of the stream.
         leader_epoch: LeaderEpoch,
         /// Identifies the append.
-        serial: Serial,
+        serial: AppendSerial,
         /// Never empty.
         records: Vec<KeyValue>,
     },
     /// Stop reading, close the produce stream, and wait until none of its batches can enter the log any more.
-    Drain(Load),
+    Drain(LoadId),
     /// Read the log below this offset. Report [`Input::Loaded`] for each piece, then [`Input::LoadEnd`] or [`Input::Unreadable`].
-    Read(Load, Offset),
+    Read(LoadId, Offset),
     /// Send the response to a request.
     Respond(RequestId, Reply<M>),
     /// Report an event to the operator.
@@ -60,7 +60,7 @@ pub struct Driver<M: StateMachine> {
     coordinator: Coordinator<M>,
     leadership: Option<Leadership>,
     /// The load whose reading has not started, with the log's end once it is drained.
-    load: Option<(Load, Option<Offset>)>,
+    load: Option<(LoadId, Option<Offset>)>,
 }
 
 impl<M: StateMachine> Driver<M> {
@@ -104,12 +104,12 @@ impl<M: StateMachine> Driver<M> {
                 }
             }
         }
-        let mut commands: Vec<_> = actions.into_iter().map(|action| self.command(action)).collect();
+        let mut commands: Vec<_> = actions.into_iter().map(|action| self.to_command(action)).collect();
         commands.extend(self.start_reading());
         commands
     }
 
-    fn command(&mut self, action: Action<Reply<M>, M::Notice>) -> Command<M> {
+    fn to_command(&mut self, action: Action<Reply<M>, M::Notice>) -> Command<M> {
         match action {
             Action::Load(load) => {
                 self.load = Some((load, None));

@@ -108,7 +108,7 @@ pub struct RequestId(pub u64);
 
 /// Numbers the appends and confirmations of one coordinator, from 1 on. No number is used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
-pub struct Serial(pub u64);
+pub struct AppendSerial(pub u64);
 
 /// The current time on both clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,19 +131,19 @@ pub enum Input<Request, Topics> {
     /// The next records of the log, after [`Action::Load`].
     Loaded {
         /// The load that read them.
-        load: Load,
+        load: LoadId,
         /// The records, in log order.
         records: Vec<KeyValue>,
     },
     /// A load found a batch whose records cannot be parsed.
     Unreadable {
         /// The load that found it.
-        load: Load,
+        load: LoadId,
         /// The offset of the batch.
         at: Offset,
     },
     /// A load has reached the end of the log.
-    LoadEnd(Load),
+    LoadEnd(LoadId),
     /// This broker no longer leads the partition.
     BecameFollower,
     /// A client's request.
@@ -154,13 +154,13 @@ pub enum Input<Request, Topics> {
         request: Request,
     },
     /// An append is committed, or the leadership is confirmed.
-    Committed(Serial),
+    Committed(AppendSerial),
     /// The outcome of an append is unknown, or the leadership could not be confirmed.
-    Failed(Serial),
+    Failed(AppendSerial),
     /// The partition rejected an append: none of its records is in the log, or ever will be.
     Rejected {
         /// The append.
-        serial: Serial,
+        serial: AppendSerial,
         /// The partition's error.
         code: ErrorCode,
     },
@@ -179,13 +179,13 @@ pub enum Input<Request, Topics> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Action<Response, Notice> {
     /// Read the partition from its start.
-    Load(Load),
+    Load(LoadId),
     /// Append these records to the partition, in one batch.
     Append {
         /// The leader epoch in which they were decided.
         leader_epoch: LeaderEpoch,
         /// Identifies the append.
-        serial: Serial,
+        serial: AppendSerial,
         /// Never empty.
         records: Vec<KeyValue>,
     },
@@ -194,7 +194,7 @@ pub enum Action<Response, Notice> {
         /// The leader epoch to confirm.
         leader_epoch: LeaderEpoch,
         /// Identifies the confirmation, like an append.
-        serial: Serial,
+        serial: AppendSerial,
     },
     /// Send the response to a request.
     Respond {
@@ -209,9 +209,9 @@ pub enum Action<Response, Notice> {
 
 /// Identifies one attempt to load the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Load {
+pub struct LoadId {
     /// The leader epoch in which the load started.
     pub leader_epoch: LeaderEpoch,
     /// The last append before the load. No append up to this one enters the log after reading has started.
-    pub after: Serial,
+    pub after: AppendSerial,
 }

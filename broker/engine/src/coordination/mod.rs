@@ -12,9 +12,9 @@
 //!
 //! The driver and its owner guarantee:
 //! - An append enters the log only while this broker leads in the append's leader epoch, and after all earlier appends. If one
-//!   does not enter the log, no later one does before the next `Load`.
+//!   does not enter the log, no later one does before the next `LoadId`.
 //! - `Confirm` succeeds only if no other broker had committed in a later leader epoch at the time of the action.
-//! - `Load` reads the log after everything that it contained at the time of the action is committed. An earlier append is part
+//! - `LoadId` reads the log after everything that it contained at the time of the action is committed. An earlier append is part
 //!   of that, or never enters the log.
 
 mod coordinator;
@@ -25,5 +25,7 @@ mod output;
 
 pub use coordinator::Coordinator;
 pub use driver::{Command, Driver, Event, Leadership};
-pub use machine::{Action, Input, KeyValue, Load, Now, Rejection, Reply, RequestId, Serial, StateMachine};
+pub use machine::{
+    Action, AppendSerial, Input, KeyValue, LoadId, Now, Rejection, Reply, RequestId, StateMachine,
+};
 pub use output::Output;

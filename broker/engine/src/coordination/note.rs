@@ -10,23 +10,25 @@
 use bytes::Bytes;
 
 /// The key of the record header that holds a note.
-pub const HEADER: &str = "note";
+pub const HEADER_KEY: &str = "note";
 /// The first byte of a value with a note. No value uses this version number.
-const MARKER: u8 = 255;
+const MARKER_BYTE: u8 = 255;
 const PREFIX_LEN: usize = 3;
 
 /// Returns the value prefixed with its note. An empty or oversized note is omitted.
-pub fn attach(value: Bytes, note: &[u8]) -> Bytes {
+pub fn prepend_note(value: Bytes, note: &[u8]) -> Bytes {
     match u16::try_from(note.len()) {
         Ok(0) | Err(_) => value,
-        Ok(length) => [&[MARKER][..], &length.to_le_bytes(), note, &value].concat().into(),
+        Ok(length) => [&[MARKER_BYTE][..], &length.to_le_bytes(), note, &value].concat().into(),
     }
 }
 
 /// Splits bytes into the value and its note, which is empty if there is none.
-pub fn detach(bytes: &[u8]) -> (&[u8], &[u8]) {
+pub fn split_note(bytes: &[u8]) -> (&[u8], &[u8]) {
     let parts = match bytes.split_first_chunk::<PREFIX_LEN>() {
-        Some((&[MARKER, low, high], rest)) => rest.split_at_checked(u16::from_le_bytes([low, high]).into()),
+        Some((&[MARKER_BYTE, low, high], rest)) => {
+            rest.split_at_checked(u16::from_le_bytes([low, high]).into())
+        }
         _ => None,
     };
     parts.filter(|(note, _)| !note.is_empty()).map_or((bytes, &[]), |(note, value)| (value, note))

@@ -4,24 +4,24 @@ use std::collections::{BTreeMap, VecDeque};
 
 use quire_protocol::{LeaderEpoch, limits};
 
-use super::machine::{Action, KeyValue, Rejection, Reply, RequestId, Serial, StateMachine};
+use super::machine::{Action, AppendSerial, KeyValue, Rejection, Reply, RequestId, StateMachine};
 use crate::mutant::{self, Mutant};
 
 /// Collects the records, responses and notices of a [`StateMachine`].
 #[derive(Debug)]
 pub struct Output<M: StateMachine> {
     pub(super) actions: Vec<Action<Reply<M>, M::Notice>>,
-    pub(super) last_serial: Serial,
+    pub(super) last_serial: AppendSerial,
     /// Appends that were sent. `true`: committed, while an earlier one is not.
-    pub(super) in_flight: BTreeMap<Serial, bool>,
-    pub(super) queued: VecDeque<Append>,
-    pub(super) waiting: VecDeque<Waiting<M>>,
+    pub(super) in_flight: BTreeMap<AppendSerial, bool>,
+    pub(super) queued: VecDeque<QueuedAppend>,
+    pub(super) waiting: VecDeque<PendingResponse<M>>,
 }
 
 /// An append that has not been sent yet.
 #[derive(Debug)]
-pub(super) struct Append {
-    serial: Serial,
+pub(super) struct QueuedAppend {
+    serial: AppendSerial,
     /// Empty if the leadership only has to be confirmed.
     records: Vec<KeyValue>,
     bytes: usize,
@@ -29,9 +29,9 @@ pub(super) struct Append {
 
 /// A response that is held back until the append `after` is committed.
 #[derive(Debug)]
-pub(super) struct Waiting<M: StateMachine> {
+pub(super) struct PendingResponse<M: StateMachine> {
     pub(super) id: RequestId,
-    pub(super) after: Serial,
+    pub(super) after: AppendSerial,
     has_changed: bool,
     result: Reply<M>,
 }
@@ -64,7 +64,7 @@ impl<M: StateMachine> Output<M> {
         }
         // The next append, with or without records, also confirms that this broker still leads.
         let after = self.next_append().serial;
-        self.waiting.push_back(Waiting { id, after, has_changed, result });
+        self.waiting.push_back(PendingResponse { id, after, has_changed, result });
     }
 
     /// Reports an event to the operator, without waiting for a commit.
@@ -79,7 +79,7 @@ impl<M: StateMachine> Output<M> {
 
     /// Fails all waiting requests: with an unknown outcome if they changed the state, otherwise with `error`.
     pub(super) fn reject_waiting(&mut self, error: &M::Error) {
-        while let Some(Waiting { id, has_changed, .. }) = self.waiting.pop_front() {
+        while let Some(PendingResponse { id, has_changed, .. }) = self.waiting.pop_front() {
             self.reject(id, if has_changed { M::Error::from(Rejection::Unknown) } else { error.clone() });
         }
     }
@@ -92,9 +92,9 @@ impl<M: StateMachine> Output<M> {
     /// Sends queued appends until `appends_max` are in flight.
     pub(super) fn flush(&mut self, leader_epoch: LeaderEpoch, appends_max: usize) {
         // A confirmation waits until nothing is in flight, so that several requests share it.
-        let limit = |next: &Append| if next.records.is_empty() { 1 } else { appends_max.max(1) };
+        let limit = |next: &QueuedAppend| if next.records.is_empty() { 1 } else { appends_max.max(1) };
         while let Some(append) = self.queued.pop_front_if(|next| self.in_flight.len() < limit(next)) {
-            let Append { serial, records, .. } = append;
+            let QueuedAppend { serial, records, .. } = append;
             self.in_flight.insert(serial, false);
             self.actions.push(if records.is_empty() {
                 Action::Confirm { leader_epoch, serial }
@@ -105,7 +105,7 @@ impl<M: StateMachine> Output<M> {
     }
 
     /// Releases the responses whose appends, and all earlier ones, are committed.
-    pub(super) fn on_committed(&mut self, serial: Serial) {
+    pub(super) fn on_committed(&mut self, serial: AppendSerial) {
         let Some(is_committed) = self.in_flight.get_mut(&serial) else { return };
         *is_committed = true;
         while let Some(first) = self.in_flight.first_entry().filter(|first| *first.get()) {
@@ -116,7 +116,7 @@ impl<M: StateMachine> Output<M> {
         }
     }
 
-    fn next_append(&mut self) -> &mut Append {
+    fn next_append(&mut self) -> &mut QueuedAppend {
         if self.queued.is_empty() {
             self.start_append();
         }
@@ -125,6 +125,6 @@ impl<M: StateMachine> Output<M> {
 
     fn start_append(&mut self) {
         self.last_serial.0 += 1;
-        self.queued.push_back(Append { serial: self.last_serial, records: Vec::new(), bytes: 0 });
+        self.queued.push_back(QueuedAppend { serial: self.last_serial, records: Vec::new(), bytes: 0 });
     }
 }

@@ -18,7 +18,7 @@ use quire_protocol::{PartitionIndex, TopicId, TopicPartition};
 
 use super::capacity;
 pub use super::subscriber::Subscriber;
-use super::subscriber::{Members, subscribed};
+use super::subscriber::{Members, subscribed_topics};
 use super::topics::{Partitions, Topics};
 
 /// How partitions are assigned to members.
@@ -47,7 +47,7 @@ impl Assignor {
     }
 
     /// Returns the assignor with this name.
-    pub fn named(name: &str) -> Option<Assignor> {
+    pub fn from_name(name: &str) -> Option<Assignor> {
         Assignor::ALL.into_iter().find(|assignor| assignor.name() == name)
     }
 }
@@ -64,39 +64,42 @@ pub fn assign(
 ) -> BTreeMap<Arc<str>, Partitions> {
     let mut members: Vec<(&Arc<str>, &Subscriber)> = subscribers.iter().collect();
     members.sort_by_key(|(id, subscriber)| (&subscriber.order, *id));
-    let may_exceed_limits = capacity::may_exceed_limits(&members, topics);
-    let excess =
-        if may_exceed_limits { capacity::excess(&members, topics, previous) } else { Partitions::new() };
-    let assignable = Assignable { topics, excess: &excess };
+    let may_exceed_limits = capacity::may_exceed_read_limits(&members, topics);
+    let excess = if may_exceed_limits {
+        capacity::excess_partitions(&members, topics, previous)
+    } else {
+        Partitions::new()
+    };
+    let assignable = AssignablePartitions { topics, excess: &excess };
     let mut assigned = match assignor {
-        Assignor::Range => range(&members, assignable),
-        Assignor::RoundRobin => round_robin(&members, assignable),
+        Assignor::Range => assign_range(&members, assignable),
+        Assignor::RoundRobin => assign_round_robin(&members, assignable),
         Assignor::Sticky => Sticky::new(&members, assignable).assign(previous),
     };
     if may_exceed_limits {
-        assigned = capacity::fit(&members, topics, previous, assigned, excess);
+        assigned = capacity::fit_to_read_limits(&members, topics, previous, assigned, excess);
     }
     members.into_iter().map(|(id, _)| id.clone()).zip(assigned).collect()
 }
 
 #[derive(Clone, Copy)]
-struct Assignable<'a> {
+struct AssignablePartitions<'a> {
     topics: &'a Topics,
     /// Partitions that exceed the read limits, and are left out.
     excess: &'a Partitions,
 }
 
-impl<'a> Assignable<'a> {
-    fn of(self, topic: TopicId) -> impl Iterator<Item = TopicPartition> + use<'a> {
-        let all = self.topics.topic(topic).into_iter().flat_map(|topic| topic.all());
+impl<'a> AssignablePartitions<'a> {
+    fn topic_partitions(self, topic: TopicId) -> impl Iterator<Item = TopicPartition> + use<'a> {
+        let all = self.topics.topic(topic).into_iter().flat_map(|topic| topic.partitions());
         all.filter(move |partition| !self.excess.contains(partition))
     }
 }
 
-fn range(members: &Members<'_>, assignable: Assignable<'_>) -> Vec<Partitions> {
+fn assign_range(members: &Members<'_>, assignable: AssignablePartitions<'_>) -> Vec<Partitions> {
     let mut assigned = vec![Partitions::new(); members.len()];
-    for id in subscribed(members) {
-        let partitions: Vec<TopicPartition> = assignable.of(id).collect();
+    for id in subscribed_topics(members) {
+        let partitions: Vec<TopicPartition> = assignable.topic_partitions(id).collect();
         let subscribers_of: Vec<usize> = subscribers_of(members, id).collect();
         let (share, longer) =
             (partitions.len() / subscribers_of.len(), partitions.len() % subscribers_of.len());
@@ -108,11 +111,11 @@ fn range(members: &Members<'_>, assignable: Assignable<'_>) -> Vec<Partitions> {
     assigned
 }
 
-fn round_robin(members: &Members<'_>, assignable: Assignable<'_>) -> Vec<Partitions> {
+fn assign_round_robin(members: &Members<'_>, assignable: AssignablePartitions<'_>) -> Vec<Partitions> {
     let mut assigned = vec![Partitions::new(); members.len()];
     let mut next = 0;
-    for id in subscribed(members) {
-        for partition in assignable.of(id) {
+    for id in subscribed_topics(members) {
+        for partition in assignable.topic_partitions(id) {
             let in_turn = (next..next + members.len()).map(|place| place % members.len());
             let assignee = in_turn.into_iter().find(|assignee| members[*assignee].1.topics.contains(&id));
             let assignee = assignee.expect("the topic has a subscriber");
@@ -133,7 +136,7 @@ fn subscribers_of(members: &Members<'_>, topic: TopicId) -> impl Iterator<Item =
 
 struct Sticky<'a> {
     members: &'a Members<'a>,
-    assignable: Assignable<'a>,
+    assignable: AssignablePartitions<'a>,
     assigned: Vec<Partitions>,
     /// Those of them that the member had before. Other partitions can move at no cost.
     kept: Vec<Partitions>,
@@ -143,7 +146,7 @@ struct Sticky<'a> {
 }
 
 impl<'a> Sticky<'a> {
-    fn new(members: &'a Members<'a>, assignable: Assignable<'a>) -> Sticky<'a> {
+    fn new(members: &'a Members<'a>, assignable: AssignablePartitions<'a>) -> Sticky<'a> {
         let none = vec![Partitions::new(); members.len()];
         Sticky {
             members,
@@ -157,14 +160,16 @@ impl<'a> Sticky<'a> {
 
     fn assign(mut self, previous: &BTreeMap<Arc<str>, Partitions>) -> Vec<Partitions> {
         let assignable = self.assignable;
-        let mut open: Partitions =
-            subscribed(self.members).into_iter().flat_map(|topic| assignable.of(topic)).collect();
+        let mut open: Partitions = subscribed_topics(self.members)
+            .into_iter()
+            .flat_map(|topic| assignable.topic_partitions(topic))
+            .collect();
         let share = open.len() / self.members.len().max(1);
-        self.keep(previous, &mut open);
+        self.keep_previous(previous, &mut open);
         if self.has_racks {
-            self.give_by_rack(&mut open, share);
+            self.assign_by_rack(&mut open, share);
         }
-        self.give(open);
+        self.assign_to_least_loaded(open);
         let is_alike = self.members.windows(2).all(|pair| pair[0].1.topics == pair[1].1.topics);
         if is_alike {
             self.balance()
@@ -174,7 +179,7 @@ impl<'a> Sticky<'a> {
         self.assigned
     }
 
-    fn keep(&mut self, previous: &BTreeMap<Arc<str>, Partitions>, open: &mut Partitions) {
+    fn keep_previous(&mut self, previous: &BTreeMap<Arc<str>, Partitions>, open: &mut Partitions) {
         for member in 0..self.members.len() {
             let (id, subscriber) = self.members[member];
             for partition in previous.get(id).into_iter().flatten() {
@@ -189,21 +194,21 @@ impl<'a> Sticky<'a> {
     }
 
     /// Assigns partitions with a replica in the rack of a member that has less than an equal share.
-    fn give_by_rack(&mut self, open: &mut Partitions, share: usize) {
+    fn assign_by_rack(&mut self, open: &mut Partitions, share: usize) {
         open.retain(|partition| {
             let lacking = self.by_load.iter().take_while(|(load, _)| *load < share);
             let near = lacking.map(|(_, member)| *member).find(|member| {
                 self.subscribes(*member, partition.topic) && self.is_in_rack(*member, partition)
             });
             if let Some(member) = near {
-                self.add(member, *partition);
+                self.add_to_member(member, *partition);
             }
             near.is_none()
         });
     }
 
     /// Assigns each partition to the member with the fewest.
-    fn give(&mut self, open: Partitions) {
+    fn assign_to_least_loaded(&mut self, open: Partitions) {
         for partition in open {
             let mut candidates =
                 self.by_load.iter().filter(|(_, member)| self.subscribes(*member, partition.topic));
@@ -217,7 +222,7 @@ impl<'a> Sticky<'a> {
                     .find(is_in_rack)
                     .map_or(first, |(_, member)| *member)
             };
-            self.add(assignee, partition);
+            self.add_to_member(assignee, partition);
         }
     }
 
@@ -228,27 +233,28 @@ impl<'a> Sticky<'a> {
             (self.by_load.last().copied(), self.by_load.first().copied())
             && most >= fewest + 2
         {
-            self.shift(from, to, None);
+            self.move_partition(from, to, None);
         }
     }
 
     /// Balances each topic's subscribers until nothing moves. It ends, as each move brings two loads closer.
     fn balance_by_topic(&mut self) {
-        let subscribed = subscribed(self.members);
+        let subscribed = subscribed_topics(self.members);
         let mut has_moved = true;
         while std::mem::take(&mut has_moved) {
             for topic in &subscribed {
                 let subscribers_of: Vec<usize> = subscribers_of(self.members, *topic).collect();
-                while let Some((from, to)) = self.uneven(*topic, &subscribers_of) {
-                    self.shift(from, to, Some(*topic));
+                while let Some((from, to)) = self.find_unbalanced_pair(*topic, &subscribers_of) {
+                    self.move_partition(from, to, Some(*topic));
                     has_moved = true;
                 }
             }
         }
     }
 
-    fn uneven(&self, topic: TopicId, subscribers_of: &[usize]) -> Option<(usize, usize)> {
-        let has_some = |member: &&usize| of_topic(&self.assigned[**member], topic).next().is_some();
+    fn find_unbalanced_pair(&self, topic: TopicId, subscribers_of: &[usize]) -> Option<(usize, usize)> {
+        let has_some =
+            |member: &&usize| partitions_of_topic(&self.assigned[**member], topic).next().is_some();
         let load = |member: &&usize| (self.assigned[**member].len(), **member);
         let to = *subscribers_of.iter().min_by_key(load)?;
         let from = *subscribers_of.iter().filter(has_some).max_by_key(load)?;
@@ -256,7 +262,7 @@ impl<'a> Sticky<'a> {
     }
 
     /// Moves one partition. Prefers one that `from` did not own before, then one in the rack of `to`.
-    fn shift(&mut self, from: usize, to: usize, topic: Option<TopicId>) {
+    fn move_partition(&mut self, from: usize, to: usize, topic: Option<TopicId>) {
         let worth = |partition: &&TopicPartition| {
             let is_new = !self.kept[from].contains(*partition);
             let nearer =
@@ -266,16 +272,16 @@ impl<'a> Sticky<'a> {
         let assigned = &self.assigned[from];
         let best = match topic {
             None => assigned.iter().max_by_key(worth),
-            Some(topic) => of_topic(assigned, topic).max_by_key(worth),
+            Some(topic) => partitions_of_topic(assigned, topic).max_by_key(worth),
         };
         let partition = *best.expect("the more loaded member has a partition");
         self.by_load.remove(&(self.assigned[from].len(), from));
         self.assigned[from].remove(&partition);
         self.by_load.insert((self.assigned[from].len(), from));
-        self.add(to, partition);
+        self.add_to_member(to, partition);
     }
 
-    fn add(&mut self, member: usize, partition: TopicPartition) {
+    fn add_to_member(&mut self, member: usize, partition: TopicPartition) {
         self.by_load.remove(&(self.assigned[member].len(), member));
         self.assigned[member].insert(partition);
         self.by_load.insert((self.assigned[member].len(), member));
@@ -291,7 +297,10 @@ impl<'a> Sticky<'a> {
     }
 }
 
-fn of_topic(partitions: &Partitions, topic: TopicId) -> impl DoubleEndedIterator<Item = &TopicPartition> {
+fn partitions_of_topic(
+    partitions: &Partitions,
+    topic: TopicId,
+) -> impl DoubleEndedIterator<Item = &TopicPartition> {
     let at = |index| TopicPartition { topic, partition: PartitionIndex(index) };
     partitions.range(at(0)..=at(u32::MAX))
 }

@@ -12,30 +12,36 @@ use std::sync::Arc;
 
 use quire_protocol::{BrokerId, TopicPartition};
 
-use super::subscriber::{Members, subscribed};
+use super::subscriber::{Members, subscribed_topics};
 use super::topics::{Partitions, Topics};
 use crate::mutant::{self, Mutant};
 
-type Targets = BTreeMap<Arc<str>, Partitions>;
+type TargetAssignments = BTreeMap<Arc<str>, Partitions>;
 
 /// Returns whether an assignor could exceed a member's read limit. Most groups have too few partitions.
-pub(super) fn may_exceed_limits(members: &Members<'_>, topics: &Topics) -> bool {
+pub(super) fn may_exceed_read_limits(members: &Members<'_>, topics: &Topics) -> bool {
     if mutant::is_on(Mutant::ReadableAssignment) {
         return false;
     }
-    let all: usize = subscribed(members).into_iter().map(|id| topics.count(id)).sum();
+    let all: usize = subscribed_topics(members).into_iter().map(|id| topics.partition_count(id)).sum();
     members.iter().any(|(_, subscriber)| {
-        let own = || subscriber.topics.iter().map(|id| topics.count(*id)).sum::<usize>();
+        let own = || subscriber.topics.iter().map(|id| topics.partition_count(*id)).sum::<usize>();
         all > subscriber.reads_max && own() > subscriber.reads_max
     })
 }
 
 /// Returns the partitions beyond the members' combined read limit, previously unassigned ones first.
-pub(super) fn excess(members: &Members<'_>, topics: &Topics, previous: &Targets) -> Partitions {
+pub(super) fn excess_partitions(
+    members: &Members<'_>,
+    topics: &Topics,
+    previous: &TargetAssignments,
+) -> Partitions {
     let capacity = members.iter().map(|(_, subscriber)| subscriber.reads_max).sum::<usize>();
     let mut by_broker: BTreeMap<Option<BrokerId>, Vec<TopicPartition>> = BTreeMap::new();
-    for partition in
-        subscribed(members).into_iter().filter_map(|id| topics.topic(id)).flat_map(|topic| topic.all())
+    for partition in subscribed_topics(members)
+        .into_iter()
+        .filter_map(|id| topics.topic(id))
+        .flat_map(|topic| topic.partitions())
     {
         by_broker.entry(topics.leader(partition)).or_default().push(partition);
     }
@@ -53,10 +59,10 @@ pub(super) fn excess(members: &Members<'_>, topics: &Topics, previous: &Targets)
 
 /// Takes partitions from members that exceed their read limit, and assigns these and `excess` to members with
 /// spare capacity. The rest stay unassigned.
-pub(super) fn fit(
+pub(super) fn fit_to_read_limits(
     members: &Members<'_>,
     topics: &Topics,
-    previous: &Targets,
+    previous: &TargetAssignments,
     mut assigned: Vec<Partitions>,
     excess: Partitions,
 ) -> Vec<Partitions> {
@@ -68,7 +74,7 @@ pub(super) fn fit(
         let (kept, new): (Vec<_>, Vec<_>) =
             assigned.iter().copied().partition(|partition| had.is_some_and(|had| had.contains(partition)));
         for partition in kept.into_iter().chain(new) {
-            if !capacities.take(member, partition) {
+            if !capacities.try_reserve(member, partition) {
                 assigned.remove(&partition);
                 over.push(partition);
             }
@@ -88,25 +94,32 @@ pub(super) fn fit(
         let assignee =
             owner.or_else(|| candidates.into_iter().min_by_key(|member| (assigned[*member].len(), *member)));
         let assignee = assignee.expect("a member has capacity");
-        capacities.take(assignee, partition);
+        capacities.try_reserve(assignee, partition);
         assigned[assignee].insert(partition);
     }
     assigned
 }
 
 /// Returns whether no member exceeds its read limit, and no member has capacity for an unassigned partition.
-pub(super) fn is_fully_used(members: &Members<'_>, topics: &Topics, targets: &Targets) -> bool {
+pub(super) fn is_capacity_optimal(
+    members: &Members<'_>,
+    topics: &Topics,
+    targets: &TargetAssignments,
+) -> bool {
     let mut capacities = Capacities::new(members, topics);
     let mut assigned = Partitions::new();
     for (member, (id, _)) in members.iter().enumerate() {
         for partition in targets.get(*id).into_iter().flatten() {
-            if !capacities.take(member, *partition) {
+            if !capacities.try_reserve(member, *partition) {
                 return false;
             }
             assigned.insert(*partition);
         }
     }
-    let all = subscribed(members).into_iter().filter_map(|id| topics.topic(id)).flat_map(|topic| topic.all());
+    let all = subscribed_topics(members)
+        .into_iter()
+        .filter_map(|id| topics.topic(id))
+        .flat_map(|topic| topic.partitions());
     all.filter(|partition| !assigned.contains(partition))
         .all(|partition| capacities.members_with_capacity(partition).is_empty())
 }
@@ -127,7 +140,7 @@ impl<'a> Capacities<'a> {
     }
 
     /// Counts a partition against a member's limit. Returns `false` if the member is at its limit.
-    fn take(&mut self, member: usize, partition: TopicPartition) -> bool {
+    fn try_reserve(&mut self, member: usize, partition: TopicPartition) -> bool {
         let broker = self.topics.leader(partition);
         let reads_max = self.members[member].1.reads_max;
         let taken = self.taken.entry(broker).or_default().entry(member).or_default();

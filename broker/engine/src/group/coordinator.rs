@@ -9,15 +9,15 @@ use std::sync::Arc;
 
 use quire_protocol::{Offset, TopicId, limits};
 
-use super::classic::{ClassicTimers, Outcome};
+use super::classic::{ClassicTimers, TransitionOutput};
 use super::description::{GroupDescription, GroupState, MemberState};
 use super::records::{DecodeError, NO_OP_KEY, Record};
 use super::request::Request;
 use super::sessions::Sessions;
-use super::topics::{Added, Additions};
-use super::{CoordinatorError, Evicted, GroupSettings, Groups, RemovalReason, Response, Topics};
+use super::topics::{AddedPartitions, TopicGrowth};
+use super::{CoordinatorError, EvictedGroup, GroupSettings, Groups, RemovalReason, Response, Topics};
 use crate::coordination::{self, Now, Reply, RequestId, StateMachine};
-use crate::machine::Replicated;
+use crate::machine::ReplicatedMachine;
 use crate::mutant::{self, Mutant};
 use crate::{Random, Time};
 
@@ -49,7 +49,7 @@ pub enum Notice {
         partitions: usize,
     },
     /// An empty group was evicted with its offsets, because its owner exceeded its quota.
-    Evicted(Evicted),
+    Evicted(EvictedGroup),
 }
 
 /// Decides the requests for the groups of one partition.
@@ -59,7 +59,7 @@ pub struct GroupMachine {
     /// The latest topics. `groups` gets them only while records can be committed.
     topics: Option<Arc<Topics>>,
     /// Recently added partitions, which the previous coordinator may have missed, and until when they count.
-    added: BTreeMap<TopicId, (Time, Added)>,
+    added: BTreeMap<TopicId, (Time, TopicGrowth)>,
     /// The timers of native members.
     sessions: Sessions,
     /// The timers and parked requests of classic members.
@@ -91,7 +91,7 @@ impl StateMachine for GroupMachine {
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {
-        Record::decode(key, value).map(|record| self.groups.put(&record))
+        Record::decode(key, value).map(|record| self.groups.apply_record(&record))
     }
 
     fn unreadable_batch(at: Offset) -> DecodeError {
@@ -109,9 +109,9 @@ impl StateMachine for GroupMachine {
     fn resume(&mut self, now: Now, output: &mut Output) {
         self.next_offset_expiry.get_or_insert(now.time + limits::OFFSETS_EXPIRY_INTERVAL);
         self.groups.set_topics(self.topics.clone().expect("the topics are set before the machine resumes"));
-        self.track_added(now, &Additions::new());
+        self.track_added_partitions(now, &AddedPartitions::new());
         let added = self.added.iter().map(|(topic, (_, added))| (*topic, added.clone())).collect();
-        self.refresh(now, &added, output);
+        self.refresh_groups(now, &added, output);
         self.sessions.clear();
         for id in self.groups.ids() {
             self.sessions.update(now.time, id, self.groups.group(id));
@@ -119,8 +119,8 @@ impl StateMachine for GroupMachine {
         let classic = self.groups.groups.iter().filter(|(_, group)| group.classic_protocol().is_some());
         let classic: Vec<Arc<str>> = classic.map(|(id, _)| id.clone()).collect();
         for group in classic {
-            let outcome = self.classic.resume(&mut self.groups, now, &group);
-            self.emit_classic(now, &group, None, outcome, output);
+            let outcome = self.classic.restart_timers(&mut self.groups, now, &group);
+            self.emit_classic_output(now, &group, None, outcome, output);
         }
     }
 
@@ -128,12 +128,12 @@ impl StateMachine for GroupMachine {
         let has_changed = self.topics.as_ref() != Some(&topics);
         let added = match self.topics.replace(topics.clone()) {
             Some(before) if has_changed => topics.added_since(&before, now.wall),
-            _ => Additions::new(),
+            _ => AddedPartitions::new(),
         };
-        self.track_added(now, &added);
+        self.track_added_partitions(now, &added);
         if let Some(output) = output.filter(|_| has_changed) {
             self.groups.set_topics(topics);
-            self.refresh(now, &added, output);
+            self.refresh_groups(now, &added, output);
         }
     }
 
@@ -150,7 +150,7 @@ impl StateMachine for GroupMachine {
             Request::Classic(request) => {
                 let group = request.group().clone();
                 let outcome = self.classic.decide(&mut self.groups, now, random, id, request);
-                return self.emit_classic(now, &group, principal.as_ref(), outcome, output);
+                return self.emit_classic_output(now, &group, principal.as_ref(), outcome, output);
             }
             Request::Heartbeat(ref heartbeat) => (Some(heartbeat.group.clone()), None),
             Request::Commit(ref commit) => (Some(commit.group.clone()), commit.sender.clone()),
@@ -171,7 +171,8 @@ impl StateMachine for GroupMachine {
             Ok(Response::Heartbeat(response)) => {
                 let group = group.expect("a heartbeat names its group");
                 self.sessions.keep_alive(now.time, &group, &response.member);
-                response.revoke_within = self.sessions.revoke_within(now.time, &group, &response.member);
+                response.revoke_within =
+                    self.sessions.revocation_time_left(now.time, &group, &response.member);
             }
             Ok(Response::Description(description)) => self.describe_timers(now.time, description),
             _ => {}
@@ -187,7 +188,7 @@ impl StateMachine for GroupMachine {
     }
 
     fn tick(&mut self, now: Now, output: &mut Output) {
-        while let Some((group, members)) = self.sessions.overdue(now.time) {
+        while let Some((group, members)) = self.sessions.overdue_members(now.time) {
             let records = self.groups.remove_overdue(now.wall, &group, members.keys());
             assert!(!records.is_empty(), "every session belongs to a member");
             self.append(now, &records, output);
@@ -196,7 +197,7 @@ impl StateMachine for GroupMachine {
             }
         }
         while let Some((group, outcome)) = self.classic.expire(&mut self.groups, now) {
-            self.emit_classic(now, &group, None, outcome, output);
+            self.emit_classic_output(now, &group, None, outcome, output);
         }
         if self.next_offset_expiry.is_some_and(|at| at <= now.time) {
             self.next_offset_expiry = Some(now.time + limits::OFFSETS_EXPIRY_INTERVAL);
@@ -214,7 +215,7 @@ impl StateMachine for GroupMachine {
 
     fn take_notices(&mut self) -> Vec<Notice> {
         let notices = std::mem::take(&mut self.reassigned).into_iter().filter_map(|group| {
-            let partitions = self.groups.unassigned(&group);
+            let partitions = self.groups.unassigned_count(&group);
             (partitions > 0).then_some(Notice::Unassigned { group, partitions })
         });
         notices.collect()
@@ -227,27 +228,27 @@ impl GroupMachine {
         GroupMachine { groups: Groups::new(settings, Arc::default()), ..GroupMachine::default() }
     }
 
-    fn track_added(&mut self, now: Now, added: &Additions) {
+    fn track_added_partitions(&mut self, now: Now, added: &AddedPartitions) {
         self.added.retain(|_, (until, _)| now.time < *until);
         let until = now.time + limits::GROUP_TAKEOVER_WINDOW;
-        for (topic, Added { partitions, at }) in added {
+        for (topic, TopicGrowth { partitions, at }) in added {
             let known = self.added.get(topic).map_or(partitions.start, |(_, known)| known.partitions.start);
-            let all = Added { partitions: known..partitions.end, at: *at };
+            let all = TopicGrowth { partitions: known..partitions.end, at: *at };
             self.added.insert(*topic, (until, all));
         }
     }
 
-    fn refresh(&mut self, now: Now, added: &Additions, output: &mut Output) {
+    fn refresh_groups(&mut self, now: Now, added: &AddedPartitions, output: &mut Output) {
         let ids: Vec<Arc<str>> = self.groups.ids().cloned().collect();
         for id in ids {
-            let records = self.groups.refresh(now.wall, &id, added);
+            let records = self.groups.on_topics_changed(now.wall, &id, added);
             self.append(now, &records, output);
         }
     }
 
     /// Charges a changed group to its owner, and evicts unused groups of `principal` while it exceeds its quota.
     fn enforce_quota(&mut self, now: Now, changed: &Arc<str>, principal: &Arc<str>, output: &mut Output) {
-        let claimed = self.groups.claim(now.wall, changed, principal);
+        let claimed = self.groups.claim_ownership(now.wall, changed, principal);
         self.append(now, &claimed, output);
         while let Some((evicted, records)) = self.groups.evict_if_over_quota(now.wall, changed, principal) {
             self.append(now, &records, output);
@@ -268,12 +269,12 @@ impl GroupMachine {
     }
 
     /// Queues the outcome of a classic group's event. `principal` is set if the request can make the group larger.
-    fn emit_classic(
+    fn emit_classic_output(
         &mut self,
         now: Now,
         group: &Arc<str>,
         principal: Option<&Arc<str>>,
-        Outcome { records, responses, removed }: Outcome,
+        TransitionOutput { records, responses, removed }: TransitionOutput,
         output: &mut Output,
     ) {
         // One by one, because a group's assignments together may not fit into one append.
@@ -294,17 +295,19 @@ impl GroupMachine {
     /// Fills in the durations that are not in the log.
     fn describe_timers(&self, now: Time, description: &mut GroupDescription) {
         let group = &description.summary.group;
-        let classic_since =
-            self.classic.since(group).filter(|_| description.summary.state == GroupState::Rebalancing);
+        let classic_since = self
+            .classic
+            .phase_started_at(group)
+            .filter(|_| description.summary.state == GroupState::Rebalancing);
         description.rebalancing_for =
-            self.sessions.rebalancing_for(now, group).or(classic_since.map(|since| now.since(since)));
+            self.sessions.rebalance_age(now, group).or(classic_since.map(|since| now.since(since)));
         for member in &mut description.members {
             member.silent_for = match member.classic {
                 Some(_) => self.classic.last_seen(now, group, &member.member).map(|at| now.since(at)),
-                None => self.sessions.silent_for(now, group, &member.member),
+                None => self.sessions.time_since_heartbeat(now, group, &member.member),
             };
             if let MemberState::Revoking { revoking_for, .. } = &mut member.state {
-                *revoking_for = self.sessions.revoking_for(now, group, &member.member);
+                *revoking_for = self.sessions.revocation_age(now, group, &member.member);
             }
         }
     }

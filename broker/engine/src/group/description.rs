@@ -46,7 +46,7 @@ pub struct GroupSummary {
 
 /// A group's committed offsets, for metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct GroupPosition {
+pub struct GroupOffsets {
     /// The group id.
     pub group: Arc<str>,
     /// How many members it has.
@@ -133,12 +133,12 @@ pub enum MemberState {
 
 impl Groups {
     /// Returns the committed offsets of the first groups by id: at most `limit` groups and `limit` offsets.
-    pub fn positions(&self, limit: usize) -> Vec<GroupPosition> {
+    pub fn committed_offsets(&self, limit: usize) -> Vec<GroupOffsets> {
         let mut left = limit;
         let positions = self.groups.iter().take(limit).map(|(id, group)| {
             let offsets: Vec<_> = group.offsets.iter().take(left).map(|(id, it)| (*id, it.offset)).collect();
             left -= offsets.len();
-            GroupPosition { group: Arc::clone(id), members: group.member_count(), offsets }
+            GroupOffsets { group: Arc::clone(id), members: group.member_count(), offsets }
         });
         positions.collect()
     }
@@ -164,7 +164,7 @@ impl Group {
             let is_stable = protocol.phase == Phase::Stable;
             return if is_stable { GroupState::Stable } else { GroupState::Rebalancing };
         }
-        let is_settled = self.native().members.keys().all(|member| self.is_settled(member));
+        let is_settled = self.native().members.keys().all(|member| self.has_reached_target(member));
         if is_settled { GroupState::Stable } else { GroupState::Rebalancing }
     }
 
@@ -188,13 +188,13 @@ impl Group {
     }
 
     fn describe_member(&self, member: &Arc<str>, record: &MemberRecord) -> MemberDescription {
-        let current = self.current(member);
+        let current = self.current_assignment(member);
         MemberDescription {
             member: member.clone(),
             record: record.clone(),
             epoch: current.epoch,
             assigned: current.assigned.clone(),
-            target: self.target(member).clone(),
+            target: self.target_assignment(member).clone(),
             state: self.member_state(member),
             silent_for: None,
             classic: None,
@@ -210,8 +210,8 @@ impl Group {
         topics: &Topics,
     ) -> MemberDescription {
         let assignment = member.assignment.clone().unwrap_or_default();
-        let is_consumer = *protocol.protocol_type == *subscription::CONSUMER;
-        let assigned = is_consumer.then(|| subscription::partitions(&assignment, topics)).flatten();
+        let is_consumer = *protocol.protocol_type == *subscription::CONSUMER_PROTOCOL_TYPE;
+        let assigned = is_consumer.then(|| subscription::decode_partitions(&assignment, topics)).flatten();
         let assigned = assigned.unwrap_or_default();
         let is_stable = protocol.phase == Phase::Stable;
         MemberDescription {
@@ -240,21 +240,21 @@ impl Group {
     }
 
     fn member_state(&self, member: &Arc<str>) -> MemberState {
-        let current = self.current(member);
-        if current.epoch == Generation::LEAVES_TEMPORARILY {
+        let current = self.current_assignment(member);
+        if current.epoch == Generation::STATIC_LEAVE_EPOCH {
             return MemberState::Away;
         }
         if !current.revoking.is_empty() {
             return MemberState::Revoking { partitions: current.revoking.clone(), revoking_for: None };
         }
-        if self.is_settled(member) {
+        if self.has_reached_target(member) {
             return MemberState::Stable;
         }
         let held = |partition: &TopicPartition| {
             let owner = self.native().owners.get(partition).filter(|owner| *owner != member)?;
             Some((*partition, owner.clone()))
         };
-        let partitions: Vec<_> = self.target(member).iter().filter_map(held).collect();
+        let partitions: Vec<_> = self.target_assignment(member).iter().filter_map(held).collect();
         if partitions.is_empty() { MemberState::Behind } else { MemberState::Waiting { partitions } }
     }
 }

@@ -15,7 +15,7 @@ use super::{CoordinatorError, GroupUpdate, Groups};
 use crate::Random;
 use crate::mutant::{self, Mutant};
 
-type Decided = Result<(Vec<Record>, Response), CoordinatorError>;
+type HeartbeatResult = Result<(Vec<Record>, Response), CoordinatorError>;
 
 impl Groups {
     pub(super) fn heartbeat(
@@ -23,22 +23,22 @@ impl Groups {
         now: Timestamp,
         random: &mut dyn Random,
         mut request: Heartbeat,
-    ) -> Decided {
-        check(&request)?;
+    ) -> HeartbeatResult {
+        validate_heartbeat(&request)?;
         match request.epoch {
-            Generation::JOINS => {
+            Generation::JOIN_EPOCH => {
                 if request.member.is_empty() {
                     request.member = format!("{:032x}", u128::from_be_bytes(random.next_id())).into();
                 }
                 self.join(now, request)
             }
-            Generation::LEAVES => self.leave(now, request),
-            Generation::LEAVES_TEMPORARILY => self.pause(now, request),
+            Generation::LEAVE_EPOCH => self.leave(now, request),
+            Generation::STATIC_LEAVE_EPOCH => self.leave_temporarily(now, request),
             _ => self.on_heartbeat(now, request),
         }
     }
 
-    fn join(&mut self, now: Timestamp, request: Heartbeat) -> Decided {
+    fn join(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
         let Some(topics) = subscription(&request).filter(|topics| !topics.is_empty()) else {
             return Err(CoordinatorError::Invalid(
                 "a member that joins names the topics that it subscribes to",
@@ -47,7 +47,7 @@ impl Groups {
         let predecessor = self.check_join(&request, &topics)?;
         let record = self.member_record(&request, topics);
         let known = predecessor.as_ref().unwrap_or(&request.member);
-        self.check_grows(&request.group, known, &record)?;
+        self.check_growth_quota(&request.group, known, &record)?;
         let mut change = GroupUpdate::of(self, &request.group, now);
         let before = match predecessor {
             Some(predecessor) => change.replace_member(&predecessor, &request.member),
@@ -84,7 +84,7 @@ impl Groups {
         let holder = request.instance.as_ref().and_then(|instance| state.instances.get(instance));
         let predecessor = holder.filter(|holder| **holder != request.member);
         if let (Some(instance), Some(member)) = (&request.instance, predecessor)
-            && (state.current(member).epoch != Generation::LEAVES_TEMPORARILY
+            && (state.current_assignment(member).epoch != Generation::STATIC_LEAVE_EPOCH
                 || !state.native().members[member].accepts_principal(&request.principal))
         {
             return Err(CoordinatorError::InstanceInUse {
@@ -94,7 +94,11 @@ impl Groups {
         }
         let is_more = predecessor.is_none() && !state.native().members.contains_key(&request.member);
         if is_more && state.native().members.len() >= self.settings.members_max {
-            return Err(too_many("members", state.native().members.len() + 1, self.settings.members_max));
+            return Err(too_many_error(
+                "members",
+                state.native().members.len() + 1,
+                self.settings.members_max,
+            ));
         }
         Ok(predecessor.cloned())
     }
@@ -114,7 +118,7 @@ impl Groups {
     }
 
     /// Checks that the growth of the member's record fits into the quota.
-    fn check_grows(
+    fn check_growth_quota(
         &self,
         group: &Arc<str>,
         member: &Arc<str>,
@@ -135,10 +139,10 @@ impl Groups {
         let members = self.groups.get(&request.group).map(|state| &state.native().members);
         let others = members.into_iter().flatten().filter(|(member, _)| **member != request.member);
         let names: BTreeSet<&Arc<str>> = others.flat_map(|(_, other)| &other.topics).chain(topics).collect();
-        let known = names.into_iter().filter_map(|name| self.topics.named(name));
+        let known = names.into_iter().filter_map(|name| self.topics.by_name(name));
         let count = known.map(|topic| topic.partitions as usize).sum();
         if count > limits::GROUP_PARTITIONS_MAX {
-            return Err(too_many("partitions of one group", count, limits::GROUP_PARTITIONS_MAX));
+            return Err(too_many_error("partitions of one group", count, limits::GROUP_PARTITIONS_MAX));
         }
         Ok(())
     }
@@ -161,7 +165,7 @@ impl Groups {
         }
     }
 
-    fn on_heartbeat(&mut self, now: Timestamp, request: Heartbeat) -> Decided {
+    fn on_heartbeat(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
         let (before, current) = self.member(&request.group, &request.member)?;
         let (before, current) = (before.clone(), current.clone());
         self.check_principal(&request.group, &request.member, &request.principal)?;
@@ -174,7 +178,7 @@ impl Groups {
         });
         if let Some(record) = &record {
             self.check_partitions(&request, &record.topics)?;
-            self.check_grows(&request.group, &request.member, record)?;
+            self.check_growth_quota(&request.group, &request.member, record)?;
         }
         let mut change = GroupUpdate::of(self, &request.group, now);
         if let Some(record) = record {
@@ -191,7 +195,7 @@ impl Groups {
             &request.member,
             current.is_revocation_acknowledged(request.owned.as_ref(), request.seen),
         );
-        let after = change.state().current(&request.member);
+        let after = change.state().current_assignment(&request.member);
         let knows_assigned = after.revision == current.revision
             && after.epoch == request.epoch
             && request.seen.is_none_or(|seen| seen == after.revision)
@@ -200,7 +204,7 @@ impl Groups {
         Ok((change.finish(), response))
     }
 
-    fn leave(&mut self, now: Timestamp, request: Heartbeat) -> Decided {
+    fn leave(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
         self.member(&request.group, &request.member)?;
         self.check_principal(&request.group, &request.member, &request.principal)?;
         let mut change = GroupUpdate::of(self, &request.group, now);
@@ -210,19 +214,19 @@ impl Groups {
     }
 
     /// Lets a static member leave temporarily. No other member gets its partitions until its session ends.
-    fn pause(&mut self, now: Timestamp, request: Heartbeat) -> Decided {
+    fn leave_temporarily(&mut self, now: Timestamp, request: Heartbeat) -> HeartbeatResult {
         let (record, current) = self.member(&request.group, &request.member)?;
         self.check_principal(&request.group, &request.member, &request.principal)?;
         if record.instance.is_none() {
             return Err(CoordinatorError::Invalid("only a member with an instance id leaves to come back"));
         }
         let away = CurrentAssignment {
-            epoch: Generation::LEAVES_TEMPORARILY,
+            epoch: Generation::STATIC_LEAVE_EPOCH,
             revision: current.revision.wrapping_add(1),
             ..CurrentAssignment::default()
         };
         let mut change = GroupUpdate::of(self, &request.group, now);
-        change.put_current(&request.member, Some(away));
+        change.put_current_assignment(&request.member, Some(away));
         Ok((change.finish(), Response::Left))
     }
 
@@ -233,8 +237,8 @@ impl Groups {
         member: &Arc<str>,
     ) -> Result<(&MemberRecord, &CurrentAssignment), CoordinatorError> {
         let state = self.groups.get(group);
-        let known =
-            state.and_then(|state| Some((state.native().members.get(member)?, state.current(member))));
+        let known = state
+            .and_then(|state| Some((state.native().members.get(member)?, state.current_assignment(member))));
         known.ok_or_else(|| CoordinatorError::UnknownMember { group: group.clone(), member: member.clone() })
     }
 }
@@ -266,10 +270,10 @@ impl GroupUpdate<'_> {
     fn update_reads_max(&mut self, request: &Heartbeat) -> bool {
         let group = self.groups.groups.get_mut(&self.id).expect("it has a member");
         let given = request.reads_max.map_or(limits::GROUP_MEMBER_READS_DEFAULT, |max| max.max(1) as usize);
-        group.set_reads_max(&request.member, given) && !self.state().has_current_targets(&self.groups.topics)
+        group.set_read_limit(&request.member, given) && !self.state().has_current_targets(&self.groups.topics)
     }
 
-    fn put_current(&mut self, member: &Arc<str>, value: Option<CurrentAssignment>) {
+    fn put_current_assignment(&mut self, member: &Arc<str>, value: Option<CurrentAssignment>) {
         let (group, member) = (self.id.clone(), member.clone());
         self.add(Record::Current { group, member, value });
     }
@@ -277,7 +281,8 @@ impl GroupUpdate<'_> {
     /// Replaces a static member by another one, which gets the same target.
     fn replace_member(&mut self, before: &Arc<str>, after: &Arc<str>) -> Option<MemberRecord> {
         let state = self.state();
-        let (record, target) = (state.native().members.get(before).cloned(), state.target(before).clone());
+        let (record, target) =
+            (state.native().members.get(before).cloned(), state.target_assignment(before).clone());
         let is_new = !state.native().members.contains_key(after);
         self.remove_member(before);
         if !is_new {
@@ -331,11 +336,13 @@ impl GroupUpdate<'_> {
     /// their epoch is above the group's. If it returns `true`, the caller must start a new generation.
     ///
     /// A replica offline for longer than tombstones are kept still has the records of removed members.
-    pub(super) fn drop_contradicted(&mut self) -> bool {
+    pub(super) fn drop_conflicting_members(&mut self) -> bool {
         let state = self.state();
         let is_contradicted = |(member, current): (&Arc<str>, &CurrentAssignment)| {
             current.epoch > state.generation()
-                || current.held().any(|partition| state.native().owners.get(partition) != Some(member))
+                || current
+                    .held_partitions()
+                    .any(|partition| state.native().owners.get(partition) != Some(member))
         };
         let members: Vec<Arc<str>> = state
             .native()
@@ -367,7 +374,7 @@ impl GroupUpdate<'_> {
         };
         let topics = &self.groups.topics;
         let subscribers = state.subscribers(topics);
-        let mut targets = assign(next.assignor, &subscribers, topics, &state.kept_targets(&subscribers));
+        let mut targets = assign(next.assignor, &subscribers, topics, &state.previous_targets(&subscribers));
         targets.retain(|member, target| state.native().targets.get(member) != Some(target));
         let group = self.id.clone();
         self.add(Record::Group { group: group.clone(), value: Some(next) });
@@ -383,16 +390,21 @@ impl GroupUpdate<'_> {
             let owner = state.native().owners.get(partition);
             owner.is_none_or(|owner| owner == member) || mutant::is_on(Mutant::RevokeBeforeAssign)
         };
-        let current = state.current(member);
-        let next = current.towards(state.target(member), state.generation(), has_revoked, is_free);
+        let current = state.current_assignment(member);
+        let next = current.step_towards_target(
+            state.target_assignment(member),
+            state.generation(),
+            has_revoked,
+            is_free,
+        );
         if next != *current {
-            self.put_current(member, Some(next));
+            self.put_current_assignment(member, Some(next));
         }
     }
 
     fn response(&self, request: &Heartbeat, includes_assignment: bool) -> Response {
         let state = self.state();
-        let current = state.current(&request.member);
+        let current = state.current_assignment(&request.member);
         let session =
             state.native().members.get(&request.member).map_or(Duration::ZERO, |member| member.session);
         let calm = self.groups.settings.heartbeat_interval.min(session / 3);
@@ -424,7 +436,7 @@ fn check_epoch(request: &Heartbeat, current: &CurrentAssignment) -> Result<(), C
     })
 }
 
-fn check(request: &Heartbeat) -> Result<(), CoordinatorError> {
+fn validate_heartbeat(request: &Heartbeat) -> Result<(), CoordinatorError> {
     group_name::check(&request.group)?;
     check_text("member id", &request.member, limits::GROUP_MEMBER_ID_BYTES_MAX)?;
     for (what, text) in [("instance id", &request.instance), ("rack", &request.rack)] {
@@ -437,12 +449,12 @@ fn check(request: &Heartbeat) -> Result<(), CoordinatorError> {
     check_text("client name", &request.client, limits::GROUP_TEXT_BYTES_MAX)?;
     check_text("host", &request.host, limits::GROUP_TEXT_BYTES_MAX)?;
     check_text("principal", &request.principal, limits::PRINCIPAL_BYTES_MAX)?;
-    if request.epoch < Generation::LEAVES_TEMPORARILY {
+    if request.epoch < Generation::STATIC_LEAVE_EPOCH {
         return Err(CoordinatorError::Invalid("a member's epoch is at least -2"));
     }
     let topics = request.topics.as_deref().unwrap_or_default();
     if topics.len() > limits::GROUP_TOPICS_MAX {
-        return Err(too_many("topics of one member", topics.len(), limits::GROUP_TOPICS_MAX));
+        return Err(too_many_error("topics of one member", topics.len(), limits::GROUP_TOPICS_MAX));
     }
     topics.iter().try_for_each(|topic| check_text("topic's name", topic, limits::TOPIC_NAME_BYTES_MAX))
 }
@@ -458,7 +470,7 @@ pub(super) fn check_text(what: &'static str, text: &str, max: usize) -> Result<(
     }
 }
 
-pub(super) fn too_many(what: &'static str, given: usize, max: usize) -> CoordinatorError {
+pub(super) fn too_many_error(what: &'static str, given: usize, max: usize) -> CoordinatorError {
     CoordinatorError::TooMany { what, given, max }
 }
 

@@ -17,7 +17,7 @@ use super::topics::Partitions;
 
 impl CurrentAssignment {
     /// Returns the partitions that no other member may get: the assigned ones and those being revoked.
-    pub(super) fn held(&self) -> impl Iterator<Item = &TopicPartition> {
+    pub(super) fn held_partitions(&self) -> impl Iterator<Item = &TopicPartition> {
         self.assigned.iter().chain(&self.revoking)
     }
 
@@ -34,7 +34,7 @@ impl CurrentAssignment {
     }
 
     /// Returns the next step towards the target. `is_free` returns whether no other member holds a partition.
-    pub(super) fn towards(
+    pub(super) fn step_towards_target(
         &self,
         target: &Partitions,
         generation: Generation,

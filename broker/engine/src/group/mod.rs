@@ -40,15 +40,15 @@ use std::time::Duration;
 use quire_protocol::{Timestamp, limits};
 
 use crate::Random;
-use crate::machine::{Decision, Replicated};
+use crate::machine::{Decision, ReplicatedMachine};
 pub use assignment::Assignor;
 pub use error::CoordinatorError;
-pub use quota::Evicted;
+pub use quota::EvictedGroup;
 use quota::Quotas;
 pub use records::{Generation, Record};
 pub use request::{Heartbeat, Request, Response};
 use state::Group;
-pub use topics::{Additions, Partitions, Topics};
+pub use topics::{AddedPartitions, Partitions, Topics};
 
 /// The broker's settings for groups.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +118,7 @@ impl Groups {
         self.groups.keys()
     }
 
-    /// Replaces the topics. Every group may need a new generation, see [`Groups::refresh`].
+    /// Replaces the topics. Every group may need a new generation, see [`Groups::on_topics_changed`].
     pub fn set_topics(&mut self, topics: Arc<Topics>) {
         self.topics = topics;
     }
@@ -126,7 +126,12 @@ impl Groups {
     /// Updates a group after a change of topics: starts a new generation if partitions were added or removed,
     /// commits offset 0 for recently added partitions, and removes the offsets of deleted topics. Also
     /// repairs inconsistent records. Returns no records if the group is up to date.
-    pub fn refresh(&mut self, now: Timestamp, group: &Arc<str>, added: &Additions) -> Vec<Record> {
+    pub fn on_topics_changed(
+        &mut self,
+        now: Timestamp,
+        group: &Arc<str>,
+        added: &AddedPartitions,
+    ) -> Vec<Record> {
         let mut change = GroupUpdate::of(self, group, now);
         change.remove_deleted_topics();
         change.init_added_offsets(added);
@@ -134,7 +139,7 @@ impl Groups {
             return change.finish();
         }
         change.drop_orphans();
-        let is_repaired = change.drop_contradicted();
+        let is_repaired = change.drop_conflicting_members();
         if is_repaired || !change.state().has_current_targets(&change.groups.topics) {
             change.start_generation();
         }
@@ -161,20 +166,21 @@ impl Groups {
     }
 
     /// Returns how many partitions of a group are unassigned because all members are at their read limit.
-    pub fn unassigned(&self, group: &str) -> usize {
-        self.groups.get(group).map_or(0, |state| state.unassigned(&self.topics).len())
+    pub fn unassigned_count(&self, group: &str) -> usize {
+        self.groups.get(group).map_or(0, |state| state.unassigned_partitions(&self.topics).len())
     }
 
     /// Removes the expired offsets of a group, and then the group if it is empty.
     pub fn expire_offsets(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
         let mut change = GroupUpdate::of(self, group, now);
-        change.expire();
+        change.remove_expired_offsets();
         change.finish()
     }
 
     /// Returns whether every member has reached its target assignment. True for an unknown group.
     pub fn is_stable(&self, group: &str) -> bool {
-        let is_settled = |group: &Group| group.native().members.keys().all(|member| group.is_settled(member));
+        let is_settled =
+            |group: &Group| group.native().members.keys().all(|member| group.has_reached_target(member));
         self.groups.get(group).is_none_or(is_settled)
     }
 
@@ -182,31 +188,31 @@ impl Groups {
         self.groups.get(id)
     }
 
-    fn state(&self, id: &str) -> Result<&Group, CoordinatorError> {
+    fn existing_group(&self, id: &str) -> Result<&Group, CoordinatorError> {
         self.groups.get(id).ok_or_else(|| CoordinatorError::UnknownGroup { group: id.into() })
     }
 
-    fn empty(&self, id: &str) -> Result<&Group, CoordinatorError> {
-        let state = self.state(id)?;
+    fn existing_empty_group(&self, id: &str) -> Result<&Group, CoordinatorError> {
+        let state = self.existing_group(id)?;
         if state.member_count() > 0 {
             return Err(CoordinatorError::GroupNotEmpty { group: id.into(), members: state.member_count() });
         }
         Ok(state)
     }
 
-    fn put(&mut self, record: &Record) {
+    fn apply_record(&mut self, record: &Record) {
         let id = record.group();
         let group = self.groups.entry(id.clone()).or_default();
         self.quotas.remove(id, group);
         group.apply(record);
         self.quotas.add(id, group);
-        if group.is_gone() {
+        if group.has_no_records() {
             self.groups.remove(id);
         }
     }
 }
 
-impl Replicated for Groups {
+impl ReplicatedMachine for Groups {
     type Request = Request;
     type Response = Response;
     type Record = Record;
@@ -228,9 +234,9 @@ impl Replicated for Groups {
             Request::Commit(request) => self.commit(now, request)?,
             Request::FetchOffsets(request) => (Vec::new(), self.fetch_offsets(&request)),
             Request::Describe { group } => {
-                let mut description = self.state(&group)?.describe(&group, &self.topics);
+                let mut description = self.existing_group(&group)?.describe(&group, &self.topics);
                 description.offsets_retention = self.settings.offsets_retention;
-                description.unassigned = self.state(&group)?.unassigned(&self.topics);
+                description.unassigned = self.existing_group(&group)?.unassigned_partitions(&self.topics);
                 (Vec::new(), Response::Description(Box::new(description)))
             }
             Request::List => {
@@ -246,7 +252,7 @@ impl Replicated for Groups {
 
     /// Applies a record of the log. Idempotent, because only the last record of a key counts.
     fn apply(&mut self, record: &Record) -> Result<(), Infallible> {
-        self.put(record);
+        self.apply_record(record);
         Ok(())
     }
 
@@ -271,18 +277,18 @@ impl<'a> GroupUpdate<'a> {
     }
 
     fn state(&self) -> &Group {
-        self.groups.groups.get(&self.id).unwrap_or(&state::NO_GROUP)
+        self.groups.groups.get(&self.id).unwrap_or(&state::EMPTY_GROUP)
     }
 
     fn add(&mut self, record: Record) {
-        self.groups.put(&record);
+        self.groups.apply_record(&record);
         self.records.push(record);
     }
 
     fn finish(self) -> Vec<Record> {
         let changes_hands = |record: &Record| matches!(record, Record::Current { .. });
         if self.records.iter().any(changes_hands) {
-            self.state().check();
+            self.state().assert_single_owners();
         }
         self.records
     }

@@ -8,14 +8,14 @@ use quire_protocol::{Offset, PartitionIndex, Timestamp, TopicId, TopicPartition,
 
 use super::assignment::Assignor;
 use super::classic::subscription;
-use super::heartbeat::too_many;
+use super::heartbeat::too_many_error;
 use super::records::{CommittedOffset, Generation, GroupRecord, Phase, Protocol, Record};
 use super::request::{
     Commit, CommitOutcome, DeleteOffsets, DeleteOutcome, FetchOffsets, MemberRef, OffsetChange,
     OffsetToCommit, ResetOffsets, Response,
 };
 use super::state::GroupKind;
-use super::{Additions, CoordinatorError, GroupUpdate, Groups};
+use super::{AddedPartitions, CoordinatorError, GroupUpdate, Groups};
 use crate::mutant::{self, Mutant};
 
 impl Groups {
@@ -28,19 +28,20 @@ impl Groups {
             true => group_name::check_len(&request.group)?,
             false => group_name::check(&request.group)?,
         }
-        check_count(request.offsets.len())?;
+        check_offset_count(request.offsets.len())?;
         let is_classic =
             self.groups.get(&request.group).is_some_and(|state| matches!(state.kind, GroupKind::Classic(_)));
         match &request.sender {
             Some(sender) if is_classic => self.check_classic_sender(&request.group, sender)?,
             Some(sender) => self.check_sender(&request.group, sender)?,
-            None => self.check_vacant(&request.group, &request.principal)?,
+            None => self.check_empty_or_new(&request.group, &request.principal)?,
         }
         // The coordinator does not track which classic member owns which partition.
         let owner = request.sender.as_ref().filter(|_| !is_classic).map(|sender| &sender.member);
         let mut change = GroupUpdate::of(self, &request.group, now);
         let outcomes = request.offsets.iter();
-        let outcomes = outcomes.map(|offset| (offset.partition, change.commit_one(&request, owner, offset)));
+        let outcomes =
+            outcomes.map(|offset| (offset.partition, change.commit_offset(&request, owner, offset)));
         let response = Response::Commit(outcomes.collect());
         Ok((change.finish(), response))
     }
@@ -61,10 +62,10 @@ impl Groups {
         request: ResetOffsets,
     ) -> Result<Vec<Record>, CoordinatorError> {
         group_name::check(&request.group)?;
-        check_count(request.offsets.len())?;
-        self.check_vacant(&request.group, &request.principal)?;
+        check_offset_count(request.offsets.len())?;
+        self.check_empty_or_new(&request.group, &request.principal)?;
         for offset in &request.offsets {
-            if !self.topics.has(offset.partition) {
+            if !self.topics.has_partition(offset.partition) {
                 return Err(CoordinatorError::Invalid(
                     "cannot reset the offset of a partition that does not exist",
                 ));
@@ -82,7 +83,7 @@ impl Groups {
             kept.into_iter().flat_map(BTreeMap::keys).copied().collect();
         request.forget.iter().for_each(|partition| _ = after.remove(partition));
         after.extend(request.offsets.iter().map(|offset| offset.partition));
-        check_count(after.len())?;
+        check_offset_count(after.len())?;
         let more = request.offsets.iter().map(|offset| {
             let known =
                 kept.and_then(|kept| kept.get(&offset.partition)).map_or(0, CommittedOffset::stored_bytes);
@@ -104,17 +105,17 @@ impl Groups {
         now: Timestamp,
         request: &DeleteOffsets,
     ) -> Result<(Vec<Record>, Response), CoordinatorError> {
-        let state = self.state(&request.group)?;
+        let state = self.existing_group(&request.group)?;
         let is_consumers = state
             .classic_protocol()
-            .is_none_or(|protocol| *protocol.protocol_type == *subscription::CONSUMER);
+            .is_none_or(|protocol| *protocol.protocol_type == *subscription::CONSUMER_PROTOCOL_TYPE);
         if !is_consumers {
             // Other protocol types have no known subscriptions, so the group must be empty.
-            self.empty(&request.group)?;
+            self.existing_empty_group(&request.group)?;
         }
         let subscribed = state.subscribed_names();
         let subscribed: BTreeSet<TopicId> =
-            subscribed.iter().filter_map(|name| self.topics.named(name)).map(|topic| topic.id).collect();
+            subscribed.iter().filter_map(|name| self.topics.by_name(name)).map(|topic| topic.id).collect();
         let mut change = GroupUpdate::of(self, &request.group, now);
         let outcomes = request.partitions.iter().map(|partition| {
             if subscribed.contains(&partition.topic) {
@@ -132,12 +133,12 @@ impl Groups {
         now: Timestamp,
         group: &Arc<str>,
     ) -> Result<Vec<Record>, CoordinatorError> {
-        self.empty(group)?;
-        Ok(self.forget(now, group))
+        self.existing_empty_group(group)?;
+        Ok(self.remove_empty_group(now, group))
     }
 
     /// Removes a group without members, with its offsets.
-    pub(super) fn forget(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
+    pub(super) fn remove_empty_group(&mut self, now: Timestamp, group: &Arc<str>) -> Vec<Record> {
         let mut change = GroupUpdate::of(self, group, now);
         change.drop_orphans();
         let offsets: Vec<TopicPartition> = change.state().offsets.keys().copied().collect();
@@ -165,7 +166,7 @@ impl Groups {
     /// commit before they revoke. While the group waits for the assignment, no member owns a partition.
     fn check_classic_sender(&self, group: &Arc<str>, sender: &MemberRef) -> Result<(), CoordinatorError> {
         self.check_classic_member(group, sender)?;
-        let state = self.state(group)?;
+        let state = self.existing_group(group)?;
         let (have, given) = (state.generation(), sender.epoch);
         if have != given && !mutant::is_on(Mutant::GenerationOnCommit) {
             return Err(CoordinatorError::StaleMemberEpoch { member: sender.member.clone(), have, given });
@@ -177,16 +178,16 @@ impl Groups {
     }
 
     /// Checks that the group is empty, or may be created.
-    fn check_vacant(&self, group: &Arc<str>, principal: &str) -> Result<(), CoordinatorError> {
+    fn check_empty_or_new(&self, group: &Arc<str>, principal: &str) -> Result<(), CoordinatorError> {
         if self.groups.contains_key(group) {
-            return self.empty(group).map(|_| ());
+            return self.existing_empty_group(group).map(|_| ());
         }
         self.check_can_create_group(principal)
     }
 }
 
 impl GroupUpdate<'_> {
-    fn commit_one(
+    fn commit_offset(
         &mut self,
         request: &Commit,
         owner: Option<&Arc<str>>,
@@ -199,11 +200,11 @@ impl GroupUpdate<'_> {
         if offset.metadata.len() > limits::COMMIT_METADATA_BYTES_MAX {
             return CommitOutcome::MetadataTooLong;
         }
-        if !self.groups.topics.has(offset.partition) {
+        if !self.groups.topics.has_partition(offset.partition) {
             return CommitOutcome::UnknownPartition;
         }
         let state = self.state();
-        if owner.is_some_and(|owner| !state.current(owner).holds(&offset.partition)) {
+        if owner.is_some_and(|owner| !state.current_assignment(owner).holds(&offset.partition)) {
             return CommitOutcome::NotOwned;
         }
         if offset.change == OffsetChange::Remove {
@@ -216,7 +217,7 @@ impl GroupUpdate<'_> {
         let more = value.stored_bytes().saturating_sub(known.map_or(0, CommittedOffset::stored_bytes));
         let outcome = match known {
             Some(_) if request.may_rewind || mutant::is_on(Mutant::CommitForwards) => CommitOutcome::Accepted,
-            Some(have) => offset.compare(have, owner.is_some()),
+            Some(have) => offset.check_against_committed(have, owner.is_some()),
             None if state.offsets.len() >= limits::GROUP_OFFSETS_MAX => CommitOutcome::TooMany,
             None => CommitOutcome::Accepted,
         };
@@ -234,7 +235,7 @@ impl GroupUpdate<'_> {
         let (group, now) = (self.id.clone(), self.now);
         if self.state().record.is_none() {
             let record = GroupRecord {
-                generation: Generation::JOINS,
+                generation: Generation::JOIN_EPOCH,
                 protocol: Protocol::Native,
                 assignor: Assignor::default(),
                 created_at: now,
@@ -262,14 +263,14 @@ impl GroupUpdate<'_> {
 
     /// Commits offset 0 for partitions added to the group's topics. Otherwise a group that starts at the log
     /// end would skip the records produced before a member looked up the new partition's end.
-    pub(super) fn init_added_offsets(&mut self, added: &Additions) {
+    pub(super) fn init_added_offsets(&mut self, added: &AddedPartitions) {
         if added.is_empty() {
             return;
         }
         let (state, topics) = (self.state(), &self.groups.topics);
         let Some(created_at) = state.record.as_ref().map(|record| record.created_at) else { return };
         let subscribed = state.subscribed_names();
-        let subscribed = subscribed.iter().filter_map(|name| topics.named(name)).map(|topic| topic.id);
+        let subscribed = subscribed.iter().filter_map(|name| topics.by_name(name)).map(|topic| topic.id);
         let read: BTreeSet<TopicId> = subscribed.chain(state.committed_topics()).collect();
         let new = read.into_iter().filter_map(|topic| Some((topic, added.get(&topic)?)));
         let new = new.filter(|(_, added)| created_at <= added.at).flat_map(|(topic, added)| {
@@ -278,7 +279,8 @@ impl GroupUpdate<'_> {
                 .clone()
                 .map(move |index| TopicPartition { topic, partition: PartitionIndex(index) })
         });
-        let new: Vec<_> = new.filter(|id| topics.has(*id) && !state.offsets.contains_key(id)).collect();
+        let new: Vec<_> =
+            new.filter(|id| topics.has_partition(*id) && !state.offsets.contains_key(id)).collect();
         // This commit does not count as a use of the group.
         let committed_at = state.unused_since().unwrap_or(self.now);
         for partition in new {
@@ -305,9 +307,9 @@ impl GroupUpdate<'_> {
 
     /// Removes old offsets of topics that are not in the metadata, and offsets beyond the retention time.
     /// Removes the group after its last offset.
-    pub(super) fn expire(&mut self) {
+    pub(super) fn remove_expired_offsets(&mut self) {
         let (topics, now) = (self.groups.topics.clone(), self.now);
-        let is_over = |since: Timestamp, time: Duration| later(since, time) <= now;
+        let is_over = |since: Timestamp, time: Duration| add_duration(since, time) <= now;
         // The metadata may have dropped a topic's deletion before this coordinator took over.
         self.remove_offsets_where(
             |topic| topics.topic(topic).is_none(),
@@ -337,7 +339,7 @@ impl GroupUpdate<'_> {
     ) {
         let state = self.state();
         let partitions = state.committed_topics().filter(|topic| of(*topic));
-        let partitions = partitions.flat_map(|topic| state.committed_of(topic));
+        let partitions = partitions.flat_map(|topic| state.topic_offsets(topic));
         let forgotten: Vec<_> =
             partitions.filter(|(_, committed)| which(committed)).map(|(id, _)| *id).collect();
         forgotten.into_iter().for_each(|partition| self.remove_offset(partition));
@@ -346,7 +348,7 @@ impl GroupUpdate<'_> {
 
 impl OffsetToCommit {
     /// Decides whether a native commit replaces the committed offset. See [`Commit`] for the rules.
-    fn compare(&self, have: &CommittedOffset, is_by_member: bool) -> CommitOutcome {
+    fn check_against_committed(&self, have: &CommittedOffset, is_by_member: bool) -> CommitOutcome {
         let named = OffsetChange::Replace { offset: have.offset, committed_at: have.committed_at };
         let replaces = self.change == named || (is_by_member && have.is_by_kafka_client);
         if !replaces && self.is_behind(have) {
@@ -379,14 +381,14 @@ impl OffsetToCommit {
     }
 }
 
-fn check_count(given: usize) -> Result<(), CoordinatorError> {
+fn check_offset_count(given: usize) -> Result<(), CoordinatorError> {
     if given > limits::GROUP_OFFSETS_MAX {
-        return Err(too_many("offsets", given, limits::GROUP_OFFSETS_MAX));
+        return Err(too_many_error("offsets", given, limits::GROUP_OFFSETS_MAX));
     }
     Ok(())
 }
 
-fn later(since: Timestamp, duration: Duration) -> Timestamp {
+fn add_duration(since: Timestamp, duration: Duration) -> Timestamp {
     let millis = i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
     Timestamp(since.0.saturating_add(millis))
 }

@@ -22,7 +22,7 @@ static NO_USAGE: Usage = Usage { groups: 0, bytes: 0, unused: BTreeSet::new(), u
 
 /// A group that was evicted because its owner exceeded its quota.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Evicted {
+pub struct EvictedGroup {
     /// The group id.
     pub group: Arc<str>,
     /// The user that owned it.
@@ -51,7 +51,7 @@ struct Usage {
 impl Quotas {
     /// Adds a group's usage, after a change.
     pub(super) fn add(&mut self, id: &Arc<str>, group: &Group) {
-        if group.is_gone() {
+        if group.has_no_records() {
             return;
         }
         let usage = self.users.entry(group.owner().cloned().unwrap_or_default()).or_default();
@@ -66,7 +66,7 @@ impl Quotas {
 
     /// Subtracts a group's usage, before a change.
     pub(super) fn remove(&mut self, id: &Arc<str>, group: &Group) {
-        if group.is_gone() {
+        if group.has_no_records() {
             return;
         }
         let owner = owner_name(group);
@@ -83,14 +83,19 @@ impl Quotas {
         }
     }
 
-    fn of(&self, user: &str) -> &Usage {
+    fn user_usage(&self, user: &str) -> &Usage {
         self.users.get(user).unwrap_or(&NO_USAGE)
     }
 }
 
 impl Groups {
     /// Makes this principal the owner of a group that has none.
-    pub(super) fn claim(&mut self, now: Timestamp, group: &Arc<str>, principal: &Arc<str>) -> Vec<Record> {
+    pub(super) fn claim_ownership(
+        &mut self,
+        now: Timestamp,
+        group: &Arc<str>,
+        principal: &Arc<str>,
+    ) -> Vec<Record> {
         let mut change = GroupUpdate::of(self, group, now);
         let unowned = change.state().record.as_ref().filter(|record| record.owner.is_none());
         if let Some(record) = unowned.filter(|_| **principal != *NO_OWNER) {
@@ -107,15 +112,15 @@ impl Groups {
         now: Timestamp,
         used: &Arc<str>,
         principal: &Arc<str>,
-    ) -> Option<(Evicted, Vec<Record>)> {
-        let usage = self.quotas.of(principal);
+    ) -> Option<(EvictedGroup, Vec<Record>)> {
+        let usage = self.quotas.user_usage(principal);
         if usage.groups <= limits::GROUPS_MAX && usage.bytes <= self.settings.bytes_max {
             return None;
         }
         let (unused_since, group) = usage.unused.iter().find(|(_, group)| group != used)?.clone();
         let offsets = self.groups[&group].offsets.len();
-        let records = self.forget(now, &group);
-        Some((Evicted { group, owner: principal.clone(), unused_since, offsets }, records))
+        let records = self.remove_empty_group(now, &group);
+        Some((EvictedGroup { group, owner: principal.clone(), unused_since, offsets }, records))
     }
 
     /// Checks that this principal may add `more` bytes to a group. Adding none always passes.
@@ -130,7 +135,7 @@ impl Groups {
         }
         let group = self.groups.get(group);
         let owner = group.and_then(Group::owner).map_or(principal, |owner| owner);
-        let (usage, max) = (self.quotas.of(owner), self.settings.bytes_max);
+        let (usage, max) = (self.quotas.user_usage(owner), self.settings.bytes_max);
         let (more, removable) = match group {
             // The request makes the principal the group's owner.
             Some(group) if owner_name(group) != owner => (more + group.bytes, usage.unused_bytes),
@@ -144,12 +149,18 @@ impl Groups {
             return Err(CoordinatorError::TooMany { what, given, max });
         }
         let what = "bytes of all users' groups on one partition of the internal topic";
-        check_all_users(what, self.quotas.bytes - self.quotas.of(NO_OWNER).bytes, usage.bytes, more, max)
+        check_total_limit(
+            what,
+            self.quotas.bytes - self.quotas.user_usage(NO_OWNER).bytes,
+            usage.bytes,
+            more,
+            max,
+        )
     }
 
     /// Checks that this principal may create a group, if necessary by evicting an unused one.
     pub(super) fn check_can_create_group(&self, principal: &str) -> Result<(), CoordinatorError> {
-        let (usage, max) = (self.quotas.of(principal), limits::GROUPS_MAX);
+        let (usage, max) = (self.quotas.user_usage(principal), limits::GROUPS_MAX);
         if usage.groups >= max && usage.unused.is_empty() {
             return Err(CoordinatorError::TooMany {
                 what: "groups of one user",
@@ -157,8 +168,8 @@ impl Groups {
                 max,
             });
         }
-        let all = self.groups.len() - self.quotas.of(NO_OWNER).groups;
-        check_all_users("groups of all users", all, usage.groups, 1, max)
+        let all = self.groups.len() - self.quotas.user_usage(NO_OWNER).groups;
+        check_total_limit("groups of all users", all, usage.groups, 1, max)
     }
 
     /// Returns whether the offsets of added partitions fit without an eviction. A group with members may
@@ -166,7 +177,8 @@ impl Groups {
     pub(super) fn additions_fit_quota(&self, id: &str, more: usize) -> bool {
         let Some(group) = self.groups.get(id) else { return false };
         let owner = owner_name(group);
-        let fits = group.member_count() > 0 || self.quotas.of(owner).bytes + more <= self.settings.bytes_max;
+        let fits =
+            group.member_count() > 0 || self.quotas.user_usage(owner).bytes + more <= self.settings.bytes_max;
         fits && self.check_quota(id, owner, more).is_ok()
     }
 }
@@ -176,7 +188,7 @@ fn owner_name(group: &Group) -> &str {
 }
 
 /// Checks the limit for all users together. They use `all`; the requesting user has `own` and needs `more`.
-fn check_all_users(
+fn check_total_limit(
     what: &'static str,
     all: usize,
     own: usize,

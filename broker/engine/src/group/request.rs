@@ -52,8 +52,8 @@ pub struct Heartbeat {
     /// The member id. The member generates a new one for each process and after each leave. If it is empty,
     /// the coordinator generates one.
     pub member: Arc<str>,
-    /// The member epoch from the last response. [`Generation::JOINS`] joins, and gives up all partitions.
-    /// [`Generation::LEAVES`] leaves. With [`Generation::LEAVES_TEMPORARILY`] a static member leaves, and gets its
+    /// The member epoch from the last response. [`Generation::JOIN_EPOCH`] joins, and gives up all partitions.
+    /// [`Generation::LEAVE_EPOCH`] leaves. With [`Generation::STATIC_LEAVE_EPOCH`] a static member leaves, and gets its
     /// partitions back if it returns within its session.
     pub epoch: Generation,
     /// The principal that sends the request. After a join, only that one can send requests for the member.

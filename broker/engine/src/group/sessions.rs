@@ -30,11 +30,11 @@ struct GroupSessions {
 struct Session {
     last_seen: Time,
     session: Duration,
-    revoking: Option<Revoking>,
+    revoking: Option<PendingRevocation>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Revoking {
+struct PendingRevocation {
     /// The revision of the member's assignment. A new revision is a new revocation.
     revision: u32,
     since: Time,
@@ -42,7 +42,7 @@ struct Revoking {
 }
 
 impl Session {
-    fn ends(&self) -> Time {
+    fn deadline(&self) -> Time {
         let silent = self.last_seen + self.session;
         self.revoking.map_or(silent, |revoking| revoking.until.min(silent))
     }
@@ -53,7 +53,7 @@ impl Sessions {
     pub(super) fn update(&mut self, now: Time, id: &Arc<str>, group: Option<&Group>) {
         let mut sessions = self.groups.remove(id).unwrap_or_default();
         for (member, session) in &sessions.members {
-            self.due.remove(&(session.ends(), id.clone(), member.clone()));
+            self.due.remove(&(session.deadline(), id.clone(), member.clone()));
         }
         let Some(group) = group.filter(|group| !group.native().members.is_empty()) else { return };
         sessions.members.retain(|member, _| group.native().members.contains_key(member));
@@ -61,14 +61,14 @@ impl Sessions {
             let fresh = Session { last_seen: now, session: record.session, revoking: None };
             let session = sessions.members.entry(member.clone()).or_insert(fresh);
             session.session = record.session;
-            let current = group.current(member);
+            let current = group.current_assignment(member);
             let (revision, since, until) = (current.revision, now, now + record.rebalance);
             let known = session.revoking.filter(|revoking| revoking.revision == revision);
-            session.revoking =
-                (!current.revoking.is_empty()).then(|| known.unwrap_or(Revoking { revision, since, until }));
-            self.due.insert((session.ends(), id.clone(), member.clone()));
+            session.revoking = (!current.revoking.is_empty())
+                .then(|| known.unwrap_or(PendingRevocation { revision, since, until }));
+            self.due.insert((session.deadline(), id.clone(), member.clone()));
         }
-        let is_stable = group.native().members.keys().all(|member| group.is_settled(member));
+        let is_stable = group.native().members.keys().all(|member| group.has_reached_target(member));
         sessions.rebalancing_since = (!is_stable).then(|| sessions.rebalancing_since.unwrap_or(now));
         self.groups.insert(id.clone(), sessions);
     }
@@ -76,9 +76,9 @@ impl Sessions {
     pub(super) fn keep_alive(&mut self, now: Time, group: &Arc<str>, member: &Arc<str>) {
         let sessions = self.groups.get_mut(group).and_then(|sessions| sessions.members.get_mut(member));
         let Some(session) = sessions else { return };
-        self.due.remove(&(session.ends(), group.clone(), member.clone()));
+        self.due.remove(&(session.deadline(), group.clone(), member.clone()));
         session.last_seen = now;
-        self.due.insert((session.ends(), group.clone(), member.clone()));
+        self.due.insert((session.deadline(), group.clone(), member.clone()));
     }
 
     pub(super) fn clear(&mut self) {
@@ -90,29 +90,29 @@ impl Sessions {
     }
 
     /// Returns the group with the earliest passed deadline, and all its members that have timed out.
-    pub(super) fn overdue(&self, now: Time) -> Option<(Arc<str>, OverdueMembers)> {
+    pub(super) fn overdue_members(&self, now: Time) -> Option<(Arc<str>, OverdueMembers)> {
         let (_, group, _) = self.due.first().filter(|(due, _, _)| *due <= now)?;
         let overdue = |(member, session): (&Arc<str>, &Session)| {
             let is_silent = session.last_seen + session.session <= now;
             (member.clone(), if is_silent { RemovalReason::Silent } else { RemovalReason::Revoking })
         };
-        let members = self.groups.get(group)?.members.iter().filter(|(_, session)| session.ends() <= now);
+        let members = self.groups.get(group)?.members.iter().filter(|(_, session)| session.deadline() <= now);
         Some((group.clone(), members.map(overdue).collect()))
     }
 
-    pub(super) fn revoke_within(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
+    pub(super) fn revocation_time_left(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
         Some(self.session(group, member)?.revoking?.until.since(now))
     }
 
-    pub(super) fn revoking_for(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
+    pub(super) fn revocation_age(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
         Some(now.since(self.session(group, member)?.revoking?.since))
     }
 
-    pub(super) fn silent_for(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
+    pub(super) fn time_since_heartbeat(&self, now: Time, group: &str, member: &str) -> Option<Duration> {
         Some(now.since(self.session(group, member)?.last_seen))
     }
 
-    pub(super) fn rebalancing_for(&self, now: Time, group: &str) -> Option<Duration> {
+    pub(super) fn rebalance_age(&self, now: Time, group: &str) -> Option<Duration> {
         Some(now.since(self.groups.get(group)?.rebalancing_since?))
     }
 

@@ -15,27 +15,27 @@ use super::records::{
 };
 use super::topics::{Partitions, Topics};
 
-type Targets = BTreeMap<Arc<str>, Partitions>;
+type TargetAssignments = BTreeMap<Arc<str>, Partitions>;
 
-static NOTHING: Partitions = Partitions::new();
-static NO_CURRENT: CurrentAssignment = CurrentAssignment {
-    epoch: Generation::JOINS,
-    previous: Generation::JOINS,
+static NO_PARTITIONS: Partitions = Partitions::new();
+static EMPTY_ASSIGNMENT: CurrentAssignment = CurrentAssignment {
+    epoch: Generation::JOIN_EPOCH,
+    previous: Generation::JOIN_EPOCH,
     revision: 0,
     assigned: Partitions::new(),
     revoking: Partitions::new(),
 };
 
-static NO_NATIVE: NativeMembers = NativeMembers {
+static NO_NATIVE_MEMBERS: NativeMembers = NativeMembers {
     members: BTreeMap::new(),
     targets: BTreeMap::new(),
     currents: BTreeMap::new(),
     owners: BTreeMap::new(),
-    reads_max: ReadsMax(BTreeMap::new()),
+    reads_max: MemberReadLimits(BTreeMap::new()),
 };
-static NO_CLASSIC: ClassicMembers = ClassicMembers::new();
+static NO_CLASSIC_MEMBERS: ClassicMembers = ClassicMembers::new();
 
-pub(super) static NO_GROUP: Group = Group {
+pub(super) static EMPTY_GROUP: Group = Group {
     record: None,
     kind: GroupKind::Empty,
     instances: BTreeMap::new(),
@@ -45,7 +45,7 @@ pub(super) static NO_GROUP: Group = Group {
 };
 
 /// The estimated memory of a record without its strings and partitions: key, map entries and counters.
-const RECORD_BYTES: usize = 96;
+const RECORD_OVERHEAD_BYTES: usize = 96;
 /// The estimated memory of one partition in a set.
 const PARTITION_BYTES: usize = 24;
 
@@ -72,7 +72,7 @@ pub(super) enum GroupKind {
     Native(NativeMembers),
     Classic(ClassicMembers),
     /// The log has records of both protocols, because it is being replayed twice or this replica missed tombstones.
-    /// [`Groups::refresh`](super::Groups::refresh) repairs that before any request is decided.
+    /// [`Groups::on_topics_changed`](super::Groups::on_topics_changed) repairs that before any request is decided.
     Mixed(NativeMembers, ClassicMembers),
 }
 
@@ -81,25 +81,25 @@ pub(super) type ClassicMembers = BTreeMap<Arc<str>, ClassicMember>;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct NativeMembers {
     pub(super) members: BTreeMap<Arc<str>, MemberRecord>,
-    pub(super) targets: Targets,
+    pub(super) targets: TargetAssignments,
     pub(super) currents: BTreeMap<Arc<str>, CurrentAssignment>,
     /// The member that owns each partition, or is still revoking it.
     pub(super) owners: BTreeMap<TopicPartition, Arc<str>>,
-    reads_max: ReadsMax,
+    reads_max: MemberReadLimits,
 }
 
 /// Each member's read limit: how many partitions of one broker it can read at once. Heartbeats carry it and
 /// the log does not, so comparisons of groups ignore it.
 #[derive(Debug, Clone, Default)]
-struct ReadsMax(BTreeMap<Arc<str>, usize>);
+struct MemberReadLimits(BTreeMap<Arc<str>, usize>);
 
-impl PartialEq for ReadsMax {
-    fn eq(&self, _: &ReadsMax) -> bool {
+impl PartialEq for MemberReadLimits {
+    fn eq(&self, _: &MemberReadLimits) -> bool {
         true
     }
 }
 
-impl Eq for ReadsMax {}
+impl Eq for MemberReadLimits {}
 
 impl GroupKind {
     /// Changes the members, and selects the variant for those that remain.
@@ -127,7 +127,7 @@ impl Group {
     pub(super) fn native(&self) -> &NativeMembers {
         match &self.kind {
             GroupKind::Native(native) | GroupKind::Mixed(native, _) => native,
-            GroupKind::Empty | GroupKind::Classic(_) => &NO_NATIVE,
+            GroupKind::Empty | GroupKind::Classic(_) => &NO_NATIVE_MEMBERS,
         }
     }
 
@@ -135,7 +135,7 @@ impl Group {
     pub(super) fn classic(&self) -> &ClassicMembers {
         match &self.kind {
             GroupKind::Classic(classic) | GroupKind::Mixed(_, classic) => classic,
-            GroupKind::Empty | GroupKind::Native(_) => &NO_CLASSIC,
+            GroupKind::Empty | GroupKind::Native(_) => &NO_CLASSIC_MEMBERS,
         }
     }
 
@@ -145,10 +145,10 @@ impl Group {
             Record::Group { value, .. } => self.record = value.clone(),
             Record::Member { member, value, .. } => self.apply_member(member, value.as_ref()),
             Record::Target { member, value, .. } => {
-                self.kind.update(|native, _| put(&mut native.targets, member, value.as_ref()));
+                self.kind.update(|native, _| insert_or_remove(&mut native.targets, member, value.as_ref()));
             }
-            Record::Current { member, value, .. } => self.apply_current(member, value.as_ref()),
-            Record::Classic { member, value, .. } => self.apply_classic(member, value.as_ref()),
+            Record::Current { member, value, .. } => self.apply_assignment(member, value.as_ref()),
+            Record::Classic { member, value, .. } => self.apply_classic_member(member, value.as_ref()),
             Record::Offset { partition, value, .. } => self.apply_offset(partition, value.as_ref()),
         }
         self.bytes += self.stored_bytes(record);
@@ -156,9 +156,9 @@ impl Group {
 
     /// Returns the memory of the value that is currently stored for a record's key.
     fn stored_bytes(&self, record: &Record) -> usize {
-        let partitions = |count: usize| RECORD_BYTES + count * PARTITION_BYTES;
+        let partitions = |count: usize| RECORD_OVERHEAD_BYTES + count * PARTITION_BYTES;
         let bytes = match record {
-            Record::Group { .. } => self.record.as_ref().map(|_| RECORD_BYTES),
+            Record::Group { .. } => self.record.as_ref().map(|_| RECORD_OVERHEAD_BYTES),
             Record::Member { member, .. } => {
                 self.native().members.get(member).map(MemberRecord::stored_bytes)
             }
@@ -180,22 +180,22 @@ impl Group {
 
     fn apply_member(&mut self, member: &Arc<str>, value: Option<&MemberRecord>) {
         let before = self.native().members.get(member).and_then(|before| before.instance.clone());
-        self.apply_instance(member, before, value.and_then(|value| value.instance.clone()));
+        self.update_instance_id(member, before, value.and_then(|value| value.instance.clone()));
         self.kind.update(|native, _| {
             if value.is_none() {
                 native.reads_max.0.remove(member);
             }
-            put(&mut native.members, member, value);
+            insert_or_remove(&mut native.members, member, value);
         });
     }
 
-    fn apply_classic(&mut self, member: &Arc<str>, value: Option<&ClassicMember>) {
+    fn apply_classic_member(&mut self, member: &Arc<str>, value: Option<&ClassicMember>) {
         let before = self.classic().get(member).and_then(|before| before.instance.clone());
-        self.apply_instance(member, before, value.and_then(|value| value.instance.clone()));
-        self.kind.update(|_, classic| put(classic, member, value));
+        self.update_instance_id(member, before, value.and_then(|value| value.instance.clone()));
+        self.kind.update(|_, classic| insert_or_remove(classic, member, value));
     }
 
-    fn apply_instance(&mut self, member: &Arc<str>, before: Option<Arc<str>>, after: Option<Arc<str>>) {
+    fn update_instance_id(&mut self, member: &Arc<str>, before: Option<Arc<str>>, after: Option<Arc<str>>) {
         if let Some(instance) = before
             && self.instances.get(&instance) == Some(member)
         {
@@ -206,17 +206,17 @@ impl Group {
         }
     }
 
-    fn apply_current(&mut self, member: &Arc<str>, value: Option<&CurrentAssignment>) {
+    fn apply_assignment(&mut self, member: &Arc<str>, value: Option<&CurrentAssignment>) {
         self.kind.update(|NativeMembers { currents, owners, .. }, _| {
-            for partition in currents.get(member).into_iter().flat_map(CurrentAssignment::held) {
+            for partition in currents.get(member).into_iter().flat_map(CurrentAssignment::held_partitions) {
                 if owners.get(partition) == Some(member) {
                     owners.remove(partition);
                 }
             }
-            for partition in value.into_iter().flat_map(CurrentAssignment::held) {
+            for partition in value.into_iter().flat_map(CurrentAssignment::held_partitions) {
                 owners.insert(*partition, member.clone());
             }
-            put(currents, member, value);
+            insert_or_remove(currents, member, value);
         });
     }
 
@@ -231,13 +231,13 @@ impl Group {
         if let Some(value) = value {
             *self.commits.entry(value.committed_at).or_default() += 1;
         }
-        put(&mut self.offsets, partition, value);
+        insert_or_remove(&mut self.offsets, partition, value);
     }
 
     /// Returns when the last member left or the last offset was committed, whichever is later. `None` if the
     /// group has members or does not exist.
     pub(super) fn unused_since(&self) -> Option<Timestamp> {
-        if self.member_count() > 0 || self.is_gone() {
+        if self.member_count() > 0 || self.has_no_records() {
             return None;
         }
         let empty_since = self.record.as_ref().and_then(|record| record.empty_since);
@@ -272,7 +272,7 @@ impl Group {
         std::iter::successors(next(Bound::Unbounded), move |topic| next(Bound::Excluded(last(*topic))))
     }
 
-    pub(super) fn committed_of(
+    pub(super) fn topic_offsets(
         &self,
         topic: TopicId,
     ) -> impl Iterator<Item = (&TopicPartition, &CommittedOffset)> {
@@ -281,29 +281,29 @@ impl Group {
     }
 
     /// Returns whether no record of the group is left.
-    pub(super) fn is_gone(&self) -> bool {
+    pub(super) fn has_no_records(&self) -> bool {
         self.record.is_none() && self.kind == GroupKind::Empty && self.offsets.is_empty()
     }
 
     pub(super) fn generation(&self) -> Generation {
-        self.record.as_ref().map_or(Generation::JOINS, |record| record.generation)
+        self.record.as_ref().map_or(Generation::JOIN_EPOCH, |record| record.generation)
     }
 
-    pub(super) fn target(&self, member: &str) -> &Partitions {
-        self.native().targets.get(member).unwrap_or(&NOTHING)
+    pub(super) fn target_assignment(&self, member: &str) -> &Partitions {
+        self.native().targets.get(member).unwrap_or(&NO_PARTITIONS)
     }
 
-    pub(super) fn current(&self, member: &str) -> &CurrentAssignment {
-        self.native().currents.get(member).unwrap_or(&NO_CURRENT)
+    pub(super) fn current_assignment(&self, member: &str) -> &CurrentAssignment {
+        self.native().currents.get(member).unwrap_or(&EMPTY_ASSIGNMENT)
     }
 
     /// Returns whether a member has reached its target assignment, or is static and has left temporarily.
-    pub(super) fn is_settled(&self, member: &str) -> bool {
-        let current = self.current(member);
-        current.epoch == Generation::LEAVES_TEMPORARILY
+    pub(super) fn has_reached_target(&self, member: &str) -> bool {
+        let current = self.current_assignment(member);
+        current.epoch == Generation::STATIC_LEAVE_EPOCH
             || current.epoch == self.generation()
                 && current.revoking.is_empty()
-                && current.assigned == *self.target(member)
+                && current.assigned == *self.target_assignment(member)
     }
 
     /// Returns the assignor that most members prefer: the first in a tie, the default if none prefers one.
@@ -317,14 +317,14 @@ impl Group {
 
     /// Returns a member's read limit. Until its first heartbeat at this coordinator, the limit is assumed to
     /// cover its target: otherwise the member would lose partitions only to get them back.
-    fn reads_max(&self, member: &str) -> usize {
-        let assumed = || limits::GROUP_MEMBER_READS_DEFAULT.max(self.target(member).len());
+    fn read_limit(&self, member: &str) -> usize {
+        let assumed = || limits::GROUP_MEMBER_READS_DEFAULT.max(self.target_assignment(member).len());
         self.native().reads_max.0.get(member).copied().unwrap_or_else(assumed)
     }
 
     /// Stores a member's read limit, and returns whether it has changed.
-    pub(super) fn set_reads_max(&mut self, member: &Arc<str>, given: usize) -> bool {
-        let before = self.reads_max(member);
+    pub(super) fn set_read_limit(&mut self, member: &Arc<str>, given: usize) -> bool {
+        let before = self.read_limit(member);
         if let GroupKind::Native(native) = &mut self.kind {
             native.reads_max.0.insert(member.clone(), given);
         }
@@ -335,9 +335,9 @@ impl Group {
     pub(super) fn subscribers(&self, topics: &Topics) -> BTreeMap<Arc<str>, Subscriber> {
         let subscriber = |(id, member): (&Arc<str>, &MemberRecord)| {
             let order = member.instance.as_ref().unwrap_or(id).clone();
-            let known = member.topics.iter().filter_map(|name| topics.named(name));
+            let known = member.topics.iter().filter_map(|name| topics.by_name(name));
             let topics = known.map(|topic| topic.id).collect();
-            let reads_max = self.reads_max(id);
+            let reads_max = self.read_limit(id);
             (id.clone(), Subscriber { order, rack: member.rack.clone(), topics, reads_max })
         };
         self.native().members.iter().map(subscriber).collect()
@@ -353,24 +353,24 @@ impl Group {
     }
 
     /// Returns the existing topics that native members subscribe to.
-    fn subscribed(&self, topics: &Topics) -> BTreeSet<TopicId> {
+    fn subscribed_topics(&self, topics: &Topics) -> BTreeSet<TopicId> {
         let names: BTreeSet<&Arc<str>> =
             self.native().members.values().flat_map(|member| &member.topics).collect();
-        names.into_iter().filter_map(|name| topics.named(name)).map(|topic| topic.id).collect()
+        names.into_iter().filter_map(|name| topics.by_name(name)).map(|topic| topic.id).collect()
     }
 
     pub(super) fn subscribed_partitions(&self, topics: &Topics) -> usize {
-        self.subscribed(topics).into_iter().map(|id| topics.count(id)).sum()
+        self.subscribed_topics(topics).into_iter().map(|id| topics.partition_count(id)).sum()
     }
 
     /// Returns the subscribed partitions that are in no member's target.
-    pub(super) fn unassigned(&self, topics: &Topics) -> Partitions {
+    pub(super) fn unassigned_partitions(&self, topics: &Topics) -> Partitions {
         let given: usize = self.native().targets.values().map(BTreeSet::len).sum();
         if given >= self.subscribed_partitions(topics) {
             return Partitions::new();
         }
-        let all = self.subscribed(topics).into_iter().filter_map(|id| topics.topic(id));
-        let mut left: Partitions = all.flat_map(|topic| topic.all()).collect();
+        let all = self.subscribed_topics(topics).into_iter().filter_map(|id| topics.topic(id));
+        let mut left: Partitions = all.flat_map(|topic| topic.partitions()).collect();
         self.native().targets.values().flatten().for_each(|partition| _ = left.remove(partition));
         left
     }
@@ -383,26 +383,29 @@ impl Group {
         let mut is_right =
             self.native().targets.keys().all(|member| self.native().members.contains_key(member));
         for (id, member) in &subscribers {
-            for partition in self.target(id) {
-                is_right &= topics.has(*partition)
+            for partition in self.target_assignment(id) {
+                is_right &= topics.has_partition(*partition)
                     && member.topics.contains(&partition.topic)
                     && given.insert(*partition);
             }
         }
         let members: Vec<_> = subscribers.iter().collect();
-        match is_right && capacity::may_exceed_limits(&members, topics) {
-            true => capacity::is_fully_used(&members, topics, &self.native().targets),
+        match is_right && capacity::may_exceed_read_limits(&members, topics) {
+            true => capacity::is_capacity_optimal(&members, topics, &self.native().targets),
             false => is_right && given.len() == expected,
         }
     }
 
     /// Returns the previous targets for an assignor. A member whose target exceeds its read limit keeps only
     /// the partitions that it already owns.
-    pub(super) fn kept_targets(&self, subscribers: &BTreeMap<Arc<str>, Subscriber>) -> Cow<'_, Targets> {
+    pub(super) fn previous_targets(
+        &self,
+        subscribers: &BTreeMap<Arc<str>, Subscriber>,
+    ) -> Cow<'_, TargetAssignments> {
         let mut kept = Cow::Borrowed(&self.native().targets);
         for (member, subscriber) in subscribers {
-            if self.target(member).len() > subscriber.reads_max {
-                let has = self.target(member) & &self.current(member).assigned;
+            if self.target_assignment(member).len() > subscriber.reads_max {
+                let has = self.target_assignment(member) & &self.current_assignment(member).assigned;
                 kept.to_mut().insert(member.clone(), has);
             }
         }
@@ -410,8 +413,9 @@ impl Group {
     }
 
     /// Panics if a partition belongs to several members.
-    pub(super) fn check(&self) {
-        let held: usize = self.native().currents.values().map(|current| current.held().count()).sum();
+    pub(super) fn assert_single_owners(&self) {
+        let held: usize =
+            self.native().currents.values().map(|current| current.held_partitions().count()).sum();
         assert!(
             held == self.native().owners.len(),
             "{held} partitions are held, {} have an owner",
@@ -419,7 +423,7 @@ impl Group {
         );
         for (member, current) in &self.native().currents {
             assert!(current.epoch <= self.generation(), "{member} is not ahead of its group");
-            for partition in current.held() {
+            for partition in current.held_partitions() {
                 assert!(self.native().owners.get(partition) == Some(member), "{partition} has one owner");
             }
         }
@@ -432,7 +436,7 @@ impl MemberRecord {
         let texts = [&self.instance, &self.rack, &self.principal].into_iter().flatten();
         let texts = texts.chain([&self.client, &self.host]).map(|text| text.len()).sum::<usize>();
         let topics = self.topics.iter().map(|topic| topic.len() + PARTITION_BYTES).sum::<usize>();
-        RECORD_BYTES + texts + topics
+        RECORD_OVERHEAD_BYTES + texts + topics
     }
 }
 
@@ -445,18 +449,21 @@ impl ClassicMember {
             .iter()
             .map(|protocol| protocol.name.len() + protocol.metadata.len() + PARTITION_BYTES);
         let assignment = self.assignment.as_ref().map_or(0, |assignment| assignment.len());
-        RECORD_BYTES + texts.map(|text| text.len()).sum::<usize>() + protocols.sum::<usize>() + assignment
+        RECORD_OVERHEAD_BYTES
+            + texts.map(|text| text.len()).sum::<usize>()
+            + protocols.sum::<usize>()
+            + assignment
     }
 }
 
 impl CommittedOffset {
     /// Returns the estimated memory.
     pub(super) fn stored_bytes(&self) -> usize {
-        RECORD_BYTES + self.metadata.len()
+        RECORD_OVERHEAD_BYTES + self.metadata.len()
     }
 }
 
-fn put<K: Ord + Clone, V: Clone>(map: &mut BTreeMap<K, V>, key: &K, value: Option<&V>) {
+fn insert_or_remove<K: Ord + Clone, V: Clone>(map: &mut BTreeMap<K, V>, key: &K, value: Option<&V>) {
     match value {
         Some(value) => map.insert(key.clone(), value.clone()),
         None => map.remove(key),

@@ -27,11 +27,11 @@ pub struct Topic {
 }
 
 /// Partitions that were added to topics, and partitions of new topics.
-pub type Additions = BTreeMap<TopicId, Added>;
+pub type AddedPartitions = BTreeMap<TopicId, TopicGrowth>;
 
 /// Partitions that were added to a topic, or all of a new topic.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Added {
+pub struct TopicGrowth {
     /// The partition indexes.
     pub partitions: Range<u32>,
     /// When this broker received the metadata that contains them.
@@ -85,11 +85,11 @@ impl Topics {
     }
 
     /// Returns the partitions that an earlier image does not contain.
-    pub fn added_since(&self, before: &Topics, at: Timestamp) -> Additions {
+    pub fn added_since(&self, before: &Topics, at: Timestamp) -> AddedPartitions {
         let added = |topic: &Topic| {
             let known = before.topic(topic.id).map_or(0, |before| before.partitions);
             let partitions = known..topic.partitions;
-            (!partitions.is_empty()).then_some((topic.id, Added { partitions, at }))
+            (!partitions.is_empty()).then_some((topic.id, TopicGrowth { partitions, at }))
         };
         self.topics.values().filter_map(added).collect()
     }
@@ -100,12 +100,12 @@ impl Topics {
     }
 
     /// Returns a topic by name.
-    pub fn named(&self, name: &str) -> Option<&Topic> {
+    pub fn by_name(&self, name: &str) -> Option<&Topic> {
         self.topics.get(self.names.get(name)?)
     }
 
     /// Returns a topic's number of partitions; 0 if it is unknown.
-    pub(super) fn count(&self, id: TopicId) -> usize {
+    pub(super) fn partition_count(&self, id: TopicId) -> usize {
         self.topic(id).map_or(0, |topic| topic.partitions as usize)
     }
 
@@ -114,7 +114,7 @@ impl Topics {
     }
 
     /// Returns whether the partition exists.
-    pub fn has(&self, partition: TopicPartition) -> bool {
+    pub fn has_partition(&self, partition: TopicPartition) -> bool {
         self.topic(partition.topic).is_some_and(|topic| partition.partition.0 < topic.partitions)
     }
 
@@ -131,7 +131,7 @@ impl Topics {
 
 impl Topic {
     /// Returns all its partitions.
-    pub fn all(&self) -> impl Iterator<Item = TopicPartition> + use<> {
+    pub fn partitions(&self) -> impl Iterator<Item = TopicPartition> + use<> {
         let topic = self.id;
         (0..self.partitions).map(move |index| TopicPartition { topic, partition: PartitionIndex(index) })
     }

@@ -170,7 +170,7 @@ pub enum SequenceError {
 /// The validity of the producer state after a truncation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub enum Truncated {
+pub enum TruncationOutcome {
     /// It matches the remaining log.
     Exact,
     /// The truncation went beyond a producer's remembered batches. The state must be rebuilt from the log.
@@ -190,14 +190,14 @@ struct Producer {
 
 /// A producer's epoch and next sequence number once its admitted batches are appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Expected {
+struct ExpectedSequence {
     epoch: ProducerEpoch,
     next: Sequence,
 }
 
 /// A producer's first batch that got a retriable error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Postponed {
+struct PostponedBatch {
     epoch: ProducerEpoch,
     sequence: Sequence,
     why: ErrorCode,
@@ -210,9 +210,9 @@ pub struct ProducerStates {
     producers: BTreeMap<ProducerId, Producer>,
     batches: usize,
     /// Producers with batches that are admitted but not appended yet.
-    admitted: BTreeMap<ProducerId, Expected>,
+    admitted: BTreeMap<ProducerId, ExpectedSequence>,
     /// Producers whose next batch got a retriable error. Not part of snapshots.
-    postponed: BTreeMap<ProducerId, Postponed>,
+    postponed: BTreeMap<ProducerId, PostponedBatch>,
 }
 
 impl ProducerStates {
@@ -232,7 +232,7 @@ impl ProducerStates {
     }
 
     /// Checks a batch that would be appended after those already admitted. The caller then calls
-    /// [`ProducerStates::appended`] if the append succeeds, and [`ProducerStates::settle`] in any case.
+    /// [`ProducerStates::on_appended`] if the append succeeds, and [`ProducerStates::clear_admitted`] in any case.
     ///
     /// # Errors
     /// If the batch must not be appended.
@@ -254,7 +254,7 @@ impl ProducerStates {
             None => match self.producers.get(&id) {
                 Some(known) => check_sequence(
                     batch,
-                    Expected { epoch: known.epoch, next: known.next },
+                    ExpectedSequence { epoch: known.epoch, next: known.next },
                     Some(&known.batches),
                 ),
                 None if batch.base_sequence == Sequence::ZERO || unknown == UnknownProducerPolicy::Append => {
@@ -264,7 +264,7 @@ impl ProducerStates {
             },
         };
         if checked == Ok(SequenceCheck::Append) {
-            let expected = Expected { epoch: batch.producer.epoch, next: batch.next_sequence() };
+            let expected = ExpectedSequence { epoch: batch.producer.epoch, next: batch.next_sequence() };
             self.admitted.insert(id, expected);
         }
         checked
@@ -273,7 +273,7 @@ impl ProducerStates {
     /// Records that a batch got a retriable error.
     pub fn postpone(&mut self, batch: &Numbering, why: ErrorCode) {
         let (id, epoch) = (batch.producer.id, batch.producer.epoch);
-        let is_later = |known: &Postponed| {
+        let is_later = |known: &PostponedBatch| {
             epoch < known.epoch || epoch == known.epoch && batch.base_sequence.after(known.sequence).is_some()
         };
         if self.postponed.get(&id).is_some_and(is_later) {
@@ -282,7 +282,7 @@ impl ProducerStates {
         if self.postponed.len() >= self.limits.producers {
             self.postponed.pop_first();
         }
-        self.postponed.insert(id, Postponed { epoch, sequence: batch.base_sequence, why });
+        self.postponed.insert(id, PostponedBatch { epoch, sequence: batch.base_sequence, why });
     }
 
     fn check_postponed(&self, batch: &Numbering) -> Result<(), SequenceError> {
@@ -297,11 +297,11 @@ impl ProducerStates {
 
     /// Records a frame with `batch` that was appended, on a leader or a follower. The log is authoritative,
     /// even for a batch that `admit` would have rejected.
-    pub fn appended(&mut self, batch: &Numbering, frame: &FrameHeader) {
+    pub fn on_appended(&mut self, batch: &Numbering, frame: &FrameHeader) {
         let id = batch.producer.id;
         self.postponed.remove(&id);
         if !self.producers.contains_key(&id) {
-            self.make_room_for_one();
+            self.evict_if_full();
         }
         let producer = self.producers.entry(id).or_insert_with(|| Producer {
             epoch: batch.producer.epoch,
@@ -334,7 +334,7 @@ impl ProducerStates {
             self.batches -= 1;
         }
         if self.batches > self.limits.batches {
-            self.shorten_oldest();
+            self.trim_oldest_producers();
         }
     }
 
@@ -342,18 +342,18 @@ impl ProducerStates {
     pub fn replay(&mut self, frame: &FrameHeader, batch: &[u8]) {
         let header = BatchHeader::parse(batch);
         if let Ok(Some(numbering)) = header.and_then(|header| header.numbering()) {
-            self.appended(&numbering, frame);
+            self.on_appended(&numbering, frame);
         }
     }
 
     /// Forgets the admitted batches, which are either appended by now or never will be.
-    pub fn settle(&mut self) {
+    pub fn clear_admitted(&mut self) {
         self.admitted.clear();
     }
 
     /// Handles a truncation of the log at `to`, a frame boundary.
-    pub fn truncate(&mut self, to: Offset) -> Truncated {
-        let mut truncated = Truncated::Exact;
+    pub fn truncate(&mut self, to: Offset) -> TruncationOutcome {
+        let mut truncated = TruncationOutcome::Exact;
         self.producers.retain(|_, producer| {
             let mut lowest = None;
             while let Some(cut) = producer.batches.pop_back_if(|batch| batch.base_offset >= to) {
@@ -362,7 +362,7 @@ impl ProducerStates {
             let Some(lowest) = lowest else {
                 // An earlier truncation removed its remembered batches. Only the log shows if more are gone.
                 if producer.batches.is_empty() && producer.next != Sequence::ZERO {
-                    truncated = Truncated::Rebuild;
+                    truncated = TruncationOutcome::Rebuild;
                 }
                 return true;
             };
@@ -372,7 +372,7 @@ impl ProducerStates {
             }
             let began_here = lowest.base_sequence == Sequence::ZERO;
             if !began_here && lowest.base_offset > to {
-                truncated = Truncated::Rebuild;
+                truncated = TruncationOutcome::Rebuild;
             }
             // Forget a producer whose very first batch was removed. Keep one in a later epoch, so that its
             // earlier epochs stay fenced.
@@ -408,12 +408,12 @@ impl ProducerStates {
     }
 
     /// Returns where this batch was appended, if it is remembered.
-    pub fn remembered(&self, batch: &Numbering) -> Option<&AppendedBatch> {
+    pub fn find_duplicate(&self, batch: &Numbering) -> Option<&AppendedBatch> {
         let known = self.producers.get(&batch.producer.id)?;
         if known.epoch != batch.producer.epoch {
             return None;
         }
-        find(&known.batches, batch)
+        find_batch(&known.batches, batch)
     }
 
     fn count_batches(&mut self) {
@@ -421,7 +421,7 @@ impl ProducerStates {
     }
 
     /// Returns the producers, least recently written first: by offset, because clocks may have been wrong.
-    fn oldest_first(&self) -> Vec<ProducerId> {
+    fn producers_by_age(&self) -> Vec<ProducerId> {
         let written_to = |known: &Producer| known.batches.back().map_or(Offset(u64::MAX), AppendedBatch::end);
         let mut all: Vec<_> = self.producers.iter().map(|(id, known)| (written_to(known), *id)).collect();
         all.sort_unstable();
@@ -429,7 +429,7 @@ impl ProducerStates {
     }
 
     /// At the limit, evicts the oldest producer plus 1/64 of the limit, so that sorting stays rare.
-    fn make_room_for_one(&mut self) {
+    fn evict_if_full(&mut self) {
         let limit = self.limits.producers;
         if self.producers.len() >= limit {
             self.keep_newest(limit.saturating_sub(1 + limit / 64));
@@ -439,15 +439,15 @@ impl ProducerStates {
     fn keep_newest(&mut self, count: usize) {
         let superfluous = self.producers.len().saturating_sub(count);
         if superfluous > 0 {
-            self.oldest_first().iter().take(superfluous).for_each(|id| _ = self.producers.remove(id));
+            self.producers_by_age().iter().take(superfluous).for_each(|id| _ = self.producers.remove(id));
             self.count_batches();
         }
     }
 
     /// Trims the oldest producers to their last batch, until a quarter of the batch limit is free.
-    fn shorten_oldest(&mut self) {
+    fn trim_oldest_producers(&mut self) {
         let enough = self.limits.batches / 4 * 3;
-        for id in self.oldest_first() {
+        for id in self.producers_by_age() {
             if self.batches <= enough {
                 return;
             }
@@ -462,11 +462,11 @@ impl ProducerStates {
 
 fn check_sequence(
     batch: &Numbering,
-    expected: Expected,
+    expected: ExpectedSequence,
     remembered: Option<&VecDeque<AppendedBatch>>,
 ) -> Result<SequenceCheck, SequenceError> {
     let (producer, found) = (batch.producer.id, batch.base_sequence);
-    let Expected { epoch: current, next } = expected;
+    let ExpectedSequence { epoch: current, next } = expected;
     if batch.producer.epoch < current {
         return Err(SequenceError::Fenced { producer, current, found: batch.producer.epoch });
     }
@@ -480,14 +480,14 @@ fn check_sequence(
     if mutant::is_on(Mutant::DedupeWindow) {
         return Ok(SequenceCheck::Append);
     }
-    match remembered.and_then(|batches| find(batches, batch)) {
+    match remembered.and_then(|batches| find_batch(batches, batch)) {
         Some(original) => Ok(SequenceCheck::Duplicate(*original)),
         None => Err(SequenceError::Forgotten { producer, expected, found }),
     }
 }
 
 /// Searches newest first, because recent batches are resent most often.
-fn find<'a>(batches: &'a VecDeque<AppendedBatch>, batch: &Numbering) -> Option<&'a AppendedBatch> {
+fn find_batch<'a>(batches: &'a VecDeque<AppendedBatch>, batch: &Numbering) -> Option<&'a AppendedBatch> {
     batches
         .iter()
         .rev()

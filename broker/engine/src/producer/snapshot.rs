@@ -20,13 +20,15 @@ const VERSION: u8 = 1;
 const HEAD_LEN: usize = 5;
 const PRODUCER_LEN: usize = 23;
 const BATCH_LEN: usize = 56;
-const WINDOW_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
+const BATCHES_PER_PRODUCER_MAX: usize = limits::PRODUCE_WINDOW_BATCHES as usize;
 
 pub(super) const BATCHES_MAX: usize =
     (limits::PRODUCER_SNAPSHOT_BYTES_MAX - HEAD_LEN - limits::PRODUCERS_PER_PARTITION * PRODUCER_LEN)
         / BATCH_LEN;
 
-const _: () = assert!(WINDOW_MAX <= u8::MAX as usize && 2 * limits::PRODUCERS_PER_PARTITION <= BATCHES_MAX);
+const _: () = assert!(
+    BATCHES_PER_PRODUCER_MAX <= u8::MAX as usize && 2 * limits::PRODUCERS_PER_PARTITION <= BATCHES_MAX
+);
 
 /// Why a snapshot cannot be decoded. The state is then rebuilt from the log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -72,7 +74,7 @@ impl ProducerStates {
     /// # Errors
     /// If the bytes are not a valid snapshot. Allocation is bounded by their length.
     pub fn decode(bytes: &[u8], limits: ProducerLimits) -> Result<ProducerStates, SnapshotError> {
-        let mut fields = Fields(bytes);
+        let mut fields = FieldReader(bytes);
         let version = fields.take::<1>()?[0];
         if version != VERSION {
             return Err(SnapshotError::Version(version));
@@ -107,17 +109,17 @@ impl ProducerStates {
         self.keep_newest(self.limits.producers);
         self.count_batches();
         if self.batches > self.limits.batches {
-            self.shorten_oldest();
+            self.trim_oldest_producers();
         }
     }
 }
 
-fn decode_producer(fields: &mut Fields<'_>) -> Result<Producer, SnapshotError> {
+fn decode_producer(fields: &mut FieldReader<'_>) -> Result<Producer, SnapshotError> {
     let epoch = ProducerEpoch(u16::from_le_bytes(fields.take()?));
     let next = Sequence(fields.u32()?);
     let appended_at = Timestamp(fields.u64()? as i64);
     let batches = usize::from(fields.take::<1>()?[0]);
-    if epoch > ProducerEpoch::MAX || next > Sequence::MAX || batches > WINDOW_MAX {
+    if epoch > ProducerEpoch::MAX || next > Sequence::MAX || batches > BATCHES_PER_PRODUCER_MAX {
         return Err(SnapshotError::Field("epoch, sequence or number of batches"));
     }
     let mut decoded = VecDeque::new();
@@ -129,11 +131,11 @@ fn decode_producer(fields: &mut Fields<'_>) -> Result<Producer, SnapshotError> {
         }
         decoded.push_back(batch);
     }
-    number_backwards(&mut decoded, next);
+    restore_sequences(&mut decoded, next);
     Ok(Producer { epoch, next, batches: decoded, appended_at })
 }
 
-fn decode_batch(fields: &mut Fields<'_>) -> Result<AppendedBatch, SnapshotError> {
+fn decode_batch(fields: &mut FieldReader<'_>) -> Result<AppendedBatch, SnapshotError> {
     let count = fields.u32()?;
     let base_offset = Offset(fields.u64()?);
     if count == 0 || count as usize > limits::BATCH_RECORDS_MAX {
@@ -152,7 +154,7 @@ fn decode_batch(fields: &mut Fields<'_>) -> Result<AppendedBatch, SnapshotError>
     })
 }
 
-fn number_backwards(batches: &mut VecDeque<AppendedBatch>, next: Sequence) {
+fn restore_sequences(batches: &mut VecDeque<AppendedBatch>, next: Sequence) {
     let mut end = next;
     for batch in batches.iter_mut().rev() {
         batch.base_sequence = end.minus(batch.count);
@@ -161,9 +163,9 @@ fn number_backwards(batches: &mut VecDeque<AppendedBatch>, next: Sequence) {
 }
 
 /// Reads fixed-width fields from the front of a slice.
-struct Fields<'a>(&'a [u8]);
+struct FieldReader<'a>(&'a [u8]);
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], SnapshotError> {
         let (field, rest) = self.0.split_first_chunk::<N>().ok_or(SnapshotError::Length)?;
         self.0 = rest;

@@ -18,7 +18,7 @@ pub enum LeaderAction {
     /// Respond to the follow request that was just handled.
     Respond(FollowResponse),
     /// Ask the controller to change the ISR, and feed the outcome back.
-    Propose(Proposal),
+    Propose(IsrProposal),
     /// Append and acknowledge nothing more in this leader epoch.
     Resign {
         /// The reason.
@@ -71,7 +71,7 @@ impl FollowRejection {
 
 /// A leader's request to change the ISR: a compare-and-set on the partition epoch.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Proposal {
+pub struct IsrProposal {
     /// Distinguishes it from the leader's other proposals.
     pub number: u64,
     /// The leader epoch.

@@ -7,7 +7,7 @@ use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 
 /// A broker's request to follow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Follow {
+pub struct FollowRequest {
     /// The follower's id.
     pub follower: BrokerId,
     /// Its broker epoch.
@@ -32,7 +32,7 @@ pub struct EpochEnd {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Comparison {
+pub(super) enum LogComparison {
     /// It is a prefix of the leader's.
     Prefix,
     /// They diverge, at this offset at the latest.
@@ -42,17 +42,17 @@ pub(super) enum Comparison {
 }
 
 /// Compares the follower's log end with the end of its last epoch in the leader's log. Runs on the leader.
-pub(super) fn compare(follow: &Follow, log_start: Offset, log_end: Offset) -> Comparison {
+pub(super) fn compare_logs(follow: &FollowRequest, log_start: Offset, log_end: Offset) -> LogComparison {
     if follow.end < log_start {
-        return Comparison::Unrelated;
+        return LogComparison::Unrelated;
     }
     match (follow.last_epoch, follow.known) {
         // The follower has no records that could differ.
-        (None, _) if follow.end <= log_end => Comparison::Prefix,
-        (Some(last), Some(known)) if known.epoch == last && follow.end <= known.end => Comparison::Prefix,
-        (Some(_), Some(known)) if known.end < log_start => Comparison::Unrelated,
-        (Some(_), Some(known)) => Comparison::Diverging(known),
-        (None, _) | (Some(_), None) => Comparison::Unrelated,
+        (None, _) if follow.end <= log_end => LogComparison::Prefix,
+        (Some(last), Some(known)) if known.epoch == last && follow.end <= known.end => LogComparison::Prefix,
+        (Some(_), Some(known)) if known.end < log_start => LogComparison::Unrelated,
+        (Some(_), Some(known)) => LogComparison::Diverging(known),
+        (None, _) | (Some(_), None) => LogComparison::Unrelated,
     }
 }
 

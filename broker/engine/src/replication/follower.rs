@@ -21,7 +21,7 @@ use super::epochs::{EpochEnd, truncation_point};
 use super::message::FollowerInput;
 use super::progress::Progress;
 use crate::Time;
-use crate::machine::Reactive;
+use crate::machine::EventMachine;
 use crate::mutant::{self, Mutant};
 
 /// The initial state of a [`Follower`].
@@ -60,7 +60,7 @@ pub struct Follower {
     high_watermark: Offset,
     ends: Progress,
     is_counted: bool,
-    reset: Reset,
+    reset: ResetState,
     /// The replica was reported to the controller as suspect.
     is_reported: bool,
     phase: Phase,
@@ -81,7 +81,7 @@ pub struct Follower {
 
 /// Whether the log must be dropped and fetched whole.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Reset {
+enum ResetState {
     NotNeeded,
     /// Only after the leader has shown that it has the log's committed records. Holds the leader epoch and the end to compare next.
     AfterComparison(Option<LeaderEpoch>, Offset),
@@ -119,7 +119,7 @@ impl Follower {
             high_watermark: start.high_watermark,
             ends: start.ends,
             is_counted: start.is_counted,
-            reset: Reset::NotNeeded,
+            reset: ResetState::NotNeeded,
             is_reported: false,
             phase: Phase::Waiting,
             is_linked: false,
@@ -131,9 +131,9 @@ impl Follower {
             reset_at: None,
             discardable_before: start.discardable_before,
         };
-        follower.check();
+        follower.assert_invariants();
         if start.is_damaged {
-            follower.require_comparison();
+            follower.reset_after_comparison();
             follower.report_suspect(actions);
         }
         follower
@@ -167,12 +167,12 @@ impl Follower {
     /// Returns whether the leader's frames may have another chain although the logs have not diverged. That
     /// happens if this log ends where the leader's starts: a leader that copied an empty log has never seen
     /// the chain, and starts a new one.
-    pub fn may_meet_new_chain(&self) -> bool {
+    pub fn may_see_new_checksum_chain(&self) -> bool {
         let end = Some(self.ends.log_end);
         self.leader_start == end && self.reset_at != end && !mutant::is_on(Mutant::ResetForNewChain)
     }
 
-    fn ask(&mut self, actions: &mut Vec<FollowerAction>) {
+    fn send_follow_request(&mut self, actions: &mut Vec<FollowerAction>) {
         if !self.is_linked || self.has_failed {
             self.phase = Phase::Waiting;
             return;
@@ -180,32 +180,32 @@ impl Follower {
         self.retry_at = None;
         let (last_epoch, end);
         (self.phase, (last_epoch, end)) = match self.reset {
-            Reset::AfterComparison(epoch, end) if !self.is_counted => (Phase::Comparing, (epoch, end)),
-            Reset::AfterComparison(..) | Reset::Due => (Phase::Asking, (None, Offset::ZERO)),
-            Reset::NotNeeded => (Phase::Asking, (self.last_epoch, self.ends.log_end)),
+            ResetState::AfterComparison(epoch, end) if !self.is_counted => (Phase::Comparing, (epoch, end)),
+            ResetState::AfterComparison(..) | ResetState::Due => (Phase::Asking, (None, Offset::ZERO)),
+            ResetState::NotNeeded => (Phase::Asking, (self.last_epoch, self.ends.log_end)),
         };
         actions.push(FollowerAction::Follow { leader_epoch: self.leader_epoch, last_epoch, end });
     }
 
     /// Schedules the reset of a damaged log. It is compared with the leader's first, unless this leader has
     /// already accepted it or it has no committed records.
-    fn require_comparison(&mut self) {
-        self.reset = match self.leader_start.is_none() && self.must_keep(self.log_start) {
-            true => Reset::AfterComparison(self.last_epoch, self.ends.log_end),
-            false => Reset::Due,
+    fn reset_after_comparison(&mut self) {
+        self.reset = match self.leader_start.is_none() && self.has_commits_after(self.log_start) {
+            true => ResetState::AfterComparison(self.last_epoch, self.ends.log_end),
+            false => ResetState::Due,
         };
     }
 
     fn needs_reset(&self) -> bool {
-        self.reset != Reset::NotNeeded
+        self.reset != ResetState::NotNeeded
     }
 
     fn schedule_reset(&mut self, actions: &mut Vec<FollowerAction>) {
         if !self.needs_reset() {
-            self.reset = Reset::Due;
+            self.reset = ResetState::Due;
         }
         self.report_suspect(actions);
-        self.ask(actions);
+        self.send_follow_request(actions);
     }
 
     /// Reports the replica as suspect, so that the controller does not count on it until it has caught up.
@@ -218,20 +218,20 @@ impl Follower {
 
     /// Returns whether this log has committed records after `shared`, the end of its common prefix with the
     /// leader, that may not be discarded.
-    fn must_keep(&self, shared: Offset) -> bool {
+    fn has_commits_after(&self, shared: Offset) -> bool {
         let is_discardable = self.last_epoch.is_none_or(|last| last < self.discardable_before);
         shared < self.high_watermark && !is_discardable && !mutant::is_on(Mutant::KeepCommitted)
     }
 
     /// Keeps the log unchanged, and reports the leader that lacks its committed records.
-    fn keep(&mut self, now: Time, shared: Offset, actions: &mut Vec<FollowerAction>) {
+    fn refuse_truncation(&mut self, now: Time, shared: Offset, actions: &mut Vec<FollowerAction>) {
         self.phase = Phase::Waiting;
         self.retry_at = Some(now + limits::LACKING_LEADER_RETRY_INTERVAL);
         actions.push(FollowerAction::Unfollow);
         actions.push(FollowerAction::LeaderLacks { from: shared });
     }
 
-    fn accepted(
+    fn on_follow_accepted(
         &mut self,
         now: Time,
         from: Offset,
@@ -250,42 +250,42 @@ impl Follower {
             self.report_suspect(actions);
             return;
         }
-        if let Reset::AfterComparison(_, end) = self.reset {
+        if let ResetState::AfterComparison(_, end) = self.reset {
             if self.phase == Phase::Comparing {
-                if from != end && self.must_keep(from) {
-                    self.keep(now, from, actions);
+                if from != end && self.has_commits_after(from) {
+                    self.refuse_truncation(now, from, actions);
                     return;
                 }
-                self.reset = Reset::Due;
+                self.reset = ResetState::Due;
             }
-            self.ask(actions);
+            self.send_follow_request(actions);
             return;
         }
         if let Some(to) = self.cut_later.take() {
             self.phase = Phase::Fetching;
-            self.publish(high_watermark, log_start, actions);
+            self.advance_offsets(high_watermark, log_start, actions);
             self.phase = Phase::Truncating;
             actions.push(FollowerAction::Truncate { to, is_committed: true });
             return;
         }
-        if !self.needs_reset() && from != self.ends.log_end && self.must_keep(from) {
-            self.keep(now, from, actions);
+        if !self.needs_reset() && from != self.ends.log_end && self.has_commits_after(from) {
+            self.refuse_truncation(now, from, actions);
             return;
         }
         // The whole log lies before the leader's, and records not known to be committed may never have been.
         let is_dubious = from == log_start && self.high_watermark < from;
         if self.needs_reset() || from != self.ends.log_end || is_dubious {
-            self.restart(from, actions);
+            self.reset_log_at(from, actions);
             return;
         }
         self.phase = Phase::Fetching;
         self.leader_start = Some(log_start);
         self.reported = None;
-        self.report(actions);
-        self.publish(high_watermark, log_start, actions);
+        self.report_progress(actions);
+        self.advance_offsets(high_watermark, log_start, actions);
     }
 
-    fn diverging(
+    fn on_diverging_epoch(
         &mut self,
         now: Time,
         leader: EpochEnd,
@@ -298,15 +298,15 @@ impl Follower {
         let shared = truncation_point(leader, own).filter(|to| *to >= self.log_start);
         // Without a common leader epoch, the leader has no record of this log.
         let shared_end = shared.unwrap_or(self.log_start);
-        if self.must_keep(shared_end) {
-            self.keep(now, shared_end, actions);
+        if self.has_commits_after(shared_end) {
+            self.refuse_truncation(now, shared_end, actions);
             return;
         }
         match shared {
             _ if self.phase == Phase::Comparing => {
-                self.reset =
-                    shared.map_or(Reset::Due, |to| Reset::AfterComparison(own.map(|own| own.epoch), to));
-                self.ask(actions);
+                self.reset = shared
+                    .map_or(ResetState::Due, |to| ResetState::AfterComparison(own.map(|own| own.epoch), to));
+                self.send_follow_request(actions);
             }
             Some(to) if mutant::is_on(Mutant::TruncateBeforeHighWatermark) => {
                 self.cut_later = Some(to);
@@ -322,14 +322,19 @@ impl Follower {
         }
     }
 
-    fn restart(&mut self, at: Offset, actions: &mut Vec<FollowerAction>) {
+    fn reset_log_at(&mut self, at: Offset, actions: &mut Vec<FollowerAction>) {
         self.phase = Phase::Resetting;
         // Records before the leader's log start are deleted everywhere.
         let is_committed = self.high_watermark > at;
         actions.push(FollowerAction::Reset { at, is_committed });
     }
 
-    fn publish(&mut self, high_watermark: Offset, log_start: Offset, actions: &mut Vec<FollowerAction>) {
+    fn advance_offsets(
+        &mut self,
+        high_watermark: Offset,
+        log_start: Offset,
+        actions: &mut Vec<FollowerAction>,
+    ) {
         if self.phase != Phase::Fetching {
             return;
         }
@@ -345,7 +350,7 @@ impl Follower {
     }
 
     /// Reports progress to the leader if the safe end has advanced.
-    fn report(&mut self, actions: &mut Vec<FollowerAction>) {
+    fn report_progress(&mut self, actions: &mut Vec<FollowerAction>) {
         if self.phase != Phase::Fetching {
             return;
         }
@@ -356,15 +361,20 @@ impl Follower {
         }
     }
 
-    fn cut(&mut self, ends: Progress, last_epoch: Option<LeaderEpoch>, actions: &mut Vec<FollowerAction>) {
+    fn on_truncated(
+        &mut self,
+        ends: Progress,
+        last_epoch: Option<LeaderEpoch>,
+        actions: &mut Vec<FollowerAction>,
+    ) {
         self.ends = ends;
         self.last_epoch = last_epoch;
         // A truncation after an unclean election removes committed records.
         self.high_watermark = self.high_watermark.min(ends.log_end);
-        self.ask(actions);
+        self.send_follow_request(actions);
     }
 
-    fn check(&self) {
+    fn assert_invariants(&self) {
         assert!(
             self.log_start <= self.high_watermark && self.high_watermark <= self.ends.log_end,
             "log start {} ≤ high watermark {} ≤ log end {}",
@@ -376,7 +386,7 @@ impl Follower {
     }
 }
 
-impl Reactive for Follower {
+impl EventMachine for Follower {
     type Input = FollowerInput;
     type Action = FollowerAction;
 
@@ -385,7 +395,7 @@ impl Reactive for Follower {
             FollowerInput::LinkUp => {
                 self.is_linked = true;
                 if !self.is_truncating() {
-                    self.ask(actions);
+                    self.send_follow_request(actions);
                 }
             }
             FollowerInput::LinkDown => {
@@ -396,9 +406,9 @@ impl Reactive for Follower {
                 }
             }
             FollowerInput::Accepted { from, high_watermark, log_start } => {
-                self.accepted(now, from, high_watermark, log_start, actions);
+                self.on_follow_accepted(now, from, high_watermark, log_start, actions);
             }
-            FollowerInput::Diverging { leader, own } => self.diverging(now, leader, own, actions),
+            FollowerInput::Diverging { leader, own } => self.on_diverging_epoch(now, leader, own, actions),
             FollowerInput::Refused => {
                 if matches!(self.phase, Phase::Asking | Phase::Comparing | Phase::Fetching) {
                     self.phase = Phase::Waiting;
@@ -406,7 +416,7 @@ impl Reactive for Follower {
                 }
             }
             FollowerInput::Watermarks { high_watermark, log_start } => {
-                self.publish(high_watermark, log_start, actions);
+                self.advance_offsets(high_watermark, log_start, actions);
             }
             FollowerInput::Appended { end, last_epoch } => {
                 assert!(self.is_fetching() && end >= self.ends.log_end, "only what is fetched is appended");
@@ -416,24 +426,24 @@ impl Reactive for Follower {
                 );
                 self.ends.log_end = end;
                 self.last_epoch = Some(last_epoch);
-                self.report(actions);
+                self.report_progress(actions);
             }
             FollowerInput::FramesMismatch if !self.is_fetching() => {}
-            FollowerInput::FramesMismatch if self.may_meet_new_chain() => {
-                self.restart(self.ends.log_end, actions)
+            FollowerInput::FramesMismatch if self.may_see_new_checksum_chain() => {
+                self.reset_log_at(self.ends.log_end, actions)
             }
             FollowerInput::FramesMismatch => self.schedule_reset(actions),
             FollowerInput::LocalDurable { end } => {
                 self.ends.durable_end = self.ends.durable_end.max(end.min(self.ends.log_end));
-                self.report(actions);
+                self.report_progress(actions);
             }
-            FollowerInput::Truncated { ends, last_epoch } => self.cut(ends, last_epoch, actions),
+            FollowerInput::Truncated { ends, last_epoch } => self.on_truncated(ends, last_epoch, actions),
             FollowerInput::ResetDone { at } => {
-                self.reset = Reset::NotNeeded;
+                self.reset = ResetState::NotNeeded;
                 self.reset_at = Some(at);
                 self.log_start = at;
                 self.high_watermark = at;
-                self.cut(Progress { log_end: at, durable_end: at }, None, actions);
+                self.on_truncated(Progress { log_end: at, durable_end: at }, None, actions);
             }
             FollowerInput::Trimmed { start } => {
                 assert!(start >= self.log_start, "the log start goes back only with a restart");
@@ -456,7 +466,7 @@ impl Reactive for Follower {
             FollowerInput::Damaged => {
                 if !self.is_truncating() {
                     if !self.needs_reset() {
-                        self.require_comparison();
+                        self.reset_after_comparison();
                     }
                     actions.push(FollowerAction::Unfollow);
                     self.schedule_reset(actions);
@@ -470,17 +480,17 @@ impl Reactive for Follower {
                 self.is_reported = false;
                 if self.needs_reset() && self.phase == Phase::Waiting {
                     self.report_suspect(actions);
-                    self.ask(actions);
+                    self.send_follow_request(actions);
                 }
-                self.report(actions);
+                self.report_progress(actions);
             }
             FollowerInput::TimePassed => {
                 if self.retry_at.is_some_and(|at| at <= now) {
-                    self.ask(actions);
+                    self.send_follow_request(actions);
                 }
             }
         }
-        self.check();
+        self.assert_invariants();
     }
 
     fn deadline(&self) -> Option<Time> {

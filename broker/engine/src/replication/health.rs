@@ -19,8 +19,8 @@ use quire_protocol::Offset;
 /// The health of a replica. `E` is the error for rejected writes, and `S` a resource that the log can run short of.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Health<E, S> {
-    trust: Trust,
-    writes: Writes<E>,
+    trust: Completeness,
+    writes: WriteStatus<E>,
     /// Outlasts the failed append until there is enough of the resource for other brokers to rely on this one again.
     shortage: Option<S>,
     /// A failed log is reset only once: a disk that fails again is left alone until the broker restarts.
@@ -32,7 +32,7 @@ pub struct Health<E, S> {
 /// An incomplete replica must reach the largest high watermark that a leader has sent it, `None` before the first. Its own log end is no
 /// guide: a divergent tail puts it too far, and a loss not far enough.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trust {
+pub enum Completeness {
     /// It has them all.
     Trusted,
     /// It may be incomplete, and the metadata does not show that yet. Registration reports only the partitions that the broker knows of,
@@ -48,7 +48,7 @@ pub enum Trust {
 
 /// Whether a replica accepts writes, and if not, the error that rejects them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Writes<E> {
+pub enum WriteStatus<E> {
     /// It accepts them.
     Accepted,
     /// The log has a later leader epoch than the metadata.
@@ -63,7 +63,7 @@ pub enum Writes<E> {
 
 /// The changes to its log that an election allows the new leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mandate {
+pub enum ElectionKind {
     /// Lead with the log as it is. Other replicas have the records too.
     Clean,
     /// Also recover records that a reset set aside: a salvage was interrupted, or the other replicas were given up during a refetch.
@@ -74,30 +74,33 @@ pub enum Mandate {
 
 impl<E, S: Copy> Health<E, S> {
     /// Creates the health of a log that was just opened.
-    pub fn new(trust: Trust, writes: Writes<E>, shortage: Option<S>) -> Health<E, S> {
+    pub fn new(trust: Completeness, writes: WriteStatus<E>, shortage: Option<S>) -> Health<E, S> {
         Health { trust, writes, shortage, was_reset_after_failure: false }
     }
 
     /// Returns whether the replica has every record that it acknowledged.
-    pub fn trust(&self) -> Trust {
+    pub fn completeness(&self) -> Completeness {
         self.trust
     }
 
     /// Returns whether the replica must catch up before the controller may count on it.
     pub fn is_incomplete(&self) -> bool {
-        matches!(self.trust, Trust::Unreported(_) | Trust::Refetching(_))
+        matches!(self.trust, Completeness::Unreported(_) | Completeness::Refetching(_))
     }
 
     /// Returns whether writes are rejected only because the metadata is behind the log.
-    pub fn is_outdated(&self) -> bool {
-        matches!(self.writes, Writes::Outdated(_))
+    pub fn is_metadata_behind(&self) -> bool {
+        matches!(self.writes, WriteStatus::Outdated(_))
     }
 
     /// Returns the error for writes, if they are rejected.
     pub fn write_error(&self) -> Option<&E> {
         match &self.writes {
-            Writes::Accepted => None,
-            Writes::Outdated(it) | Writes::Damaged(it) | Writes::Failed(it) | Writes::Stopped(it) => Some(it),
+            WriteStatus::Accepted => None,
+            WriteStatus::Outdated(it)
+            | WriteStatus::Damaged(it)
+            | WriteStatus::Failed(it)
+            | WriteStatus::Stopped(it) => Some(it),
         }
     }
 
@@ -107,7 +110,7 @@ impl<E, S: Copy> Health<E, S> {
     }
 
     /// Returns whether only a shortage blocks writes, so that the log should keep trying to allocate space.
-    pub fn awaits_room(&self) -> bool {
+    pub fn is_blocked_by_shortage(&self) -> bool {
         self.shortage.is_some() && self.write_error().is_none()
     }
 
@@ -115,7 +118,7 @@ impl<E, S: Copy> Health<E, S> {
     /// records can be read.
     pub fn may_lead(&self, is_only_replica: bool) -> bool {
         let is_intact = self.write_error().is_none() && !self.is_incomplete();
-        self.trust != Trust::Salvaging && (is_only_replica || is_intact)
+        self.trust != Completeness::Salvaging && (is_only_replica || is_intact)
     }
 
     /// Returns whether a failed log may still be reset and refetched.
@@ -125,68 +128,68 @@ impl<E, S: Copy> Health<E, S> {
 
     /// Handles metadata of the current broker epoch that does not count on the replica. The controller's later decisions can be relied on.
     pub fn on_excluded(&mut self) {
-        if let Trust::Unreported(_) = self.trust {
-            self.trust = Trust::Suspect;
+        if let Completeness::Unreported(_) = self.trust {
+            self.trust = Completeness::Suspect;
         }
     }
 
     /// Handles the high watermark with which a leader accepted the replica as a follower.
     pub fn on_leader_high_watermark(&mut self, high_watermark: Offset) {
-        if let Trust::Unreported(target) | Trust::Refetching(target) = &mut self.trust {
+        if let Completeness::Unreported(target) | Completeness::Refetching(target) = &mut self.trust {
             *target = (*target).max(Some(high_watermark));
         }
     }
 
     /// Handles a follower's progress. Records before `safe_end` are as durable as the topic requires.
     pub fn on_progress(&mut self, safe_end: Offset) {
-        if let Trust::Unreported(Some(target)) | Trust::Refetching(Some(target)) = self.trust
+        if let Completeness::Unreported(Some(target)) | Completeness::Refetching(Some(target)) = self.trust
             && safe_end >= target
         {
-            self.trust = Trust::Suspect;
+            self.trust = Completeness::Suspect;
         }
     }
 
     /// Handles current metadata that has the replica in the ISR, while its log is intact. Returns whether that ends the suspicion.
     pub fn on_in_sync(&mut self) -> bool {
-        let is_cleared = self.trust == Trust::Suspect;
+        let is_cleared = self.trust == Completeness::Suspect;
         if is_cleared {
-            self.trust = Trust::Trusted;
+            self.trust = Completeness::Trusted;
         }
         is_cleared
     }
 
     /// Handles the replica's election. A log is intact if it is neither damaged nor failed.
-    pub fn on_elected(&mut self, mandate: Mandate, is_intact: bool, has_records_aside: bool) {
+    pub fn on_elected(&mut self, mandate: ElectionKind, is_intact: bool, has_records_aside: bool) {
         self.trust = match mandate {
-            Mandate::OnlyCopy | Mandate::Unclean if has_records_aside => Trust::Salvaging,
-            Mandate::Unclean if !is_intact => Trust::Salvaging,
-            Mandate::Unclean if self.is_incomplete() => Trust::Suspect,
-            Mandate::Clean | Mandate::OnlyCopy | Mandate::Unclean => self.trust,
+            ElectionKind::OnlyCopy | ElectionKind::Unclean if has_records_aside => Completeness::Salvaging,
+            ElectionKind::Unclean if !is_intact => Completeness::Salvaging,
+            ElectionKind::Unclean if self.is_incomplete() => Completeness::Suspect,
+            ElectionKind::Clean | ElectionKind::OnlyCopy | ElectionKind::Unclean => self.trust,
         };
     }
 
     /// Handles metadata that has reached the log's leader epoch. Returns whether writes resume.
-    pub fn on_epoch_reached(&mut self) -> bool {
-        let resumes = self.is_outdated();
+    pub fn on_metadata_caught_up(&mut self) -> bool {
+        let resumes = self.is_metadata_behind();
         if resumes {
-            self.writes = Writes::Accepted;
+            self.writes = WriteStatus::Accepted;
         }
         resumes
     }
 
     /// Handles damage in the log. Returns whether the state changed: an earlier reason to reject writes stays, unless it is temporary.
     pub fn on_damage(&mut self, error: E) -> bool {
-        let is_first = matches!(self.writes, Writes::Accepted | Writes::Outdated(_));
+        let is_first = matches!(self.writes, WriteStatus::Accepted | WriteStatus::Outdated(_));
         if is_first {
             // A damaged log neither appends nor looks for room, so a shortage would never end.
-            (self.writes, self.shortage) = (Writes::Damaged(error), None);
+            (self.writes, self.shortage) = (WriteStatus::Damaged(error), None);
         }
         is_first
     }
 
     /// Handles a failed write or sync, and the shortage that caused it, if any.
     pub fn on_failure(&mut self, error: E, shortage: Option<S>) {
-        (self.writes, self.shortage) = (Writes::Failed(error), shortage);
+        (self.writes, self.shortage) = (WriteStatus::Failed(error), shortage);
     }
 
     /// Handles the start of a shortage, or with `None` its end.
@@ -201,24 +204,24 @@ impl<E, S: Copy> Health<E, S> {
 
     /// Handles the end of a reset, which removes the log's damage and its records. Returns whether writes resume.
     pub fn on_reset_done(&mut self) -> bool {
-        if self.trust != Trust::Salvaging {
-            self.trust = Trust::Refetching(None);
+        if self.trust != Completeness::Salvaging {
+            self.trust = Completeness::Refetching(None);
         }
-        !matches!(std::mem::replace(&mut self.writes, Writes::Accepted), Writes::Accepted)
+        !matches!(std::mem::replace(&mut self.writes, WriteStatus::Accepted), WriteStatus::Accepted)
     }
 
     /// Handles the closing or removal of the partition. An earlier reason to reject writes stays.
     pub fn on_stop(&mut self, error: E) {
-        if let Writes::Accepted = self.writes {
-            self.writes = Writes::Stopped(error);
+        if let WriteStatus::Accepted = self.writes {
+            self.writes = WriteStatus::Stopped(error);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Trust::{Refetching, Salvaging, Suspect, Trusted, Unreported};
-    use super::Writes::{Accepted, Damaged, Failed, Outdated, Stopped};
+    use super::Completeness::{Refetching, Salvaging, Suspect, Trusted, Unreported};
+    use super::WriteStatus::{Accepted, Damaged, Failed, Outdated, Stopped};
     use super::*;
 
     type Input = fn(&mut Health<u8, ()>);
@@ -235,7 +238,7 @@ mod tests {
             Suspect,
             Salvaging,
         ];
-        let changed = |changes: &[(usize, Trust)]| {
+        let changed = |changes: &[(usize, Completeness)]| {
             let mut to = from;
             changes.iter().for_each(|(at, trust)| to[*at] = *trust);
             to
@@ -249,12 +252,12 @@ mod tests {
             (|it| it.on_progress(Offset(8)), changed(&[(2, Suspect)])),
             (|it| it.on_progress(Offset(9)), changed(&[(2, Suspect), (4, Suspect)])),
             (|it| _ = it.on_in_sync(), changed(&[(5, Trusted)])),
-            (|it| it.on_elected(Mandate::Clean, false, true), from),
-            (|it| it.on_elected(Mandate::OnlyCopy, false, false), from),
-            (|it| it.on_elected(Mandate::OnlyCopy, true, true), [Salvaging; 7]),
-            (|it| it.on_elected(Mandate::Unclean, false, false), [Salvaging; 7]),
+            (|it| it.on_elected(ElectionKind::Clean, false, true), from),
+            (|it| it.on_elected(ElectionKind::OnlyCopy, false, false), from),
+            (|it| it.on_elected(ElectionKind::OnlyCopy, true, true), [Salvaging; 7]),
+            (|it| it.on_elected(ElectionKind::Unclean, false, false), [Salvaging; 7]),
             (
-                |it| it.on_elected(Mandate::Unclean, true, false),
+                |it| it.on_elected(ElectionKind::Unclean, true, false),
                 changed(&[1, 2, 3, 4].map(|at| (at, Suspect))),
             ),
             (|it| _ = it.on_reset_done(), changed(&[0, 1, 2, 4, 5].map(|at| (at, Refetching(None))))),
@@ -272,7 +275,7 @@ mod tests {
     fn writes_follow_their_transition_table() {
         let from = [Accepted, Outdated(0), Damaged(0), Failed(0), Stopped(0)];
         let table: [(Input, _); 5] = [
-            (|it| _ = it.on_epoch_reached(), [Accepted, Accepted, Damaged(0), Failed(0), Stopped(0)]),
+            (|it| _ = it.on_metadata_caught_up(), [Accepted, Accepted, Damaged(0), Failed(0), Stopped(0)]),
             (|it| _ = it.on_damage(1), [Damaged(1), Damaged(1), Damaged(0), Failed(0), Stopped(0)]),
             (|it| it.on_failure(1, None), [const { Failed(1) }; 5]),
             (|it| _ = it.on_reset_done(), [const { Accepted }; 5]),

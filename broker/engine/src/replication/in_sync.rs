@@ -9,7 +9,7 @@ use super::progress::Progress;
 use crate::Time;
 
 #[derive(Debug, Clone)]
-pub(super) struct Peer {
+pub(super) struct FollowerState {
     pub(super) progress: Progress,
     /// The broker epoch of its follow request in this leader epoch; `None` if it has not followed.
     pub(super) followed_as: Option<u64>,
@@ -26,34 +26,34 @@ pub(super) struct Peer {
 #[derive(Debug, Clone, Copy)]
 struct Lag {
     caught_up_at: Time,
-    mark: Option<Mark>,
+    mark: Option<LogEndSample>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Mark {
+struct LogEndSample {
     at: Time,
     end: Offset,
 }
 
-impl Peer {
+impl FollowerState {
     /// Creates the state of a follower that has not followed yet. It has the allowed lag time to do so.
-    pub(super) fn unknown(now: Time, log_end: Offset) -> Peer {
-        Peer {
+    pub(super) fn unconnected(now: Time, log_end: Offset) -> FollowerState {
+        FollowerState {
             progress: Progress::default(),
             followed_as: None,
             has_reported: false,
-            lag: Lag { caught_up_at: now, mark: Some(Mark { at: now, end: log_end }) },
+            lag: Lag { caught_up_at: now, mark: Some(LogEndSample { at: now, end: log_end }) },
         }
     }
 
-    pub(super) fn log_grew(&mut self, now: Time, end: Offset) {
+    pub(super) fn on_log_growth(&mut self, now: Time, end: Offset) {
         if self.lag.mark.is_none() {
-            self.lag = Lag { caught_up_at: now, mark: Some(Mark { at: now, end }) };
+            self.lag = Lag { caught_up_at: now, mark: Some(LogEndSample { at: now, end }) };
         }
     }
 
     /// Updates the lag after the follower's progress or the `sync` setting changed.
-    pub(super) fn measure(&mut self, now: Time, sync: Sync, log_end: Offset) {
+    pub(super) fn update_lag(&mut self, now: Time, sync: Sync, log_end: Offset) {
         let safe_end = self.progress.safe_end(sync);
         if self.followed_as.is_some() && safe_end >= log_end {
             self.lag = Lag { caught_up_at: now, mark: None };
@@ -65,11 +65,11 @@ impl Peer {
             None => self.lag.caught_up_at,
         };
         self.lag.caught_up_at = self.lag.caught_up_at.max(reached);
-        self.lag.mark = Some(Mark { at: now, end: log_end });
+        self.lag.mark = Some(LogEndSample { at: now, end: log_end });
     }
 
     /// Returns when the follower will count as lagging without further progress; `None` if it is caught up.
-    pub(super) fn lags_at(&self, lag_max: Duration) -> Option<Time> {
+    pub(super) fn lag_deadline(&self, lag_max: Duration) -> Option<Time> {
         self.lag.mark.map(|_| self.lag.caught_up_at + lag_max)
     }
 }
@@ -80,56 +80,56 @@ mod tests {
 
     const LAG_MAX: Duration = Duration::from_millis(100);
 
-    fn at(ms: u64) -> Time {
+    fn time_at_ms(ms: u64) -> Time {
         Time::after_origin(Duration::from_millis(ms))
     }
 
     /// A follower that had all ten records at the start.
-    fn caught_up() -> Peer {
-        let mut peer = Peer::unknown(at(0), Offset(10));
+    fn caught_up_follower() -> FollowerState {
+        let mut peer = FollowerState::unconnected(time_at_ms(0), Offset(10));
         peer.followed_as = Some(1);
-        reached(&mut peer, 0, 10, 10);
-        assert_eq!(peer.lags_at(LAG_MAX), None);
+        report_progress(&mut peer, 0, 10, 10);
+        assert_eq!(peer.lag_deadline(LAG_MAX), None);
         peer
     }
 
-    fn reached(peer: &mut Peer, now: u64, end: u64, log_end: u64) {
+    fn report_progress(peer: &mut FollowerState, now: u64, end: u64, log_end: u64) {
         peer.progress = Progress { log_end: Offset(end), durable_end: Offset(end) };
-        peer.measure(at(now), Sync::Always, Offset(log_end));
+        peer.update_lag(time_at_ms(now), Sync::Always, Offset(log_end));
     }
 
     #[test]
     fn caught_up_follower_never_lags_while_idle() {
-        let mut peer = caught_up();
-        peer.log_grew(at(5000), Offset(11));
-        assert_eq!(peer.lags_at(LAG_MAX), Some(at(5100)), "counted from when there was more");
-        peer.log_grew(at(5050), Offset(12));
-        assert_eq!(peer.lags_at(LAG_MAX), Some(at(5100)), "more does not give it more time");
-        reached(&mut peer, 5060, 12, 12);
-        assert_eq!(peer.lags_at(LAG_MAX), None);
+        let mut peer = caught_up_follower();
+        peer.on_log_growth(time_at_ms(5000), Offset(11));
+        assert_eq!(peer.lag_deadline(LAG_MAX), Some(time_at_ms(5100)), "counted from when there was more");
+        peer.on_log_growth(time_at_ms(5050), Offset(12));
+        assert_eq!(peer.lag_deadline(LAG_MAX), Some(time_at_ms(5100)), "more does not give it more time");
+        report_progress(&mut peer, 5060, 12, 12);
+        assert_eq!(peer.lag_deadline(LAG_MAX), None);
     }
 
     #[test]
     fn a_follower_that_is_always_a_little_behind_stays() {
-        let mut peer = caught_up();
+        let mut peer = caught_up_follower();
         // The leader appends ten records every 10 ms, and the follower has all but the last ten.
         for round in 1..100 {
             let now = 10 * round;
-            peer.log_grew(at(now), Offset(10 + now));
-            reached(&mut peer, now + 1, now, 10 + now);
-            assert!(peer.lags_at(LAG_MAX).is_none_or(|due| due > at(now + 10)), "at {now}");
+            peer.on_log_growth(time_at_ms(now), Offset(10 + now));
+            report_progress(&mut peer, now + 1, now, 10 + now);
+            assert!(peer.lag_deadline(LAG_MAX).is_none_or(|due| due > time_at_ms(now + 10)), "at {now}");
         }
     }
 
     #[test]
     fn follower_that_falls_ever_further_behind_lags() {
-        let mut peer = caught_up();
+        let mut peer = caught_up_follower();
         let mut gone_at = None;
         for round in 1..100 {
             let now = 10 * round;
-            peer.log_grew(at(now), Offset(10 + now));
-            reached(&mut peer, now + 1, 10 + now / 2, 10 + now);
-            if peer.lags_at(LAG_MAX).is_some_and(|due| due <= at(now + 1)) {
+            peer.on_log_growth(time_at_ms(now), Offset(10 + now));
+            report_progress(&mut peer, now + 1, 10 + now / 2, 10 + now);
+            if peer.lag_deadline(LAG_MAX).is_some_and(|due| due <= time_at_ms(now + 1)) {
                 gone_at.get_or_insert(now);
             }
         }
@@ -138,8 +138,8 @@ mod tests {
 
     #[test]
     fn follower_that_never_followed_lags_from_the_start() {
-        let mut peer = Peer::unknown(at(7), Offset::ZERO);
-        peer.measure(at(50), Sync::Always, Offset::ZERO);
-        assert_eq!(peer.lags_at(LAG_MAX), Some(at(107)));
+        let mut peer = FollowerState::unconnected(time_at_ms(7), Offset::ZERO);
+        peer.update_lag(time_at_ms(50), Sync::Always, Offset::ZERO);
+        assert_eq!(peer.lag_deadline(LAG_MAX), Some(time_at_ms(107)));
     }
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 
-use super::action::{FollowRejection, FollowResponse, LeaderAction, Proposal, ResignReason};
-use super::epochs::{Comparison, Follow, compare};
-use super::in_sync::Peer;
+use super::action::{FollowRejection, FollowResponse, IsrProposal, LeaderAction, ResignReason};
+use super::epochs::{FollowRequest, LogComparison, compare_logs};
+use super::in_sync::FollowerState;
 use super::membership::Membership;
 use super::message::{LeaderInput, ProposalOutcome};
 use super::progress::{CommitRule, Progress, committed_end};
 use crate::Time;
-use crate::machine::Reactive;
+use crate::machine::EventMachine;
 use crate::mutant::{self, Mutant};
 
 /// The initial state of a [`Leader`].
@@ -54,10 +54,10 @@ pub struct Leader {
     replica_lag: Duration,
     local: Progress,
     /// The other replicas.
-    peers: BTreeMap<BrokerId, Peer>,
+    peers: BTreeMap<BrokerId, FollowerState>,
     membership: Membership,
     /// The proposal in flight.
-    proposal: Option<Proposal>,
+    proposal: Option<IsrProposal>,
     /// Members of proposals with an unknown outcome. They may be in the ISR until the partition epoch ends.
     unresolved: BTreeSet<BrokerId>,
     proposals: u64,
@@ -94,9 +94,9 @@ impl Leader {
             high_watermark: start.high_watermark,
             has_resigned: false,
         };
-        leader.sync_peers(now);
-        leader.check();
-        leader.commit(actions);
+        leader.update_follower_set(now);
+        leader.assert_invariants();
+        leader.advance_high_watermark(actions);
         leader
     }
 
@@ -122,7 +122,7 @@ impl Leader {
 
     /// Returns whether the high watermark has reached the leader epoch's start. Until then readers get no end
     /// offset and no out-of-range error beyond it: the previous leader may have exposed a higher one.
-    pub fn is_settled(&self) -> bool {
+    pub fn has_committed_epoch_start(&self) -> bool {
         self.high_watermark >= self.epoch_start
     }
 
@@ -152,7 +152,7 @@ impl Leader {
     }
 
     /// Returns the lowest durable end of all replicas, in sync or not; 0 until all have followed this epoch.
-    pub fn end_on_every_disk(&self) -> Offset {
+    pub fn min_durable_end(&self) -> Offset {
         let replicas = self.membership.replicas.keys();
         let ends =
             replicas.map(|id| self.progress_of(*id).map_or(Offset::ZERO, |progress| progress.durable_end));
@@ -195,7 +195,7 @@ impl Leader {
         maximal
     }
 
-    fn commit(&mut self, actions: &mut Vec<LeaderAction>) {
+    fn advance_high_watermark(&mut self, actions: &mut Vec<LeaderAction>) {
         let is_gated = !self.has_enough_replicas() && !mutant::is_on(Mutant::MinIsrGate);
         if self.has_resigned || is_gated {
             return;
@@ -208,19 +208,20 @@ impl Leader {
         }
     }
 
-    fn follow(&mut self, now: Time, follow: &Follow) -> FollowResponse {
-        if let Some(refusal) = self.refusal(follow) {
+    fn on_follow_request(&mut self, now: Time, follow: &FollowRequest) -> FollowResponse {
+        if let Some(refusal) = self.check_follow_request(follow) {
             return FollowResponse::Refused(refusal);
         }
-        let (from, kept) = match compare(follow, self.log_start, self.local.log_end) {
-            Comparison::Prefix => (follow.end, follow.end),
+        let (from, kept) = match compare_logs(follow, self.log_start, self.local.log_end) {
+            LogComparison::Prefix => (follow.end, follow.end),
             // The follower has none of this log until it has reset its own and reports progress.
-            Comparison::Unrelated => (self.log_start, Offset::ZERO),
-            Comparison::Diverging(at) => return FollowResponse::Diverging(at),
+            LogComparison::Unrelated => (self.log_start, Offset::ZERO),
+            LogComparison::Diverging(at) => return FollowResponse::Diverging(at),
         };
         let current = self.broker_epoch(follow.follower);
         let log_end = self.local.log_end;
-        let peer = self.peers.entry(follow.follower).or_insert_with(|| Peer::unknown(now, log_end));
+        let peer =
+            self.peers.entry(follow.follower).or_insert_with(|| FollowerState::unconnected(now, log_end));
         // Wait for a new report of the durable end: the follower may have truncated and appended since.
         let durable_end = match mutant::is_on(Mutant::ProgressReset) {
             true => peer.progress.durable_end.min(kept),
@@ -235,7 +236,7 @@ impl Leader {
         FollowResponse::Accepted { from }
     }
 
-    fn refusal(&self, follow: &Follow) -> Option<FollowRejection> {
+    fn check_follow_request(&self, follow: &FollowRequest) -> Option<FollowRejection> {
         if self.has_resigned {
             return Some(FollowRejection::NotLeader);
         }
@@ -269,7 +270,7 @@ impl Leader {
         peer.progress.log_end = peer.progress.log_end.max(ends.log_end.min(log_end));
         peer.progress.durable_end =
             peer.progress.durable_end.max(ends.durable_end.min(peer.progress.log_end));
-        peer.measure(now, sync, log_end);
+        peer.update_lag(now, sync, log_end);
     }
 
     fn on_proposal_outcome(&mut self, now: Time, number: u64, outcome: ProposalOutcome) {
@@ -281,7 +282,7 @@ impl Leader {
                     // Nothing changed, so back off before the next proposal.
                     self.propose_after = Some(now + limits::IN_SYNC_RETRY_INTERVAL);
                 }
-                self.adopt(now, membership);
+                self.apply_membership(now, membership);
             }
             // This resolves only this proposal. An earlier one with an unknown outcome may still be applied.
             ProposalOutcome::Refused => self.propose_after = Some(now + limits::IN_SYNC_RETRY_INTERVAL),
@@ -293,7 +294,7 @@ impl Leader {
     }
 
     /// Applies new metadata. After a later partition epoch, earlier proposals were applied or never will be.
-    fn adopt(&mut self, now: Time, membership: Membership) {
+    fn apply_membership(&mut self, now: Time, membership: Membership) {
         match membership.partition_epoch.cmp(&self.membership.partition_epoch) {
             Ordering::Less => return,
             Ordering::Equal => {}
@@ -312,22 +313,22 @@ impl Leader {
                 && let Some(peer) = self.peers.get_mut(id)
                 && peer.followed_as != Some(replica.broker_epoch)
             {
-                *peer = Peer::unknown(now, log_end);
+                *peer = FollowerState::unconnected(now, log_end);
             }
         }
-        self.sync_peers(now);
+        self.update_follower_set(now);
     }
 
-    fn sync_peers(&mut self, now: Time) {
+    fn update_follower_set(&mut self, now: Time) {
         let log_end = self.local.log_end;
         for id in self.membership.replicas.keys().filter(|id| **id != self.broker) {
-            self.peers.entry(*id).or_insert_with(|| Peer::unknown(now, log_end));
+            self.peers.entry(*id).or_insert_with(|| FollowerState::unconnected(now, log_end));
         }
         self.peers.retain(|id, _| self.membership.replicas.contains_key(id));
     }
 
     /// Proposes an ISR change if followers lag or have caught up. One proposal is in flight at a time.
-    fn review(&mut self, now: Time, actions: &mut Vec<LeaderAction>) {
+    fn maybe_propose_isr(&mut self, now: Time, actions: &mut Vec<LeaderAction>) {
         if self.has_resigned || self.proposal.is_some() || self.propose_after.is_some_and(|after| now < after)
         {
             return;
@@ -343,7 +344,7 @@ impl Leader {
             let followed_as = self.peers.get(id).and_then(|peer| peer.followed_as);
             (*id, followed_as.or(self.broker_epoch(*id)).unwrap_or_default())
         };
-        let proposal = Proposal {
+        let proposal = IsrProposal {
             number: self.proposals,
             leader_epoch: self.leader_epoch,
             partition_epoch: self.membership.partition_epoch,
@@ -355,7 +356,10 @@ impl Leader {
 
     fn wanted_in_sync(&self, now: Time) -> BTreeSet<BrokerId> {
         let is_lagging = |id: &BrokerId| {
-            self.peers.get(id).and_then(|peer| peer.lags_at(self.replica_lag)).is_some_and(|at| at <= now)
+            self.peers
+                .get(id)
+                .and_then(|peer| peer.lag_deadline(self.replica_lag))
+                .is_some_and(|at| at <= now)
         };
         // A lagging follower does not join. While the ISR is too small the high watermark stands still, so
         // even a dead follower may have reached it.
@@ -391,7 +395,7 @@ impl Leader {
         }
     }
 
-    fn check(&self) {
+    fn assert_invariants(&self) {
         let local = self.local;
         assert!(
             self.log_start <= self.high_watermark && self.high_watermark <= local.log_end,
@@ -401,19 +405,19 @@ impl Leader {
             local.log_end
         );
         assert!(local.durable_end <= local.log_end, "only what was appended is durable");
-        for (id, Peer { progress, .. }) in &self.peers {
+        for (id, FollowerState { progress, .. }) in &self.peers {
             assert!(
                 progress.durable_end <= progress.log_end,
                 "broker {id}: only what was appended is durable"
             );
             assert!(progress.log_end <= local.log_end, "broker {id} has no more than its leader");
         }
-        let is_current = |proposal: &Proposal| proposal.partition_epoch == self.membership.partition_epoch;
+        let is_current = |proposal: &IsrProposal| proposal.partition_epoch == self.membership.partition_epoch;
         assert!(self.proposal.as_ref().is_none_or(is_current), "a proposal ends with its partition epoch");
     }
 }
 
-impl Reactive for Leader {
+impl EventMachine for Leader {
     type Input = LeaderInput;
     type Action = LeaderAction;
 
@@ -421,7 +425,7 @@ impl Reactive for Leader {
         match input {
             LeaderInput::Appended { end } => {
                 assert!(end >= self.local.log_end, "a leader's log only grows");
-                self.peers.values_mut().for_each(|peer| peer.log_grew(now, end));
+                self.peers.values_mut().for_each(|peer| peer.on_log_growth(now, end));
                 self.local.log_end = end;
             }
             LeaderInput::LocalDurable { end } => {
@@ -434,7 +438,7 @@ impl Reactive for Leader {
                 self.log_start = start;
             }
             LeaderInput::Follow(follow) => {
-                let answer = self.follow(now, &follow);
+                let answer = self.on_follow_request(now, &follow);
                 actions.push(LeaderAction::Respond(answer));
             }
             LeaderInput::Progress { follower, broker_epoch, ends } => {
@@ -445,15 +449,15 @@ impl Reactive for Leader {
             }
             LeaderInput::Reconfigured { membership, sync, min_insync_replicas } => {
                 self.rule = CommitRule { sync, min_insync_replicas };
-                self.adopt(now, membership);
+                self.apply_membership(now, membership);
                 let log_end = self.local.log_end;
-                self.peers.values_mut().for_each(|peer| peer.measure(now, sync, log_end));
+                self.peers.values_mut().for_each(|peer| peer.update_lag(now, sync, log_end));
             }
             LeaderInput::TimePassed => {}
         }
-        self.commit(actions);
-        self.review(now, actions);
-        self.check();
+        self.advance_high_watermark(actions);
+        self.maybe_propose_isr(now, actions);
+        self.assert_invariants();
     }
 
     fn deadline(&self) -> Option<Time> {
@@ -461,7 +465,7 @@ impl Reactive for Leader {
             return None;
         }
         let lagging = self.membership.in_sync.iter().filter_map(|id| self.peers.get(id));
-        let lags_at = lagging.filter_map(|peer| peer.lags_at(self.replica_lag)).min();
+        let lags_at = lagging.filter_map(|peer| peer.lag_deadline(self.replica_lag)).min();
         match self.propose_after {
             // Lagging and caught-up followers are both reviewed after the backoff.
             Some(after) => Some(after),

@@ -26,7 +26,7 @@ pub struct Replica {
 
 impl Membership {
     /// Creates the membership of a partition with one replica.
-    pub fn alone(broker: BrokerId, broker_epoch: u64) -> Membership {
+    pub fn single_replica(broker: BrokerId, broker_epoch: u64) -> Membership {
         Membership {
             partition_epoch: 0,
             replicas: BTreeMap::from([(broker, Replica { broker_epoch, is_eligible: true })]),

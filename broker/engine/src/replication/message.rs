@@ -3,7 +3,7 @@
 use quire_protocol::topic_config::Sync;
 use quire_protocol::{BrokerId, LeaderEpoch, Offset};
 
-use super::epochs::{EpochEnd, Follow};
+use super::epochs::{EpochEnd, FollowRequest};
 use super::membership::Membership;
 use super::progress::Progress;
 
@@ -30,7 +30,7 @@ pub enum LeaderInput {
         start: Offset,
     },
     /// A broker asks to follow.
-    Follow(Follow),
+    Follow(FollowRequest),
     /// A follower reports its progress.
     Progress {
         /// The follower.

@@ -21,10 +21,10 @@ pub mod membership;
 pub mod message;
 pub mod progress;
 
-pub use action::{FollowRejection, FollowResponse, FollowerAction, LeaderAction, Proposal, ResignReason};
-pub use epochs::{EpochEnd, Follow};
+pub use action::{FollowRejection, FollowResponse, FollowerAction, IsrProposal, LeaderAction, ResignReason};
+pub use epochs::{EpochEnd, FollowRequest};
 pub use follower::{Follower, FollowerStart};
-pub use health::{Health, Mandate, Trust, Writes};
+pub use health::{Completeness, ElectionKind, Health, WriteStatus};
 pub use leader::{Leader, LeaderStart};
 pub use membership::{Membership, Replica};
 pub use message::{FollowerInput, LeaderInput, ProposalOutcome};

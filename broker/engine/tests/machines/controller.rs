@@ -12,16 +12,18 @@ use quire_engine::controller::records::DecodeError;
 use quire_engine::controller::{
     AlterTopic, Conflict, CreateTopic, Image, Record, Refusal, RegisterBroker, Request, Response,
 };
-use quire_engine::machine::Replicated;
+use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::{BrokerId, PartitionIndex, TopicId};
 
-use crate::fixtures::{TestController, assert_recorded, create, register, registration, settings};
+use crate::fixtures::{
+    TestController, assert_recorded, create_request, register_request, registration, settings_map,
+};
 
 /// Returns a controller with this many brokers, spread over this many racks.
-fn controller(brokers: u32, racks: u32) -> TestController {
+fn controller_with_brokers(brokers: u32, racks: u32) -> TestController {
     let mut controller = TestController::new(7);
     for broker in 0..brokers {
-        let request = register(broker, &format!("rack-{}", broker % racks), 1);
+        let request = register_request(broker, &format!("rack-{}", broker % racks), 1);
         controller.commit(request);
     }
     controller
@@ -57,33 +59,33 @@ fn script_requests() -> Vec<(&'static str, Request)> {
         Request::AlterTopic(AlterTopic {
             name: "flights".into(),
             partitions,
-            set_config: settings(set),
+            set_config: settings_map(set),
             unset_config: unset.iter().map(|key| (*key).to_owned()).collect(),
         })
     };
     let foreign = RegisterBroker { cluster_id: "c-2".into(), is_alone: true, ..registration(BrokerId(1)) };
     vec![
-        ("no broker, no topic", create("flights", 1, None)),
-        ("the first broker founds the cluster", register(0, "a", 1)),
+        ("no broker, no topic", create_request("flights", 1, None)),
+        ("the first broker founds the cluster", register_request(0, "a", 1)),
         ("a broker of another cluster", Request::RegisterBroker(foreign)),
-        ("a topic", create_with("flights", 2, None, settings(&[("retention.ms", "1000")]))),
-        ("the same name again", create("flights", 1, None)),
-        ("names that are none", create("..", 1, None)),
-        ("", create("a/b", 1, None)),
-        ("", create("", 1, None)),
-        ("counts out of range", create("orders", 0, None)),
-        ("", create("orders", 10_001, None)),
-        ("", create("orders", 1, Some(2))),
-        ("a mistyped setting", create_with("orders", 1, None, settings(&[("retention.m", "1")]))),
+        ("a topic", create_with("flights", 2, None, settings_map(&[("retention.ms", "1000")]))),
+        ("the same name again", create_request("flights", 1, None)),
+        ("names that are none", create_request("..", 1, None)),
+        ("", create_request("a/b", 1, None)),
+        ("", create_request("", 1, None)),
+        ("counts out of range", create_request("orders", 0, None)),
+        ("", create_request("orders", 10_001, None)),
+        ("", create_request("orders", 1, Some(2))),
+        ("a mistyped setting", create_with("orders", 1, None, settings_map(&[("retention.m", "1")]))),
         (
             "a topic that could never take a batch",
-            create_with("orders", 1, None, settings(&[("min.insync.replicas", "2")])),
+            create_with("orders", 1, None, settings_map(&[("min.insync.replicas", "2")])),
         ),
         ("more partitions, other settings", alter(Some(3), &[("sync", "interval")], &["retention.ms"])),
         ("everything is so already", alter(Some(3), &[("sync", "interval")], &[])),
         ("a partition count does not shrink", alter(Some(2), &[], &[])),
         ("unsetting what does not exist", alter(None, &[], &["retention"])),
-        ("the broker starts again: its leaderships get new epochs", register(0, "a", 2)),
+        ("the broker starts again: its leaderships get new epochs", register_request(0, "a", 2)),
         ("a mistyped name", Request::DeleteTopic { name: "flihgts".into() }),
         ("deleted", Request::DeleteTopic { name: "flights".into() }),
         ("deleted twice", Request::DeleteTopic { name: "flights".into() }),
@@ -92,8 +94,8 @@ fn script_requests() -> Vec<(&'static str, Request)> {
 
 #[test]
 fn two_requests_decided_before_the_first_is_applied_do_not_contradict_each_other() {
-    let mut controller = controller(1, 1);
-    let request = || create("flights", 1, None);
+    let mut controller = controller_with_brokers(1, 1);
+    let request = || create_request("flights", 1, None);
     let first = controller.decide(request()).expect("the name is free");
     assert_eq!(
         controller.decide(request()),
@@ -107,9 +109,9 @@ fn two_requests_decided_before_the_first_is_applied_do_not_contradict_each_other
 
 #[test]
 fn discarded_decisions_leave_no_trace() {
-    let mut controller = controller(1, 1);
+    let mut controller = controller_with_brokers(1, 1);
     let before = controller.image().clone();
-    controller.decide(create("flights", 1, None)).expect("the name is free");
+    controller.decide(create_request("flights", 1, None)).expect("the name is free");
     controller.machine.discard_pending();
     assert_eq!(**controller.image(), *before);
     let other = Record::BrokerRegistered(quire_engine::controller::image::Broker {
@@ -130,25 +132,25 @@ fn discarded_decisions_leave_no_trace() {
         kafka: Vec::new(),
     });
     controller.machine.apply(&other).expect("another leader's record applies");
-    controller.decide(create("flights", 1, None)).expect("the name is free again");
+    controller.decide(create_request("flights", 1, None)).expect("the name is free again");
 }
 
 #[test]
 fn validate_only_changes_nothing() {
-    let mut controller = controller(1, 1);
+    let mut controller = controller_with_brokers(1, 1);
     let request =
         CreateTopic { name: "flights".into(), partitions: 3, validate_only: true, ..Default::default() };
     let decision = controller.decide(Request::CreateTopic(request)).expect("it could be made");
     assert_eq!(decision.records, []);
     let Response::Topic(topic) = decision.response else { panic!("the response is a topic") };
     assert_eq!(topic.partitions.len(), 3);
-    controller.decide(create("flights", 3, None)).expect("the name is still free");
+    controller.decide(create_request("flights", 3, None)).expect("the name is still free");
 }
 
 #[test]
 fn partitions_spread_over_racks_and_brokers() {
-    let mut controller = controller(6, 3);
-    let Response::Topic(topic) = controller.commit(create("flights", 12, Some(3))).response else {
+    let mut controller = controller_with_brokers(6, 3);
+    let Response::Topic(topic) = controller.commit(create_request("flights", 12, Some(3))).response else {
         panic!("six brokers hold it")
     };
     let image = controller.image();
@@ -167,15 +169,16 @@ fn partitions_spread_over_racks_and_brokers() {
 /// Regression: new topics got leaders 0/3/3 while one broker led more older partitions than the others.
 #[test]
 fn the_leaders_of_a_new_topic_spread_whatever_the_brokers_lead_already() {
-    let mut controller = controller(1, 1);
-    controller.commit(create("older", 6, None));
+    let mut controller = controller_with_brokers(1, 1);
+    controller.commit(create_request("older", 6, None));
     for broker in [1, 2] {
-        controller.commit(register(broker, "", 1));
+        controller.commit(register_request(broker, "", 1));
     }
     // The remainders go to the brokers that lead the fewest partitions.
     for (name, partitions, expected) in [("six", 6, [2, 2, 2]), ("five", 5, [1, 2, 2]), ("two", 2, [0, 1, 1])]
     {
-        let Response::Topic(topic) = controller.commit(create(name, partitions, Some(3))).response else {
+        let Response::Topic(topic) = controller.commit(create_request(name, partitions, Some(3))).response
+        else {
             panic!("three brokers hold it")
         };
         let led = |broker| topic.partitions.iter().filter(|it| it.replicas[0] == BrokerId(broker)).count();
@@ -185,8 +188,8 @@ fn the_leaders_of_a_new_topic_spread_whatever_the_brokers_lead_already() {
 
 #[test]
 fn deleted_topic_is_tracked_until_every_broker_confirms() {
-    let mut controller = controller(2, 1);
-    controller.commit(create("flights", 1, Some(2)));
+    let mut controller = controller_with_brokers(2, 1);
+    controller.commit(create_request("flights", 1, Some(2)));
     let name = "flights".to_owned();
     let Response::TopicDeleted { id } = controller.commit(Request::DeleteTopic { name }).response else {
         panic!("it existed")
@@ -200,11 +203,11 @@ fn deleted_topic_is_tracked_until_every_broker_confirms() {
 
 #[test]
 fn logs_on_disk_are_tracked_per_broker_and_partition() {
-    let mut controller = controller(1, 1);
-    let Response::Topic(topic) = controller.commit(create("flights", 2, None)).response else {
+    let mut controller = controller_with_brokers(1, 1);
+    let Response::Topic(topic) = controller.commit(create_request("flights", 2, None)).response else {
         panic!("the name is free")
     };
-    assert!(!topic.is_held(PartitionIndex(0), BrokerId(0)), "not before the broker reports it");
+    assert!(!topic.expects_log_on_disk(PartitionIndex(0), BrokerId(0)), "not before the broker reports it");
     let hold_but = |partitions, missing: &[u32]| Request::HoldTopic {
         id: topic.id,
         broker: BrokerId(0),
@@ -214,26 +217,34 @@ fn logs_on_disk_are_tracked_per_broker_and_partition() {
     let hold = |partitions| hold_but(partitions, &[]);
     controller.commit(hold_but(2, &[1]));
     let most = controller.image().topic(topic.id).expect("it exists").clone();
-    assert!(most.is_held(PartitionIndex(0), BrokerId(0)) && !most.is_held(PartitionIndex(1), BrokerId(0)));
-    assert!(!most.is_all_held(BrokerId(0)));
+    assert!(
+        most.expects_log_on_disk(PartitionIndex(0), BrokerId(0))
+            && !most.expects_log_on_disk(PartitionIndex(1), BrokerId(0))
+    );
+    assert!(!most.has_all_logs(BrokerId(0)));
     let again = controller.decide(hold_but(2, &[1])).expect("never refused");
     assert_eq!(again.records, [], "it is known");
     for partitions in [2, 1] {
         controller.commit(hold(partitions));
         let topic = controller.image().topic(topic.id).expect("it exists");
-        assert!(topic.is_all_held(BrokerId(0)) && !topic.is_held(PartitionIndex(0), BrokerId(1)));
+        assert!(
+            topic.has_all_logs(BrokerId(0)) && !topic.expects_log_on_disk(PartitionIndex(0), BrokerId(1))
+        );
     }
     let again = controller.decide(hold(2)).expect("never refused");
     assert_eq!(again.records, [], "it is known");
     let grow = AlterTopic { name: "flights".into(), partitions: Some(3), ..AlterTopic::default() };
     controller.commit(Request::AlterTopic(grow));
     let grown = controller.image().topic(topic.id).expect("it exists");
-    assert!(grown.is_held(PartitionIndex(1), BrokerId(0)) && !grown.is_all_held(BrokerId(0)));
+    assert!(grown.expects_log_on_disk(PartitionIndex(1), BrokerId(0)) && !grown.has_all_logs(BrokerId(0)));
     controller.commit(hold_but(3, &[0, 2]));
     let image = Image::decode_snapshot(&controller.image().encode_snapshot()).expect("a snapshot");
     let held = image.topic(topic.id).expect("it exists");
-    assert!(held.is_held(PartitionIndex(0), BrokerId(0)), "a log that was reported once stays recorded");
-    assert!(!held.is_held(PartitionIndex(2), BrokerId(0)) && !held.is_all_held(BrokerId(0)));
+    assert!(
+        held.expects_log_on_disk(PartitionIndex(0), BrokerId(0)),
+        "a log that was reported once stays recorded"
+    );
+    assert!(!held.expects_log_on_disk(PartitionIndex(2), BrokerId(0)) && !held.has_all_logs(BrokerId(0)));
 
     let name = "flights".to_owned();
     controller.commit(Request::DeleteTopic { name });
@@ -271,12 +282,12 @@ fn any_request() -> impl Strategy<Value = Request> {
     let name = prop_oneof![Just("a"), Just("b"), Just("a b"), Just("..")].prop_map(str::to_owned);
     let config = prop_oneof![
         3 => Just(BTreeMap::new()),
-        1 => Just(settings(&[("retention.ms", "5")])),
-        1 => Just(settings(&[("min.insync.replicas", "2")])),
-        1 => Just(settings(&[("colour", "red")])),
+        1 => Just(settings_map(&[("retention.ms", "5")])),
+        1 => Just(settings_map(&[("min.insync.replicas", "2")])),
+        1 => Just(settings_map(&[("colour", "red")])),
     ];
     prop_oneof![
-        2 => (0..3u32, 1..9u8).prop_map(|(broker, start)| register(broker, "", start)),
+        2 => (0..3u32, 1..9u8).prop_map(|(broker, start)| register_request(broker, "", start)),
         4 => (name.clone(), 0..4u32, prop::option::of(0..4u32), config.clone()).prop_map(
             |(name, partitions, replicas, config)| Request::CreateTopic(CreateTopic {
                 name, partitions, replicas, config, validate_only: false,
@@ -308,7 +319,7 @@ proptest! {
                 prop_assert!(controller.machine.apply(record).is_ok());
                 log.push(record.encode());
             }
-            check(controller.image())?;
+            check_image(controller.image())?;
         }
         let mut rebuilt = Image::default();
         for bytes in &log {
@@ -319,7 +330,7 @@ proptest! {
     }
 }
 
-fn check(image: &Image) -> Result<(), TestCaseError> {
+fn check_image(image: &Image) -> Result<(), TestCaseError> {
     for topic in image.topics() {
         prop_assert_eq!(image.topic_named(&topic.name).map(|found| found.id), Some(topic.id));
         prop_assert!(!topic.partitions.is_empty());
@@ -337,9 +348,9 @@ fn check(image: &Image) -> Result<(), TestCaseError> {
 #[test]
 fn one_seed_replays_one_run() {
     let run = || {
-        let mut controller = controller(3, 1);
+        let mut controller = controller_with_brokers(3, 1);
         for name in ["a", "b"] {
-            controller.commit(create(name, 5, None));
+            controller.commit(create_request(name, 5, None));
         }
         (Image::clone(controller.image()), controller.random.next_u64())
     };

@@ -1,7 +1,7 @@
 //! The driver and the coordinator, with a counter as their state machine.
 
 use quire_engine::coordination::{
-    Command, Driver, Event, Input, KeyValue, Leadership, Load, Now, Output, Rejection, RequestId,
+    Command, Driver, Event, Input, KeyValue, Leadership, LoadId, Now, Output, Rejection, RequestId,
     StateMachine,
 };
 use quire_engine::{Random, SplitMix64, Time};
@@ -62,16 +62,16 @@ impl StateMachine for Counter {
 
     fn decide(&mut self, _: Now, id: RequestId, add: u8, _: &mut dyn Random, output: &mut Output<Self>) {
         self.0 += add;
-        output.append([sum(self.0)]);
+        output.append([sum_record(self.0)]);
         output.respond(id, Ok(self.0), true);
     }
 }
 
-fn sum(value: u8) -> KeyValue {
+fn sum_record(value: u8) -> KeyValue {
     ("sum".into(), Some(vec![value].into()))
 }
 
-fn driver() -> impl FnMut(Event<Counter>) -> Vec<Command<Counter>> {
+fn counter_driver() -> impl FnMut(Event<Counter>) -> Vec<Command<Counter>> {
     let now = Now { time: Time::ZERO, wall: Timestamp(0), is_trusted: true, has_older_brokers: false };
     let mut driver = Driver::new(Counter(0));
     move |event| driver.handle(now, event, &mut SplitMix64::new(1))
@@ -79,7 +79,7 @@ fn driver() -> impl FnMut(Event<Counter>) -> Vec<Command<Counter>> {
 
 fn replay(
     report: &mut impl FnMut(Event<Counter>) -> Vec<Command<Counter>>,
-    load: Load,
+    load: LoadId,
     records: Vec<KeyValue>,
 ) {
     for input in [Input::Topics(()), Input::Loaded { load, records }, Input::LoadEnd(load)] {
@@ -87,26 +87,30 @@ fn replay(
     }
 }
 
-fn leads(epoch: u32, committed: Option<u64>) -> Event<Counter> {
+fn leadership_event(epoch: u32, committed: Option<u64>) -> Event<Counter> {
     let (leader_epoch, committed) = (LeaderEpoch(epoch), committed.map(Offset));
     Event::Partition(Some(Leadership { leader_epoch, has_enough_replicas: true, committed }))
 }
 
 #[test]
 fn log_is_read_once_after_it_is_fully_committed() {
-    let mut report = driver();
-    let [Command::Drain(load)] = report(leads(1, None))[..] else { panic!("it drains") };
+    let mut report = counter_driver();
+    let [Command::Drain(load)] = report(leadership_event(1, None))[..] else { panic!("it drains") };
     assert!(report(Event::Drained(load, Offset(7))).is_empty());
-    assert!(report(leads(1, Some(6))).is_empty());
-    assert!(matches!(report(leads(1, Some(7)))[..], [Command::Read(read, Offset(7))] if read == load));
-    assert!(report(leads(1, Some(8))).is_empty());
+    assert!(report(leadership_event(1, Some(6))).is_empty());
+    assert!(
+        matches!(report(leadership_event(1, Some(7)))[..], [Command::Read(read, Offset(7))] if read == load)
+    );
+    assert!(report(leadership_event(1, Some(8))).is_empty());
 }
 
 #[test]
 fn load_of_an_old_leader_epoch_is_not_read() {
-    let mut report = driver();
-    let [Command::Drain(first)] = report(leads(1, Some(7)))[..] else { panic!("it only drains") };
-    let [Command::Drain(second)] = report(leads(2, Some(7)))[..] else { panic!("it drains again") };
+    let mut report = counter_driver();
+    let [Command::Drain(first)] = report(leadership_event(1, Some(7)))[..] else { panic!("it only drains") };
+    let [Command::Drain(second)] = report(leadership_event(2, Some(7)))[..] else {
+        panic!("it drains again")
+    };
     assert!(report(Event::Drained(first, Offset(7))).is_empty());
     assert!(report(Event::Partition(None)).is_empty());
     assert!(report(Event::Drained(second, Offset(7))).is_empty());
@@ -114,19 +118,19 @@ fn load_of_an_old_leader_epoch_is_not_read() {
 
 #[test]
 fn any_machine_is_loaded_responds_after_commit_and_is_reloaded_after_a_failed_append() {
-    let mut report = driver();
+    let mut report = counter_driver();
     let add = |request| Event::Input(Input::Request { id: RequestId(1), request });
-    let [Command::Drain(load)] = report(leads(1, None))[..] else { panic!("no load") };
+    let [Command::Drain(load)] = report(leadership_event(1, None))[..] else { panic!("no load") };
     assert!(matches!(report(add(1))[..], [Command::Respond(_, Err(Error::Rejected(Rejection::Loading)))]));
-    replay(&mut report, load, vec![sum(5), ("mark".into(), None)]);
+    replay(&mut report, load, vec![sum_record(5), ("mark".into(), None)]);
     let [Command::Append { serial, ref records, .. }] = report(add(2))[..] else { panic!("no append") };
-    assert_eq!(*records, [sum(7)]);
+    assert_eq!(*records, [sum_record(7)]);
     assert!(matches!(report(Event::Appended(serial, Ok(())))[..], [Command::Respond(_, Ok(7))]));
 
     let [Command::Append { serial, .. }] = report(add(1))[..] else { panic!("no append") };
     let failed = report(Event::Appended(serial, Err(ErrorCode::TimedOut)));
     let [Command::Respond(_, Err(ref error)), Command::Drain(load)] = failed[..] else { panic!("no reload") };
     assert_eq!(*error, Error::Rejected(Rejection::Unknown));
-    replay(&mut report, load, vec![sum(7), ("sum".into(), None)]);
+    replay(&mut report, load, vec![sum_record(7), ("sum".into(), None)]);
     assert!(matches!(report(add(1))[..], [Command::Respond(_, Err(Error::Corrupt))]));
 }

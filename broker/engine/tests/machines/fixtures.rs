@@ -8,11 +8,11 @@ use std::time::Duration;
 use quire_engine::controller::{
     ChangeInSync, Controller, CreateTopic, Image, Record, Refusal, RegisterBroker, Request, Response,
 };
-use quire_engine::machine::{Decision, Reactive, Replicated};
+use quire_engine::machine::{Decision, EventMachine, ReplicatedMachine};
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::{BrokerId, Timestamp, TopicPartition};
 
-pub fn at(ms: u64) -> Time {
+pub fn time_ms(ms: u64) -> Time {
     Time::after_origin(Duration::from_millis(ms))
 }
 
@@ -20,7 +20,7 @@ pub fn seconds(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
 }
 
-pub fn settings(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
+pub fn settings_map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
@@ -33,7 +33,7 @@ pub fn assert_recorded(file: &str, script: &str) {
     assert_eq!(script, std::fs::read_to_string(&path).expect("the recording is there"));
 }
 
-pub trait Drive: Reactive {
+pub trait TestDriver: EventMachine {
     /// Handles one input, and returns its actions.
     fn on(&mut self, now: Time, input: Self::Input) -> Vec<Self::Action> {
         let mut actions = Vec::new();
@@ -42,7 +42,7 @@ pub trait Drive: Reactive {
     }
 }
 
-impl<M: Reactive> Drive for M {}
+impl<M: EventMachine> TestDriver for M {}
 
 /// The registration of a broker's first start.
 pub fn registration(broker: BrokerId) -> RegisterBroker {
@@ -57,13 +57,13 @@ pub fn registration(broker: BrokerId) -> RegisterBroker {
 }
 
 /// Registers a broker as unfenced, with the incarnation id `start`.
-pub fn register(broker: u32, rack: &str, start: u8) -> Request {
+pub fn register_request(broker: u32, rack: &str, start: u8) -> Request {
     let (rack, incarnation, first) = (rack.into(), [start; 16], registration(BrokerId(broker)));
     Request::RegisterBroker(RegisterBroker { rack, incarnation, is_alone: true, ..first })
 }
 
 /// Creates a topic with the default settings.
-pub fn create(name: &str, partitions: u32, replicas: Option<u32>) -> Request {
+pub fn create_request(name: &str, partitions: u32, replicas: Option<u32>) -> Request {
     Request::CreateTopic(CreateTopic { name: name.into(), partitions, replicas, ..CreateTopic::default() })
 }
 
@@ -97,13 +97,13 @@ impl TestController {
     }
 
     /// Registers and unfences a new broker.
-    pub fn join(&mut self, broker: BrokerId, rack: &str) {
+    pub fn add_broker(&mut self, broker: BrokerId, rack: &str) {
         self.commit(Request::RegisterBroker(RegisterBroker { rack: rack.into(), ..registration(broker) }));
         self.commit(Request::UnfenceBroker { broker, epoch: 1 });
     }
 
     /// Puts every replica of a topic into the ISR. No broker may have restarted.
-    pub fn catch_up(&mut self, name: &str) {
+    pub fn fill_isr(&mut self, name: &str) {
         let topic = Arc::clone(self.image().topic_named(name).expect("it exists"));
         for state in &topic.partitions {
             self.commit(Request::ChangeInSync(ChangeInSync {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_engine::controller::internal_topics::{Action, Input, InternalTopics};
 use quire_engine::controller::{CreateTopic, Reassign, Request};
-use quire_engine::machine::Reactive;
+use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, PartitionIndex, TopicPartition};
 
-use crate::fixtures::{TestController, create, settings};
+use crate::fixtures::{TestController, create_request, settings_map};
 
-const INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const PARTITIONS: u32 = 4;
 
 struct Cluster {
@@ -22,18 +22,18 @@ struct Cluster {
 
 impl Cluster {
     /// Returns one broker with the offsets topic and a user topic.
-    fn of_one() -> Cluster {
-        let internal = InternalTopics::new(Time::ZERO, INTERVAL, Arc::default());
+    fn with_one_broker() -> Cluster {
+        let internal = InternalTopics::new(Time::ZERO, RETRY_INTERVAL, Arc::default());
         let mut controller = TestController::new(7);
-        controller.join(BrokerId(1), "");
+        controller.add_broker(BrokerId(1), "");
         for name in [OFFSETS_TOPIC, "orders"] {
-            controller.commit(create(name, PARTITIONS, None));
+            controller.commit(create_request(name, PARTITIONS, None));
         }
         Cluster { controller, internal, now: Duration::ZERO }
     }
 
     /// Commits proposals until there are no more, and returns their number.
-    fn settle(&mut self) -> usize {
+    fn commit_all_proposals(&mut self) -> usize {
         let mut proposed = 0;
         let mut inputs = vec![Input::Image(Arc::clone(self.controller.image()))];
         loop {
@@ -58,57 +58,64 @@ impl Cluster {
 
     fn replicas(&self, name: &str) -> Vec<Vec<u32>> {
         let topic = self.controller.image().topic_named(name).expect("it exists");
-        topic.partitions.iter().map(|partition| partition.target().map(|id| id.0).collect()).collect()
+        topic
+            .partitions
+            .iter()
+            .map(|partition| partition.target_replicas().map(|id| id.0).collect())
+            .collect()
     }
 }
 
 #[test]
 fn offsets_have_three_replicas_once_there_are_three_brokers() {
-    let mut cluster = Cluster::of_one();
-    assert_eq!(cluster.settle(), 0, "one broker is all there is");
-    cluster.controller.join(BrokerId(2), "");
-    assert_eq!(cluster.settle(), PARTITIONS as usize);
+    let mut cluster = Cluster::with_one_broker();
+    assert_eq!(cluster.commit_all_proposals(), 0, "one broker is all there is");
+    cluster.controller.add_broker(BrokerId(2), "");
+    assert_eq!(cluster.commit_all_proposals(), PARTITIONS as usize);
     assert_eq!(cluster.replicas(OFFSETS_TOPIC), vec![vec![1, 2]; PARTITIONS as usize]);
-    assert_eq!(cluster.settle(), 0);
-    cluster.controller.join(BrokerId(3), "");
-    assert_eq!(cluster.settle(), 0, "one change of a partition follows the other");
-    cluster.controller.catch_up(OFFSETS_TOPIC);
-    assert_eq!(cluster.settle(), PARTITIONS as usize);
+    assert_eq!(cluster.commit_all_proposals(), 0);
+    cluster.controller.add_broker(BrokerId(3), "");
+    assert_eq!(cluster.commit_all_proposals(), 0, "one change of a partition follows the other");
+    cluster.controller.fill_isr(OFFSETS_TOPIC);
+    assert_eq!(cluster.commit_all_proposals(), PARTITIONS as usize);
     assert_eq!(cluster.replicas(OFFSETS_TOPIC), vec![vec![1, 2, 3]; PARTITIONS as usize]);
-    cluster.controller.catch_up(OFFSETS_TOPIC);
-    assert_eq!(cluster.settle(), 1, "commits wait for a second replica from now on");
+    cluster.controller.fill_isr(OFFSETS_TOPIC);
+    assert_eq!(cluster.commit_all_proposals(), 1, "commits wait for a second replica from now on");
     let topic = cluster.controller.image().topic_named(OFFSETS_TOPIC).expect("it exists");
     assert_eq!((topic.replicas, topic.config.min_insync_replicas), (3, 2));
-    assert_eq!(cluster.settle(), 0);
+    assert_eq!(cluster.commit_all_proposals(), 0);
     assert_eq!(cluster.replicas("orders"), vec![vec![1]; PARTITIONS as usize], "that is its user's choice");
 }
 
 #[test]
 fn a_capped_minimum_of_in_sync_replicas_rises_with_the_replicas() {
-    let mut cluster = Cluster::of_one();
-    let config = settings(&[("min.insync.replicas.requested", "2")]);
+    let mut cluster = Cluster::with_one_broker();
+    let config = settings_map(&[("min.insync.replicas.requested", "2")]);
     let topic = CreateTopic { name: "capped".into(), partitions: 1, config, ..CreateTopic::default() };
     cluster.controller.commit(Request::CreateTopic(topic));
-    cluster.controller.join(BrokerId(2), "");
+    cluster.controller.add_broker(BrokerId(2), "");
     let topic =
         |cluster: &Cluster| Arc::clone(cluster.controller.image().topic_named("capped").expect("it exists"));
     let partition = TopicPartition { topic: topic(&cluster).id, partition: PartitionIndex(0) };
     let replicas = Some(vec![BrokerId(1), BrokerId(2)]);
     cluster.controller.commit(Request::Reassign(Reassign { partition, replicas }));
-    cluster.settle();
+    cluster.commit_all_proposals();
     assert_eq!(topic(&cluster).config.min_insync_replicas, 1, "the second replica is still copied");
-    cluster.controller.catch_up("capped");
-    cluster.settle();
-    assert_eq!((topic(&cluster).config.min_insync_replicas, topic(&cluster).noted().count()), (2, 0));
+    cluster.controller.fill_isr("capped");
+    cluster.commit_all_proposals();
+    assert_eq!(
+        (topic(&cluster).config.min_insync_replicas, topic(&cluster).ineffective_settings().count()),
+        (2, 0)
+    );
 }
 
 #[test]
 fn new_replicas_are_on_other_racks_and_spread() {
-    let mut cluster = Cluster::of_one();
+    let mut cluster = Cluster::with_one_broker();
     for (id, rack) in [(2, ""), (3, "b"), (4, "c"), (5, "c")] {
-        cluster.controller.join(BrokerId(id), rack);
+        cluster.controller.add_broker(BrokerId(id), rack);
     }
-    cluster.settle();
+    cluster.commit_all_proposals();
     let replicas = cluster.replicas(OFFSETS_TOPIC);
     assert!(
         replicas.iter().all(|held| held.len() == 3 && held[..1] == [1] && !held.contains(&2)),

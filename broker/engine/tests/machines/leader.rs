@@ -11,7 +11,7 @@ use quire_engine::replication::{
 use quire_protocol::topic_config::{Sync, TopicConfig};
 use quire_protocol::{BrokerId, LeaderEpoch, Offset, limits};
 
-use crate::fixtures::Drive;
+use crate::fixtures::TestDriver;
 
 const BROKER: BrokerId = BrokerId(0);
 
@@ -25,11 +25,16 @@ fn two_replicas() -> Membership {
     }
 }
 
-fn reconfigured(sync: Sync, min_insync_replicas: u32) -> Input {
+fn config_input(sync: Sync, min_insync_replicas: u32) -> Input {
     Input::Reconfigured { membership: two_replicas(), sync, min_insync_replicas }
 }
 
-fn start(sync: Sync, min_insync_replicas: u32, log_end: u64, high_watermark: u64) -> (Leader, Vec<Action>) {
+fn start_leader(
+    sync: Sync,
+    min_insync_replicas: u32,
+    log_end: u64,
+    high_watermark: u64,
+) -> (Leader, Vec<Action>) {
     let config = TopicConfig { sync, min_insync_replicas, ..TopicConfig::default() };
     let mut actions = Vec::new();
     let start = LeaderStart {
@@ -49,72 +54,79 @@ fn handle(leader: &mut Leader, inputs: &[Input]) -> Vec<Action> {
     inputs.iter().flat_map(|input| leader.on(Time::ZERO, input.clone())).collect()
 }
 
-fn appended(end: u64) -> Input {
+fn appended_input(end: u64) -> Input {
     Input::Appended { end: Offset(end) }
 }
 
-fn durable(end: u64) -> Input {
+fn durable_input(end: u64) -> Input {
     Input::LocalDurable { end: Offset(end) }
 }
 
-fn advance(to: u64) -> Action {
+fn high_watermark_action(to: u64) -> Action {
     Action::AdvanceHighWatermark { to: Offset(to) }
 }
 
 #[test]
 fn records_on_disk_commit_when_leadership_starts() {
-    assert_eq!(start(Sync::Always, 1, 7, 4).1, [advance(7)]);
-    assert_eq!(start(Sync::Always, 1, 7, 7).1, []);
+    assert_eq!(start_leader(Sync::Always, 1, 7, 4).1, [high_watermark_action(7)]);
+    assert_eq!(start_leader(Sync::Always, 1, 7, 7).1, []);
 }
 
 #[test]
 fn nothing_is_committed_before_the_sync_that_covers_it() {
-    let (mut leader, _) = start(Sync::Always, 1, 0, 0);
-    assert_eq!(handle(&mut leader, &[appended(3), appended(5)]), []);
-    assert_eq!(handle(&mut leader, &[durable(3)]), [advance(3)]);
+    let (mut leader, _) = start_leader(Sync::Always, 1, 0, 0);
+    assert_eq!(handle(&mut leader, &[appended_input(3), appended_input(5)]), []);
+    assert_eq!(handle(&mut leader, &[durable_input(3)]), [high_watermark_action(3)]);
     assert_eq!((leader.safe_end(), leader.high_watermark()), (Offset(3), Offset(3)));
-    assert_eq!(handle(&mut leader, &[durable(5), durable(5)]), [advance(5)]);
+    assert_eq!(handle(&mut leader, &[durable_input(5), durable_input(5)]), [high_watermark_action(5)]);
 }
 
 #[test]
 fn appended_records_commit_at_once_with_interval_sync() {
-    let (mut leader, _) = start(Sync::Interval, 1, 0, 0);
-    assert_eq!(handle(&mut leader, &[appended(3), durable(3), appended(4)]), [advance(3), advance(4)]);
+    let (mut leader, _) = start_leader(Sync::Interval, 1, 0, 0);
+    assert_eq!(
+        handle(&mut leader, &[appended_input(3), durable_input(3), appended_input(4)]),
+        [high_watermark_action(3), high_watermark_action(4)]
+    );
     assert_eq!(leader.replicas_on_disk(Offset(3)), 1);
     assert_eq!(leader.replicas_on_disk(Offset(4)), 0);
 }
 
 #[test]
 fn too_few_in_sync_replicas_commit_nothing() {
-    let (mut leader, actions) = start(Sync::Always, 2, 4, 1);
+    let (mut leader, actions) = start_leader(Sync::Always, 2, 4, 1);
     assert_eq!(actions, []);
-    assert_eq!(handle(&mut leader, &[appended(9), durable(9)]), []);
-    let lowered = reconfigured(Sync::Always, 1);
-    assert_eq!(handle(&mut leader, &[lowered]), [advance(9)]);
+    assert_eq!(handle(&mut leader, &[appended_input(9), durable_input(9)]), []);
+    let lowered = config_input(Sync::Always, 1);
+    assert_eq!(handle(&mut leader, &[lowered]), [high_watermark_action(9)]);
 }
 
 #[test]
 fn failed_sync_resigns_once_and_permanently() {
-    let (mut leader, _) = start(Sync::Always, 1, 0, 0);
+    let (mut leader, _) = start_leader(Sync::Always, 1, 0, 0);
     let resign = Action::Resign { why: ResignReason::SyncFailed };
-    assert_eq!(handle(&mut leader, &[appended(3), Input::SyncFailed, Input::SyncFailed]), [resign]);
-    assert_eq!(handle(&mut leader, &[durable(3)]), [], "a sync that failed once proves nothing any more");
+    assert_eq!(handle(&mut leader, &[appended_input(3), Input::SyncFailed, Input::SyncFailed]), [resign]);
+    assert_eq!(
+        handle(&mut leader, &[durable_input(3)]),
+        [],
+        "a sync that failed once proves nothing any more"
+    );
 }
 
 #[test]
 fn stricter_sync_mode_does_not_lower_the_high_watermark() {
-    let (mut leader, _) = start(Sync::Interval, 1, 0, 0);
-    assert_eq!(handle(&mut leader, &[appended(6)]), [advance(6)]);
-    let stricter = reconfigured(Sync::Always, 1);
-    assert_eq!(handle(&mut leader, &[stricter, appended(8), durable(6)]), []);
-    assert_eq!(handle(&mut leader, &[durable(8)]), [advance(8)]);
+    let (mut leader, _) = start_leader(Sync::Interval, 1, 0, 0);
+    assert_eq!(handle(&mut leader, &[appended_input(6)]), [high_watermark_action(6)]);
+    let stricter = config_input(Sync::Always, 1);
+    assert_eq!(handle(&mut leader, &[stricter, appended_input(8), durable_input(6)]), []);
+    assert_eq!(handle(&mut leader, &[durable_input(8)]), [high_watermark_action(8)]);
 }
 
 #[test]
 #[should_panic(expected = "log only grows")]
 fn shrinking_log_panics() {
-    let (mut leader, _) = start(Sync::Always, 1, 5, 5);
-    handle(&mut leader, &[appended(4)]);
+    let (mut leader, _) = start_leader(Sync::Always, 1, 5, 5);
+    handle(&mut leader, &[appended_input(4)]);
 }
 
 /// A random step, relative to the current state so that every sequence is valid.
@@ -129,7 +141,7 @@ enum Step {
     Trim(u64),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = Step> {
     prop_oneof![
         6 => (1..100u64).prop_map(Step::Append),
         6 => (0..=1000u64).prop_map(Step::Sync),
@@ -157,11 +169,11 @@ impl Model {
         let input = match step {
             Step::Append(count) => {
                 self.end += count;
-                appended(self.end)
+                appended_input(self.end)
             }
             Step::Sync(part) => {
                 self.durable += (self.end - self.durable) * part / 1000;
-                durable(self.durable)
+                durable_input(self.durable)
             }
             Step::Fail => {
                 self.failed = true;
@@ -169,7 +181,7 @@ impl Model {
             }
             Step::Reconfigure(sync, min_insync_replicas) => {
                 (self.sync, self.min_insync_replicas) = (*sync, *min_insync_replicas);
-                reconfigured(*sync, *min_insync_replicas)
+                config_input(*sync, *min_insync_replicas)
             }
             Step::Trim(part) => {
                 self.start += (self.committed - self.start) * part / 1000;
@@ -186,8 +198,8 @@ impl Model {
 
 proptest! {
     #[test]
-    fn the_leader_agrees_with_the_model(steps in prop::collection::vec(step(), 0..60)) {
-        let (mut leader, _) = start(Sync::Always, 1, 0, 0);
+    fn the_leader_agrees_with_the_model(steps in prop::collection::vec(any_step(), 0..60)) {
+        let (mut leader, _) = start_leader(Sync::Always, 1, 0, 0);
         let mut model = Model {
             end: 0, durable: 0, start: 0, committed: 0, sync: Sync::Always, min_insync_replicas: 1, failed: false,
         };

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::clocks::ClockVerdict;
+use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::liveness::{Action, Heartbeat, Input, Liveness};
 use quire_engine::controller::{Image, Level, RegisterBroker, Request};
-use quire_engine::machine::Reactive;
+use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, Timestamp};
 
-use crate::fixtures::{self, Drive, TestController, seconds};
+use crate::fixtures::{self, TestController, TestDriver, seconds};
 
-const SESSION: Duration = Duration::from_secs(8);
-const ONE: BrokerId = BrokerId(1);
-const TWO: BrokerId = BrokerId(2);
+const SESSION_TIMEOUT: Duration = Duration::from_secs(8);
+const BROKER_1: BrokerId = BrokerId(1);
+const BROKER_2: BrokerId = BrokerId(2);
 
 /// A controller with two brokers, and their sessions.
 struct Harness {
@@ -28,11 +28,11 @@ impl Harness {
     /// Starts the sessions at time zero.
     fn new() -> Harness {
         let mut controller = TestController::new(7);
-        for broker in [ONE, TWO] {
+        for broker in [BROKER_1, BROKER_2] {
             controller.commit(registration(broker, 1));
         }
         let image = Arc::clone(controller.image());
-        Harness { controller, liveness: Liveness::new(Time::ZERO, SESSION, image, None) }
+        Harness { controller, liveness: Liveness::new(Time::ZERO, SESSION_TIMEOUT, image, None) }
     }
 
     fn handle(&mut self, at: Duration, input: Input) -> Vec<Request> {
@@ -40,20 +40,20 @@ impl Harness {
         actions.into_iter().map(|Action::Propose { request, .. }| request).collect()
     }
 
-    fn beat(&mut self, at: Duration, broker: BrokerId) -> Vec<Request> {
+    fn send_heartbeat(&mut self, at: Duration, broker: BrokerId) -> Vec<Request> {
         let heartbeat = self.heartbeat(broker);
         self.handle(at, Input::Heartbeat(heartbeat))
     }
 
     fn heartbeat(&self, broker: BrokerId) -> Heartbeat {
-        let epoch = self.epoch(broker);
+        let epoch = self.broker_epoch(broker);
         Heartbeat {
             broker,
             epoch,
             is_caught_up: true,
             wants_drain: false,
             cannot_write: false,
-            clock: ClockVerdict::Right,
+            clock: ClockStatus::Right,
             level: Level(0),
         }
     }
@@ -69,22 +69,22 @@ impl Harness {
         self.controller.image()
     }
 
-    fn epoch(&self, broker: BrokerId) -> u64 {
+    fn broker_epoch(&self, broker: BrokerId) -> u64 {
         self.image().broker(broker).expect("it is registered").epoch
     }
 
-    fn fence(&self, broker: BrokerId) -> Request {
-        Request::FenceBroker { broker, epoch: self.epoch(broker) }
+    fn fence_request(&self, broker: BrokerId) -> Request {
+        Request::FenceBroker { broker, epoch: self.broker_epoch(broker) }
     }
 
-    fn unfence(&self, broker: BrokerId) -> Request {
-        Request::UnfenceBroker { broker, epoch: self.epoch(broker) }
+    fn unfence_request(&self, broker: BrokerId) -> Request {
+        Request::UnfenceBroker { broker, epoch: self.broker_epoch(broker) }
     }
 
     fn unfence_all(&mut self) {
-        for broker in [ONE, TWO] {
-            let request = self.unfence(broker);
-            assert_eq!(self.beat(Duration::ZERO, broker), slice::from_ref(&request));
+        for broker in [BROKER_1, BROKER_2] {
+            let request = self.unfence_request(broker);
+            assert_eq!(self.send_heartbeat(Duration::ZERO, broker), slice::from_ref(&request));
             assert_eq!(self.commit(Duration::ZERO, request), []);
         }
     }
@@ -104,15 +104,19 @@ fn heartbeat_unfences_once_and_session_expiry_fences_once() {
     let mut harness = Harness::new();
     assert_eq!(harness.deadline(), None, "fenced brokers have no deadline");
     harness.unfence_all();
-    assert_eq!(harness.beat(seconds(5), ONE), []);
+    assert_eq!(harness.send_heartbeat(seconds(5), BROKER_1), []);
     assert_eq!(harness.deadline(), Some(seconds(8)));
     assert_eq!(harness.handle(seconds(8) - Duration::from_nanos(1), Input::TimePassed), []);
-    let fence = harness.fence(TWO);
+    let fence = harness.fence_request(BROKER_2);
     assert_eq!(harness.handle(seconds(8), Input::TimePassed), slice::from_ref(&fence));
     assert_eq!(harness.handle(seconds(9), Input::TimePassed), [], "it is already proposed");
     assert_eq!(harness.commit(seconds(9), fence), []);
     assert_eq!(harness.deadline(), Some(seconds(13)));
-    assert_eq!(harness.beat(seconds(10), TWO), [harness.unfence(TWO)], "it is back");
+    assert_eq!(
+        harness.send_heartbeat(seconds(10), BROKER_2),
+        [harness.unfence_request(BROKER_2)],
+        "it is back"
+    );
 }
 
 #[test]
@@ -120,10 +124,10 @@ fn new_controller_gives_every_broker_a_full_session() {
     let mut harness = Harness::new();
     harness.unfence_all();
     let image = Arc::clone(harness.controller.image());
-    harness.liveness = Liveness::new(Time::after_origin(seconds(100)), SESSION, image, None);
+    harness.liveness = Liveness::new(Time::after_origin(seconds(100)), SESSION_TIMEOUT, image, None);
     assert_eq!(harness.deadline(), Some(seconds(108)));
     assert_eq!(harness.handle(seconds(107), Input::TimePassed), []);
-    let both = [harness.fence(ONE), harness.fence(TWO)];
+    let both = [harness.fence_request(BROKER_1), harness.fence_request(BROKER_2)];
     assert_eq!(harness.handle(seconds(108), Input::TimePassed), both);
 }
 
@@ -132,69 +136,73 @@ fn previous_controllers_session_runs_from_its_last_message() {
     let mut harness = Harness::new();
     harness.unfence_all();
     let image = Arc::clone(harness.controller.image());
-    let last_contact = |at| Some((TWO, Time::after_origin(at)));
+    let last_contact = |at| Some((BROKER_2, Time::after_origin(at)));
     let now = Time::after_origin(seconds(100));
-    harness.liveness = Liveness::new(now, SESSION, Arc::clone(&image), last_contact(seconds(95)));
+    harness.liveness = Liveness::new(now, SESSION_TIMEOUT, Arc::clone(&image), last_contact(seconds(95)));
     assert_eq!(harness.handle(seconds(102), Input::TimePassed), []);
-    assert_eq!(harness.handle(seconds(103), Input::TimePassed), [harness.fence(TWO)]);
+    assert_eq!(harness.handle(seconds(103), Input::TimePassed), [harness.fence_request(BROKER_2)]);
     assert_eq!(harness.deadline(), Some(seconds(108)), "the others have a whole one");
 
-    harness.liveness = Liveness::new(now, SESSION, image, last_contact(seconds(95)));
-    assert_eq!(harness.beat(seconds(101), TWO), []);
-    assert_eq!(harness.handle(seconds(108), Input::TimePassed), [harness.fence(ONE)], "it only handed over");
+    harness.liveness = Liveness::new(now, SESSION_TIMEOUT, image, last_contact(seconds(95)));
+    assert_eq!(harness.send_heartbeat(seconds(101), BROKER_2), []);
+    assert_eq!(
+        harness.handle(seconds(108), Input::TimePassed),
+        [harness.fence_request(BROKER_1)],
+        "it only handed over"
+    );
 }
 
 #[test]
 fn failed_fencing_is_retried_with_backoff() {
     let mut harness = Harness::new();
     harness.unfence_all();
-    harness.beat(seconds(6), ONE);
-    let fence = harness.fence(TWO);
+    harness.send_heartbeat(seconds(6), BROKER_1);
+    let fence = harness.fence_request(BROKER_2);
     let mut now = seconds(8);
     assert_eq!(harness.handle(now, Input::TimePassed), slice::from_ref(&fence));
     for _ in 0..5 {
-        assert_eq!(harness.handle(now, Input::Failed { broker: TWO }), []);
+        assert_eq!(harness.handle(now, Input::Failed { broker: BROKER_2 }), []);
         assert_eq!(harness.handle(now, Input::TimePassed), []);
         assert_eq!(harness.deadline(), Some(now + seconds(1)));
         now += seconds(1);
         assert_eq!(harness.handle(now, Input::TimePassed), slice::from_ref(&fence));
-        assert_eq!(harness.beat(now, ONE), []);
+        assert_eq!(harness.send_heartbeat(now, BROKER_1), []);
     }
-    harness.handle(now, Input::Failed { broker: TWO });
-    assert_eq!(harness.beat(now, TWO), []);
-    assert_eq!(harness.deadline(), Some(now + SESSION), "it spoke before it was fenced");
+    harness.handle(now, Input::Failed { broker: BROKER_2 });
+    assert_eq!(harness.send_heartbeat(now, BROKER_2), []);
+    assert_eq!(harness.deadline(), Some(now + SESSION_TIMEOUT), "it spoke before it was fenced");
 }
 
 #[test]
 fn failed_unfencing_is_retried_on_a_later_heartbeat() {
     let mut harness = Harness::new();
-    assert_eq!(harness.beat(seconds(1), ONE), [harness.unfence(ONE)]);
-    assert_eq!(harness.handle(seconds(1), Input::Failed { broker: ONE }), []);
-    assert_eq!(harness.beat(seconds(1), ONE), []);
-    assert_eq!(harness.beat(seconds(2), ONE), [harness.unfence(ONE)]);
+    assert_eq!(harness.send_heartbeat(seconds(1), BROKER_1), [harness.unfence_request(BROKER_1)]);
+    assert_eq!(harness.handle(seconds(1), Input::Failed { broker: BROKER_1 }), []);
+    assert_eq!(harness.send_heartbeat(seconds(1), BROKER_1), []);
+    assert_eq!(harness.send_heartbeat(seconds(2), BROKER_1), [harness.unfence_request(BROKER_1)]);
 }
 
 #[test]
 fn stale_or_lagging_heartbeat_does_not_unfence() {
     let mut harness = Harness::new();
-    let behind = Heartbeat { is_caught_up: false, ..harness.heartbeat(ONE) };
+    let behind = Heartbeat { is_caught_up: false, ..harness.heartbeat(BROKER_1) };
     assert_eq!(harness.handle(seconds(1), Input::Heartbeat(behind)), []);
-    let earlier = harness.heartbeat(ONE);
-    harness.commit(seconds(2), registration(ONE, 2));
+    let earlier = harness.heartbeat(BROKER_1);
+    harness.commit(seconds(2), registration(BROKER_1, 2));
     assert_eq!(harness.handle(seconds(3), Input::Heartbeat(earlier)), []);
-    assert_eq!(harness.beat(seconds(3), ONE), [harness.unfence(ONE)]);
+    assert_eq!(harness.send_heartbeat(seconds(3), BROKER_1), [harness.unfence_request(BROKER_1)]);
 }
 
 #[test]
 fn a_broker_that_wants_to_stop_is_drained_again_with_every_heartbeat() {
     let mut harness = Harness::new();
     harness.unfence_all();
-    let stopping = Heartbeat { wants_drain: true, ..harness.heartbeat(ONE) };
-    let drain = Request::DrainBroker { broker: ONE, epoch: stopping.epoch };
+    let stopping = Heartbeat { wants_drain: true, ..harness.heartbeat(BROKER_1) };
+    let drain = Request::DrainBroker { broker: BROKER_1, epoch: stopping.epoch };
     assert_eq!(harness.handle(seconds(1), Input::Heartbeat(stopping)), slice::from_ref(&drain));
     assert_eq!(harness.handle(seconds(1), Input::Heartbeat(stopping)), []);
     harness.commit(seconds(1), drain.clone());
-    assert_eq!(harness.image().broker(ONE).map(|broker| broker.state), Some(BrokerState::Draining));
+    assert_eq!(harness.image().broker(BROKER_1).map(|broker| broker.state), Some(BrokerState::Draining));
     assert_eq!(harness.handle(seconds(2), Input::Heartbeat(stopping)), [drain]);
 }
 
@@ -203,26 +211,30 @@ fn a_broker_that_wants_to_stop_is_drained_again_with_every_heartbeat() {
 fn a_broker_that_cannot_write_is_relieved_until_it_can() {
     let mut harness = Harness::new();
     harness.unfence_all();
-    let full = Heartbeat { cannot_write: true, ..harness.heartbeat(ONE) };
-    let relieve = Request::RelieveBroker { broker: ONE, epoch: full.epoch };
+    let full = Heartbeat { cannot_write: true, ..harness.heartbeat(BROKER_1) };
+    let relieve = Request::RelieveBroker { broker: BROKER_1, epoch: full.epoch };
     assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), slice::from_ref(&relieve));
     assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), [], "it is already proposed");
     harness.commit(seconds(1), relieve.clone());
-    assert_eq!(harness.image().broker(ONE).map(|broker| broker.state), Some(BrokerState::Relieved));
+    assert_eq!(harness.image().broker(BROKER_1).map(|broker| broker.state), Some(BrokerState::Relieved));
     let again = slice::from_ref(&relieve);
     assert_eq!(harness.handle(seconds(2), Input::Heartbeat(full)), again, "others may take over by now");
     assert_eq!(harness.handle(seconds(2), Input::Heartbeat(full)), [], "nothing has changed since");
-    harness.commit(seconds(2), registration(TWO, 2));
+    harness.commit(seconds(2), registration(BROKER_2, 2));
     assert_eq!(harness.handle(seconds(2), Input::Heartbeat(full)), again);
-    let unfence = harness.unfence(ONE);
-    assert_eq!(harness.beat(seconds(3), ONE), slice::from_ref(&unfence), "there is space again");
+    let unfence = harness.unfence_request(BROKER_1);
+    assert_eq!(
+        harness.send_heartbeat(seconds(3), BROKER_1),
+        slice::from_ref(&unfence),
+        "there is space again"
+    );
     harness.commit(seconds(3), unfence);
-    assert_eq!(harness.beat(seconds(4), ONE), []);
+    assert_eq!(harness.send_heartbeat(seconds(4), BROKER_1), []);
 
     // Heartbeats do not undo an operator's drain.
-    harness.commit(seconds(4), Request::DrainBroker { broker: ONE, epoch: full.epoch });
+    harness.commit(seconds(4), Request::DrainBroker { broker: BROKER_1, epoch: full.epoch });
     assert_eq!(harness.handle(seconds(5), Input::Heartbeat(full)), []);
-    assert_eq!(harness.beat(seconds(6), ONE), []);
+    assert_eq!(harness.send_heartbeat(seconds(6), BROKER_1), []);
 }
 
 /// A controller of level 0 treats a relieved broker as draining, so that it would never lead again.
@@ -230,9 +242,9 @@ fn a_broker_that_cannot_write_is_relieved_until_it_can() {
 fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {
     let mut harness = Harness::new();
     harness.unfence_all();
-    let full = Heartbeat { cannot_write: true, ..harness.heartbeat(ONE) };
+    let full = Heartbeat { cannot_write: true, ..harness.heartbeat(BROKER_1) };
     let roll_back = |harness: &mut Harness, at, incarnation| {
-        let Request::RegisterBroker(current) = registration(TWO, incarnation) else { unreachable!() };
+        let Request::RegisterBroker(current) = registration(BROKER_2, incarnation) else { unreachable!() };
         harness.commit(at, Request::RegisterBroker(RegisterBroker { level: Level(0), ..current }));
     };
     roll_back(&mut harness, seconds(1), 2);
@@ -240,17 +252,17 @@ fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {
 
     // A broker of level 1 registers no level, but sends its clock.
     let level = Level::of_heartbeat(Some(Timestamp(0)));
-    let with_clock = Heartbeat { level, is_caught_up: false, ..harness.heartbeat(TWO) };
-    let announce = Request::AnnounceLevel { broker: TWO, epoch: with_clock.epoch, level: Level(1) };
+    let with_clock = Heartbeat { level, is_caught_up: false, ..harness.heartbeat(BROKER_2) };
+    let announce = Request::AnnounceLevel { broker: BROKER_2, epoch: with_clock.epoch, level: Level(1) };
     assert_eq!(harness.handle(seconds(1), Input::Heartbeat(with_clock)), slice::from_ref(&announce));
     harness.commit(seconds(1), announce);
     assert_eq!(harness.handle(seconds(1), Input::Heartbeat(with_clock)), []);
 
-    let relieve = Request::RelieveBroker { broker: ONE, epoch: full.epoch };
+    let relieve = Request::RelieveBroker { broker: BROKER_1, epoch: full.epoch };
     assert_eq!(harness.handle(seconds(1), Input::Heartbeat(full)), slice::from_ref(&relieve));
     harness.commit(seconds(1), relieve);
     roll_back(&mut harness, seconds(2), 3);
-    let unfence = harness.unfence(ONE);
+    let unfence = harness.unfence_request(BROKER_1);
     let proposed = harness.handle(seconds(2), Input::Heartbeat(full));
     assert_eq!(proposed, [unfence], "another broker was rolled back");
 }
@@ -260,11 +272,12 @@ fn no_broker_is_relieved_in_a_cluster_with_earlier_versions() {
 fn a_broker_with_a_wrong_clock_is_relieved_until_the_clock_is_right() {
     let mut harness = Harness::new();
     harness.unfence_all();
-    let shows = |harness: &Harness, clock| Input::Heartbeat(Heartbeat { clock, ..harness.heartbeat(ONE) });
-    let wrong = shows(&harness, ClockVerdict::Wrong { ahead_ms: 864_000_000 });
-    let unjudged = shows(&harness, ClockVerdict::Pending);
+    let shows =
+        |harness: &Harness, clock| Input::Heartbeat(Heartbeat { clock, ..harness.heartbeat(BROKER_1) });
+    let wrong = shows(&harness, ClockStatus::Wrong { ahead_ms: 864_000_000 });
+    let unjudged = shows(&harness, ClockStatus::Pending);
     assert_eq!(harness.handle(seconds(1), unjudged.clone()), []);
-    let relieve = Request::RelieveBroker { broker: ONE, epoch: harness.epoch(ONE) };
+    let relieve = Request::RelieveBroker { broker: BROKER_1, epoch: harness.broker_epoch(BROKER_1) };
     assert_eq!(harness.handle(seconds(1), wrong), slice::from_ref(&relieve));
     harness.commit(seconds(1), relieve.clone());
     assert_eq!(
@@ -272,22 +285,26 @@ fn a_broker_with_a_wrong_clock_is_relieved_until_the_clock_is_right() {
         [relieve],
         "a new controller has not compared clocks yet"
     );
-    let unfence = harness.unfence(ONE);
-    assert_eq!(harness.beat(seconds(3), ONE), [unfence]);
+    let unfence = harness.unfence_request(BROKER_1);
+    assert_eq!(harness.send_heartbeat(seconds(3), BROKER_1), [unfence]);
 }
 
 /// Its machine may be suspended, and no other broker could lead.
 #[test]
 fn sole_broker_is_never_fenced() {
     let mut controller = TestController::new(7);
-    controller.commit(registration(ONE, 1));
-    controller.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
-    let mut liveness = Liveness::new(Time::ZERO, SESSION, Arc::clone(controller.image()), None);
-    let (late, mut actions) = (Time::after_origin(10 * SESSION), Vec::new());
+    controller.commit(registration(BROKER_1, 1));
+    controller.commit(Request::UnfenceBroker { broker: BROKER_1, epoch: 1 });
+    let mut liveness = Liveness::new(Time::ZERO, SESSION_TIMEOUT, Arc::clone(controller.image()), None);
+    let (late, mut actions) = (Time::after_origin(10 * SESSION_TIMEOUT), Vec::new());
     liveness.handle(late, Input::TimePassed, &mut actions);
     assert!(actions.is_empty() && liveness.deadline().is_none(), "{actions:?}");
-    controller.commit(registration(TWO, 1));
+    controller.commit(registration(BROKER_2, 1));
     liveness.handle(late, Input::Image(Arc::clone(controller.image())), &mut actions);
     let fence = |broker| Request::FenceBroker { broker, epoch: 1 };
-    assert_eq!(actions, [Action::Propose { broker: ONE, request: fence(ONE) }], "another one could lead now");
+    assert_eq!(
+        actions,
+        [Action::Propose { broker: BROKER_1, request: fence(BROKER_1) }],
+        "another one could lead now"
+    );
 }

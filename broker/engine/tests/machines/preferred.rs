@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::preferred::{Action, Input, Pace, PreferredLeaders};
+use quire_engine::controller::preferred::{Action, ElectionRateLimit, Input, PreferredLeaders};
 use quire_engine::controller::{Image, Reassign, Request};
-use quire_engine::machine::Reactive;
+use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, PartitionIndex, TopicPartition};
 
-use crate::fixtures::{Drive, TestController, create, seconds};
+use crate::fixtures::{TestController, TestDriver, create_request, seconds};
 
-const PACE: Pace =
-    Pace { delay: Duration::from_secs(60), interval: Duration::from_secs(1), partitions_max: 2 };
-const ONE: BrokerId = BrokerId(1);
-const TWO: BrokerId = BrokerId(2);
+const RATE_LIMIT: ElectionRateLimit =
+    ElectionRateLimit { delay: Duration::from_secs(60), interval: Duration::from_secs(1), partitions_max: 2 };
+const BROKER_1: BrokerId = BrokerId(1);
+const BROKER_2: BrokerId = BrokerId(2);
 
 /// Two brokers that both hold six partitions; broker 1 is the preferred leader of three.
 struct Cluster {
@@ -25,10 +25,10 @@ struct Cluster {
 impl Cluster {
     fn new() -> Cluster {
         let mut controller = TestController::new(7);
-        controller.join(ONE, "");
-        controller.join(TWO, "");
-        controller.commit(create("t", 6, Some(2)));
-        Cluster { controller, preferred: PreferredLeaders::new(Time::ZERO, PACE, Arc::default()) }
+        controller.add_broker(BROKER_1, "");
+        controller.add_broker(BROKER_2, "");
+        controller.commit(create_request("t", 6, Some(2)));
+        Cluster { controller, preferred: PreferredLeaders::new(Time::ZERO, RATE_LIMIT, Arc::default()) }
     }
 
     fn commit(&mut self, request: Request) {
@@ -40,17 +40,17 @@ impl Cluster {
         actions.into_iter().map(|Action::Propose(request)| request).collect()
     }
 
-    fn show(&mut self, at: Duration) -> Vec<Request> {
+    fn publish_image(&mut self, at: Duration) -> Vec<Request> {
         let image = Arc::clone(self.controller.image());
         self.handle(at, Input::Image(image))
     }
 
     /// Fences broker 1, and brings it back into every ISR.
-    fn come_back(&mut self) {
-        self.commit(Request::FenceBroker { broker: ONE, epoch: 1 });
-        assert_eq!(self.led_by(ONE), 0);
-        self.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
-        self.controller.catch_up("t");
+    fn bounce_first_broker(&mut self) {
+        self.commit(Request::FenceBroker { broker: BROKER_1, epoch: 1 });
+        assert_eq!(self.count_led_by(BROKER_1), 0);
+        self.commit(Request::UnfenceBroker { broker: BROKER_1, epoch: 1 });
+        self.controller.fill_isr("t");
     }
 
     fn image(&self) -> &Image {
@@ -64,13 +64,13 @@ impl Cluster {
     }
 
     /// Returns the partitions whose preferred leader is broker 1.
-    fn of_one(&self) -> Vec<TopicPartition> {
+    fn first_broker_partitions(&self) -> Vec<TopicPartition> {
         let is_of_one =
-            |id: &TopicPartition| self.image().partition(*id).is_some_and(|p| p.replicas[0] == ONE);
+            |id: &TopicPartition| self.image().partition(*id).is_some_and(|p| p.replicas[0] == BROKER_1);
         self.partitions().into_iter().filter(is_of_one).collect()
     }
 
-    fn led_by(&self, broker: BrokerId) -> usize {
+    fn count_led_by(&self, broker: BrokerId) -> usize {
         let led = |id: &TopicPartition| self.image().partition(*id).is_some_and(|p| p.leader == Some(broker));
         self.partitions().iter().filter(|id| led(id)).count()
     }
@@ -80,41 +80,41 @@ impl Cluster {
     }
 }
 
-fn elect(partitions: &[TopicPartition]) -> Vec<Request> {
+fn election_requests(partitions: &[TopicPartition]) -> Vec<Request> {
     vec![Request::ElectPreferred { partitions: partitions.to_vec() }]
 }
 
 #[test]
 fn preferred_leader_returns_after_its_delay_in_small_batches() {
     let mut cluster = Cluster::new();
-    cluster.show(seconds(0));
-    let of_one = cluster.of_one();
+    cluster.publish_image(seconds(0));
+    let of_one = cluster.first_broker_partitions();
     assert_eq!(of_one.len(), 3, "brokers are preferred equally often");
     assert_eq!(cluster.handle(seconds(1), Input::TimePassed), []);
     assert_eq!(cluster.deadline(), None, "no leadership must move, so there is no deadline");
 
-    cluster.commit(Request::FenceBroker { broker: ONE, epoch: 1 });
-    cluster.show(seconds(100));
-    cluster.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
-    cluster.show(seconds(200));
+    cluster.commit(Request::FenceBroker { broker: BROKER_1, epoch: 1 });
+    cluster.publish_image(seconds(100));
+    cluster.commit(Request::UnfenceBroker { broker: BROKER_1, epoch: 1 });
+    cluster.publish_image(seconds(200));
     assert_eq!(cluster.handle(seconds(201), Input::TimePassed), [], "it is not in sync yet");
-    cluster.controller.catch_up("t");
-    assert_eq!(cluster.led_by(ONE), 0);
-    assert_eq!(cluster.show(seconds(210)), []);
+    cluster.controller.fill_isr("t");
+    assert_eq!(cluster.count_led_by(BROKER_1), 0);
+    assert_eq!(cluster.publish_image(seconds(210)), []);
     assert_eq!(cluster.handle(seconds(211), Input::TimePassed), []);
     assert_eq!(cluster.deadline(), Some(seconds(260)), "its rest is over a minute after it came back");
     assert_eq!(cluster.handle(seconds(260) - Duration::from_nanos(1), Input::TimePassed), []);
 
     let first = cluster.handle(seconds(260), Input::TimePassed);
-    assert_eq!(first, elect(&of_one[..2]));
+    assert_eq!(first, election_requests(&of_one[..2]));
     assert_eq!(cluster.handle(seconds(265), Input::TimePassed), [], "one request at a time");
     first.into_iter().for_each(|request| cluster.commit(request));
-    cluster.show(seconds(265));
+    cluster.publish_image(seconds(265));
     let second = cluster.handle(seconds(266), Input::Completed);
-    assert_eq!(second, elect(&of_one[2..]));
+    assert_eq!(second, election_requests(&of_one[2..]));
     second.into_iter().for_each(|request| cluster.commit(request));
-    assert_eq!(cluster.led_by(ONE), 3);
-    cluster.show(seconds(267));
+    assert_eq!(cluster.count_led_by(BROKER_1), 3);
+    cluster.publish_image(seconds(267));
     assert_eq!(cluster.handle(seconds(268), Input::Completed), []);
     assert_eq!(cluster.deadline(), None);
 }
@@ -122,8 +122,8 @@ fn preferred_leader_returns_after_its_delay_in_small_batches() {
 #[test]
 fn failed_preferred_election_is_retried_after_the_interval() {
     let mut cluster = Cluster::new();
-    cluster.come_back();
-    cluster.show(seconds(0));
+    cluster.bounce_first_broker();
+    cluster.publish_image(seconds(0));
     let proposed = cluster.handle(seconds(60), Input::TimePassed);
     assert_eq!(proposed.len(), 1);
     assert_eq!(cluster.handle(seconds(60), Input::Completed), []);
@@ -134,34 +134,34 @@ fn failed_preferred_election_is_retried_after_the_interval() {
 #[test]
 fn preferred_election_skips_draining_and_fenced_brokers_and_reassignments() {
     let mut cluster = Cluster::new();
-    cluster.come_back();
-    let moved = cluster.of_one()[0];
-    cluster.controller.join(BrokerId(3), "");
-    let replicas = Some(vec![ONE, BrokerId(3)]);
+    cluster.bounce_first_broker();
+    let moved = cluster.first_broker_partitions()[0];
+    cluster.controller.add_broker(BrokerId(3), "");
+    let replicas = Some(vec![BROKER_1, BrokerId(3)]);
     cluster.commit(Request::Reassign(Reassign { partition: moved, replicas }));
-    cluster.show(seconds(0));
-    let others = cluster.of_one();
+    cluster.publish_image(seconds(0));
+    let others = cluster.first_broker_partitions();
     let others: Vec<_> = others.into_iter().filter(|id| *id != moved).collect();
-    assert_eq!(cluster.handle(seconds(60), Input::TimePassed), elect(&others));
+    assert_eq!(cluster.handle(seconds(60), Input::TimePassed), election_requests(&others));
     cluster.handle(seconds(60), Input::Completed);
 
-    cluster.commit(Request::DrainBroker { broker: ONE, epoch: 1 });
-    cluster.show(seconds(61));
+    cluster.commit(Request::DrainBroker { broker: BROKER_1, epoch: 1 });
+    cluster.publish_image(seconds(61));
     assert_eq!(cluster.handle(seconds(200), Input::TimePassed), []);
-    cluster.commit(Request::UnfenceBroker { broker: ONE, epoch: 1 });
-    cluster.show(seconds(201));
+    cluster.commit(Request::UnfenceBroker { broker: BROKER_1, epoch: 1 });
+    cluster.publish_image(seconds(201));
     assert_eq!(cluster.handle(seconds(260), Input::TimePassed), [], "the delay restarts after a drain");
-    assert_eq!(cluster.handle(seconds(261), Input::TimePassed), elect(&others));
+    assert_eq!(cluster.handle(seconds(261), Input::TimePassed), election_requests(&others));
 }
 
 #[test]
 fn frequent_image_changes_do_not_postpone_the_election() {
     let mut cluster = Cluster::new();
-    cluster.come_back();
-    cluster.show(seconds(0));
+    cluster.bounce_first_broker();
+    cluster.publish_image(seconds(0));
     let mut proposed = Vec::new();
     for tenth in 1..=620 {
-        proposed.extend(cluster.show(Duration::from_millis(100 * tenth)));
+        proposed.extend(cluster.publish_image(Duration::from_millis(100 * tenth)));
     }
     assert_eq!(proposed.len(), 1);
 }

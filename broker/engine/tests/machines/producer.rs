@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quire_engine::producer::{
     AppendedBatch, ProducerLimits, ProducerStates, SequenceCheck, SequenceError as Refusal, SnapshotError,
-    Truncated, UnknownProducerPolicy,
+    TruncationOutcome, UnknownProducerPolicy,
 };
 use quire_protocol::batch::{Numbering, ProducerIdentity};
 use quire_protocol::frame::{Chain, Digest, FrameHeader};
 use quire_protocol::limits::PRODUCER_SNAPSHOT_BYTES_MAX;
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 
-const WINDOW: usize = 3;
+const DEDUP_WINDOW: usize = 3;
 const LIMITS: ProducerLimits =
-    ProducerLimits { window: WINDOW, producers: 4, batches: 100, idle_ms: 100, expiry_ms: 1000 };
+    ProducerLimits { window: DEDUP_WINDOW, producers: 4, batches: 100, idle_ms: 100, expiry_ms: 1000 };
 const APPENDED: Result<SequenceCheck, Refusal> = Ok(SequenceCheck::Append);
 
 fn batch(id: u64, epoch: u16, base_sequence: u32, count: u32) -> Numbering {
@@ -66,7 +66,7 @@ impl Partition {
 
     fn append(&mut self, batch: Numbering) {
         let frame = frame(self.end(), batch.count, self.now);
-        self.states.appended(&batch, &frame);
+        self.states.on_appended(&batch, &frame);
         self.log.push((batch, frame));
     }
 
@@ -75,7 +75,7 @@ impl Partition {
         if verdict == APPENDED {
             self.append(batch);
         }
-        self.states.settle();
+        self.states.clear_admitted();
         verdict
     }
 
@@ -92,12 +92,12 @@ impl Partition {
     }
 }
 
-fn out_of_order(id: u64, expected: u32, found: u32) -> Result<SequenceCheck, Refusal> {
+fn out_of_order_error(id: u64, expected: u32, found: u32) -> Result<SequenceCheck, Refusal> {
     let (expected, found) = (Sequence(expected), Sequence(found));
     Err(Refusal::OutOfOrder { producer: ProducerId(id), expected, found })
 }
 
-fn forgotten(id: u64, expected: u32, found: u32) -> Result<SequenceCheck, Refusal> {
+fn forgotten_error(id: u64, expected: u32, found: u32) -> Result<SequenceCheck, Refusal> {
     let (expected, found) = (Sequence(expected), Sequence(found));
     Err(Refusal::Forgotten { producer: ProducerId(id), expected, found })
 }
@@ -113,7 +113,7 @@ fn duplicate_batch_gets_its_original_offset() {
     }
     assert_eq!(
         partition.produce(batch(1, 0, 6, 9)),
-        forgotten(1, 16, 6),
+        forgotten_error(1, 16, 6),
         "another batch under an old number"
     );
     assert_eq!(partition.log.len(), 3);
@@ -123,7 +123,7 @@ fn duplicate_batch_gets_its_original_offset() {
 fn sequence_gap_is_rejected_and_the_missing_batch_is_still_accepted() {
     let mut partition = Partition::new();
     assert_eq!(partition.produce(batch(1, 0, 0, 5)), APPENDED);
-    assert_eq!(partition.produce(batch(1, 0, 6, 1)), out_of_order(1, 5, 6));
+    assert_eq!(partition.produce(batch(1, 0, 6, 1)), out_of_order_error(1, 5, 6));
     assert_eq!(partition.produce(batch(1, 0, 5, 1)), APPENDED);
     assert_eq!(partition.produce(batch(1, 0, 6, 1)), APPENDED);
 }
@@ -131,7 +131,7 @@ fn sequence_gap_is_rejected_and_the_missing_batch_is_still_accepted() {
 #[test]
 fn batch_older_than_the_window_is_an_error_not_a_duplicate() {
     let mut partition = Partition::with_batches(5);
-    assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 5, 1));
+    assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten_error(1, 5, 1));
     assert_eq!(partition.produce(batch(1, 0, 2, 1)), partition.duplicate_of(2));
     assert_eq!(partition.log.len(), 5);
 }
@@ -140,7 +140,7 @@ fn batch_older_than_the_window_is_an_error_not_a_duplicate() {
 fn new_producer_epoch_restarts_at_zero_and_fences_the_old_one() {
     let mut partition = Partition::new();
     let _ = partition.produce(batch(1, 0, 0, 5));
-    assert_eq!(partition.produce(batch(1, 1, 5, 1)), out_of_order(1, 0, 5), "not in the middle");
+    assert_eq!(partition.produce(batch(1, 1, 5, 1)), out_of_order_error(1, 0, 5), "not in the middle");
     assert_eq!(partition.produce(batch(1, 1, 0, 1)), APPENDED);
     let fenced =
         Err(Refusal::Fenced { producer: ProducerId(1), current: ProducerEpoch(1), found: ProducerEpoch(0) });
@@ -164,8 +164,8 @@ fn sequences_wrap_around() {
     assert_eq!(partition.produce(batch(1, 0, last, 5)), APPENDED, "over the end");
     assert_eq!(partition.produce(batch(1, 0, 2, 1)), APPENDED);
     assert_eq!(partition.produce(batch(1, 0, last, 5)), partition.duplicate_of(1));
-    assert_eq!(partition.produce(batch(1, 0, 4, 1)), out_of_order(1, 3, 4));
-    assert_eq!(partition.produce(batch(1, 0, last - 20, 10)), forgotten(1, 3, last - 20));
+    assert_eq!(partition.produce(batch(1, 0, 4, 1)), out_of_order_error(1, 3, 4));
+    assert_eq!(partition.produce(batch(1, 0, last - 20, 10)), forgotten_error(1, 3, last - 20));
 }
 
 /// The batches of one write are checked before any is appended. If the write fails, all can be retried.
@@ -182,7 +182,7 @@ fn pending_batches_count_and_roll_back_together() {
     );
     assert_eq!(admit(&mut states, batch(1, 0, 9, 1)), Ok(SequenceCheck::Undecided));
     assert_eq!(admit(&mut states, batch(2, 0, 0, 1)), APPENDED, "others do not depend on it");
-    states.settle();
+    states.clear_admitted();
     assert!(states.is_empty());
     assert_eq!(admit(&mut states, batch(1, 0, 0, 5)), APPENDED);
 }
@@ -191,10 +191,10 @@ fn pending_batches_count_and_roll_back_together() {
 fn truncated_batches_can_be_appended_again() {
     let mut partition = Partition::with_batches(3);
     let _ = partition.produce(batch(2, 0, 0, 1));
-    assert_eq!(partition.states.truncate(Offset(1)), Truncated::Exact);
+    assert_eq!(partition.states.truncate(Offset(1)), TruncationOutcome::Exact);
     partition.log.truncate(1);
     assert_eq!(partition.states.len(), 1, "the second producer was never here");
-    assert_eq!(partition.produce(batch(1, 0, 2, 1)), out_of_order(1, 1, 2));
+    assert_eq!(partition.produce(batch(1, 0, 2, 1)), out_of_order_error(1, 1, 2));
     assert_eq!(partition.produce(batch(1, 0, 1, 1)), APPENDED);
     assert_eq!(partition.produce(batch(1, 0, 0, 1)), partition.duplicate_of(0));
 }
@@ -203,9 +203,9 @@ fn truncated_batches_can_be_appended_again() {
 #[test]
 fn truncating_a_whole_window_keeps_the_next_sequence() {
     let mut partition = Partition::with_batches(5);
-    assert_eq!(partition.states.truncate(Offset(2)), Truncated::Exact);
-    assert_eq!(partition.produce(batch(1, 0, 3, 1)), out_of_order(1, 2, 3));
-    assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 2, 1));
+    assert_eq!(partition.states.truncate(Offset(2)), TruncationOutcome::Exact);
+    assert_eq!(partition.produce(batch(1, 0, 3, 1)), out_of_order_error(1, 2, 3));
+    assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten_error(1, 2, 1));
     partition.log.truncate(2);
     assert_eq!(partition.produce(batch(1, 0, 2, 1)), APPENDED);
 }
@@ -213,8 +213,8 @@ fn truncating_a_whole_window_keeps_the_next_sequence() {
 #[test]
 fn truncation_beyond_the_window_needs_a_rebuild() {
     let mut partition = Partition::with_batches(5);
-    assert_eq!(partition.states.truncate(Offset(1)), Truncated::Rebuild);
-    assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 2, 1), "refused rather than guessed");
+    assert_eq!(partition.states.truncate(Offset(1)), TruncationOutcome::Rebuild);
+    assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten_error(1, 2, 1), "refused rather than guessed");
 }
 
 /// Regression: a whole window was truncated, and then the batch before it, which was no longer cached. The
@@ -222,8 +222,8 @@ fn truncation_beyond_the_window_needs_a_rebuild() {
 #[test]
 fn second_truncation_below_the_window_needs_a_rebuild() {
     let mut partition = Partition::with_batches(4);
-    assert_eq!(partition.states.truncate(Offset(1)), Truncated::Exact);
-    assert_eq!(partition.states.truncate(Offset(0)), Truncated::Rebuild);
+    assert_eq!(partition.states.truncate(Offset(1)), TruncationOutcome::Exact);
+    assert_eq!(partition.states.truncate(Offset(0)), TruncationOutcome::Rebuild);
 }
 
 /// A zombie's old producer epoch stays fenced, even if the first batch of the new epoch was truncated.
@@ -232,7 +232,7 @@ fn producer_epoch_survives_truncation_of_its_first_batch() {
     let mut partition = Partition::new();
     let _ = partition.produce(batch(1, 0, 0, 1));
     let _ = partition.produce(batch(1, 1, 0, 1));
-    assert_eq!(partition.states.truncate(Offset(1)), Truncated::Exact);
+    assert_eq!(partition.states.truncate(Offset(1)), TruncationOutcome::Exact);
     partition.log.truncate(1);
     assert!(matches!(partition.produce(batch(1, 0, 1, 1)), Err(Refusal::Fenced { .. })));
     assert_eq!(partition.produce(batch(1, 1, 0, 1)), APPENDED);
@@ -246,7 +246,11 @@ fn producers_age_by_time_and_not_by_retention() {
     partition.states.expire(Timestamp(99));
     assert_eq!(partition.produce(batch(1, 0, 0, 1)), partition.duplicate_of(0));
     partition.states.expire(Timestamp(100));
-    assert_eq!(partition.produce(batch(1, 0, 1, 1)), forgotten(1, 3, 1), "it resends nothing after so long");
+    assert_eq!(
+        partition.produce(batch(1, 0, 1, 1)),
+        forgotten_error(1, 3, 1),
+        "it resends nothing after so long"
+    );
     assert_eq!(partition.produce(batch(1, 0, 2, 1)), partition.duplicate_of(2), "the last one stays");
     partition.states.expire(Timestamp(999));
     assert_eq!(partition.states.len(), 1);
@@ -271,7 +275,7 @@ fn unknown_kafka_producer_may_start_at_any_sequence() {
     assert_eq!(partition.produce(batch(1, 3, 700, 5)), APPENDED);
     assert_eq!(partition.produce(batch(1, 3, 705, 5)), APPENDED);
     assert_eq!(partition.produce(batch(1, 3, 700, 5)), partition.duplicate_of(0), "it is known from then on");
-    assert_eq!(partition.produce(batch(1, 3, 711, 1)), out_of_order(1, 710, 711));
+    assert_eq!(partition.produce(batch(1, 3, 711, 1)), out_of_order_error(1, 710, 711));
     // After an error a client bumps its own epoch.
     assert_eq!(partition.produce(batch(1, 4, 0, 1)), APPENDED);
     assert!(matches!(partition.produce(batch(1, 3, 710, 1)), Err(Refusal::Fenced { .. })));
@@ -298,7 +302,10 @@ fn batches_after_a_rejected_one_are_postponed() {
         for base in [begins, begins + 5, begins + 10] {
             assert_eq!(partition.produce(batch(1, 0, base, 5)), APPENDED);
         }
-        assert_eq!(partition.produce(batch(1, 0, begins + 16, 1)), out_of_order(1, begins + 15, begins + 16));
+        assert_eq!(
+            partition.produce(batch(1, 0, begins + 16, 1)),
+            out_of_order_error(1, begins + 15, begins + 16)
+        );
     }
     let mut partition = Partition { unknown: UnknownProducerPolicy::Append, ..Partition::new() };
     partition.states.postpone(&batch(1, 0, 0, 5), why);
@@ -331,7 +338,7 @@ fn maximum_producer_state_fits_a_snapshot() {
     // Give every producer a full window, which exceeds the total limit of batches.
     for round in 0..limits.window as u32 {
         for id in 0..limits.producers as u64 {
-            states.appended(&batch(id, 0, round, 1), &frame(end, 1, 0));
+            states.on_appended(&batch(id, 0, round, 1), &frame(end, 1, 0));
             end += 1;
         }
     }
@@ -348,7 +355,7 @@ fn maximum_producer_state_fits_a_snapshot() {
         );
     }
     for id in 0..limits.producers as u64 {
-        states.appended(&batch(1_000_000 + id, 0, 0, 1), &frame(end, 1, 0));
+        states.on_appended(&batch(1_000_000 + id, 0, 0, 1), &frame(end, 1, 0));
         end += 1;
         assert!(states.len() <= limits.producers);
     }
@@ -418,7 +425,7 @@ enum Step {
     Rebuild,
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn any_step() -> impl Strategy<Value = Step> {
     let id = 0u64..3;
     prop_oneof![
         6 => (id.clone(), 1u32..4).prop_map(|(id, count)| Step::Next { id, count }),
@@ -439,7 +446,7 @@ struct Client {
 }
 
 impl Client {
-    fn next(&mut self, id: u64, count: u32) -> Numbering {
+    fn next_batch(&mut self, id: u64, count: u32) -> Numbering {
         let base = self.made.last().map_or(Sequence::ZERO, Numbering::next_sequence);
         let made = batch(id, self.epoch, base.0, count);
         self.made.push(made);
@@ -448,13 +455,13 @@ impl Client {
 }
 
 /// Rebuilds the state as a restart does: from a snapshot and the frames after it.
-fn restarted(log: &[(Numbering, FrameHeader)], behind: usize) -> ProducerStates {
+fn recover_states(log: &[(Numbering, FrameHeader)], behind: usize) -> ProducerStates {
     let known = log.len().saturating_sub(behind);
     let mut before = ProducerStates::new(LIMITS);
-    log[..known].iter().for_each(|(batch, frame)| before.appended(batch, frame));
+    log[..known].iter().for_each(|(batch, frame)| before.on_appended(batch, frame));
     let mut states = ProducerStates::decode(&before.encode(), LIMITS).expect("just encoded");
     // Replay overlaps with the snapshot.
-    log[known.saturating_sub(2)..].iter().for_each(|(batch, frame)| states.appended(batch, frame));
+    log[known.saturating_sub(2)..].iter().for_each(|(batch, frame)| states.on_appended(batch, frame));
     states
 }
 
@@ -462,16 +469,16 @@ proptest! {
     /// Under any retries, losses, truncations and restarts, the log has no duplicate and no gap. A duplicate
     /// gets its original offset, and a batch that was never appended is never acknowledged.
     #[test]
-    fn nothing_is_appended_twice_and_nothing_out_of_order(steps in proptest::collection::vec(step(), 1..200)) {
+    fn nothing_is_appended_twice_and_nothing_out_of_order(steps in proptest::collection::vec(any_step(), 1..200)) {
         let mut partition = Partition::new();
         let mut clients: BTreeMap<u64, Client> = BTreeMap::new();
         for step in steps {
             let (sent, is_next) = match step {
-                Step::Next { id, count } => (clients.entry(id).or_default().next(id, count), true),
+                Step::Next { id, count } => (clients.entry(id).or_default().next_batch(id, count), true),
                 Step::Skip { id } => {
                     let client = clients.entry(id).or_default();
-                    client.next(id, 1);
-                    (client.next(id, 1), false)
+                    client.next_batch(id, 1);
+                    (client.next_batch(id, 1), false)
                 }
                 Step::Again { id, back } => {
                     let made = &clients.entry(id).or_default().made;
@@ -487,17 +494,17 @@ proptest! {
                     let left = partition.log.len().saturating_sub(frames);
                     let to = partition.log.get(left).map_or(partition.end(), |(_, frame)| frame.base_offset.0);
                     partition.log.truncate(left);
-                    if partition.states.truncate(Offset(to)) == Truncated::Rebuild {
-                        partition.states = restarted(&partition.log, usize::MAX);
+                    if partition.states.truncate(Offset(to)) == TruncationOutcome::Rebuild {
+                        partition.states = recover_states(&partition.log, usize::MAX);
                     }
                     continue;
                 }
                 Step::Restart { behind } => {
-                    partition.states = restarted(&partition.log, behind);
+                    partition.states = recover_states(&partition.log, behind);
                     continue;
                 }
                 Step::Rebuild => {
-                    partition.states = restarted(&partition.log, usize::MAX);
+                    partition.states = recover_states(&partition.log, usize::MAX);
                     continue;
                 }
             };
@@ -539,11 +546,11 @@ proptest! {
         let mut partition = Partition::new();
         let mut client = Client::default();
         for count in counts {
-            let next = client.next(1, count);
+            let next = client.next_batch(1, count);
             prop_assert_eq!(partition.produce(next), APPENDED);
         }
-        partition.states = restarted(&partition.log, behind);
-        for index in partition.log.len().saturating_sub(WINDOW)..partition.log.len() {
+        partition.states = recover_states(&partition.log, behind);
+        for index in partition.log.len().saturating_sub(DEDUP_WINDOW)..partition.log.len() {
             let sent = partition.log[index].0;
             prop_assert_eq!(partition.produce(sent), partition.duplicate_of(index));
         }

@@ -10,34 +10,34 @@ use quire_engine::controller::proposals::{
 use quire_engine::controller::{Image, Refusal, Request, Response};
 use quire_protocol::Timestamp;
 
-use crate::fixtures::{self, register};
+use crate::fixtures::{self, register_request};
 
-fn create(name: &str) -> Request {
-    fixtures::create(name, 1, Some(1))
+fn topic_request(name: &str) -> Request {
+    fixtures::create_request(name, 1, Some(1))
 }
 
-struct Single {
+struct SingleNode {
     machine: Proposals,
     random: SplitMix64,
     asked: u64,
 }
 
-impl Single {
-    fn new() -> Single {
-        Single { machine: Proposals::new(), random: SplitMix64::new(7), asked: 0 }
+impl SingleNode {
+    fn new() -> SingleNode {
+        SingleNode { machine: Proposals::new(), random: SplitMix64::new(7), asked: 0 }
     }
 
     /// Returns a node that is the active controller in term 1, with one broker.
-    fn active() -> Single {
-        let mut single = Single::new();
-        single.give(Input::Leads(RaftTerm(1)));
+    fn active() -> SingleNode {
+        let mut single = SingleNode::new();
+        single.handle_input(Input::Leads(RaftTerm(1)));
         single.commit(1, None);
-        let entry = single.append(register(1, "", 1));
+        let entry = single.append(register_request(1, "", 1));
         single.commit(1, Some(entry));
         single
     }
 
-    fn give(&mut self, input: Input) -> Vec<Action> {
+    fn handle_input(&mut self, input: Input) -> Vec<Action> {
         let mut actions = Vec::new();
         self.machine.handle(input, &mut self.random, &mut actions).expect("no conflict");
         actions
@@ -45,7 +45,7 @@ impl Single {
 
     fn propose(&mut self, request: Request) -> Vec<Action> {
         self.asked += 1;
-        self.give(Input::Propose { proposal: ProposalId(self.asked), now: Timestamp(0), request })
+        self.handle_input(Input::Propose { proposal: ProposalId(self.asked), now: Timestamp(0), request })
     }
 
     fn append(&mut self, request: Request) -> Entry {
@@ -56,15 +56,15 @@ impl Single {
     }
 
     fn commit(&mut self, leadership: u64, entry: Option<Entry>) -> Vec<Action> {
-        self.give(Input::Committed { leadership: RaftTerm(leadership), entry })
+        self.handle_input(Input::Committed { leadership: RaftTerm(leadership), entry })
     }
 
-    fn names(&self) -> Vec<String> {
+    fn topic_names(&self) -> Vec<String> {
         self.machine.image().topics().map(|topic| topic.name.to_string()).collect()
     }
 }
 
-fn answers(actions: Vec<Action>) -> Vec<(u64, Result<Response, ProposalError>)> {
+fn responses(actions: Vec<Action>) -> Vec<(u64, Result<Response, ProposalError>)> {
     let answer = |action| match action {
         Action::Respond { proposal, result } => Some((proposal.0, result)),
         _ => None,
@@ -72,21 +72,21 @@ fn answers(actions: Vec<Action>) -> Vec<(u64, Result<Response, ProposalError>)> 
     actions.into_iter().filter_map(answer).collect()
 }
 
-fn fails(proposal: u64, why: ProposalError) -> Action {
+fn failure_action(proposal: u64, why: ProposalError) -> Action {
     Action::Respond { proposal: ProposalId(proposal), result: Err(why) }
 }
 
 #[test]
 fn leader_decides_only_after_applying_an_entry_of_its_own_term() {
-    let mut single = Single::new();
-    assert_eq!(single.propose(register(1, "", 1)), [fails(1, ProposalError::NotActive)]);
-    assert_eq!(single.give(Input::Leads(RaftTerm(3))), []);
-    assert_eq!(single.propose(register(1, "", 1)), [fails(2, ProposalError::NotActive)]);
+    let mut single = SingleNode::new();
+    assert_eq!(single.propose(register_request(1, "", 1)), [failure_action(1, ProposalError::NotActive)]);
+    assert_eq!(single.handle_input(Input::Leads(RaftTerm(3))), []);
+    assert_eq!(single.propose(register_request(1, "", 1)), [failure_action(2, ProposalError::NotActive)]);
     single.commit(2, None);
-    assert_eq!(single.propose(register(1, "", 1)), [fails(3, ProposalError::NotActive)]);
+    assert_eq!(single.propose(register_request(1, "", 1)), [failure_action(3, ProposalError::NotActive)]);
     single.commit(3, None);
-    assert_eq!(single.machine.deciding(), Some(RaftTerm(3)));
-    let entry = single.append(register(1, "", 1));
+    assert_eq!(single.machine.active_term(), Some(RaftTerm(3)));
+    let entry = single.append(register_request(1, "", 1));
     assert_eq!((entry.leadership, entry.serial, entry.after), (RaftTerm(3), 1, 0));
     assert_eq!(single.machine.image().brokers().len(), 0, "nothing is applied before it is committed");
     let done =
@@ -98,98 +98,112 @@ fn leader_decides_only_after_applying_an_entry_of_its_own_term() {
 
 #[test]
 fn requests_see_pending_records_and_respond_after_their_commit() {
-    let mut single = Single::active();
-    let flights = single.append(create("flights"));
-    assert_eq!(single.propose(create("flights")), [], "the refusal rests on a change that is not made yet");
-    let orders = single.append(create("orders"));
+    let mut single = SingleNode::active();
+    let flights = single.append(topic_request("flights"));
+    assert_eq!(
+        single.propose(topic_request("flights")),
+        [],
+        "the refusal rests on a change that is not made yet"
+    );
+    let orders = single.append(topic_request("orders"));
     assert_eq!((orders.after, orders.serial), (flights.serial, flights.serial + 1));
-    let answered = answers(single.commit(1, Some(flights)));
+    let answered = responses(single.commit(1, Some(flights)));
     let exists = Refusal::TopicExists { name: "flights".into() };
     assert!(
         matches!(&answered[..], [(2, Ok(_)), (3, Err(ProposalError::Refused(refusal)))] if *refusal == exists)
     );
-    assert!(matches!(answers(single.commit(1, Some(orders)))[..], [(4, Ok(_))]));
-    assert!(matches!(answers(single.propose(create("orders")))[..], [(5, Err(ProposalError::Refused(_)))]));
+    assert!(matches!(responses(single.commit(1, Some(orders)))[..], [(4, Ok(_))]));
+    assert!(matches!(
+        responses(single.propose(topic_request("orders")))[..],
+        [(5, Err(ProposalError::Refused(_)))]
+    ));
 }
 
 #[test]
 fn decisions_of_an_ended_term_either_commit_or_fail_definitely() {
-    let mut single = Single::active();
-    let (flights, orders) = (single.append(create("flights")), single.append(create("orders")));
-    assert_eq!(single.give(Input::Follows), [], "the outcome is not known yet");
-    assert_eq!(single.propose(create("late")), [fails(4, ProposalError::NotActive)]);
-    assert!(matches!(answers(single.commit(1, Some(flights)))[..], [(2, Ok(_))]), "the log had it");
-    assert_eq!(single.commit(2, None), [fails(3, ProposalError::NotApplied)], "the log went on without it");
+    let mut single = SingleNode::active();
+    let (flights, orders) = (single.append(topic_request("flights")), single.append(topic_request("orders")));
+    assert_eq!(single.handle_input(Input::Follows), [], "the outcome is not known yet");
+    assert_eq!(single.propose(topic_request("late")), [failure_action(4, ProposalError::NotActive)]);
+    assert!(matches!(responses(single.commit(1, Some(flights)))[..], [(2, Ok(_))]), "the log had it");
+    assert_eq!(
+        single.commit(2, None),
+        [failure_action(3, ProposalError::NotApplied)],
+        "the log went on without it"
+    );
     assert_eq!(single.commit(2, Some(orders)), [], "a late entry is ignored");
-    assert_eq!(single.names(), ["flights"]);
+    assert_eq!(single.topic_names(), ["flights"]);
 }
 
 #[test]
 fn term_ends_once_a_later_one_is_applied() {
-    let mut single = Single::active();
-    single.append(create("flights"));
+    let mut single = SingleNode::active();
+    single.append(topic_request("flights"));
     single.commit(2, None);
-    assert_eq!(single.machine.deciding(), None);
-    single.give(Input::Leads(RaftTerm(1)));
-    assert_eq!(single.machine.deciding(), None);
-    single.give(Input::Leads(RaftTerm(2)));
-    single.give(Input::Follows);
-    single.give(Input::Leads(RaftTerm(2)));
-    assert_eq!(single.machine.deciding(), None, "its serials may be under way");
+    assert_eq!(single.machine.active_term(), None);
+    single.handle_input(Input::Leads(RaftTerm(1)));
+    assert_eq!(single.machine.active_term(), None);
+    single.handle_input(Input::Leads(RaftTerm(2)));
+    single.handle_input(Input::Follows);
+    single.handle_input(Input::Leads(RaftTerm(2)));
+    assert_eq!(single.machine.active_term(), None, "its serials may be under way");
 }
 
 #[test]
 fn rejected_append_fails_later_entries_but_not_earlier_ones() {
-    let mut single = Single::active();
-    let entries: Vec<_> = ["a", "b", "c"].map(|name| single.append(create(name))).into();
+    let mut single = SingleNode::active();
+    let entries: Vec<_> = ["a", "b", "c"].map(|name| single.append(topic_request(name))).into();
     let refused = Input::AppendRejected { leadership: RaftTerm(1), serial: entries[1].serial };
     assert_eq!(
-        single.give(refused),
-        [fails(3, ProposalError::NotApplied), fails(4, ProposalError::NotApplied)]
+        single.handle_input(refused),
+        [failure_action(3, ProposalError::NotApplied), failure_action(4, ProposalError::NotApplied)]
     );
     assert_eq!(
-        single.propose(create("d")),
-        [fails(5, ProposalError::NotActive)],
+        single.propose(topic_request("d")),
+        [failure_action(5, ProposalError::NotActive)],
         "a is forgotten and may come"
     );
     single.commit(1, Some(entries[0].clone()));
     assert_eq!(single.commit(1, Some(entries[2].clone())), [], "it rests on one that never came");
-    let next = single.append(create("b"));
+    let next = single.append(topic_request("b"));
     assert_eq!((next.serial, next.after), (entries[2].serial + 1, entries[0].serial));
     single.commit(1, Some(next.clone()));
     assert_eq!(single.commit(1, Some(next)), [], "a repeated entry is ignored");
-    assert_eq!(single.names(), ["a", "b"]);
+    assert_eq!(single.topic_names(), ["a", "b"]);
 }
 
 /// Regression: two consecutive entries were rejected, and the leader decided a new request in between. It
 /// attributed the second rejection to that request, and reported a failure for a change that took effect.
 #[test]
 fn second_rejected_append_does_not_fail_a_newer_decision() {
-    let mut single = Single::active();
-    let (first, second) = (single.append(create("a")), single.append(create("b")));
+    let mut single = SingleNode::active();
+    let (first, second) = (single.append(topic_request("a")), single.append(topic_request("b")));
     let refused =
         |entry: &Entry| Input::AppendRejected { leadership: entry.leadership, serial: entry.serial };
-    single.give(refused(&first));
-    let third = single.append(create("c"));
-    assert_eq!(single.give(refused(&second)), []);
-    assert!(matches!(answers(single.commit(1, Some(third)))[..], [(4, Ok(_))]));
+    single.handle_input(refused(&first));
+    let third = single.append(topic_request("c"));
+    assert_eq!(single.handle_input(refused(&second)), []);
+    assert!(matches!(responses(single.commit(1, Some(third)))[..], [(4, Ok(_))]));
 }
 
 #[test]
 fn snapshot_makes_the_outcome_of_covered_proposals_unknown() {
-    let mut single = Single::active();
-    let ahead = Single::active();
-    single.append(create("flights"));
+    let mut single = SingleNode::active();
+    let ahead = SingleNode::active();
+    single.append(topic_request("flights"));
     let position = Position { leadership: RaftTerm(2), serial: 5 };
     let installed = Input::Installed { position, image: ahead.machine.image().clone() };
-    let actions = single.give(installed);
-    assert_eq!(actions, [Action::Publish(ahead.machine.image().clone()), fails(2, ProposalError::Unknown)]);
-    assert_eq!(single.machine.applied(), position);
+    let actions = single.handle_input(installed);
+    assert_eq!(
+        actions,
+        [Action::Publish(ahead.machine.image().clone()), failure_action(2, ProposalError::Unknown)]
+    );
+    assert_eq!(single.machine.applied_position(), position);
     let old = Position { leadership: RaftTerm(1), serial: 9 };
-    assert_eq!(single.give(Input::Installed { position: old, image: Arc::default() }), []);
+    assert_eq!(single.handle_input(Input::Installed { position: old, image: Arc::default() }), []);
 }
 
-const NODES: u64 = 3;
+const NODE_COUNT: u64 = 3;
 
 #[derive(Debug)]
 enum AppendFailure {
@@ -235,7 +249,7 @@ impl World {
         };
         let mut world = World {
             random: SplitMix64::new(seed),
-            nodes: (1..=NODES).map(node).collect(),
+            nodes: (1..=NODE_COUNT).map(node).collect(),
             committed: Vec::new(),
             uncommitted: VecDeque::new(),
             leader: 0,
@@ -254,7 +268,7 @@ impl World {
     }
 
     fn any_node(&mut self) -> usize {
-        self.random.below(NODES) as usize
+        self.random.below(NODE_COUNT) as usize
     }
 
     /// Elects a leader, which keeps a random prefix of the uncommitted entries.
@@ -290,7 +304,7 @@ impl World {
         }
     }
 
-    fn give(&mut self, node: usize, input: Input) -> Result<(), String> {
+    fn handle_input(&mut self, node: usize, input: Input) -> Result<(), String> {
         let asked = match &input {
             Input::Propose { proposal, .. } => Some(*proposal),
             _ => None,
@@ -322,19 +336,19 @@ impl World {
             return Ok(false);
         };
         self.nodes[node].next += 1;
-        let before = self.nodes[node].machine.applied();
-        self.give(node, Input::Committed { leadership, entry })?;
-        let after = self.nodes[node].machine.applied();
+        let before = self.nodes[node].machine.applied_position();
+        self.handle_input(node, Input::Committed { leadership, entry })?;
+        let after = self.nodes[node].machine.applied_position();
         if after.serial > 0 && after != before {
             self.effective.insert(after);
         }
         Ok(true)
     }
 
-    fn deliver(&mut self, node: usize) -> Result<bool, String> {
+    fn deliver_event(&mut self, node: usize) -> Result<bool, String> {
         if self.nodes[node].answers.is_empty() || self.chance(50) {
             let Some(news) = self.nodes[node].news.pop_front() else { return Ok(false) };
-            return self.give(node, news).map(|()| true);
+            return self.handle_input(node, news).map(|()| true);
         }
         let which = self.random.below(self.nodes[node].answers.len() as u64) as usize;
         let input = match self.nodes[node].answers.swap_remove(which) {
@@ -343,29 +357,33 @@ impl World {
             }
             AppendFailure::Lost(leadership) => Input::Lost(leadership),
         };
-        self.give(node, input).map(|()| true)
+        self.handle_input(node, input).map(|()| true)
     }
 
     fn propose(&mut self, node: usize) -> Result<(), String> {
         self.asked += 1;
         let request = match self.random.below(3) {
-            0 => register(self.random.below(3) as u32 + 1, "", self.asked as u8),
-            _ => create(&format!("t-{}", self.random.below(12))),
+            0 => register_request(self.random.below(3) as u32 + 1, "", self.asked as u8),
+            _ => topic_request(&format!("t-{}", self.random.below(12))),
         };
-        self.give(node, Input::Propose { proposal: ProposalId(self.asked), now: Timestamp(0), request })
+        self.handle_input(
+            node,
+            Input::Propose { proposal: ProposalId(self.asked), now: Timestamp(0), request },
+        )
     }
 
     /// Installs another node's snapshot on a node that is behind.
-    fn install(&mut self, node: usize) -> Result<(), String> {
+    fn install_snapshot(&mut self, node: usize) -> Result<(), String> {
         let from = self.any_node();
         let next = self.nodes[from].next;
         if next <= self.nodes[node].next {
             return Ok(());
         }
         let source = &self.nodes[from].machine;
-        let installed = Input::Installed { position: source.applied(), image: source.image().clone() };
+        let installed =
+            Input::Installed { position: source.applied_position(), image: source.image().clone() };
         self.nodes[node].next = next;
-        self.give(node, installed)
+        self.handle_input(node, installed)
     }
 
     /// Restarts a node: it loses its waiting requests and undelivered events, and replays the log.
@@ -375,7 +393,7 @@ impl World {
         fresh.news.clear();
         fresh.answers.clear();
         if self.leader == node {
-            let other = (node + 1) % NODES as usize;
+            let other = (node + 1) % NODE_COUNT as usize;
             self.elect(other);
             self.nodes[node].news.clear();
         }
@@ -393,12 +411,12 @@ impl World {
                 Ok(())
             }
             60..85 => self.apply_next(node).map(drop),
-            85..95 => self.deliver(node).map(drop),
+            85..95 => self.deliver_event(node).map(drop),
             95..98 => {
                 self.elect(node);
                 Ok(())
             }
-            98 => self.install(node),
+            98 => self.install_snapshot(node),
             _ => {
                 self.restart(node);
                 Ok(())
@@ -407,24 +425,24 @@ impl World {
     }
 
     /// Stops the faults: commits, delivers and applies everything, and makes one more change.
-    fn settle(&mut self) -> Result<(), String> {
+    fn run_to_quiescence(&mut self) -> Result<(), String> {
         self.elect(0);
         self.committed.extend(self.uncommitted.drain(..).map(|entry| (self.leadership, entry)));
-        for node in 0..NODES as usize {
-            while self.deliver(node)? || self.apply_next(node)? || !self.nodes[node].news.is_empty() {}
+        for node in 0..NODE_COUNT as usize {
+            while self.deliver_event(node)? || self.apply_next(node)? || !self.nodes[node].news.is_empty() {}
         }
-        let deciding: Vec<_> = self.nodes.iter().map(|node| node.machine.deciding()).collect();
+        let deciding: Vec<_> = self.nodes.iter().map(|node| node.machine.active_term()).collect();
         if deciding != [Some(self.leadership), None, None] {
             return Err(format!("{deciding:?} decide"));
         }
-        match self.nodes.iter().map(|node| node.machine.waiting()).sum::<usize>() {
+        match self.nodes.iter().map(|node| node.machine.pending_count()).sum::<usize>() {
             0 => Ok(()),
             waiting => Err(format!("{waiting} requests got no response")),
         }
     }
 
     /// Checks that all images agree, and that every response matches what took effect.
-    fn check(&self) -> Result<Image, String> {
+    fn check_agreement(&self) -> Result<Image, String> {
         let image = self.nodes[0].machine.image();
         if self.nodes.iter().any(|node| node.machine.image() != image) {
             return Err("images differ".into());
@@ -458,8 +476,8 @@ fn run(seed: u64) -> Result<World, String> {
     for _ in 0..400 {
         world.step()?;
     }
-    world.settle()?;
-    world.check()?;
+    world.run_to_quiescence()?;
+    world.check_agreement()?;
     Ok(world)
 }
 

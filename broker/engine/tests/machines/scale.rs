@@ -3,29 +3,29 @@
 use quire_engine::controller::{Image, Request};
 use quire_protocol::{BrokerId, limits};
 
-use crate::fixtures::{TestController, create};
+use crate::fixtures::{TestController, create_request};
 
 const PARTITIONS: u32 = 10_000;
 /// The allowed snapshot size per partition of three replicas (bytes).
-const SNAPSHOT_BYTES_EACH: usize = 32;
+const SNAPSHOT_BYTES_PER_PARTITION: usize = 32;
 
 /// Three brokers that all hold every partition.
-fn cluster() -> TestController {
+fn large_cluster() -> TestController {
     let mut controller = TestController::new(7);
-    (1..=3).for_each(|broker| controller.join(BrokerId(broker), ""));
-    controller.commit(create("t", PARTITIONS, Some(3)));
+    (1..=3).for_each(|broker| controller.add_broker(BrokerId(broker), ""));
+    controller.commit(create_request("t", PARTITIONS, Some(3)));
     controller
 }
 
-fn led_by(image: &Image, broker: BrokerId) -> usize {
+fn count_led_by(image: &Image, broker: BrokerId) -> usize {
     image.topics().flat_map(|topic| &topic.partitions).filter(|p| p.leader == Some(broker)).count()
 }
 
 #[test]
 fn snapshot_is_small_and_round_trips() {
-    let controller = cluster();
+    let controller = large_cluster();
     let bytes = controller.image().encode_snapshot();
-    let most = SNAPSHOT_BYTES_EACH * PARTITIONS as usize;
+    let most = SNAPSHOT_BYTES_PER_PARTITION * PARTITIONS as usize;
     assert!(bytes.len() <= most, "{} bytes, at most {most}", bytes.len());
     let decoded = Image::decode_snapshot(&bytes).expect("it was just encoded");
     assert_eq!(decoded, **controller.image());
@@ -33,12 +33,12 @@ fn snapshot_is_small_and_round_trips() {
 
 #[test]
 fn fencing_a_broker_moves_all_it_leads_in_one_decision_that_fits_a_message() {
-    let mut controller = cluster();
-    let led = led_by(controller.image(), BrokerId(2));
+    let mut controller = large_cluster();
+    let led = count_led_by(controller.image(), BrokerId(2));
     assert!(led.abs_diff(PARTITIONS as usize / 3) <= 1, "each leads a third, not {led}");
     let fence = Request::FenceBroker { broker: BrokerId(2), epoch: 1 };
     let records = controller.commit(fence).records;
-    assert_eq!(led_by(controller.image(), BrokerId(2)), 0);
+    assert_eq!(count_led_by(controller.image(), BrokerId(2)), 0);
     assert!(controller.image().topics().flat_map(|t| &t.partitions).all(|p| p.leader.is_some()));
     let bytes: usize = records.iter().map(|record| record.encode().len()).sum();
     assert!(bytes <= limits::RAFT_APPEND_BYTES, "{bytes} bytes");

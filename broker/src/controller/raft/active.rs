@@ -8,14 +8,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quire_engine::Time;
-use quire_engine::controller::clocks::{ClockVerdict, Clocks};
+use quire_engine::controller::clocks::{ClockStatus, Clocks};
 use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::internal_topics::{self, InternalTopics};
 use quire_engine::controller::liveness::{self, Action, Input, Liveness};
-use quire_engine::controller::preferred::{self, Pace, PreferredLeaders};
+use quire_engine::controller::preferred::{self, ElectionRateLimit, PreferredLeaders};
 use quire_engine::controller::proposals::RaftTerm;
 use quire_engine::controller::{Image, Level, Record, Request};
-use quire_engine::machine::Reactive;
+use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, Timestamp, limits};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -40,7 +40,7 @@ pub struct Heartbeat {
 }
 
 /// A heartbeat and the verdict on its wall clock.
-pub(super) type CheckedHeartbeat = (Heartbeat, ClockVerdict);
+pub(super) type CheckedHeartbeat = (Heartbeat, ClockStatus);
 
 /// The controller's response to a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ pub enum HeartbeatOutcome {
         /// The broker has handed over every leadership that can move, and may stop.
         may_stop: bool,
         /// The verdict on its wall clock.
-        clock: ClockVerdict,
+        clock: ClockStatus,
     },
     /// The broker epoch is stale, so the broker must register again.
     Stale,
@@ -104,7 +104,12 @@ impl RaftMetadata {
         };
         let clock = node.compare_clock(&heartbeat, &image);
         let Heartbeat { broker, epoch, wants_drain, .. } = heartbeat;
-        node.presence.lock().expect("the lock is not poisoned").note(node.now(), broker, epoch, wants_drain);
+        node.presence.lock().expect("the lock is not poisoned").record_heartbeat(
+            node.now(),
+            broker,
+            epoch,
+            wants_drain,
+        );
         // A full queue means that heartbeats are plentiful, and the next one serves as well.
         let _ = node.heartbeats.try_send((heartbeat, clock));
         HeartbeatOutcome::Accepted {
@@ -184,7 +189,7 @@ impl ActiveMachines {
         image: &Arc<Image>,
         predecessor: Option<(BrokerId, Time)>,
     ) -> ActiveMachines {
-        let pace = |delay| Pace {
+        let pace = |delay| ElectionRateLimit {
             delay,
             interval: limits::LEADER_RETURN_INTERVAL.min(delay),
             partitions_max: limits::LEADER_RETURN_PARTITIONS,
@@ -198,7 +203,7 @@ impl ActiveMachines {
     }
 
     fn deadline(&self) -> Option<Time> {
-        let preferred = self.preferred.as_ref().and_then(Reactive::deadline);
+        let preferred = self.preferred.as_ref().and_then(EventMachine::deadline);
         [self.liveness.deadline(), preferred, self.internal.deadline()].into_iter().flatten().min()
     }
 
@@ -315,7 +320,7 @@ impl Node {
     }
 
     /// Compares a broker's wall clock with those received in this term. A broker that sends none passes.
-    fn compare_clock(&self, heartbeat: &Heartbeat, image: &Image) -> ClockVerdict {
+    fn compare_clock(&self, heartbeat: &Heartbeat, image: &Image) -> ClockStatus {
         let (leadership, now) = (self.lock_driver().active_term(), self.now());
         let mut current = self.clocks.lock().expect("the lock is not poisoned");
         if current.as_ref().is_none_or(|(term, _)| Some(*term) != leadership) {
@@ -323,12 +328,12 @@ impl Node {
             *current = leadership.map(|leadership| (leadership, clocks));
         }
         match (&mut *current, heartbeat.wall) {
-            (Some((_, clocks)), Some(wall)) => clocks.compare(now, image, heartbeat.broker, wall),
+            (Some((_, clocks)), Some(wall)) => clocks.check_skew(now, image, heartbeat.broker, wall),
             (Some((_, clocks)), None) => {
-                clocks.forget(heartbeat.broker);
-                ClockVerdict::Alone
+                clocks.remove_clock(heartbeat.broker);
+                ClockStatus::Alone
             }
-            (None, _) => ClockVerdict::Pending,
+            (None, _) => ClockStatus::Pending,
         }
     }
 

@@ -77,12 +77,12 @@ impl Driver {
     /// Returns the contents of a snapshot: last log id, membership, position and image.
     pub(super) fn snapshot_contents(&self) -> (Option<LogId>, StoredMembership, Position, Arc<Image>) {
         let proposals = &self.proposals;
-        (self.last_applied, self.membership.clone(), proposals.applied(), proposals.image().clone())
+        (self.last_applied, self.membership.clone(), proposals.applied_position(), proposals.image().clone())
     }
 
     /// Returns the term in which this node is the active controller, if it is.
     pub(super) fn active_term(&self) -> Option<RaftTerm> {
-        self.proposals.deciding()
+        self.proposals.active_term()
     }
 
     pub(super) fn watch_active_term(&self) -> watch::Receiver<Option<RaftTerm>> {
@@ -95,7 +95,7 @@ impl Driver {
 
     /// Proposes a request on this node; `None` if too many are already waiting.
     pub(super) fn propose(&mut self, request: Request) -> Option<oneshot::Receiver<ProposalResult>> {
-        if self.proposals.waiting() >= limits::METADATA_QUEUE_REQUESTS {
+        if self.proposals.pending_count() >= limits::METADATA_QUEUE_REQUESTS {
             return None;
         }
         self.next_proposal += 1;
@@ -160,7 +160,7 @@ impl Driver {
     pub(super) fn publish(&mut self) {
         let image = self.proposals.image();
         self.image.send_if_modified(|shown| !Arc::ptr_eq(&std::mem::replace(shown, image.clone()), image));
-        let deciding = self.proposals.deciding();
+        let deciding = self.proposals.active_term();
         self.deciding.send_if_modified(|known| std::mem::replace(known, deciding) != deciding);
         let applied = self.last_applied.map_or(0, |last| last.index + 1);
         self.applied.send_if_modified(|known| std::mem::replace(known, applied) != applied);

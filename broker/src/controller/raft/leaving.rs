@@ -51,10 +51,10 @@ impl Node {
         // Hold the lock until the removal is applied, or the broker would get its vote back.
         let _changing = self.changing_members.lock().await;
         let image = self.image.borrow().clone();
-        if image.is_removed(broker) {
+        if image.is_broker_removed(broker) {
             return self.propose_locally(Request::RemoveBroker { broker }, deadline).await;
         }
-        if let Err(refusal) = removal::check(&image, broker) {
+        if let Err(refusal) = removal::check_removable(&image, broker) {
             return Attempt::Failed(refusal.into());
         }
         match self.step_down(broker).await {
@@ -79,7 +79,7 @@ impl Node {
             if !nodes.iter().any(|node| node.broker == broker && node.role != Role::Learner) {
                 return Ok(());
             }
-            match voters::without(&image, &nodes, broker) {
+            match voters::voters_without(&image, &nodes, broker) {
                 Some(_) if broker == self.member.broker => return Err(self.resign_and_retry().await),
                 Some(voters) => {
                     return self.change_members(Change::Voters(voters)).await.map_err(Attempt::Retry);

@@ -57,7 +57,7 @@ pub(super) async fn maintain_membership(node: Arc<Node>) {
         let _changing = node.changing_members.lock().await;
         let (metrics, image) = (node.metrics(), node.image.borrow().clone());
         // An earlier version removes brokers that still vote.
-        if image.is_removed(node.member.broker) {
+        if image.is_broker_removed(node.member.broker) {
             node.resign().await;
         } else if let Some(change) = observed.next_change(&node, &metrics, &image)
             && let Err(error) = node.change_members(change).await
@@ -147,7 +147,7 @@ impl MembershipTimers {
         if let Some((node, member)) = moved {
             return Some(Change::Move(node, member));
         }
-        let next = self.voters.next(now, image, &leader.registered_nodes(metrics, image));
+        let next = self.voters.next_voter_set(now, image, &leader.registered_nodes(metrics, image));
         // A founder leads before its broker is registered.
         next.filter(|voters| voters.contains(&leader.id)).map(Change::Voters)
     }
@@ -175,7 +175,7 @@ enum RegistrationStatus {
 fn registration_status(node: u64, member: &Member, image: &Image) -> RegistrationStatus {
     match image.broker(member.broker) {
         Some(broker) if broker.node == node => RegistrationStatus::Registered,
-        None if image.is_removed(member.broker) => RegistrationStatus::Removed,
+        None if image.is_broker_removed(member.broker) => RegistrationStatus::Removed,
         _ => RegistrationStatus::Another,
     }
 }

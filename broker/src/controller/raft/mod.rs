@@ -50,7 +50,7 @@ use openraft::{Config, RaftMetrics, ServerState, SnapshotPolicy};
 use prost::Message;
 use quire_engine::Time;
 use quire_engine::controller::clocks::Clocks;
-use quire_engine::controller::presence::Presence;
+use quire_engine::controller::presence::LastHeartbeats;
 use quire_engine::controller::proposals::{self, Input, ProposalError, RaftTerm};
 use quire_engine::controller::{Feature, Image, Level, Request, Response};
 use quire_protocol::rpc::raft as wire_form;
@@ -271,7 +271,7 @@ struct Node {
     applied: watch::Receiver<u64>,
     is_stopping: watch::Sender<bool>,
     incoming_snapshot: Mutex<Option<service::IncomingSnapshot>>,
-    presence: Mutex<Presence>,
+    presence: Mutex<LastHeartbeats>,
     /// The broker of the last other leader, and when its last append arrived.
     last_leader_contact: Mutex<Option<(BrokerId, Time)>>,
     /// The settings that apply while this node is the active controller.
@@ -325,7 +325,7 @@ impl RaftMetadata {
             applied,
             is_stopping: watch::Sender::new(false),
             incoming_snapshot: Mutex::new(None),
-            presence: Mutex::new(Presence::new(session)),
+            presence: Mutex::new(LastHeartbeats::new(session)),
             last_leader_contact: Mutex::new(None),
             settings: active::ActiveSettings { session, leader_return, clock_offset_max },
             clocks: Mutex::new(None),

@@ -30,7 +30,7 @@ impl RaftMetadata {
         let last = replication.get(&registered).and_then(|matched| matched.as_ref());
         let entries = last.map_or(0, |matched| matched.index + 1);
         let mut presence = node.presence.lock().expect("the lock is not poisoned");
-        let served_at = presence.served_at(node.now(), &image, broker, at);
+        let served_at = presence.live_broker_address(node.now(), &image, broker, at);
         Some(KnownBroker { served_at, node: registered, entries })
     }
 

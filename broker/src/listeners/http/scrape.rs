@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use quire_engine::controller::Image;
 use quire_engine::controller::image::{Partition, Topic};
-use quire_engine::group::description::GroupPosition;
+use quire_engine::group::description::GroupOffsets;
 use quire_protocol::limits;
 use quire_storage::LogReader;
 
@@ -221,14 +221,14 @@ fn write_replica_metrics(page: &mut Page, context: &Context, image: &Image) {
     );
 }
 
-fn write_group_metrics(page: &mut Page, groups: &[GroupPosition], image: &Image) {
+fn write_group_metrics(page: &mut Page, groups: &[GroupOffsets], image: &Image) {
     let mut family = page.family("quire_group_members", "Members of a group.");
-    for GroupPosition { group, members, .. } in groups {
+    for GroupOffsets { group, members, .. } in groups {
         family.add(&[("group", group)], members);
     }
     let mut family =
         page.family("quire_group_committed_offset", "The next offset that a group will process.");
-    for GroupPosition { group, offsets, .. } in groups {
+    for GroupOffsets { group, offsets, .. } in groups {
         for (id, offset) in offsets {
             let Some(topic) = image.topic(id.topic) else { continue };
             family.add(&[("group", group), ("topic", &topic.name), ("partition", &id.partition)], offset.0);

@@ -12,8 +12,8 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::group::CoordinatorError;
 use quire_engine::group::classic::request::{
-    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, LeavingMember,
-    SyncGroup, Synced,
+    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, JoinResponse, LeaveGroup, LeavingMember,
+    SyncGroup, SyncResponse,
 };
 use quire_engine::group::records::{Generation, MemberProtocol};
 use quire_engine::group::request::{MemberRef, Request, Response};
@@ -96,7 +96,7 @@ pub(super) async fn join(
     }
 }
 
-fn joined_response(joined: Joined, version: i16) -> JoinGroupResponse {
+fn joined_response(joined: JoinResponse, version: i16) -> JoinGroupResponse {
     let members = joined.members.iter().map(|member| {
         JoinGroupResponseMember::default()
             .with_member_id(str_bytes(&member.member))
@@ -135,7 +135,7 @@ pub(super) async fn sync_group(
     let failed = |error_code| SyncGroupResponse::default().with_error_code(error_code);
     drop(message);
     match send_classic_request(client, &Arc::clone(&request.group), ClassicRequest::Sync(request)).await {
-        Ok(ClassicResponse::Synced(Synced { protocol_type, protocol, assignment })) => {
+        Ok(ClassicResponse::Synced(SyncResponse { protocol_type, protocol, assignment })) => {
             let names_protocol = version >= 5;
             SyncGroupResponse::default()
                 .with_protocol_type(names_protocol.then(|| str_bytes(&protocol_type)))

@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use quire_engine::controller::Image;
 use quire_engine::group::CoordinatorError;
-use quire_engine::group::classic::subscription::CONSUMER;
+use quire_engine::group::classic::subscription::CONSUMER_PROTOCOL_TYPE;
 use quire_engine::group::description::{GroupDescription, GroupState, GroupSummary};
 use quire_engine::group::records::{Generation, Phase, Protocol};
 use quire_engine::group::request::{DeleteOffsets, DeleteOutcome, Request, Response};
@@ -142,8 +142,8 @@ fn group_state_name(group: &GroupSummary) -> &'static str {
 fn protocol_type(group: &GroupSummary) -> &str {
     match &group.protocol {
         Protocol::Classic(classic) => &classic.protocol_type,
-        Protocol::Native if group.generation == Generation::JOINS => "",
-        Protocol::Native => CONSUMER,
+        Protocol::Native if group.generation == Generation::JOIN_EPOCH => "",
+        Protocol::Native => CONSUMER_PROTOCOL_TYPE,
     }
 }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quire_engine::SplitMix64;
 use quire_engine::controller::{Controller, CreateTopic, Image, RegisterBroker, Request, Response};
-use quire_engine::machine::Replicated;
+use quire_engine::machine::ReplicatedMachine;
 use quire_engine::producer::UnknownProducerPolicy;
 use quire_protocol::batch::{BatchBuilder, BatchHeader, Compression, Record};
 use quire_protocol::frame::{Chain, FrameHeader};

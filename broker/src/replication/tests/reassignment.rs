@@ -20,7 +20,7 @@ impl Cluster {
         }
         let is_held = |cluster: &Cluster| {
             let image = cluster.metadata.image();
-            image.topic(topic).is_some_and(|topic| (0..3).all(|id| topic.is_all_held(BrokerId(id))))
+            image.topic(topic).is_some_and(|topic| (0..3).all(|id| topic.has_all_logs(BrokerId(id))))
         };
         self.wait_until("all logs are recorded as on disk", is_held).await;
         topic

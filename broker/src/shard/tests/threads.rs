@@ -303,7 +303,7 @@ async fn unopenable_log_does_not_delay_recording_the_others() {
     let grow = AlterTopic { name: "flights".into(), partitions: Some(3), ..AlterTopic::default() };
     broker.metadata.propose(Request::AlterTopic(grow)).await.expect("it can grow");
     let is_held = |image: &Arc<Image>, index| {
-        image.topic(topic).is_some_and(|topic| topic.is_held(PartitionIndex(index), BrokerId(0)))
+        image.topic(topic).is_some_and(|topic| topic.expects_log_on_disk(PartitionIndex(index), BrokerId(0)))
     };
     let mut changes = broker.metadata.changes();
     let third = timeout(TIMEOUT, changes.wait_for(|image| is_held(image, 2))).await.expect("in time");

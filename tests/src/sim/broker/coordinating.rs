@@ -11,12 +11,12 @@ use quire_protocol::{OFFSETS_TOPIC, TopicPartition};
 
 use super::super::coordinator::{Output, SimCoordinator};
 use super::super::group_log::partition_of;
-use super::{Effect, Replica, Running};
+use super::{Effect, Replica, RunningBroker};
 
 /// The heartbeat interval of group members.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
 
-impl Running {
+impl RunningBroker {
     /// Queues a request for the group's coordinator, or rejects it.
     pub fn on_group_request(
         &mut self,
@@ -56,14 +56,14 @@ impl Running {
     }
 
     /// Runs every coordinator. Returns their earliest deadline.
-    pub fn coordinate(&mut self, now: Now, effects: &mut Vec<Effect>) -> Option<Time> {
+    pub fn run_coordinators(&mut self, now: Now, effects: &mut Vec<Effect>) -> Option<Time> {
         let image = Arc::clone(self.metadata.image());
         let topic = image.topic_named(OFFSETS_TOPIC)?.id;
         let mut deadline = None;
         let over: Vec<TopicPartition> =
             self.coordinators.keys().copied().filter(|id| !self.held.contains_key(id)).collect();
         for id in over {
-            let outputs = self.coordinators.remove(&id).expect("just listed").end(now);
+            let outputs = self.coordinators.remove(&id).expect("just listed").fail_pending(now);
             self.execute_outputs(id, outputs, effects);
         }
         let own: Vec<TopicPartition> = self.held.keys().copied().filter(|id| id.topic == topic).collect();

@@ -17,7 +17,7 @@ use quire_broker::simulation::{
     PartitionState, ProduceReply, Requests, ScrubOptions, ScrubStep, Shard, ShardMetrics, SharedPartition,
     SlowDisk, Store, Task, Uplink, may_remove_replica, remove_topic,
 };
-use quire_engine::controller::clocks::ClockVerdict;
+use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::proposals::{Entry, Input, Proposals};
 use quire_engine::controller::{ChangeInSync, Image, Level, RegisterBroker, Request, Response};
 use quire_engine::coordination::RequestId;
@@ -37,7 +37,7 @@ use quire_storage::{MergeSettings, remove_log};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::coordinator::{GroupResult, SimCoordinator};
-use super::network::{End, StreamId};
+use super::network::{StreamEnd, StreamId};
 use super::quorum::{self, Index};
 
 use watching::ReplicaState;
@@ -47,13 +47,14 @@ const REPLICA_LAG: Duration = Duration::from_millis(800);
 /// How often a shard applies retention.
 const RETENTION_INTERVAL: Duration = Duration::from_millis(700);
 /// The interval and rate limit of background checksum scans.
-const SCRUB: ScrubOptions = ScrubOptions { bytes_per_second: 1 << 26, interval: Duration::from_millis(1500) };
+const SCRUB_SETTINGS: ScrubOptions =
+    ScrubOptions { bytes_per_second: 1 << 26, interval: Duration::from_millis(1500) };
 /// The directory of a broker's logs.
-pub const TOPICS: &str = "/data/topics";
+pub const TOPICS_DIR: &str = "/data/topics";
 
 /// A message on a stream.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Wire {
+pub enum Message {
     /// Follower to leader.
     ToLeader(FollowerMessage),
     /// Leader to follower, with the frames of the message.
@@ -78,15 +79,15 @@ pub enum Effect {
     /// Open a stream to a leader.
     Connect(BrokerId),
     /// Close a stream.
-    Disconnect(StreamId, End),
+    Disconnect(StreamId, StreamEnd),
     /// Send to the other end of a stream.
-    Send(StreamId, End, Wire),
+    Send(StreamId, StreamEnd, Message),
     /// Run a disk task.
     Run(TopicPartition, Task),
     /// Scrub a part of a log.
     Scrub(ScrubStep),
     /// Send a request to the controller.
-    Call(Purpose, Request),
+    Call(CallPurpose, Request),
     /// The leader responded that this replica's log diverges.
     Diverges(TopicPartition),
     /// The shard reports its own replica as suspect.
@@ -109,7 +110,7 @@ pub enum Effect {
 
 /// The purpose of a request to the controller.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Purpose {
+pub enum CallPurpose {
     Register,
     /// An ISR change: partition, leader epoch and proposal number.
     Propose(TopicPartition, LeaderEpoch, u64),
@@ -150,7 +151,7 @@ pub struct Broker {
     pub scrub_interval: Duration,
     /// The number of the current process.
     pub incarnation: u64,
-    pub running: Option<Running>,
+    pub running: Option<RunningBroker>,
     /// The log ends of its non-suspect replicas when it stopped.
     pub left: BTreeMap<TopicPartition, Progress>,
     /// After a clean shutdown: the committed and synced end of each log.
@@ -164,14 +165,14 @@ pub struct Broker {
     /// The broker epoch stored on its disk.
     pub stored_epoch: u64,
     /// Logs that lost committed records in a disk rollback that only other replicas can detect.
-    pub unnoticed: BTreeMap<TopicPartition, Evidence>,
+    pub unnoticed: BTreeMap<TopicPartition, RollbackEvidence>,
     /// See [`quire_engine::group::GroupSettings`].
     pub offsets_retention: Option<Duration>,
 }
 
 /// The evidence that a log was rolled back.
 #[derive(Debug)]
-pub struct Evidence {
+pub struct RollbackEvidence {
     /// The other replicas, as long as their logs are intact.
     pub replicas: Vec<BrokerId>,
     /// The committed offset that all of their disks record.
@@ -180,7 +181,7 @@ pub struct Evidence {
 
 /// A snapshot of a broker's disk.
 #[derive(Debug)]
-pub struct Snapshot {
+pub struct DiskSnapshot {
     disk: SimDisk,
     stored: Index,
     /// The log ends; `None` if the broker was not running.
@@ -202,7 +203,7 @@ struct Replica {
 
 /// The follower's end of a replicate stream.
 #[derive(Debug)]
-struct Upstream {
+struct StreamToLeader {
     uplink: Arc<Uplink>,
     stream: Option<StreamId>,
     is_dialing: bool,
@@ -211,7 +212,7 @@ struct Upstream {
 
 /// The leader's end of a replicate stream.
 #[derive(Debug)]
-struct Downstream {
+struct StreamToFollower {
     link: Arc<Downlink>,
     requests: Requests,
     feed: Feed,
@@ -219,7 +220,7 @@ struct Downstream {
 
 /// The broker's end of a produce stream.
 #[derive(Debug)]
-struct Producing {
+struct ProduceStream {
     handle: PartitionHandle,
     header: ProduceHeader,
     reply: Option<mpsc::Sender<ProduceReply>>,
@@ -228,13 +229,13 @@ struct Producing {
 
 /// A pending removal of log files.
 #[derive(Debug)]
-struct Removal {
-    what: Removed,
+struct PendingLogRemoval {
+    what: RemovalTarget,
     done: Vec<oneshot::Receiver<()>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Removed {
+enum RemovalTarget {
     Topic(TopicId),
     Replica(TopicPartition),
 }
@@ -250,7 +251,7 @@ struct AcceptedIsr {
 
 /// A running broker process.
 #[derive(Debug)]
-pub struct Running {
+pub struct RunningBroker {
     id: BrokerId,
     disk: SimDisk,
     directory: u64,
@@ -264,10 +265,10 @@ pub struct Running {
     /// The broker epoch that the next registration replaces.
     replaces: u64,
     stored_epoch: u64,
-    pub in_flight: BTreeSet<Purpose>,
-    ups: BTreeMap<BrokerId, Upstream>,
-    downs: BTreeMap<StreamId, Downstream>,
-    producing: BTreeMap<StreamId, Producing>,
+    pub in_flight: BTreeSet<CallPurpose>,
+    ups: BTreeMap<BrokerId, StreamToLeader>,
+    downs: BTreeMap<StreamId, StreamToFollower>,
+    producing: BTreeMap<StreamId, ProduceStream>,
     pub events: Vec<Event>,
     suspects: BTreeSet<TopicPartition>,
     /// Suspect replicas that were reported again while their report was in flight.
@@ -277,7 +278,7 @@ pub struct Running {
     /// Followers whose progress has reached the shard.
     pub reported: BTreeSet<(TopicPartition, BrokerId)>,
     accepted: Vec<AcceptedIsr>,
-    removals: Vec<Removal>,
+    removals: Vec<PendingLogRemoval>,
     removed: BTreeSet<TopicId>,
     logs_reported: BTreeSet<(TopicId, usize)>,
     /// The unused ids of the current block.
@@ -316,13 +317,13 @@ impl Broker {
     /// Creates a stopped broker with an empty disk.
     pub fn new(id: BrokerId, seed: u64) -> Broker {
         let disk = SimDisk::new(seed);
-        prepare(&disk);
+        prepare_disk(&disk);
         Broker {
             id,
             disk,
             directory: seed,
             down_until: Time::ZERO,
-            scrub_interval: SCRUB.interval,
+            scrub_interval: SCRUB_SETTINGS.interval,
             incarnation: 0,
             running: None,
             left: BTreeMap::new(),
@@ -343,18 +344,24 @@ impl Broker {
     }
 
     /// Takes a snapshot of the disk.
-    pub fn copy(&self, seed: u64) -> Snapshot {
+    pub fn snapshot_disk(&self, seed: u64) -> DiskSnapshot {
         let (stored, stored_epoch) = match &self.running {
             Some(running) => (running.applied, running.stored_epoch),
             None => (self.stored, self.stored_epoch),
         };
-        let end = |held: &TopicPartition, running: &Running| Some((*held, running.ends(*held)?));
-        let ends = |running: &Running| running.held.keys().filter_map(|held| end(held, running)).collect();
-        Snapshot { disk: self.disk.fork(seed), stored, ends: self.running.as_ref().map(ends), stored_epoch }
+        let end = |held: &TopicPartition, running: &RunningBroker| Some((*held, running.log_ends(*held)?));
+        let ends =
+            |running: &RunningBroker| running.held.keys().filter_map(|held| end(held, running)).collect();
+        DiskSnapshot {
+            disk: self.disk.fork(seed),
+            stored,
+            ends: self.running.as_ref().map(ends),
+            stored_epoch,
+        }
     }
 
     /// Rolls the disk of a stopped broker back to a snapshot.
-    pub fn put_back(&mut self, copy: Snapshot) {
+    pub fn restore_disk(&mut self, copy: DiskSnapshot) {
         assert!(self.running.is_none(), "a disk is put back while nothing runs");
         (self.disk, self.stored, self.stored_epoch) = (copy.disk, copy.stored, copy.stored_epoch);
         self.has_lost_data = true;
@@ -363,8 +370,8 @@ impl Broker {
     }
 
     /// Starts a process. `restore` loads the stored metadata.
-    pub fn start(&mut self, now: Now, restore: impl FnOnce(&mut Running), effects: &mut Vec<Effect>) {
-        let store = Store { disk: Arc::new(self.disk.clone()), dir: PathBuf::from(TOPICS) };
+    pub fn start(&mut self, now: Now, restore: impl FnOnce(&mut RunningBroker), effects: &mut Vec<Effect>) {
+        let store = Store { disk: Arc::new(self.disk.clone()), dir: PathBuf::from(TOPICS_DIR) };
         let limits = Limits {
             replica_lag: REPLICA_LAG,
             fetch_bytes: limits::REPLICA_MEMORY_BYTES,
@@ -376,8 +383,8 @@ impl Broker {
         };
         let metrics = ShardMetrics::none();
         let mut shard = Shard::new(now, self.id, store, RETENTION_INTERVAL, limits, metrics);
-        shard.scrub(now, ScrubOptions { interval: self.scrub_interval, ..SCRUB });
-        let mut running = Running {
+        shard.scrub(now, ScrubOptions { interval: self.scrub_interval, ..SCRUB_SETTINGS });
+        let mut running = RunningBroker {
             id: self.id,
             disk: self.disk.clone(),
             directory: self.directory,
@@ -404,7 +411,7 @@ impl Broker {
             logs_reported: BTreeSet::new(),
             producer_ids: Vec::new(),
             wants_drain: false,
-            wall: WallClock::new(ClockVerdict::Pending),
+            wall: WallClock::new(ClockStatus::Pending),
             closing: None,
             memory: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
             is_paused: false,
@@ -418,12 +425,12 @@ impl Broker {
             slow_disk: SlowDisk::default(),
         };
         restore(&mut running);
-        running.follow_metadata(effects);
+        running.apply_metadata(effects);
         self.running = Some(running);
     }
 
     /// Drops the process, and records what its disk holds.
-    pub fn stopped(&mut self) {
+    pub fn on_process_exit(&mut self) {
         if let Some(running) = self.running.take() {
             (self.stored, self.stored_epoch) = (running.applied, running.stored_epoch);
             // Suspect logs are reported at registration, so only a registered process counts.
@@ -435,20 +442,20 @@ impl Broker {
     }
 }
 
-fn prepare(disk: &SimDisk) {
-    disk.create_dir_all(Path::new(TOPICS)).expect("an empty disk has room");
+fn prepare_disk(disk: &SimDisk) {
+    disk.create_dir_all(Path::new(TOPICS_DIR)).expect("an empty disk has room");
     disk.sync_dir(Path::new("/data")).expect("it syncs");
     disk.sync_dir(Path::new("/")).expect("it syncs");
 }
 
-impl Running {
+impl RunningBroker {
     /// The broker's view of the metadata.
     pub fn image(&self) -> &Arc<Image> {
         self.metadata.image()
     }
 
     /// The written and synced ends of a log.
-    pub fn ends(&self, id: TopicPartition) -> Option<Progress> {
+    pub fn log_ends(&self, id: TopicPartition) -> Option<Progress> {
         self.shard.ends(id)
     }
 
@@ -464,7 +471,7 @@ impl Running {
     }
 
     /// The `Debug` output of the shard with its follower streams, and of the coordinators.
-    pub fn memory(&self) -> (String, String) {
+    pub fn debug_dump(&self) -> (String, String) {
         (format!("{:?}", (&self.shard, &self.downs)), format!("{:?}", self.coordinators))
     }
 
@@ -474,13 +481,13 @@ impl Running {
     }
 
     /// Whether a log is offline until a restart. A full disk does not count.
-    pub fn has_failed(&self) -> bool {
+    pub fn has_offline_log(&self) -> bool {
         let is_failed = |held: &Replica| matches!(*held.shared.state(), PartitionState::Failed { .. });
         self.shard.write_blocker().is_none() && self.held.values().any(is_failed)
     }
 
     /// Whether it has a replica of a partition that is not being removed.
-    pub fn holds(&self, id: TopicPartition) -> bool {
+    pub fn has_replica(&self, id: TopicPartition) -> bool {
         self.held.contains_key(&id)
     }
 
@@ -495,14 +502,14 @@ impl Running {
     }
 
     /// Records a disk operation that lasts from `now` to `until`.
-    pub fn waits(&mut self, now: Time, until: Time) {
+    pub fn record_disk_wait(&mut self, now: Time, until: Time) {
         if until.since(now) > REPLICA_LAG {
             self.waits.push((now, until));
         }
     }
 
     /// Whether the disk has space for appends.
-    pub fn has_room(&self) -> bool {
+    pub fn has_disk_space(&self) -> bool {
         self.shard.write_blocker().is_none()
     }
 
@@ -510,7 +517,7 @@ impl Running {
     pub fn cannot_write(&mut self, now: Time) -> bool {
         self.waits.retain(|(_, until)| *until > now);
         let longest = self.waits.iter().map(|(since, _)| now.since(*since)).max().unwrap_or_default();
-        self.slow_disk.look(now, longest, REPLICA_LAG) || !self.has_room()
+        self.slow_disk.look(now, longest, REPLICA_LAG) || !self.has_disk_space()
     }
 
     /// The heartbeat's broker epoch, applied metadata index and shutdown flag.
@@ -524,14 +531,14 @@ impl Running {
         let mut random = SplitMix64::new(0);
         let mut actions = Vec::new();
         for entry in entries {
-            let input = entry.committed();
+            let input = entry.to_input();
             self.metadata.handle(input, &mut random, &mut actions).expect("a committed entry fits");
         }
         self.applied += entries.len();
     }
 
     /// Installs a metadata snapshot.
-    pub fn install(&mut self, snapshot: Input, applied: Index) {
+    pub fn install_snapshot(&mut self, snapshot: Input, applied: Index) {
         let mut random = SplitMix64::new(0);
         self.metadata.handle(snapshot, &mut random, &mut Vec::new()).expect("a snapshot fits");
         self.applied = applied;
@@ -540,18 +547,19 @@ impl Running {
     /// Drops a registration that another process has replaced, to register again.
     pub fn lose_registration(&mut self, effects: &mut Vec<Effect>) {
         self.registration = None;
-        self.follow_metadata(effects);
+        self.apply_metadata(effects);
     }
 
     /// Opens, configures and removes replicas according to the metadata.
-    pub fn follow_metadata(&mut self, effects: &mut Vec<Effect>) {
+    pub fn apply_metadata(&mut self, effects: &mut Vec<Effect>) {
         let image = Arc::clone(self.image());
         self.topics = Arc::new(Topics::from_image(&image));
         let mut is_replicated = BTreeSet::new();
         for topic in image.topics() {
             for partition in &topic.partitions {
                 let id = TopicPartition { topic: topic.id, partition: partition.index };
-                let is_leaving = self.removals.iter().any(|removal| removal.what == Removed::Replica(id));
+                let is_leaving =
+                    self.removals.iter().any(|removal| removal.what == RemovalTarget::Replica(id));
                 if is_leaving || !partition.replicas.contains(&self.id) {
                     continue;
                 }
@@ -559,9 +567,9 @@ impl Running {
                 let assignment = Assignment::of(&image, partition, self.id, self.registration);
                 let config = Arc::clone(&topic.config);
                 match self.held.get_mut(&id) {
-                    Some(held) => configure(held, id, assignment, config, &mut self.events),
+                    Some(held) => configure_replica(held, id, assignment, config, &mut self.events),
                     None => {
-                        let is_held = topic.is_held(partition.index, self.id);
+                        let is_held = topic.expects_log_on_disk(partition.index, self.id);
                         // The simulator never uses this queue.
                         let (queue, _) = mpsc::channel(1);
                         let configured = Arc::new(assignment.clone());
@@ -588,11 +596,12 @@ impl Running {
                 }
             }
         }
-        self.events
-            .extend(self.ups.keys().copied().filter(|id| image.is_removed(*id)).map(Event::BrokerRemoved));
+        self.events.extend(
+            self.ups.keys().copied().filter(|id| image.is_broker_removed(*id)).map(Event::BrokerRemoved),
+        );
         self.close_unassigned(&image, &is_replicated);
         self.report_logs(&image, effects);
-        self.confirm_accepted(&image);
+        self.confirm_isr_changes(&image);
         effects.push(Effect::Round);
     }
 
@@ -600,29 +609,29 @@ impl Running {
     fn close_unassigned(&mut self, image: &Image, is_replicated: &BTreeSet<TopicPartition>) {
         let broker = self.id;
         for topic in image.deleted_topics().filter(|topic| topic.unconfirmed.contains(&broker)) {
-            let what = Removed::Topic(topic.id);
+            let what = RemovalTarget::Topic(topic.id);
             let is_known = self.removed.contains(&topic.id) || self.removals.iter().any(|r| r.what == what);
             if !is_known {
                 let ids = (0..topic.partitions)
                     .map(|index| TopicPartition { topic: topic.id, partition: PartitionIndex(index) });
-                self.remove(what, ids.collect());
+                self.schedule_removal(what, ids.collect());
             }
         }
         let elsewhere: Vec<_> = self.held.keys().copied().filter(|id| !is_replicated.contains(id)).collect();
         for id in elsewhere {
             let Some(partition) = image.partition(id) else { continue };
             if may_remove_replica(self.id, image, self.registration, id) {
-                self.remove(Removed::Replica(id), vec![id]);
+                self.schedule_removal(RemovalTarget::Replica(id), vec![id]);
             } else if let Some(held) = self.held.get_mut(&id) {
                 let assignment = Assignment::of(image, partition, self.id, self.registration);
                 let config = Arc::clone(&held.config);
-                configure(held, id, assignment, config, &mut self.events);
+                configure_replica(held, id, assignment, config, &mut self.events);
             }
         }
     }
 
-    fn remove(&mut self, what: Removed, ids: Vec<TopicPartition>) {
-        let mut removal = Removal { what, done: Vec::new() };
+    fn schedule_removal(&mut self, what: RemovalTarget, ids: Vec<TopicPartition>) {
+        let mut removal = PendingLogRemoval { what, done: Vec::new() };
         for partition in ids {
             self.held.remove(&partition);
             self.closed.remove(&partition);
@@ -642,17 +651,17 @@ impl Running {
                 return true;
             }
             let dir = |id: TopicPartition| {
-                Path::new(TOPICS).join(id.topic.to_string()).join(id.partition.to_string())
+                Path::new(TOPICS_DIR).join(id.topic.to_string()).join(id.partition.to_string())
             };
             let removed = match removal.what {
-                Removed::Replica(id) => remove_log(&self.disk, &dir(id)),
-                Removed::Topic(topic) => {
-                    remove_topic(&Store { disk: Arc::new(self.disk.clone()), dir: TOPICS.into() }, topic)
+                RemovalTarget::Replica(id) => remove_log(&self.disk, &dir(id)),
+                RemovalTarget::Topic(topic) => {
+                    remove_topic(&Store { disk: Arc::new(self.disk.clone()), dir: TOPICS_DIR.into() }, topic)
                 }
             };
             match (removed, removal.what) {
-                (Ok(()), Removed::Topic(topic)) => drop(self.removed.insert(topic)),
-                (Ok(()), Removed::Replica(_)) => {}
+                (Ok(()), RemovalTarget::Topic(topic)) => drop(self.removed.insert(topic)),
+                (Ok(()), RemovalTarget::Replica(_)) => {}
                 // Retry later.
                 (Err(_), _) => return true,
             }
@@ -664,14 +673,14 @@ impl Running {
         let removed: Vec<_> = topics.map(|topic| topic.id).filter(|id| self.removed.contains(id)).collect();
         for id in removed {
             let request = Request::ConfirmTopicDeletion { id, broker };
-            self.call(Purpose::Confirm(id), request, effects);
+            self.call_controller(CallPurpose::Confirm(id), request, effects);
         }
     }
 
     /// Reports to the controller which logs are on disk.
     fn report_logs(&mut self, image: &Image, effects: &mut Vec<Effect>) {
         let broker = self.id;
-        for topic in image.topics().filter(|topic| !topic.is_all_held(broker)) {
+        for topic in image.topics().filter(|topic| !topic.has_all_logs(broker)) {
             let own = topic.partitions.iter().filter(|partition| partition.replicas.contains(&broker));
             let ids: Vec<_> =
                 own.map(|partition| TopicPartition { topic: topic.id, partition: partition.index }).collect();
@@ -680,19 +689,19 @@ impl Running {
             if is_open && !self.logs_reported.contains(&(topic.id, count)) {
                 let (partitions, missing) = (count as u32, Default::default());
                 let request = Request::HoldTopic { id: topic.id, broker, partitions, missing };
-                self.call(Purpose::Hold(topic.id, count), request, effects);
+                self.call_controller(CallPurpose::Hold(topic.id, count), request, effects);
             }
         }
     }
 
-    fn call(&mut self, purpose: Purpose, request: Request, effects: &mut Vec<Effect>) {
+    fn call_controller(&mut self, purpose: CallPurpose, request: Request, effects: &mut Vec<Effect>) {
         if self.in_flight.insert(purpose.clone()) {
             effects.push(Effect::Call(purpose, request));
         }
     }
 
     /// Registers once no log is still opening, and repeats unconfirmed reports.
-    pub fn beat(&mut self, effects: &mut Vec<Effect>) {
+    pub fn register_and_report(&mut self, effects: &mut Vec<Effect>) {
         let is_opening = |held: &Replica| *held.shared.state() == PartitionState::Opening;
         if self.registration.is_none() && !self.held.values().any(is_opening) {
             let suspects = self.held.iter().filter(|(_, held)| held.shared.is_suspect());
@@ -707,41 +716,41 @@ impl Running {
                 level: Level::CURRENT,
                 ..RegisterBroker::default()
             };
-            self.call(Purpose::Register, Request::RegisterBroker(request), effects);
+            self.call_controller(CallPurpose::Register, Request::RegisterBroker(request), effects);
         }
         let image = Arc::clone(self.image());
         for partition in std::mem::take(&mut self.suspects) {
-            let is_counted = image.partition(partition).is_some_and(|known| known.counts_on(self.id));
+            let is_counted = image.partition(partition).is_some_and(|known| known.relies_on_replica(self.id));
             let Some(epoch) = image.broker(self.id).map(|known| known.epoch).filter(|_| is_counted) else {
                 continue;
             };
             self.suspects.insert(partition);
             let request = Request::ReportSuspect { broker: self.id, epoch, partition, leader_epoch: None };
-            self.call(Purpose::ReportSuspect(partition), request, effects);
+            self.call_controller(CallPurpose::ReportSuspect(partition), request, effects);
         }
         self.report_logs(&image, effects);
         self.finish_removals(effects);
     }
 
     /// Handles the controller's response, or a timeout.
-    pub fn on_response(&mut self, purpose: Purpose, answer: CallResult, effects: &mut Vec<Effect>) {
+    pub fn on_response(&mut self, purpose: CallPurpose, answer: CallResult, effects: &mut Vec<Effect>) {
         self.in_flight.remove(&purpose);
         match (purpose, answer) {
-            (Purpose::Register, CallResult::Applied(Response::BrokerRegistered { epoch })) => {
+            (CallPurpose::Register, CallResult::Applied(Response::BrokerRegistered { epoch })) => {
                 (self.stored_epoch, self.replaces) = (epoch, epoch);
                 self.registration = Some(epoch);
-                self.follow_metadata(effects);
+                self.apply_metadata(effects);
             }
-            (Purpose::Register, CallResult::OtherRegistration(epoch)) => {
+            (CallPurpose::Register, CallResult::OtherRegistration(epoch)) => {
                 self.replaces = epoch;
-                self.beat(effects);
+                self.register_and_report(effects);
             }
-            (Purpose::Propose(partition, leader_epoch, number), answer) => {
+            (CallPurpose::Propose(partition, leader_epoch, number), answer) => {
                 let outcome = match answer {
                     CallResult::Applied(Response::Partition { state, .. }) => {
                         let partition_epoch = state.partition_epoch;
                         self.accepted.push(AcceptedIsr { partition, leader_epoch, number, partition_epoch });
-                        return self.follow_metadata(effects);
+                        return self.apply_metadata(effects);
                     }
                     CallResult::Applied(_) | CallResult::Unknown => Outcome::Unknown,
                     CallResult::Refused | CallResult::OtherRegistration(_) => Outcome::Refused,
@@ -749,14 +758,14 @@ impl Running {
                 self.events.push(Event::ProposalAnswered { partition, leader_epoch, number, outcome });
                 effects.push(Effect::Round);
             }
-            (Purpose::ReportSuspect(partition), CallResult::Applied(_) | CallResult::Refused) => {
+            (CallPurpose::ReportSuspect(partition), CallResult::Applied(_) | CallResult::Refused) => {
                 let is_wanted_again = self.report_again.remove(&partition);
                 self.suspects.retain(|other| *other != partition || is_wanted_again);
             }
-            (Purpose::Hold(topic, count), CallResult::Applied(_)) => {
+            (CallPurpose::Hold(topic, count), CallResult::Applied(_)) => {
                 self.logs_reported.insert((topic, count));
             }
-            (Purpose::ProducerIds, CallResult::Applied(Response::ProducerIds { first, count })) => {
+            (CallPurpose::ProducerIds, CallResult::Applied(Response::ProducerIds { first, count })) => {
                 // Blocks are large and runs are short: use only the first and last id.
                 self.producer_ids = vec![ProducerId(first + count - 1), ProducerId(first)];
             }
@@ -771,13 +780,17 @@ impl Running {
         if next.is_none()
             && let Some(epoch) = self.image().broker(broker).map(|known| known.epoch)
         {
-            self.call(Purpose::ProducerIds, Request::AllocateProducerIds { broker, epoch }, effects);
+            self.call_controller(
+                CallPurpose::ProducerIds,
+                Request::AllocateProducerIds { broker, epoch },
+                effects,
+            );
         }
         next
     }
 
     /// Passes accepted ISR changes to the shard once the metadata shows them.
-    fn confirm_accepted(&mut self, image: &Image) {
+    fn confirm_isr_changes(&mut self, image: &Image) {
         let broker = self.id;
         let (known, waiting): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.accepted).into_iter().partition(|accepted| {
@@ -795,7 +808,7 @@ impl Running {
     }
 
     /// Starts a clean shutdown, after the leaderships have moved.
-    pub fn close(&mut self, effects: &mut Vec<Effect>) {
+    pub fn start_shutdown(&mut self, effects: &mut Vec<Effect>) {
         if self.closing.is_none() {
             let (done, closed) = oneshot::channel();
             self.closing = Some(closed);
@@ -805,7 +818,7 @@ impl Running {
     }
 
     /// Applies all pending events, like one iteration of a shard's thread.
-    pub fn round(&mut self, now: Now, effects: &mut Vec<Effect>) {
+    pub fn run_shard_round(&mut self, now: Now, effects: &mut Vec<Effect>) {
         let mut tasks = Vec::new();
         for event in std::mem::take(&mut self.events) {
             if let Event::Progress { link, entries } = &event {
@@ -820,7 +833,7 @@ impl Running {
         self.shard.send_replies(&mut tasks);
         effects.extend(tasks.into_iter().map(|(id, task)| Effect::Run(id, task)));
         effects.extend(self.shard.take_scrub(now).map(Effect::Scrub));
-        self.pump(effects);
+        self.flush_streams(effects);
         self.finish_removals(effects);
         if self.has_coordinator_input() {
             effects.push(Effect::Coordinate);
@@ -836,15 +849,15 @@ impl Running {
         match outgoing {
             Outgoing::Connect(uplink) => {
                 let leader = uplink.leader();
-                let up = Upstream { uplink, stream: None, is_dialing: false, asked: BTreeMap::new() };
+                let up = StreamToLeader { uplink, stream: None, is_dialing: false, asked: BTreeMap::new() };
                 self.ups.insert(leader, up);
             }
             Outgoing::Disconnect(leader) => {
                 let stream = self.ups.remove(&leader).and_then(|up| up.stream);
-                effects.extend(stream.map(|stream| Effect::Disconnect(stream, End::Opener)));
+                effects.extend(stream.map(|stream| Effect::Disconnect(stream, StreamEnd::Opener)));
             }
             Outgoing::Propose { partition, proposal } => {
-                let purpose = Purpose::Propose(partition, proposal.leader_epoch, proposal.number);
+                let purpose = CallPurpose::Propose(partition, proposal.leader_epoch, proposal.number);
                 let request = ChangeInSync {
                     partition,
                     leader: self.id,
@@ -852,11 +865,11 @@ impl Running {
                     partition_epoch: proposal.partition_epoch,
                     in_sync: proposal.in_sync,
                 };
-                self.call(purpose, Request::ChangeInSync(request), effects);
+                self.call_controller(purpose, Request::ChangeInSync(request), effects);
             }
             Outgoing::ReportSuspect { partition } => {
                 effects.push(Effect::ReportsItself(partition));
-                if self.in_flight.contains(&Purpose::ReportSuspect(partition)) {
+                if self.in_flight.contains(&CallPurpose::ReportSuspect(partition)) {
                     self.report_again.insert(partition);
                 }
                 self.suspects.insert(partition);
@@ -865,13 +878,13 @@ impl Running {
                 let Some(epoch) = self.image().broker(leader).map(|known| known.epoch) else { return };
                 let leader_epoch = Some(leader_epoch);
                 let request = Request::ReportSuspect { broker: leader, epoch, partition, leader_epoch };
-                self.call(Purpose::ReportSuspectLeader(partition), request, effects);
+                self.call_controller(CallPurpose::ReportSuspectLeader(partition), request, effects);
             }
         }
     }
 }
 
-fn configure(
+fn configure_replica(
     held: &mut Replica,
     partition: TopicPartition,
     assignment: Assignment,

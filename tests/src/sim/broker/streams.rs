@@ -15,13 +15,13 @@ use quire_protocol::{BrokerId, ErrorCode, limits};
 use quire_storage::ReadError;
 use tokio::sync::mpsc;
 
-use super::super::invariants::joined;
-use super::super::network::{End, StreamId};
-use super::{Downstream, Effect, Producing, Running, Upstream, Wire};
+use super::super::invariants::concat_bytes;
+use super::super::network::{StreamEnd, StreamId};
+use super::{Effect, Message, ProduceStream, RunningBroker, StreamToFollower, StreamToLeader};
 
-impl Running {
+impl RunningBroker {
     /// Sends all pending messages.
-    pub(super) fn pump(&mut self, effects: &mut Vec<Effect>) {
+    pub(super) fn flush_streams(&mut self, effects: &mut Vec<Effect>) {
         for (leader, up) in &mut self.ups {
             match up.stream {
                 None if up.uplink.is_wanted() && !up.is_dialing => {
@@ -31,13 +31,13 @@ impl Running {
                 None => {}
                 Some(stream) => {
                     for message in up.uplink.take() {
-                        up.note(&message);
-                        effects.push(Effect::Send(stream, End::Accepter, Wire::ToLeader(message)));
+                        up.record_message(&message);
+                        effects.push(Effect::Send(stream, StreamEnd::Accepter, Message::ToLeader(message)));
                     }
                     if !up.uplink.is_wanted() {
                         up.stream = None;
                         self.events.push(Event::LinkDown { leader: *leader });
-                        effects.push(Effect::Disconnect(stream, End::Opener));
+                        effects.push(Effect::Disconnect(stream, StreamEnd::Opener));
                         effects.push(Effect::Round);
                     }
                 }
@@ -55,9 +55,9 @@ impl Running {
                 while let Some(now) = next.take() {
                     match now {
                         Next::Send { message, frames } => {
-                            let frames = joined(frames);
-                            let message = Wire::ToFollower(message, frames);
-                            effects.push(Effect::Send(*stream, End::Opener, message));
+                            let frames = concat_bytes(frames);
+                            let message = Message::ToFollower(message, frames);
+                            effects.push(Effect::Send(*stream, StreamEnd::Opener, message));
                         }
                         Next::Read(read) => next = down.feed.on_read(read.slot, read.run()),
                         Next::Failed { slot, handle, error } => {
@@ -81,43 +81,51 @@ impl Running {
         self.producing.retain(|stream, producing| {
             loop {
                 let wire = match producing.replies.try_recv() {
-                    Ok(Ok(ack)) => Wire::Acked(ack),
+                    Ok(Ok(ack)) => Message::Acked(ack),
                     Ok(Err(error)) => {
-                        effects.push(Effect::Send(*stream, End::Opener, Wire::Failed(error.code)));
+                        effects.push(Effect::Send(*stream, StreamEnd::Opener, Message::Failed(error.code)));
                         return false;
                     }
                     Err(mpsc::error::TryRecvError::Empty) => return true,
                     Err(mpsc::error::TryRecvError::Disconnected) => return false,
                 };
-                effects.push(Effect::Send(*stream, End::Opener, wire));
+                effects.push(Effect::Send(*stream, StreamEnd::Opener, wire));
             }
         });
     }
 
     /// Sends each follower the chain checksum of its next partition.
-    pub fn send_chains(&mut self, effects: &mut Vec<Effect>) {
+    pub fn send_chain_checksums(&mut self, effects: &mut Vec<Effect>) {
         for (stream, down) in &mut self.downs {
             let Some(lookup) = down.feed.next_chain() else { continue };
             let (slot, found) = (lookup.slot, lookup.run());
             if let Some(message) = down.feed.chain(slot, found) {
-                effects.push(Effect::Send(*stream, End::Opener, Wire::ToFollower(message, Bytes::new())));
+                effects.push(Effect::Send(
+                    *stream,
+                    StreamEnd::Opener,
+                    Message::ToFollower(message, Bytes::new()),
+                ));
             }
         }
     }
 
     /// Handles a new stream to a leader.
-    pub fn linked(&mut self, leader: BrokerId, stream: StreamId, effects: &mut Vec<Effect>) {
+    pub fn on_leader_connected(&mut self, leader: BrokerId, stream: StreamId, effects: &mut Vec<Effect>) {
         let Some(up) = self.ups.get_mut(&leader) else { return };
         up.is_dialing = false;
         up.stream = Some(stream);
         up.asked.clear();
-        effects.push(Effect::Send(stream, End::Accepter, Wire::ToLeader(FollowerMessage::READS_TOMBSTONES)));
+        effects.push(Effect::Send(
+            stream,
+            StreamEnd::Accepter,
+            Message::ToLeader(FollowerMessage::READS_TOMBSTONES),
+        ));
         self.events.push(Event::LinkUp { leader });
         effects.push(Effect::Round);
     }
 
     /// Handles a lost stream. Returns the leader to reconnect to, if any.
-    pub fn unlinked(&mut self, stream: StreamId, effects: &mut Vec<Effect>) -> Option<BrokerId> {
+    pub fn on_stream_lost(&mut self, stream: StreamId, effects: &mut Vec<Effect>) -> Option<BrokerId> {
         if let Some(down) = self.downs.remove(&stream) {
             down.link.close();
         }
@@ -132,11 +140,13 @@ impl Running {
     }
 
     /// Handles a message on an outgoing stream. Returns `false` if it is corrupt.
-    pub fn receive_as_opener(&mut self, stream: StreamId, wire: Wire, effects: &mut Vec<Effect>) -> bool {
+    pub fn receive_as_opener(&mut self, stream: StreamId, wire: Message, effects: &mut Vec<Effect>) -> bool {
         let Some((leader, up)) = self.ups.iter_mut().find(|(_, up)| up.stream == Some(stream)) else {
             return true;
         };
-        let Wire::ToFollower(message, bytes) = wire else { unreachable!("a leader does not send {wire:?}") };
+        let Message::ToFollower(message, bytes) = wire else {
+            unreachable!("a leader does not send {wire:?}")
+        };
         let leader = *leader;
         let frames = match &message {
             LeaderMessage::Frames { slot, .. } => match up.asked.get(slot) {
@@ -165,24 +175,24 @@ impl Running {
         &mut self,
         stream: StreamId,
         from: BrokerId,
-        wire: Wire,
+        wire: Message,
         effects: &mut Vec<Effect>,
     ) {
         match wire {
-            Wire::ToLeader(message) => {
+            Message::ToLeader(message) => {
                 let down = self.downs.entry(stream).or_insert_with(|| {
                     let link = Arc::new(Downlink::new(from));
                     let (requests, feed) = (Requests::new(Arc::clone(&link)), Feed::new(Arc::clone(&link)));
-                    Downstream { link, requests, feed }
+                    StreamToFollower { link, requests, feed }
                 });
                 let events = down.requests.take(message, 1, |_| 0).expect("there are few partitions");
                 self.events.extend(events.into_iter().map(|(_, event)| event));
-                self.pump(effects);
+                self.flush_streams(effects);
                 effects.push(Effect::Round);
             }
-            Wire::OpenProduce(header) => self.open_producing(stream, header, effects),
-            Wire::Batch(batch) => self.produce(stream, &batch, effects),
-            Wire::Finish => {
+            Message::OpenProduce(header) => self.open_produce_stream(stream, header, effects),
+            Message::Batch(batch) => self.produce(stream, &batch, effects),
+            Message::Finish => {
                 if let Some(producing) = self.producing.get_mut(&stream) {
                     producing.reply = None;
                 }
@@ -191,7 +201,7 @@ impl Running {
         }
     }
 
-    fn open_producing(&mut self, stream: StreamId, header: ProduceHeader, effects: &mut Vec<Effect>) {
+    fn open_produce_stream(&mut self, stream: StreamId, header: ProduceHeader, effects: &mut Vec<Effect>) {
         let handle = match self.partition(header.partition) {
             Some(handle) if handle.role().is_leading && self.closing.is_none() => Ok(handle),
             Some(_) => Err(ErrorCode::NotLeader),
@@ -204,13 +214,13 @@ impl Running {
         let wire = match admitted {
             Ok((handle, opened)) => {
                 let (reply, replies) = mpsc::channel(limits::PRODUCE_WINDOW_BATCHES as usize + 1);
-                let producing = Producing { handle, header, reply: Some(reply), replies };
+                let producing = ProduceStream { handle, header, reply: Some(reply), replies };
                 self.producing.insert(stream, producing);
-                Wire::Opened(opened)
+                Message::Opened(opened)
             }
-            Err(code) => Wire::Failed(code),
+            Err(code) => Message::Failed(code),
         };
-        effects.push(Effect::Send(stream, End::Opener, wire));
+        effects.push(Effect::Send(stream, StreamEnd::Opener, wire));
     }
 
     /// Appends a batch with `acks=0`.
@@ -245,8 +255,8 @@ impl Running {
     }
 }
 
-impl Upstream {
-    fn note(&mut self, message: &FollowerMessage) {
+impl StreamToLeader {
+    fn record_message(&mut self, message: &FollowerMessage) {
         match message {
             FollowerMessage::Follow(follow) => {
                 self.asked.insert(follow.slot, FrameSeed::new(follow.partition));

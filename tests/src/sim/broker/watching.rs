@@ -10,7 +10,7 @@ use quire_protocol::contents::LogContents;
 use quire_protocol::{LeaderEpoch, Offset, TopicPartition};
 use quire_storage::disk::Operation;
 
-use super::{Broker, Replica, Running, TOPICS};
+use super::{Broker, Replica, RunningBroker, TOPICS_DIR};
 
 /// Everything about a replica that the checks after a round depend on.
 #[derive(Debug, PartialEq)]
@@ -26,7 +26,7 @@ pub(super) struct ReplicaState {
 
 impl Broker {
     /// Drains the disk's trace, which would grow without bound, and records its failures.
-    pub fn watch_disk(&mut self) {
+    pub fn drain_disk_trace(&mut self) {
         let mut failed = self.disk.take_trace().into_iter().filter(|event| !event.succeeded);
         self.has_lost_data |=
             failed.any(|event| matches!(event.operation, Operation::Write(..) | Operation::Sync(_)));
@@ -34,14 +34,14 @@ impl Broker {
 
     /// Whether its disk was ever replaced or rolled back, or failed to write or sync.
     pub fn has_lost_data(&mut self) -> bool {
-        self.watch_disk();
+        self.drain_disk_trace();
         self.has_lost_data
     }
 }
 
-impl Running {
+impl RunningBroker {
     /// The open partitions that changed since the last call, with their retention.
-    pub fn take_changed(&mut self) -> Vec<(PartitionHandle, Option<Duration>)> {
+    pub fn take_changed_partitions(&mut self) -> Vec<(PartitionHandle, Option<Duration>)> {
         let mut changed = Vec::new();
         for (id, held) in self.held.iter_mut().filter(|(_, held)| held.shared.is_open()) {
             let reader = held.handle.reader();
@@ -62,13 +62,13 @@ impl Running {
     }
 
     /// The intact records of its replica, if the log can be read.
-    pub fn survey(&self, id: TopicPartition) -> Option<LogContents> {
-        let store = Store { disk: Arc::new(self.disk.clone()), dir: TOPICS.into() };
+    pub fn scan_log(&self, id: TopicPartition) -> Option<LogContents> {
+        let store = Store { disk: Arc::new(self.disk.clone()), dir: TOPICS_DIR.into() };
         self.held.get(&id)?.shared.survey(&store).ok()
     }
 
     /// The epoch and the high watermark, if it was a settled leader of this partition after its last round.
-    pub fn settled(&self, id: TopicPartition) -> Option<(LeaderEpoch, Offset)> {
+    pub fn settled_high_watermark(&self, id: TopicPartition) -> Option<(LeaderEpoch, Offset)> {
         let ReplicaState { role, offsets: [_, high_watermark, _], .. } = self.held.get(&id)?.seen.as_ref()?;
         (role.is_leading && role.is_settled).then_some((role.leader_epoch, *high_watermark))
     }

@@ -10,114 +10,114 @@ use quire_engine::controller::{ChangeInSync, Request, Response};
 use quire_protocol::replicate::{FollowerMessage, LeaderMessage};
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, TopicPartition};
 
-use super::super::broker::{CallResult, Effect, Purpose, Running, Wire};
+use super::super::broker::{CallPurpose, CallResult, Effect, Message, RunningBroker};
 use super::super::invariants::Violation;
-use super::super::network::{End, StreamId};
+use super::super::network::{StreamEnd, StreamId};
 use super::clients::is_client;
 use super::controllers::Requester;
-use super::{Call, Heartbeat, IDLE_TIME, SimEvent, World, node};
+use super::{ControllerCall, Heartbeat, STREAM_IDLE_TIMEOUT, SimEvent, World, broker_node};
 
-const HEARTBEAT: Duration = Duration::from_millis(100);
-const RECONNECT: Duration = Duration::from_millis(20);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
+const RECONNECT_DELAY: Duration = Duration::from_millis(20);
 /// The timeout of a request to the controller.
 const PROPOSE_TIME_MAX: Duration = Duration::from_millis(900);
 /// How often a leader sends followers the chain checksum of one partition.
 const CHAIN_SEND_INTERVAL: Duration = Duration::from_millis(300);
 /// A broker that lags by more entries may receive a snapshot.
-const SNAPSHOT_LAG: usize = 4;
+const SNAPSHOT_LAG_ENTRIES: usize = 4;
 
 impl World {
     /// Calls `what` on a running broker, and executes the effects.
     pub(super) fn with_broker(
         &mut self,
         id: BrokerId,
-        what: impl FnOnce(&mut Running, &mut Vec<Effect>),
+        what: impl FnOnce(&mut RunningBroker, &mut Vec<Effect>),
     ) -> Result<(), Violation> {
         let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut()) else {
             return Ok(());
         };
         let mut effects = Vec::new();
         what(running, &mut effects);
-        self.execute_all(id, effects)
+        self.execute_effects(id, effects)
     }
 
     /// Executes effects in order. If one ends the process, the rest must not reach its successor.
-    fn execute_all(&mut self, id: BrokerId, effects: Vec<Effect>) -> Result<(), Violation> {
-        let process = self.process(id);
+    fn execute_effects(&mut self, id: BrokerId, effects: Vec<Effect>) -> Result<(), Violation> {
+        let process = self.process_id(id);
         for effect in effects {
-            if self.process(id) != process {
+            if self.process_id(id) != process {
                 break;
             }
-            self.execute(id, effect)?;
+            self.execute_effect(id, effect)?;
         }
         Ok(())
     }
 
-    fn execute(&mut self, id: BrokerId, effect: Effect) -> Result<(), Violation> {
-        let process = self.process(id);
+    fn execute_effect(&mut self, id: BrokerId, effect: Effect) -> Result<(), Violation> {
+        let process = self.process_id(id);
         match effect {
             Effect::Connect(leader) => {
-                let delay = self.rng.wait(Duration::from_micros(100), Duration::from_millis(4));
+                let delay = self.rng.latency(Duration::from_micros(100), Duration::from_millis(4));
                 self.schedule.after(delay, SimEvent::Dial { process, leader });
             }
             Effect::Disconnect(stream, end) => self.disconnect(stream, end),
             Effect::Send(stream, to, wire) => self.send(stream, to, wire),
             Effect::Run(partition, task) => {
                 let longest = if !self.is_healing && self.rng.chance(10) { 600 } else { 15 };
-                let delay = self.rng.wait(Duration::from_micros(100), Duration::from_millis(longest));
-                let (now, delay) = (self.schedule.now(), delay + self.hangs_for(id));
+                let delay = self.rng.latency(Duration::from_micros(100), Duration::from_millis(longest));
+                let (now, delay) = (self.schedule.now(), delay + self.hang_time_left(id));
                 if let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut()) {
-                    running.waits(now, now + delay);
+                    running.record_disk_wait(now, now + delay);
                 }
                 self.schedule.after(delay, SimEvent::Ran { process, partition, task: Box::new(task) });
             }
             Effect::Scrub(step) => {
-                let delay = self.rng.wait(Duration::from_micros(100), Duration::from_millis(5));
+                let delay = self.rng.latency(Duration::from_micros(100), Duration::from_millis(5));
                 self.schedule.after(delay, SimEvent::Scrubbed { process, step });
             }
-            Effect::Diverges(partition) => self.suspicions.diverged(id, partition),
-            Effect::ReportsItself(partition) => self.note_report(id, partition),
+            Effect::Diverges(partition) => self.suspicions.record_divergence(id, partition),
+            Effect::ReportsItself(partition) => self.record_suspect_report(id, partition),
             Effect::Call(purpose, request) => {
                 let number = self.next_call;
                 self.next_call += 1;
                 if let Request::ChangeInSync(change) = &request {
-                    self.check_reported(change)?;
+                    self.check_isr_additions(change)?;
                     self.coverage.in_sync_changes += 1;
                     self.log(format_args!("broker {id}: asks {request:?}"));
                 }
                 let until = self.schedule.now() + PROPOSE_TIME_MAX;
-                self.calls.insert((process, number), Call { purpose, request, until });
+                self.calls.insert((process, number), ControllerCall { purpose, request, until });
                 let from = Requester::Broker(process, number);
                 self.schedule.at(until, SimEvent::TryAgain { from, is_last: true });
-                return self.try_again(from, false);
+                return self.retry_controller_call(from, false);
             }
             Effect::Round => {
                 let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
                 if let Some(running) = running
                     && !std::mem::replace(&mut running.is_round_due, true)
                 {
-                    let delay = self.rng.wait(Duration::ZERO, Duration::from_micros(300));
+                    let delay = self.rng.latency(Duration::ZERO, Duration::from_micros(300));
                     self.schedule.after(delay, SimEvent::Round(process));
                 }
             }
-            Effect::Coordinate => self.coordinate_soon(id),
+            Effect::Coordinate => self.schedule_coordinators(id),
             Effect::GroupResponse(request, answer) if self.is_classic_request(request.0) => {
                 self.send_classic_response(request.0, answer)?;
             }
             Effect::GroupResponse(request, answer) => self.send_group_response(id, request, answer),
-            Effect::Coordinates(partition, epoch) => self.coordinates(id, partition, epoch),
+            Effect::Coordinates(partition, epoch) => self.on_coordinator_active(id, partition, epoch),
             Effect::GroupsDiffer(partition) => {
                 let what = format!("broker {id} begins with other groups than {partition} has");
                 return Err(Violation::Group { what });
             }
             Effect::MemberRemoved => self.coverage.members_removed += 1,
-            Effect::Stopped => self.stopped_in_order(id),
+            Effect::Stopped => self.on_clean_shutdown(id),
         }
         Ok(())
     }
 
     /// Checks that a leader adds only replicas that reported progress. A replica that is ahead reports none.
-    fn check_reported(&self, change: &ChangeInSync) -> Result<(), Violation> {
+    fn check_isr_additions(&self, change: &ChangeInSync) -> Result<(), Violation> {
         let partition = change.partition;
         let Some(running) = &self.brokers[&change.leader].running else { return Ok(()) };
         let known = running.image().partition(partition);
@@ -129,33 +129,39 @@ impl World {
         silent.map_or(Ok(()), |broker| Err(Violation::Unreported { broker, partition }))
     }
 
-    pub(super) fn round(&mut self, id: BrokerId) -> Result<(), Violation> {
+    pub(super) fn run_broker_round(&mut self, id: BrokerId) -> Result<(), Violation> {
         let now = self.read_clocks(id);
-        self.check_stamp(id, now)?;
+        self.check_timestamp(id, now)?;
         self.with_broker(id, |running, effects| {
             running.is_round_due = false;
-            running.round(now, effects);
+            running.run_shard_round(now, effects);
         })?;
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
-        let changed = running.map(Running::take_changed).unwrap_or_default();
+        let changed = running.map(RunningBroker::take_changed_partitions).unwrap_or_default();
         self.schedule_tick(id);
         if changed.is_empty() {
             return Ok(());
         }
-        self.observe(id, &changed)?;
-        changed.iter().try_for_each(|(handle, _)| self.check_kept(id, handle))?;
-        self.follow_unnoticed()?;
+        self.check_changed_replicas(id, &changed)?;
+        changed.iter().try_for_each(|(handle, _)| self.check_commits_survived(id, handle))?;
+        self.prune_hidden_rollbacks()?;
         changed.iter().try_for_each(|(handle, _)| self.check_replicas(handle.id()))
     }
 
     /// After a clean shutdown a log has every committed record that it had synced, or is suspect.
-    fn check_kept(&mut self, broker: BrokerId, handle: &PartitionHandle) -> Result<(), Violation> {
+    fn check_commits_survived(
+        &mut self,
+        broker: BrokerId,
+        handle: &PartitionHandle,
+    ) -> Result<(), Violation> {
         let running = self.brokers.get_mut(&broker).and_then(|broker| broker.running.as_mut());
         let Some(running) = running else { return Ok(()) };
         let (partition, has) = (handle.id(), handle.reader().end_offset());
         match running.closed.remove(&partition) {
             Some(had)
-                if has < had && self.invariants.is_synced(partition) && !running.is_suspect(partition) =>
+                if has < had
+                    && self.invariants.syncs_before_ack(partition)
+                    && !running.is_suspect(partition) =>
             {
                 Err(Violation::Shrunk { broker, partition, had, has })
             }
@@ -164,7 +170,7 @@ impl World {
     }
 
     /// Checks a broker's changed replicas against the history.
-    fn observe(
+    fn check_changed_replicas(
         &mut self,
         id: BrokerId,
         changed: &[(PartitionHandle, Option<Duration>)],
@@ -174,9 +180,9 @@ impl World {
         let mut log = |what: fmt::Arguments<'_>| self.trace.iter_mut().for_each(|trace| trace.log(now, what));
         for (handle, retention) in changed {
             let partition = handle.id();
-            if self.invariants.observe(now, id, handle, *retention)? {
+            if self.invariants.check_replica_log(now, id, handle, *retention)? {
                 if Some(partition.topic) == internal {
-                    self.group_log.observe(handle)?;
+                    self.group_log.read_new_commits(handle)?;
                 }
                 let reader = handle.reader();
                 let (start, end, high) = (reader.log_start(), reader.end_offset(), reader.high_watermark());
@@ -186,11 +192,13 @@ impl World {
             // A deposed leader may just have exposed more. A rolled-back one leads until a follower reports
             // it.
             for broker in self.brokers.values().filter(|broker| !broker.unnoticed.contains_key(&partition)) {
-                if let Some((epoch, knows)) = broker.running.as_ref().and_then(|it| it.settled(partition)) {
-                    self.invariants.settled(broker.id, partition, epoch, knows)?;
+                if let Some((epoch, knows)) =
+                    broker.running.as_ref().and_then(|it| it.settled_high_watermark(partition))
+                {
+                    self.invariants.check_leader_watermark(broker.id, partition, epoch, knows)?;
                 }
             }
-            if role.is_leading && self.operator.leads(partition, id, role.leader_epoch) {
+            if role.is_leading && self.operator.record_leadership(partition, id, role.leader_epoch) {
                 self.coverage.elections += 1;
                 self.coverage.elections_under_way += u64::from(self.invariants.has_open_writes());
                 let (epoch, end) = (role.leader_epoch, handle.reader().end_offset());
@@ -201,7 +209,7 @@ impl World {
     }
 
     fn schedule_tick(&mut self, id: BrokerId) {
-        let process = self.process(id);
+        let process = self.process_id(id);
         let now = self.schedule.now();
         let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut()) else {
             return;
@@ -218,10 +226,10 @@ impl World {
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
         let Some(running) = running.filter(|running| running.tick_at == Some(at)) else { return Ok(()) };
         running.tick_at = None;
-        self.round(id)
+        self.run_broker_round(id)
     }
 
-    pub(super) fn ran(
+    pub(super) fn on_task_done(
         &mut self,
         id: BrokerId,
         partition: TopicPartition,
@@ -232,18 +240,18 @@ impl World {
             // That is safe only while the replica is suspect. The storage's `failed_syncs.rs` checks that
             // synced records survive.
             if !self
-                .running(id)
-                .is_some_and(|running| running.is_suspect(partition) || !running.holds(partition))
+                .running_broker(id)
+                .is_some_and(|running| running.is_suspect(partition) || !running.has_replica(partition))
             {
                 return Err(Violation::TrustedAfterFailure { broker: id, partition });
             }
             self.invariants.forget_log(id, partition);
         }
-        self.note_task(id, partition, &task);
+        self.record_reset_task(id, partition, &task);
         let is_replaced = matches!(task, Task::Replace { .. });
         let at_risk = self.frames_at_risk(id, partition, &task);
         let done = task.run();
-        self.check_copies_left(id, partition, at_risk)?;
+        self.check_intact_copy_remains(id, partition, at_risk)?;
         self.with_broker(id, |running, effects| {
             if is_replaced {
                 // The controller stopped counting on the replica before its files were removed.
@@ -254,7 +262,7 @@ impl World {
         })
     }
 
-    pub(super) fn scrubbed(&mut self, id: BrokerId, step: ScrubStep) -> Result<(), Violation> {
+    pub(super) fn on_scrub_step(&mut self, id: BrokerId, step: ScrubStep) -> Result<(), Violation> {
         let event = Event::Scrubbed(step.run());
         self.with_broker(id, |running, effects| {
             running.events.push(event);
@@ -264,49 +272,49 @@ impl World {
 
     // Streams.
 
-    pub(super) fn dial(&mut self, id: BrokerId, leader: BrokerId) -> Result<(), Violation> {
-        if self.metadata.0.image().is_removed(leader) {
+    pub(super) fn connect_to_leader(&mut self, id: BrokerId, leader: BrokerId) -> Result<(), Violation> {
+        if self.metadata.0.image().is_broker_removed(leader) {
             return Ok(());
         }
-        let (here, there) = (node(id), node(leader));
+        let (here, there) = (broker_node(id), broker_node(leader));
         let is_cut = self.network.is_cut(here, there) || self.network.is_cut(there, here);
         if is_cut || self.brokers.get(&leader).is_none_or(|broker| broker.running.is_none()) {
-            let process = self.process(id);
-            let delay = self.rng.wait(RECONNECT, RECONNECT * 8);
+            let process = self.process_id(id);
+            let delay = self.rng.latency(RECONNECT_DELAY, RECONNECT_DELAY * 8);
             self.schedule.after(delay, SimEvent::Dial { process, leader });
             return Ok(());
         }
         let stream = self.network.open(here, there);
-        self.with_broker(id, |running, effects| running.linked(leader, stream, effects))
+        self.with_broker(id, |running, effects| running.on_leader_connected(leader, stream, effects))
     }
 
-    pub(super) fn disconnect(&mut self, stream: StreamId, end: End) {
-        self.network.end(stream, end);
-        let delay = self.rng.wait(Duration::from_micros(50), Duration::from_millis(5));
+    pub(super) fn disconnect(&mut self, stream: StreamId, end: StreamEnd) {
+        self.network.close_end(stream, end);
+        let delay = self.rng.latency(Duration::from_micros(50), Duration::from_millis(5));
         self.schedule.after(delay, SimEvent::Loss(stream, end.other()));
     }
 
-    pub(super) fn send(&mut self, stream: StreamId, to: End, wire: Wire) {
+    pub(super) fn send(&mut self, stream: StreamId, to: StreamEnd, wire: Message) {
         let now = self.schedule.now();
         if let Some(due) = self.network.send(now, stream, to, wire) {
             self.schedule.at(due, SimEvent::Arrival(stream, to));
         }
     }
 
-    pub(super) fn arrival(&mut self, stream: StreamId, end: End) -> Result<(), Violation> {
-        let Some((opener, accepter)) = self.network.nodes(stream) else { return Ok(()) };
-        let at = if end == End::Opener { opener } else { accepter };
+    pub(super) fn deliver_messages(&mut self, stream: StreamId, end: StreamEnd) -> Result<(), Violation> {
+        let Some((opener, accepter)) = self.network.stream_nodes(stream) else { return Ok(()) };
+        let at = if end == StreamEnd::Opener { opener } else { accepter };
         let now = self.schedule.now();
         let id = BrokerId(at.0);
         if is_client(at) {
-            for wire in self.network.arrived(now, stream, end) {
-                self.client_receives(at, stream, wire)?;
+            for wire in self.network.take_arrived(now, stream, end) {
+                self.on_client_message(at, stream, wire)?;
             }
             return Ok(());
         }
-        match self.running(id) {
+        match self.running_broker(id) {
             None => {
-                self.schedule.after(RECONNECT, SimEvent::Loss(stream, end.other()));
+                self.schedule.after(RECONNECT_DELAY, SimEvent::Loss(stream, end.other()));
                 return Ok(());
             }
             Some(running) if running.is_paused => {
@@ -316,11 +324,11 @@ impl World {
             Some(_) => {}
         }
         let mut is_damaged = false;
-        for wire in self.network.arrived(now, stream, end) {
+        for wire in self.network.take_arrived(now, stream, end) {
             self.trace_message(id, &wire);
             self.with_broker(id, |running, effects| match end {
-                End::Opener => is_damaged |= !running.receive_as_opener(stream, wire, effects),
-                End::Accepter => running.receive_as_accepter(stream, BrokerId(opener.0), wire, effects),
+                StreamEnd::Opener => is_damaged |= !running.receive_as_opener(stream, wire, effects),
+                StreamEnd::Accepter => running.receive_as_accepter(stream, BrokerId(opener.0), wire, effects),
             })?;
         }
         if is_damaged {
@@ -332,65 +340,65 @@ impl World {
     }
 
     /// Traces replication messages, except records and progress.
-    fn trace_message(&mut self, id: BrokerId, wire: &Wire) {
+    fn trace_message(&mut self, id: BrokerId, wire: &Message) {
         match wire {
-            Wire::ToLeader(message @ (FollowerMessage::Follow(_) | FollowerMessage::Unfollow { .. })) => {
+            Message::ToLeader(message @ (FollowerMessage::Follow(_) | FollowerMessage::Unfollow { .. })) => {
                 self.log(format_args!("broker {id}: hears {message:?}"));
             }
-            Wire::ToFollower(
+            Message::ToFollower(
                 message @ (LeaderMessage::Accepted { .. }
                 | LeaderMessage::Diverging { .. }
                 | LeaderMessage::Refused { .. }),
                 _,
             ) => self.log(format_args!("broker {id}: hears {message:?}")),
-            Wire::ToFollower(LeaderMessage::Tombstones { end, .. }, _) => {
+            Message::ToFollower(LeaderMessage::Tombstones { end, .. }, _) => {
                 self.coverage.tombstone_releases += u64::from(end.0 > 0)
             }
             _ => {}
         }
     }
 
-    pub(super) fn loss(&mut self, stream: StreamId, end: End) -> Result<(), Violation> {
-        let Some((opener, accepter)) = self.network.nodes(stream) else { return Ok(()) };
-        let at = if end == End::Opener { opener } else { accepter };
+    pub(super) fn on_stream_lost(&mut self, stream: StreamId, end: StreamEnd) -> Result<(), Violation> {
+        let Some((opener, accepter)) = self.network.stream_nodes(stream) else { return Ok(()) };
+        let at = if end == StreamEnd::Opener { opener } else { accepter };
         let id = BrokerId(at.0);
         if is_client(at) {
-            self.network.end(stream, end);
-            return self.client_loses(at, stream);
+            self.network.close_end(stream, end);
+            return self.on_client_stream_lost(at, stream);
         }
-        if self.running(id).is_some_and(|running| running.is_paused) {
+        if self.running_broker(id).is_some_and(|running| running.is_paused) {
             self.missed.entry(id).or_default().push(SimEvent::Loss(stream, end));
             return Ok(());
         }
-        self.network.end(stream, end);
+        self.network.close_end(stream, end);
         let mut leader = None;
-        self.with_broker(id, |running, effects| leader = running.unlinked(stream, effects))?;
+        self.with_broker(id, |running, effects| leader = running.on_stream_lost(stream, effects))?;
         if let Some(leader) = leader {
-            let process = self.process(id);
-            self.schedule.after(RECONNECT, SimEvent::Dial { process, leader });
+            let process = self.process_id(id);
+            self.schedule.after(RECONNECT_DELAY, SimEvent::Dial { process, leader });
         }
         Ok(())
     }
 
     /// A link that is still cut ends its streams.
     pub(super) fn idle_timeout(&mut self, stream: StreamId) {
-        let Some((opener, accepter)) = self.network.nodes(stream) else { return };
+        let Some((opener, accepter)) = self.network.stream_nodes(stream) else { return };
         if !self.network.is_cut(opener, accepter) && !self.network.is_cut(accepter, opener) {
             return;
         }
-        for end in [End::Opener, End::Accepter] {
-            let delay = self.rng.wait(Duration::ZERO, Duration::from_millis(100));
+        for end in [StreamEnd::Opener, StreamEnd::Accepter] {
+            let delay = self.rng.latency(Duration::ZERO, Duration::from_millis(100));
             self.schedule.after(delay, SimEvent::Loss(stream, end));
         }
     }
 
-    pub(super) fn idle_soon(&mut self, stream: StreamId) {
-        self.schedule.after(IDLE_TIME, SimEvent::IdleTimeout(stream));
+    pub(super) fn schedule_idle_timeout(&mut self, stream: StreamId) {
+        self.schedule.after(STREAM_IDLE_TIMEOUT, SimEvent::IdleTimeout(stream));
     }
 
-    pub(super) fn send_chains(&mut self, id: BrokerId) -> Result<(), Violation> {
-        self.with_broker(id, Running::send_chains)?;
-        let process = self.process(id);
+    pub(super) fn send_chain_checksums(&mut self, id: BrokerId) -> Result<(), Violation> {
+        self.with_broker(id, RunningBroker::send_chain_checksums)?;
+        let process = self.process_id(id);
         self.schedule.after(CHAIN_SEND_INTERVAL, SimEvent::SendChains(process));
         Ok(())
     }
@@ -398,13 +406,13 @@ impl World {
     // The controller, and the metadata.
 
     /// Sends a request to some controller, or times it out if `is_last`.
-    pub(super) fn try_again(&mut self, from: Requester, is_last: bool) -> Result<(), Violation> {
+    pub(super) fn retry_controller_call(&mut self, from: Requester, is_last: bool) -> Result<(), Violation> {
         let (key, request) = match from {
             Requester::Broker(process, number) => {
                 let Some(call) = self.calls.get(&(process, number)) else { return Ok(()) };
                 let request = call.request.clone();
                 let again = SimEvent::TryAgain { from, is_last };
-                if self.deliverable(process, again).is_none() {
+                if self.deliver_or_defer(process, again).is_none() {
                     return Ok(());
                 }
                 ((process, number), request)
@@ -415,11 +423,11 @@ impl World {
             | Requester::Second(..) => return Ok(()),
         };
         if is_last {
-            return self.call_ended(key, CallResult::Unknown);
+            return self.on_call_result(key, CallResult::Unknown);
         }
         let (process, _) = key;
         let id = process.0;
-        let to = self.some_controller();
+        let to = self.pick_controller();
         if let Request::ChangeInSync(change) = &request
             && !self.is_healing
             && self.rng.chance(80)
@@ -435,20 +443,20 @@ impl World {
             }
         }
         let now = self.schedule.now();
-        if let Some(due) = self.network.call(now, node(id), to) {
+        if let Some(due) = self.network.call_arrival_time(now, broker_node(id), to) {
             self.schedule.at(due, SimEvent::Call { to, from, request });
         }
         Ok(())
     }
 
-    pub(super) fn call_ended(
+    pub(super) fn on_call_result(
         &mut self,
         key: (super::Process, u64),
         answer: CallResult,
     ) -> Result<(), Violation> {
         let Some(call) = self.calls.remove(&key) else { return Ok(()) };
         let id = key.0.0;
-        let is_registration = call.purpose == Purpose::Register;
+        let is_registration = call.purpose == CallPurpose::Register;
         if let CallResult::Applied(Response::ProducerIds { first, count }) = &answer {
             self.coverage.id_blocks += 1;
             self.invariants.check_id_block(*first, *count)?;
@@ -461,10 +469,10 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn heartbeat(&mut self, id: BrokerId) -> Result<(), Violation> {
-        let process = self.process(id);
-        self.with_broker(id, Running::beat)?;
-        self.brokers.get_mut(&id).expect("it exists").watch_disk();
+    pub(super) fn send_heartbeat(&mut self, id: BrokerId) -> Result<(), Violation> {
+        let process = self.process_id(id);
+        self.with_broker(id, RunningBroker::register_and_report)?;
+        self.brokers.get_mut(&id).expect("it exists").drain_disk_trace();
         let now = self.schedule.now();
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
         let Some(running) = running else { return Ok(()) };
@@ -474,7 +482,7 @@ impl World {
             let is_sent = |at: &_| self.hosting.is_none() || self.quorum.leader() == Some(*at);
             let controllers: Vec<_> = self.controllers.keys().copied().filter(is_sent).collect();
             for controller in controllers {
-                if let Some(due) = self.network.call(now, node(id), controller) {
+                if let Some(due) = self.network.call_arrival_time(now, broker_node(id), controller) {
                     let sent =
                         Heartbeat { process, epoch, applied, wants_drain, cannot_write, sent_at: now, wall };
                     let arrival = SimEvent::HeartbeatArrives { controller, sent };
@@ -482,7 +490,7 @@ impl World {
                 }
             }
         }
-        self.schedule.after(HEARTBEAT, SimEvent::Heartbeat(process));
+        self.schedule.after(HEARTBEAT_INTERVAL, SimEvent::Heartbeat(process));
         Ok(())
     }
 
@@ -499,17 +507,17 @@ impl World {
         }
         if is_stale {
             self.log(format_args!("broker {id}: its registration is another process's"));
-            return self.with_broker(id, Running::lose_registration);
+            return self.with_broker(id, RunningBroker::lose_registration);
         }
         if may_stop && running.wants_drain {
             self.log(format_args!("broker {id}: leads nothing any more, and stops"));
-            self.may_close_without_room(id);
-            return self.with_broker(id, Running::close);
+            self.maybe_fill_disk(id);
+            return self.with_broker(id, RunningBroker::start_shutdown);
         }
         Ok(())
     }
 
-    pub(super) fn catch_up(&mut self, id: BrokerId) -> Result<(), Violation> {
+    pub(super) fn catch_up_metadata(&mut self, id: BrokerId) -> Result<(), Violation> {
         let applied = self.brokers[&id].running.as_ref().expect("it was heard").applied;
         if !self.is_healing && self.metadata_stalls.get(&id).is_some_and(|until| self.schedule.now() < *until)
         {
@@ -519,15 +527,15 @@ impl World {
         if entries.is_empty() {
             return Ok(());
         }
-        if entries.len() > SNAPSHOT_LAG && self.rng.chance(100) {
+        if entries.len() > SNAPSHOT_LAG_ENTRIES && self.rng.chance(100) {
             let (metadata, index) = &self.metadata;
-            let (position, image) = (metadata.applied(), metadata.image().clone());
+            let (position, image) = (metadata.applied_position(), metadata.image().clone());
             let snapshot = Input::Installed { position, image };
             let index = *index;
             self.coverage.snapshots += 1;
             return self.with_broker(id, |running, effects| {
-                running.install(snapshot, index);
-                running.follow_metadata(effects);
+                running.install_snapshot(snapshot, index);
+                running.apply_metadata(effects);
             });
         }
         // Entries arrive in batches.
@@ -535,11 +543,11 @@ impl World {
         let entries = entries[..count].to_vec();
         self.with_broker(id, |running, effects| {
             running.apply_entries(&entries);
-            running.follow_metadata(effects);
+            running.apply_metadata(effects);
         })
     }
 
-    pub(super) fn start(&mut self, id: BrokerId) -> Result<(), Violation> {
+    pub(super) fn start_broker(&mut self, id: BrokerId) -> Result<(), Violation> {
         let broker = self.brokers.get_mut(&id).expect("it exists");
         if broker.running.is_some() {
             return Ok(());
@@ -555,18 +563,18 @@ impl World {
         let mut effects = Vec::new();
         let broker = self.brokers.get_mut(&id).expect("it exists");
         let (metadata, index) = &self.metadata;
-        let restore = |running: &mut Running| match self.hosting {
+        let restore = |running: &mut RunningBroker| match self.hosting {
             // The log of a long run has been replaced by snapshots.
-            Some(_) => running.install(
-                Input::Installed { position: metadata.applied(), image: metadata.image().clone() },
+            Some(_) => running.install_snapshot(
+                Input::Installed { position: metadata.applied_position(), image: metadata.image().clone() },
                 *index,
             ),
             None => running.apply_entries(&self.quorum.committed_from(0)[..known]),
         };
         broker.start(now, restore, &mut effects);
-        let process = self.process(id);
+        let process = self.process_id(id);
         self.log(format_args!("broker {id}: starts"));
-        self.execute_all(id, effects)?;
+        self.execute_effects(id, effects)?;
         self.schedule.after(Duration::from_millis(1), SimEvent::Heartbeat(process));
         self.schedule.after(Duration::from_millis(1), SimEvent::CatchUp(process));
         self.schedule.after(CHAIN_SEND_INTERVAL, SimEvent::SendChains(process));

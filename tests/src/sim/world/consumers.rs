@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
 use quire_engine::group::classic::request::{
-    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, LeavingMember,
+    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, JoinResponse, LeaveGroup, LeavingMember,
     SyncGroup,
 };
 use quire_engine::group::records::MemberProtocol;
@@ -24,12 +24,12 @@ use super::{SimEvent, World};
 
 pub const GROUP: &str = "payments";
 /// The node number of the first member.
-const CONSUMERS: u32 = 501;
-const REBALANCE: Duration = Duration::from_millis(2000);
+const FIRST_CONSUMER_NODE: u32 = 501;
+const REBALANCE_TIMEOUT: Duration = Duration::from_millis(2000);
 
 /// A member's next request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Stage {
+enum NextRequest {
     Joins,
     /// With all assignments, if it is the leader.
     Syncs(Vec<(Arc<str>, Bytes)>),
@@ -46,7 +46,7 @@ struct Consumer {
     member: Arc<str>,
     generation: Generation,
     is_leader: bool,
-    stage: Stage,
+    stage: NextRequest,
     /// The request in flight, and its deadline.
     pending: Option<(u64, Time)>,
     acts_at: Time,
@@ -57,7 +57,7 @@ struct Consumer {
 }
 
 #[derive(Debug)]
-struct Sent {
+struct SentClassicRequest {
     consumer: usize,
     incarnation: u32,
     request: Request,
@@ -69,7 +69,7 @@ struct Sent {
 #[derive(Debug)]
 pub(super) struct Consumers {
     all: Vec<Consumer>,
-    sent: BTreeMap<u64, Sent>,
+    sent: BTreeMap<u64, SentClassicRequest>,
     /// The leader of each generation, according to the responses.
     leaders: BTreeMap<Generation, Arc<str>>,
     rng: Rng,
@@ -89,9 +89,9 @@ impl Consumers {
             incarnation: 0,
             runs_from: Time::after_origin(Duration::from_millis(500 + 200 * number as u64)),
             member: Arc::default(),
-            generation: Generation::LEAVES,
+            generation: Generation::LEAVE_EPOCH,
             is_leader: false,
-            stage: Stage::Joins,
+            stage: NextRequest::Joins,
             pending: None,
             acts_at: Time::ZERO,
             owned: Vec::new(),
@@ -112,7 +112,7 @@ impl Consumer {
         (self.number % 2 == 1).then(|| format!("i{}", self.number).into())
     }
 
-    fn sender(&self) -> MemberRef {
+    fn member_ref(&self) -> MemberRef {
         let (member, epoch) = (self.member.clone(), self.generation);
         MemberRef { member, epoch, instance: self.instance(), principal: Arc::default() }
     }
@@ -120,31 +120,33 @@ impl Consumer {
     fn next_request(&self) -> ClassicRequest {
         let group: Arc<str> = GROUP.into();
         match &self.stage {
-            Stage::Joins => ClassicRequest::Join(JoinGroup {
+            NextRequest::Joins => ClassicRequest::Join(JoinGroup {
                 group,
                 member: self.member.clone(),
                 instance: self.instance(),
                 session: Duration::from_millis(1200),
-                rebalance: REBALANCE,
+                rebalance: REBALANCE_TIMEOUT,
                 protocol_type: "test".into(),
                 protocols: vec![MemberProtocol { name: "range".into(), metadata: Bytes::new() }],
                 needs_id: true,
                 can_skip_assignment: true,
                 ..JoinGroup::default()
             }),
-            Stage::Syncs(assignments) => ClassicRequest::Sync(SyncGroup {
+            NextRequest::Syncs(assignments) => ClassicRequest::Sync(SyncGroup {
                 group,
-                sender: self.sender(),
+                sender: self.member_ref(),
                 protocol_type: None,
                 protocol: None,
                 assignments: assignments.clone(),
             }),
-            Stage::Reads => ClassicRequest::Heartbeat(ClassicHeartbeat { group, sender: self.sender() }),
+            NextRequest::Reads => {
+                ClassicRequest::Heartbeat(ClassicHeartbeat { group, sender: self.member_ref() })
+            }
         }
     }
 
     fn rejoin(&mut self) {
-        self.stage = Stage::Joins;
+        self.stage = NextRequest::Joins;
         self.owned.clear();
     }
 
@@ -158,7 +160,7 @@ impl Consumer {
 }
 
 /// Assigns partitions round-robin. Each assignment starts with its generation.
-fn assign(joined: &Joined, partitions: &[TopicPartition]) -> Vec<(Arc<str>, Bytes)> {
+fn assign(joined: &JoinResponse, partitions: &[TopicPartition]) -> Vec<(Arc<str>, Bytes)> {
     let mut all = vec![joined.generation.0.to_be_bytes().to_vec(); joined.members.len()];
     for (at, partition) in partitions.iter().enumerate() {
         let bytes = &mut all[at % joined.members.len()];
@@ -168,7 +170,7 @@ fn assign(joined: &Joined, partitions: &[TopicPartition]) -> Vec<(Arc<str>, Byte
     joined.members.iter().map(|member| member.member.clone()).zip(all.into_iter().map(Bytes::from)).collect()
 }
 
-fn read(assignment: &[u8]) -> Option<(Generation, Vec<TopicPartition>)> {
+fn decode_assignment(assignment: &[u8]) -> Option<(Generation, Vec<TopicPartition>)> {
     let (generation, partitions) = assignment.split_first_chunk()?;
     let partition = |bytes: &[u8]| {
         let (topic, index) = bytes.split_first_chunk().expect("a leader wrote it");
@@ -183,7 +185,7 @@ impl World {
         let now = self.schedule.now();
         let delay = Duration::from_millis(self.consumers.rng.between(15, 50));
         self.schedule.after(delay, SimEvent::ConsumerWakes(number));
-        let partitions = self.consumable();
+        let partitions = self.consumable_partitions();
         let consumer = &mut self.consumers.all[number];
         if now < consumer.runs_from {
             return;
@@ -192,12 +194,13 @@ impl World {
             consumer.pending = None;
             consumer.rejoin();
         }
-        if consumer.is_leader && consumer.stage == Stage::Reads && consumer.assigned_of != partitions {
+        if consumer.is_leader && consumer.stage == NextRequest::Reads && consumer.assigned_of != partitions {
             consumer.rejoin();
         }
         if consumer.pending.is_none() && consumer.acts_at <= now {
             let request = consumer.next_request();
-            let join_time = if consumer.stage == Stage::Joins { REBALANCE } else { Duration::ZERO };
+            let join_time =
+                if consumer.stage == NextRequest::Joins { REBALANCE_TIMEOUT } else { Duration::ZERO };
             let until = now + join_time + Duration::from_millis(1000);
             let id = self.send_classic_request(number, Request::Classic(request));
             self.consumers.all[number].pending = Some((id, until));
@@ -213,7 +216,7 @@ impl World {
             return;
         }
         consumer.position += rng.below(5);
-        let sender = consumer.sender();
+        let sender = consumer.member_ref();
         let epoch = Generation(sender.epoch.0 - i32::from(rng.chance(100)));
         let offset = |partition: &TopicPartition| OffsetToCommit {
             partition: *partition,
@@ -241,12 +244,14 @@ impl World {
         self.next_request += 1;
         let id = self.next_request;
         let incarnation = self.consumers.all[number].incarnation;
-        self.consumers.sent.insert(id, Sent { consumer: number, incarnation, request, was_stale: false });
-        let here = Node(CONSUMERS + number as u32);
+        self.consumers
+            .sent
+            .insert(id, SentClassicRequest { consumer: number, incarnation, request, was_stale: false });
+        let here = Node(FIRST_CONSUMER_NODE + number as u32);
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         let asked = *self.consumers.rng.pick(&ids).expect("there are brokers");
         let place = self.offsets_partition(GROUP);
-        if let Some((leader, _)) = place.and_then(|place| self.leader_known_to(here, asked, place))
+        if let Some((leader, _)) = place.and_then(|place| self.look_up_leader(here, asked, place))
             && let Some(delay) = self.delay_for_consumer()
         {
             self.schedule.after(delay, SimEvent::GroupRequest { broker: leader, id });
@@ -301,7 +306,7 @@ impl World {
             ) => {
                 self.coverage.classic_assignments += 1;
                 let given = request.sender.epoch;
-                if let Some((of, _)) = read(&synced.assignment).filter(|(of, _)| *of != given) {
+                if let Some((of, _)) = decode_assignment(&synced.assignment).filter(|(of, _)| *of != given) {
                     return violation(format!("a member of generation {given} gets an assignment of {of}"));
                 }
             }
@@ -322,7 +327,7 @@ impl World {
     pub(super) fn deliver_classic_response(&mut self, id: u64, answer: GroupResult) -> Result<(), Violation> {
         let Some(sent) = self.consumers.sent.remove(&id) else { return Ok(()) };
         let now = self.schedule.now();
-        let partitions = self.consumable();
+        let partitions = self.consumable_partitions();
         let consumer = &mut self.consumers.all[sent.consumer];
         let is_awaited = consumer.pending.is_some_and(|(pending, _)| pending == id);
         if consumer.incarnation != sent.incarnation || now < consumer.runs_from || !is_awaited {
@@ -339,11 +344,12 @@ impl World {
                 if assigns {
                     consumer.assigned_of = partitions;
                 }
-                consumer.stage = Stage::Syncs(assignments);
+                consumer.stage = NextRequest::Syncs(assignments);
             }
             Ok(Response::Classic(ClassicResponse::Synced(synced))) => {
-                consumer.owned = read(&synced.assignment).map(|(_, owned)| owned).unwrap_or_default();
-                consumer.stage = Stage::Reads;
+                consumer.owned =
+                    decode_assignment(&synced.assignment).map(|(_, owned)| owned).unwrap_or_default();
+                consumer.stage = NextRequest::Reads;
             }
             Ok(Response::Classic(ClassicResponse::Alive)) => {
                 consumer.acts_at = now + Duration::from_millis(250);
@@ -412,20 +418,20 @@ impl World {
     /// Returns why the members are not yet in one generation that owns all partitions.
     pub(super) fn why_consumers_are_not_healed(&self) -> Option<String> {
         if self.consumers.all.is_empty()
-            || self.offsets_partition(GROUP).is_none_or(|place| self.is_lost(place))
+            || self.offsets_partition(GROUP).is_none_or(|place| self.needs_unclean_election(place))
         {
             return None;
         }
         let generation = self.group_log.generation(GROUP);
-        let mut free = self.consumable();
+        let mut free = self.consumable_partitions();
         for consumer in &self.consumers.all {
-            if consumer.stage != Stage::Reads || Some(consumer.generation) != generation {
+            if consumer.stage != NextRequest::Reads || Some(consumer.generation) != generation {
                 return Some(format!("consumer {} is not in generation {generation:?}", consumer.number));
             }
             free.retain(|partition| !consumer.owned.contains(partition));
         }
         let owned: usize = self.consumers.all.iter().map(|consumer| consumer.owned.len()).sum();
-        if !free.is_empty() || owned != self.consumable().len() {
+        if !free.is_empty() || owned != self.consumable_partitions().len() {
             return Some(format!("{free:?} are nobody's in {GROUP}, {owned} are somebody's"));
         }
         None

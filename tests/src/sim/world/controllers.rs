@@ -5,28 +5,28 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quire_engine::Time;
-use quire_engine::controller::clocks::{ClockVerdict, Clocks};
+use quire_engine::controller::clocks::{ClockStatus, Clocks};
 use quire_engine::controller::liveness::{self, Heartbeat, Liveness};
-use quire_engine::controller::preferred::{self, Pace, PreferredLeaders};
-use quire_engine::controller::presence::Presence;
+use quire_engine::controller::preferred::{self, ElectionRateLimit, PreferredLeaders};
+use quire_engine::controller::presence::LastHeartbeats;
 use quire_engine::controller::proposals::{Action, Input, ProposalError, ProposalId, Proposals, RaftTerm};
 use quire_engine::controller::{Image, Record, Request, Response};
-use quire_engine::machine::Reactive;
+use quire_engine::machine::EventMachine;
 use quire_protocol::{BrokerId, OFFSETS_TOPIC, Timestamp, TopicPartition, limits};
 
 use super::super::broker::CallResult;
 use super::super::invariants::Violation;
 use super::super::network::Node;
-use super::super::quorum::{Index, Proposed, Term};
+use super::super::quorum::{Index, ProposeResult, Term};
 use super::super::rng::Rng;
 use super::clocks::CLOCK_OFFSET_MAX;
-use super::operators::OPERATOR;
-use super::{CONTROLLERS, Process, SimEvent, World, node};
+use super::operators::OPERATOR_NODE;
+use super::{CONTROLLER_COUNT, Process, SimEvent, World, broker_node};
 
 /// The delay before a preferred leader is restored.
-const LEADER_RETURN: Duration = Duration::from_millis(700);
+const PREFERRED_LEADER_DELAY: Duration = Duration::from_millis(700);
 /// A controller that lags by more entries may receive a snapshot.
-const SNAPSHOT_LAG: usize = 4;
+const SNAPSHOT_LAG_ENTRIES: usize = 4;
 
 pub(super) type ProposalResult = Result<Response, ProposalError>;
 
@@ -53,18 +53,18 @@ pub(super) struct Controller {
     asked: BTreeMap<ProposalId, Requester>,
     next: u64,
     /// Present while it is the active controller.
-    active: Option<Active>,
+    active: Option<ActiveController>,
     /// Each broker's epoch, and the log index that includes its registration.
     registered: BTreeMap<BrokerId, (u64, Index)>,
 }
 
 #[derive(Debug)]
-struct Active {
+struct ActiveController {
     leadership: RaftTerm,
     liveness: Liveness,
     clocks: Clocks,
     preferred: PreferredLeaders,
-    presence: Presence,
+    presence: LastHeartbeats,
     /// The broker epoch and arrival time of each broker's last heartbeat.
     last_heartbeats: BTreeMap<BrokerId, (u64, Time)>,
 }
@@ -90,7 +90,7 @@ impl Controller {
 
 impl World {
     /// Picks a controller, usually one that acts as leader.
-    pub(super) fn some_controller(&mut self) -> Node {
+    pub(super) fn pick_controller(&mut self) -> Node {
         let nodes: Vec<Node> = self.controllers.keys().copied().collect();
         let claimants: Vec<Node> =
             nodes.iter().copied().filter(|at| self.quorum.claimed_term(*at).is_some()).collect();
@@ -106,7 +106,7 @@ impl World {
         from: Requester,
         request: Request,
     ) -> Result<(), Violation> {
-        if !self.controllers.contains_key(&at) || !self.prepare_departure(at, &request)? {
+        if !self.controllers.contains_key(&at) || !self.prepare_broker_removal(at, &request)? {
             return Ok(());
         }
         self.log(format_args!("controller {}: is asked {request:?} by {from:?}", at.0));
@@ -136,11 +136,11 @@ impl World {
         let proposal = ProposalId(controller.next);
         controller.next += 1;
         controller.asked.insert(proposal, from);
-        self.feed(at, Input::Propose { proposal, now, request })
+        self.feed_controller(at, Input::Propose { proposal, now, request })
     }
 
     /// Passes input to a controller, and executes its actions.
-    fn feed(&mut self, at: Node, input: Input) -> Result<(), Violation> {
+    fn feed_controller(&mut self, at: Node, input: Input) -> Result<(), Violation> {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
             let controller = self.controllers.get_mut(&at).expect("it exists");
@@ -154,11 +154,11 @@ impl World {
                         let is_its_term = self.quorum.claimed_term(at).map(RaftTerm) == Some(leadership);
                         let proposed = match is_its_term {
                             true => self.quorum.propose(at, entry),
-                            false => Proposed::Dropped,
+                            false => ProposeResult::Dropped,
                         };
-                        self.commit_soon();
+                        self.schedule_commit();
                         // A deposed leader gets a rejection, an unknown outcome, or nothing.
-                        if proposed == Proposed::Dropped {
+                        if proposed == ProposeResult::Dropped {
                             match self.rng.below(3) {
                                 0 => inputs.push(Input::AppendRejected { leadership, serial }),
                                 1 => inputs.push(Input::Lost(leadership)),
@@ -178,20 +178,24 @@ impl World {
                 }
             }
         }
-        self.update_active(at)
+        self.update_controller_role(at)
     }
 
     /// Starts or stops monitoring brokers when the controller becomes active or inactive.
-    fn update_active(&mut self, at: Node) -> Result<(), Violation> {
+    fn update_controller_role(&mut self, at: Node) -> Result<(), Violation> {
         let now = self.schedule.now();
         let controller = self.controllers.get_mut(&at).expect("it exists");
-        let deciding = controller.proposals.deciding();
+        let deciding = controller.proposals.active_term();
         if controller.active.as_ref().map(|active| active.leadership) == deciding {
             return Ok(());
         }
         let image = controller.proposals.image();
-        let pace = Pace { delay: LEADER_RETURN, interval: LEADER_RETURN / 2, partitions_max: 10 };
-        controller.active = deciding.map(|leadership| Active {
+        let pace = ElectionRateLimit {
+            delay: PREFERRED_LEADER_DELAY,
+            interval: PREFERRED_LEADER_DELAY / 2,
+            partitions_max: 10,
+        };
+        controller.active = deciding.map(|leadership| ActiveController {
             leadership,
             liveness: Liveness::new(
                 now,
@@ -201,7 +205,7 @@ impl World {
             ),
             clocks: Clocks::new(now, self.options.session, CLOCK_OFFSET_MAX),
             preferred: PreferredLeaders::new(now, pace, Arc::clone(image)),
-            presence: Presence::new(self.options.session),
+            presence: LastHeartbeats::new(self.options.session),
             last_heartbeats: BTreeMap::new(),
         });
         if let Some(leadership) = deciding {
@@ -249,12 +253,12 @@ impl World {
         let to = match from {
             Requester::Broker(process, number) => {
                 if let Some(call) = self.calls.get(&(process, number)) {
-                    check_compared(&call.request, &answer)?;
-                    self.registrations.check_named(&call.request, &answer)?;
+                    check_partition_epoch(&call.request, &answer)?;
+                    self.registrations.check_isr_broker_epochs(&call.request, &answer)?;
                 }
-                node(process.0)
+                broker_node(process.0)
             }
-            Requester::Operator(_) => OPERATOR,
+            Requester::Operator(_) => OPERATOR_NODE,
             Requester::Second(broker, is_alive) => {
                 return match answer {
                     Ok(_) if is_alive => Err(Violation::Ousted { broker }),
@@ -286,7 +290,7 @@ impl World {
                 return Ok(());
             }
         };
-        if let Some(due) = self.network.call(now, at, to) {
+        if let Some(due) = self.network.call_arrival_time(now, at, to) {
             self.schedule.at(due, SimEvent::Response { from, answer });
         }
         Ok(())
@@ -309,7 +313,7 @@ impl World {
             }
         };
         let again = SimEvent::Response { from, answer: answer.clone() };
-        if self.deliverable(process, again).is_none() {
+        if self.deliver_or_defer(process, again).is_none() {
             return Ok(());
         }
         let answer = match answer {
@@ -325,16 +329,16 @@ impl World {
                 let is_open =
                     self.calls.get(&(process, number)).is_some_and(|call| self.schedule.now() < call.until);
                 if is_open {
-                    let delay = self.rng.wait(Duration::from_millis(5), Duration::from_millis(60));
+                    let delay = self.rng.latency(Duration::from_millis(5), Duration::from_millis(60));
                     self.schedule.after(delay, SimEvent::TryAgain { from, is_last: false });
                 }
                 return Ok(());
             }
         };
-        self.call_ended((process, number), answer)
+        self.on_call_result((process, number), answer)
     }
 
-    pub(super) fn heartbeat_arrives(&mut self, at: Node, sent: super::Heartbeat) -> Result<(), Violation> {
+    pub(super) fn on_heartbeat_arrival(&mut self, at: Node, sent: super::Heartbeat) -> Result<(), Violation> {
         let super::Heartbeat { process, epoch, applied, wants_drain, cannot_write, wall, .. } = sent;
         let now = self.schedule.now();
         let broker = process.0;
@@ -347,8 +351,8 @@ impl World {
         let known = image.broker(broker).filter(|known| known.epoch == epoch);
         let is_known = known.is_some();
         let clock = match known {
-            Some(_) => active.clocks.compare(now, &image, broker, wall),
-            None => ClockVerdict::Pending,
+            Some(_) => active.clocks.check_skew(now, &image, broker, wall),
+            None => ClockStatus::Pending,
         };
         let level = quire_engine::controller::Level::of_heartbeat(Some(wall));
         let is_caught_up = controller
@@ -359,14 +363,14 @@ impl World {
             known.is_some_and(|known| known.state != quire_engine::controller::image::BrokerState::Unfenced);
         let leads_anything =
             image.topics().flat_map(|topic| &topic.partitions).any(|known| known.leader == Some(broker));
-        if let Some(due) = self.network.call(now, at, node(broker)) {
+        if let Some(due) = self.network.call_arrival_time(now, at, broker_node(broker)) {
             let (is_stale, may_stop) = (known.is_none(), wants_drain && is_draining && !leads_anything);
             let answered = SimEvent::HeartbeatResponse { sent, is_stale, may_stop, clock };
             self.schedule.at(due, answered);
         }
         let active = self.controllers.get_mut(&at).and_then(|controller| controller.active.as_mut());
         if let Some(active) = active.filter(|_| is_known) {
-            active.presence.note(now, broker, epoch, wants_drain);
+            active.presence.record_heartbeat(now, broker, epoch, wants_drain);
             match wants_drain {
                 true => drop(active.last_heartbeats.remove(&broker)),
                 false => drop(active.last_heartbeats.insert(broker, (epoch, now))),
@@ -377,9 +381,9 @@ impl World {
     }
 
     /// Commits some pending entries.
-    pub(super) fn commit(&mut self) -> Result<(), Violation> {
+    pub(super) fn commit_metadata(&mut self) -> Result<(), Violation> {
         self.is_commit_due = false;
-        if self.quorum.leader().is_some_and(|leader| !self.candidates().contains(&leader)) {
+        if self.quorum.leader().is_some_and(|leader| !self.electable_controllers().contains(&leader)) {
             // It has no majority.
             self.commits_from = self.schedule.now() + limits::RAFT_HEARTBEAT_INTERVAL;
         }
@@ -389,7 +393,7 @@ impl World {
             let entries = self.quorum.committed_from(*applied).to_vec();
             let mut random = Rng::new(0);
             for entry in &entries {
-                let committed = metadata.handle(entry.committed(), &mut random, &mut Vec::new());
+                let committed = metadata.handle(entry.to_input(), &mut random, &mut Vec::new());
                 committed.map_err(|conflict| Violation::Metadata { what: conflict.to_string() })?;
             }
             *applied += entries.len();
@@ -405,26 +409,26 @@ impl World {
                     if !matches!(record, Record::TopicHeld { .. }) {
                         self.log(format_args!("committed: {record:?}"));
                     }
-                    self.registrations.committed(record)?;
+                    self.registrations.check_record(record)?;
                 }
             }
             self.check_new_suspects(&before)?;
-            self.check_members()?;
-            self.control_within(Duration::ZERO, Duration::from_millis(8));
+            self.check_electable_replicas()?;
+            self.schedule_controllers(Duration::ZERO, Duration::from_millis(8));
         }
-        self.commit_soon();
+        self.schedule_commit();
         Ok(())
     }
 
-    fn commit_soon(&mut self) {
+    fn schedule_commit(&mut self) {
         if self.quorum.can_commit() && !std::mem::replace(&mut self.is_commit_due, true) {
-            let delay = self.rng.wait(Duration::from_micros(200), Duration::from_millis(6));
+            let delay = self.rng.latency(Duration::from_micros(200), Duration::from_millis(6));
             self.schedule.at(self.commits_from.max(self.schedule.now() + delay), SimEvent::Commit);
         }
     }
 
-    fn control_within(&mut self, shortest: Duration, longest: Duration) {
-        let at = self.schedule.now() + self.rng.wait(shortest, longest);
+    fn schedule_controllers(&mut self, shortest: Duration, longest: Duration) {
+        let at = self.schedule.now() + self.rng.latency(shortest, longest);
         if self.controls_at.is_none_or(|known| at < known) {
             self.controls_at = Some(at);
             self.schedule.at(at, SimEvent::Control(at));
@@ -432,42 +436,42 @@ impl World {
     }
 
     /// Distributes committed entries, and fences brokers whose sessions expired.
-    pub(super) fn control(&mut self, due: Time) -> Result<(), Violation> {
+    pub(super) fn run_controllers(&mut self, due: Time) -> Result<(), Violation> {
         if self.controls_at.take_if(|known| *known == due).is_none() {
             return Ok(());
         }
         let now = self.schedule.now();
         let nodes: Vec<Node> = self.controllers.keys().copied().collect();
         for at in nodes {
-            self.follow_log(at)?;
+            self.apply_metadata_log(at)?;
             self.monitor_brokers(at, now, None, None)?;
         }
-        let mut is_busy = self.controllers.values().any(|it| it.applied < self.quorum.committed());
+        let mut is_busy = self.controllers.values().any(|it| it.applied < self.quorum.committed_count());
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         for id in ids {
             let Some(running) = &self.brokers[&id].running else { continue };
             let is_stalled =
                 !self.is_healing && self.metadata_stalls.get(&id).is_some_and(|until| now < *until);
-            if running.applied < self.quorum.committed() && !is_stalled {
+            if running.applied < self.quorum.committed_count() && !is_stalled {
                 is_busy = true;
                 // Entries come from one of the controllers, sooner or later.
-                let from = Node(101 + self.rng.below(CONTROLLERS.into()) as u32);
+                let from = Node(101 + self.rng.below(CONTROLLER_COUNT.into()) as u32);
                 let is_late = !self.is_healing && self.rng.chance(20);
                 let longest = Duration::from_millis(if is_late { 800 } else { 30 });
-                let delay = self.rng.wait(Duration::from_micros(100), longest);
-                if !self.network.is_cut(from, node(id)) {
-                    let process = self.process(id);
+                let delay = self.rng.latency(Duration::from_micros(100), longest);
+                if !self.network.is_cut(from, broker_node(id)) {
+                    let process = self.process_id(id);
                     self.schedule.after(delay, SimEvent::CatchUp(process));
                 }
             }
         }
         let (shortest, longest) = if is_busy { (1, 8) } else { (20, 40) };
-        self.control_within(Duration::from_millis(shortest), Duration::from_millis(longest));
+        self.schedule_controllers(Duration::from_millis(shortest), Duration::from_millis(longest));
         Ok(())
     }
 
     /// Applies some committed entries, or a snapshot, at a controller.
-    fn follow_log(&mut self, at: Node) -> Result<(), Violation> {
+    fn apply_metadata_log(&mut self, at: Node) -> Result<(), Violation> {
         let applied = self.controllers[&at].applied;
         let entries = self.quorum.committed_from(applied);
         if entries.is_empty() {
@@ -475,7 +479,7 @@ impl World {
         }
         // A node that acts as leader has every entry.
         let is_follower = self.quorum.claimed_term(at).is_none();
-        if is_follower && entries.len() > SNAPSHOT_LAG && self.rng.chance(200) {
+        if is_follower && entries.len() > SNAPSHOT_LAG_ENTRIES && self.rng.chance(200) {
             return self.install_snapshot(at);
         }
         let is_slow = !self.is_healing && self.rng.chance(150);
@@ -491,21 +495,21 @@ impl World {
                 _ => None,
             });
             controller.registered.extend(registered);
-            self.feed(at, entry.committed())?;
+            self.feed_controller(at, entry.to_input())?;
         }
         Ok(())
     }
 
     pub(super) fn install_snapshot(&mut self, at: Node) -> Result<(), Violation> {
         let (metadata, index) = &self.metadata;
-        let (position, image, index) = (metadata.applied(), Arc::clone(metadata.image()), *index);
+        let (position, image, index) = (metadata.applied_position(), Arc::clone(metadata.image()), *index);
         let controller = self.controllers.get_mut(&at).expect("it exists");
         controller.applied = index;
         let registered = image.brokers().map(|broker| (broker.id, (broker.epoch, index)));
         controller.registered = registered.collect();
         self.coverage.snapshots += 1;
         self.log(format_args!("controller {}: gets a snapshot of {index} entries", at.0));
-        self.feed(at, Input::Installed { position, image })
+        self.feed_controller(at, Input::Installed { position, image })
     }
 
     /// Renews all broker sessions after time was skipped.
@@ -519,7 +523,7 @@ impl World {
     }
 
     pub(super) fn elect_controller(&mut self) -> Result<(), Violation> {
-        let candidates = self.candidates();
+        let candidates = self.electable_controllers();
         let Some(node) = self.rng.pick(&candidates) else {
             self.schedule.after(limits::RAFT_ELECTION_TIME_MAX, SimEvent::ElectController);
             return Ok(());
@@ -531,13 +535,13 @@ impl World {
         let nodes: Vec<Node> = self.controllers.keys().copied().collect();
         let before = self.quorum.leader();
         let term: Term = self.quorum.elect(node);
-        self.commit_soon();
+        self.schedule_commit();
         self.coverage.controller_elections += 1;
         self.log(format_args!("controller {}: leads in term {term}", node.0));
-        self.feed(node, Input::Leads(RaftTerm(term)))?;
+        self.feed_controller(node, Input::Leads(RaftTerm(term)))?;
         for other in nodes.into_iter().filter(|other| *other != node) {
             let longest = if before == Some(other) { 400 } else { 5 };
-            let delay = self.rng.wait(Duration::ZERO, Duration::from_millis(longest));
+            let delay = self.rng.latency(Duration::ZERO, Duration::from_millis(longest));
             self.schedule.after(delay, SimEvent::StepDown(other));
         }
         Ok(())
@@ -548,12 +552,12 @@ impl World {
             return Ok(());
         }
         self.quorum.step_down(at);
-        self.feed(at, Input::Follows)
+        self.feed_controller(at, Input::Follows)
     }
 }
 
 /// Every ISR change is a compare-and-set on the partition epoch.
-fn check_compared(request: &Request, answer: &ProposalResult) -> Result<(), Violation> {
+fn check_partition_epoch(request: &Request, answer: &ProposalResult) -> Result<(), Violation> {
     let (Request::ChangeInSync(change), Ok(Response::Partition { state, .. })) = (request, answer) else {
         return Ok(());
     };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quire_engine::controller::{Level, RegisterBroker, Request};
 use quire_protocol::{BrokerId, TopicPartition};
 
-use super::super::broker::{Evidence, Snapshot};
+use super::super::broker::{DiskSnapshot, RollbackEvidence};
 use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::controllers::Requester;
@@ -15,42 +15,42 @@ use super::{SimEvent, World};
 
 impl World {
     /// Takes a snapshot of a broker's disk, and schedules the rollback.
-    pub(super) fn copy(&mut self, id: BrokerId) {
-        let copy = self.brokers[&id].copy(self.snapshot_rng.below(u64::MAX));
+    pub(super) fn snapshot_disk(&mut self, id: BrokerId) {
+        let copy = self.brokers[&id].snapshot_disk(self.snapshot_rng.below(u64::MAX));
         self.log(format_args!("broker {id}: is copied in registration {}", copy.stored_epoch));
-        let delay = self.snapshot_rng.wait(Duration::from_millis(100), Duration::from_millis(3000));
+        let delay = self.snapshot_rng.latency(Duration::from_millis(100), Duration::from_millis(3000));
         self.schedule.after(delay, SimEvent::PutBack(id, copy));
     }
 
     /// Crashes a broker and rolls its disk back. If its broker epoch does not reveal that, all brokers stop
     /// with it. An undetectable rollback is postponed.
-    pub(super) fn put_back(&mut self, id: BrokerId, copy: Snapshot) {
+    pub(super) fn roll_back_disk(&mut self, id: BrokerId, copy: DiskSnapshot) {
         if self.is_healing {
             return;
         }
         let served = self.metadata.0.image().broker(id).map_or(0, |known| known.served_epoch);
         let mut unnoticed = BTreeMap::new();
         if copy.stored_epoch >= served {
-            let Some(lacks) = self.lacks_known_to_others(id, &copy).filter(|lacks| !lacks.is_empty()) else {
-                let delay = self.snapshot_rng.wait(Duration::from_millis(50), Duration::from_millis(500));
+            let Some(lacks) = self.detectable_losses(id, &copy).filter(|lacks| !lacks.is_empty()) else {
+                let delay = self.snapshot_rng.latency(Duration::from_millis(50), Duration::from_millis(500));
                 self.schedule.after(delay, SimEvent::PutBack(id, copy));
                 return;
             };
             unnoticed = lacks;
-            self.stop_all_with(id);
+            self.stop_other_brokers(id);
             self.coverage.put_back_unnoticed += 1;
         }
         self.crash(id, Crash::PowerLoss);
         self.log(format_args!("broker {id}: is put back to registration {}", copy.stored_epoch));
         let broker = self.brokers.get_mut(&id).expect("it exists");
-        broker.put_back(copy);
+        broker.restore_disk(copy);
         broker.unnoticed = unnoticed;
         self.coverage.put_back += 1;
     }
 
     /// Stops all other brokers. They usually return in the worst order: first one that may be wiped, so that
     /// the rolled-back broker stays eligible and leads, and the rest late.
-    fn stop_all_with(&mut self, put_back: BrokerId) {
+    fn stop_other_brokers(&mut self, put_back: BrokerId) {
         let others: Vec<_> = self.brokers.keys().copied().filter(|id| *id != put_back).collect();
         let rng = &mut self.snapshot_rng;
         let first = rng.pick(&others).copied().filter(|_| rng.chance(800));
@@ -74,7 +74,7 @@ impl World {
     ///
     /// # Errors
     /// [`Violation::BeyondPromise`] if one leads, and no other replica can detect its loss.
-    pub(super) fn follow_unnoticed(&mut self) -> Result<(), Violation> {
+    pub(super) fn prune_hidden_rollbacks(&mut self) -> Result<(), Violation> {
         if self.brokers.values().all(|broker| broker.unnoticed.is_empty()) {
             return Ok(());
         }
@@ -97,15 +97,16 @@ impl World {
                 evidence
                     .replicas
                     .retain(|other| !(known.suspects.contains(other) && is_harmed(*other, *partition)));
-                let ends = running.and_then(|running| running.ends(*partition));
-                let lacks = ends.is_none_or(|ends| ends.durable_end.0 < self.invariants.exposed(*partition));
+                let ends = running.and_then(|running| running.log_ends(*partition));
+                let lacks = ends
+                    .is_none_or(|ends| ends.durable_end.0 < self.invariants.max_high_watermark(*partition));
                 let is_leader = known.leader == Some(*id);
                 // Another in-sync replica has confirmed it, so the usual checks apply.
                 if leads && is_leader && known.in_sync.len() > 1 {
                     return false;
                 }
                 // Records that it appended itself hide nothing: they are of another leader epoch.
-                let has = self.invariants.has_committed(*partition, *id);
+                let has = self.invariants.matching_commit_end(*partition, *id);
                 let is_evident =
                     !evidence.replicas.is_empty() && has.is_none_or(|has| has < evidence.committed);
                 is_untraceable |= leads && is_leader && lacks && !is_evident;
@@ -117,11 +118,11 @@ impl World {
 
     /// Returns the partitions in which a snapshot lacks committed records, if every other intact replica has
     /// them marked as committed. Otherwise two replicas could lose them without a trace.
-    fn lacks_known_to_others(
+    fn detectable_losses(
         &self,
         id: BrokerId,
-        copy: &Snapshot,
-    ) -> Option<BTreeMap<TopicPartition, Evidence>> {
+        copy: &DiskSnapshot,
+    ) -> Option<BTreeMap<TopicPartition, RollbackEvidence>> {
         // A broker with a damaged log is not killed, and so would not come back after this one.
         let ends = copy.ends.as_ref().filter(|_| self.options.damaged.is_none())?;
         let mut lacks = BTreeMap::new();
@@ -129,7 +130,7 @@ impl World {
             for known in topic.partitions.iter().filter(|known| known.replicas.contains(&id)) {
                 let partition = TopicPartition { topic: topic.id, partition: known.index };
                 let copied = ends.get(&partition).copied().unwrap_or_default();
-                if self.invariants.exposed(partition) <= copied.durable_end.0 {
+                if self.invariants.max_high_watermark(partition) <= copied.durable_end.0 {
                     continue;
                 }
                 let is_intact =
@@ -137,23 +138,24 @@ impl World {
                 let replicas: Vec<_> =
                     known.replicas.iter().copied().filter(|other| *other != id).filter(is_intact).collect();
                 let knows = |other: &BrokerId| {
-                    let ends = self.brokers[other].running.as_ref()?.ends(partition)?;
-                    Some(self.invariants.knows_committed(partition, *other, ends.durable_end))
+                    let ends = self.brokers[other].running.as_ref()?.log_ends(partition)?;
+                    Some(self.invariants.durable_commit_offset(partition, *other, ends.durable_end))
                 };
                 let committed = replicas.iter().map(knows).min()??;
                 // With `min.insync.replicas=1` the leader acknowledges alone.
-                let is_safe = self.invariants.is_synced(partition) && topic.config.min_insync_replicas > 1;
+                let is_safe =
+                    self.invariants.syncs_before_ack(partition) && topic.config.min_insync_replicas > 1;
                 if !is_safe || committed <= copied.log_end {
                     return None;
                 }
-                lacks.insert(partition, Evidence { replicas, committed });
+                lacks.insert(partition, RollbackEvidence { replicas, committed });
             }
         }
         Some(lacks)
     }
 
     /// Tries to register a second process from a clone of a broker's disk.
-    pub(super) fn start_second(&mut self, id: BrokerId) -> Result<(), Violation> {
+    pub(super) fn start_cloned_broker(&mut self, id: BrokerId) -> Result<(), Violation> {
         if self.is_healing {
             return Ok(());
         }
@@ -177,7 +179,7 @@ impl World {
             self.coverage.second_processes += 1;
             self.controller_call(at, Requester::Second(id, is_alive), Request::RegisterBroker(request))?;
         }
-        let delay = self.snapshot_rng.wait(Duration::from_millis(50), Duration::from_millis(1500));
+        let delay = self.snapshot_rng.latency(Duration::from_millis(50), Duration::from_millis(1500));
         self.schedule.after(delay, SimEvent::SecondStarts(id));
         Ok(())
     }

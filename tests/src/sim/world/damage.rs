@@ -15,36 +15,36 @@ use quire_protocol::{BrokerId, Offset, Timestamp, TopicPartition};
 use quire_storage::disk::{Disk, OpenMode};
 use quire_storage::{JobKind, ReadError, inspect};
 
-use super::super::broker::{Effect, TOPICS};
+use super::super::broker::{Effect, TOPICS_DIR};
 use super::super::invariants::Violation;
 use super::extra_faults::ExtraFault;
 use super::{SimEvent, World};
 
 /// The byte position of the codec in a batch.
-const CODEC_AT: usize = 22;
+const CODEC_POSITION: usize = 22;
 /// Later than the timestamp of every client's record.
 const MALFORMED_TIME: Timestamp = Timestamp(4_000_000_000_000);
 
 /// An intact frame on a disk.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct IntactFrame {
     pub(super) header: FrameHeader,
     path: PathBuf,
     position: u64,
 }
 
-impl Found {
+impl IntactFrame {
     pub(super) fn offsets(&self) -> Range<Offset> {
         self.header.base_offset..self.header.next_offset()
     }
 
-    pub(super) fn is_aside(&self) -> bool {
+    pub(super) fn is_set_aside(&self) -> bool {
         self.path.extension().is_some_and(|extension| extension == "aside")
     }
 }
 
 pub(super) fn log_dir(id: TopicPartition) -> PathBuf {
-    Path::new(TOPICS).join(id.topic.to_string()).join(id.partition.to_string())
+    Path::new(TOPICS_DIR).join(id.topic.to_string()).join(id.partition.to_string())
 }
 
 impl World {
@@ -58,12 +58,14 @@ impl World {
         if self.is_healing {
             return Ok(());
         }
-        let delay = self.damage_rng.wait(Duration::from_millis(200), Duration::from_millis(900));
+        let delay = self.damage_rng.latency(Duration::from_millis(200), Duration::from_millis(900));
         self.schedule.after(delay, SimEvent::SendMalformed);
-        let Some(partition) = self.damage_rng.pick(&self.consumable()).copied() else { return Ok(()) };
+        let Some(partition) = self.damage_rng.pick(&self.consumable_partitions()).copied() else {
+            return Ok(());
+        };
         for id in Vec::from_iter(self.brokers.keys().copied()) {
-            let is_awake = self.running(id).is_some_and(|running| !running.is_paused);
-            let Some(handle) = self.handle(id, partition).filter(|_| is_awake) else { continue };
+            let is_awake = self.running_broker(id).is_some_and(|running| !running.is_paused);
+            let Some(handle) = self.partition_handle(id, partition).filter(|_| is_awake) else { continue };
             let found = handle.reader().offset_at_time(MALFORMED_TIME, handle.reader().high_watermark());
             self.coverage.malformed_found += u64::from(matches!(found, Ok(Some(_))));
             self.with_broker(id, |running, effects| {
@@ -85,9 +87,9 @@ impl World {
         if self.is_healing {
             return;
         }
-        let delay = self.damage_rng.wait(Duration::from_millis(1000), Duration::from_millis(4000));
+        let delay = self.damage_rng.latency(Duration::from_millis(1000), Duration::from_millis(4000));
         self.schedule.after(delay, SimEvent::DamageReplicas);
-        let Some(partition) = self.damage_rng.pick(&self.consumable()).copied() else { return };
+        let Some(partition) = self.damage_rng.pick(&self.consumable_partitions()).copied() else { return };
         let replicas = self.image().partition(partition).expect("just listed").replicas.clone();
         let mut last = None;
         for id in replicas {
@@ -96,14 +98,14 @@ impl World {
             let safe_end = point.map_or(Offset::ZERO, |point| point.next_offset.min(point.high_watermark));
             let mut frames = self.committed_frames(id, partition);
             // A replica cannot notice that its fresh copy of a frame is damaged before it deletes the old one.
-            if frames.values().any(Found::is_aside) {
+            if frames.values().any(IntactFrame::is_set_aside) {
                 continue;
             }
             frames.retain(|end, _| *end <= safe_end);
             let same = last.filter(|end| frames.contains_key(end) && self.damage_rng.chance(600));
             let ends = Vec::from_iter(frames.keys().copied());
             let Some(end) = same.or_else(|| self.damage_rng.pick(&ends).copied()) else { continue };
-            let Found { header, path, position } = &frames[&end];
+            let IntactFrame { header, path, position } = &frames[&end];
             let position = position + self.damage_rng.below(header.frame_len() as u64);
             self.log(format_args!("broker {id}: the frame before {end} of {partition} is damaged"));
             disk.flip_bit(path, position, 0);
@@ -118,8 +120,10 @@ impl World {
         id: BrokerId,
         partition: TopicPartition,
         task: &Task,
-    ) -> BTreeMap<Offset, Found> {
-        if !self.options.extra_faults.contains(&ExtraFault::DamagedReplicas) || !self.is_checked(partition) {
+    ) -> BTreeMap<Offset, IntactFrame> {
+        if !self.options.extra_faults.contains(&ExtraFault::DamagedReplicas)
+            || !self.must_keep_commits(partition)
+        {
             return BTreeMap::new();
         }
         let has_aside = || {
@@ -135,11 +139,11 @@ impl World {
     }
 
     /// No broker deletes the last intact copy of a committed frame.
-    pub(super) fn check_copies_left(
+    pub(super) fn check_intact_copy_remains(
         &self,
         broker: BrokerId,
         partition: TopicPartition,
-        mut had: BTreeMap<Offset, Found>,
+        mut had: BTreeMap<Offset, IntactFrame>,
     ) -> Result<(), Violation> {
         for id in self.brokers.keys() {
             if had.is_empty() {
@@ -156,8 +160,8 @@ impl World {
     }
 
     /// Whether the partition's committed frames must last: it is synced, and not compacted.
-    pub(super) fn is_checked(&self, partition: TopicPartition) -> bool {
-        self.invariants.is_synced(partition) && !self.is_internal(partition)
+    pub(super) fn must_keep_commits(&self, partition: TopicPartition) -> bool {
+        self.invariants.syncs_before_ack(partition) && !self.is_internal(partition)
     }
 
     /// The intact, committed frames anywhere in a broker's files of a partition, by their ends.
@@ -165,7 +169,7 @@ impl World {
         &self,
         id: BrokerId,
         partition: TopicPartition,
-    ) -> BTreeMap<Offset, Found> {
+    ) -> BTreeMap<Offset, IntactFrame> {
         let (disk, dir) = (&self.brokers[&id].disk, log_dir(partition));
         let names = disk.list(&dir).unwrap_or_default();
         let files = names.iter().filter(|name| name.ends_with(".log") || name.ends_with(".aside"));
@@ -175,7 +179,7 @@ impl World {
     }
 }
 
-fn frames_in(disk: &dyn Disk, path: &Path, seed: FrameSeed) -> Vec<Found> {
+fn frames_in(disk: &dyn Disk, path: &Path, seed: FrameSeed) -> Vec<IntactFrame> {
     let read = disk.open(path, OpenMode::Read).and_then(|file| {
         let mut bytes = vec![0; file.len()? as usize];
         file.read_exact_at(0, &mut bytes).map(|()| bytes)
@@ -188,7 +192,7 @@ fn frames_in(disk: &dyn Disk, path: &Path, seed: FrameSeed) -> Vec<Found> {
             at += 1;
             continue;
         };
-        found.push(Found { header, path: path.to_owned(), position: at as u64 });
+        found.push(IntactFrame { header, path: path.to_owned(), position: at as u64 });
         at += header.frame_len();
     }
     found
@@ -199,7 +203,7 @@ fn malformed_batch() -> BytesMut {
     let record = Record { value: Some(Bytes::from_static(b"no gzip")), ..Record::default() };
     builder.push(&record, MALFORMED_TIME).expect("a small record fits");
     let mut bytes = BytesMut::from(&builder.finish().expect("nothing to compress").to_vec()[..]);
-    bytes[CODEC_AT] = Compression::Gzip.number();
+    bytes[CODEC_POSITION] = Compression::Gzip.number();
     batch::seal(&mut bytes);
     bytes
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quire_engine::Time;
 use quire_protocol::BrokerId;
 
-use super::super::broker::Running;
+use super::super::broker::RunningBroker;
 use super::super::invariants::Violation;
 use super::super::rng::Rng;
 use super::extra_faults::ExtraFault;
@@ -27,7 +27,7 @@ pub(super) enum DiskFault {
 
 /// The state of the disk faults.
 #[derive(Debug)]
-pub(super) struct Disks {
+pub(super) struct DiskFaults {
     rng: Rng,
     /// The end of each disk's hang.
     hanging: BTreeMap<BrokerId, Time>,
@@ -42,14 +42,14 @@ enum HandoverTest {
     Over,
 }
 
-impl Disks {
-    pub(super) fn new(seed: u64, extra_faults: &[ExtraFault]) -> Disks {
+impl DiskFaults {
+    pub(super) fn new(seed: u64, extra_faults: &[ExtraFault]) -> DiskFaults {
         let to_come = |fault: &ExtraFault| match fault {
             ExtraFault::Disks(fault) => Some(HandoverTest::ToCome(*fault)),
             _ => None,
         };
         let handover = extra_faults.iter().find_map(to_come).unwrap_or(HandoverTest::Over);
-        Disks { rng: Rng::new(seed ^ 0xd15c_0125), hanging: BTreeMap::new(), handover }
+        DiskFaults { rng: Rng::new(seed ^ 0xd15c_0125), hanging: BTreeMap::new(), handover }
     }
 
     /// Ends all hangs.
@@ -66,15 +66,15 @@ impl World {
         }
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         let id = *self.disks.rng.pick(&ids).expect("there are brokers");
-        let lasts = self.disks.rng.wait(Duration::from_millis(200), Duration::from_millis(2500));
+        let lasts = self.disks.rng.latency(Duration::from_millis(200), Duration::from_millis(2500));
         self.inject_disk_fault(id, fault, lasts);
-        let delay = lasts + self.disks.rng.wait(Duration::from_millis(300), Duration::from_millis(3000));
+        let delay = lasts + self.disks.rng.latency(Duration::from_millis(300), Duration::from_millis(3000));
         self.schedule.after(delay, SimEvent::DiskFault(fault));
     }
 
     /// Sometimes fills the damaged broker's disk before its shutdown checkpoints, which is too rare by
     /// chance.
-    pub(super) fn may_close_without_room(&mut self, id: BrokerId) {
+    pub(super) fn maybe_fill_disk(&mut self, id: BrokerId) {
         if self.options.damaged == Some(id) && !self.is_healing && self.disks.rng.chance(150) {
             self.inject_disk_fault(id, DiskFault::Full, Duration::from_millis(100));
         }
@@ -92,19 +92,19 @@ impl World {
         self.schedule.at(until, SimEvent::DiskRecovers(id));
     }
 
-    pub(super) fn disk_recovers(&mut self, id: BrokerId) {
+    pub(super) fn end_disk_fault(&mut self, id: BrokerId) {
         self.log(format_args!("broker {id}: its disk has room, and answers"));
-        self.give_disk_room(id);
+        self.free_disk_space(id);
     }
 
-    pub(super) fn give_disk_room(&self, id: BrokerId) {
+    pub(super) fn free_disk_space(&self, id: BrokerId) {
         let disk = &self.brokers[&id].disk;
         disk.set_capacity(None);
         disk.set_full_when_synced(false);
     }
 
     /// The remaining time of a disk's hang.
-    pub(super) fn hangs_for(&self, id: BrokerId) -> Duration {
+    pub(super) fn hang_time_left(&self, id: BrokerId) -> Duration {
         let until = self.disks.hanging.get(&id).copied().unwrap_or(Time::ZERO);
         until.since(self.schedule.now().min(until))
     }
@@ -112,7 +112,7 @@ impl World {
     /// Extra bytes per record until a full disk's preallocated space is used up. Large records slow the run.
     pub(super) fn extra_padding(&self) -> u64 {
         let HandoverTest::UnderWay(id, DiskFault::Full) = self.disks.handover else { return 0 };
-        let has_room = self.brokers[&id].running.as_ref().is_some_and(Running::has_room);
+        let has_room = self.brokers[&id].running.as_ref().is_some_and(RunningBroker::has_disk_space);
         if has_room { 15_000 } else { 0 }
     }
 

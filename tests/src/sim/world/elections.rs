@@ -17,9 +17,9 @@ use super::World;
 use super::damage::log_dir;
 
 impl World {
-    pub(super) fn elect_offline(&mut self) -> Result<(), Violation> {
+    pub(super) fn elect_offline_partitions(&mut self) -> Result<(), Violation> {
         for partition in self.partitions() {
-            if self.is_lost(partition) && self.is_checked(partition) {
+            if self.needs_unclean_election(partition) && self.must_keep_commits(partition) {
                 self.elect_uncleanly(partition)?;
             }
         }
@@ -30,14 +30,14 @@ impl World {
         let known = self.image().partition(partition).expect("it is offline").clone();
         let mut logs = BTreeMap::new();
         for id in &known.replicas {
-            logs.extend(self.survey(*id, partition)?.map(|log| (*id, log)));
+            logs.extend(self.scan_replica_log(*id, partition)?.map(|log| (*id, log)));
         }
-        let Some(plan) = election::plan(&known, &logs) else { return Ok(()) };
+        let Some(plan) = election::plan_unclean_election(&known, &logs) else { return Ok(()) };
         let start = logs.values().map(|log| log.start).max().expect("one leads");
         let held =
             BTreeMap::from_iter(logs.keys().map(|id| (*id, self.committed_offsets(*id, partition, start))));
         self.log(format_args!("operator: elects in {partition} by {logs:?}: {plan:?}"));
-        self.invariants.give_up(partition);
+        self.invariants.accept_data_loss(partition);
         self.coverage.unclean_elections += 1;
 
         let leader = plan.leader;
@@ -45,8 +45,8 @@ impl World {
         self.submit_until(&request, |image| {
             image.partition(partition).is_some_and(|it| it.leader.is_some())
         })?;
-        self.wait("the elected replica leads", |world| {
-            world.handle(leader, partition).is_some_and(|handle| handle.role().is_leading)
+        self.wait_until("the elected replica leads", |world| {
+            world.partition_handle(leader, partition).is_some_and(|handle| handle.role().is_leading)
         })?;
         let has = quire_storage::survey_intact_ranges(
             &self.brokers[&leader].disk,
@@ -65,10 +65,10 @@ impl World {
             return wrong(format!("it had {missing:?}, and has {kept:?}"));
         }
         for (other, offsets) in &held {
-            if count(offsets) > count(&planned) {
+            if count_offsets(offsets) > count_offsets(&planned) {
                 return wrong(format!(
                     "it had {planned:?}, and broker {other} {} committed records",
-                    count(offsets)
+                    count_offsets(offsets)
                 ));
             }
             if let Some(lost) = offsets.iter().find(|it| !is_kept(it) && !covers(&plan.lost, it)) {
@@ -81,8 +81,12 @@ impl World {
         self.wait_for_followers(partition)
     }
 
-    fn survey(&mut self, id: BrokerId, partition: TopicPartition) -> Result<Option<LogContents>, Violation> {
-        let Some(log) = self.running(id).and_then(|running| running.survey(partition)) else {
+    fn scan_replica_log(
+        &mut self,
+        id: BrokerId,
+        partition: TopicPartition,
+    ) -> Result<Option<LogContents>, Violation> {
+        let Some(log) = self.running_broker(id).and_then(|running| running.scan_log(partition)) else {
             return Ok(None);
         };
         if log.is_damaged {
@@ -101,10 +105,11 @@ impl World {
         partition: TopicPartition,
         start: Offset,
     ) -> Vec<Range<Offset>> {
-        let end = self.handle(id, partition).map_or(Offset::ZERO, |handle| handle.reader().end_offset());
+        let end =
+            self.partition_handle(id, partition).map_or(Offset::ZERO, |handle| handle.reader().end_offset());
         let frames = self.committed_frames(id, partition).into_values();
         let held = frames.filter(|found| {
-            found.header.base_offset >= start && (found.is_aside() || found.offsets().end <= end)
+            found.header.base_offset >= start && (found.is_set_aside() || found.offsets().end <= end)
         });
         held.map(|found| found.offsets()).collect()
     }
@@ -118,7 +123,7 @@ impl World {
         {
             return Ok(());
         }
-        self.settle(|world| {
+        self.run_until_ready(|world| {
             let known = world.image().partition(partition).expect("it exists");
             let is_behind = known.leader.is_none() || known.is_under_replicated();
             is_behind.then(|| format!("after an unclean election, {partition} is {known:?}"))
@@ -130,6 +135,6 @@ fn covers(ranges: &[Range<Offset>], offsets: &Range<Offset>) -> bool {
     ranges.iter().any(|range| range.start <= offsets.start && offsets.end <= range.end)
 }
 
-fn count(ranges: &[Range<Offset>]) -> u64 {
+fn count_offsets(ranges: &[Range<Offset>]) -> u64 {
     ranges.iter().map(|range| range.end.since(range.start)).sum()
 }

@@ -9,7 +9,7 @@ use super::disks::DiskFault;
 use super::{SimEvent, World};
 
 /// The longest delay of [`ExtraFault::LateRequests`].
-pub(super) const LATE_MAX: Duration = Duration::from_secs(4);
+pub(super) const REQUEST_DELAY_MAX: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ExtraFault {
@@ -30,7 +30,7 @@ pub(super) enum ExtraFault {
 }
 
 /// Draws a seed's extra faults. A broker with damaged logs is not rolled back.
-pub(super) fn draw(seed: u64, brokers: u32, damaged: Option<BrokerId>) -> Vec<ExtraFault> {
+pub(super) fn draw_extra_faults(seed: u64, brokers: u32, damaged: Option<BrokerId>) -> Vec<ExtraFault> {
     let some = |rng: &mut Rng, per_mille| {
         rng.chance(per_mille).then(|| BrokerId(rng.between(1, brokers.into()) as u32))
     };
@@ -57,7 +57,8 @@ impl World {
     pub(super) fn start_extra_fault(&mut self, fault: ExtraFault) {
         let (delay, what) = match fault {
             ExtraFault::PutBack(id) => {
-                let delay = self.snapshot_rng.wait(Duration::from_millis(500), Duration::from_millis(4000));
+                let delay =
+                    self.snapshot_rng.latency(Duration::from_millis(500), Duration::from_millis(4000));
                 (delay, SimEvent::Snapshot(id))
             }
             ExtraFault::SecondProcesses(id) => (Duration::from_millis(900), SimEvent::SecondStarts(id)),
@@ -67,7 +68,7 @@ impl World {
             ExtraFault::MalformedBatches => (Duration::from_millis(800), SimEvent::SendMalformed),
             ExtraFault::LateRequests => {
                 let conditions = &mut self.network.conditions;
-                (conditions.stray_per_mille, conditions.stray_delay_max) = (300, LATE_MAX);
+                (conditions.stray_per_mille, conditions.stray_delay_max) = (300, REQUEST_DELAY_MAX);
                 return;
             }
         };

@@ -7,11 +7,11 @@ use std::time::Duration;
 use quire_protocol::BrokerId;
 use quire_storage::disk::{CrashOptions, Disk, Fault, OpenMode, SimDisk, Survival};
 
-use super::super::broker::{Broker, Running};
+use super::super::broker::{Broker, RunningBroker};
 use super::super::invariants::Violation;
 use super::super::network::Node;
 use super::readers::STANDALONE_READER;
-use super::{SimEvent, World, node};
+use super::{SimEvent, World, broker_node};
 
 /// A kind of unclean shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub(super) enum Crash {
 }
 
 impl World {
-    pub(super) fn fault(&mut self) -> Result<(), Violation> {
+    pub(super) fn inject_fault(&mut self) -> Result<(), Violation> {
         if self.is_healing {
             return Ok(());
         }
@@ -46,32 +46,32 @@ impl World {
                 }
             }
             6 | 7 => self.pause(id),
-            8..=10 => self.cut(id, &ids),
+            8..=10 => self.cut_links(id, &ids),
             11 | 12 => self.heal_network(),
             13 | 14 => self.elect_controller()?,
-            15 | 16 => self.slow_log(),
+            15 | 16 => self.stall_metadata_log(),
             17 => {
                 self.quorum.depose_leader();
                 self.log(format_args!("the controllers are without a leader"));
-                let delay = self.rng.wait(Duration::from_millis(10), Duration::from_millis(600));
+                let delay = self.rng.latency(Duration::from_millis(10), Duration::from_millis(600));
                 self.schedule.after(delay, SimEvent::ElectController);
             }
             18 => self.fail_disk(id),
-            19 => self.roll(id)?,
-            _ => self.damage(),
+            19 => self.restart_cleanly(id)?,
+            _ => self.corrupt_log(),
         }
         let mean = self.options.fault_every;
-        let delay = self.rng.wait(mean / 4, mean * 4);
+        let delay = self.rng.latency(mean / 4, mean * 4);
         self.schedule.after(delay, SimEvent::Fault);
         Ok(())
     }
 
     /// Stalls commits and elects another controller, which receives requests before it has applied its log.
-    fn slow_log(&mut self) {
-        let lasts = self.rng.wait(Duration::from_millis(20), Duration::from_millis(300));
+    fn stall_metadata_log(&mut self) {
+        let lasts = self.rng.latency(Duration::from_millis(20), Duration::from_millis(300));
         self.commits_from = self.schedule.now() + lasts;
         self.log(format_args!("nothing is committed for {lasts:?}"));
-        let delay = self.rng.wait(Duration::from_millis(5), lasts / 2);
+        let delay = self.rng.latency(Duration::from_millis(5), lasts / 2);
         self.schedule.after(delay, SimEvent::ElectController);
     }
 
@@ -80,8 +80,8 @@ impl World {
     pub(super) fn crash_during_isr_change(&mut self, added: BrokerId, leader: BrokerId) -> Duration {
         let crash = if self.rng.chance(400) { Crash::Wipe } else { Crash::PowerLoss };
         self.crash(added, crash);
-        self.network.cut(node(added), node(leader));
-        self.network.cut(node(leader), node(added));
+        self.network.cut(broker_node(added), broker_node(leader));
+        self.network.cut(broker_node(leader), broker_node(added));
         self.schedule.after(Duration::from_millis(5), SimEvent::Start(added));
         // Long enough to register, and shorter than the request's timeout.
         Duration::from_millis(self.rng.between(50, 850))
@@ -99,7 +99,7 @@ impl World {
     }
 
     /// Flips a bit in a log. Only one broker is affected, so that intact copies remain.
-    fn damage(&mut self) {
+    fn corrupt_log(&mut self) {
         let Some(id) = self.options.damaged else { return };
         let disk = self.brokers[&id].disk.clone();
         let files = log_files(&disk);
@@ -113,7 +113,7 @@ impl World {
             return;
         }
         let position = self.rng.below(end);
-        self.flip(id, &path, position);
+        self.flip_bit(id, &path, position);
     }
 
     /// Flips a bit where it is hardest to detect: in the last frame of a log without a clean marker.
@@ -126,14 +126,16 @@ impl World {
         });
         let of_logs = segments.chunk_by(|one, next| one.parent() == next.parent());
         let ends: Vec<_> = of_logs
-            .filter_map(|log| log.iter().rev().find_map(|path| Some((path, last_written(&disk, path)?))))
+            .filter_map(|log| {
+                log.iter().rev().find_map(|path| Some((path, last_nonzero_position(&disk, path)?)))
+            })
             .collect();
         if let Some((path, position)) = self.rng.pick(&ends) {
-            self.flip(id, path, *position);
+            self.flip_bit(id, path, *position);
         }
     }
 
-    fn flip(&mut self, id: BrokerId, path: &Path, position: u64) {
+    fn flip_bit(&mut self, id: BrokerId, path: &Path, position: u64) {
         let bit = self.rng.below(8) as u8;
         self.log(format_args!("broker {id}: bit {bit} of byte {position} of {} flips", path.display()));
         self.brokers[&id].disk.flip_bit(path, position, bit);
@@ -151,7 +153,7 @@ impl World {
             return;
         }
         self.log(format_args!("broker {id}: {crash:?}"));
-        self.ended(id);
+        self.on_process_exit(id);
         let seed = self.rng.below(u64::MAX);
         let survival = match self.rng.below(3) {
             0 => Survival::Nothing,
@@ -169,26 +171,26 @@ impl World {
         self.coverage.crashes += 1;
         self.coverage.power_losses += u64::from(crash == Crash::PowerLoss);
         self.coverage.wipes += u64::from(crash == Crash::Wipe);
-        let delay = self.rng.wait(Duration::from_millis(5), Duration::from_millis(1500));
+        let delay = self.rng.latency(Duration::from_millis(5), Duration::from_millis(1500));
         self.schedule.after(delay, SimEvent::Start(id));
     }
 
     /// Cleans up after a process: its streams, requests and queued events.
-    pub(super) fn ended(&mut self, id: BrokerId) {
-        self.host_ended(id);
-        let process = self.process(id);
-        self.brokers.get_mut(&id).expect("it exists").stopped();
+    pub(super) fn on_process_exit(&mut self, id: BrokerId) {
+        self.stop_hosted_controller(id);
+        let process = self.process_id(id);
+        self.brokers.get_mut(&id).expect("it exists").on_process_exit();
         self.missed.remove(&id);
         self.calls.retain(|(asked, _), _| *asked != process);
-        self.invariants.forget(id);
-        for (stream, end) in self.network.stop(node(id)) {
-            let delay = self.rng.wait(Duration::from_millis(1), super::IDLE_TIME);
+        self.invariants.forget_broker_logs(id);
+        for (stream, end) in self.network.disconnect_node(broker_node(id)) {
+            let delay = self.rng.latency(Duration::from_millis(1), super::STREAM_IDLE_TIMEOUT);
             self.schedule.after(delay, SimEvent::Loss(stream, end));
         }
     }
 
     /// Starts a clean restart of a broker.
-    pub(super) fn roll(&mut self, id: BrokerId) -> Result<(), Violation> {
+    pub(super) fn restart_cleanly(&mut self, id: BrokerId) -> Result<(), Violation> {
         if let Some(running) = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut())
             && !running.is_paused
         {
@@ -198,17 +200,17 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn stopped_in_order(&mut self, id: BrokerId) {
+    pub(super) fn on_clean_shutdown(&mut self, id: BrokerId) {
         self.log(format_args!("broker {id}: stopped in order"));
         let broker = self.brokers.get_mut(&id).expect("it exists");
-        broker.closed = broker.running.as_ref().map(Running::safe_ends).unwrap_or_default();
-        self.ended(id);
+        broker.closed = broker.running.as_ref().map(RunningBroker::safe_ends).unwrap_or_default();
+        self.on_process_exit(id);
         self.brokers[&id].disk.kill();
         if self.options.damaged == Some(id) && !self.is_healing {
             self.damage_unmarked_end(id);
         }
         self.coverage.rolls += 1;
-        let delay = self.rng.wait(Duration::from_millis(5), Duration::from_millis(300));
+        let delay = self.rng.latency(Duration::from_millis(5), Duration::from_millis(300));
         self.schedule.after(delay, SimEvent::Start(id));
     }
 
@@ -217,13 +219,13 @@ impl World {
         let Some(running) = running.filter(|running| !running.is_paused) else { return };
         running.is_paused = true;
         self.log(format_args!("broker {id}: paused"));
-        let delay = self.rng.wait(Duration::from_millis(10), Duration::from_millis(2000));
+        let delay = self.rng.latency(Duration::from_millis(10), Duration::from_millis(2000));
         self.schedule.after(delay, SimEvent::Resume(id));
     }
 
     pub(super) fn resume(&mut self, id: BrokerId) {
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
-        let was_paused = |running: &mut Running| std::mem::take(&mut running.is_paused);
+        let was_paused = |running: &mut RunningBroker| std::mem::take(&mut running.is_paused);
         if !running.is_some_and(was_paused) {
             return;
         }
@@ -233,22 +235,22 @@ impl World {
         }
     }
 
-    fn cut(&mut self, id: BrokerId, ids: &[BrokerId]) {
+    fn cut_links(&mut self, id: BrokerId, ids: &[BrokerId]) {
         let both_ways = self.rng.chance(500);
         let clients = (0..self.options.clients).map(|client| Node(300 + client));
         let consumers = std::iter::once(STANDALONE_READER).chain(self.member_nodes());
-        let others = ids.iter().filter(|other| **other != id).map(|other| (node(*other), 600));
+        let others = ids.iter().filter(|other| **other != id).map(|other| (broker_node(*other), 600));
         let controllers = self.controllers.keys().map(|controller| (*controller, 300));
         let ends: Vec<(Node, u64)> =
             others.chain(controllers).chain(clients.chain(consumers).map(|client| (client, 300))).collect();
         for (other, chance) in ends {
             if self.rng.chance(chance) {
-                self.network.cut(node(id), other);
+                self.network.cut(broker_node(id), other);
                 if both_ways {
-                    self.network.cut(other, node(id));
+                    self.network.cut(other, broker_node(id));
                 }
-                for stream in self.network.between(node(id), other) {
-                    self.idle_soon(stream);
+                for stream in self.network.streams_between(broker_node(id), other) {
+                    self.schedule_idle_timeout(stream);
                 }
             }
         }
@@ -259,12 +261,12 @@ impl World {
     pub(super) fn heal_network(&mut self) {
         self.network.heal();
         self.log(format_args!("the links are whole"));
-        for (stream, end, due) in self.network.pending() {
+        for (stream, end, due) in self.network.pending_arrivals() {
             self.schedule.at(due, SimEvent::Arrival(stream, end));
         }
     }
 
-    pub(super) fn heal(&mut self) -> Result<(), Violation> {
+    pub(super) fn end_all_faults(&mut self) -> Result<(), Violation> {
         self.is_healing = true;
         self.disks.end_hangs();
         self.commits_from = self.schedule.now();
@@ -280,7 +282,7 @@ impl World {
         for id in ids {
             self.schedule.after(Duration::from_millis(1), SimEvent::Resume(id));
             self.brokers[&id].disk.heal();
-            self.give_disk_room(id);
+            self.free_disk_space(id);
             self.schedule.after(Duration::from_millis(5), SimEvent::Start(id));
         }
         Ok(())
@@ -289,8 +291,8 @@ impl World {
 
 impl World {
     /// Restarts the brokers that have a failed log, as an operator would.
-    pub(super) fn restart_failed(&mut self) {
-        let failed = |broker: &Broker| broker.running.as_ref().is_some_and(Running::has_failed);
+    pub(super) fn restart_failed_brokers(&mut self) {
+        let failed = |broker: &Broker| broker.running.as_ref().is_some_and(RunningBroker::has_offline_log);
         let ids: Vec<BrokerId> =
             self.brokers.iter().filter(|(_, broker)| failed(broker)).map(|(id, _)| *id).collect();
         for id in ids {
@@ -301,18 +303,18 @@ impl World {
     /// Stops brokers whose leaderships cannot move, as after `broker.drain_ms`.
     pub(super) fn end_drains(&mut self) -> Result<(), Violation> {
         let image = self.metadata.0.image();
-        let drains = |id: &BrokerId| self.running(*id).is_some_and(|running| running.wants_drain);
+        let drains = |id: &BrokerId| self.running_broker(*id).is_some_and(|running| running.wants_drain);
         let partitions = image.topics().flat_map(|topic| &topic.partitions);
         let stuck = partitions.filter(|partition| !partition.in_sync.iter().any(|id| image.is_unfenced(*id)));
         let ids: BTreeSet<BrokerId> = stuck.filter_map(|partition| partition.leader).filter(drains).collect();
-        ids.into_iter().try_for_each(|id| self.with_broker(id, Running::close))
+        ids.into_iter().try_for_each(|id| self.with_broker(id, RunningBroker::start_shutdown))
     }
 }
 
 /// Every file of every log.
 fn log_files(disk: &SimDisk) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    let topics = Path::new(super::super::broker::TOPICS);
+    let topics = Path::new(super::super::broker::TOPICS_DIR);
     for topic in disk.list(topics).unwrap_or_default() {
         for partition in disk.list(&topics.join(&topic)).unwrap_or_default() {
             let dir = topics.join(&topic).join(&partition);
@@ -325,7 +327,7 @@ fn log_files(disk: &SimDisk) -> Vec<PathBuf> {
 }
 
 /// The position of a file's last byte that is not zero.
-fn last_written(disk: &SimDisk, path: &Path) -> Option<u64> {
+fn last_nonzero_position(disk: &SimDisk, path: &Path) -> Option<u64> {
     let file = disk.open(path, OpenMode::Read).ok()?;
     let mut bytes = vec![0; file.len().ok()? as usize];
     file.read_exact_at(0, &mut bytes).ok()?;

@@ -9,15 +9,15 @@ use quire_broker::simulation::PartitionHandle;
 use quire_engine::coordination::KeyValue;
 use quire_storage::disk::{Disk, OpenMode, SimDisk};
 
-use super::super::broker::TOPICS;
-use super::super::group_log::records;
+use super::super::broker::TOPICS_DIR;
+use super::super::group_log::read_batches;
 use super::World;
 
 /// The maximum of each measure over all brokers.
 pub type Footprint = BTreeMap<&'static str, u64>;
 
 impl World {
-    pub(super) fn footprint(&self) -> Footprint {
+    pub(super) fn measure_footprint(&self) -> Footprint {
         let mut footprint = Footprint::new();
         let mut note = |what, count: u64| {
             let most = footprint.entry(what).or_default();
@@ -25,18 +25,18 @@ impl World {
         };
         let removed = u64::from(self.options.brokers) - self.image().brokers().len() as u64;
         note("ids of removed brokers", removed);
-        note("other values in the metadata", values(&format!("{:?}", self.image())) - removed);
+        note("other values in the metadata", count_debug_values(&format!("{:?}", self.image())) - removed);
         for broker in self.brokers.values() {
             let running = broker.running.as_ref().expect("the cluster is whole");
-            let (names, bytes) = walk(&broker.disk, Path::new(TOPICS));
+            let (names, bytes) = count_files_and_bytes(&broker.disk, Path::new(TOPICS_DIR));
             note("files and directories", names);
             note("bytes in files", bytes);
-            let (shard, coordinators) = running.memory();
+            let (shard, coordinators) = running.debug_dump();
             // Leader epochs and index entries, with their fields, are bounded by the sizes of the logs below.
             let of_logs = [("EpochStart {", 2), ("OffsetEntry {", 2), ("TimeEntry {", 3)];
             let of_logs = of_logs.map(|(name, fields)| fields * shard.matches(name).count() as u64);
-            note("other values in a shard", values(&shard) - of_logs.iter().sum::<u64>());
-            note("values in coordinators", values(&coordinators));
+            note("other values in a shard", count_debug_values(&shard) - of_logs.iter().sum::<u64>());
+            note("values in coordinators", count_debug_values(&coordinators));
             note("links to leaders", shard.matches("Uplink").count() as u64);
             for (handle, _) in running.partitions() {
                 let reader = handle.reader();
@@ -48,7 +48,7 @@ impl World {
                     continue;
                 }
                 note("leader epochs of a compacted log", epochs);
-                let batches = batches(handle);
+                let batches = all_batches(handle);
                 note(
                     "empty frames of a compacted log",
                     batches.iter().filter(|it| it.is_empty()).count() as u64,
@@ -63,19 +63,22 @@ impl World {
 }
 
 /// All batches of an offsets log.
-pub(super) fn batches(handle: &PartitionHandle) -> Vec<Vec<KeyValue>> {
-    records(handle, handle.reader().log_start(), handle.reader().end_offset()).expect("it is intact")
+pub(super) fn all_batches(handle: &PartitionHandle) -> Vec<Vec<KeyValue>> {
+    read_batches(handle, handle.reader().log_start(), handle.reader().end_offset()).expect("it is intact")
 }
 
 /// How many fields and elements a `Debug` output has.
-fn values(shown: &str) -> u64 {
+fn count_debug_values(shown: &str) -> u64 {
     shown.matches(',').count() as u64
 }
 
 /// Counts the files and directories under `path`, and their bytes.
-fn walk(disk: &SimDisk, path: &Path) -> (u64, u64) {
+fn count_files_and_bytes(disk: &SimDisk, path: &Path) -> (u64, u64) {
     let Ok(names) = disk.list(path) else {
         return (1, disk.open(path, OpenMode::Read).and_then(|file| file.len()).expect("it is a file"));
     };
-    names.iter().map(|name| walk(disk, &path.join(name))).fold((1, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1))
+    names
+        .iter()
+        .map(|name| count_files_and_bytes(disk, &path.join(name)))
+        .fold((1, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1))
 }

@@ -7,16 +7,16 @@ use quire_broker::simulation::PartitionHandle;
 use quire_protocol::{BrokerId, Offset, TopicPartition};
 use quire_storage::{LogReader, ReadError, Residency};
 
-use super::super::group_log::records;
+use super::super::group_log::read_batches;
 use super::super::invariants::Violation;
 use super::readers::STANDALONE_READER;
-use super::{FAULTS_LAST, World};
+use super::{FAULT_PHASE_DURATION, World};
 use quire_engine::Time;
 use std::time::Duration;
 
 impl World {
     /// Whether a partition needs an unclean election, because all complete replicas are suspect.
-    pub(super) fn is_lost(&self, id: TopicPartition) -> bool {
+    pub(super) fn needs_unclean_election(&self, id: TopicPartition) -> bool {
         let known = self.metadata.0.image().partition(id);
         known.is_some_and(|known| {
             known.leader.is_none() && known.in_sync.is_empty() && known.eligible.is_empty()
@@ -31,8 +31,8 @@ impl World {
             .collect()
     }
 
-    pub(super) fn handle(&self, broker: BrokerId, id: TopicPartition) -> Option<PartitionHandle> {
-        self.running(broker)?.partition(id)
+    pub(super) fn partition_handle(&self, broker: BrokerId, id: TopicPartition) -> Option<PartitionHandle> {
+        self.running_broker(broker)?.partition(id)
     }
 
     /// The number of records on all replicas of topics with throttled replication.
@@ -47,12 +47,16 @@ impl World {
         });
         let replicas =
             partitions.flat_map(|(known, id)| known.replicas.iter().map(move |broker| (*broker, id)));
-        replicas.filter_map(|(broker, id)| Some(self.handle(broker, id)?.reader().end_offset().0)).sum()
+        replicas
+            .filter_map(|(broker, id)| Some(self.partition_handle(broker, id)?.reader().end_offset().0))
+            .sum()
     }
 
     /// Returns why the cluster has not recovered yet, or `None` if it has.
     pub(super) fn why_not_healed(&self) -> Option<String> {
-        if self.hosting.is_none() && self.schedule.now() < Time::ZERO + FAULTS_LAST + Duration::from_secs(4) {
+        if self.hosting.is_none()
+            && self.schedule.now() < Time::ZERO + FAULT_PHASE_DURATION + Duration::from_secs(4)
+        {
             return Some("clients go on".to_owned());
         }
         self.why_logs_are_not_healed()
@@ -87,7 +91,7 @@ impl World {
             return Some(format!("{} is not removed by {:?}", topic.name, topic.unconfirmed));
         }
         for id in self.partitions() {
-            if self.is_lost(id) {
+            if self.needs_unclean_election(id) {
                 continue;
             }
             let known = image.partition(id).expect("just listed");
@@ -96,18 +100,18 @@ impl World {
                 let states: Vec<_> = known
                     .replicas
                     .iter()
-                    .map(|other| (other.0, self.handle(*other, id).map(|h| h.state())))
+                    .map(|other| (other.0, self.partition_handle(*other, id).map(|h| h.state())))
                     .collect();
                 return Some(format!("{id} is {known:?}: {states:?}"));
             }
-            let handle = self.handle(leader, id).filter(|handle| handle.role().is_leading);
+            let handle = self.partition_handle(leader, id).filter(|handle| handle.role().is_leading);
             let Some(handle) = handle else { return Some(format!("{leader} does not lead {id}")) };
             let (high, end) = (handle.reader().high_watermark(), handle.reader().end_offset());
             if high != end {
                 return Some(format!("of {end} in {id}, {high} are committed"));
             }
             for other in &known.replicas {
-                let own = self.handle(*other, id);
+                let own = self.partition_handle(*other, id);
                 let ends = own.map(|own| (own.reader().high_watermark(), own.reader().end_offset()));
                 if ends != Some((high, end)) {
                     return Some(format!("{other} has {ends:?} of {id}, its leader {end}"));
@@ -121,12 +125,14 @@ impl World {
         if self.invariants.has_open_writes() {
             return Some("writes are unanswered".to_owned());
         }
-        self.consumable().into_iter().filter(|id| !self.is_lost(*id)).find_map(|id| {
-            let leader = image.partition(id)?.leader?;
-            let high = self.handle(leader, id)?.reader().high_watermark();
-            let read_to = self.readings.get(&(STANDALONE_READER, id)).map(|reading| reading.next);
-            (read_to != Some(high)).then(|| format!("of {high} in {id}, {read_to:?} are read"))
-        })
+        self.consumable_partitions().into_iter().filter(|id| !self.needs_unclean_election(*id)).find_map(
+            |id| {
+                let leader = image.partition(id)?.leader?;
+                let high = self.partition_handle(leader, id)?.reader().high_watermark();
+                let read_to = self.readings.get(&(STANDALONE_READER, id)).map(|reading| reading.next);
+                (read_to != Some(high)).then(|| format!("of {high} in {id}, {read_to:?} are read"))
+            },
+        )
     }
 
     /// Checks that replicas are equal and hold every acknowledged record exactly once.
@@ -141,16 +147,16 @@ impl World {
         let mut logs = Vec::new();
         let mut offline = BTreeSet::new();
         for id in self.partitions() {
-            if self.is_lost(id) {
+            if self.needs_unclean_election(id) {
                 offline.insert(id);
                 continue;
             }
             let known = image.partition(id).expect("just listed").clone();
             let leader = known.leader.expect("it is healed");
-            let own = self.handle(leader, id).expect("it is healed");
+            let own = self.partition_handle(leader, id).expect("it is healed");
             for other in known.replicas.iter().copied().filter(|other| *other != leader) {
-                let follower = self.handle(other, id).expect("it is healed");
-                self.compare(id, (leader, &own), (other, &follower))?;
+                let follower = self.partition_handle(other, id).expect("it is healed");
+                self.check_logs_equal(id, (leader, &own), (other, &follower))?;
             }
             logs.push(own);
         }
@@ -167,18 +173,19 @@ impl World {
     }
 
     /// Checks that two logs have the same bytes where they overlap, up to undetected damage.
-    fn compare(
+    fn check_logs_equal(
         &self,
         partition: TopicPartition,
         (one, left): (BrokerId, &PartitionHandle),
         (other, right): (BrokerId, &PartitionHandle),
     ) -> Result<(), Violation> {
         if self.is_internal(partition) {
-            return self.compare_keys(partition, (one, left), (other, right));
+            return self.check_compacted_equal(partition, (one, left), (other, right));
         }
         let (left, right) = (left.reader(), right.reader());
         let (from, end) = (left.log_start().max(right.log_start()), left.end_offset());
-        let ((ours, our_error), (theirs, their_error)) = (intact(left, from, end), intact(right, from, end));
+        let ((ours, our_error), (theirs, their_error)) =
+            (read_intact_frames(left, from, end), read_intact_frames(right, from, end));
         let shared = ours.len().min(theirs.len());
         let is_damaged = self.may_be_damaged(one) || self.may_be_damaged(other);
         let what = match our_error.or(their_error) {
@@ -190,7 +197,7 @@ impl World {
     }
 
     /// Checks that two independently compacted logs have the same value for every key.
-    fn compare_keys(
+    fn check_compacted_equal(
         &self,
         partition: TopicPartition,
         (one, left): (BrokerId, &PartitionHandle),
@@ -216,7 +223,7 @@ impl World {
 fn last_values(handle: &PartitionHandle) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
     let reader = handle.reader();
     let mut values = BTreeMap::new();
-    for (key, value) in records(handle, reader.log_start(), reader.end_offset())?.into_iter().flatten() {
+    for (key, value) in read_batches(handle, reader.log_start(), reader.end_offset())?.into_iter().flatten() {
         match value {
             Some(value) => drop(values.insert(key, value)),
             None => drop(values.remove(&key)),
@@ -226,7 +233,7 @@ fn last_values(handle: &PartitionHandle) -> Result<BTreeMap<Bytes, Bytes>, ReadE
 }
 
 /// The frames between two offsets, up to the first that cannot be read.
-fn intact(reader: &LogReader, mut from: Offset, end: Offset) -> (Vec<u8>, Option<ReadError>) {
+fn read_intact_frames(reader: &LogReader, mut from: Offset, end: Offset) -> (Vec<u8>, Option<ReadError>) {
     let mut bytes = Vec::new();
     while from < end {
         let slice = match reader.read(from, 1 << 20, end, Residency::Any) {

@@ -10,18 +10,18 @@ use quire_engine::group::request::{
     Commit, CommitOutcome, FetchOffsets, MemberRef, OffsetChange, OffsetToCommit,
 };
 use quire_engine::group::{Generation, GroupSettings, Heartbeat, Partitions, Request, Response, Topics};
-use quire_engine::machine::Replicated;
+use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, OFFSETS_TOPIC, Offset, Timestamp, TopicPartition};
 
 use super::super::coordinator::GroupResult;
-use super::super::group_log::{Offsets, partition_of, rebuilt, records};
+use super::super::group_log::{Offsets, partition_of, read_batches, replay_groups};
 use super::super::invariants::Violation;
-use super::super::member::{MEMBERS, Member};
+use super::super::member::{FIRST_MEMBER_NODE, Member};
 use super::super::network::Node;
 use super::super::rng::Rng;
 use super::operators::topic_name;
 use super::readers::ReadPosition;
-use super::{Process, SimEvent, World, node};
+use super::{Process, SimEvent, World, broker_node};
 
 /// A request that was sent to a coordinator.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(super) struct SentRequest {
 }
 
 fn member_node(number: usize) -> Node {
-    Node(MEMBERS + number as u32)
+    Node(FIRST_MEMBER_NODE + number as u32)
 }
 
 /// Creates members for groups of the given sizes.
@@ -73,7 +73,7 @@ impl World {
         }
         self.send_stale_requests(number);
         let given_up = self.members[number].handle_timeouts(now);
-        self.give_up(number, &given_up);
+        self.stop_reading(number, &given_up);
         let member = &self.members[number];
         if member.pending_heartbeat.is_none() && member.beats_at <= now {
             let heartbeat = Request::Heartbeat(member.heartbeat());
@@ -87,13 +87,14 @@ impl World {
     fn send_stale_requests(&mut self, number: usize) {
         let now = self.schedule.now();
         let member = &self.members[number];
-        let Some(membership) = member.membership.as_ref().filter(|_| member.owned(now).is_none()) else {
+        let Some(membership) = member.membership.as_ref().filter(|_| member.owned_partitions(now).is_none())
+        else {
             return;
         };
         let (owned, heartbeat) = (membership.owned.clone(), member.heartbeat());
         if self.member_rng.chance(800) {
             self.send_to_coordinator(number, Request::Heartbeat(heartbeat));
-            if let Some(commit) = self.commit_of(number, &owned) {
+            if let Some(commit) = self.commit_request(number, &owned) {
                 self.send_to_coordinator(number, commit);
             }
         }
@@ -107,20 +108,20 @@ impl World {
             return;
         };
         let heartbeats = std::iter::repeat_n(Request::Heartbeat(heartbeat), times);
-        let requests = heartbeats.chain(self.commit_of(number, &owned));
+        let requests = heartbeats.chain(self.commit_request(number, &owned));
         for request in requests.collect::<Vec<_>>() {
             let delay = Duration::from_millis(self.member_rng.between(1, 2500));
             self.schedule.after(delay, SimEvent::LateRequest { number, incarnation, request });
         }
     }
 
-    pub(super) fn send_late(&mut self, number: usize, incarnation: u32, request: Request) {
+    pub(super) fn send_delayed_request(&mut self, number: usize, incarnation: u32, request: Request) {
         let id = self.send_to_coordinator(number, request);
         self.group_requests.get_mut(&id).expect("just asked").incarnation = incarnation;
     }
 
     /// Stops reading revoked partitions.
-    fn give_up(&mut self, number: usize, partitions: &Partitions) {
+    fn stop_reading(&mut self, number: usize, partitions: &Partitions) {
         for partition in partitions {
             self.readings.remove(&(member_node(number), *partition));
         }
@@ -129,7 +130,7 @@ impl World {
     fn process_and_commit(&mut self, number: usize) {
         let (now, here) = (self.schedule.now(), member_node(number));
         let member = &self.members[number];
-        let Some(owned) = member.owned(now).cloned() else { return };
+        let Some(owned) = member.owned_partitions(now).cloned() else { return };
         let group = member.group.clone();
         let is_new = |partition: &TopicPartition| !self.readings.contains_key(&(here, *partition));
         if owned.iter().any(is_new) && member.fetching.is_none() {
@@ -138,19 +139,19 @@ impl World {
             self.members[number].fetching = Some((id, now));
         }
         for partition in &owned {
-            self.read(here, *partition);
+            self.send_fetch(here, *partition);
         }
         if self.members[number].commits_at <= now {
             let pause = Duration::from_millis(self.member_rng.between(80, 300));
             self.members[number].commits_at = now + pause;
-            if let Some(commit) = self.commit_of(number, &owned) {
+            if let Some(commit) = self.commit_request(number, &owned) {
                 self.send_to_coordinator(number, commit);
             }
         }
     }
 
     /// Builds a commit of the positions, sometimes with lower offsets or the previous epoch.
-    fn commit_of(&mut self, number: usize, owned: &Partitions) -> Option<Request> {
+    fn commit_request(&mut self, number: usize, owned: &Partitions) -> Option<Request> {
         let mut offsets = Vec::new();
         for partition in owned {
             let Some(reading) = self.readings.get(&(member_node(number), *partition)) else { continue };
@@ -186,7 +187,7 @@ impl World {
         let id = self.next_request;
         let member = &self.members[number];
         let (group, incarnation) = (member.group.clone(), member.incarnation);
-        let reported = self.group_log.reported(&group);
+        let reported = self.group_log.acked_offsets(&group);
         let asked =
             SentRequest { member: number, incarnation, sent: now, request, reported, was_stale: false };
         self.group_requests.insert(id, asked);
@@ -194,8 +195,8 @@ impl World {
         let asked = *self.member_rng.pick(&ids).expect("there are brokers");
         let place = self.offsets_partition(&group);
         if let Some(leader) =
-            place.and_then(|place| self.leader_known_to(here, asked, place)).map(|(leader, _)| leader)
-            && let Some(due) = self.network.call(now, here, node(leader))
+            place.and_then(|place| self.look_up_leader(here, asked, place)).map(|(leader, _)| leader)
+            && let Some(due) = self.network.call_arrival_time(now, here, broker_node(leader))
         {
             self.schedule.at(due, SimEvent::GroupRequest { broker: leader, id });
         }
@@ -211,7 +212,7 @@ impl World {
 
     /// Delivers a member's request to a broker.
     pub(super) fn deliver_group_request(&mut self, broker: BrokerId, id: u64) -> Result<(), Violation> {
-        match self.running(broker) {
+        match self.running_broker(broker) {
             None => return Ok(()),
             Some(running) if running.is_paused => {
                 self.missed.entry(broker).or_default().push(SimEvent::GroupRequest { broker, id });
@@ -225,7 +226,7 @@ impl World {
         let Some(asked) = self.group_requests.get_mut(&id) else { return Ok(()) };
         let group = self.members[asked.member].group.clone();
         if let Request::Commit(Commit { sender: Some(sender), .. }) = &asked.request {
-            asked.was_stale = self.group_log.epoch(&group, &sender.member) != Some(sender.epoch);
+            asked.was_stale = self.group_log.member_epoch(&group, &sender.member) != Some(sender.epoch);
         }
         let request = asked.request.clone();
         self.with_broker(broker, |running, effects| {
@@ -237,20 +238,21 @@ impl World {
     pub(super) fn send_group_response(&mut self, broker: BrokerId, id: RequestId, answer: GroupResult) {
         let Some(asked) = self.group_requests.get(&id.0) else { return };
         let now = self.schedule.now();
-        if let Some(due) = self.network.call(now, node(broker), member_node(asked.member)) {
+        if let Some(due) = self.network.call_arrival_time(now, broker_node(broker), member_node(asked.member))
+        {
             self.schedule.at(due, SimEvent::GroupResponse { id: id.0, answer });
         }
     }
 
     /// Schedules a run of a broker's coordinators.
-    pub(super) fn coordinate_soon(&mut self, id: BrokerId) {
+    pub(super) fn schedule_coordinators(&mut self, id: BrokerId) {
         let longest = if !self.is_healing && self.member_rng.chance(10) { 300 } else { 2 };
-        let delay = self.member_rng.wait(Duration::ZERO, Duration::from_millis(longest));
-        self.coordinate_at(id, self.schedule.now() + delay);
+        let delay = self.member_rng.latency(Duration::ZERO, Duration::from_millis(longest));
+        self.run_coordinators_at(id, self.schedule.now() + delay);
     }
 
-    fn coordinate_at(&mut self, id: BrokerId, at: Time) {
-        let process = self.process(id);
+    fn run_coordinators_at(&mut self, id: BrokerId, at: Time) {
+        let process = self.process_id(id);
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
         if let Some(running) = running
             && running.coordinates_at.is_none_or(|known| at < known)
@@ -260,7 +262,7 @@ impl World {
         }
     }
 
-    pub(super) fn coordinate(&mut self, process: Process, at: Time) -> Result<(), Violation> {
+    pub(super) fn run_coordinators(&mut self, process: Process, at: Time) -> Result<(), Violation> {
         let id = process.0;
         let now = self.schedule.now();
         let running = self.brokers.get_mut(&id).and_then(|broker| broker.running.as_mut());
@@ -270,14 +272,19 @@ impl World {
         running.coordinates_at = None;
         let mut deadline = None;
         let present = self.read_clocks(id);
-        self.with_broker(id, |running, effects| deadline = running.coordinate(present, effects))?;
+        self.with_broker(id, |running, effects| deadline = running.run_coordinators(present, effects))?;
         if let Some(deadline) = deadline {
-            self.coordinate_at(id, deadline.max(now + Duration::from_millis(1)));
+            self.run_coordinators_at(id, deadline.max(now + Duration::from_millis(1)));
         }
         Ok(())
     }
 
-    pub(super) fn coordinates(&mut self, id: BrokerId, partition: TopicPartition, epoch: LeaderEpoch) {
+    pub(super) fn on_coordinator_active(
+        &mut self,
+        id: BrokerId,
+        partition: TopicPartition,
+        epoch: LeaderEpoch,
+    ) {
         self.log(format_args!("broker {id}: coordinates the groups of {partition} in epoch {epoch}"));
         let before = self.coordinators.insert(partition, (id, epoch));
         self.coverage.coordinator_moves += u64::from(before.is_some_and(|before| before != (id, epoch)));
@@ -315,7 +322,7 @@ impl World {
         }
         match (answer, &asked.request) {
             (Ok(Response::Offsets(offsets)), _) if member.fetching.is_some_and(|(fetch, _)| fetch == id) => {
-                self.begin_reading(
+                self.start_reading(
                     asked.member,
                     &offsets.into_iter().map(|(id, at)| (id, at.offset)).collect(),
                 );
@@ -331,10 +338,10 @@ impl World {
     }
 
     /// Starts reading the owned partitions at their committed offsets.
-    fn begin_reading(&mut self, number: usize, committed: &BTreeMap<TopicPartition, Offset>) {
+    fn start_reading(&mut self, number: usize, committed: &BTreeMap<TopicPartition, Offset>) {
         let now = self.schedule.now();
         self.members[number].fetching = None;
-        let Some(owned) = self.members[number].owned(now) else { return };
+        let Some(owned) = self.members[number].owned_partitions(now) else { return };
         for partition in owned {
             let next = committed.get(partition).copied().unwrap_or(Offset::ZERO);
             self.readings.entry((member_node(number), *partition)).or_insert_with(|| ReadPosition::at(next));
@@ -349,7 +356,7 @@ impl World {
     ) -> Result<(), Violation> {
         let now = self.schedule.now();
         let given_up = self.members[number].handle_timeouts(now);
-        self.give_up(number, &given_up);
+        self.stop_reading(number, &given_up);
         if self.members[number].pending_heartbeat.take().is_none() {
             return Ok(());
         }
@@ -362,8 +369,8 @@ impl World {
                 self.check_single_owner(number, &added)
             }
             Ok(Response::Heartbeat(_)) => {
-                let lost = self.members[number].lose_all();
-                self.give_up(number, &lost);
+                let lost = self.members[number].drop_membership();
+                self.stop_reading(number, &lost);
                 Ok(())
             }
             Ok(other) => Err(Violation::Group { what: format!("a heartbeat was answered with {other:?}") }),
@@ -373,8 +380,8 @@ impl World {
                 self.members[number].sends_full_state = true;
                 self.members[number].beats_at = now + Duration::from_millis(100);
                 if matches!(code, ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMember) {
-                    let lost = self.members[number].lose_all();
-                    self.give_up(number, &lost);
+                    let lost = self.members[number].drop_membership();
+                    self.stop_reading(number, &lost);
                 } else if !code.is_retriable() && code != ErrorCode::InstanceInUse {
                     return Err(Violation::Group { what: format!("a heartbeat was refused: {refusal}") });
                 }
@@ -402,7 +409,7 @@ impl World {
                 self.log(format_args!("member {number}: ends"));
                 self.delay_past_exit(number, 1);
                 let lost = self.members[number].restart(now + pause / 2);
-                self.give_up(number, &lost);
+                self.stop_reading(number, &lost);
             }
             _ => self.leave(number, now + pause / 2),
         }
@@ -418,25 +425,25 @@ impl World {
         }
         self.log(format_args!("member {number}: leaves"));
         let member = &self.members[number];
-        let heartbeat = Heartbeat { epoch: member.leaves_with(is_back), ..member.heartbeat() };
+        let heartbeat = Heartbeat { epoch: member.leave_epoch(is_back), ..member.heartbeat() };
         self.send_to_coordinator(number, Request::Heartbeat(heartbeat));
         self.delay_past_exit(number, 3);
         let lost = self.members[number].restart(starts_at);
-        self.give_up(number, &lost);
+        self.stop_reading(number, &lost);
     }
 
     /// Ends a member without a restart.
-    pub(super) fn end_member(&mut self, number: usize, leaves: bool) {
+    pub(super) fn stop_member(&mut self, number: usize, leaves: bool) {
         if leaves {
-            let heartbeat = Heartbeat { epoch: Generation::LEAVES, ..self.members[number].heartbeat() };
+            let heartbeat = Heartbeat { epoch: Generation::LEAVE_EPOCH, ..self.members[number].heartbeat() };
             self.send_to_coordinator(number, Request::Heartbeat(heartbeat));
         }
         let lost = self.members[number].restart(Time::ZERO + Duration::MAX);
-        self.give_up(number, &lost);
+        self.stop_reading(number, &lost);
     }
 
     /// Restarts a member that ended long ago, perhaps in another group.
-    pub(super) fn deploy_member(&mut self, number: usize) {
+    pub(super) fn restart_ended_member(&mut self, number: usize) {
         self.group_requests.retain(|_, asked| asked.member != number);
         self.members[number].restart(self.schedule.now());
     }
@@ -465,7 +472,9 @@ impl World {
             if other == number || member.group != *group {
                 continue;
             }
-            if let Some(both) = member.owned(now).and_then(|owned| owned.intersection(added).next()) {
+            if let Some(both) =
+                member.owned_partitions(now).and_then(|owned| owned.intersection(added).next())
+            {
                 let what = format!("{both} is member {number}'s, and still member {other}'s");
                 return Err(Violation::Group { what });
             }
@@ -480,7 +489,7 @@ impl World {
     }
 
     /// Whether a partition's topic has not been deleted.
-    fn exists(&self, partition: TopicPartition) -> bool {
+    fn partition_exists(&self, partition: TopicPartition) -> bool {
         self.metadata.0.image().topic(partition.topic).is_some()
     }
 
@@ -500,8 +509,8 @@ impl World {
                 let what = format!("a commit of {:?} was taken, which is over", commit.sender);
                 return Err(Violation::Group { what });
             }
-            if self.exists(*partition) {
-                self.group_log.check_reported(group, *partition, offset.offset.0)?;
+            if self.partition_exists(*partition) {
+                self.group_log.check_acked_offset(group, *partition, offset.offset.0)?;
             }
         }
         Ok(())
@@ -513,7 +522,9 @@ impl World {
         asked: &SentRequest,
         read: &Offsets,
     ) -> Result<(), Violation> {
-        for (partition, reported) in asked.reported.iter().filter(|(partition, _)| self.exists(**partition)) {
+        for (partition, reported) in
+            asked.reported.iter().filter(|(partition, _)| self.partition_exists(**partition))
+        {
             let offset = read.get(partition).copied().unwrap_or_default();
             if offset < *reported {
                 let what = format!("{offset} of {partition} was read after {reported}");
@@ -521,8 +532,8 @@ impl World {
             }
         }
         for (partition, offset) in read {
-            if self.exists(*partition) {
-                self.group_log.check_reported(group, *partition, *offset)?;
+            if self.partition_exists(*partition) {
+                self.group_log.check_acked_offset(group, *partition, *offset)?;
             }
         }
         Ok(())
@@ -537,17 +548,17 @@ impl World {
             let Some(place) = self.offsets_partition(group) else {
                 return Some("there are no groups".to_owned());
             };
-            if self.is_lost(place) {
+            if self.needs_unclean_election(place) {
                 continue;
             }
             let known = self.group_log.members(group);
-            let mut free: Partitions = self.consumable().into_iter().collect();
+            let mut free: Partitions = self.consumable_partitions().into_iter().collect();
             let own = self.members.iter().filter(|member| member.group == *group);
             if known.len() != own.clone().count() {
                 return Some(format!("{group} has members {:?}", known.keys()));
             }
             for member in own {
-                let (number, owned) = (member.number, member.owned(now));
+                let (number, owned) = (member.number, member.owned_partitions(now));
                 let Some(current) = known.get(&member.id()) else {
                     return Some(format!("member {number} is not in {group}: {:?}", known.keys()));
                 };
@@ -555,7 +566,8 @@ impl World {
                     return Some(format!("member {number} owns {owned:?}, and is to own {current:?}"));
                 }
                 free.retain(|partition| !current.assigned.contains(partition));
-                let mut behind = current.assigned.iter().filter(|partition| !self.is_lost(**partition));
+                let mut behind =
+                    current.assigned.iter().filter(|partition| !self.needs_unclean_election(**partition));
                 if let Some(partition) = behind.find(|partition| !self.has_committed_all(member, **partition))
                 {
                     return Some(format!("member {number} is not through with {partition}"));
@@ -572,28 +584,29 @@ impl World {
     pub(super) fn has_committed_all(&self, member: &Member, partition: TopicPartition) -> bool {
         let image = self.metadata.0.image();
         let leader = image.partition(partition).and_then(|known| known.leader);
-        let handle = leader.and_then(|leader| self.handle(leader, partition));
+        let handle = leader.and_then(|leader| self.partition_handle(leader, partition));
         let Some(high) = handle.map(|handle| handle.reader().high_watermark()) else { return false };
-        let reading = self.readings.get(&(Node(MEMBERS + member.number), partition));
-        let reported = self.group_log.reported(&member.group).get(&partition).copied();
+        let reading = self.readings.get(&(Node(FIRST_MEMBER_NODE + member.number), partition));
+        let reported = self.group_log.acked_offsets(&member.group).get(&partition).copied();
         reading.is_some_and(|reading| reading.next == high) && reported >= Some(high.0)
     }
 
     /// Checks that replaying the offsets log yields every offset that was reported as committed.
     pub(super) fn check_groups_rebuilt(&self) -> Result<(), Violation> {
         for member in &self.members {
-            let Some(place) = self.offsets_partition(&member.group).filter(|place| !self.is_lost(*place))
+            let Some(place) =
+                self.offsets_partition(&member.group).filter(|place| !self.needs_unclean_election(*place))
             else {
                 continue;
             };
             let image = self.metadata.0.image();
             let leader = image.partition(place).and_then(|known| known.leader).expect("it is healed");
-            let handle = self.handle(leader, place).expect("it is healed");
+            let handle = self.partition_handle(leader, place).expect("it is healed");
             let unread = |error| Violation::Group { what: format!("{place} can not be read: {error}") };
             let (start, end) = (handle.reader().log_start(), handle.reader().end_offset());
-            let batches = records(&handle, start, end).map_err(unread)?;
+            let batches = read_batches(&handle, start, end).map_err(unread)?;
             let topics = Arc::new(Topics::from_image(image));
-            let groups = rebuilt(&batches, GroupSettings::default(), topics);
+            let groups = replay_groups(&batches, GroupSettings::default(), topics);
             let mut groups = groups.map_err(|error| Violation::Group { what: error.to_string() })?;
             let group = member.group.clone();
             let fetch = Request::FetchOffsets(FetchOffsets { group, partitions: None });
@@ -602,8 +615,10 @@ impl World {
                 return Err(Violation::Group { what: "offsets can not be had".to_owned() });
             };
             let kept: Offsets = offsets.into_iter().map(|(id, committed)| (id, committed.offset.0)).collect();
-            for (partition, reported) in self.group_log.reported(&member.group) {
-                if self.exists(partition) && kept.get(&partition).is_none_or(|kept| *kept < reported) {
+            for (partition, reported) in self.group_log.acked_offsets(&member.group) {
+                if self.partition_exists(partition)
+                    && kept.get(&partition).is_none_or(|kept| *kept < reported)
+                {
                     let what = format!("of {partition}, {reported} was committed, and {kept:?} are kept");
                     return Err(Violation::Group { what });
                 }

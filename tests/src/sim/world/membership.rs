@@ -35,7 +35,7 @@ pub fn run(change: Change, seed: u64) -> Result<(Coverage, Duration), String> {
             Change::VotersDieTogether => world.lose_voters_together()?,
         }
         world.run_for(Duration::from_millis(300))?;
-        world.finish()?;
+        world.run_final_checks()?;
         Ok((world.coverage.clone(), world.invariants.longest_wait))
     })
 }
@@ -46,7 +46,7 @@ impl World {
         let added = self.add_broker()?;
         self.rebalance(None)?;
         assert!(self.image().replica_counts()[&added] > 0, "the new broker holds replicas");
-        let broker = self.active_host().expect("the cluster is whole");
+        let broker = self.active_controller_broker().expect("the cluster is whole");
         let epoch = self.image().broker(broker).expect("it is registered").epoch;
         self.submit_until(&Request::DrainBroker { broker, epoch }, |image| {
             let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
@@ -60,7 +60,7 @@ impl World {
     fn shrink_to_one(&mut self) -> Result<(), Violation> {
         self.start_under_load(3, 1)?;
         for left in [2, 1] {
-            let broker = self.active_host().expect("the cluster is whole");
+            let broker = self.active_controller_broker().expect("the cluster is whole");
             self.rebalance(Some(broker))?;
             self.remove_broker(broker)?;
             self.wait_for_voters(left)?;
@@ -76,13 +76,13 @@ impl World {
         self.start_under_load(5, 3)?;
         let mut lost = Vec::new();
         for _ in 0..2 {
-            let broker = self.active_host().expect("the cluster is whole");
+            let broker = self.active_controller_broker().expect("the cluster is whole");
             self.lose_broker(broker);
             lost.push(broker);
             self.run_for(Duration::from_secs(2))?;
             self.sends_until = self.schedule.now();
-            self.wait("all writes are answered", |world| !world.invariants.has_open_writes())?;
-            self.skip(limits::REBUILD_AFTER_DEFAULT);
+            self.wait_until("all writes are answered", |world| !world.invariants.has_open_writes())?;
+            self.skip_time(limits::REBUILD_AFTER_DEFAULT);
             self.start_load();
             self.wait_for_voters(3)?;
             self.wait_in_sync()?;
@@ -106,7 +106,9 @@ impl World {
         self.members = members::members_of(&[1], 1);
         self.schedule.after(Duration::ZERO, SimEvent::MemberWakes(0));
         self.start_load();
-        self.wait("the group commits", |world| world.coverage.commits > 0 && world.coverage.acknowledged > 20)
+        self.wait_until("the group commits", |world| {
+            world.coverage.commits > 0 && world.coverage.acknowledged > 20
+        })
     }
 
     fn start_load(&mut self) {
@@ -116,7 +118,7 @@ impl World {
 
     /// `quire cluster rebalance`.
     fn rebalance(&mut self, without: Option<BrokerId>) -> Result<(), Violation> {
-        let plan = rebalance::plan(self.image(), &BTreeSet::from_iter(without), &self.usage());
+        let plan = rebalance::plan(self.image(), &BTreeSet::from_iter(without), &self.disk_usage());
         for rebalance::Move { partition, to, .. } in plan.moves {
             self.coverage.reassignments += 1;
             let request = Request::Reassign(Reassign { partition, replicas: Some(to.clone()) });

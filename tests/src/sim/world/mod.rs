@@ -33,16 +33,16 @@ use std::time::Duration;
 use quire_broker::simulation::{ScrubStep, Task};
 use quire_engine::Time;
 use quire_engine::controller::Request;
-use quire_engine::controller::clocks::ClockVerdict;
+use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::proposals::{Entry, Proposals};
 use quire_protocol::{BrokerId, LeaderEpoch, Timestamp, TopicPartition};
 
-use super::broker::{Broker, Purpose, Running, Snapshot, Wire};
+use super::broker::{Broker, CallPurpose, DiskSnapshot, Message, RunningBroker};
 use super::coordinator::GroupResult;
 use super::group_log::GroupLog;
 use super::invariants::{Invariants, Violation};
 use super::member::Member;
-use super::network::{End, Network, Node, StreamId};
+use super::network::{Network, Node, StreamEnd, StreamId};
 use super::quorum::{Index, Quorum};
 use super::registrations::Registrations;
 use super::rng::Rng;
@@ -52,26 +52,26 @@ use super::trace::Trace;
 use clients::Client;
 use clocks::WallClocks;
 use controllers::{Controller, Requester};
-use disks::{DiskFault, Disks};
+use disks::{DiskFault, DiskFaults};
 use extra_faults::ExtraFault;
 use operators::Operator;
 use readers::ReadPositions;
 
-const FAULTS_LAST: Duration = Duration::from_secs(6);
+const FAULT_PHASE_DURATION: Duration = Duration::from_secs(6);
 /// How long producers continue after the last fault.
-const SENDS_ON: Duration = Duration::from_secs(3);
+const PRODUCE_TIME_AFTER_FAULTS: Duration = Duration::from_secs(3);
 /// The drain timeout of a stopping broker, counted from the last fault.
-const DRAINS_LAST: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The cluster must recover within this time after the last fault.
 const HEALING_TIME_MAX: Duration = Duration::from_secs(25);
 /// How often recovery is checked.
-const HEALING_POLL: Duration = Duration::from_millis(250);
+const HEALING_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The idle timeout of a stream on a cut link.
-const IDLE_TIME: Duration = Duration::from_millis(400);
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_millis(400);
 /// More steps than this indicate a livelock.
 const STEPS_MAX: u64 = 2_000_000;
-const CONTROLLERS: u32 = 3;
-const SESSION: Duration = Duration::from_millis(500);
+const CONTROLLER_COUNT: u32 = 3;
+const SESSION_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The parameters of a run, derived from its seed.
 #[derive(Debug, Clone)]
@@ -97,7 +97,7 @@ pub struct Options {
 
 impl Options {
     /// Derives the options from a seed.
-    pub fn of(seed: u64) -> Options {
+    pub fn from_seed(seed: u64) -> Options {
         let mut rng = Rng::new(seed ^ 0x51ed_270b);
         let brokers = if rng.chance(300) { 4 } else { 3 };
         let fault_every = Duration::from_millis(match rng.chance(300) {
@@ -108,7 +108,7 @@ impl Options {
         let damaged = rng.chance(250).then(|| BrokerId(rng.between(1, brokers.into()) as u32));
         let clients = rng.between(1, 3) as u32;
         let groups = members::draw_groups(&mut Rng::new(seed ^ 0x9709_b5a3));
-        let extra_faults = extra_faults::draw(seed, brokers, damaged);
+        let extra_faults = extra_faults::draw_extra_faults(seed, brokers, damaged);
         Options {
             seed,
             brokers,
@@ -118,13 +118,13 @@ impl Options {
             damaged,
             groups,
             extra_faults,
-            session: SESSION,
+            session: SESSION_TIMEOUT,
             drifts: true,
         }
     }
 
     /// Whether a disk may be rolled back so that only other replicas can detect it.
-    pub fn may_hide_a_copy(&self) -> bool {
+    pub fn allows_hidden_rollback(&self) -> bool {
         let is_safe = |topic: &BTreeMap<String, String>| {
             topic["min.insync.replicas"] != "1" && !topic.contains_key("sync")
         };
@@ -284,9 +284,9 @@ impl fmt::Display for Failure {
 ///
 /// # Errors
 /// The violated invariant or failed assertion.
-pub fn outcome(seed: u64) -> Result<Coverage, String> {
-    let mut world = World::new(Options::of(seed));
-    world.run_catching().map(|()| world.coverage)
+pub fn try_seed(seed: u64) -> Result<Coverage, String> {
+    let mut world = World::new(Options::from_seed(seed));
+    world.run_catching_panics().map(|()| world.coverage)
 }
 
 /// A broker id and the number of its process.
@@ -295,9 +295,9 @@ type Process = (BrokerId, u64);
 #[derive(Debug)]
 enum SimEvent {
     /// Messages may have arrived at an end of a stream.
-    Arrival(StreamId, End),
+    Arrival(StreamId, StreamEnd),
     /// An end of a stream detects its loss.
-    Loss(StreamId, End),
+    Loss(StreamId, StreamEnd),
     /// A stream times out if its link is still cut.
     IdleTimeout(StreamId),
     /// A request reaches a controller.
@@ -346,7 +346,7 @@ enum SimEvent {
         sent: Heartbeat,
         is_stale: bool,
         may_stop: bool,
-        clock: ClockVerdict,
+        clock: ClockStatus,
     },
     /// A broker's wall clock is set.
     ClockJumps(BrokerId),
@@ -430,7 +430,7 @@ enum SimEvent {
     /// A snapshot of a disk is taken.
     Snapshot(BrokerId),
     /// A disk is rolled back to a snapshot.
-    PutBack(BrokerId, Snapshot),
+    PutBack(BrokerId, DiskSnapshot),
     /// A disk fills up or hangs.
     DiskFault(DiskFault),
     DiskRecovers(BrokerId),
@@ -453,8 +453,8 @@ struct Heartbeat {
 
 /// A pending request to the controller.
 #[derive(Debug)]
-struct Call {
-    purpose: Purpose,
+struct ControllerCall {
+    purpose: CallPurpose,
     request: Request,
     until: Time,
 }
@@ -463,7 +463,7 @@ struct Call {
 pub struct World {
     options: Options,
     schedule: Schedule<SimEvent>,
-    network: Network<Wire>,
+    network: Network<Message>,
     rng: Rng,
     /// Kept only on request, because a seed repeats its run.
     trace: Option<Trace>,
@@ -475,7 +475,7 @@ pub struct World {
     /// The events queued for each paused broker.
     missed: BTreeMap<BrokerId, Vec<SimEvent>>,
     /// Brokers' pending requests, by process and number.
-    calls: BTreeMap<(Process, u64), Call>,
+    calls: BTreeMap<(Process, u64), ControllerCall>,
     next_call: u64,
     clients: Vec<Client>,
     readings: ReadPositions,
@@ -502,22 +502,22 @@ pub struct World {
     is_commit_due: bool,
     /// The time of the next `Control` event.
     controls_at: Option<Time>,
-    disks: Disks,
+    disks: DiskFaults,
     /// When producers stop.
     sends_until: Time,
     is_healing: bool,
     clocks: WallClocks,
     registrations: Registrations,
-    suspicions: suspects::Suspicions,
+    suspicions: suspects::SuspectCauses,
     coverage: Coverage,
     steps_max: u64,
     /// Only in scripted runs. In the others, controllers fail independently of brokers.
-    hosting: Option<hosting::Hosting>,
+    hosting: Option<hosting::HostedQuorum>,
     /// The setting of brokers that are added.
     offsets_retention: Option<Duration>,
 }
 
-fn node(broker: BrokerId) -> Node {
+fn broker_node(broker: BrokerId) -> Node {
     Node(broker.0)
 }
 
@@ -529,15 +529,15 @@ impl World {
         let ids = (1..=options.brokers).map(BrokerId);
         let brokers = ids.map(|id| (id, Broker::new(id, rng.split().below(u64::MAX)))).collect();
         let controllers =
-            (101..101 + CONTROLLERS).map(|id| (Node(id), Controller::new(rng.split()))).collect();
+            (101..101 + CONTROLLER_COUNT).map(|id| (Node(id), Controller::new(rng.split()))).collect();
         let clients = (0..options.clients).map(Client::new).collect();
         let operator = Operator::new(&options.topics);
         let members = members::members_of(&options.groups, operator.topics_max());
         World {
-            disks: Disks::new(seed, &options.extra_faults),
+            disks: DiskFaults::new(seed, &options.extra_faults),
             clocks: WallClocks::new(&options),
             registrations: Registrations::default(),
-            suspicions: suspects::Suspicions::default(),
+            suspicions: suspects::SuspectCauses::default(),
             network: Network::new(rng.split()),
             quorum: Quorum::new(rng.split()),
             metadata: (Proposals::new(), 0),
@@ -570,7 +570,7 @@ impl World {
             commits_from: Time::ZERO,
             is_commit_due: false,
             controls_at: None,
-            sends_until: Time::ZERO + FAULTS_LAST + SENDS_ON,
+            sends_until: Time::ZERO + FAULT_PHASE_DURATION + PRODUCE_TIME_AFTER_FAULTS,
             is_healing: false,
             coverage: Coverage::default(),
             steps_max: STEPS_MAX,
@@ -579,13 +579,13 @@ impl World {
         }
     }
 
-    /// Runs to the end, with a trace. [`outcome`] is faster.
+    /// Runs to the end, with a trace. [`try_seed`] is faster.
     ///
     /// # Errors
     /// The first invariant that did not hold.
     pub fn run(mut self) -> Result<(Coverage, blake3::Hash), Box<Failure>> {
         self.trace = Some(Trace::default());
-        let ran = self.run_catching();
+        let ran = self.run_catching_panics();
         let trace = self.trace.unwrap_or_default();
         match ran {
             Ok(()) => Ok((self.coverage, trace.digest())),
@@ -594,8 +594,8 @@ impl World {
     }
 
     /// A failed assertion of the product is a failure like a violated invariant.
-    fn run_catching(&mut self) -> Result<(), String> {
-        match panic::catch_unwind(AssertUnwindSafe(|| self.run_through())) {
+    fn run_catching_panics(&mut self) -> Result<(), String> {
+        match panic::catch_unwind(AssertUnwindSafe(|| self.run_all_phases())) {
             Ok(Err(Violation::BeyondPromise)) => {
                 self.coverage.beyond_promise = 1;
                 Ok(())
@@ -609,13 +609,13 @@ impl World {
         }
     }
 
-    fn run_through(&mut self) -> Result<(), Violation> {
+    fn run_all_phases(&mut self) -> Result<(), Violation> {
         self.network.conditions.loss_per_mille = self.rng.below(60);
         self.network.conditions.stray_per_mille = self.rng.below(150);
         self.schedule.after(Duration::ZERO, SimEvent::ElectController);
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         for id in ids {
-            let delay = self.rng.wait(Duration::ZERO, Duration::from_millis(50));
+            let delay = self.rng.latency(Duration::ZERO, Duration::from_millis(50));
             self.schedule.after(delay, SimEvent::Start(id));
         }
         for client in 0..self.options.clients {
@@ -640,26 +640,26 @@ impl World {
         for fault in self.options.extra_faults.clone() {
             self.start_extra_fault(fault);
         }
-        self.run_until(Time::ZERO + FAULTS_LAST)?;
+        self.run_until(Time::ZERO + FAULT_PHASE_DURATION)?;
         self.step(SimEvent::Heal)?;
         let mut end = self.schedule.now() + HEALING_TIME_MAX;
         let mut moved_most = 0;
         loop {
-            let look = self.schedule.now() + HEALING_POLL;
+            let look = self.schedule.now() + HEALING_POLL_INTERVAL;
             self.run_until(look)?;
-            self.restart_failed();
-            if look >= Time::ZERO + FAULTS_LAST + DRAINS_LAST {
+            self.restart_failed_brokers();
+            if look >= Time::ZERO + FAULT_PHASE_DURATION + DRAIN_TIMEOUT {
                 self.end_drains()?;
             }
             // Throttled followers and readers of large records are slow: progress extends the deadline.
-            let moved = self.throttled_records() + self.read_to();
+            let moved = self.throttled_records() + self.records_consumed();
             if moved > moved_most {
                 (moved_most, end) = (moved, look + HEALING_TIME_MAX);
             }
             match self.why_not_healed() {
                 None if self.test_disk_handover()? && self.test_clock_handover()? => {
                     self.check_healed()?;
-                    return self.elect_offline();
+                    return self.elect_offline_partitions();
                 }
                 None => end = self.schedule.now() + HEALING_TIME_MAX,
                 Some(what) if look >= end => return Err(Violation::NotHealed { what }),
@@ -690,7 +690,7 @@ impl World {
     }
 
     /// Returns the event if the process can handle it now. Queues it if the process is paused.
-    fn deliverable(&mut self, process: Process, event: SimEvent) -> Option<SimEvent> {
+    fn deliver_or_defer(&mut self, process: Process, event: SimEvent) -> Option<SimEvent> {
         let (id, incarnation) = process;
         let broker = self.brokers.get(&id)?;
         let running = broker.running.as_ref().filter(|_| broker.incarnation == incarnation)?;
@@ -701,11 +701,11 @@ impl World {
         Some(event)
     }
 
-    fn running(&self, id: BrokerId) -> Option<&Running> {
+    fn running_broker(&self, id: BrokerId) -> Option<&RunningBroker> {
         self.brokers.get(&id)?.running.as_ref()
     }
 
-    fn process(&self, id: BrokerId) -> Process {
+    fn process_id(&self, id: BrokerId) -> Process {
         (id, self.brokers[&id].incarnation)
     }
 
@@ -724,44 +724,46 @@ impl World {
             _ => None,
         };
         let event = match process {
-            Some(process) => match self.deliverable(process, event) {
+            Some(process) => match self.deliver_or_defer(process, event) {
                 Some(event) => event,
                 None => return Ok(()),
             },
             None => event,
         };
         match event {
-            SimEvent::Arrival(stream, end) => return self.arrival(stream, end),
-            SimEvent::Loss(stream, end) => return self.loss(stream, end),
+            SimEvent::Arrival(stream, end) => return self.deliver_messages(stream, end),
+            SimEvent::Loss(stream, end) => return self.on_stream_lost(stream, end),
             SimEvent::IdleTimeout(stream) => self.idle_timeout(stream),
             SimEvent::Call { to, from, request } => self.controller_call(to, from, request)?,
             SimEvent::Response { from, answer } => return self.deliver_response(from, answer),
-            SimEvent::TryAgain { from, is_last } => return self.try_again(from, is_last),
-            SimEvent::Ran { process, partition, task } => return self.ran(process.0, partition, *task),
-            SimEvent::Scrubbed { process, step } => return self.scrubbed(process.0, step),
-            SimEvent::Round(process) => return self.round(process.0),
+            SimEvent::TryAgain { from, is_last } => return self.retry_controller_call(from, is_last),
+            SimEvent::Ran { process, partition, task } => {
+                return self.on_task_done(process.0, partition, *task);
+            }
+            SimEvent::Scrubbed { process, step } => return self.on_scrub_step(process.0, step),
+            SimEvent::Round(process) => return self.run_broker_round(process.0),
             SimEvent::Tick { process, at } => return self.tick(process.0, at),
-            SimEvent::Dial { process, leader } => return self.dial(process.0, leader),
-            SimEvent::Heartbeat(process) => return self.heartbeat(process.0),
-            SimEvent::HeartbeatArrives { controller, sent } => self.heartbeat_arrives(controller, sent)?,
+            SimEvent::Dial { process, leader } => return self.connect_to_leader(process.0, leader),
+            SimEvent::Heartbeat(process) => return self.send_heartbeat(process.0),
+            SimEvent::HeartbeatArrives { controller, sent } => self.on_heartbeat_arrival(controller, sent)?,
             SimEvent::HeartbeatResponse { sent, is_stale, may_stop, clock } => {
-                self.clock_judged(sent.process, sent.sent_at, clock);
+                self.on_clock_status(sent.process, sent.sent_at, clock);
                 return self.on_broker_heartbeat_response(sent.process.0, sent.epoch, is_stale, may_stop);
             }
-            SimEvent::ClockJumps(broker) => self.clock_jumps(broker),
-            SimEvent::CatchUp(process) => return self.catch_up(process.0),
-            SimEvent::SendChains(process) => return self.send_chains(process.0),
-            SimEvent::Commit => self.commit()?,
-            SimEvent::Control(at) => self.control(at)?,
+            SimEvent::ClockJumps(broker) => self.jump_clock(broker),
+            SimEvent::CatchUp(process) => return self.catch_up_metadata(process.0),
+            SimEvent::SendChains(process) => return self.send_chain_checksums(process.0),
+            SimEvent::Commit => self.commit_metadata()?,
+            SimEvent::Control(at) => self.run_controllers(at)?,
             SimEvent::ElectController => self.elect_controller()?,
-            SimEvent::Maintain => self.maintain(),
+            SimEvent::Maintain => self.maintain_cluster(),
             SimEvent::StepDown(controller) => self.step_down(controller)?,
             SimEvent::Produce { client } => self.produce(client)?,
             SimEvent::OpenStream { client, topic, partition, attempt } => {
                 self.open_stream(client, (topic, partition), attempt)?;
             }
             SimEvent::ClientTick { client } => self.client_tick(client)?,
-            SimEvent::ReadOn => self.read_on(),
+            SimEvent::ReadOn => self.step_standalone_reader(),
             SimEvent::FetchRequest { leader, fetch } => self.deliver_fetch(leader, fetch)?,
             SimEvent::Read { fetch, result } => self.on_fetched(fetch, result)?,
             SimEvent::MemberWakes(member) => self.wake_member(member),
@@ -769,33 +771,33 @@ impl World {
             SimEvent::DisturbConsumer => self.disturb_consumer(),
             SimEvent::GroupRequest { broker, id } => self.deliver_group_request(broker, id)?,
             SimEvent::GroupResponse { id, answer } => self.deliver_group_response(id, answer)?,
-            SimEvent::Coordinate { process, at } => self.coordinate(process, at)?,
+            SimEvent::Coordinate { process, at } => self.run_coordinators(process, at)?,
             SimEvent::DisturbMember => self.disturb_member(),
             SimEvent::LateRequest { number, incarnation, request } => {
-                self.send_late(number, incarnation, request)
+                self.send_delayed_request(number, incarnation, request)
             }
-            SimEvent::Operate => self.operate()?,
+            SimEvent::Operate => self.run_operator_step()?,
             SimEvent::LeadAgain { partition, leader, between } => {
-                self.lead_again(partition, leader, between);
+                self.restore_leader(partition, leader, between);
             }
-            SimEvent::Fault => self.fault()?,
+            SimEvent::Fault => self.inject_fault()?,
             SimEvent::DamageReplicas => self.damage_replicas(),
             SimEvent::SendMalformed => self.send_malformed()?,
-            SimEvent::SecondStarts(broker) => self.start_second(broker)?,
-            SimEvent::Snapshot(broker) => self.copy(broker),
-            SimEvent::PutBack(broker, copy) => self.put_back(broker, copy),
+            SimEvent::SecondStarts(broker) => self.start_cloned_broker(broker)?,
+            SimEvent::Snapshot(broker) => self.snapshot_disk(broker),
+            SimEvent::PutBack(broker, copy) => self.roll_back_disk(broker, copy),
             SimEvent::DiskFault(fault) => self.fault_random_disk(fault),
-            SimEvent::DiskRecovers(broker) => self.disk_recovers(broker),
-            SimEvent::Heal => self.heal()?,
-            SimEvent::Start(broker) => return self.start(broker),
+            SimEvent::DiskRecovers(broker) => self.end_disk_fault(broker),
+            SimEvent::Heal => self.end_all_faults()?,
+            SimEvent::Start(broker) => return self.start_broker(broker),
             SimEvent::Resume(broker) => self.resume(broker),
         }
         Ok(())
     }
 
     /// Checks that every electable replica has all committed records on disk.
-    fn check_members(&mut self) -> Result<(), Violation> {
-        self.follow_unnoticed()?;
+    fn check_electable_replicas(&mut self) -> Result<(), Violation> {
+        self.prune_hidden_rollbacks()?;
         for partition in self.partitions() {
             self.check_replicas(partition)?;
         }
@@ -806,17 +808,18 @@ impl World {
     fn check_replicas(&self, partition: TopicPartition) -> Result<(), Violation> {
         let image = self.metadata.0.image();
         let Some(known) = image.partition(partition) else { return Ok(()) };
-        let (is_synced, exposed) = (self.invariants.is_synced(partition), self.invariants.exposed(partition));
+        let (is_synced, exposed) =
+            (self.invariants.syncs_before_ack(partition), self.invariants.max_high_watermark(partition));
         for id in known.in_sync.iter().chain(&known.eligible) {
             let Some(broker) = self.brokers.get(id) else { continue };
             let ends = match &broker.running {
-                Some(running) => running.ends(partition),
+                Some(running) => running.log_ends(partition),
                 None => broker.left.get(&partition).copied().filter(|_| is_synced),
             };
             let Some(ends) = ends else { continue };
             let end = if is_synced { ends.durable_end } else { ends.log_end };
             // A process reports its suspect logs when it registers.
-            let is_trusted = |running: &Running| {
+            let is_trusted = |running: &RunningBroker| {
                 image.broker(*id).is_some_and(|known| running.registration == Some(known.epoch))
                     && !running.is_suspect(partition)
             };

@@ -12,7 +12,7 @@ use super::super::network::Node;
 use super::controllers::{ProposalResult, Requester};
 use super::{SimEvent, World, topic_settings};
 
-pub(super) const OPERATOR: Node = Node(200);
+pub(super) const OPERATOR_NODE: Node = Node(200);
 /// The number of topics that are repeatedly created and deleted.
 const TEMPORARY_TOPICS: usize = 1;
 const OFFSETS_PARTITIONS: u32 = 2;
@@ -33,7 +33,12 @@ impl Operator {
     }
 
     /// Records a leadership. Returns whether it is new.
-    pub(super) fn leads(&mut self, partition: TopicPartition, broker: BrokerId, epoch: LeaderEpoch) -> bool {
+    pub(super) fn record_leadership(
+        &mut self,
+        partition: TopicPartition,
+        broker: BrokerId,
+        epoch: LeaderEpoch,
+    ) -> bool {
         self.led.insert((partition, broker, epoch))
     }
 
@@ -48,7 +53,7 @@ pub(super) fn topic_name(topic: usize) -> String {
 }
 
 impl World {
-    pub(super) fn operate(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_operator_step(&mut self) -> Result<(), Violation> {
         let image = self.metadata.0.image().clone();
         let missing =
             (0..self.operator.topics.len()).find(|at| image.topic_named(&topic_name(*at)).is_none());
@@ -60,19 +65,19 @@ impl World {
         match missing {
             Some(topic) if is_able => {
                 let config = self.operator.topics[topic].clone();
-                self.create(topic, config);
+                self.submit_create_topic(topic, config);
             }
             Some(_) => {}
-            None if !self.is_healing => self.change_something(),
+            None if !self.is_healing => self.submit_random_change(),
             None => {}
         }
         let longest = if self.is_healing { 300 } else { 700 };
-        let delay = self.rng.wait(Duration::from_millis(20), Duration::from_millis(longest));
+        let delay = self.rng.latency(Duration::from_millis(20), Duration::from_millis(longest));
         self.schedule.after(delay, SimEvent::Operate);
         Ok(())
     }
 
-    fn create(&mut self, topic: usize, config: BTreeMap<String, String>) {
+    fn submit_create_topic(&mut self, topic: usize, config: BTreeMap<String, String>) {
         let partitions = self.rng.between(1, 2) as u32;
         let name = topic_name(topic);
         self.submit(Request::CreateTopic(CreateTopic {
@@ -95,7 +100,7 @@ impl World {
         }));
     }
 
-    fn change_something(&mut self) {
+    fn submit_random_change(&mut self) {
         let image = self.metadata.0.image().clone();
         let partitions: Vec<TopicPartition> = image
             .topics()
@@ -105,14 +110,14 @@ impl World {
         let Some(id) = self.rng.pick(&partitions).copied() else { return };
         match self.rng.below(10) {
             0..=2 => self.reassign(id),
-            3..=6 => self.lead_elsewhere(id),
+            3..=6 => self.move_leadership(id),
             7 => {
                 let passing = self.operator.topics.len();
                 match image.topic_named(&topic_name(passing)) {
                     Some(_) => self.submit(Request::DeleteTopic { name: topic_name(passing) }),
                     None => {
                         let config = topic_settings(&mut self.rng);
-                        self.create(passing, config);
+                        self.submit_create_topic(passing, config);
                     }
                 }
                 self.coverage.topic_changes += 1;
@@ -134,13 +139,13 @@ impl World {
                 }));
                 self.coverage.topic_changes += 1;
             }
-            _ => self.lead_for_a_moment(id),
+            _ => self.bounce_leadership(id),
         }
     }
 
     /// Moves leadership away and back. The interim leader misses the second change; a third replica sees the
     /// first late.
-    fn lead_for_a_moment(&mut self, partition: TopicPartition) {
+    fn bounce_leadership(&mut self, partition: TopicPartition) {
         let image = self.metadata.0.image();
         let Some(known) = image.partition(partition).cloned() else { return };
         let (Some(leader), 3) = (known.leader, known.in_sync.len()) else { return };
@@ -153,23 +158,23 @@ impl World {
             false => (others[1], others[0]),
         };
         let now = self.schedule.now();
-        let stall = self.rng.wait(Duration::from_millis(900), Duration::from_millis(2500));
+        let stall = self.rng.latency(Duration::from_millis(900), Duration::from_millis(2500));
         self.log(format_args!(
             "broker {between}: leads {partition} for a moment; {late} hears nothing for {stall:?}"
         ));
         self.metadata_stalls.insert(late, now + stall);
         self.elect(partition, &known.replicas, between);
-        let delay = self.rng.wait(Duration::from_millis(20), Duration::from_millis(120));
+        let delay = self.rng.latency(Duration::from_millis(20), Duration::from_millis(120));
         self.schedule.after(delay, SimEvent::LeadAgain { partition, leader, between });
     }
 
-    pub(super) fn lead_again(&mut self, partition: TopicPartition, leader: BrokerId, between: BrokerId) {
+    pub(super) fn restore_leader(&mut self, partition: TopicPartition, leader: BrokerId, between: BrokerId) {
         let Some(known) = self.metadata.0.image().partition(partition).cloned() else { return };
         if known.leader != Some(between) || self.is_healing {
             return;
         }
         let now = self.schedule.now();
-        let stall = self.rng.wait(Duration::from_millis(1500), Duration::from_millis(3000));
+        let stall = self.rng.latency(Duration::from_millis(1500), Duration::from_millis(3000));
         self.metadata_stalls.insert(between, now + stall);
         self.elect(partition, &known.replicas, leader);
     }
@@ -196,7 +201,7 @@ impl World {
 
     /// Moves leadership to another in-sync replica; sometimes back at once, so that the leader skips an
     /// epoch.
-    fn lead_elsewhere(&mut self, partition: TopicPartition) {
+    fn move_leadership(&mut self, partition: TopicPartition) {
         let image = self.metadata.0.image();
         let Some(known) = image.partition(partition).cloned() else { return };
         let others: Vec<BrokerId> =
@@ -221,10 +226,10 @@ impl World {
         let now = self.schedule.now();
         let to = match self.quorum.leader() {
             Some(leader) => leader,
-            None => self.some_controller(),
+            None => self.pick_controller(),
         };
         let from = Requester::Operator(number);
-        if let Some(due) = self.network.call(now, OPERATOR, to) {
+        if let Some(due) = self.network.call_arrival_time(now, OPERATOR_NODE, to) {
             self.schedule.at(due, SimEvent::Call { to, from, request });
         }
     }

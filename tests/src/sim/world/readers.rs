@@ -13,10 +13,10 @@ use quire_protocol::frame::FrameHeader;
 use quire_protocol::{BrokerId, LeaderEpoch, OFFSETS_TOPIC, Offset, TopicPartition};
 use quire_storage::{ReadError, Residency};
 
-use super::super::broker::{Effect, Running};
-use super::super::invariants::{Frame, Violation, joined};
+use super::super::broker::{Effect, RunningBroker};
+use super::super::invariants::{Frame, Violation, concat_bytes};
 use super::super::network::Node;
-use super::{SimEvent, World, node};
+use super::{SimEvent, World, broker_node};
 
 /// The consumer that reads all partitions without a group.
 pub(super) const STANDALONE_READER: Node = Node(400);
@@ -65,19 +65,19 @@ pub(super) enum FetchResult {
 
 impl World {
     /// Runs one step of the standalone consumer.
-    pub(super) fn read_on(&mut self) {
-        for partition in self.consumable() {
+    pub(super) fn step_standalone_reader(&mut self) {
+        for partition in self.consumable_partitions() {
             self.readings
                 .entry((STANDALONE_READER, partition))
                 .or_insert_with(|| ReadPosition::at(Offset::ZERO));
-            self.read(STANDALONE_READER, partition);
+            self.send_fetch(STANDALONE_READER, partition);
         }
-        let delay = self.reader_rng.wait(Duration::from_millis(5), Duration::from_millis(60));
+        let delay = self.reader_rng.latency(Duration::from_millis(5), Duration::from_millis(60));
         self.schedule.after(delay, SimEvent::ReadOn);
     }
 
     /// Every partition that consumers read.
-    pub(super) fn consumable(&self) -> Vec<TopicPartition> {
+    pub(super) fn consumable_partitions(&self) -> Vec<TopicPartition> {
         let topics = self.metadata.0.image().topics().filter(|topic| *topic.name != *OFFSETS_TOPIC);
         topics
             .flat_map(|topic| topic.partitions.iter().map(|known| (topic.id, known.index)))
@@ -86,20 +86,20 @@ impl World {
     }
 
     /// How many records all consumers have read.
-    pub(super) fn read_to(&self) -> u64 {
+    pub(super) fn records_consumed(&self) -> u64 {
         self.readings.values().map(|reading| reading.next.0).sum()
     }
 
     /// Sends the next fetch, unless one is in flight.
-    pub(super) fn read(&mut self, reader: Node, partition: TopicPartition) {
+    pub(super) fn send_fetch(&mut self, reader: Node, partition: TopicPartition) {
         let now = self.schedule.now();
         let Some(reading) = self.readings.get(&(reader, partition)) else { return };
         let from = reading.next;
-        if self.invariants.is_given_up(partition) {
+        if self.invariants.is_loss_accepted(partition) {
             return;
         }
         // Scripted runs are long, and their consumers wait for records without polling.
-        if self.hosting.is_some() && from.0 == self.invariants.exposed(partition) {
+        if self.hosting.is_some() && from.0 == self.invariants.max_high_watermark(partition) {
             return;
         }
         if reading.asked.is_some_and(|(_, since)| now < since + TIMEOUT) {
@@ -107,7 +107,7 @@ impl World {
         }
         let ids: Vec<BrokerId> = self.brokers.keys().copied().collect();
         let asked = *self.reader_rng.pick(&ids).expect("there are brokers");
-        let Some((leader, leader_epoch)) = self.leader_known_to(reader, asked, partition) else { return };
+        let Some((leader, leader_epoch)) = self.look_up_leader(reader, asked, partition) else { return };
         let reading = self.readings.get_mut(&(reader, partition)).expect("just found");
         if leader_epoch < reading.leader_epoch {
             return;
@@ -115,20 +115,20 @@ impl World {
         self.next_request += 1;
         let number = self.next_request;
         (reading.leader_epoch, reading.asked) = (leader_epoch, Some((number, now)));
-        if let Some(due) = self.network.call(now, reader, node(leader)) {
+        if let Some(due) = self.network.call_arrival_time(now, reader, broker_node(leader)) {
             let fetch = Fetch { number, reader, partition, from };
             self.schedule.at(due, SimEvent::FetchRequest { leader, fetch });
         }
     }
 
     /// The leader in a broker's metadata, if the broker is reachable.
-    pub(super) fn leader_known_to(
+    pub(super) fn look_up_leader(
         &self,
         asker: Node,
         broker: BrokerId,
         partition: TopicPartition,
     ) -> Option<(BrokerId, LeaderEpoch)> {
-        let there = node(broker);
+        let there = broker_node(broker);
         let is_cut = self.network.is_cut(asker, there) || self.network.is_cut(there, asker);
         let running = self.brokers[&broker].running.as_ref().filter(|running| !running.is_paused && !is_cut);
         let known = running?.image().partition(partition)?;
@@ -137,7 +137,7 @@ impl World {
 
     /// Delivers a fetch request to a broker.
     pub(super) fn deliver_fetch(&mut self, leader: BrokerId, fetch: Fetch) -> Result<(), Violation> {
-        match self.running(leader) {
+        match self.running_broker(leader) {
             None => return Ok(()),
             Some(running) if running.is_paused => {
                 let again = SimEvent::FetchRequest { leader, fetch };
@@ -155,7 +155,7 @@ impl World {
             result = FetchResult::Unavailable;
         }
         let now = self.schedule.now();
-        if let Some(due) = self.network.call(now, node(leader), fetch.reader) {
+        if let Some(due) = self.network.call_arrival_time(now, broker_node(leader), fetch.reader) {
             self.schedule.at(due, SimEvent::Read { fetch, result });
         }
         Ok(())
@@ -171,7 +171,7 @@ impl World {
         reading.asked = None;
         match result {
             FetchResult::Frames(frames) => {
-                self.invariants.consumed(reader.0, partition, from, &frames)?;
+                self.invariants.check_consumed(reader.0, partition, from, &frames)?;
                 reading.next = frames.last().map_or(from, |last| last.end);
                 self.coverage.consumed += frames.len() as u64;
             }
@@ -180,7 +180,7 @@ impl World {
                 self.log(format_args!("consumer {}: {partition} begins at {start}", reader.0));
             }
             FetchResult::Ends(end, leader_epoch) => {
-                if self.invariants.ends_before(partition, from, end, leader_epoch)? {
+                if self.invariants.check_out_of_range(partition, from, end, leader_epoch)? {
                     reading.next = end;
                 }
                 self.log(format_args!("consumer {}: {partition} ends at {end}, before {from}", reader.0));
@@ -191,7 +191,7 @@ impl World {
     }
 }
 
-impl Running {
+impl RunningBroker {
     /// Serves a fetch request.
     pub(super) fn serve_fetch(&mut self, fetch: Fetch, effects: &mut Vec<Effect>) -> FetchResult {
         let Some(handle) = self.partition(fetch.partition) else { return FetchResult::Unavailable };
@@ -211,7 +211,7 @@ impl Running {
             };
         }
         match reader.read(fetch.from, FETCH_BYTES, high, Residency::Any) {
-            Ok(slice) => FetchResult::Frames(frames_of(joined(slice.frames))),
+            Ok(slice) => FetchResult::Frames(frames_of(concat_bytes(slice.frames))),
             Err(error) => {
                 if let ReadError::Corrupt { .. } = &error {
                     let (partition, what) = (fetch.partition, error.to_string());

@@ -10,7 +10,7 @@ use super::super::broker::Broker;
 use super::super::invariants::Violation;
 use super::consumers::Consumers;
 use super::controllers::Controller;
-use super::hosting::{Hosting, controller_of};
+use super::hosting::{HostedQuorum, controller_of};
 use super::operators::topic_name;
 use super::{Options, SimEvent, World};
 
@@ -18,7 +18,7 @@ use super::{Options, SimEvent, World};
 const TIMEOUT: Duration = Duration::from_secs(30);
 const SCRUB_INTERVAL: Duration = Duration::from_secs(7 * 24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const REPEAT_INTERVAL: Duration = Duration::from_millis(100);
+const RESUBMIT_INTERVAL: Duration = Duration::from_millis(100);
 
 impl World {
     /// Runs a script on a cluster that has no broker yet.
@@ -39,16 +39,17 @@ impl World {
             drifts: false,
         });
         world.is_healing = true;
-        world.hosting = Some(Hosting::new(BrokerId(1)));
+        world.hosting = Some(HostedQuorum::new(BrokerId(1)));
         world.consumers = Consumers::of(0, world.rng.split());
         world.controllers.clear();
         world.schedule.after(Duration::ZERO, SimEvent::ElectController);
         world.schedule.after(Duration::ZERO, SimEvent::Maintain);
         world.schedule.after(Duration::ZERO, SimEvent::ReadOn);
-        script(&mut world).map_err(|violation| format!("seed {seed}, after {:?}: {violation}", world.age()))
+        script(&mut world)
+            .map_err(|violation| format!("seed {seed}, after {:?}: {violation}", world.elapsed()))
     }
 
-    fn age(&self) -> Duration {
+    fn elapsed(&self) -> Duration {
         self.schedule.now().since(quire_engine::Time::ZERO)
     }
 
@@ -61,7 +62,7 @@ impl World {
     }
 
     /// Runs until `missing` returns `None`.
-    pub(super) fn settle(
+    pub(super) fn run_until_ready(
         &mut self,
         mut missing: impl FnMut(&mut World) -> Option<String>,
     ) -> Result<(), Violation> {
@@ -75,8 +76,8 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn wait(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Violation> {
-        self.settle(|world| (!holds(world)).then(|| format!("waited in vain until {what}")))
+    pub(super) fn wait_until(&mut self, what: &str, holds: impl Fn(&World) -> bool) -> Result<(), Violation> {
+        self.run_until_ready(|world| (!holds(world)).then(|| format!("waited in vain until {what}")))
     }
 
     /// Repeats a request until the metadata show its effect.
@@ -86,12 +87,12 @@ impl World {
         is_done: impl Fn(&Image) -> bool,
     ) -> Result<(), Violation> {
         let mut due = self.schedule.now();
-        self.settle(|world| {
+        self.run_until_ready(|world| {
             if is_done(world.image()) {
                 return None;
             }
             if world.schedule.now() >= due {
-                due = world.schedule.now() + REPEAT_INTERVAL;
+                due = world.schedule.now() + RESUBMIT_INTERVAL;
                 world.submit(request.clone());
             }
             Some(format!("no effect of {request:?}"))
@@ -99,7 +100,7 @@ impl World {
     }
 
     /// Skips a time in which nothing happens but heartbeats.
-    pub(super) fn skip(&mut self, time: Duration) {
+    pub(super) fn skip_time(&mut self, time: Duration) {
         self.schedule.skip(time);
         self.renew_sessions();
         self.steps_max = self.coverage.steps + super::STEPS_MAX;
@@ -107,7 +108,7 @@ impl World {
 
     /// Waits until every broker serves, and every replica is in sync.
     pub(super) fn wait_in_sync(&mut self) -> Result<(), Violation> {
-        self.settle(|world| {
+        self.run_until_ready(|world| {
             let mut partitions = world.image().topics().flat_map(|topic| &topic.partitions);
             let behind = partitions.find(|it| it.is_under_replicated() || it.is_reassigning());
             world.why_brokers_are_not_healed().or_else(|| behind.map(|it| format!("not in sync: {it:?}")))
@@ -134,21 +135,21 @@ impl World {
         self.brokers.insert(id, broker);
         self.controllers.insert(controller_of(id), Controller::new(self.rng.split()));
         self.install_snapshot(controller_of(id))?;
-        self.start(id)?;
-        self.wait("the new broker serves", |world| world.image().is_unfenced(id))?;
+        self.start_broker(id)?;
+        self.wait_until("the new broker serves", |world| world.image().is_unfenced(id))?;
         Ok(id)
     }
 
     /// Removes a broker's machine permanently.
     pub(super) fn lose_broker(&mut self, id: BrokerId) {
-        self.ended(id);
+        self.on_process_exit(id);
         self.brokers.remove(&id);
         self.controllers.remove(&controller_of(id));
     }
 
     /// `quire cluster remove`.
     pub(super) fn remove_broker(&mut self, broker: BrokerId) -> Result<(), Violation> {
-        self.submit_until(&Request::RemoveBroker { broker }, |image| image.is_removed(broker))?;
+        self.submit_until(&Request::RemoveBroker { broker }, |image| image.is_broker_removed(broker))?;
         if self.brokers.contains_key(&broker) {
             self.lose_broker(broker);
         }
@@ -157,17 +158,17 @@ impl World {
 
     /// Waits until there are `count` voters, all running.
     pub(super) fn wait_for_voters(&mut self, count: usize) -> Result<(), Violation> {
-        self.settle(|world| {
+        self.run_until_ready(|world| {
             let voters = &world.hosting.as_ref()?.voters;
-            let is_whole = voters.len() == count && world.candidates().len() == count;
+            let is_whole = voters.len() == count && world.electable_controllers().len() == count;
             (!is_whole).then(|| format!("the voters are {voters:?}, of which too few run"))
         })
     }
 
     /// The checks at the end of every run.
-    pub(super) fn finish(&mut self) -> Result<(), Violation> {
+    pub(super) fn run_final_checks(&mut self) -> Result<(), Violation> {
         self.sends_until = self.schedule.now();
-        self.settle(|world| world.why_not_healed())?;
+        self.run_until_ready(|world| world.why_not_healed())?;
         self.check_healed()
     }
 }

@@ -17,7 +17,7 @@ type Replicas = BTreeSet<(BrokerId, TopicPartition)>;
 
 /// Causes for a replica to be suspect other than harm to its disk.
 #[derive(Debug, Default)]
-pub(super) struct Suspicions {
+pub(super) struct SuspectCauses {
     /// The log was reset, and still has the reset marker.
     reset: Replicas,
     /// The replica was suspect while not electable. The marker in its log briefly outlasts its catch-up.
@@ -28,8 +28,8 @@ pub(super) struct Suspicions {
     reported: Replicas,
 }
 
-impl Suspicions {
-    pub(super) fn diverged(&mut self, id: BrokerId, partition: TopicPartition) {
+impl SuspectCauses {
+    pub(super) fn record_divergence(&mut self, id: BrokerId, partition: TopicPartition) {
         self.diverged.insert((id, partition));
     }
 
@@ -57,9 +57,9 @@ impl World {
     }
 
     /// Records a task that writes or removes the reset marker.
-    pub(super) fn note_task(&mut self, id: BrokerId, partition: TopicPartition, task: &Task) {
+    pub(super) fn record_reset_task(&mut self, id: BrokerId, partition: TopicPartition, task: &Task) {
         let Task::Job(job) = task else { return };
-        let is_trusted = || self.running(id).is_some_and(|running| !running.is_suspect(partition));
+        let is_trusted = || self.running_broker(id).is_some_and(|running| !running.is_suspect(partition));
         if job.is_reset() {
             self.suspicions.reset.insert((id, partition));
         } else if job.kind() == JobKind::UpdateSuspicion && is_trusted() {
@@ -68,10 +68,10 @@ impl World {
     }
 
     /// Notes that a replica reports itself. A follower that shares no record with its leader does so before it resets its log.
-    pub(super) fn note_report(&mut self, id: BrokerId, partition: TopicPartition) {
+    pub(super) fn record_suspect_report(&mut self, id: BrokerId, partition: TopicPartition) {
         let shares_nothing = self.suspicions.diverged.contains(&(id, partition))
             && self
-                .handle(id, partition)
+                .partition_handle(id, partition)
                 .is_some_and(|handle| handle.reader().high_watermark() == handle.reader().log_start());
         if shares_nothing || self.suspicions.is_reset(id, partition) {
             self.suspicions.reported.insert((id, partition));
@@ -79,9 +79,9 @@ impl World {
     }
 
     fn may_be_suspect(&mut self, id: BrokerId, partition: TopicPartition) -> bool {
-        let (is_synced, replica) = (self.invariants.is_synced(partition), (id, partition));
+        let (is_synced, replica) = (self.invariants.syncs_before_ack(partition), (id, partition));
         let may_be_damaged = self.may_be_damaged(id);
-        let Suspicions { reset, listed, reported, .. } = &self.suspicions;
+        let SuspectCauses { reset, listed, reported, .. } = &self.suspicions;
         let broker = self.brokers.get_mut(&id).expect("it has a replica");
         broker.has_lost_data()
             || may_be_damaged

@@ -14,7 +14,7 @@ use quire_broker::Broker;
 use quire_client::{
     Client, Compression, GroupConsumer, Header, NewTopic, Offset, PartitionIndex, Position, Record, Timestamp,
 };
-use quire_tests::repository::root;
+use quire_tests::repository::repo_root;
 
 /// The newest fixture version. `v3` is the first release.
 const VERSION: &str = "v3";
@@ -172,7 +172,7 @@ async fn check_fixture_opens(fixture: &Path, version: &str) -> Result<()> {
 }
 
 fn fixtures_dir() -> PathBuf {
-    root().join("tests/fixtures")
+    repo_root().join("tests/fixtures")
 }
 
 #[tokio::test]

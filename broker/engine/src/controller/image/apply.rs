@@ -17,15 +17,15 @@ impl Image {
     pub fn apply(&mut self, record: &Record) -> Result<(), Conflict> {
         match record {
             Record::ClusterCreated { cluster_id } => return self.create_cluster(cluster_id),
-            Record::BrokerRegistered(broker) => return self.register(broker),
+            Record::BrokerRegistered(broker) => return self.register_broker(broker),
             Record::BrokerStateChanged { broker, epoch, state } => {
-                return self.change_state(*broker, *epoch, *state);
+                return self.set_broker_state(*broker, *epoch, *state);
             }
             Record::KafkaAdvertised { broker, epoch, addresses, .. } => {
-                self.registered(*broker, *epoch)?.kafka.clone_from(addresses);
+                self.registered_broker(*broker, *epoch)?.kafka.clone_from(addresses);
             }
             Record::LevelAnnounced { broker, epoch, level, .. } => {
-                let known = self.registered(*broker, *epoch)?;
+                let known = self.registered_broker(*broker, *epoch)?;
                 known.level = known.level.max(*level);
             }
             Record::LevelRaised { level } => self.level = self.level.max(*level),
@@ -63,7 +63,7 @@ impl Image {
             Record::TopicDeleted { id, deleted_at } => return self.delete_topic(*id, *deleted_at),
             Record::TopicDeletionConfirmed { id, broker } => self.confirm_deletion(*id, *broker),
             Record::TopicHeld { id, broker, partitions, missing } => {
-                self.hold(*id, *broker, *partitions, missing);
+                self.record_logs_on_disk(*id, *broker, *partitions, missing);
             }
             Record::ProducerIdsAllocated { broker: _, next } => return self.allocate_producer_ids(*next),
             Record::AclAdded(acl) => _ = self.acls.insert(acl.clone()),
@@ -104,7 +104,7 @@ impl Image {
     /// Registers a restarted broker. It must not lead in the same leader epoch again, because new records
     /// could get the offset and epoch of lost ones. A broker that registers fenced loses its leaderships by
     /// separate records. One that is its own controller keeps them, with a new leader epoch.
-    fn register(&mut self, broker: &Broker) -> Result<(), Conflict> {
+    fn register_broker(&mut self, broker: &Broker) -> Result<(), Conflict> {
         let known = self.brokers.get(&broker.id);
         let have = known.map_or(0, |known| known.epoch);
         if broker.epoch <= have {
@@ -144,13 +144,13 @@ impl Image {
         }
     }
 
-    fn registered(&mut self, broker: BrokerId, epoch: u64) -> Result<&mut Broker, Conflict> {
+    fn registered_broker(&mut self, broker: BrokerId, epoch: u64) -> Result<&mut Broker, Conflict> {
         let known = self.brokers.get_mut(&broker).filter(|known| known.epoch == epoch);
         known.ok_or(Conflict::NoSuchBroker { broker, given: epoch })
     }
 
-    fn change_state(&mut self, broker: BrokerId, epoch: u64, state: BrokerState) -> Result<(), Conflict> {
-        let known = self.registered(broker, epoch)?;
+    fn set_broker_state(&mut self, broker: BrokerId, epoch: u64, state: BrokerState) -> Result<(), Conflict> {
+        let known = self.registered_broker(broker, epoch)?;
         known.state = state;
         if state == BrokerState::Unfenced && known.is_remembered {
             known.served_epoch = epoch;
@@ -207,10 +207,16 @@ impl Image {
     }
 
     /// The topic may have been deleted since the broker's report.
-    fn hold(&mut self, id: TopicId, broker: BrokerId, partitions: u32, missing: &BTreeSet<PartitionIndex>) {
+    fn record_logs_on_disk(
+        &mut self,
+        id: TopicId,
+        broker: BrokerId,
+        partitions: u32,
+        missing: &BTreeSet<PartitionIndex>,
+    ) {
         let Some(topic) = self.topics.get_mut(&id) else { return };
         let held = Arc::make_mut(topic).held.entry(broker).or_default();
-        *held = held.with(partitions, missing);
+        *held = held.merge_report(partitions, missing);
     }
 
     fn confirm_deletion(&mut self, id: TopicId, broker: BrokerId) {
@@ -259,13 +265,13 @@ impl Topic {
             let unclean_epoch = before.unclean_epoch.max(after.unclean_epoch);
             *before = Arc::new(Partition { unclean_epoch, ..after.clone() });
         }
-        self.count_replicas();
+        self.update_replication_factor();
         Ok(())
     }
 
     /// Updates the replication factor once all partitions have the same number of target replicas.
-    fn count_replicas(&mut self) {
-        let mut counts = self.partitions.iter().map(|partition| partition.target().count() as u32);
+    fn update_replication_factor(&mut self) {
+        let mut counts = self.partitions.iter().map(|partition| partition.target_replicas().count() as u32);
         let Some(first) = counts.next() else { return };
         if counts.all(|count| count == first) {
             self.replicas = first;

@@ -115,12 +115,12 @@ pub struct Topic {
     /// When it was created.
     pub created_at: Timestamp,
     /// The partition logs that each broker has reported on its disk.
-    pub held: BTreeMap<BrokerId, Held>,
+    pub held: BTreeMap<BrokerId, LogsOnDisk>,
 }
 
 /// The partition logs of a topic that a broker has, or once had, on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Held {
+pub struct LogsOnDisk {
     /// Covers the broker's replicas among the partitions below this index.
     pub partitions: u32,
     /// The exceptions: partitions whose logs were never reported.
@@ -285,7 +285,7 @@ impl Acl {
     /// The superuser principal, whose profile is created with the cluster.
     pub const ADMINISTRATOR: &'static str = "admin";
     /// The wildcard principal, which matches every authenticated client.
-    pub const EVERYBODY: &'static str = "*";
+    pub const WILDCARD_PRINCIPAL: &'static str = "*";
 }
 
 impl Broker {
@@ -297,22 +297,22 @@ impl Broker {
 
 impl Partition {
     /// Returns the replicas that remain once an ongoing reassignment completes.
-    pub fn target(&self) -> impl Iterator<Item = BrokerId> + '_ {
+    pub fn target_replicas(&self) -> impl Iterator<Item = BrokerId> + '_ {
         self.replicas.iter().copied().filter(|id| !self.removing.contains(id))
     }
 
     /// Whether the metadata relies on this replica's log: it is in sync, eligible to lead, or a witness.
-    pub fn counts_on(&self, broker: BrokerId) -> bool {
+    pub fn relies_on_replica(&self, broker: BrokerId) -> bool {
         self.in_sync.contains(&broker) || self.eligible.contains(&broker) || self.witnesses.contains(&broker)
     }
 
     /// Whether this replica may join the ISR only after a witness has.
     pub fn awaits_witness(&self, broker: BrokerId) -> bool {
-        !self.counts_on(broker) && self.awaited().next().is_some()
+        !self.relies_on_replica(broker) && self.awaited_witnesses().next().is_some()
     }
 
     /// Returns the witnesses, one of which must confirm the leader by joining the ISR. Empty once one has.
-    pub fn awaited(&self) -> impl Iterator<Item = BrokerId> + '_ {
+    pub fn awaited_witnesses(&self) -> impl Iterator<Item = BrokerId> + '_ {
         self.witnesses.iter().copied().filter(|id| self.in_sync.len() == 1 && self.leader != Some(*id))
     }
 
@@ -320,7 +320,7 @@ impl Partition {
     pub fn lacks_witness(&self, image: &Image) -> bool {
         let is_able =
             |id| image.broker(id).is_some_and(|it| it.is_active() && it.state != BrokerState::Relieved);
-        self.awaited().next().is_some() && !self.awaited().any(is_able)
+        self.awaited_witnesses().next().is_some() && !self.awaited_witnesses().any(is_able)
     }
 
     /// Whether a reassignment is under way.
@@ -330,7 +330,7 @@ impl Partition {
 
     /// Whether a target replica is missing from the ISR.
     pub fn is_under_replicated(&self) -> bool {
-        self.target().any(|id| !self.in_sync.contains(&id))
+        self.target_replicas().any(|id| !self.in_sync.contains(&id))
     }
 }
 
@@ -342,21 +342,21 @@ impl Topic {
 
     /// Whether this replica's log must exist on the broker's disk: the broker has reported it before, and the
     /// replica is in sync, eligible or the only one.
-    pub fn is_held(&self, index: PartitionIndex, broker: BrokerId) -> bool {
+    pub fn expects_log_on_disk(&self, index: PartitionIndex, broker: BrokerId) -> bool {
         let is_counted = |partition: &Arc<Partition>| {
             partition.replicas.len() == 1
                 || partition.in_sync.contains(&broker)
                 || partition.eligible.contains(&broker)
         };
-        self.is_known_held(index, broker) && self.partition(index).is_some_and(is_counted)
+        self.has_reported_log(index, broker) && self.partition(index).is_some_and(is_counted)
     }
 
-    fn is_known_held(&self, index: PartitionIndex, broker: BrokerId) -> bool {
-        self.held.get(&broker).is_some_and(|held| held.has(index))
+    fn has_reported_log(&self, index: PartitionIndex, broker: BrokerId) -> bool {
+        self.held.get(&broker).is_some_and(|held| held.has_partition(index))
     }
 
     /// Whether the broker has reported the logs of all its replicas of this topic.
-    pub fn is_all_held(&self, broker: BrokerId) -> bool {
+    pub fn has_all_logs(&self, broker: BrokerId) -> bool {
         let is_replica = |index: &PartitionIndex| {
             self.partition(*index).is_some_and(|partition| partition.replicas.contains(&broker))
         };
@@ -366,16 +366,16 @@ impl Topic {
     }
 }
 
-impl Held {
-    fn has(&self, index: PartitionIndex) -> bool {
+impl LogsOnDisk {
+    fn has_partition(&self, index: PartitionIndex) -> bool {
         index.0 < self.partitions && !self.missing.contains(&index)
     }
 
     /// Merges a broker's report. A log reported once stays recorded, even if a later report lacks it.
-    pub(super) fn with(&self, partitions: u32, missing: &BTreeSet<PartitionIndex>) -> Held {
-        let reported = missing.iter().filter(|index| index.0 < partitions && !self.has(**index));
+    pub(super) fn merge_report(&self, partitions: u32, missing: &BTreeSet<PartitionIndex>) -> LogsOnDisk {
+        let reported = missing.iter().filter(|index| index.0 < partitions && !self.has_partition(**index));
         let not_covered = self.missing.iter().filter(|index| index.0 >= partitions);
-        Held {
+        LogsOnDisk {
             partitions: self.partitions.max(partitions),
             missing: reported.chain(not_covered).copied().collect(),
         }
@@ -447,7 +447,7 @@ impl Image {
     }
 
     /// The existing name closest to a mistyped one, if any is close.
-    pub fn nearest_name(&self, name: &str) -> Option<Arc<str>> {
+    pub fn closest_topic_name(&self, name: &str) -> Option<Arc<str>> {
         nearest(name, self.names.keys().map(|known| &**known)).map(Arc::from)
     }
 
@@ -472,14 +472,14 @@ impl Image {
         let is_given = |acl: &Acl| {
             let is_enough = acl.operation == operation || acl.operation == Operation::Administer;
             is_enough
-                && (acl.principal == principal || acl.principal == Acl::EVERYBODY)
+                && (acl.principal == principal || acl.principal == Acl::WILDCARD_PRINCIPAL)
                 && name.starts_with(&acl.prefix)
         };
         principal == Acl::ADMINISTRATOR || self.acls.iter().any(is_given)
     }
 
     /// Whether a broker is registered with this epoch now.
-    pub fn is_current(&self, id: BrokerId, epoch: u64) -> bool {
+    pub fn is_current_epoch(&self, id: BrokerId, epoch: u64) -> bool {
         self.brokers.get(&id).is_some_and(|broker| broker.epoch == epoch)
     }
 
@@ -494,7 +494,7 @@ impl Image {
     }
 
     /// Whether a broker of this id was removed from the cluster.
-    pub fn is_removed(&self, id: BrokerId) -> bool {
+    pub fn is_broker_removed(&self, id: BrokerId) -> bool {
         self.removed_brokers.contains(&id)
     }
 
@@ -519,18 +519,18 @@ impl Image {
     }
 
     /// The serial numbers of revoked certificates.
-    pub fn revoked(&self) -> impl ExactSizeIterator<Item = &Arc<[u8]>> {
+    pub fn revoked_serials(&self) -> impl ExactSizeIterator<Item = &Arc<[u8]>> {
         self.revoked.iter()
     }
 
     /// An image with the brokers and at most one topic. Copying it does not take longer as the cluster gets more topics.
-    pub(super) fn with_only(&self, id: TopicId) -> Image {
+    pub(super) fn with_only_topic(&self, id: TopicId) -> Image {
         let topics = self.topic(id).map(|topic| (id, Arc::clone(topic))).into_iter().collect();
         Image { brokers: self.brokers.clone(), topics, ..Image::default() }
     }
 
     /// Returns a copy with these records applied. They must have been decided on this image.
-    pub(super) fn after(&self, records: &[Record]) -> Image {
+    pub(super) fn with_records(&self, records: &[Record]) -> Image {
         let mut after = self.clone();
         for record in records {
             after.apply(record).expect("a record decided on an image fits that image");

@@ -10,9 +10,9 @@ use quire_protocol::rpc::metadata as stored;
 use quire_protocol::topic_config::{TopicConfig, TopicConfigError};
 use quire_protocol::{BrokerId, PartitionIndex, Timestamp, TopicId, limits};
 
-use super::{Acl, Broker, DeletedTopic, Held, Image, Partition, Token, Topic};
+use super::{Acl, Broker, DeletedTopic, Image, LogsOnDisk, Partition, Token, Topic};
 use crate::controller::logins::Logins;
-use crate::controller::records::{DecodeError, fixed, topic_id};
+use crate::controller::records::{DecodeError, decode_array, decode_topic_id};
 use crate::controller::{ConfigNotes, Level, TopicDefaults};
 
 /// The lowest snapshot version. Once the cluster's feature level is raised, the version is that level, so
@@ -114,7 +114,7 @@ impl Image {
             image.acls.insert(Acl::from_stored(Some(acl))?);
         }
         for token in snapshot.tokens {
-            let hash = fixed(&token.secret_hash, "secret hash")?;
+            let hash = decode_array(&token.secret_hash, "secret hash")?;
             image.tokens.insert(hash, Token::from_stored(&token)?);
         }
         Ok(image)
@@ -132,7 +132,7 @@ impl Image {
 
 impl Topic {
     pub(in crate::controller) fn to_stored(&self) -> stored::TopicImage {
-        let held = |(broker, held): (&BrokerId, &Held)| stored::Held {
+        let held = |(broker, held): (&BrokerId, &LogsOnDisk)| stored::Held {
             broker_id: broker.0,
             partitions: held.partitions,
             missing: held.missing.iter().map(|index| index.0).collect(),
@@ -162,10 +162,10 @@ impl Topic {
         let config: BTreeMap<String, String> = stored.config;
         let held = |held: stored::Held| {
             let missing = held.missing.into_iter().map(PartitionIndex).collect();
-            (BrokerId(held.broker_id), Held { partitions: held.partitions, missing })
+            (BrokerId(held.broker_id), LogsOnDisk { partitions: held.partitions, missing })
         };
         Ok(Topic {
-            id: topic_id(&stored.topic_id)?,
+            id: decode_topic_id(&stored.topic_id)?,
             name: stored.name.into(),
             replicas: stored.replicas,
             partitions,
@@ -190,7 +190,7 @@ impl DeletedTopic {
     }
 
     fn from_stored(stored: stored::DeletedTopic) -> Result<DeletedTopic, SnapshotError> {
-        let id: TopicId = topic_id(&stored.topic_id)?;
+        let id: TopicId = decode_topic_id(&stored.topic_id)?;
         Ok(DeletedTopic {
             id,
             name: stored.name.into(),
@@ -206,7 +206,7 @@ impl Token {
         let redeemed = if stored.redeemer.is_empty() {
             None
         } else {
-            Some((fixed(&stored.redeemer, "redeemer")?, BrokerId(stored.broker_id)))
+            Some((decode_array(&stored.redeemer, "redeemer")?, BrokerId(stored.broker_id)))
         };
         Ok(Token { expires_at: Timestamp(stored.expires_at), redeemed })
     }

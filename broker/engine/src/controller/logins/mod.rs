@@ -82,7 +82,7 @@ pub struct Rotation {
 
 /// A certificate that a broker has signed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Issued {
+pub struct IssuedCertificate {
     /// The series in the certificate.
     pub series: Series,
     /// When it expires.
@@ -106,9 +106,9 @@ pub enum LoginRequest {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum UserChange {
     /// Creates the user, with its first certificate.
-    Create(Issued),
+    Create(IssuedCertificate),
     /// Records another certificate.
-    Certify(Issued),
+    Certify(IssuedCertificate),
     /// Sets or replaces the password.
     SetPassword(Arc<Password>),
     /// Records that the user is connected.
@@ -162,7 +162,7 @@ impl Logins {
 
 impl User {
     /// Whether `seen_at` is old enough to write a new record.
-    pub fn needs_seen_update(&self, now: Timestamp) -> bool {
+    pub fn is_last_seen_stale(&self, now: Timestamp) -> bool {
         self.seen_at
             .is_none_or(|at| u128::from(at.0.abs_diff(now.0)) >= limits::USER_SEEN_INTERVAL.as_millis())
     }

@@ -8,7 +8,8 @@ use quire_protocol::rpc::controller::{self as sent, login_request::Body as Asked
 use quire_protocol::rpc::metadata::{self as stored, login_record::Body};
 
 use super::{
-    Issued, LoginRecord, LoginRequest, Logins, Password, Rotation, ScramKeys, Series, User, UserChange,
+    IssuedCertificate, LoginRecord, LoginRequest, Logins, Password, Rotation, ScramKeys, Series, User,
+    UserChange,
 };
 use crate::controller::records::DecodeError;
 
@@ -37,7 +38,7 @@ impl LoginRecord {
                 expires_at: user.expires_at.map(|at| at.0),
                 certified_at: user.certified_at.0,
                 seen_at: user.seen_at.map(|at| at.0),
-                password: user.password.as_deref().map(write_password),
+                password: user.password.as_deref().map(encode_password),
             }),
             LoginRecord::UserRemoved(name) => Body::UserRemoved(name.to_string()),
             LoginRecord::RotationSet(Some(Rotation { other, is_switched, since })) => {
@@ -60,7 +61,7 @@ impl LoginRecord {
                 expires_at: user.expires_at.map(Timestamp),
                 certified_at: Timestamp(user.certified_at),
                 seen_at: user.seen_at.map(Timestamp),
-                password: user.password.map(read_password).transpose()?,
+                password: user.password.map(decode_password).transpose()?,
             })),
             Body::UserRemoved(name) => LoginRecord::UserRemoved(name.into()),
             Body::RotationSet(stored::Rotation { other, is_switched, since }) => {
@@ -76,9 +77,9 @@ impl LoginRecord {
 }
 
 impl LoginRequest {
-    pub(crate) fn to_sent(&self) -> sent::LoginRequest {
+    pub(crate) fn to_wire(&self) -> sent::LoginRequest {
         let (user, body) = match self {
-            LoginRequest::User(name, change) => (name.as_str(), write_change(change)),
+            LoginRequest::User(name, change) => (name.as_str(), encode_user_change(change)),
             LoginRequest::BeginRotation(sealed) => ("", Asked::BeginRotation(sealed.to_vec())),
             LoginRequest::SwitchAuthority => ("", Asked::SwitchAuthority(true)),
             LoginRequest::EndRotation => ("", Asked::EndRotation(true)),
@@ -86,8 +87,8 @@ impl LoginRequest {
         sent::LoginRequest { user: user.to_owned(), body: Some(body) }
     }
 
-    pub(crate) fn from_sent(request: sent::LoginRequest) -> Result<LoginRequest, DecodeError> {
-        let read = |sent: sent::IssuedCertificate| Issued {
+    pub(crate) fn from_wire(request: sent::LoginRequest) -> Result<LoginRequest, DecodeError> {
+        let read = |sent: sent::IssuedCertificate| IssuedCertificate {
             series: Series(sent.series),
             expires_at: Timestamp(sent.expires_at),
         };
@@ -95,7 +96,7 @@ impl LoginRequest {
         Ok(match request.body.ok_or(DecodeError::Unknown)? {
             Asked::Create(issued) => of_user(UserChange::Create(read(issued))),
             Asked::Certify(issued) => of_user(UserChange::Certify(read(issued))),
-            Asked::SetPassword(password) => of_user(UserChange::SetPassword(read_password(password)?)),
+            Asked::SetPassword(password) => of_user(UserChange::SetPassword(decode_password(password)?)),
             Asked::Seen(_) => of_user(UserChange::Seen),
             Asked::Revoke(series) => of_user(UserChange::Revoke(Series(series))),
             Asked::Delete(_) => of_user(UserChange::Delete),
@@ -106,22 +107,22 @@ impl LoginRequest {
     }
 }
 
-fn write_change(change: &UserChange) -> Asked {
-    let write = |issued: &Issued| sent::IssuedCertificate {
+fn encode_user_change(change: &UserChange) -> Asked {
+    let write = |issued: &IssuedCertificate| sent::IssuedCertificate {
         series: issued.series.0,
         expires_at: issued.expires_at.0,
     };
     match change {
         UserChange::Create(issued) => Asked::Create(write(issued)),
         UserChange::Certify(issued) => Asked::Certify(write(issued)),
-        UserChange::SetPassword(password) => Asked::SetPassword(write_password(password)),
+        UserChange::SetPassword(password) => Asked::SetPassword(encode_password(password)),
         UserChange::Seen => Asked::Seen(true),
         UserChange::Revoke(series) => Asked::Revoke(series.0),
         UserChange::Delete => Asked::Delete(true),
     }
 }
 
-fn write_password(password: &Password) -> stored::Password {
+fn encode_password(password: &Password) -> stored::Password {
     let Password { salt, iterations, sha256, sha512 } = password.clone();
     stored::Password {
         salt,
@@ -133,7 +134,7 @@ fn write_password(password: &Password) -> stored::Password {
     }
 }
 
-fn read_password(password: stored::Password) -> Result<Arc<Password>, DecodeError> {
+fn decode_password(password: stored::Password) -> Result<Arc<Password>, DecodeError> {
     Ok(Arc::new(Password {
         salt: password.salt,
         iterations: NonZeroU32::new(password.iterations).ok_or(DecodeError::Field("iteration count"))?,

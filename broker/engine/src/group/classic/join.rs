@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use quire_protocol::{group_name, limits};
 
-use super::request::{ClassicResponse, JoinGroup, Joined, JoinedMember};
-use super::subscription::{self, CONSUMER};
-use super::{Transition, owned};
+use super::request::{ClassicResponse, JoinGroup, JoinResponse, JoinedMember};
+use super::subscription::{self, CONSUMER_PROTOCOL_TYPE};
+use super::{GroupTransition, copy_bytes};
 use crate::Random;
 use crate::coordination::RequestId;
 use crate::group::CoordinatorError;
-use crate::group::heartbeat::{check_text, too_many, whole_millis};
+use crate::group::heartbeat::{check_text, too_many_error, whole_millis};
 use crate::group::records::{ClassicMember, ClassicProtocol, MemberProtocol, Phase};
 use crate::group::state::GroupKind;
 use crate::mutant::{self, Mutant};
 
 /// The length of a member id's random suffix, with its hyphen.
-const ID_BYTES: usize = 33;
+const MEMBER_ID_SUFFIX_LEN: usize = 33;
 
-struct Joiner {
+struct JoiningMember {
     member: Arc<str>,
     /// The member that had the instance id before.
     replaces: Option<Arc<str>>,
 }
 
-impl Transition<'_> {
+impl GroupTransition<'_> {
     /// Handles a join. Returns `None` if the response must wait for the next generation.
     pub(super) fn join(
         &mut self,
@@ -33,14 +33,14 @@ impl Transition<'_> {
         id: RequestId,
         request: JoinGroup,
     ) -> Result<Option<ClassicResponse>, CoordinatorError> {
-        check(&request)?;
+        validate_join(&request)?;
         self.check_group(&request)?;
-        let Joiner { member, replaces } = self.identify(random, &request)?;
+        let JoiningMember { member, replaces } = self.resolve_member_id(random, &request)?;
         let before = self.members().get(replaces.as_ref().unwrap_or(&member)).cloned();
         self.check_protocols(replaces.as_ref().unwrap_or(&member), &request)?;
         let assignment = before.as_ref().and_then(|before| before.assignment.clone());
         let record = ClassicMember { assignment, ..member_record(&request) };
-        self.check_fits(before.as_ref(), &record)?;
+        self.check_member_fits(before.as_ref(), &record)?;
         let phase = self.phase();
         let is_current = before.is_some_and(|before| match (phase, &replaces) {
             (Phase::Stable, Some(_)) => self.can_keep_assignment(&before, &record),
@@ -55,12 +55,12 @@ impl Transition<'_> {
         }
         let was_leader = replaces.as_ref().is_some_and(|before| self.is_leader(before));
         match &replaces {
-            Some(before) => self.replace(before, &member, record),
+            Some(before) => self.replace_static_member(before, &member, record),
             None => self.put_member(&member, Some(record)),
         }
         if is_current {
             self.timers.record_join(self.now.time, &member);
-            let mut joined = self.joined(&member);
+            let mut joined = self.join_response(&member);
             if was_leader {
                 // As leader it would compute an assignment that no member fetches.
                 joined.skip_assignment = request.can_skip_assignment;
@@ -72,7 +72,7 @@ impl Transition<'_> {
             return Ok(Some(ClassicResponse::Joined(joined)));
         }
         if let Some(earlier) = self.timers.park_join(self.now.time, &member, id) {
-            let error = self.rebalancing();
+            let error = self.rebalancing_error();
             self.respond(earlier, Err(error));
         }
         self.end_joining_if_complete();
@@ -89,7 +89,7 @@ impl Transition<'_> {
             if self.now.has_older_brokers {
                 return Err(CoordinatorError::OlderBrokers);
             }
-            return match state.is_gone() {
+            return match state.has_no_records() {
                 true => self.change.groups.check_can_create_group(&request.principal),
                 false => Ok(()),
             };
@@ -101,20 +101,25 @@ impl Transition<'_> {
         Ok(())
     }
 
-    fn identify(&mut self, random: &mut dyn Random, request: &JoinGroup) -> Result<Joiner, CoordinatorError> {
+    fn resolve_member_id(
+        &mut self,
+        random: &mut dyn Random,
+        request: &JoinGroup,
+    ) -> Result<JoiningMember, CoordinatorError> {
         let JoinGroup { member, instance, .. } = request;
         let holder =
             instance.as_ref().and_then(|instance| self.change.state().instances.get(instance)).cloned();
         if member.is_empty() {
             let name = instance.as_ref().unwrap_or(&request.client);
-            let name = &name[..name.floor_char_boundary(limits::GROUP_MEMBER_ID_BYTES_MAX - ID_BYTES)];
+            let name =
+                &name[..name.floor_char_boundary(limits::GROUP_MEMBER_ID_BYTES_MAX - MEMBER_ID_SUFFIX_LEN)];
             let member: Arc<str> = format!("{name}-{:032x}", u128::from_be_bytes(random.next_id())).into();
             if instance.is_none() && request.needs_id {
-                let until = self.now.time + session(request);
+                let until = self.now.time + session_timeout(request);
                 self.ids.insert(self.now.time, member.clone(), until);
                 return Err(CoordinatorError::MemberIdRequired { member });
             }
-            return Ok(Joiner { member, replaces: holder });
+            return Ok(JoiningMember { member, replaces: holder });
         }
         if let (Some(instance), Some(holder)) = (instance, &holder)
             && holder != member
@@ -128,8 +133,10 @@ impl Transition<'_> {
             Some(false) => {
                 Err(CoordinatorError::WrongPrincipal { group: request.group.clone(), member: member.clone() })
             }
-            None if instance.is_some() || !self.ids.take(self.now.time, member) => Err(self.unknown(member)),
-            _ => Ok(Joiner { member: member.clone(), replaces: None }),
+            None if instance.is_some() || !self.ids.take(self.now.time, member) => {
+                Err(self.unknown_member_error(member))
+            }
+            _ => Ok(JoiningMember { member: member.clone(), replaces: None }),
         }
     }
 
@@ -147,14 +154,14 @@ impl Transition<'_> {
         Err(CoordinatorError::OtherProtocol { group: request.group.clone(), have })
     }
 
-    fn check_fits(
+    fn check_member_fits(
         &self,
         before: Option<&ClassicMember>,
         record: &ClassicMember,
     ) -> Result<(), CoordinatorError> {
         let (count, max) = (self.members().len(), self.change.groups.settings.members_max);
         if before.is_none() && count >= max {
-            return Err(too_many("members", count + 1, max));
+            return Err(too_many_error("members", count + 1, max));
         }
         let known = before.map_or(0, ClassicMember::stored_bytes);
         self.change.groups.check_quota(
@@ -173,17 +180,19 @@ impl Transition<'_> {
     fn can_keep_assignment(&self, before: &ClassicMember, after: &ClassicMember) -> bool {
         let Some(protocol) = self.protocol() else { return false };
         let others = self.members().values().filter(|member| *member != before);
-        select(others.chain([after])) == Some(protocol.protocol.clone())
-            && (*protocol.protocol_type != *CONSUMER || {
+        select_protocol(others.chain([after])) == Some(protocol.protocol.clone())
+            && (*protocol.protocol_type != *CONSUMER_PROTOCOL_TYPE || {
                 let topics = |member: &ClassicMember| {
-                    member.metadata(&protocol.protocol).and_then(|metadata| subscription::topics(metadata))
+                    member
+                        .metadata(&protocol.protocol)
+                        .and_then(|metadata| subscription::decode_topics(metadata))
                 };
                 topics(before) == topics(after)
             })
     }
 
     /// Replaces a static member by a new process with the same instance id.
-    fn replace(&mut self, before: &Arc<str>, after: &Arc<str>, record: ClassicMember) {
+    fn replace_static_member(&mut self, before: &Arc<str>, after: &Arc<str>, record: ClassicMember) {
         let instance = record.instance.clone().unwrap_or_default();
         let error = CoordinatorError::InstanceInUse { instance, member: after.clone() };
         self.reject_parked(before, &error);
@@ -214,7 +223,7 @@ impl Transition<'_> {
         let is_back =
             self.members().contains_key(&protocol.leader) && self.timers.has_joined(&protocol.leader);
         let leader = if is_back { protocol.leader } else { first };
-        let selected = select(self.members().values());
+        let selected = select_protocol(self.members().values());
         let selected = selected.expect("a member joins only with a protocol that all others support");
         let generation = self.generation().next();
         let begun = ClassicProtocol { phase: Phase::Syncing, protocol: selected, leader, ..protocol };
@@ -225,13 +234,13 @@ impl Transition<'_> {
         self.timers.since = self.now.time;
         for (member, id) in self.timers.take_joins() {
             self.timers.record_join(self.now.time, &member);
-            let joined = self.joined(&member);
+            let joined = self.join_response(&member);
             self.respond(id, Ok(ClassicResponse::Joined(joined)));
         }
     }
 
     /// Builds a member's `JoinGroup` response for the current generation.
-    fn joined(&self, member: &Arc<str>) -> Joined {
+    fn join_response(&self, member: &Arc<str>) -> JoinResponse {
         let ClassicProtocol { protocol_type, protocol, leader, .. } =
             self.protocol().expect("a group with classic members is a classic one").clone();
         let seen = |(id, member): (&Arc<str>, &ClassicMember)| JoinedMember {
@@ -243,7 +252,7 @@ impl Transition<'_> {
             true => self.members().iter().map(seen).collect(),
             false => Vec::new(),
         };
-        Joined {
+        JoinResponse {
             member: member.clone(),
             generation: self.generation(),
             protocol_type,
@@ -256,7 +265,7 @@ impl Transition<'_> {
 }
 
 /// Selects the protocol: each member votes for its favourite among those that all support.
-fn select<'a>(members: impl Iterator<Item = &'a ClassicMember>) -> Option<Arc<str>> {
+fn select_protocol<'a>(members: impl Iterator<Item = &'a ClassicMember>) -> Option<Arc<str>> {
     let members: Vec<&ClassicMember> = members.collect();
     let is_common = |name: &str| members.iter().all(|member| member.metadata(name).is_some());
     let preferred = |member: &&ClassicMember| {
@@ -268,28 +277,30 @@ fn select<'a>(members: impl Iterator<Item = &'a ClassicMember>) -> Option<Arc<st
     votes.iter().rev().max_by_key(|name| count(name)).cloned()
 }
 
-fn session(request: &JoinGroup) -> Duration {
+fn session_timeout(request: &JoinGroup) -> Duration {
     whole_millis(request.session.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_SESSION_MAX))
 }
 
 fn member_record(request: &JoinGroup) -> ClassicMember {
     let protocols = request.protocols.iter();
-    let protocols = protocols
-        .map(|protocol| MemberProtocol { name: protocol.name.clone(), metadata: owned(&protocol.metadata) });
+    let protocols = protocols.map(|protocol| MemberProtocol {
+        name: protocol.name.clone(),
+        metadata: copy_bytes(&protocol.metadata),
+    });
     let rebalance = request.rebalance.clamp(limits::GROUP_SESSION_MIN, limits::GROUP_REBALANCE_MAX);
     ClassicMember {
         instance: request.instance.clone(),
         client: request.client.clone(),
         host: request.host.clone(),
         principal: request.principal.clone(),
-        session: session(request),
+        session: session_timeout(request),
         rebalance: whole_millis(rebalance),
         protocols: protocols.collect(),
         assignment: None,
     }
 }
 
-fn check(request: &JoinGroup) -> Result<(), CoordinatorError> {
+fn validate_join(request: &JoinGroup) -> Result<(), CoordinatorError> {
     if request.group.is_empty() {
         return Err(group_name::GroupNameError::Empty.into());
     }
@@ -304,7 +315,7 @@ fn check(request: &JoinGroup) -> Result<(), CoordinatorError> {
         return Err(CoordinatorError::Invalid("a member that joins names a protocol type and its protocols"));
     }
     if protocols.len() > limits::GROUP_PROTOCOLS_MAX {
-        return Err(too_many("protocols of a member", protocols.len(), limits::GROUP_PROTOCOLS_MAX));
+        return Err(too_many_error("protocols of a member", protocols.len(), limits::GROUP_PROTOCOLS_MAX));
     }
     for protocol in protocols {
         check_text("protocol's name", &protocol.name, limits::GROUP_TEXT_BYTES_MAX)?;

@@ -39,10 +39,10 @@ use crate::coordination::{Now, RequestId};
 use crate::mutant::{self, Mutant};
 use crate::{Random, Time};
 use request::{ClassicRequest, ClassicResponse};
-use timers::{GroupTimers, Parked};
+use timers::{GroupTimers, ParkedRequest};
 
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
+pub(super) struct TransitionOutput {
     /// Records to commit, in this order. They are already applied.
     pub(super) records: Vec<Record>,
     /// Responses to send once the records are committed.
@@ -101,9 +101,9 @@ impl ClassicTimers {
         random: &mut dyn Random,
         id: RequestId,
         request: ClassicRequest,
-    ) -> Outcome {
+    ) -> TransitionOutput {
         let group = request.group().clone();
-        let mut transition = Transition::of(self, groups, now, &group);
+        let mut transition = GroupTransition::of(self, groups, now, &group);
         transition.may_be_due_earlier = matches!(request, ClassicRequest::Join(_));
         let response = match request {
             ClassicRequest::Join(request) => transition.join(random, id, request),
@@ -124,9 +124,14 @@ impl ClassicTimers {
     }
 
     /// Restarts a group's timers, after a load or a pause. Every member gets a full session.
-    pub(super) fn resume(&mut self, groups: &mut Groups, now: Now, group: &Arc<str>) -> Outcome {
-        let mut transition = Transition::of(self, groups, now, group);
-        transition.resume();
+    pub(super) fn restart_timers(
+        &mut self,
+        groups: &mut Groups,
+        now: Now,
+        group: &Arc<str>,
+    ) -> TransitionOutput {
+        let mut transition = GroupTransition::of(self, groups, now, group);
+        transition.restart_timers();
         transition.finish()
     }
 
@@ -142,30 +147,30 @@ impl ClassicTimers {
     }
 
     /// Handles the earliest deadline that has passed, and returns its group.
-    pub(super) fn expire(&mut self, groups: &mut Groups, now: Now) -> Option<(Arc<str>, Outcome)> {
+    pub(super) fn expire(&mut self, groups: &mut Groups, now: Now) -> Option<(Arc<str>, TransitionOutput)> {
         let (_, group) = self.due.first().filter(|(due, _)| *due <= now.time)?.clone();
-        let mut transition = Transition::of(self, groups, now, &group);
-        transition.expire();
+        let mut transition = GroupTransition::of(self, groups, now, &group);
+        transition.expire_members();
         let outcome = transition.finish();
         Some((group, outcome))
     }
 
     /// Returns when a group's current rebalance phase started.
-    pub(super) fn since(&self, group: &str) -> Option<Time> {
+    pub(super) fn phase_started_at(&self, group: &str) -> Option<Time> {
         Some(self.groups.get(group)?.since)
     }
 
     /// Returns when a member was last known to be alive.
     pub(super) fn last_seen(&self, now: Time, group: &str, member: &str) -> Option<Time> {
-        Some(self.groups.get(group)?.members.get(member)?.alive_at(now))
+        Some(self.groups.get(group)?.members.get(member)?.last_alive_at(now))
     }
 }
 
-struct Transition<'a> {
+struct GroupTransition<'a> {
     change: GroupUpdate<'a>,
     timers: GroupTimers,
     now: Now,
-    outcome: Outcome,
+    outcome: TransitionOutput,
     /// Whether some deadline may be earlier than before.
     may_be_due_earlier: bool,
     due: &'a mut BTreeSet<(Time, Arc<str>)>,
@@ -173,24 +178,24 @@ struct Transition<'a> {
     ids: &'a mut PendingMemberIds,
 }
 
-impl<'a> Transition<'a> {
+impl<'a> GroupTransition<'a> {
     fn of(
         timers_by_group: &'a mut ClassicTimers,
         groups: &'a mut Groups,
         now: Now,
         group: &Arc<str>,
-    ) -> Transition<'a> {
+    ) -> GroupTransition<'a> {
         let ClassicTimers { groups: known, due, ids } = timers_by_group;
         let timers = known.remove(group).unwrap_or_default();
         if let Some(at) = timers.due {
             due.remove(&(at, group.clone()));
         }
         let change = GroupUpdate::of(groups, group, now.wall);
-        Transition {
+        GroupTransition {
             change,
             timers,
             now,
-            outcome: Outcome::default(),
+            outcome: TransitionOutput::default(),
             may_be_due_earlier: true,
             due,
             timers_by_group: known,
@@ -199,12 +204,12 @@ impl<'a> Transition<'a> {
     }
 
     /// Stores the group's timers again, unless it has no classic members left.
-    fn finish(mut self) -> Outcome {
+    fn finish(mut self) -> TransitionOutput {
         let state = self.change.state();
         // Heartbeats only postpone deadlines, so the stored one remains a lower bound.
         if self.may_be_due_earlier || !self.change.records.is_empty() {
             self.timers.members.retain(|member, _| state.classic().contains_key(member));
-            self.timers.due = self.timers.next_due(self.now.time, state.classic(), self.phase());
+            self.timers.due = self.timers.next_deadline(self.now.time, state.classic(), self.phase());
         }
         if !state.classic().is_empty() {
             let id = self.change.id.clone();
@@ -266,15 +271,15 @@ impl<'a> Transition<'a> {
         let Some(timers) = self.timers.members.get_mut(member) else { return };
         // The member was alive while it waited, and gets a full session for its next request.
         timers.last_seen = self.now.time;
-        let responses = timers.take_parked().map(|Parked { id, .. }| (id, Err(error.clone())));
+        let responses = timers.take_parked().map(|ParkedRequest { id, .. }| (id, Err(error.clone())));
         self.outcome.responses.extend(responses);
     }
 
-    fn rebalancing(&self) -> CoordinatorError {
+    fn rebalancing_error(&self) -> CoordinatorError {
         CoordinatorError::Rebalancing { group: self.change.id.clone() }
     }
 
-    fn unknown(&self, member: &Arc<str>) -> CoordinatorError {
+    fn unknown_member_error(&self, member: &Arc<str>) -> CoordinatorError {
         CoordinatorError::UnknownMember { group: self.change.id.clone(), member: member.clone() }
     }
 
@@ -287,7 +292,7 @@ impl<'a> Transition<'a> {
         self.timers.since = self.now.time;
         self.timers.joins_since = self.now.time;
         self.timers.joins_until = self.now.time + delay;
-        let error = self.rebalancing();
+        let error = self.rebalancing_error();
         if !mutant::is_on(Mutant::RefuseParkedAssignments) {
             let members: Vec<Arc<str>> = self.timers.members.keys().cloned().collect();
             members.iter().for_each(|member| self.reject_parked(member, &error));
@@ -302,14 +307,14 @@ impl<'a> Transition<'a> {
     }
 
     /// Removes members. The others rebalance.
-    fn remove(&mut self, gone: &BTreeSet<Arc<str>>) {
+    fn remove_members(&mut self, gone: &BTreeSet<Arc<str>>) {
         let Some(protocol) = self.protocol().cloned() else { return };
         let is_last = self.members().keys().all(|member| gone.contains(member));
         if !is_last && protocol.phase != Phase::Joining && !gone.is_empty() {
             self.start_rebalance(&protocol.protocol_type);
         }
         for member in gone {
-            let error = self.unknown(member);
+            let error = self.unknown_member_error(member);
             self.reject_parked(member, &error);
             self.put_member(member, None);
         }
@@ -321,21 +326,21 @@ impl<'a> Transition<'a> {
         }
     }
 
-    fn expire(&mut self) {
+    fn expire_members(&mut self) {
         let now = self.now.time;
         let phase = self.phase();
-        let overdue = self.timers.overdue(now, self.members(), phase);
+        let overdue = self.timers.overdue_members(now, self.members(), phase);
         self.outcome.removed.extend(overdue.iter().map(|(member, why)| (member.clone(), *why)));
         let gone: BTreeSet<Arc<str>> = overdue.into_keys().collect();
         if gone.is_empty() {
             self.end_joining_if_complete();
         } else {
-            self.remove(&gone);
+            self.remove_members(&gone);
         }
     }
 
     /// Restarts the timers. In a group that is Joining, removes the members that never had an assignment.
-    fn resume(&mut self) {
+    fn restart_timers(&mut self) {
         let phase = self.phase();
         self.timers = GroupTimers::of(self.now.time, self.members().keys(), phase);
         let is_new = |(_, member): &(&Arc<str>, &ClassicMember)| {
@@ -346,7 +351,7 @@ impl<'a> Transition<'a> {
         let lacks_time = self.members().is_empty()
             && self.change.state().record.as_ref().is_some_and(|record| record.empty_since.is_none());
         if !new.is_empty() || lacks_time {
-            self.remove(&new);
+            self.remove_members(&new);
         }
     }
 
@@ -364,7 +369,7 @@ impl<'a> Transition<'a> {
 }
 
 /// Copies a client's bytes, which may be a slice of a large buffer that the member would keep in memory.
-fn owned(bytes: &Bytes) -> Bytes {
+fn copy_bytes(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 

@@ -58,7 +58,7 @@ pub struct JoinGroup {
     /// Whether a new dynamic member must repeat its request with the id from
     /// [`CoordinatorError::MemberIdRequired`]. True from request version 4 on.
     pub needs_id: bool,
-    /// Whether the member understands [`Joined::skip_assignment`]. True from request version 9 on.
+    /// Whether the member understands [`JoinResponse::skip_assignment`]. True from request version 9 on.
     pub can_skip_assignment: bool,
 }
 
@@ -99,9 +99,9 @@ pub struct LeavingMember {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClassicResponse {
     /// The member is part of a generation.
-    Joined(Joined),
+    Joined(JoinResponse),
     /// The member's assignment.
-    Synced(Synced),
+    Synced(SyncResponse),
     /// The heartbeat was accepted.
     Alive,
     /// The result for each leaving member, in the order of the request.
@@ -110,7 +110,7 @@ pub enum ClassicResponse {
 
 /// A `JoinGroup` response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinResponse {
     /// The member's id.
     pub member: Arc<str>,
     /// The generation.
@@ -140,7 +140,7 @@ pub struct JoinedMember {
 
 /// A `SyncGroup` response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Synced {
+pub struct SyncResponse {
     /// The group's protocol type.
     pub protocol_type: Arc<str>,
     /// The protocol of this generation.

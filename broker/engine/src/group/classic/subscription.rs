@@ -17,27 +17,27 @@ use crate::group::records::{ClassicMember, ClassicProtocol};
 use crate::group::topics::{Partitions, Topics};
 
 /// The protocol type of consumers.
-pub const CONSUMER: &str = "consumer";
+pub const CONSUMER_PROTOCOL_TYPE: &str = "consumer";
 
 /// Decodes the topics of a member's metadata; `None` if it is not a subscription.
-pub fn topics(metadata: &[u8]) -> Option<BTreeSet<Arc<str>>> {
-    let mut fields = Fields(metadata);
-    fields.version()?;
+pub fn decode_topics(metadata: &[u8]) -> Option<BTreeSet<Arc<str>>> {
+    let mut fields = FieldReader(metadata);
+    fields.read_version()?;
     let mut topics = BTreeSet::new();
-    for _ in 0..fields.count()? {
-        topics.insert(fields.text()?.into());
+    for _ in 0..fields.read_count()? {
+        topics.insert(fields.read_string()?.into());
     }
     Some(topics)
 }
 
 /// Decodes an assignment's partitions, skipping unknown topics; `None` if it is not a consumer's.
-pub fn partitions(assignment: &[u8], topics: &Topics) -> Option<Partitions> {
-    let mut fields = Fields(assignment);
-    fields.version()?;
+pub fn decode_partitions(assignment: &[u8], topics: &Topics) -> Option<Partitions> {
+    let mut fields = FieldReader(assignment);
+    fields.read_version()?;
     let mut partitions = Partitions::new();
-    for _ in 0..fields.count()? {
-        let topic = topics.named(fields.text()?);
-        for _ in 0..fields.count()? {
+    for _ in 0..fields.read_count()? {
+        let topic = topics.by_name(fields.read_string()?);
+        for _ in 0..fields.read_count()? {
             let partition = PartitionIndex(u32::from_be_bytes(fields.take()?));
             partitions.extend(topic.map(|topic| TopicPartition { topic: topic.id, partition }));
         }
@@ -53,32 +53,32 @@ impl ClassicMember {
 
     /// Returns the topics that the member subscribes to; none if it is not a consumer.
     pub fn topics(&self, protocol: &ClassicProtocol) -> BTreeSet<Arc<str>> {
-        let is_consumer = &*protocol.protocol_type == CONSUMER;
+        let is_consumer = &*protocol.protocol_type == CONSUMER_PROTOCOL_TYPE;
         let current = self.metadata(&protocol.protocol);
         let metadata = current.or_else(|| self.protocols.first().map(|first| &first.metadata));
-        metadata.filter(|_| is_consumer).and_then(|metadata| topics(metadata)).unwrap_or_default()
+        metadata.filter(|_| is_consumer).and_then(|metadata| decode_topics(metadata)).unwrap_or_default()
     }
 }
 
 /// Decodes fields from the front of a buffer. Never allocates for a count that the input does not back.
-struct Fields<'a>(&'a [u8]);
+struct FieldReader<'a>(&'a [u8]);
 
-impl<'a> Fields<'a> {
+impl<'a> FieldReader<'a> {
     fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
         Some(*field)
     }
 
-    fn version(&mut self) -> Option<i16> {
+    fn read_version(&mut self) -> Option<i16> {
         Some(i16::from_be_bytes(self.take()?)).filter(|version| *version >= 0)
     }
 
-    fn count(&mut self) -> Option<u32> {
+    fn read_count(&mut self) -> Option<u32> {
         u32::try_from(i32::from_be_bytes(self.take()?)).ok()
     }
 
-    fn text(&mut self) -> Option<&'a str> {
+    fn read_string(&mut self) -> Option<&'a str> {
         let length = usize::try_from(i16::from_be_bytes(self.take()?)).ok()?;
         let (text, rest) = self.0.split_at_checked(length)?;
         self.0 = rest;

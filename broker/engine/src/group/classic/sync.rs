@@ -6,13 +6,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quire_protocol::limits;
 
-use super::request::{ClassicHeartbeat, ClassicResponse, LeaveGroup, LeavingMember, SyncGroup, Synced};
-use super::{Transition, owned};
+use super::request::{ClassicHeartbeat, ClassicResponse, LeaveGroup, LeavingMember, SyncGroup, SyncResponse};
+use super::{GroupTransition, copy_bytes};
 use crate::coordination::RequestId;
 use crate::group::records::{ClassicMember, ClassicProtocol, Phase};
 use crate::group::{CoordinatorError, heartbeat};
 
-impl Transition<'_> {
+impl GroupTransition<'_> {
     /// Handles a sync. Returns `None` if the response must wait for the leader's assignment.
     pub(super) fn sync(
         &mut self,
@@ -21,7 +21,7 @@ impl Transition<'_> {
     ) -> Result<Option<ClassicResponse>, CoordinatorError> {
         let member = &request.sender.member;
         self.check_sender(&request.sender)?;
-        let protocol = self.protocol().ok_or_else(|| self.unknown(member))?.clone();
+        let protocol = self.protocol().ok_or_else(|| self.unknown_member_error(member))?.clone();
         let is_other = |given: &Option<Arc<str>>, have| given.as_ref().is_some_and(|given| given != have);
         if is_other(&request.protocol_type, &protocol.protocol_type)
             || is_other(&request.protocol, &protocol.protocol)
@@ -30,28 +30,28 @@ impl Transition<'_> {
             return Err(CoordinatorError::OtherProtocol { group: request.group, have });
         }
         match protocol.phase {
-            Phase::Joining => return Err(self.rebalancing()),
+            Phase::Joining => return Err(self.rebalancing_error()),
             Phase::Stable => {
                 self.timers.record_sync(member);
-                return Ok(Some(self.synced(member)));
+                return Ok(Some(self.sync_response(member)));
             }
             Phase::Syncing => {}
         }
         if *member == protocol.leader {
-            self.assign(&protocol, request.assignments)?;
+            self.store_assignment(&protocol, request.assignments)?;
             self.timers.record_sync(member);
-            return Ok(Some(self.synced(member)));
+            return Ok(Some(self.sync_response(member)));
         }
         self.timers.record_sync(member);
         if let Some(earlier) = self.timers.park_sync(self.now.time, member, id) {
-            let error = self.rebalancing();
+            let error = self.rebalancing_error();
             self.respond(earlier, Err(error));
         }
         Ok(None)
     }
 
     /// Stores the leader's assignment, and responds to the parked syncs.
-    fn assign(
+    fn store_assignment(
         &mut self,
         protocol: &ClassicProtocol,
         assignments: Vec<(Arc<str>, Bytes)>,
@@ -65,7 +65,8 @@ impl Transition<'_> {
             .members()
             .iter()
             .map(|(id, member)| {
-                let assignment = Some(assignments.remove(id).map(|bytes| owned(&bytes)).unwrap_or_default());
+                let assignment =
+                    Some(assignments.remove(id).map(|bytes| copy_bytes(&bytes)).unwrap_or_default());
                 (id.clone(), ClassicMember { assignment, ..member.clone() })
             })
             .collect();
@@ -79,17 +80,17 @@ impl Transition<'_> {
         self.put_group(self.generation(), ClassicProtocol { phase: Phase::Stable, ..protocol.clone() });
         for (member, id) in self.timers.take_syncs() {
             self.timers.keep_alive(self.now.time, &member);
-            let response = self.synced(&member);
+            let response = self.sync_response(&member);
             self.respond(id, Ok(response));
         }
         Ok(())
     }
 
-    fn synced(&self, member: &str) -> ClassicResponse {
+    fn sync_response(&self, member: &str) -> ClassicResponse {
         let ClassicProtocol { protocol_type, protocol, .. } =
             self.protocol().expect("a group with classic members is a classic one").clone();
         let assignment = self.members().get(member).and_then(|member| member.assignment.clone());
-        ClassicResponse::Synced(Synced {
+        ClassicResponse::Synced(SyncResponse {
             protocol_type,
             protocol,
             assignment: assignment.unwrap_or_default(),
@@ -102,7 +103,7 @@ impl Transition<'_> {
     ) -> Result<ClassicResponse, CoordinatorError> {
         self.check_sender(&request.sender)?;
         match self.phase() {
-            Phase::Joining => Err(self.rebalancing()),
+            Phase::Joining => Err(self.rebalancing_error()),
             Phase::Syncing | Phase::Stable => Ok(ClassicResponse::Alive),
         }
     }
@@ -111,25 +112,28 @@ impl Transition<'_> {
     pub(super) fn leave(&mut self, request: &LeaveGroup) -> Result<ClassicResponse, CoordinatorError> {
         if request.members.len() > limits::GROUP_MEMBERS_MAX {
             let (what, given) = ("members that leave", request.members.len());
-            return Err(heartbeat::too_many(what, given, limits::GROUP_MEMBERS_MAX));
+            return Err(heartbeat::too_many_error(what, given, limits::GROUP_MEMBERS_MAX));
         }
         let mut gone = BTreeSet::new();
         let outcomes = request.members.iter().map(|leaver| {
-            let member = self.leaving(leaver)?;
+            let member = self.resolve_leaving_member(leaver)?;
             match member.is_some_and(|member| !gone.insert(member)) {
-                true => Err(self.unknown(&leaver.member)),
+                true => Err(self.unknown_member_error(&leaver.member)),
                 false => Ok(()),
             }
         });
         let outcomes = outcomes.collect();
         if !gone.is_empty() {
-            self.remove(&gone);
+            self.remove_members(&gone);
         }
         Ok(ClassicResponse::Left(outcomes))
     }
 
     /// Resolves a leaving member to its id; `None` if it was issued an id but has not joined yet.
-    fn leaving(&mut self, leaver: &LeavingMember) -> Result<Option<Arc<str>>, CoordinatorError> {
+    fn resolve_leaving_member(
+        &mut self,
+        leaver: &LeavingMember,
+    ) -> Result<Option<Arc<str>>, CoordinatorError> {
         let LeavingMember { member, instance } = leaver;
         if let Some(instance) = instance {
             let holder = self.change.state().instances.get(instance);
@@ -139,7 +143,7 @@ impl Transition<'_> {
                 Some(holder) => {
                     Err(CoordinatorError::InstanceInUse { instance: instance.clone(), member: holder })
                 }
-                None => Err(self.unknown(member)),
+                None => Err(self.unknown_member_error(member)),
             };
         }
         if self.ids.take(self.now.time, member) {
@@ -147,7 +151,7 @@ impl Transition<'_> {
         }
         match self.members().contains_key(member) {
             true => Ok(Some(member.clone())),
-            false => Err(self.unknown(member)),
+            false => Err(self.unknown_member_error(member)),
         }
     }
 }

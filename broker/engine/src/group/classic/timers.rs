@@ -19,7 +19,7 @@ use crate::group::state::ClassicMembers;
 
 /// A request whose response waits for a later event.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Parked {
+pub(super) struct ParkedRequest {
     pub(super) id: RequestId,
     since: Time,
 }
@@ -27,8 +27,8 @@ pub(super) struct Parked {
 #[derive(Debug)]
 pub(super) struct MemberTimers {
     pub(super) last_seen: Time,
-    join: Option<Parked>,
-    sync: Option<Parked>,
+    join: Option<ParkedRequest>,
+    sync: Option<ParkedRequest>,
     /// Whether the member has never got a response. Its client may have given up unnoticed.
     is_new: bool,
     /// Since when the coordinator has been waiting for the member's `SyncGroup`.
@@ -36,7 +36,7 @@ pub(super) struct MemberTimers {
 }
 
 impl MemberTimers {
-    pub(super) fn alive_at(&self, now: Time) -> Time {
+    pub(super) fn last_alive_at(&self, now: Time) -> Time {
         if self.join.is_some() || self.sync.is_some() { now } else { self.last_seen }
     }
 
@@ -44,7 +44,7 @@ impl MemberTimers {
         MemberTimers { last_seen: now, join: None, sync: None, is_new: false, syncs_since: None }
     }
 
-    pub(super) fn take_parked(&mut self) -> impl Iterator<Item = Parked> + use<> {
+    pub(super) fn take_parked(&mut self) -> impl Iterator<Item = ParkedRequest> + use<> {
         self.join.take().into_iter().chain(self.sync.take())
     }
 }
@@ -88,13 +88,13 @@ impl GroupTimers {
         timers.last_seen = now;
         // Repeating the join does not restart a new member's timeout.
         let since = timers.join.map_or(now, |parked| parked.since);
-        Some(timers.join.replace(Parked { id, since })?.id)
+        Some(timers.join.replace(ParkedRequest { id, since })?.id)
     }
 
     /// Parks a sync. Returns the member's earlier one, if it is still parked.
     pub(super) fn park_sync(&mut self, now: Time, member: &str, id: RequestId) -> Option<RequestId> {
         let timers = self.members.get_mut(member)?;
-        Some(timers.sync.replace(Parked { id, since: now })?.id)
+        Some(timers.sync.replace(ParkedRequest { id, since: now })?.id)
     }
 
     pub(super) fn record_sync(&mut self, member: &str) {
@@ -115,7 +115,7 @@ impl GroupTimers {
 
     /// Returns when the next generation starts at the latest, provided that any member has joined.
     pub(super) fn joins_deadline(&self, members: &ClassicMembers) -> Time {
-        (self.joins_since + longest(members)).max(self.joins_until)
+        (self.joins_since + max_rebalance_timeout(members)).max(self.joins_until)
     }
 
     /// Takes the parked joins for a new generation. Members without one are not expected to sync.
@@ -137,24 +137,27 @@ impl GroupTimers {
     }
 
     /// Returns the members that have missed a deadline.
-    pub(super) fn overdue(
+    pub(super) fn overdue_members(
         &self,
         now: Time,
         members: &ClassicMembers,
         phase: Phase,
     ) -> BTreeMap<Arc<str>, RemovalReason> {
-        let longest = longest(members);
+        let longest = max_rebalance_timeout(members);
         let overdue = |(member, timers): (&Arc<str>, &MemberTimers)| {
-            let (due, why) = timers.due(members.get(member)?, phase, self.joins_since, longest)?;
+            let (due, why) =
+                timers.removal_deadline(members.get(member)?, phase, self.joins_since, longest)?;
             (due <= now).then(|| (member.clone(), why))
         };
         self.members.iter().filter_map(overdue).collect()
     }
 
-    pub(super) fn next_due(&self, now: Time, members: &ClassicMembers, phase: Phase) -> Option<Time> {
-        let longest = longest(members);
+    pub(super) fn next_deadline(&self, now: Time, members: &ClassicMembers, phase: Phase) -> Option<Time> {
+        let longest = max_rebalance_timeout(members);
         let of_members = self.members.iter().filter_map(|(member, timers)| {
-            timers.due(members.get(member)?, phase, self.joins_since, longest).map(|(due, _)| due)
+            timers
+                .removal_deadline(members.get(member)?, phase, self.joins_since, longest)
+                .map(|(due, _)| due)
         });
         let begins = (phase == Phase::Joining)
             .then(|| if now < self.joins_until { self.joins_until } else { self.joins_deadline(members) });
@@ -165,7 +168,7 @@ impl GroupTimers {
 impl MemberTimers {
     /// Returns when the member is removed if it sends nothing, and why. The rebalance started at `since`, and
     /// times out after `longest`.
-    fn due(
+    fn removal_deadline(
         &self,
         member: &ClassicMember,
         phase: Phase,
@@ -190,6 +193,6 @@ impl MemberTimers {
 }
 
 /// Returns the longest rebalance timeout. A client waits for others at least as long as it may take itself.
-fn longest(members: &ClassicMembers) -> Duration {
+fn max_rebalance_timeout(members: &ClassicMembers) -> Duration {
     members.values().map(|member| member.rebalance).max().unwrap_or_default()
 }

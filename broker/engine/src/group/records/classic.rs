@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quire_protocol::limits;
 
-use super::{DecodeError, Fields, VERSION, Writer};
+use super::{DecodeError, FieldReader, VERSION, Writer};
 
 /// The state of a group with classic members.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,7 +79,7 @@ pub(super) fn encode_protocol(out: &mut Writer, protocol: &ClassicProtocol) {
     out.text(&protocol.protocol_type).u8(phase).text(&protocol.protocol).text(&protocol.leader);
 }
 
-pub(super) fn decode_protocol(fields: &mut Fields<'_>) -> Result<ClassicProtocol, DecodeError> {
+pub(super) fn decode_protocol(fields: &mut FieldReader<'_>) -> Result<ClassicProtocol, DecodeError> {
     Ok(ClassicProtocol {
         protocol_type: fields.text(limits::GROUP_TEXT_BYTES_MAX)?,
         phase: match fields.u8()? {
@@ -106,7 +106,7 @@ pub(super) fn encode_member(member: &ClassicMember) -> Vec<u8> {
     out.0
 }
 
-pub(super) fn decode_member(fields: &mut Fields<'_>) -> Result<ClassicMember, DecodeError> {
+pub(super) fn decode_member(fields: &mut FieldReader<'_>) -> Result<ClassicMember, DecodeError> {
     let instance = fields.option(|fields| fields.text(limits::GROUP_TEXT_BYTES_MAX))?;
     let client = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
     let host = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;

@@ -38,7 +38,7 @@ const CLASSIC_VERSION: u8 = 2;
 const MEMBER_VERSION: u8 = 2;
 
 /// The note of an offset that a Kafka client committed.
-const BY_KAFKA_CLIENT: &[u8] = b"kafka";
+const KAFKA_CLIENT_NOTE: &[u8] = b"kafka";
 
 /// The key of the no-op record, which has no value. A broker that commits one still leads.
 pub const NO_OP_KEY: &[u8] = &[VERSION, 0];
@@ -49,11 +49,11 @@ pub struct Generation(pub i32);
 
 impl Generation {
     /// The epoch of a member that joins.
-    pub const JOINS: Generation = Generation(0);
+    pub const JOIN_EPOCH: Generation = Generation(0);
     /// The epoch of a member that leaves.
-    pub const LEAVES: Generation = Generation(-1);
+    pub const LEAVE_EPOCH: Generation = Generation(-1);
     /// The epoch of a static member that leaves temporarily.
-    pub const LEAVES_TEMPORARILY: Generation = Generation(-2);
+    pub const STATIC_LEAVE_EPOCH: Generation = Generation(-2);
 
     /// Returns the next generation.
     #[must_use]
@@ -130,7 +130,7 @@ pub struct MemberRecord {
 /// A native member's current assignment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CurrentAssignment {
-    /// The member epoch; [`Generation::LEAVES_TEMPORARILY`] while a static member is away.
+    /// The member epoch; [`Generation::STATIC_LEAVE_EPOCH`] while a static member is away.
     pub epoch: Generation,
     /// The previous member epoch.
     pub previous: Generation,
@@ -282,14 +282,14 @@ impl Record {
                 value.as_ref().map(classic::encode_member)
             }
         };
-        (key.0.into(), value.map(|value| note::attach(value.into(), self.note())))
+        (key.0.into(), value.map(|value| note::prepend_note(value.into(), self.note())))
     }
 
     fn note(&self) -> &[u8] {
         match self {
             Record::Group { value: Some(GroupRecord { owner: Some(owner), .. }), .. } => owner.as_bytes(),
             Record::Offset { value: Some(CommittedOffset { is_by_kafka_client: true, .. }), .. } => {
-                BY_KAFKA_CLIENT
+                KAFKA_CLIENT_NOTE
             }
             _ => &[],
         }
@@ -301,7 +301,9 @@ impl Record {
             Record::Group { value: Some(group), .. } => {
                 group.owner = std::str::from_utf8(note).ok().filter(|name| !name.is_empty()).map(Arc::from);
             }
-            Record::Offset { value: Some(offset), .. } => offset.is_by_kafka_client = note == BY_KAFKA_CLIENT,
+            Record::Offset { value: Some(offset), .. } => {
+                offset.is_by_kafka_client = note == KAFKA_CLIENT_NOTE
+            }
             _ => {}
         }
         self
@@ -312,8 +314,8 @@ impl Record {
     /// # Errors
     /// If the bytes are malformed, or have a newer version.
     pub fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Record, DecodeError> {
-        let (value, note) = value.map(note::detach).unzip();
-        let mut key = Fields { rest: key, what: "key", version: VERSION };
+        let (value, note) = value.map(note::split_note).unzip();
+        let mut key = FieldReader { rest: key, what: "key", version: VERSION };
         key.read_version(VERSION)?;
         let kind = key.u8()?;
         let group = key.text(limits::GROUP_ID_BYTES_MAX)?;
@@ -346,7 +348,7 @@ impl Record {
             },
             _ => return Err(DecodeError::Field("kind")),
         };
-        key.end()?;
+        key.expect_end()?;
         Ok(record.with_note(note.unwrap_or_default()))
     }
 }
@@ -366,7 +368,7 @@ fn encode_group(group: &GroupRecord) -> Vec<u8> {
     out.0
 }
 
-fn decode_group(fields: &mut Fields<'_>) -> Result<GroupRecord, DecodeError> {
+fn decode_group(fields: &mut FieldReader<'_>) -> Result<GroupRecord, DecodeError> {
     let generation = fields.generation()?;
     if generation.0 < 0 {
         return Err(DecodeError::Field("generation"));
@@ -406,7 +408,7 @@ fn encode_member(member: &MemberRecord) -> Vec<u8> {
     out.0
 }
 
-fn decode_member(fields: &mut Fields<'_>) -> Result<MemberRecord, DecodeError> {
+fn decode_member(fields: &mut FieldReader<'_>) -> Result<MemberRecord, DecodeError> {
     let instance = fields.option(|fields| fields.text(limits::GROUP_TEXT_BYTES_MAX))?;
     let rack = fields.option(|fields| fields.text(limits::GROUP_TEXT_BYTES_MAX))?;
     let client = fields.text(limits::GROUP_TEXT_BYTES_MAX)?;
@@ -419,7 +421,7 @@ fn decode_member(fields: &mut Fields<'_>) -> Result<MemberRecord, DecodeError> {
         }
         topics.insert(topic);
     }
-    let assignor = fields.option(Fields::assignor)?;
+    let assignor = fields.option(FieldReader::assignor)?;
     let session = Duration::from_millis(fields.u32()?.into());
     let rebalance = Duration::from_millis(fields.u32()?.into());
     let has_principal = fields.version >= MEMBER_VERSION;
@@ -440,7 +442,7 @@ fn encode_current(current: &CurrentAssignment) -> Vec<u8> {
     out.0
 }
 
-fn decode_current(fields: &mut Fields<'_>) -> Result<CurrentAssignment, DecodeError> {
+fn decode_current(fields: &mut FieldReader<'_>) -> Result<CurrentAssignment, DecodeError> {
     let current = CurrentAssignment {
         epoch: fields.generation()?,
         previous: fields.generation()?,
@@ -462,7 +464,7 @@ fn encode_committed(committed: &CommittedOffset) -> Vec<u8> {
     out.0
 }
 
-fn decode_committed(fields: &mut Fields<'_>) -> Result<CommittedOffset, DecodeError> {
+fn decode_committed(fields: &mut FieldReader<'_>) -> Result<CommittedOffset, DecodeError> {
     let offset = Offset(fields.i64()? as u64);
     if offset > Offset::MAX {
         return Err(DecodeError::Field("offset"));
@@ -479,13 +481,13 @@ fn decode_committed(fields: &mut Fields<'_>) -> Result<CommittedOffset, DecodeEr
 fn decode_value<T>(
     value: Option<&[u8]>,
     known: u8,
-    decode: impl Fn(&mut Fields<'_>) -> Result<T, DecodeError>,
+    decode: impl Fn(&mut FieldReader<'_>) -> Result<T, DecodeError>,
 ) -> Result<Option<T>, DecodeError> {
     let Some(value) = value else { return Ok(None) };
-    let mut fields = Fields { rest: value, what: "value", version: VERSION };
+    let mut fields = FieldReader { rest: value, what: "value", version: VERSION };
     fields.read_version(known)?;
     let decoded = decode(&mut fields)?;
-    fields.end()?;
+    fields.expect_end()?;
     Ok(Some(decoded))
 }
 
@@ -554,13 +556,13 @@ impl Writer {
     }
 }
 
-struct Fields<'a> {
+struct FieldReader<'a> {
     rest: &'a [u8],
     what: &'static str,
     version: u8,
 }
 
-impl Fields<'_> {
+impl FieldReader<'_> {
     fn take<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let (field, rest) = self.rest.split_first_chunk::<N>().ok_or(DecodeError::Length(self.what))?;
         self.rest = rest;
@@ -587,7 +589,7 @@ impl Fields<'_> {
         Ok(())
     }
 
-    fn end(&self) -> Result<(), DecodeError> {
+    fn expect_end(&self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(DecodeError::Length(self.what)) }
     }
 
@@ -617,7 +619,7 @@ impl Fields<'_> {
 
     fn generation(&mut self) -> Result<Generation, DecodeError> {
         let generation = Generation(self.u32()? as i32);
-        if generation < Generation::LEAVES_TEMPORARILY {
+        if generation < Generation::STATIC_LEAVE_EPOCH {
             return Err(DecodeError::Field("epoch"));
         }
         Ok(generation)

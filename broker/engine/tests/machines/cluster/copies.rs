@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use quire_engine::controller::presence::Presence;
+use quire_engine::controller::presence::LastHeartbeats;
 
 use super::*;
-use crate::fixtures::at;
+use crate::fixtures::time_ms;
 
 impl Cluster {
     /// Registers a broker with this stored epoch, and returns its new epoch.
-    fn start_with(&mut self, broker: u32, remembered_epoch: Option<u64>) -> u64 {
+    fn start_with_stored_epoch(&mut self, broker: u32, remembered_epoch: Option<u64>) -> u64 {
         let registration = RegisterBroker { remembered_epoch, ..self.registration(broker) };
         self.request(Request::RegisterBroker(registration));
-        self.epoch(broker)
+        self.broker_epoch(broker)
     }
 }
 
@@ -21,9 +21,9 @@ impl Cluster {
 /// had no witness left.
 #[test]
 fn late_registration_from_a_dead_process_is_rejected() {
-    let (mut cluster, id) = Cluster::of_three("2");
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     let start = |cluster: &mut Cluster| {
-        let last = Some(cluster.epoch(1));
+        let last = Some(cluster.broker_epoch(1));
         let registration =
             RegisterBroker { remembered_epoch: last, replaces: last, ..cluster.registration(1) };
         let request = Request::RegisterBroker(registration);
@@ -38,14 +38,14 @@ fn late_registration_from_a_dead_process_is_rejected() {
     let refusal = cluster.try_request(late).expect_err("its process has ended");
     assert_eq!(refusal, Refusal::OtherRegistration { broker: BrokerId(1), epoch: 3 });
     assert_eq!(Refusal::decode(&refusal.encode()), Ok(refusal), "a live process learns the epoch");
-    assert_eq!((cluster.epoch(1), cluster.partition(id).suspects), (3, vec![]));
+    assert_eq!((cluster.broker_epoch(1), cluster.partition(id).suspects), (3, vec![]));
 }
 
 #[test]
 fn stale_stored_epoch_makes_replicas_suspect() {
-    let (mut cluster, id) = Cluster::of_three("2");
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     let mut suspects_after = |broker, remembered, serves: bool| {
-        let epoch = cluster.start_with(broker, remembered);
+        let epoch = cluster.start_with_stored_epoch(broker, remembered);
         if serves {
             cluster.unfence(broker);
             let in_sync: Vec<u32> = (0..3).filter(|id| cluster.image().is_unfenced(BrokerId(*id))).collect();
@@ -62,32 +62,33 @@ fn stale_stored_epoch_makes_replicas_suspect() {
     assert_eq!(suspects_after(1, Some(2), true), (4, vec![]), "the start before was cut short");
     assert_eq!(suspects_after(1, None, true), (5, vec![]), "an earlier version keeps none");
     assert_eq!(suspects_after(1, Some(4), true), (6, vec![]), "and serving in one does not count");
-    assert_eq!(suspects_after(1, Some(4), true), (7, ids(&[1])));
+    assert_eq!(suspects_after(1, Some(4), true), (7, broker_ids(&[1])));
 }
 
 #[test]
 fn follower_report_replaces_the_leader_only_in_the_same_leader_epoch() {
-    let (mut cluster, id) = Cluster::of_three("2");
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     cluster.fence(1);
     cluster.fence(2);
     cluster.unfence(2);
-    assert!(cluster.show(id).ends_with(" 0 (2)"), "{}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 0 (2)"), "{}", cluster.fmt_partition(id));
     let report = |cluster: &mut Cluster, leader_epoch: u32| {
-        let (broker, epoch, leader_epoch) = (BrokerId(0), cluster.epoch(0), Some(LeaderEpoch(leader_epoch)));
+        let (broker, epoch, leader_epoch) =
+            (BrokerId(0), cluster.broker_epoch(0), Some(LeaderEpoch(leader_epoch)));
         cluster.try_request(Request::ReportSuspect { broker, epoch, partition: id, leader_epoch })
     };
     let led = cluster.partition(id).leader_epoch.0;
     let late = report(&mut cluster, led - 1);
     assert!(matches!(late, Err(Refusal::LeaderEpoch { .. })), "{late:?}");
     report(&mut cluster, led).expect("it leads");
-    assert!(cluster.show(id).ends_with(" 2 ()"), "{}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 2 ()"), "{}", cluster.fmt_partition(id));
     let again = report(&mut cluster, led);
     assert!(matches!(again, Err(Refusal::NotLeader { .. })), "{again:?}");
 }
 
 #[test]
 fn partition_records_the_epoch_of_an_unclean_election() {
-    let (mut cluster, id) = Cluster::of_three("1");
+    let (mut cluster, id) = Cluster::with_three_brokers("1");
     assert_eq!(cluster.partition(id).unclean_epoch, None);
     for broker in [0, 1, 2] {
         cluster.fence(broker);
@@ -116,14 +117,14 @@ fn partition_records_the_epoch_of_an_unclean_election() {
 
 #[test]
 fn second_process_is_rejected_while_the_first_is_alive() {
-    let (mut cluster, _) = Cluster::of_three("1");
-    let mut presence = Presence::new(Duration::from_millis(900));
+    let (mut cluster, _) = Cluster::with_three_brokers("1");
+    let mut presence = LastHeartbeats::new(Duration::from_millis(900));
     let second = RegisterBroker { peer_host: "elsewhere".into(), ..cluster.registration(0) };
     let successor = cluster.registration(0);
-    let is_refused = |presence: &Presence, ms, request| {
+    let is_refused = |presence: &LastHeartbeats, ms, request| {
         // Clone the state, so that each call is a first attempt.
         let mut presence = presence.clone();
-        let refused = presence.reject_duplicate(at(ms), cluster.image(), request);
+        let refused = presence.reject_duplicate(time_ms(ms), cluster.image(), request);
         assert!(
             refused.is_none()
                 || matches!(&refused, Some(Refusal::ServedElsewhere { address, .. }) if address == "h:9440")
@@ -131,52 +132,54 @@ fn second_process_is_rejected_while_the_first_is_alive() {
         refused.is_some()
     };
     assert!(!is_refused(&presence, 0, &second), "the first process has sent no heartbeat");
-    presence.note(at(0), BrokerId(0), cluster.epoch(0), false);
+    presence.record_heartbeat(time_ms(0), BrokerId(0), cluster.broker_epoch(0), false);
     assert!(is_refused(&presence, 899, &second) && !is_refused(&presence, 900, &second));
     assert!(is_refused(&presence, 299, &successor) && !is_refused(&presence, 300, &successor));
     let same = RegisterBroker { incarnation: [1; 16], ..second.clone() };
     assert!(!is_refused(&presence, 1, &same), "it asks again");
-    presence.note(at(0), BrokerId(0), cluster.epoch(0) - 1, false);
+    presence.record_heartbeat(time_ms(0), BrokerId(0), cluster.broker_epoch(0) - 1, false);
     assert!(!is_refused(&presence, 1, &second), "a process that lost its registration holds none");
-    presence.note(at(0), BrokerId(0), cluster.epoch(0), true);
+    presence.record_heartbeat(time_ms(0), BrokerId(0), cluster.broker_epoch(0), true);
     assert!(!is_refused(&presence, 1, &second), "it is about to stop");
 }
 
 /// Regression: a copy with the same settings on another machine replaced a broker with a late heartbeat.
 #[test]
 fn late_heartbeat_does_not_let_a_copy_with_the_same_address_register() {
-    let (mut cluster, _) = Cluster::of_three("1");
-    let mut presence = Presence::new(Duration::from_millis(900));
+    let (mut cluster, _) = Cluster::with_three_brokers("1");
+    let mut presence = LastHeartbeats::new(Duration::from_millis(900));
     let copy = cluster.registration(0);
-    let heartbeat = |presence: &mut Presence, ms| presence.note(at(ms), BrokerId(0), cluster.epoch(0), false);
+    let heartbeat = |presence: &mut LastHeartbeats, ms| {
+        presence.record_heartbeat(time_ms(ms), BrokerId(0), cluster.broker_epoch(0), false)
+    };
     heartbeat(&mut presence, 0);
-    assert!(presence.reject_duplicate(at(100), cluster.image(), &copy).is_some());
+    assert!(presence.reject_duplicate(time_ms(100), cluster.image(), &copy).is_some());
     heartbeat(&mut presence, 200);
     assert!(
-        presence.reject_duplicate(at(700), cluster.image(), &copy).is_some(),
+        presence.reject_duplicate(time_ms(700), cluster.image(), &copy).is_some(),
         "it was alive beside the copy"
     );
     heartbeat(&mut presence, 800);
     // The copy stops, and then the broker restarts.
     heartbeat(&mut presence, 2000);
-    assert!(presence.reject_duplicate(at(2100), cluster.image(), &copy).is_some());
-    assert!(presence.reject_duplicate(at(2300), cluster.image(), &copy).is_none());
+    assert!(presence.reject_duplicate(time_ms(2100), cluster.image(), &copy).is_some());
+    assert!(presence.reject_duplicate(time_ms(2300), cluster.image(), &copy).is_none());
 }
 
 /// All brokers stopped. Broker 2 is back and leads, perhaps from an older copy; broker 0 is back with an empty disk.
 fn with_unconfirmed_leader() -> (Cluster, TopicPartition) {
-    let (mut cluster, id) = Cluster::of_three("2");
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     (0..3).for_each(|broker| cluster.fence(broker));
-    cluster.start(2);
-    assert_eq!(Vec::from_iter(cluster.partition(id).awaited()), ids(&[0, 1]));
+    cluster.start_broker(2);
+    assert_eq!(Vec::from_iter(cluster.partition(id).awaited_witnesses()), broker_ids(&[0, 1]));
     let wiped = RegisterBroker { directory: [9; 16], ..cluster.registration(0) };
     cluster.request(Request::RegisterBroker(wiped));
     cluster.unfence(0);
     (cluster, id)
 }
 
-fn is_refused(cluster: &mut Cluster, id: TopicPartition, in_sync: &[u32]) -> bool {
-    let proposal = cluster.proposal(id, in_sync);
+fn is_isr_change_rejected(cluster: &mut Cluster, id: TopicPartition, in_sync: &[u32]) -> bool {
+    let proposal = cluster.isr_proposal(id, in_sync);
     matches!(cluster.try_request(Request::ChangeInSync(proposal)), Err(Refusal::Ineligible { .. }))
 }
 
@@ -185,14 +188,18 @@ fn is_refused(cluster: &mut Cluster, id: TopicPartition, in_sync: &[u32]) -> boo
 #[test]
 fn an_empty_replica_does_not_confirm_a_leader_that_may_be_an_older_copy() {
     let (mut cluster, id) = with_unconfirmed_leader();
-    assert!(is_refused(&mut cluster, id, &[2, 0]));
-    cluster.start(3);
+    assert!(is_isr_change_rejected(&mut cluster, id, &[2, 0]));
+    cluster.start_broker(3);
     for replicas in [[2, 3, 0], [2, 1, 0]] {
-        cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&replicas)) }));
-        cluster.start(2);
-        assert!(is_refused(&mut cluster, id, &[2, 3]), "broker 3 is new in {}", cluster.show(id));
+        cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(&replicas)) }));
+        cluster.start_broker(2);
+        assert!(
+            is_isr_change_rejected(&mut cluster, id, &[2, 3]),
+            "broker 3 is new in {}",
+            cluster.fmt_partition(id)
+        );
     }
-    cluster.start(1);
+    cluster.start_broker(1);
     let needless = cluster.try_request(Request::ElectUnclean { partition: id });
     assert!(matches!(needless, Err(Refusal::HasLeader { .. })), "{needless:?}");
     cluster.change_in_sync(id, &[2, 1]);
@@ -222,7 +229,7 @@ fn rebuild_is_blocked_while_no_witness_can_confirm_the_leader() {
     use quire_engine::controller::rebuild::{self, Obstacle};
 
     let (mut cluster, _) = with_unconfirmed_leader();
-    cluster.start(3);
+    cluster.start_broker(3);
     let plan = rebuild::plan(cluster.image(), &[BrokerId(1)].into(), &Default::default());
     assert_eq!(plan.blocked, [((BrokerId(1), Obstacle::NoWitness), 1)].into());
 }

@@ -7,7 +7,7 @@ use quire_protocol::contents::{LogContents, Run};
 use super::*;
 
 /// Builds a log from runs of (leader epoch, first offset, end offset).
-fn log(high_watermark: u64, runs: &[(u32, u64, u64)]) -> LogContents {
+fn epoch_log(high_watermark: u64, runs: &[(u32, u64, u64)]) -> LogContents {
     let run =
         |&(epoch, from, to)| Run { leader_epoch: LeaderEpoch(epoch), offsets: Offset(from)..Offset(to) };
     LogContents {
@@ -17,83 +17,93 @@ fn log(high_watermark: u64, runs: &[(u32, u64, u64)]) -> LogContents {
     }
 }
 
-fn damaged(log: LogContents) -> LogContents {
+fn mark_damaged(log: LogContents) -> LogContents {
     LogContents { is_damaged: true, ..log }
 }
 
 /// Returns the planned leader and the lost offsets.
-fn plan(
+fn plan_election(
     unclean_epoch: Option<u32>,
     logs: impl IntoIterator<Item = LogContents>,
 ) -> Option<(u32, Vec<(u64, u64)>)> {
-    let (cluster, id) = Cluster::of_three("2");
+    let (cluster, id) = Cluster::with_three_brokers("2");
     let partition = Partition { unclean_epoch: unclean_epoch.map(LeaderEpoch), ..cluster.partition(id) };
-    let plan = election::plan(&partition, &(0..).map(BrokerId).zip(logs).collect())?;
+    let plan = election::plan_unclean_election(&partition, &(0..).map(BrokerId).zip(logs).collect())?;
     Some((plan.leader.0, plan.lost.iter().map(|lost| (lost.start.0, lost.end.0)).collect()))
 }
 
 /// Regression: two replicas lost their files, the third one byte. An empty one won and truncated the third.
 #[test]
 fn the_replica_with_the_most_intact_records_leads() {
-    let logs = [log(0, &[]), damaged(log(5001, &[(1, 0, 5000)])), log(0, &[])];
-    assert_eq!(plan(None, logs), Some((1, vec![(5000, 5001)])));
-    let logs = [log(60, &[(1, 0, 60)]), damaged(log(90, &[(1, 0, 10), (1, 12, 60), (2, 60, 100)]))];
-    assert_eq!(plan(None, logs), Some((1, vec![(10, 12)])));
+    let logs = [epoch_log(0, &[]), mark_damaged(epoch_log(5001, &[(1, 0, 5000)])), epoch_log(0, &[])];
+    assert_eq!(plan_election(None, logs), Some((1, vec![(5000, 5001)])));
+    let logs =
+        [epoch_log(60, &[(1, 0, 60)]), mark_damaged(epoch_log(90, &[(1, 0, 10), (1, 12, 60), (2, 60, 100)]))];
+    assert_eq!(plan_election(None, logs), Some((1, vec![(10, 12)])));
 }
 
 #[test]
 fn an_intact_replica_wins_a_tie() {
-    assert_eq!(plan(None, [damaged(log(9, &[(1, 0, 9)])), log(9, &[(1, 0, 9)])]), Some((1, vec![])));
+    assert_eq!(
+        plan_election(None, [mark_damaged(epoch_log(9, &[(1, 0, 9)])), epoch_log(9, &[(1, 0, 9)])]),
+        Some((1, vec![]))
+    );
 }
 
 #[test]
 fn uncommitted_tail_that_a_later_leader_replaced_does_not_count() {
-    let logs = [log(10, &[(1, 0, 500)]), log(20, &[(1, 0, 10), (2, 10, 20)])];
-    assert_eq!(plan(None, logs), Some((1, vec![])));
+    let logs = [epoch_log(10, &[(1, 0, 500)]), epoch_log(20, &[(1, 0, 10), (2, 10, 20)])];
+    assert_eq!(plan_election(None, logs), Some((1, vec![])));
 }
 
 #[test]
 fn committed_records_count_although_a_restored_leader_wrote_others_in_their_place() {
-    let logs = || [log(10, &[(1, 0, 10), (3, 10, 12)]), log(500, &[(1, 0, 500)])];
-    assert_eq!(plan(None, logs()), Some((1, vec![(10, 12)])));
-    assert_eq!(plan(Some(3), logs()), Some((0, vec![])), "an earlier election has given them up");
+    let logs = || [epoch_log(10, &[(1, 0, 10), (3, 10, 12)]), epoch_log(500, &[(1, 0, 500)])];
+    assert_eq!(plan_election(None, logs()), Some((1, vec![(10, 12)])));
+    assert_eq!(plan_election(Some(3), logs()), Some((0, vec![])), "an earlier election has given them up");
 }
 
 #[test]
 fn records_that_retention_deleted_elsewhere_do_not_count() {
-    let trimmed = LogContents { start: Offset(900), ..log(1100, &[(1, 900, 1100)]) };
-    assert_eq!(plan(None, [log(1000, &[(1, 0, 1000)]), trimmed]), Some((1, vec![])));
+    let trimmed = LogContents { start: Offset(900), ..epoch_log(1100, &[(1, 900, 1100)]) };
+    assert_eq!(plan_election(None, [epoch_log(1000, &[(1, 0, 1000)]), trimmed]), Some((1, vec![])));
 }
 
 #[test]
 fn a_partition_without_an_intact_record_can_continue_empty() {
-    assert_eq!(plan(None, [damaged(log(3, &[])), damaged(log(0, &[]))]), Some((0, vec![(0, 3)])));
-    assert_eq!(plan(None, []), None);
+    assert_eq!(
+        plan_election(None, [mark_damaged(epoch_log(3, &[])), mark_damaged(epoch_log(0, &[]))]),
+        Some((0, vec![(0, 3)]))
+    );
+    assert_eq!(plan_election(None, []), None);
 }
 
 /// Three upgraded brokers that are alive, with suspect replicas.
-fn all_suspect(allows_unclean: bool) -> (Cluster, TopicPartition) {
-    let (mut cluster, id) = Cluster::of_three("2");
+fn all_suspect_cluster(allows_unclean: bool) -> (Cluster, TopicPartition) {
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     for broker in 0..3 {
         let registration =
             RegisterBroker { suspects: vec![id], level: Level::CURRENT, ..cluster.registration(broker) };
         cluster.request(Request::RegisterBroker(registration));
     }
-    cluster.set("unclean.leader.election.enable", &allows_unclean.to_string());
+    cluster.set_topic_config("unclean.leader.election.enable", &allows_unclean.to_string());
     (0..3).for_each(|broker| cluster.unfence(broker));
     (cluster, id)
 }
 
 #[test]
 fn a_topic_that_allows_unclean_elections_waits_until_suspect_logs_are_read() {
-    let (cluster, id) = all_suspect(true);
-    assert_eq!((cluster.partition(id).leader, election::pending(cluster.image())), (None, vec![id]));
-    assert_eq!(election::pending(all_suspect(false).0.image()), []);
+    let (cluster, id) = all_suspect_cluster(true);
+    assert_eq!(
+        (cluster.partition(id).leader, election::partitions_to_elect(cluster.image())),
+        (None, vec![id])
+    );
+    assert_eq!(election::partitions_to_elect(all_suspect_cluster(false).0.image()), []);
 }
 
 #[test]
 fn election_plan_applies_only_in_the_leader_epoch_of_its_survey() {
-    let (mut cluster, partition) = all_suspect(false);
+    let (mut cluster, partition) = all_suspect_cluster(false);
     let epoch = cluster.partition(partition).leader_epoch;
     let elect = |leader, leader_epoch| {
         let request = Request::ElectReplica { partition, leader: BrokerId(leader), leader_epoch };
@@ -110,8 +120,8 @@ fn election_plan_applies_only_in_the_leader_epoch_of_its_survey() {
 
 #[test]
 fn the_only_replica_is_elected_into_a_new_leader_epoch_each_time() {
-    let (mut cluster, _) = Cluster::of_three("2");
-    let partition = cluster.create(CreateTopic { replicas: Some(1), ..one_partition("single") });
+    let (mut cluster, _) = Cluster::with_three_brokers("2");
+    let partition = cluster.create_topic(CreateTopic { replicas: Some(1), ..one_partition_topic("single") });
     for _ in 0..2 {
         let Partition { leader, leader_epoch, .. } = cluster.partition(partition);
         cluster.request(Request::ElectReplica { partition, leader: leader.expect("it leads"), leader_epoch });

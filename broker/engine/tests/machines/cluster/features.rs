@@ -1,7 +1,7 @@
 //! Feature levels during upgrades and rollbacks.
 
 use prost::Message;
-use quire_engine::controller::logins::{Issued, LoginRequest, Series, UserChange};
+use quire_engine::controller::logins::{IssuedCertificate, LoginRequest, Series, UserChange};
 use quire_engine::controller::records::DecodeError;
 use quire_engine::controller::{Feature, Level};
 use quire_protocol::rpc::metadata::{MetadataRecord, Snapshot};
@@ -11,18 +11,18 @@ use super::*;
 const FEATURE: Feature = Feature::ElectionByContents;
 
 impl Cluster {
-    fn restart_with(&mut self, broker: u32, level: Level) -> Result<Response, Refusal> {
+    fn restart_with_level(&mut self, broker: u32, level: Level) -> Result<Response, Refusal> {
         let request = Request::RegisterBroker(RegisterBroker { level, ..self.registration(broker) });
         self.try_request(Request::decode(&request.encode()).expect("a request"))
     }
 
-    fn upgraded() -> Cluster {
-        let (mut cluster, _) = Cluster::of_three("2");
+    fn with_upgraded_brokers() -> Cluster {
+        let (mut cluster, _) = Cluster::with_three_brokers("2");
         for broker in 0..3 {
             assert!(!cluster.image().supports(FEATURE));
             let refusal = Refusal::OlderBroker { broker: BrokerId(broker), level: Level(2) };
-            assert_eq!(cluster.try_request(Request::enable(FEATURE)), Err(refusal));
-            cluster.restart_with(broker, Level::CURRENT).expect("an upgrade");
+            assert_eq!(cluster.try_request(Request::enable_feature(FEATURE)), Err(refusal));
+            cluster.restart_with_level(broker, Level::CURRENT).expect("an upgrade");
         }
         assert!(cluster.image().supports(FEATURE));
         cluster
@@ -37,31 +37,31 @@ impl Cluster {
 
 #[test]
 fn a_broker_can_be_rolled_back_until_a_feature_is_enabled() {
-    let mut cluster = Cluster::upgraded();
+    let mut cluster = Cluster::with_upgraded_brokers();
     assert!(!cluster.image().is_enabled(FEATURE));
     assert_eq!(cluster.snapshot_version(), 1, "both releases read version 1");
-    cluster.restart_with(1, Level(0)).expect("a rollback");
+    cluster.restart_with_level(1, Level(0)).expect("a rollback");
     assert!(!cluster.image().supports(FEATURE));
-    cluster.restart_with(1, Level::CURRENT).expect("an upgrade");
+    cluster.restart_with_level(1, Level::CURRENT).expect("an upgrade");
 
-    cluster.request(Request::decode(&Request::enable(FEATURE).encode()).expect("a request"));
+    cluster.request(Request::decode(&Request::enable_feature(FEATURE).encode()).expect("a request"));
     assert!(cluster.image().is_enabled(FEATURE));
     assert_eq!(cluster.snapshot_version(), 2, "both releases refuse version 2");
     let refusal = Refusal::LevelTooLow { broker: BrokerId(1), needed: Level(2) };
-    assert_eq!(cluster.restart_with(1, Level(0)), Err(refusal));
+    assert_eq!(cluster.restart_with_level(1, Level(0)), Err(refusal));
 
     let records = cluster.log.len();
-    cluster.request(Request::enable(FEATURE));
+    cluster.request(Request::enable_feature(FEATURE));
     assert_eq!(cluster.log.len(), records, "the level is raised once");
 }
 
 #[test]
 fn a_level_that_an_older_broker_dropped_is_announced_in_a_record_that_it_can_skip() {
-    let (mut cluster, _) = Cluster::of_three("2");
+    let (mut cluster, _) = Cluster::with_three_brokers("2");
     let announce = |broker, epoch| Request::AnnounceLevel { broker, epoch, level: Level::CURRENT };
     let stale = cluster.try_request(announce(BrokerId(0), 9)).map_err(|refusal| refusal.code());
     assert_eq!(stale, Err(ErrorCode::FencedBrokerEpoch));
-    for broker in ids(&[0, 1, 2]) {
+    for broker in broker_ids(&[0, 1, 2]) {
         cluster.request(Request::decode(&announce(broker, 1).encode()).expect("a request"));
     }
     assert!(cluster.image().supports(FEATURE));
@@ -83,7 +83,7 @@ fn a_broker_stops_at_a_level_above_its_own() {
 
 #[test]
 fn level_1_is_inferred_from_the_stored_epoch_and_never_recorded() {
-    let mut cluster = Cluster::upgraded();
+    let mut cluster = Cluster::with_upgraded_brokers();
     for (remembered_epoch, supported) in [(None, Level(0)), (Some(3), Level(1))] {
         let older = RegisterBroker { level: Level(0), remembered_epoch, ..cluster.registration(1) };
         cluster.request(Request::RegisterBroker(older));
@@ -91,25 +91,25 @@ fn level_1_is_inferred_from_the_stored_epoch_and_never_recorded() {
         assert_eq!(cluster.image().supports(Feature::Users), supported == Level(1));
     }
     let records = cluster.log.len();
-    cluster.request(Request::enable(Feature::Users));
+    cluster.request(Request::enable_feature(Feature::Users));
     assert_eq!(cluster.log.len(), records, "brokers of level 1 would stop at the record");
 }
 
 #[test]
 fn late_announcement_does_not_lower_a_level() {
-    let mut cluster = Cluster::upgraded();
+    let mut cluster = Cluster::with_upgraded_brokers();
     cluster.request(Request::AnnounceLevel { broker: BrokerId(0), epoch: 2, level: Level(1) });
     assert_eq!(cluster.image().supported_level(), Level::CURRENT);
 }
 
 #[test]
 fn rollback_target_follows_what_the_metadata_holds() {
-    let mut cluster = Cluster::upgraded();
-    let target = |cluster: &Cluster| cluster.image().required_level().earlier_release();
+    let mut cluster = Cluster::with_upgraded_brokers();
+    let target = |cluster: &Cluster| cluster.image().required_level().first_release();
     assert_eq!(target(&cluster), Some("0.1.0"));
-    let issued = Issued { series: Series(1), expires_at: Timestamp(i64::MAX) };
+    let issued = IssuedCertificate { series: Series(1), expires_at: Timestamp(i64::MAX) };
     cluster.request(Request::Login(LoginRequest::User("ann".into(), UserChange::Create(issued))));
     assert_eq!(target(&cluster), Some("0.1.1"));
-    cluster.request(Request::enable(FEATURE));
+    cluster.request(Request::enable_feature(FEATURE));
     assert_eq!(target(&cluster), None);
 }

@@ -9,7 +9,7 @@ use quire_protocol::OFFSETS_TOPIC;
 use super::*;
 
 /// Parses one letter per broker: L(eader), V(oter), S(pare learner). Lower case means dead.
-fn nodes(letters: &str) -> Vec<Node> {
+fn parse_nodes(letters: &str) -> Vec<Node> {
     let node = |(letter, id): (char, u32)| {
         let role = match letter.to_ascii_uppercase() {
             'L' => Role::Leader,
@@ -22,11 +22,14 @@ fn nodes(letters: &str) -> Vec<Node> {
 }
 
 /// Runs a check at each given second, and returns the voters that the last one requests.
-fn change(cluster: &Cluster, looks: &[(u64, &str)]) -> Vec<u64> {
+fn requested_voters(cluster: &Cluster, looks: &[(u64, &str)]) -> Vec<u64> {
     let (mut voters, mut last) = (Voters::new(Duration::from_secs(10)), None);
     for (second, letters) in looks {
-        last =
-            voters.next(Time::after_origin(Duration::from_secs(*second)), cluster.image(), &nodes(letters));
+        last = voters.next_voter_set(
+            Time::after_origin(Duration::from_secs(*second)),
+            cluster.image(),
+            &parse_nodes(letters),
+        );
     }
     last.into_iter().flatten().collect()
 }
@@ -34,30 +37,34 @@ fn change(cluster: &Cluster, looks: &[(u64, &str)]) -> Vec<u64> {
 #[test]
 fn a_voter_that_stays_dead_or_drained_is_replaced_by_a_live_learner() {
     let mut cluster = Cluster::on_racks("aaaaa");
-    assert!(change(&cluster, &[(0, "LVvsS"), (9, "LVvsS")]).is_empty());
-    assert_eq!(change(&cluster, &[(0, "LVvsS"), (10, "LVvsS")]), [0, 1, 4]);
-    assert!(change(&cluster, &[(0, "LVvsS"), (5, "LVVsS"), (10, "LVvsS")]).is_empty(), "it was back");
-    assert!(change(&cluster, &[(0, "LVvss"), (99, "LVvss")]).is_empty(), "no learner is alive");
+    assert!(requested_voters(&cluster, &[(0, "LVvsS"), (9, "LVvsS")]).is_empty());
+    assert_eq!(requested_voters(&cluster, &[(0, "LVvsS"), (10, "LVvsS")]), [0, 1, 4]);
+    assert!(
+        requested_voters(&cluster, &[(0, "LVvsS"), (5, "LVVsS"), (10, "LVvsS")]).is_empty(),
+        "it was back"
+    );
+    assert!(requested_voters(&cluster, &[(0, "LVvss"), (99, "LVvss")]).is_empty(), "no learner is alive");
     cluster.drain(1);
     cluster.drain(3);
-    assert_eq!(change(&cluster, &[(0, "LVVSS"), (10, "LVVSS")]), [0, 2, 4]);
+    assert_eq!(requested_voters(&cluster, &[(0, "LVVSS"), (10, "LVVSS")]), [0, 2, 4]);
 }
 
 #[test]
 fn only_live_learners_get_a_vote_and_voters_spread_over_racks() {
     let cluster = Cluster::on_racks("aabbc");
-    assert!(change(&cluster, &[(0, "Ls")]).is_empty(), "nothing could be committed any more");
-    assert_eq!(change(&cluster, &[(0, "LSS")]), [0, 2]);
-    assert_eq!(change(&cluster, &[(0, "LVVSS")]), [0, 2, 4]);
-    assert!(change(&cluster, &[(0, "LSVSV")]).is_empty());
-    assert!(change(&cluster, &[(0, "LVVSs")]).is_empty(), "two on another rack are no better");
+    assert!(requested_voters(&cluster, &[(0, "Ls")]).is_empty(), "nothing could be committed any more");
+    assert_eq!(requested_voters(&cluster, &[(0, "LSS")]), [0, 2]);
+    assert_eq!(requested_voters(&cluster, &[(0, "LVVSS")]), [0, 2, 4]);
+    assert!(requested_voters(&cluster, &[(0, "LSVSV")]).is_empty());
+    assert!(requested_voters(&cluster, &[(0, "LVVSs")]).is_empty(), "two on another rack are no better");
 }
 
 #[test]
 fn a_voter_leaves_only_if_the_others_keep_a_majority() {
     let cluster = Cluster::on_racks("aaaa");
-    let without =
-        |letters| voters::without(cluster.image(), &nodes(letters), BrokerId(1)).map(Vec::from_iter);
+    let without = |letters| {
+        voters::voters_without(cluster.image(), &parse_nodes(letters), BrokerId(1)).map(Vec::from_iter)
+    };
     assert_eq!(without("LV"), Some(vec![0]));
     assert_eq!(without("LvV"), Some(vec![0, 2]));
     assert_eq!(without("LVv"), None);
@@ -67,7 +74,11 @@ fn a_voter_leaves_only_if_the_others_keep_a_majority() {
 #[test]
 fn internal_topics_shrink_with_the_cluster() {
     let mut cluster = Cluster::on_racks("aaa");
-    let id = cluster.create(CreateTopic { partitions: 3, replicas: None, ..one_partition(OFFSETS_TOPIC) });
+    let id = cluster.create_topic(CreateTopic {
+        partitions: 3,
+        replicas: None,
+        ..one_partition_topic(OFFSETS_TOPIC)
+    });
     let remove = |broker| Request::RemoveBroker { broker: BrokerId(broker) };
     let stuck =
         |cluster: &Cluster| rebalance::plan(cluster.image(), &[BrokerId(2)].into(), &Usage::default()).stuck;
@@ -82,6 +93,8 @@ fn internal_topics_shrink_with_the_cluster() {
     cluster.request(remove(2));
     let topic = cluster.image().topic(id.topic).expect("it stays");
     assert_eq!((topic.replicas, topic.config.min_insync_replicas), (1, 1));
-    assert!(topic.partitions.iter().all(|it| it.replicas == ids(&[0]) && it.leader == Some(BrokerId(0))));
+    assert!(
+        topic.partitions.iter().all(|it| it.replicas == broker_ids(&[0]) && it.leader == Some(BrokerId(0)))
+    );
     assert!(cluster.try_request(remove(0)).is_err(), "it has the last copy");
 }

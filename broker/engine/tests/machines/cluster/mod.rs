@@ -24,7 +24,7 @@ use quire_engine::controller::{
     AlterTopic, ChangeInSync, Controller, CreateTopic, Image, Reassign, Record, Refusal, RegisterBroker,
     Request, Response,
 };
-use quire_engine::machine::Replicated;
+use quire_engine::machine::ReplicatedMachine;
 use quire_protocol::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 const NOW: Timestamp = Timestamp(1_000_000);
@@ -37,7 +37,7 @@ struct Cluster {
     starts: u8,
 }
 
-fn ids(numbers: &[u32]) -> Vec<BrokerId> {
+fn broker_ids(numbers: &[u32]) -> Vec<BrokerId> {
     numbers.iter().map(|number| BrokerId(*number)).collect()
 }
 
@@ -48,19 +48,21 @@ impl Cluster {
     }
 
     /// Brokers 0 to 2, unfenced, each on a rack of its own, and one partition of three replicas led by broker 0.
-    fn of_three(min_in_sync: &str) -> (Cluster, TopicPartition) {
-        let mut cluster = Cluster::of(3, 1);
+    fn with_three_brokers(min_in_sync: &str) -> (Cluster, TopicPartition) {
+        let mut cluster = Cluster::with_brokers(3, 1);
         let config = BTreeMap::from([("min.insync.replicas".to_owned(), min_in_sync.to_owned())]);
-        let id = cluster.create(CreateTopic { replicas: Some(3), config, ..one_partition("flights") });
-        cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&[0, 1, 2])) }));
+        let id =
+            cluster.create_topic(CreateTopic { replicas: Some(3), config, ..one_partition_topic("flights") });
+        cluster
+            .request(Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(&[0, 1, 2])) }));
         cluster.request(Request::ElectPreferred { partitions: vec![id] });
         (cluster, id)
     }
 
     /// This many unfenced brokers, each on a rack of its own.
-    fn of(brokers: u32, seed: u64) -> Cluster {
+    fn with_brokers(brokers: u32, seed: u64) -> Cluster {
         let mut cluster = Cluster::empty(seed);
-        (0..brokers).for_each(|broker| cluster.start(broker));
+        (0..brokers).for_each(|broker| cluster.start_broker(broker));
         cluster
     }
 
@@ -81,7 +83,7 @@ impl Cluster {
         self.controller.image()
     }
 
-    fn create(&mut self, topic: CreateTopic) -> TopicPartition {
+    fn create_topic(&mut self, topic: CreateTopic) -> TopicPartition {
         let Response::Topic(topic) = self.request(Request::CreateTopic(topic)) else { panic!("a topic") };
         TopicPartition { topic: topic.id, partition: PartitionIndex(0) }
     }
@@ -100,38 +102,38 @@ impl Cluster {
         }
     }
 
-    fn start(&mut self, broker: u32) {
+    fn start_broker(&mut self, broker: u32) {
         let registration = self.registration(broker);
         self.request(Request::RegisterBroker(registration));
         self.unfence(broker);
     }
 
-    fn epoch(&self, broker: u32) -> u64 {
+    fn broker_epoch(&self, broker: u32) -> u64 {
         self.image().broker(BrokerId(broker)).map_or(0, |broker| broker.epoch)
     }
 
     fn fence(&mut self, broker: u32) {
-        let epoch = self.epoch(broker);
+        let epoch = self.broker_epoch(broker);
         self.request(Request::FenceBroker { broker: BrokerId(broker), epoch });
     }
 
     fn unfence(&mut self, broker: u32) {
-        let epoch = self.epoch(broker);
+        let epoch = self.broker_epoch(broker);
         self.request(Request::UnfenceBroker { broker: BrokerId(broker), epoch });
     }
 
     fn drain(&mut self, broker: u32) -> Response {
-        let epoch = self.epoch(broker);
+        let epoch = self.broker_epoch(broker);
         self.request(Request::DrainBroker { broker: BrokerId(broker), epoch })
     }
 
-    fn relieve(&mut self, broker: u32) {
-        let epoch = self.epoch(broker);
+    fn demote_broker(&mut self, broker: u32) {
+        let epoch = self.broker_epoch(broker);
         self.request(Request::RelieveBroker { broker: BrokerId(broker), epoch });
     }
 
     /// Changes one setting of the topic "flights".
-    fn set(&mut self, key: &str, value: &str) {
+    fn set_topic_config(&mut self, key: &str, value: &str) {
         let (name, set_config) = ("flights".into(), BTreeMap::from([(key.into(), value.into())]));
         self.request(Request::AlterTopic(AlterTopic { name, set_config, ..AlterTopic::default() }));
     }
@@ -141,24 +143,24 @@ impl Cluster {
     }
 
     /// Builds an ISR change from the partition's current state.
-    fn proposal(&self, id: TopicPartition, in_sync: &[u32]) -> ChangeInSync {
+    fn isr_proposal(&self, id: TopicPartition, in_sync: &[u32]) -> ChangeInSync {
         let partition = self.partition(id);
         ChangeInSync {
             partition: id,
             leader: partition.leader.unwrap_or_default(),
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
-            in_sync: in_sync.iter().map(|broker| (BrokerId(*broker), self.epoch(*broker))).collect(),
+            in_sync: in_sync.iter().map(|broker| (BrokerId(*broker), self.broker_epoch(*broker))).collect(),
         }
     }
 
     fn change_in_sync(&mut self, id: TopicPartition, in_sync: &[u32]) {
-        let proposal = self.proposal(id, in_sync);
+        let proposal = self.isr_proposal(id, in_sync);
         self.request(Request::ChangeInSync(proposal));
     }
 
     /// Formats a partition as `leader@epoch ISR (eligible)`, plus any reassignment or recovery.
-    fn show(&self, id: TopicPartition) -> String {
+    fn fmt_partition(&self, id: TopicPartition) -> String {
         let partition = self.partition(id);
         let list =
             |brokers: &[BrokerId]| brokers.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
@@ -184,17 +186,17 @@ impl Cluster {
     }
 }
 
-fn one_partition(name: &str) -> CreateTopic {
+fn one_partition_topic(name: &str) -> CreateTopic {
     CreateTopic { name: name.into(), partitions: 1, ..CreateTopic::default() }
 }
 
 #[test]
 fn leader_is_elected_from_the_isr_then_from_eligible_replicas() {
-    let (mut cluster, id) = Cluster::of_three("2");
-    let mut seen = vec![cluster.show(id)];
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
+    let mut seen = vec![cluster.fmt_partition(id)];
     let mut step = |cluster: &mut Cluster, what: &dyn Fn(&mut Cluster)| {
         what(cluster);
-        seen.push(cluster.show(id));
+        seen.push(cluster.fmt_partition(id));
     };
     step(&mut cluster, &|c| c.fence(0));
     step(&mut cluster, &|c| c.fence(1));
@@ -225,63 +227,67 @@ fn leader_is_elected_from_the_isr_then_from_eligible_replicas() {
 fn election_waits_for_the_last_in_sync_replica() {
     // KIP-966: brokers 0 and 1 are down, 2 leads alone and loses power, and 0 and 1 return first. With min
     // ISR 1 broker 2 kept committing alone, so neither of them may lead.
-    let (mut cluster, id) = Cluster::of_three("1");
+    let (mut cluster, id) = Cluster::with_three_brokers("1");
     for broker in [0, 1, 2] {
         cluster.fence(broker);
     }
     for broker in [0, 1] {
-        cluster.start(broker);
+        cluster.start_broker(broker);
     }
-    assert!(cluster.show(id).starts_with("-@"), "{}", cluster.show(id));
-    cluster.start(2);
-    assert!(cluster.show(id).starts_with("2@"), "{}", cluster.show(id));
-    assert!(cluster.show(id).ends_with(" 2 ()"), "{}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).starts_with("-@"), "{}", cluster.fmt_partition(id));
+    cluster.start_broker(2);
+    assert!(cluster.fmt_partition(id).starts_with("2@"), "{}", cluster.fmt_partition(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 2 ()"), "{}", cluster.fmt_partition(id));
 }
 
 #[test]
 fn suspect_replica_is_neither_in_sync_nor_eligible_until_it_catches_up() {
-    let (mut cluster, id) = Cluster::of_three("2");
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     cluster.fence(0);
     cluster.fence(1);
     // Broker 2 leads and 1 is eligible. Broker 1 restarts and reports its replica as suspect.
     let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(1) };
     cluster.request(Request::RegisterBroker(registration));
     cluster.unfence(1);
-    assert!(cluster.show(id).ends_with(" 2 ()"), "{}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 2 ()"), "{}", cluster.fmt_partition(id));
     cluster.fence(2);
-    assert!(cluster.show(id).starts_with("-@"), "a suspect does not lead: {}", cluster.show(id));
+    assert!(
+        cluster.fmt_partition(id).starts_with("-@"),
+        "a suspect does not lead: {}",
+        cluster.fmt_partition(id)
+    );
     cluster.unfence(2);
     cluster.change_in_sync(id, &[2, 1]);
 
     // With a new data directory its replica is suspect, even without a report.
     let registration = RegisterBroker { directory: [99; 16], ..cluster.registration(1) };
     cluster.request(Request::RegisterBroker(registration));
-    assert!(cluster.show(id).ends_with(" 2 ()"), "{}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 2 ()"), "{}", cluster.fmt_partition(id));
     cluster.unfence(1);
     cluster.change_in_sync(id, &[2, 1]);
 
     // A disk sync fails on the running leader.
-    let epoch = cluster.epoch(2);
+    let epoch = cluster.broker_epoch(2);
     cluster.request(Request::ReportSuspect { broker: BrokerId(2), epoch, partition: id, leader_epoch: None });
-    assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
-    assert!(cluster.show(id).ends_with(" 1 ()"), "{}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 1 ()"), "{}", cluster.fmt_partition(id));
 }
 
 #[test]
 fn sole_replica_leads_again_even_if_suspect() {
-    let mut cluster = Cluster::of(1, 2);
-    let id = cluster.create(one_partition("flights"));
+    let mut cluster = Cluster::with_brokers(1, 2);
+    let id = cluster.create_topic(one_partition_topic("flights"));
     let registration = RegisterBroker { suspects: vec![id], ..cluster.registration(0) };
     cluster.request(Request::RegisterBroker(registration));
-    assert_eq!(cluster.show(id), "-@2  (0)");
+    assert_eq!(cluster.fmt_partition(id), "-@2  (0)");
     cluster.unfence(0);
-    assert_eq!(cluster.show(id), "0@3 0 ()");
+    assert_eq!(cluster.fmt_partition(id), "0@3 0 ()");
 }
 
 #[test]
 fn stale_or_invalid_isr_change_is_rejected() {
-    let (mut cluster, id) = Cluster::of_three("2");
-    let good = cluster.proposal(id, &[0, 1]);
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
+    let good = cluster.isr_proposal(id, &[0, 1]);
     let code = |cluster: &mut Cluster, proposal: ChangeInSync| {
         cluster.try_request(Request::ChangeInSync(proposal)).map(|_| ()).map_err(|refusal| refusal.code())
     };
@@ -308,35 +314,39 @@ fn stale_or_invalid_isr_change_is_rejected() {
     assert_eq!(code(&mut cluster, good), Err(ErrorCode::PartitionChanged), "it was taken once");
 
     cluster.fence(2);
-    let proposal = cluster.proposal(id, &[0, 1, 2]);
+    let proposal = cluster.isr_proposal(id, &[0, 1, 2]);
     assert_eq!(code(&mut cluster, proposal), Err(ErrorCode::IneligibleReplica), "2 is fenced");
     // Broker 2 has restarted since it fetched, so its earlier progress no longer counts.
     cluster.unfence(2);
-    let before = cluster.proposal(id, &[0, 1, 2]);
-    cluster.start(2);
+    let before = cluster.isr_proposal(id, &[0, 1, 2]);
+    cluster.start_broker(2);
     assert_eq!(code(&mut cluster, before), Err(ErrorCode::FencedBrokerEpoch));
 }
 
 #[test]
 fn drain_moves_the_leaderships_that_other_replicas_can_take() {
-    let (mut cluster, id) = Cluster::of_three("2");
-    let single = cluster.create(CreateTopic { replicas: Some(1), ..one_partition("single") });
-    cluster.request(Request::Reassign(Reassign { partition: single, replicas: Some(ids(&[0])) }));
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
+    let single = cluster.create_topic(CreateTopic { replicas: Some(1), ..one_partition_topic("single") });
+    cluster.request(Request::Reassign(Reassign { partition: single, replicas: Some(broker_ids(&[0])) }));
     if cluster.partition(single).leader != Some(BrokerId(0)) {
-        cluster.change_in_sync_all(single);
+        cluster.expand_isr_to_all(single);
     }
     assert_eq!(cluster.drain(0), Response::Draining { leaderships: 1 });
-    assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
-    assert!(cluster.show(id).ends_with(" 0,1,2 ()"), "it stays in sync: {}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
+    assert!(
+        cluster.fmt_partition(id).ends_with(" 0,1,2 ()"),
+        "it stays in sync: {}",
+        cluster.fmt_partition(id)
+    );
     assert_eq!(cluster.partition(single).leader, Some(BrokerId(0)), "no other replica can lead");
-    let created = cluster.create(CreateTopic { replicas: Some(2), ..one_partition("later") });
+    let created = cluster.create_topic(CreateTopic { replicas: Some(2), ..one_partition_topic("later") });
     assert!(!cluster.partition(created).replicas.contains(&BrokerId(0)), "others are left");
     cluster.unfence(0);
     assert_eq!(cluster.image().broker(BrokerId(0)).map(|b| b.state), Some(BrokerState::Unfenced));
 }
 
 impl Cluster {
-    fn change_in_sync_all(&mut self, id: TopicPartition) {
+    fn expand_isr_to_all(&mut self, id: TopicPartition) {
         let replicas: Vec<u32> = self.partition(id).replicas.iter().map(|id| id.0).collect();
         self.change_in_sync(id, &replicas);
     }
@@ -344,23 +354,28 @@ impl Cluster {
 
 #[test]
 fn reassignment_grows_then_shrinks_and_can_be_cancelled() {
-    let (mut cluster, id) = Cluster::of_three("2");
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     for broker in [3, 4, 5] {
-        cluster.start(broker);
+        cluster.start_broker(broker);
     }
-    let reassign =
-        |replicas: Option<&[u32]>| Request::Reassign(Reassign { partition: id, replicas: replicas.map(ids) });
+    let reassign = |replicas: Option<&[u32]>| {
+        Request::Reassign(Reassign { partition: id, replicas: replicas.map(broker_ids) })
+    };
     cluster.request(reassign(Some(&[3, 4, 0])));
-    assert!(cluster.show(id).ends_with(" 0,1,2 () of 3,4,0,1,2 +3,4 -1,2"), "{}", cluster.show(id));
+    assert!(
+        cluster.fmt_partition(id).ends_with(" 0,1,2 () of 3,4,0,1,2 +3,4 -1,2"),
+        "{}",
+        cluster.fmt_partition(id)
+    );
     cluster.change_in_sync(id, &[0, 1, 2, 3]);
     assert!(cluster.partition(id).is_reassigning(), "broker 4 is not there yet");
     cluster.request(reassign(None));
-    assert!(cluster.show(id).ends_with(" 0,1,2 ()"), "{}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 0,1,2 ()"), "{}", cluster.fmt_partition(id));
 
     cluster.request(reassign(Some(&[3, 4, 5])));
     cluster.change_in_sync(id, &[0, 1, 3, 4, 5]);
-    assert_eq!(cluster.partition(id).replicas, ids(&[3, 4, 5]), "broker 2 is not waited for: it goes");
-    assert!(cluster.show(id).ends_with(" 3,4,5 ()"), "{}", cluster.show(id));
+    assert_eq!(cluster.partition(id).replicas, broker_ids(&[3, 4, 5]), "broker 2 is not waited for: it goes");
+    assert!(cluster.fmt_partition(id).ends_with(" 3,4,5 ()"), "{}", cluster.fmt_partition(id));
     assert_eq!(cluster.partition(id).leader, Some(BrokerId(3)));
 
     let refused = |cluster: &mut Cluster, replicas: &[u32]| {
@@ -376,16 +391,17 @@ fn reassignment_grows_then_shrinks_and_can_be_cancelled() {
 /// between, but the leader added it to the ISR based on its old progress.
 #[test]
 fn removing_a_replica_bumps_the_leader_epoch() {
-    let (mut cluster, id) = Cluster::of_three("2");
-    cluster.start(3);
-    let reassign =
-        |replicas: &[u32]| Request::Reassign(Reassign { partition: id, replicas: Some(ids(replicas)) });
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
+    cluster.start_broker(3);
+    let reassign = |replicas: &[u32]| {
+        Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(replicas)) })
+    };
     let led = |cluster: &Cluster| (cluster.partition(id).leader, cluster.partition(id).leader_epoch.0);
     let (leader, epoch) = led(&cluster);
     cluster.request(reassign(&[0, 1, 3]));
     assert_eq!(led(&cluster), (leader, epoch), "no replica is removed yet");
     cluster.change_in_sync(id, &[0, 1, 2, 3]);
-    assert_eq!(cluster.partition(id).replicas, ids(&[0, 1, 3]));
+    assert_eq!(cluster.partition(id).replicas, broker_ids(&[0, 1, 3]));
     assert_eq!(led(&cluster), (leader, epoch + 1), "the new epoch makes followers report again");
     cluster.request(reassign(&[1, 0, 3]));
     assert_eq!(led(&cluster), (leader, epoch + 1), "another order takes nothing away");
@@ -397,12 +413,16 @@ fn removing_a_replica_bumps_the_leader_epoch() {
 
 #[test]
 fn lowering_min_isr_clears_the_eligible_replicas() {
-    let (mut cluster, id) = Cluster::of_three("2");
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     cluster.fence(2);
     cluster.fence(1);
-    assert!(cluster.show(id).ends_with(" 0 (1)"), "{}", cluster.show(id));
-    cluster.set("min.insync.replicas", "1");
-    assert!(cluster.show(id).ends_with(" 0 ()"), "broker 0 commits alone from here on: {}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 0 (1)"), "{}", cluster.fmt_partition(id));
+    cluster.set_topic_config("min.insync.replicas", "1");
+    assert!(
+        cluster.fmt_partition(id).ends_with(" 0 ()"),
+        "broker 0 commits alone from here on: {}",
+        cluster.fmt_partition(id)
+    );
 }
 
 #[test]
@@ -414,10 +434,10 @@ fn registration_is_idempotent_and_a_stale_epoch_is_fenced() {
         assert_eq!(answer, Response::BrokerRegistered { epoch: 1 });
     }
     assert_eq!(cluster.log.len(), 2, "the cluster, and the broker once");
-    cluster.start(0);
+    cluster.start_broker(0);
     let late = cluster.try_request(Request::UnfenceBroker { broker: BrokerId(0), epoch: 1 });
     assert_eq!(late.map_err(|refusal| refusal.code()), Err(ErrorCode::FencedBrokerEpoch));
-    let epoch = cluster.epoch(0);
+    let epoch = cluster.broker_epoch(0);
     let ids =
         |cluster: &mut Cluster| cluster.request(Request::AllocateProducerIds { broker: BrokerId(0), epoch });
     assert_eq!(ids(&mut cluster), Response::ProducerIds { first: 1, count: 1000 });
@@ -426,15 +446,15 @@ fn registration_is_idempotent_and_a_stale_epoch_is_fenced() {
 
 #[test]
 fn only_an_empty_broker_is_removed_and_it_cannot_register_again() {
-    let (mut cluster, id) = Cluster::of_three("2");
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     let remove = Request::RemoveBroker { broker: BrokerId(2) };
     let refused = cluster.try_request(remove.clone());
     assert_eq!(refused, Err(Refusal::BrokerInUse { broker: BrokerId(2), replicas: 1 }));
-    cluster.start(3);
+    cluster.start_broker(3);
     let without = BTreeSet::from([BrokerId(2)]);
     let plan = rebalance::plan(cluster.image(), &without, &Usage::default()).moves;
     assert_eq!(plan.len(), 1);
-    assert!(plan[0].copies() && plan[0].to == ids(&[0, 1, 3]), "{plan:?}");
+    assert!(plan[0].needs_data_copy() && plan[0].to == broker_ids(&[0, 1, 3]), "{plan:?}");
     cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(plan[0].to.clone()) }));
     cluster.change_in_sync(id, &[0, 1, 3]);
     cluster.request(remove.clone());
@@ -446,7 +466,7 @@ fn only_an_empty_broker_is_removed_and_it_cannot_register_again() {
 
 #[test]
 fn join_token_is_single_use_and_expires() {
-    let mut cluster = Cluster::of(1, 4);
+    let mut cluster = Cluster::with_brokers(1, 4);
     let issue = |hash, expires_at| Request::IssueToken { hash, expires_at: Timestamp(expires_at) };
     let redeem = |hash, redeemer| Request::RedeemToken { hash, redeemer };
     cluster.request(issue([1; 32], NOW.0 + 1));
@@ -462,19 +482,19 @@ fn join_token_is_single_use_and_expires() {
 
 #[test]
 fn rebalance_evens_out_replicas_and_leaders_and_converges() {
-    let mut cluster = Cluster::of(3, 6);
+    let mut cluster = Cluster::with_brokers(3, 6);
     for name in ["a", "b"] {
-        cluster.create(CreateTopic { partitions: 9, replicas: Some(2), ..one_partition(name) });
+        cluster.create_topic(CreateTopic { partitions: 9, replicas: Some(2), ..one_partition_topic(name) });
     }
     assert_eq!(rebalance::plan(cluster.image(), &BTreeSet::new(), &Usage::default()).moves, []);
-    cluster.start(3);
+    cluster.start_broker(3);
     let plan = rebalance::plan(cluster.image(), &BTreeSet::new(), &Usage::default()).moves;
-    assert_eq!(plan.iter().filter(|m| m.copies()).count(), 9, "36 replicas, four brokers");
+    assert_eq!(plan.iter().filter(|m| m.needs_data_copy()).count(), 9, "36 replicas, four brokers");
     for planned in plan {
         let (partition, replicas) = (planned.partition, Some(planned.to));
         cluster.request(Request::Reassign(Reassign { partition, replicas }));
         if cluster.partition(partition).is_reassigning() {
-            cluster.change_in_sync_all(partition);
+            cluster.expand_isr_to_all(partition);
         }
     }
     assert_eq!(rebalance::plan(cluster.image(), &BTreeSet::new(), &Usage::default()).moves, []);
@@ -489,13 +509,13 @@ fn rebalance_evens_out_replicas_and_leaders_and_converges() {
 
 /// A model of how many commits each replica holds, which the controller does not see.
 #[derive(Debug, Default)]
-struct Logs {
+struct ReplicaLogsModel {
     committed: BTreeMap<TopicPartition, u64>,
     held: BTreeMap<(TopicPartition, BrokerId), u64>,
 }
 
-impl Logs {
-    fn held(&self, id: TopicPartition, broker: BrokerId) -> u64 {
+impl ReplicaLogsModel {
+    fn commits_held(&self, id: TopicPartition, broker: BrokerId) -> u64 {
         self.held.get(&(id, broker)).copied().unwrap_or_default()
     }
 
@@ -519,15 +539,15 @@ impl Logs {
         self.held.insert((id, broker), commits);
     }
 
-    fn lose(&mut self, id: TopicPartition, broker: BrokerId) {
+    fn lose_log(&mut self, id: TopicPartition, broker: BrokerId) {
         self.held.insert((id, broker), 0);
     }
 }
 
 /// A sequence of random requests, with the invariants checked after each.
-struct Run {
+struct RandomRun {
     cluster: Cluster,
-    logs: Logs,
+    logs: ReplicaLogsModel,
     before: Image,
     random: SplitMix64,
     elections: u32,
@@ -535,11 +555,11 @@ struct Run {
     refusals: u32,
 }
 
-impl Run {
-    fn new(seed: u64) -> Run {
+impl RandomRun {
+    fn new(seed: u64) -> RandomRun {
         let (cluster, random) = (Cluster::empty(seed), SplitMix64::new(seed ^ 0xabcd));
-        let (logs, before) = (Logs::default(), Image::default());
-        Run { cluster, logs, before, random, elections: 0, eligible_seen: 0, refusals: 0 }
+        let (logs, before) = (ReplicaLogsModel::default(), Image::default());
+        RandomRun { cluster, logs, before, random, elections: 0, eligible_seen: 0, refusals: 0 }
     }
 
     fn any_partition(&mut self) -> Option<TopicPartition> {
@@ -547,7 +567,7 @@ impl Run {
         (!ids.is_empty()).then(|| ids[self.random.below(ids.len() as u64) as usize])
     }
 
-    fn some_brokers(&mut self, of: u64) -> Vec<BrokerId> {
+    fn random_brokers(&mut self, of: u64) -> Vec<BrokerId> {
         let count = 1 + self.random.below(3);
         let mut chosen: Vec<BrokerId> = Vec::new();
         for _ in 0..count {
@@ -562,7 +582,7 @@ impl Run {
     fn step(&mut self) {
         let broker = self.random.below(5) as u32;
         // Occasionally use a stale broker epoch.
-        let epoch = self.cluster.epoch(broker).saturating_sub(u64::from(self.random.below(12) == 0));
+        let epoch = self.cluster.broker_epoch(broker).saturating_sub(u64::from(self.random.below(12) == 0));
         let id = BrokerId(broker);
         let request = match self.random.below(20) {
             0..=1 => self.registration(broker),
@@ -570,28 +590,32 @@ impl Run {
             4..=7 => Request::UnfenceBroker { broker: id, epoch },
             8 if self.random.below(2) == 0 => Request::RelieveBroker { broker: id, epoch },
             8 => Request::DrainBroker { broker: id, epoch },
-            9 => self.create(),
+            9 => self.random_create_topic(),
             10 => {
                 let name = ["a", "b"][self.random.below(2) as usize].to_owned();
-                if self.random.below(4) == 0 { Request::DeleteTopic { name } } else { self.alter(name) }
+                if self.random.below(4) == 0 {
+                    Request::DeleteTopic { name }
+                } else {
+                    self.random_alter_topic(name)
+                }
             }
             11 => Request::ElectPreferred { partitions: Vec::new() },
             other => {
                 let Some(partition) = self.any_partition() else { return };
                 match other {
                     12..=13 => {
-                        let replicas = self.some_brokers(5);
+                        let replicas = self.random_brokers(5);
                         let replicas = (self.random.below(3) > 0).then_some(replicas);
                         Request::Reassign(Reassign { partition, replicas })
                     }
                     14 => {
                         if self.random.below(3) == 0 {
-                            self.fail(partition, id, epoch);
+                            self.damage_replica(partition, id, epoch);
                         }
                         Request::ReportSuspect { broker: id, epoch, partition, leader_epoch: None }
                     }
                     15 => return self.logs.commit(self.cluster.controller.image(), partition),
-                    _ => self.proposal(partition),
+                    _ => self.random_isr_change(partition),
                 }
             }
         };
@@ -599,11 +623,11 @@ impl Run {
     }
 
     /// Damages a replica, which reports itself as suspect.
-    fn fail(&mut self, partition: TopicPartition, broker: BrokerId, epoch: u64) {
+    fn damage_replica(&mut self, partition: TopicPartition, broker: BrokerId, epoch: u64) {
         let is_only = self.cluster.partition(partition).replicas.len() == 1;
-        if self.cluster.epoch(broker.0) == epoch && !is_only {
+        if self.cluster.broker_epoch(broker.0) == epoch && !is_only {
             self.request(Request::ReportSuspect { broker, epoch, partition, leader_epoch: None });
-            self.logs.lose(partition, broker);
+            self.logs.lose_log(partition, broker);
         }
     }
 
@@ -624,21 +648,21 @@ impl Run {
         Request::RegisterBroker(registration)
     }
 
-    fn create(&mut self) -> Request {
+    fn random_create_topic(&mut self) -> Request {
         let name = ["a", "b"][self.random.below(2) as usize];
         let replicas = Some(1 + self.random.below(4) as u32);
         let partitions = 1 + self.random.below(3) as u32;
-        Request::CreateTopic(CreateTopic { replicas, partitions, ..one_partition(name) })
+        Request::CreateTopic(CreateTopic { replicas, partitions, ..one_partition_topic(name) })
     }
 
-    fn alter(&mut self, name: String) -> Request {
+    fn random_alter_topic(&mut self, name: String) -> Request {
         let min = (1 + self.random.below(3)).to_string();
         let set_config = BTreeMap::from([("min.insync.replicas".to_owned(), min)]);
         Request::AlterTopic(AlterTopic { name, set_config, ..AlterTopic::default() })
     }
 
     /// Builds a random ISR change, occasionally with a stale partition epoch.
-    fn proposal(&mut self, id: TopicPartition) -> Request {
+    fn random_isr_change(&mut self, id: TopicPartition) -> Request {
         let partition = self.cluster.partition(id);
         let mut in_sync = Vec::new();
         for replica in &partition.replicas {
@@ -646,7 +670,7 @@ impl Run {
                 in_sync.push(replica.0);
             }
         }
-        let mut proposal = self.cluster.proposal(id, &in_sync);
+        let mut proposal = self.cluster.isr_proposal(id, &in_sync);
         proposal.partition_epoch -= u32::from(self.random.below(10) == 0);
         proposal.leader_epoch.0 -= u32::from(self.random.below(10) == 0);
         Request::ChangeInSync(proposal)
@@ -659,7 +683,7 @@ impl Run {
             Request::ChangeInSync(proposal) => Some(proposal.clone()),
             _ => None,
         };
-        self.lose_what_a_start_loses(&request);
+        self.model_restart_loss(&request);
         match self.cluster.try_request(request) {
             Ok(response) => {
                 assert_eq!(Response::decode(&response.encode()), Ok(response), "so does a response");
@@ -673,10 +697,10 @@ impl Run {
                 assert_eq!((back.code(), back.to_string()), (refusal.code(), refusal.to_string()));
             }
         }
-        self.check();
+        self.check_invariants();
     }
 
-    fn lose_what_a_start_loses(&mut self, request: &Request) {
+    fn model_restart_loss(&mut self, request: &Request) {
         let Request::RegisterBroker(registration) = request else { return };
         let known = self.cluster.image().broker(registration.broker);
         if known.is_some_and(|known| known.incarnation == registration.incarnation) {
@@ -690,11 +714,11 @@ impl Run {
             .map(|(id, _, _)| id)
             .collect();
         for id in lost {
-            self.logs.lose(id, registration.broker);
+            self.logs.lose_log(id, registration.broker);
         }
     }
 
-    fn check(&mut self) {
+    fn check_invariants(&mut self) {
         let image = self.cluster.controller.image().clone();
         for (id, min, partition) in partitions(&image) {
             check_partition(&image, min, partition);
@@ -702,7 +726,7 @@ impl Run {
             for member in partition.in_sync.iter().chain(&partition.eligible) {
                 let is_only = partition.replicas.len() == 1;
                 assert!(
-                    is_only || self.logs.held(id, *member) == committed,
+                    is_only || self.logs.commits_held(id, *member) == committed,
                     "broker {member} may lead and lacks what was committed: {partition:?}"
                 );
             }
@@ -743,7 +767,7 @@ fn check_partition(image: &Image, min: usize, partition: &Partition) {
     assert!(leader.is_none_or(|leader| in_sync.contains(&leader)), "the leader is in sync: {partition:?}");
     assert!(adding.iter().chain(removing).all(|id| replicas.contains(id)), "{partition:?}");
     assert!(adding.iter().all(|id| !removing.contains(id)), "{partition:?}");
-    let is_done = partition.target().all(|id| in_sync.contains(&id));
+    let is_done = partition.target_replicas().all(|id| in_sync.contains(&id));
     assert!(
         !partition.is_reassigning() || !is_done,
         "a reassignment completes as soon as it can: {partition:?}"
@@ -767,19 +791,19 @@ fn check_step(before: &Partition, after: &Partition) {
 fn in_sync_and_eligible_replicas_hold_every_commit_under_random_requests() {
     let (mut elections, mut eligible, mut refusals) = (0, 0, 0);
     for seed in 0..400 {
-        let mut run = Run::new(seed);
+        let mut run = RandomRun::new(seed);
         for _ in 0..150 {
             run.step();
         }
         (elections, eligible) = (elections + run.elections, eligible + run.eligible_seen);
         refusals += run.refusals;
-        rebuilds(&run.cluster, seed);
+        check_replay(&run.cluster, seed);
     }
     assert!(elections > 2_500 && eligible > 4_000 && refusals > 4_000, "{elections} {eligible} {refusals}");
 }
 
 /// Checks that replaying the encoded log, and a snapshot plus the rest of the log, give the same image.
-fn rebuilds(cluster: &Cluster, seed: u64) {
+fn check_replay(cluster: &Cluster, seed: u64) {
     let split = (seed as usize * 7) % (cluster.log.len() + 1);
     let mut image = Image::default();
     let apply = |image: &mut Image, records: &[Record]| {
@@ -820,19 +844,19 @@ fn a_frozen_snapshot_is_still_read() {
 
 /// Returns an image with one of every kind of state.
 fn frozen_image() -> Image {
-    let (mut cluster, id) = Cluster::of_three("2");
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
     cluster.fence(0);
     cluster.fence(1);
-    cluster.start(3);
+    cluster.start_broker(3);
     cluster.drain(3);
-    cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(ids(&[3, 2])) }));
+    cluster.request(Request::Reassign(Reassign { partition: id, replicas: Some(broker_ids(&[3, 2])) }));
     let missing = BTreeSet::new();
     cluster.request(Request::HoldTopic { id: id.topic, broker: BrokerId(2), partitions: 1, missing });
-    cluster.create(one_partition("gone"));
+    cluster.create_topic(one_partition_topic("gone"));
     cluster.request(Request::DeleteTopic { name: "gone".into() });
-    cluster.start(9);
+    cluster.start_broker(9);
     cluster.request(Request::RemoveBroker { broker: BrokerId(9) });
-    let epoch = cluster.epoch(2);
+    let epoch = cluster.broker_epoch(2);
     cluster.request(Request::AllocateProducerIds { broker: BrokerId(2), epoch });
     let acl = Acl { principal: "billing".into(), operation: Operation::Consume, prefix: "bill.".into() };
     cluster.request(Request::AddAcl(acl));

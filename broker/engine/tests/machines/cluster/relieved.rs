@@ -10,10 +10,10 @@ impl Cluster {
 
 #[test]
 fn relieved_broker_gives_up_leadership_and_leaves_the_isr() {
-    let (mut cluster, id) = Cluster::of_three("2");
-    cluster.relieve(0);
-    assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
-    assert!(cluster.show(id).ends_with(" 1,2 ()"), "{}", cluster.show(id));
+    let (mut cluster, id) = Cluster::with_three_brokers("2");
+    cluster.demote_broker(0);
+    assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 1,2 ()"), "{}", cluster.fmt_partition(id));
     let elect = || Request::ElectPreferred { partitions: vec![id] };
     assert_eq!(cluster.request(elect()), Response::Elected { partitions: 0 });
     cluster.change_in_sync(id, &[0, 1, 2]);
@@ -23,37 +23,41 @@ fn relieved_broker_gives_up_leadership_and_leaves_the_isr() {
 
 #[test]
 fn relieved_broker_stays_in_sync_if_min_isr_needs_it() {
-    let (mut cluster, id) = Cluster::of_three("3");
-    cluster.relieve(0);
-    assert!(cluster.show(id).starts_with("1@"), "{}", cluster.show(id));
-    assert!(cluster.show(id).ends_with(" 0,1,2 ()"), "{}", cluster.show(id));
+    let (mut cluster, id) = Cluster::with_three_brokers("3");
+    cluster.demote_broker(0);
+    assert!(cluster.fmt_partition(id).starts_with("1@"), "{}", cluster.fmt_partition(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 0,1,2 ()"), "{}", cluster.fmt_partition(id));
 }
 
 #[test]
 fn full_disks_do_not_hand_a_partition_to_each_other() {
-    let (mut cluster, id) = Cluster::of_three("1");
+    let (mut cluster, id) = Cluster::with_three_brokers("1");
     for (full, leader) in [(0, 1), (1, 2), (2, 2)] {
-        cluster.relieve(full);
+        cluster.demote_broker(full);
         assert_eq!(cluster.leader(id), Some(leader));
         cluster.change_in_sync(id, &[0, 1, 2]);
     }
-    let (before, records) = (cluster.show(id), cluster.log.len());
+    let (before, records) = (cluster.fmt_partition(id), cluster.log.len());
     for full in [0, 1, 2, 2, 1, 0] {
-        cluster.relieve(full);
+        cluster.demote_broker(full);
     }
-    assert_eq!((cluster.show(id), cluster.log.len()), (before, records), "no other replica can lead");
+    assert_eq!(
+        (cluster.fmt_partition(id), cluster.log.len()),
+        (before, records),
+        "no other replica can lead"
+    );
     // The first broker with free space takes over from the full one.
     cluster.unfence(1);
     assert_eq!(cluster.leader(id), Some(2));
-    cluster.relieve(2);
+    cluster.demote_broker(2);
     assert_eq!(cluster.leader(id), Some(1));
 }
 
 /// The relieved state survives both the log and a snapshot, although it is stored as draining plus a flag.
 #[test]
 fn relieved_state_survives_log_and_snapshot() {
-    let (mut cluster, _) = Cluster::of_three("1");
-    cluster.relieve(0);
+    let (mut cluster, _) = Cluster::with_three_brokers("1");
+    cluster.demote_broker(0);
     let state = |image: &Image| image.broker(BrokerId(0)).map(|broker| broker.state);
     let snapshot = Image::decode_snapshot(&cluster.image().encode_snapshot()).expect("just written");
     assert_eq!(state(&snapshot), Some(BrokerState::Relieved));

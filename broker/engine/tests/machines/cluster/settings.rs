@@ -6,60 +6,75 @@ use quire_protocol::OFFSETS_TOPIC;
 use quire_protocol::rpc::metadata::MetadataRecord;
 
 use super::*;
-use crate::fixtures::settings;
+use crate::fixtures::settings_map;
 
-fn defaults(pairs: &[(&str, &str)]) -> Request {
-    Request::ChangeTopicDefaults { set: settings(pairs), unset: Vec::new() }
+fn set_defaults_request(pairs: &[(&str, &str)]) -> Request {
+    Request::ChangeTopicDefaults { set: settings_map(pairs), unset: Vec::new() }
 }
 
 impl Cluster {
     /// Sends a request through the wire encoding, as another broker does.
-    fn forward(&mut self, request: Request) -> Result<Response, ErrorCode> {
+    fn send_encoded(&mut self, request: Request) -> Result<Response, ErrorCode> {
         assert_eq!(Request::decode(&request.encode()).as_ref(), Ok(&request));
         self.try_request(request).map_err(|refusal| refusal.code())
     }
 
-    fn named(&self, name: &str) -> &Topic {
+    fn topic_named(&self, name: &str) -> &Topic {
         self.image().topic_named(name).expect("it exists")
     }
 }
 
 #[test]
 fn defaults_apply_only_to_new_topics() {
-    let (mut cluster, _) = Cluster::of_three("2");
+    let (mut cluster, _) = Cluster::with_three_brokers("2");
     cluster
-        .forward(defaults(&[("retention.ms", "1h"), ("replicas", "2"), ("min.insync.replicas", "2")]))
+        .send_encoded(set_defaults_request(&[
+            ("retention.ms", "1h"),
+            ("replicas", "2"),
+            ("min.insync.replicas", "2"),
+        ]))
         .expect("valid");
-    cluster.create(one_partition("plain"));
-    cluster.create(one_partition(OFFSETS_TOPIC));
-    let config = settings(&[("retention.ms", "5")]);
-    cluster.create(CreateTopic { replicas: Some(1), config, ..one_partition("own") });
-    let shown = |name| (cluster.named(name).replicas, cluster.named(name).overrides.clone());
-    assert_eq!(shown("plain"), (2, settings(&[("retention.ms", "3600000"), ("min.insync.replicas", "2")])));
-    assert_eq!(shown("own"), (1, settings(&[("retention.ms", "5"), ("min.insync.replicas", "1")])));
+    cluster.create_topic(one_partition_topic("plain"));
+    cluster.create_topic(one_partition_topic(OFFSETS_TOPIC));
+    let config = settings_map(&[("retention.ms", "5")]);
+    cluster.create_topic(CreateTopic { replicas: Some(1), config, ..one_partition_topic("own") });
+    let shown = |name| (cluster.topic_named(name).replicas, cluster.topic_named(name).overrides.clone());
+    assert_eq!(
+        shown("plain"),
+        (2, settings_map(&[("retention.ms", "3600000"), ("min.insync.replicas", "2")]))
+    );
+    assert_eq!(shown("own"), (1, settings_map(&[("retention.ms", "5"), ("min.insync.replicas", "1")])));
     for untouched in ["flights", OFFSETS_TOPIC] {
-        assert_eq!(shown(untouched), (3, settings(&[("min.insync.replicas", "2")])));
+        assert_eq!(shown(untouched), (3, settings_map(&[("min.insync.replicas", "2")])));
     }
-    assert!(!cluster.named("own").notes.inherited.contains("retention.ms"));
+    assert!(!cluster.topic_named("own").notes.inherited.contains("retention.ms"));
     let (name, unset_config) = ("own".into(), vec!["retention.ms".to_owned()]);
     cluster.request(Request::AlterTopic(AlterTopic { name, unset_config, ..AlterTopic::default() }));
-    assert_eq!(cluster.named("own").overrides["retention.ms"], "3600000");
-    assert!(cluster.named("own").notes.inherited.contains("retention.ms"));
+    assert_eq!(cluster.topic_named("own").overrides["retention.ms"], "3600000");
+    assert!(cluster.topic_named("own").notes.inherited.contains("retention.ms"));
     for wrong in [("partitions", "0"), ("replicas", "many"), ("min.insync.replicas", "3"), ("colour", "red")]
     {
-        assert_eq!(cluster.forward(defaults(&[wrong])), Err(ErrorCode::InvalidConfig), "{wrong:?}");
+        assert_eq!(
+            cluster.send_encoded(set_defaults_request(&[wrong])),
+            Err(ErrorCode::InvalidConfig),
+            "{wrong:?}"
+        );
     }
 }
 
 impl Cluster {
     /// Changes the topic "flights", and returns its overrides and its notes.
-    fn configure(&mut self, set: &[(&str, &str)], unset: &[&str]) -> String {
+    fn alter_topic_config(&mut self, set: &[(&str, &str)], unset: &[&str]) -> String {
         let unset_config = unset.iter().map(|name| (*name).to_owned()).collect();
-        let alter =
-            AlterTopic { name: "flights".into(), set_config: settings(set), unset_config, partitions: None };
-        self.forward(Request::AlterTopic(alter)).expect("valid");
-        let topic = self.named("flights");
-        let all = topic.overrides.clone().into_iter().chain(topic.noted());
+        let alter = AlterTopic {
+            name: "flights".into(),
+            set_config: settings_map(set),
+            unset_config,
+            partitions: None,
+        };
+        self.send_encoded(Request::AlterTopic(alter)).expect("valid");
+        let topic = self.topic_named("flights");
+        let all = topic.overrides.clone().into_iter().chain(topic.ineffective_settings());
         let all = all.filter(|(key, _)| key != "min.insync.replicas");
         all.map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(" ")
     }
@@ -67,78 +82,83 @@ impl Cluster {
 
 #[test]
 fn a_requested_value_has_the_nearest_effect_until_the_setting_changes() {
-    let (mut cluster, _) = Cluster::of_three("2");
+    let (mut cluster, _) = Cluster::with_three_brokers("2");
     let requested = [("segment.ms.requested", "100")];
-    assert_eq!(cluster.configure(&requested, &[]), "segment.ms=1000 segment.ms.requested=100");
-    assert_eq!(cluster.configure(&[("segment.ms", "1000")], &[]), "segment.ms=1000");
-    cluster.configure(&requested, &[]);
+    assert_eq!(cluster.alter_topic_config(&requested, &[]), "segment.ms=1000 segment.ms.requested=100");
+    assert_eq!(cluster.alter_topic_config(&[("segment.ms", "1000")], &[]), "segment.ms=1000");
+    cluster.alter_topic_config(&requested, &[]);
 
     // A released controller changes the override alone.
-    let (mut image, topic) = (cluster.image().clone(), cluster.named("flights"));
-    let config = settings(&[("segment.ms", "5000")]);
+    let (mut image, topic) = (cluster.image().clone(), cluster.topic_named("flights"));
+    let config = settings_map(&[("segment.ms", "5000")]);
     image
         .apply(&Record::TopicConfigChanged { id: topic.id, config, notes: topic.notes.clone() })
         .expect("it fits");
-    assert_eq!(image.topic(topic.id).expect("it exists").noted().count(), 0);
+    assert_eq!(image.topic(topic.id).expect("it exists").ineffective_settings().count(), 0);
 
-    assert_eq!(cluster.configure(&[], &["segment.ms"]), "");
+    assert_eq!(cluster.alter_topic_config(&[], &["segment.ms"]), "");
     assert_eq!(
-        cluster.configure(&[("min.insync.replicas.requested", "5")], &[]),
+        cluster.alter_topic_config(&[("min.insync.replicas.requested", "5")], &[]),
         "min.insync.replicas.requested=5"
     );
-    assert_eq!(cluster.named("flights").config.min_insync_replicas, 3);
+    assert_eq!(cluster.topic_named("flights").config.min_insync_replicas, 3);
 }
 
 #[test]
 fn an_empty_cleanup_policy_turns_retention_off_while_it_is_set() {
-    let (mut cluster, _) = Cluster::of_three("2");
+    let (mut cluster, _) = Cluster::with_three_brokers("2");
     let kept = "cleanup.policy=delete retention.ms=-1 cleanup.policy.requested= retention.ms.requested=";
-    assert_eq!(cluster.configure(&[("cleanup.policy.requested", "")], &[]), format!("{kept}604800000"));
-    assert_eq!(cluster.configure(&[("retention.ms", "5")], &[]), format!("{kept}5"));
-    cluster.configure(&[("retention.bytes", "7")], &[]);
-    let config = &cluster.named("flights").config;
+    assert_eq!(
+        cluster.alter_topic_config(&[("cleanup.policy.requested", "")], &[]),
+        format!("{kept}604800000")
+    );
+    assert_eq!(cluster.alter_topic_config(&[("retention.ms", "5")], &[]), format!("{kept}5"));
+    cluster.alter_topic_config(&[("retention.bytes", "7")], &[]);
+    let config = &cluster.topic_named("flights").config;
     assert_eq!((config.retention, config.retention_bytes), (None, None));
-    assert_eq!(cluster.configure(&[], &["cleanup.policy"]), "retention.bytes=7 retention.ms=5");
+    assert_eq!(cluster.alter_topic_config(&[], &["cleanup.policy"]), "retention.bytes=7 retention.ms=5");
 }
 
 #[test]
 fn manual_assignment_is_validated_and_keeps_its_order() {
-    let (mut cluster, _) = Cluster::of_three("2");
-    let topic = CreateTopic { replicas: Some(2), ..one_partition("chosen") };
-    cluster.forward(Request::CreateTopicOn { topic, replicas: vec![ids(&[2, 0])] }).expect("valid");
+    let (mut cluster, _) = Cluster::with_three_brokers("2");
+    let topic = CreateTopic { replicas: Some(2), ..one_partition_topic("chosen") };
+    cluster
+        .send_encoded(Request::CreateTopicOn { topic, replicas: vec![broker_ids(&[2, 0])] })
+        .expect("valid");
     let add = |brokers: &[u32]| Request::AddPartitionsOn {
         name: "chosen".into(),
         partitions: 2,
-        replicas: vec![ids(brokers)],
+        replicas: vec![broker_ids(brokers)],
     };
     cluster.fence(0);
     cluster.fence(1);
     for wrong in [&[2][..], &[2, 2], &[2, 7], &[0, 1]] {
-        assert!(cluster.forward(add(wrong)).is_err(), "{wrong:?}");
+        assert!(cluster.send_encoded(add(wrong)).is_err(), "{wrong:?}");
     }
-    cluster.forward(add(&[1, 2])).expect("valid");
+    cluster.send_encoded(add(&[1, 2])).expect("valid");
     let placed: Vec<_> =
-        cluster.named("chosen").partitions.iter().map(|p| (p.replicas.clone(), p.leader)).collect();
-    assert_eq!(placed, [(ids(&[2, 0]), Some(BrokerId(2))), (ids(&[1, 2]), Some(BrokerId(2)))]);
+        cluster.topic_named("chosen").partitions.iter().map(|p| (p.replicas.clone(), p.leader)).collect();
+    assert_eq!(placed, [(broker_ids(&[2, 0]), Some(BrokerId(2))), (broker_ids(&[1, 2]), Some(BrokerId(2)))]);
 }
 
 #[test]
 fn additions_are_stored_so_that_the_first_release_can_skip_them() {
-    let (mut cluster, _) = Cluster::of_three("2");
+    let (mut cluster, _) = Cluster::with_three_brokers("2");
     let addresses = vec![KafkaAddress { listener: "lan".into(), host: "h".into(), port: 9092 }];
     let advertise =
         |epoch| Request::AdvertiseKafka { broker: BrokerId(1), epoch, addresses: addresses.clone() };
-    assert_eq!(cluster.forward(advertise(9)), Err(ErrorCode::FencedBrokerEpoch));
-    cluster.forward(advertise(1)).expect("its epoch");
-    cluster.request(defaults(&[("partitions", "6")]));
+    assert_eq!(cluster.send_encoded(advertise(9)), Err(ErrorCode::FencedBrokerEpoch));
+    cluster.send_encoded(advertise(1)).expect("its epoch");
+    cluster.request(set_defaults_request(&[("partitions", "6")]));
     let create = |value| {
-        let config = settings(&[("flush.ms", value)]);
-        Request::CreateTopic(CreateTopic { config, ..one_partition("inert") })
+        let config = settings_map(&[("flush.ms", value)]);
+        Request::CreateTopic(CreateTopic { config, ..one_partition_topic("inert") })
     };
-    assert_eq!(cluster.forward(create("soon")), Err(ErrorCode::InvalidConfig));
-    cluster.forward(create("5")).expect("valid");
-    assert_eq!(cluster.named("inert").notes.inert, settings(&[("flush.ms", "5")]));
-    assert!(!cluster.named("inert").overrides.contains_key("flush.ms"));
+    assert_eq!(cluster.send_encoded(create("soon")), Err(ErrorCode::InvalidConfig));
+    cluster.send_encoded(create("5")).expect("valid");
+    assert_eq!(cluster.topic_named("inert").notes.inert, settings_map(&[("flush.ms", "5")]));
+    assert!(!cluster.topic_named("inert").overrides.contains_key("flush.ms"));
 
     let mut skipping = Image::default();
     for record in std::mem::take(&mut cluster.log) {
@@ -150,7 +170,7 @@ fn additions_are_stored_so_that_the_first_release_can_skip_them() {
     assert_eq!(skipping.topic_defaults().partitions(), None);
     // That broker is upgraded, and registers.
     let registration = RegisterBroker { kafka: addresses.clone(), ..cluster.registration(2) };
-    cluster.forward(Request::RegisterBroker(registration)).expect("it restarted");
+    cluster.send_encoded(Request::RegisterBroker(registration)).expect("it restarted");
     cluster.request(advertise(1));
     for record in &cluster.log {
         skipping.apply(&Record::decode(&record.encode()).expect("a record")).expect("it fits");

@@ -4,32 +4,36 @@ use super::*;
 
 #[test]
 fn unclean_election_needs_a_request_or_the_topic_setting() {
-    let (mut cluster, id) = Cluster::of_three("1");
+    let (mut cluster, id) = Cluster::with_three_brokers("1");
     for broker in [0, 1, 2] {
         cluster.fence(broker);
     }
     cluster.unfence(0);
-    assert!(cluster.show(id).starts_with("-@"), "{}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).starts_with("-@"), "{}", cluster.fmt_partition(id));
     cluster.request(Request::ElectUnclean { partition: id });
-    assert!(cluster.show(id).ends_with(" 0 () recovering"), "{}", cluster.show(id));
+    assert!(cluster.fmt_partition(id).ends_with(" 0 () recovering"), "{}", cluster.fmt_partition(id));
     cluster.unfence(1);
     cluster.change_in_sync(id, &[0, 1]);
-    assert!(cluster.show(id).ends_with(" 0,1 ()"), "a follower has caught up: {}", cluster.show(id));
+    assert!(
+        cluster.fmt_partition(id).ends_with(" 0,1 ()"),
+        "a follower has caught up: {}",
+        cluster.fmt_partition(id)
+    );
     let again = cluster.try_request(Request::ElectUnclean { partition: id });
     assert!(matches!(again, Err(Refusal::HasLeader { .. })), "{again:?}");
 
     cluster.fence(0);
     cluster.fence(1);
     cluster.unfence(2);
-    cluster.set("unclean.leader.election.enable", "true");
-    assert!(cluster.show(id).ends_with(" 2 () recovering"), "{}", cluster.show(id));
+    cluster.set_topic_config("unclean.leader.election.enable", "true");
+    assert!(cluster.fmt_partition(id).ends_with(" 2 () recovering"), "{}", cluster.fmt_partition(id));
 }
 
 /// Regression: the controller forgot that a replica was damaged once it had left the ISR. It was elected as
 /// the first replica, reported the damage, and was elected again.
 #[test]
 fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
-    let (mut cluster, id) = Cluster::of_three("1");
+    let (mut cluster, id) = Cluster::with_three_brokers("1");
     for broker in [2, 1, 0] {
         cluster.fence(broker);
     }
@@ -38,10 +42,10 @@ fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
         let suspect = if broker < 2 { registration } else { cluster.registration(broker) };
         cluster.request(Request::RegisterBroker(suspect));
     }
-    assert_eq!(cluster.partition(id).suspects, ids(&[0, 1]));
+    assert_eq!(cluster.partition(id).suspects, broker_ids(&[0, 1]));
     let elect = |cluster: &mut Cluster| cluster.request(Request::ElectUnclean { partition: id });
     let report = |cluster: &mut Cluster, broker| {
-        let (broker, epoch) = (BrokerId(broker), cluster.epoch(broker));
+        let (broker, epoch) = (BrokerId(broker), cluster.broker_epoch(broker));
         cluster.request(Request::ReportSuspect { broker, epoch, partition: id, leader_epoch: None });
     };
     for broker in [0, 1, 2] {
@@ -49,22 +53,26 @@ fn unclean_election_prefers_intact_replicas_then_rotates_through_suspects() {
     }
     elect(&mut cluster);
     assert!(
-        cluster.show(id).ends_with(" 2 () recovering"),
+        cluster.fmt_partition(id).ends_with(" 2 () recovering"),
         "nothing is held against it: {}",
-        cluster.show(id)
+        cluster.fmt_partition(id)
     );
 
     cluster.fence(2);
     report(&mut cluster, 2);
-    assert_eq!(cluster.partition(id).suspects, ids(&[0, 1, 2]));
+    assert_eq!(cluster.partition(id).suspects, broker_ids(&[0, 1, 2]));
     for leader in [0, 1, 0] {
         elect(&mut cluster);
-        assert!(cluster.show(id).ends_with(&format!(" {leader} () recovering")), "{}", cluster.show(id));
+        assert!(
+            cluster.fmt_partition(id).ends_with(&format!(" {leader} () recovering")),
+            "{}",
+            cluster.fmt_partition(id)
+        );
         report(&mut cluster, leader);
-        assert!(cluster.show(id).starts_with("-@"), "it is damaged: {}", cluster.show(id));
+        assert!(cluster.fmt_partition(id).starts_with("-@"), "it is damaged: {}", cluster.fmt_partition(id));
     }
     // The new leader's log is authoritative, so neither it nor a follower that has caught up is suspect.
     elect(&mut cluster);
     cluster.change_in_sync(id, &[0, 1]);
-    assert_eq!(cluster.partition(id).suspects, ids(&[2]));
+    assert_eq!(cluster.partition(id).suspects, broker_ids(&[2]));
 }

@@ -3,7 +3,9 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use quire_engine::controller::logins::{Issued, LoginRequest, Password, ScramKeys, Series, UserChange};
+use quire_engine::controller::logins::{
+    IssuedCertificate, LoginRequest, Password, ScramKeys, Series, UserChange,
+};
 use quire_engine::controller::{Image, Refusal, Request};
 use quire_protocol::{BrokerId, Timestamp};
 
@@ -22,13 +24,13 @@ fn submit(cluster: &mut Cluster, request: LoginRequest) -> Result<(), Refusal> {
 
 #[test]
 fn renewal_that_races_with_a_revocation_is_rejected() {
-    let (mut cluster, _) = Cluster::of_three("2");
+    let (mut cluster, _) = Cluster::with_three_brokers("2");
     let mut change = |change| {
         submit(&mut cluster, LoginRequest::User("billing".into(), change))?;
         let user = cluster.image().logins().user("billing");
         Ok(user.map(|user| (user.series.0, user.expires_at.map(|at| at.0), user.password.is_some())))
     };
-    let issued = |series, at| Issued { series: Series(series), expires_at: Timestamp(at) };
+    let issued = |series, at| IssuedCertificate { series: Series(series), expires_at: Timestamp(at) };
     let keys = |byte| ScramKeys { stored: vec![byte], server: vec![byte + 1] };
     let password = Password { salt: vec![1], iterations: NonZeroU32::MIN, sha256: keys(2), sha512: keys(4) };
     assert_eq!(change(UserChange::Create(issued(7, 100))), Ok(Some((7, Some(100), false))));
@@ -43,7 +45,7 @@ fn renewal_that_races_with_a_revocation_is_rejected() {
 
 #[test]
 fn rotation_waits_for_fenced_brokers() {
-    let (mut cluster, _) = Cluster::of_three("2");
+    let (mut cluster, _) = Cluster::with_three_brokers("2");
     cluster.request(Request::SetAuthority { sealed: [1].into() });
     assert_eq!(submit(&mut cluster, LoginRequest::SwitchAuthority), Err(Refusal::NotRotating));
     assert_eq!(submit(&mut cluster, LoginRequest::BeginRotation([2].into())), Ok(()));

@@ -11,16 +11,16 @@ use quire_engine::group::topics::Topic;
 use quire_engine::group::{Assignor, Partitions, Topics};
 use quire_protocol::{BrokerId, TopicPartition, limits};
 
-use crate::fixtures::{TestController, create, register};
-use crate::groups::rig::{partitions, topic, topic_id, topics};
+use crate::fixtures::{TestController, create_request, register_request};
+use crate::groups::rig::{partitions, test_topic_id, topic, topics};
 
 type Members = BTreeMap<Arc<str>, Subscriber>;
 type Assignment = BTreeMap<Arc<str>, Partitions>;
 
-const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+const TOPIC_NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
 fn subscriber(id: &str, names: &[&str], rack: Option<&str>) -> (Arc<str>, Subscriber) {
-    let topics = names.iter().map(|name| topic_id(name)).collect();
+    let topics = names.iter().map(|name| test_topic_id(name)).collect();
     let reads_max = limits::GROUP_MEMBER_READS_DEFAULT;
     (id.into(), Subscriber { order: id.into(), rack: rack.map(Arc::from), topics, reads_max })
 }
@@ -29,17 +29,17 @@ fn members(count: usize, names: &[&str]) -> Members {
     (0..count).map(|number| subscriber(&format!("m{number:03}"), names, None)).collect()
 }
 
-fn loads(assignment: &Assignment) -> Vec<usize> {
+fn partition_counts(assignment: &Assignment) -> Vec<usize> {
     assignment.values().map(BTreeSet::len).collect()
 }
 
-fn is_level(assignment: &Assignment) -> bool {
-    let loads = loads(assignment);
+fn is_balanced(assignment: &Assignment) -> bool {
+    let loads = partition_counts(assignment);
     loads.iter().max().unwrap_or(&0) - loads.iter().min().unwrap_or(&0) <= 1
 }
 
 /// Counts the partitions that moved away from members that are still in the group.
-fn moved(before: &Assignment, after: &Assignment) -> usize {
+fn count_moved(before: &Assignment, after: &Assignment) -> usize {
     let owners = |assignment: &Assignment| -> BTreeMap<TopicPartition, Arc<str>> {
         let each = assignment.iter().flat_map(|(id, has)| has.iter().map(move |each| (*each, id.clone())));
         each.collect()
@@ -62,14 +62,14 @@ fn least_moves(before: &Assignment, members: &Members, count: usize) -> usize {
     sorted.iter().enumerate().map(|(place, load)| load.saturating_sub(share(place))).sum()
 }
 
-fn everything(counts: &[(&str, u32)]) -> Partitions {
+fn all_partitions(counts: &[(&str, u32)]) -> Partitions {
     counts.iter().flat_map(|(name, count)| partitions(name, 0..*count)).collect()
 }
 
 fn assert_each_once(members: &Members, counts: &[(&str, u32)], assignment: &Assignment) {
     assert!(assignment.keys().eq(members.keys()), "every member has an entry");
     let subscribed: BTreeSet<_> = members.values().flat_map(|member| member.topics.iter()).collect();
-    let expected = everything(counts).into_iter().filter(|id| subscribed.contains(&id.topic));
+    let expected = all_partitions(counts).into_iter().filter(|id| subscribed.contains(&id.topic));
     let mut given: Vec<_> = assignment.values().flatten().copied().collect();
     given.sort_unstable();
     assert_eq!(given, expected.collect::<Vec<_>>(), "each partition once");
@@ -125,16 +125,16 @@ fn racks_are_preferred_and_never_break_balance() {
     let two: Members =
         [subscriber("m1", &["a"], Some("west")), subscriber("m2", &["a"], Some("east"))].into();
     let assignment = assign(Assignor::Sticky, &two, &known, &BTreeMap::new());
-    assert_eq!((near(&two, &assignment), is_level(&assignment)), (8, true));
+    assert_eq!((near(&two, &assignment), is_balanced(&assignment)), (8, true));
     let crowded: Members = ["m1", "m2", "m3"].map(|id| subscriber(id, &["a"], Some("west"))).into();
     let assignment = assign(Assignor::Sticky, &crowded, &known, &BTreeMap::new());
-    assert_eq!((near(&crowded, &assignment), is_level(&assignment)), (4, true));
+    assert_eq!((near(&crowded, &assignment), is_balanced(&assignment)), (4, true));
     let mut third = two.clone();
     third.extend([subscriber("m3", &["a"], Some("east"))]);
     let before = assign(Assignor::Sticky, &two, &known, &BTreeMap::new());
     let after = assign(Assignor::Sticky, &third, &known, &before);
-    assert!(is_level(&after));
-    assert_eq!(moved(&before, &after), 2, "nothing moves for the sake of a rack");
+    assert!(is_balanced(&after));
+    assert_eq!(count_moved(&before, &after), 2, "nothing moves for the sake of a rack");
 }
 
 #[test]
@@ -144,15 +144,15 @@ fn topics_are_those_of_the_metadata_image() {
         controller.commit(request);
         Topics::from_image(controller.image())
     };
-    decide(register(0, "", 1));
-    let known = decide(create("flights", 2, Some(1)));
-    let flights = known.named("flights").expect("it exists").clone();
+    decide(register_request(0, "", 1));
+    let known = decide(create_request("flights", 2, Some(1)));
+    let flights = known.by_name("flights").expect("it exists").clone();
     assert_eq!((flights.partitions, flights.racks.len()), (2, 0), "no broker has a rack");
-    decide(register(1, "east", 2));
+    decide(register_request(1, "east", 2));
     let known = decide(Request::DeleteTopic { name: "flights".into() });
-    assert_eq!((known.named("flights"), known.is_deleted(flights.id)), (None, true));
-    let known = decide(create("orders", 2, Some(1)));
-    let racks = &known.named("orders").expect("it exists").racks;
+    assert_eq!((known.by_name("flights"), known.is_deleted(flights.id)), (None, true));
+    let known = decide(create_request("orders", 2, Some(1)));
+    let racks = &known.by_name("orders").expect("it exists").racks;
     assert_eq!(racks.len(), 2, "{racks:?}");
     assert!(racks.iter().flatten().all(|rack| &**rack == "east"));
 }
@@ -160,10 +160,10 @@ fn topics_are_those_of_the_metadata_image() {
 #[test]
 fn a_large_group_is_assigned_fast() {
     let counts = [("a", 250), ("b", 250), ("c", 250), ("d", 250)];
-    let (known, hundred) = (topics(&counts), members(100, &NAMES));
+    let (known, hundred) = (topics(&counts), members(100, &TOPIC_NAMES));
     let mut mixed = hundred.clone();
     for (number, member) in mixed.values_mut().enumerate() {
-        member.topics.remove(&topic_id(NAMES[number % 4]));
+        member.topics.remove(&test_topic_id(TOPIC_NAMES[number % 4]));
     }
     for (what, group) in [("alike", &hundred), ("mixed", &mixed)] {
         for assignor in Assignor::ALL {
@@ -180,7 +180,7 @@ fn a_large_group_is_assigned_fast() {
     }
 }
 
-fn is_within(members: &Members, assignment: &Assignment) -> bool {
+fn respects_read_limits(members: &Members, assignment: &Assignment) -> bool {
     assignment.iter().all(|(id, has)| has.len() <= members[id].reads_max)
 }
 
@@ -190,10 +190,10 @@ fn assignment_respects_read_limit() {
     let known = topics(&[("a", 4000)]);
     for assignor in Assignor::ALL {
         let one = assign(assignor, &members(1, &["a"]), &known, &BTreeMap::new());
-        assert_eq!(loads(&one), [limits::GROUP_MEMBER_READS_DEFAULT]);
+        assert_eq!(partition_counts(&one), [limits::GROUP_MEMBER_READS_DEFAULT]);
         assert_eq!(assign(assignor, &members(1, &["a"]), &known, &one), one, "and keeps it");
         let two = assign(assignor, &members(2, &["a"]), &known, &one);
-        assert_eq!(loads(&two), [2000, 2000]);
+        assert_eq!(partition_counts(&two), [2000, 2000]);
     }
 }
 
@@ -206,19 +206,19 @@ fn read_limit_applies_per_broker() {
     for (reads_max, load) in [(3, 6), (4, 8), (5, 10)] {
         one.values_mut().for_each(|member| member.reads_max = reads_max);
         for assignor in Assignor::ALL {
-            assert_eq!(loads(&assign(assignor, &one, &known, &BTreeMap::new())), [load]);
+            assert_eq!(partition_counts(&assign(assignor, &one, &known, &BTreeMap::new())), [load]);
         }
     }
 }
 
-fn any_counts() -> impl Strategy<Value = Vec<(&'static str, u32)>> {
+fn any_partition_counts() -> impl Strategy<Value = Vec<(&'static str, u32)>> {
     proptest::collection::vec(1u32..20, 1..=4)
-        .prop_map(|counts| NAMES.into_iter().zip(counts).collect::<Vec<_>>())
+        .prop_map(|counts| TOPIC_NAMES.into_iter().zip(counts).collect::<Vec<_>>())
 }
 
 /// Members with arbitrary non-empty subscriptions.
 fn any_members() -> impl Strategy<Value = Members> {
-    let names = proptest::sample::subsequence(NAMES.to_vec(), 1..=4);
+    let names = proptest::sample::subsequence(TOPIC_NAMES.to_vec(), 1..=4);
     proptest::collection::btree_map(0..30u32, names, 1..12).prop_map(|members| {
         members
             .into_iter()
@@ -228,7 +228,7 @@ fn any_members() -> impl Strategy<Value = Members> {
 }
 
 /// The members of each successive generation.
-fn any_rounds() -> impl Strategy<Value = Vec<BTreeSet<u32>>> {
+fn any_generations() -> impl Strategy<Value = Vec<BTreeSet<u32>>> {
     proptest::collection::vec(proptest::collection::btree_set(0..12u32, 1..12), 1..6)
 }
 
@@ -237,7 +237,7 @@ proptest! {
 
     #[test]
     fn every_assignor_is_complete_and_deterministic(
-        counts in any_counts(), before in any_members(), after in any_members()
+        counts in any_partition_counts(), before in any_members(), after in any_members()
     ) {
         let known = topics(&counts);
         for assignor in Assignor::ALL {
@@ -251,7 +251,7 @@ proptest! {
 
     #[test]
     fn only_partitions_beyond_read_limits_stay_unassigned(
-        counts in any_counts(), before in any_members(), after in any_members(),
+        counts in any_partition_counts(), before in any_members(), after in any_members(),
         reads in proptest::collection::vec(1..20usize, 12)
     ) {
         let known = topics(&counts);
@@ -266,11 +266,11 @@ proptest! {
             let first = assign(assignor, &before, &known, &BTreeMap::new());
             let second = assign(assignor, &after, &known, &first);
             for (members, assignment) in [(&before, &first), (&after, &second)] {
-                prop_assert!(is_within(members, assignment));
+                prop_assert!(respects_read_limits(members, assignment));
                 let given: Vec<_> = assignment.values().flatten().copied().collect();
                 let unique: Partitions = given.iter().copied().collect();
                 prop_assert_eq!(given.len(), unique.len(), "each partition once at most");
-                let left = everything(&counts);
+                let left = all_partitions(&counts);
                 for partition in left.difference(&unique) {
                     let could = |(id, member): (&Arc<str>, &Subscriber)| {
                         member.topics.contains(&partition.topic) && assignment[id].len() < member.reads_max
@@ -284,10 +284,10 @@ proptest! {
     /// Otherwise a group would rebalance forever.
     #[test]
     fn assignment_at_read_limits_is_stable(
-        counts in any_counts(), count in 1..8usize, reads in proptest::collection::vec(1..20usize, 8)
+        counts in any_partition_counts(), count in 1..8usize, reads in proptest::collection::vec(1..20usize, 8)
     ) {
         let known = topics(&counts);
-        let mut alike = members(count, &NAMES);
+        let mut alike = members(count, &TOPIC_NAMES);
         alike.values_mut().zip(reads).for_each(|(member, reads_max)| member.reads_max = reads_max);
         for assignor in Assignor::ALL {
             let first = assign(assignor, &alike, &known, &BTreeMap::new());
@@ -296,41 +296,41 @@ proptest! {
     }
 
     #[test]
-    fn with_equal_subscriptions_loads_differ_by_one_at_most(counts in any_counts(), count in 1..12usize) {
+    fn with_equal_subscriptions_loads_differ_by_one_at_most(counts in any_partition_counts(), count in 1..12usize) {
         let known = topics(&counts);
-        let alike = members(count, &NAMES);
+        let alike = members(count, &TOPIC_NAMES);
         for assignor in [Assignor::RoundRobin, Assignor::Sticky] {
-            prop_assert!(is_level(&assign(assignor, &alike, &known, &BTreeMap::new())));
+            prop_assert!(is_balanced(&assign(assignor, &alike, &known, &BTreeMap::new())));
         }
         let ranges = assign(Assignor::Range, &alike, &known, &BTreeMap::new());
         for (name, _) in &counts {
             let of_one = ranges.iter().map(|(id, has)| {
-                (id.clone(), has.iter().filter(|each| each.topic == topic_id(name)).copied().collect())
+                (id.clone(), has.iter().filter(|each| each.topic == test_topic_id(name)).copied().collect())
             });
-            prop_assert!(is_level(&of_one.collect()));
+            prop_assert!(is_balanced(&of_one.collect()));
         }
     }
 
     #[test]
-    fn sticky_assignor_moves_the_minimum(counts in any_counts(), rounds in any_rounds()) {
+    fn sticky_assignor_moves_the_minimum(counts in any_partition_counts(), rounds in any_generations()) {
         let known = topics(&counts);
-        let count = everything(&counts).len();
+        let count = all_partitions(&counts).len();
         let mut before = Assignment::new();
         for round in rounds {
             let there: Members = round
                 .iter()
-                .map(|number| subscriber(&format!("m{number:02}"), &NAMES, None))
+                .map(|number| subscriber(&format!("m{number:02}"), &TOPIC_NAMES, None))
                 .collect();
             let after = assign(Assignor::Sticky, &there, &known, &before);
-            prop_assert!(is_level(&after));
-            prop_assert_eq!(moved(&before, &after), least_moves(&before, &there, count));
+            prop_assert!(is_balanced(&after));
+            prop_assert_eq!(count_moved(&before, &after), least_moves(&before, &there, count));
             before = after;
         }
     }
 
     #[test]
     fn sticky_assignor_balances_mixed_subscriptions(
-        counts in any_counts(), before in any_members(), after in any_members()
+        counts in any_partition_counts(), before in any_members(), after in any_members()
     ) {
         let known = topics(&counts);
         let first = assign(Assignor::Sticky, &before, &known, &BTreeMap::new());

@@ -75,7 +75,7 @@ impl Client {
         format!("c{}-{}", self.number, self.life).into()
     }
 
-    pub fn owned(&self, now: Time) -> Option<&Partitions> {
+    pub fn owned_partitions(&self, now: Time) -> Option<&Partitions> {
         let member = self.membership.as_ref()?;
         let is_in_time = now < member.session_ends && member.revoke_by.is_none_or(|by| now < by);
         (self.is_alive && is_in_time).then_some(&member.owned)
@@ -83,8 +83,8 @@ impl Client {
 
     /// Fires its timers: session, revocation and request timeout.
     pub fn fire_timers(&mut self, now: Time) {
-        if self.membership.is_some() && self.owned(now).is_none() {
-            self.lose_all();
+        if self.membership.is_some() && self.owned_partitions(now).is_none() {
+            self.drop_membership();
         }
         if let Some(member) = &mut self.membership
             && member.revokes_at.is_some_and(|at| at <= now)
@@ -101,7 +101,7 @@ impl Client {
         }
     }
 
-    pub fn lose_all(&mut self) {
+    pub fn drop_membership(&mut self) {
         self.membership = None;
         self.positions.clear();
         self.beating = None;
@@ -110,7 +110,7 @@ impl Client {
 
     /// Restarts the process with a new member id.
     pub fn restart(&mut self, at: Time) {
-        self.lose_all();
+        self.drop_membership();
         self.life += 1;
         self.is_alive = true;
         self.starts_at = at;
@@ -124,7 +124,7 @@ impl Client {
         Heartbeat {
             group: GROUP.into(),
             member: self.member_id(),
-            epoch: member.map_or(Generation::JOINS, |member| member.epoch),
+            epoch: member.map_or(Generation::JOIN_EPOCH, |member| member.epoch),
             instance: self.is_static.then(|| format!("i{}", self.number).into()),
             session: Some(Duration::from_secs(4 + 2 * (self.number as u64 % 3))),
             rebalance: Some(Duration::from_secs(10)),
@@ -141,7 +141,7 @@ impl Client {
     }
 
     /// Applies the response to the heartbeat that was sent at `sent`. Returns the newly owned partitions.
-    pub fn take(
+    pub fn on_heartbeat_response(
         &mut self,
         now: Time,
         sent: Time,
@@ -150,7 +150,7 @@ impl Client {
     ) -> Partitions {
         let session_ends = sent + response.session;
         if session_ends <= now {
-            self.lose_all();
+            self.drop_membership();
             return Partitions::new();
         }
         let before = self.membership.take();

@@ -13,37 +13,40 @@ use quire_engine::group::{
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, limits};
 
-use crate::groups::rig::{GROUP, Rig, beat, commit, join, offset, owns, partition, partitions, topics};
+use crate::groups::rig::{
+    GROUP, Rig, commit, heartbeat_owning, heartbeat_request, join_request, offset, partition, partitions,
+    topics,
+};
 
 #[test]
 fn responses_wait_for_commit() {
     let mut rig = Rig::with_one_member();
-    rig.joins(join("m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
+    rig.join_group(join_request("m2", &["a"]));
+    rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
     rig.holds_appends = true;
-    let (given_up, at_once) = rig.send(Request::Heartbeat(owns("m1", 1, partitions("a", 0..1))));
+    let (given_up, at_once) = rig.send(Request::Heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..1))));
     assert_eq!(at_once, []);
     // The member epoch has advanced, but that is not committed yet.
     let (stale, at_once) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 5)]));
     assert_eq!(at_once, [], "an error also depends on uncommitted state");
-    let (taken, at_once) = rig.send(Request::Heartbeat(beat("m2", 2)));
+    let (taken, at_once) = rig.send(Request::Heartbeat(heartbeat_request("m2", 2)));
     assert_eq!(at_once, []);
     let (list, at_once) = rig.send(Request::List);
     assert_eq!(at_once, [], "and so does a read");
     let sizes: Vec<usize> = rig.held.iter().map(|(_, records)| records.len()).collect();
     assert_eq!(sizes, [1, 1], "each change is sent at once, up to the limit in flight");
     for expected in [&[(given_up, "Ok(Heartbeat")][..], &[(stale, "Err(Stale"), (taken, "Ok(Heartbeat")]] {
-        let responses = rig.commit_one();
+        let responses = rig.commit_next_append();
         assert_eq!(responses.len(), expected.len(), "{responses:?}");
         for ((responded, result), (id, begins)) in responses.into_iter().zip(expected) {
             assert!(responded == *id && format!("{result:?}").starts_with(begins), "{result:?}");
         }
     }
     assert_eq!(rig.held[0].1.len(), 0, "it makes sure that it still leads");
-    let responses = rig.commit_one();
+    let responses = rig.commit_next_append();
     assert!(matches!(responses[..], [(id, Ok(Response::Groups(_)))] if id == list), "{responses:?}");
     let all = topics(&[("a", 2)]);
-    assert_eq!(rig.rebuilt(all), *rig.coordinator().groups());
+    assert_eq!(rig.replay_log(all), *rig.coordinator().groups());
 }
 
 #[test]
@@ -61,16 +64,16 @@ fn out_of_order_commit_waits_for_earlier_appends() {
 #[test]
 fn queued_records_share_one_append() {
     let settings = GroupSettings { appends_max: 1, ..GroupSettings::default() };
-    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 2)]));
+    rig.join_group(join_request("m1", &["a"]));
     rig.holds_appends = true;
     for at in 1..=10 {
         assert_eq!(rig.send(commit("m1", 1, vec![offset(partition("a", 0), at)])).1, []);
     }
     assert_eq!(rig.held.len(), 1);
-    assert_eq!(rig.commit_one().len(), 1);
+    assert_eq!(rig.commit_next_append().len(), 1);
     assert_eq!(rig.held.len(), 1);
-    assert_eq!(rig.commit_one().len(), 9, "in one");
+    assert_eq!(rig.commit_next_append().len(), 9, "in one");
     rig.holds_appends = false;
     assert_eq!(rig.offsets(), [(partition("a", 0), 10)].into());
 }
@@ -78,7 +81,7 @@ fn queued_records_share_one_append() {
 #[test]
 fn failed_append_discards_uncommitted_state() {
     let mut rig = Rig::with_one_member();
-    rig.commits("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
+    rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
     rig.holds_appends = true;
     let (write, _) = rig.send(commit("m1", 1, vec![offset(partition("a", 0), 9)]));
     let (read, _) = rig.send(Request::List);
@@ -88,7 +91,7 @@ fn failed_append_discards_uncommitted_state() {
     assert_eq!(rig.handle(Input::Committed(serial)), [], "it is not waited for any more");
     rig.holds_appends = false;
     assert_eq!(rig.offsets(), [(partition("a", 0), 5)].into());
-    assert_eq!(rig.heartbeat(beat("m1", 1)).expect("the member is there").epoch, Generation(1));
+    assert_eq!(rig.heartbeat(heartbeat_request("m1", 1)).expect("the member is there").epoch, Generation(1));
 }
 
 #[test]
@@ -152,19 +155,19 @@ fn requests_are_rejected_while_isr_is_too_small() {
     let responses = rig.handle(Input::Replicas { are_enough: false });
     assert_eq!(responses, [(write, Err(CoordinatorError::Unknown)), (read, Err(short()))]);
     let held = rig.held.len();
-    assert_eq!(rig.request(Request::Heartbeat(beat("m1", 1))), Err(short()));
+    assert_eq!(rig.request(Request::Heartbeat(heartbeat_request("m1", 1))), Err(short()));
     assert_eq!(short().code(), ErrorCode::NotEnoughReplicas);
     assert!(short().code().is_retriable());
     rig.handle(Input::Topics(topics(&[("a", 2), ("b", 1)])));
     assert_eq!(rig.coordinator().deadline(), None, "no session expires meanwhile");
     rig.wait(10 * limits::GROUP_SESSION_DEFAULT);
     assert_eq!((rig.held.len(), rig.removed.len()), (held, 0), "and nothing is handed out");
-    assert_eq!(rig.commit_one(), [], "the append in flight is still committed");
+    assert_eq!(rig.commit_next_append(), [], "the append in flight is still committed");
     rig.holds_appends = false;
     assert_eq!(rig.handle(Input::Replicas { are_enough: true }), []);
     rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_millis(1));
     assert_eq!(rig.removed.len(), 0, "every member has a full session");
-    assert_eq!(rig.beats(beat("m1", 1)).epoch, Generation(1));
+    assert_eq!(rig.expect_heartbeat(heartbeat_request("m1", 1)).epoch, Generation(1));
     assert_eq!(rig.offsets(), [(partition("a", 0), 9)].into());
     assert_eq!(rig.epoch, 1, "and nothing was read again");
 }
@@ -172,8 +175,8 @@ fn requests_are_rejected_while_isr_is_too_small() {
 #[test]
 fn rejected_append_fails_requests_as_not_appended() {
     let settings = GroupSettings { appends_max: 4, ..GroupSettings::default() };
-    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 2)]));
+    rig.join_group(join_request("m1", &["a"]));
     rig.holds_appends = true;
     let puts = [5, 6, 7].map(|at| rig.send(commit("m1", 1, vec![offset(partition("a", 0), at)])).0);
     let (read, _) = rig.send(Request::List);
@@ -184,19 +187,19 @@ fn rejected_append_fails_requests_as_not_appended() {
     let not_made = || Err(CoordinatorError::NotAppended { code });
     let responses = rig.handle(Input::Rejected { serial: refused, code });
     assert_eq!(responses, [(puts[1], not_made()), (puts[2], not_made()), (read, not_made())]);
-    assert_eq!(rig.coordinator().waiting(), 0);
+    assert_eq!(rig.coordinator().pending_responses(), 0);
 }
 
 #[test]
 fn waiting_requests_are_limited() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     rig.holds_appends = true;
     for _ in 0..limits::GROUP_REQUESTS_MAX {
         assert_eq!(rig.send(Request::List).1, []);
     }
     assert_eq!(rig.request(Request::List), Err(CoordinatorError::Busy));
     while !rig.held.is_empty() {
-        rig.commit_one();
+        rig.commit_next_append();
     }
     assert_eq!(rig.send(Request::List).1, [], "the limit is no longer reached");
 }
@@ -204,13 +207,13 @@ fn waiting_requests_are_limited() {
 #[test]
 fn new_coordinator_gives_every_member_a_full_session() {
     let mut rig = Rig::with_one_member();
-    rig.joins(join("m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
+    rig.join_group(join_request("m2", &["a"]));
+    rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
     rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
-    rig.lead();
+    rig.become_leader();
     rig.wait(limits::GROUP_SESSION_DEFAULT - Duration::from_secs(1));
     assert_eq!(rig.removed.len(), 0);
-    let response = rig.beats(beat("m1", 1));
+    let response = rig.expect_heartbeat(heartbeat_request("m1", 1));
     let left = limits::GROUP_REBALANCE_DEFAULT + Duration::from_secs(1) - limits::GROUP_SESSION_DEFAULT;
     assert_eq!((response.epoch, response.revoke_within), (Generation(1), Some(left)));
     rig.wait(Duration::from_secs(1));
@@ -220,8 +223,8 @@ fn new_coordinator_gives_every_member_a_full_session() {
 #[test]
 fn full_append_queue_rejects_requests_as_busy() {
     let settings = GroupSettings { appends_max: 1, ..GroupSettings::default() };
-    let mut rig = Rig::of(settings, topics(&[("a", 400)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 400)]));
+    rig.join_group(join_request("m1", &["a"]));
     rig.holds_appends = true;
     let mut busy = 0;
     for round in 0..10 {
@@ -237,26 +240,26 @@ fn full_append_queue_rejects_requests_as_busy() {
     assert_eq!(busy, 10 - 1 - limits::GROUP_QUEUED_APPENDS_MAX);
     let mut taken = 0;
     while !rig.held.is_empty() {
-        taken += rig.commit_one().len();
+        taken += rig.commit_next_append().len();
     }
     assert_eq!(taken, 10 - busy);
     rig.holds_appends = false;
-    let outcomes = rig.commits("m1", 1, vec![offset(partition("a", 0), 99)]);
+    let outcomes = rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 99)]);
     assert_eq!(outcomes, Ok(vec![CommitOutcome::Accepted]), "the limit is no longer reached");
     let described = rig.request(Request::Describe { group: GROUP.into() });
     assert!(matches!(described, Ok(Response::Description(_))), "{described:?}");
-    rig.beats(Heartbeat { topics: Some(Vec::new()), ..beat("m1", 1) });
+    rig.expect_heartbeat(Heartbeat { topics: Some(Vec::new()), ..heartbeat_request("m1", 1) });
 }
 
 #[test]
 fn a_hundred_members_share_a_thousand_partitions() {
     let all = topics(&[("a", 1000)]);
-    let mut rig = Rig::with(all.clone());
+    let mut rig = Rig::with_topics(all.clone());
     let started = Instant::now();
     let mut has: BTreeMap<String, (Generation, Partitions)> = BTreeMap::new();
     for number in 0..100 {
         let id = format!("m{number:02}");
-        let (epoch, assignment) = rig.joins(join(&id, &["a"]));
+        let (epoch, assignment) = rig.join_group(join_request(&id, &["a"]));
         has.insert(id, (Generation(epoch), assignment));
     }
     let joined = started.elapsed();
@@ -265,7 +268,7 @@ fn a_hundred_members_share_a_thousand_partitions() {
         rounds += 1;
         assert!(rounds < 10, "it settles");
         for (id, (epoch, owned)) in &mut has {
-            let response = rig.beats(owns(id, epoch.0, owned.clone()));
+            let response = rig.expect_heartbeat(heartbeat_owning(id, epoch.0, owned.clone()));
             *epoch = response.epoch;
             *owned = response.assignment.unwrap_or(std::mem::take(owned));
         }
@@ -275,5 +278,5 @@ fn a_hundred_members_share_a_thousand_partitions() {
         started.elapsed() - joined
     );
     assert!(has.values().all(|(_, owned)| owned.len() == 10));
-    assert_eq!(rig.rebuilt(all), *rig.coordinator().groups());
+    assert_eq!(rig.replay_log(all), *rig.coordinator().groups());
 }

@@ -28,14 +28,14 @@ impl Log {
     }
 
     /// Starts a new leader epoch.
-    pub fn hand_to(&mut self, node: usize) {
+    pub fn set_leader(&mut self, node: usize) {
         self.ends.insert(self.leader_epoch, self.records.len());
         self.leader_epoch += 1;
         self.leader = node;
     }
 
     /// Returns the records that the leader of an epoch can read.
-    pub fn readable(&self, leader_epoch: u32) -> &[KeyValue] {
+    pub fn readable_records(&self, leader_epoch: u32) -> &[KeyValue] {
         let end = self.ends.get(&leader_epoch).copied().unwrap_or(self.records.len());
         &self.records[..end]
     }

@@ -12,52 +12,63 @@ use quire_engine::group::{
 use quire_protocol::{ErrorCode, limits};
 
 use crate::groups::rig::{
-    GROUP, Rig, beat, code, commit, commit_request, join, join_as, offset, owns, partition, partitions,
-    topics,
+    GROUP, Rig, commit, commit_request, error_code, heartbeat_owning, heartbeat_request, join_request,
+    offset, partition, partitions, static_join_request, topics,
 };
 
 #[test]
 fn first_member_gets_all_partitions_at_once() {
-    let mut rig = Rig::with(topics(&[("a", 3), ("b", 1), ("c", 2)]));
-    let response = rig.heartbeat(join("m1", &["a", "b", "missing"])).expect("it joins");
+    let mut rig = Rig::with_topics(topics(&[("a", 3), ("b", 1), ("c", 2)]));
+    let response = rig.heartbeat(join_request("m1", &["a", "b", "missing"])).expect("it joins");
     let everything = &partitions("a", 0..3) | &partitions("b", 0..1);
     assert_eq!((response.epoch, response.assignment), (Generation(1), Some(everything.clone())));
     assert_eq!((response.session, response.revoke_within), (limits::GROUP_SESSION_DEFAULT, None));
     assert_eq!(response.interval, limits::GROUP_HEARTBEAT_INTERVAL);
-    let again = rig.beats(beat("m1", 1));
+    let again = rig.expect_heartbeat(heartbeat_request("m1", 1));
     assert_eq!(
         (again.epoch, again.assignment),
         (Generation(1), None),
         "an unchanged assignment is not sent again"
     );
-    let reported = rig.beats(owns("m1", 1, partitions("a", 0..1)));
+    let reported = rig.expect_heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..1)));
     assert_eq!(reported.assignment, Some(everything), "unless it has something else");
 }
 
 #[test]
 fn second_member_gets_partitions_after_the_first_revokes_them() {
-    let mut rig = Rig::with(topics(&[("a", 4)]));
-    assert_eq!(rig.joins(join("m1", &["a"])), (1, partitions("a", 0..4)));
-    assert_eq!(rig.joins(join("m2", &["a"])), (2, partitions("a", [])), "it waits for the revocation");
-    assert_eq!(rig.commits("m1", 1, vec![offset(partition("a", 3), 7)]), Ok(vec![CommitOutcome::Accepted]));
+    let mut rig = Rig::with_topics(topics(&[("a", 4)]));
+    assert_eq!(rig.join_group(join_request("m1", &["a"])), (1, partitions("a", 0..4)));
+    assert_eq!(
+        rig.join_group(join_request("m2", &["a"])),
+        (2, partitions("a", [])),
+        "it waits for the revocation"
+    );
+    assert_eq!(
+        rig.commit_offsets("m1", 1, vec![offset(partition("a", 3), 7)]),
+        Ok(vec![CommitOutcome::Accepted])
+    );
 
-    let revoking = rig.beats(beat("m1", 1));
+    let revoking = rig.expect_heartbeat(heartbeat_request("m1", 1));
     assert_eq!((revoking.epoch, revoking.assignment), (Generation(1), Some(partitions("a", 0..2))));
     assert_eq!(revoking.revoke_within, Some(limits::GROUP_REBALANCE_DEFAULT));
     rig.wait(Duration::from_secs(1));
-    assert_eq!(rig.beats(beat("m2", 2)).assignment, None, "still with the first");
-    let kept = rig.beats(owns("m1", 1, partitions("a", 0..4)));
+    assert_eq!(rig.expect_heartbeat(heartbeat_request("m2", 2)).assignment, None, "still with the first");
+    let kept = rig.expect_heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..4)));
     assert_eq!(kept.assignment, Some(partitions("a", 0..2)), "it has not given them up");
     assert_eq!(kept.revoke_within, Some(limits::GROUP_REBALANCE_DEFAULT - Duration::from_secs(1)));
     let last = vec![offset(partition("a", 3), 8)];
-    assert_eq!(rig.commits("m1", 1, last), Ok(vec![CommitOutcome::Accepted]), "it commits what it gives up");
+    assert_eq!(
+        rig.commit_offsets("m1", 1, last),
+        Ok(vec![CommitOutcome::Accepted]),
+        "it commits what it gives up"
+    );
 
-    let given_up = rig.beats(owns("m1", 1, partitions("a", 0..2)));
+    let given_up = rig.expect_heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..2)));
     assert_eq!((given_up.epoch, given_up.revoke_within), (Generation(2), None));
-    let taken = rig.beats(beat("m2", 2));
+    let taken = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((taken.epoch, taken.assignment), (Generation(2), Some(partitions("a", 2..4))));
     let late = vec![offset(partition("a", 3), 9), offset(partition("a", 1), 9)];
-    let outcomes = rig.commits("m1", 2, late).expect("its epoch is current");
+    let outcomes = rig.commit_offsets("m1", 2, late).expect("its epoch is current");
     assert_eq!(outcomes, [CommitOutcome::NotOwned, CommitOutcome::Accepted]);
     assert!(rig.coordinator().groups().is_stable(GROUP));
 }
@@ -66,152 +77,175 @@ fn second_member_gets_partitions_after_the_first_revokes_them() {
 #[test]
 fn stale_heartbeat_does_not_acknowledge_a_revocation() {
     let mut rig = Rig::with_one_member();
-    let joined = rig.heartbeat(join("m2", &["a"])).expect("it joins");
-    let late = Heartbeat { seen: Some(joined.revision), ..owns("m2", 2, partitions("a", [])) };
-    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
-    rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it has given one up");
-    let taken = rig.beats(late.clone());
+    let joined = rig.heartbeat(join_request("m2", &["a"])).expect("it joins");
+    let late = Heartbeat { seen: Some(joined.revision), ..heartbeat_owning("m2", 2, partitions("a", [])) };
+    rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
+    rig.heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..1))).expect("it has given one up");
+    let taken = rig.expect_heartbeat(late.clone());
     assert_eq!(taken.assignment, Some(partitions("a", 1..2)));
-    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
-    rig.joins(join("m0", &["a"]));
-    rig.joins(join("m3", &["a"]));
+    rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
+    rig.join_group(join_request("m0", &["a"]));
+    rig.join_group(join_request("m3", &["a"]));
     // Two of the three members get one partition each. Make m2 revoke its own.
-    let mut revoking = rig.beats(beat("m2", 2));
+    let mut revoking = rig.expect_heartbeat(heartbeat_request("m2", 2));
     if revoking.revoke_within.is_none() {
-        rig.beats(Heartbeat { topics: Some(Vec::new()), ..beat("m2", revoking.epoch.0) });
-        revoking = rig.beats(beat("m2", revoking.epoch.0));
+        rig.expect_heartbeat(Heartbeat {
+            topics: Some(Vec::new()),
+            ..heartbeat_request("m2", revoking.epoch.0)
+        });
+        revoking = rig.expect_heartbeat(heartbeat_request("m2", revoking.epoch.0));
     }
     assert!(revoking.revoke_within.is_some(), "{revoking:?}");
     let late = Heartbeat { epoch: revoking.epoch, ..late };
     let response = rig.heartbeat(late).expect("its epoch is current");
     assert!(response.revoke_within.is_some(), "the heartbeat predates the assignment");
-    let current =
-        Heartbeat { seen: Some(revoking.revision), ..owns("m2", revoking.epoch.0, partitions("a", [])) };
-    assert_eq!(rig.beats(current).revoke_within, None);
+    let current = Heartbeat {
+        seen: Some(revoking.revision),
+        ..heartbeat_owning("m2", revoking.epoch.0, partitions("a", []))
+    };
+    assert_eq!(rig.expect_heartbeat(current).revoke_within, None);
 }
 
 #[test]
 fn leaving_member_frees_its_partitions_at_once() {
     let mut rig = Rig::with_one_member();
-    rig.joins(join("m2", &["a"]));
-    assert_eq!(rig.leaves("m1", Generation::LEAVES), Ok(Response::Left));
-    let response = rig.beats(beat("m2", 2));
+    rig.join_group(join_request("m2", &["a"]));
+    assert_eq!(rig.leave_group("m1", Generation::LEAVE_EPOCH), Ok(Response::Left));
+    let response = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..2))));
-    assert_eq!(code(rig.heartbeat(beat("m1", 1))), ErrorCode::UnknownMember, "it left");
-    assert_eq!(rig.leaves("m2", Generation::LEAVES), Ok(Response::Left));
+    assert_eq!(error_code(rig.heartbeat(heartbeat_request("m1", 1))), ErrorCode::UnknownMember, "it left");
+    assert_eq!(rig.leave_group("m2", Generation::LEAVE_EPOCH), Ok(Response::Left));
     let group = rig.describe();
     assert_eq!((group.summary.state, group.empty_since), (GroupState::Empty, Some(rig.now.wall)));
-    assert_eq!(rig.joins(join("m3", &["a"])), (5, partitions("a", 0..2)), "generations go on");
+    assert_eq!(rig.join_group(join_request("m3", &["a"])), (5, partitions("a", 0..2)), "generations go on");
 }
 
 #[test]
 fn member_with_wrong_epoch_is_fenced_and_rejoins() {
     let mut rig = Rig::with_one_member();
     for epoch in [2, 7] {
-        let fenced = rig.heartbeat(beat("m1", epoch)).expect_err("that is not its epoch");
+        let fenced = rig.heartbeat(heartbeat_request("m1", epoch)).expect_err("that is not its epoch");
         assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
     }
-    rig.joins(join("m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
-    rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("it gives one up");
-    assert_eq!(code(rig.heartbeat(beat("m1", 1))), ErrorCode::FencedMemberEpoch, "that was its epoch");
-    let unanswered = rig.heartbeat(owns("m1", 1, partitions("a", 0..1))).expect("its response was lost");
+    rig.join_group(join_request("m2", &["a"]));
+    rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
+    rig.heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..1))).expect("it gives one up");
+    assert_eq!(
+        error_code(rig.heartbeat(heartbeat_request("m1", 1))),
+        ErrorCode::FencedMemberEpoch,
+        "that was its epoch"
+    );
+    let unanswered =
+        rig.heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..1))).expect("its response was lost");
     assert_eq!((unanswered.epoch, unanswered.assignment), (Generation(2), Some(partitions("a", 0..1))));
-    let fenced =
-        rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect_err("it owns a revoked partition");
+    let fenced = rig
+        .heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..2)))
+        .expect_err("it owns a revoked partition");
     assert_eq!(fenced.code(), ErrorCode::FencedMemberEpoch);
-    assert_eq!(rig.joins(join("m1", &["a"])), (2, partitions("a", 0..1)), "it has its place still");
+    assert_eq!(
+        rig.join_group(join_request("m1", &["a"])),
+        (2, partitions("a", 0..1)),
+        "it has its place still"
+    );
 }
 
 #[test]
 fn static_member_gets_its_partitions_back() {
-    let mut rig = Rig::with(topics(&[("a", 4)]));
-    rig.joins(join_as("i1", "m1", &["a"]));
-    rig.joins(join_as("i2", "m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
-    rig.heartbeat(owns("m1", 1, partitions("a", 0..2))).expect("it gives two up");
-    assert_eq!(rig.beats(beat("m2", 2)).assignment, Some(partitions("a", 2..4)));
+    let mut rig = Rig::with_topics(topics(&[("a", 4)]));
+    rig.join_group(static_join_request("i1", "m1", &["a"]));
+    rig.join_group(static_join_request("i2", "m2", &["a"]));
+    rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
+    rig.heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..2))).expect("it gives two up");
+    assert_eq!(rig.expect_heartbeat(heartbeat_request("m2", 2)).assignment, Some(partitions("a", 2..4)));
 
-    let in_use = rig.heartbeat(join_as("i1", "m3", &["a"])).expect_err("the member exists");
+    let in_use = rig.heartbeat(static_join_request("i1", "m3", &["a"])).expect_err("the member exists");
     assert_eq!(in_use.code(), ErrorCode::InstanceInUse);
-    assert_eq!(rig.leaves("m1", Generation::LEAVES_TEMPORARILY), Ok(Response::Left));
-    let response = rig.beats(beat("m2", 2));
+    assert_eq!(rig.leave_group("m1", Generation::STATIC_LEAVE_EPOCH), Ok(Response::Left));
+    let response = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(2), None), "no rebalance starts");
-    let stale = rig.commits("m1", 2, vec![offset(partition("a", 0), 1)]).expect_err("it is away");
+    let stale = rig.commit_offsets("m1", 2, vec![offset(partition("a", 0), 1)]).expect_err("it is away");
     assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
-    assert_eq!(rig.joins(join_as("i1", "m3", &["a"])), (2, partitions("a", 0..2)), "no new generation");
-    assert_eq!(code(rig.heartbeat(beat("m1", 2))), ErrorCode::UnknownMember, "it was replaced");
+    assert_eq!(
+        rig.join_group(static_join_request("i1", "m3", &["a"])),
+        (2, partitions("a", 0..2)),
+        "no new generation"
+    );
+    assert_eq!(
+        error_code(rig.heartbeat(heartbeat_request("m1", 2))),
+        ErrorCode::UnknownMember,
+        "it was replaced"
+    );
 
-    assert_eq!(rig.leaves("m3", Generation::LEAVES_TEMPORARILY), Ok(Response::Left));
+    assert_eq!(rig.leave_group("m3", Generation::STATIC_LEAVE_EPOCH), Ok(Response::Left));
     rig.wait(limits::GROUP_SESSION_DEFAULT / 2);
-    rig.beats(beat("m2", 2));
+    rig.expect_heartbeat(heartbeat_request("m2", 2));
     rig.wait(limits::GROUP_SESSION_DEFAULT / 2);
     assert_eq!(rig.removed, ["m3 Silent"], "its session still ends");
-    let response = rig.beats(beat("m2", 2));
+    let response = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..4))));
-    rig.joins(join("m4", &["a"]));
-    let dynamic = rig.leaves("m4", Generation::LEAVES_TEMPORARILY).expect_err("it has no instance id");
+    rig.join_group(join_request("m4", &["a"]));
+    let dynamic = rig.leave_group("m4", Generation::STATIC_LEAVE_EPOCH).expect_err("it has no instance id");
     assert_eq!(dynamic.code(), ErrorCode::InvalidRequest);
 }
 
 #[test]
 fn a_silent_member_is_removed_after_its_session() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(Heartbeat { session: Some(Duration::from_secs(4)), ..join("m1", &["a"]) });
-    rig.joins(join("m2", &["a"]));
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    rig.join_group(Heartbeat { session: Some(Duration::from_secs(4)), ..join_request("m1", &["a"]) });
+    rig.join_group(join_request("m2", &["a"]));
     assert_eq!(rig.coordinator().deadline(), Some(rig.now.time + Duration::from_secs(4)));
     rig.wait(Duration::from_millis(3999));
     assert_eq!(rig.removed.len(), 0);
     rig.wait(Duration::from_millis(1));
     assert_eq!(rig.removed, ["m1 Silent"]);
-    let response = rig.beats(beat("m2", 2));
+    let response = rig.expect_heartbeat(heartbeat_request("m2", 2));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("a", 0..2))));
-    let gone = rig.commits("m1", 1, vec![offset(partition("a", 0), 1)]).expect_err("it is removed");
+    let gone = rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 1)]).expect_err("it is removed");
     assert_eq!(gone.code(), ErrorCode::UnknownMember);
 }
 
 /// When a rack fails, one generation per member would delay all other requests.
 #[test]
 fn members_that_time_out_together_are_removed_in_one_generation() {
-    let mut rig = Rig::with(topics(&[("a", 4)]));
-    rig.joins(Heartbeat { session: Some(Duration::from_secs(60)), ..join("m1", &["a"]) });
+    let mut rig = Rig::with_topics(topics(&[("a", 4)]));
+    rig.join_group(Heartbeat { session: Some(Duration::from_secs(60)), ..join_request("m1", &["a"]) });
     for member in ["m2", "m3", "m4"] {
-        rig.joins(join(member, &["a"]));
+        rig.join_group(join_request(member, &["a"]));
     }
     let before = rig.log.len();
     rig.wait(limits::GROUP_SESSION_DEFAULT);
     assert_eq!(rig.removed, ["m2 Silent", "m3 Silent", "m4 Silent"]);
     assert_eq!(rig.log.len() - before, 3 * 3 + 2, "each goes, the group and one target change");
-    assert_eq!(rig.beats(beat("m1", 1)).epoch, Generation(5));
+    assert_eq!(rig.expect_heartbeat(heartbeat_request("m1", 1)).epoch, Generation(5));
 }
 
 #[test]
 fn member_that_does_not_revoke_is_removed_after_rebalance_timeout() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
-    rig.joins(Heartbeat { rebalance: Some(Duration::from_secs(15)), ..join("m1", &["a"]) });
-    rig.joins(join("m2", &["a"]));
-    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+    rig.join_group(Heartbeat { rebalance: Some(Duration::from_secs(15)), ..join_request("m1", &["a"]) });
+    rig.join_group(join_request("m2", &["a"]));
+    rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
     for second in 1..15u64 {
         rig.wait(Duration::from_secs(1));
-        rig.beats(beat("m2", 2));
-        let response = rig.beats(owns("m1", 1, partitions("a", 0..2)));
+        rig.expect_heartbeat(heartbeat_request("m2", 2));
+        let response = rig.expect_heartbeat(heartbeat_owning("m1", 1, partitions("a", 0..2)));
         assert_eq!(response.revoke_within, Some(Duration::from_secs(15 - second)));
     }
     rig.wait(Duration::from_secs(1));
     assert_eq!(rig.removed, ["m1 Revoking"]);
-    assert_eq!(rig.beats(beat("m2", 2)).assignment, Some(partitions("a", 0..2)));
+    assert_eq!(rig.expect_heartbeat(heartbeat_request("m2", 2)).assignment, Some(partitions("a", 0..2)));
 }
 
 #[test]
 fn created_grown_and_deleted_topics_start_generations() {
-    let mut rig = Rig::with(topics(&[("a", 1)]));
-    rig.joins(join("m1", &["a", "b"]));
-    rig.commits("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
+    rig.join_group(join_request("m1", &["a", "b"]));
+    rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 5)]).expect("it owns the partition");
     rig.handle(Input::Topics(topics(&[("a", 2), ("c", 1)])));
-    let response = rig.beats(beat("m1", 1));
+    let response = rig.expect_heartbeat(heartbeat_request("m1", 1));
     assert_eq!((response.epoch, response.assignment), (Generation(2), Some(partitions("a", 0..2))));
     rig.handle(Input::Topics(topics(&[("a", 2), ("b", 1), ("c", 7)])));
-    let response = rig.beats(beat("m1", 2));
+    let response = rig.expect_heartbeat(heartbeat_request("m1", 2));
     let both = &partitions("a", 0..2) | &partitions("b", 0..1);
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(both)));
     // A topic that the metadata lacks may still exist.
@@ -222,23 +256,23 @@ fn created_grown_and_deleted_topics_start_generations() {
     );
     rig.handle(Input::Topics(topics(&[("a", 0), ("b", 1)])));
     assert_eq!(rig.offsets(), [(partition("b", 0), 0)].into(), "topic a is deleted");
-    let response = rig.beats(beat("m1", 3));
+    let response = rig.expect_heartbeat(heartbeat_request("m1", 3));
     assert_eq!((response.epoch, response.assignment), (Generation(3), Some(partitions("b", 0..1))));
-    let epoch = rig.beats(owns("m1", 3, partitions("b", 0..1))).epoch;
+    let epoch = rig.expect_heartbeat(heartbeat_owning("m1", 3, partitions("b", 0..1))).epoch;
     assert_eq!(epoch, Generation(4), "one generation for the topic that went");
 }
 
 #[test]
 fn subscription_change_triggers_reassignment() {
-    let mut rig = Rig::with(topics(&[("a", 2), ("b", 2)]));
-    rig.joins(join("m1", &["a"]));
-    let other = Heartbeat { topics: Some(vec!["b".into()]), ..beat("m1", 1) };
-    let revoking = rig.beats(other.clone());
+    let mut rig = Rig::with_topics(topics(&[("a", 2), ("b", 2)]));
+    rig.join_group(join_request("m1", &["a"]));
+    let other = Heartbeat { topics: Some(vec!["b".into()]), ..heartbeat_request("m1", 1) };
+    let revoking = rig.expect_heartbeat(other.clone());
     assert_eq!((revoking.epoch, revoking.assignment), (Generation(1), Some(partitions("a", []))));
-    let again = rig.beats(Heartbeat { owned: Some(partitions("a", [])), ..other });
+    let again = rig.expect_heartbeat(Heartbeat { owned: Some(partitions("a", [])), ..other });
     assert_eq!((again.epoch, again.assignment), (Generation(2), Some(partitions("b", 0..2))));
-    let ranged = Heartbeat { assignor: Some(Assignor::Range), ..join("m2", &["b"]) };
-    rig.joins(ranged);
+    let ranged = Heartbeat { assignor: Some(Assignor::Range), ..join_request("m2", &["b"]) };
+    rig.join_group(ranged);
     let group = rig.describe();
     assert_eq!(group.assignor, Assignor::Range, "the only preference");
 }
@@ -246,7 +280,7 @@ fn subscription_change_triggers_reassignment() {
 #[test]
 fn description_shows_waiting_and_revoking_members() {
     let mut rig = Rig::with_one_member();
-    rig.joins(join("m2", &["a"]));
+    rig.join_group(join_request("m2", &["a"]));
     rig.wait(Duration::from_secs(2));
     let group = rig.describe();
     assert_eq!(group.members[0].state, MemberState::Behind);
@@ -254,7 +288,7 @@ fn description_shows_waiting_and_revoking_members() {
     assert_eq!(group.members[1].state, waits);
     assert_eq!(group.rebalancing_for, Some(Duration::from_secs(2)));
     assert_eq!(group.members[1].silent_for, Some(Duration::from_secs(2)));
-    rig.heartbeat(beat("m1", 1)).expect("it must revoke");
+    rig.heartbeat(heartbeat_request("m1", 1)).expect("it must revoke");
     rig.wait(Duration::from_secs(1));
     let group = rig.describe();
     let (partitions, revoking_for) = (partitions("a", 1..2), Some(Duration::from_secs(1)));
@@ -265,15 +299,15 @@ fn description_shows_waiting_and_revoking_members() {
 /// Member ids are not secret: descriptions of the group show them.
 #[test]
 fn requests_from_another_principal_are_rejected() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     let by = |principal: &str, heartbeat| Heartbeat { principal: principal.into(), ..heartbeat };
-    rig.joins(by("ann", join_as("i1", "m1", &["a"])));
+    rig.join_group(by("ann", static_join_request("i1", "m1", &["a"])));
     for sent in [
-        join("m1", &["a"]),
-        beat("m1", 1),
-        owns("m1", 1, partitions("a", [])),
-        beat("m1", Generation::LEAVES.0),
-        beat("m1", Generation::LEAVES_TEMPORARILY.0),
+        join_request("m1", &["a"]),
+        heartbeat_request("m1", 1),
+        heartbeat_owning("m1", 1, partitions("a", [])),
+        heartbeat_request("m1", Generation::LEAVE_EPOCH.0),
+        heartbeat_request("m1", Generation::STATIC_LEAVE_EPOCH.0),
     ] {
         let refused = rig.heartbeat(by("bob", sent)).expect_err("the member belongs to another principal");
         assert_eq!(refused.code(), ErrorCode::NotAuthorized);
@@ -288,12 +322,17 @@ fn requests_from_another_principal_are_rejected() {
     assert_eq!(refused.code(), ErrorCode::NotAuthorized);
     let taken = Response::Commit(vec![(partition("a", 0), CommitOutcome::Accepted)]);
     assert_eq!(rig.request(commit("ann")), Ok(taken), "nothing was committed before");
-    assert_eq!(rig.beats(by("ann", beat("m1", 1))).assignment, None);
-    let paused = rig.request(Request::Heartbeat(by("ann", beat("m1", Generation::LEAVES_TEMPORARILY.0))));
+    assert_eq!(rig.expect_heartbeat(by("ann", heartbeat_request("m1", 1))).assignment, None);
+    let paused =
+        rig.request(Request::Heartbeat(by("ann", heartbeat_request("m1", Generation::STATIC_LEAVE_EPOCH.0))));
     assert_eq!(paused, Ok(Response::Left));
-    let refused = rig.heartbeat(by("bob", join_as("i1", "m2", &["a"]))).expect_err("its place is kept");
+    let refused =
+        rig.heartbeat(by("bob", static_join_request("i1", "m2", &["a"]))).expect_err("its place is kept");
     assert_eq!(refused.code(), ErrorCode::InstanceInUse);
-    assert_eq!(rig.joins(by("ann", join_as("i1", "m3", &["a"]))), (1, partitions("a", 0..2)));
+    assert_eq!(
+        rig.join_group(by("ann", static_join_request("i1", "m3", &["a"]))),
+        (1, partitions("a", 0..2))
+    );
 }
 
 /// Older releases stored members without a principal.
@@ -307,29 +346,30 @@ fn member_without_stored_principal_adopts_the_next_one() {
             (*key, *value) = Record::Member { group, member, value: Some(about) }.encode();
         }
     }
-    rig.lead();
+    rig.become_leader();
     let by = |principal: &str| Heartbeat {
         principal: principal.into(),
         topics: Some(vec!["a".into()]),
-        ..beat("m1", 1)
+        ..heartbeat_request("m1", 1)
     };
-    rig.beats(by("ann"));
+    rig.expect_heartbeat(by("ann"));
     assert_eq!(rig.heartbeat(by("bob")).expect_err("it is ann's").code(), ErrorCode::NotAuthorized);
 }
 
 #[test]
 fn memory_of_all_groups_is_limited() {
     let settings = GroupSettings { bytes_max: 4096, ..GroupSettings::default() };
-    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 2)]));
     let of = |group: &str, heartbeat| Heartbeat { group: group.into(), ..heartbeat };
-    let count =
-        (0..100).take_while(|n| rig.heartbeat(of(&format!("g{n}"), join("m1", &["a"]))).is_ok()).count();
+    let count = (0..100)
+        .take_while(|n| rig.heartbeat(of(&format!("g{n}"), join_request("m1", &["a"]))).is_ok())
+        .count();
     assert!((4..20).contains(&count), "{count} groups fit");
-    let full = rig.heartbeat(of("more", join("m1", &["a"]))).expect_err("the quota is exhausted");
+    let full = rig.heartbeat(of("more", join_request("m1", &["a"]))).expect_err("the quota is exhausted");
     assert_eq!(full.code(), ErrorCode::LimitExceeded);
-    rig.heartbeat(of("g0", join("m1", &["a"]))).expect("the member already exists");
+    rig.heartbeat(of("g0", join_request("m1", &["a"]))).expect("the member already exists");
     let wordy = "t".repeat(200);
-    let more = Heartbeat { topics: Some(vec![wordy.as_str().into()]), ..beat("m1", 1) };
+    let more = Heartbeat { topics: Some(vec![wordy.as_str().into()]), ..heartbeat_request("m1", 1) };
     assert_eq!(rig.heartbeat(of("g0", more)).expect_err("its record grows").code(), ErrorCode::LimitExceeded);
     let commit = |metadata: &str| {
         let sender = Some(MemberRef { member: "m1".into(), epoch: Generation(1), ..MemberRef::default() });
@@ -338,10 +378,11 @@ fn memory_of_all_groups_is_limited() {
     };
     let outcome = |outcome| Ok(Response::Commit(vec![(partition("a", 0), outcome)]));
     assert_eq!(rig.request(commit(&"x".repeat(400))), outcome(CommitOutcome::TooMany));
-    rig.request(Request::Heartbeat(of("g1", beat("m1", Generation::LEAVES.0)))).expect("it leaves");
+    rig.request(Request::Heartbeat(of("g1", heartbeat_request("m1", Generation::LEAVE_EPOCH.0))))
+        .expect("it leaves");
     assert_eq!(rig.request(commit("")), outcome(CommitOutcome::Accepted), "the limit is no longer reached");
     assert_eq!(rig.request(commit("")), outcome(CommitOutcome::Accepted), "and it takes no more");
-    rig.lead();
+    rig.become_leader();
     assert_eq!(
         rig.request(commit(&"x".repeat(500))),
         outcome(CommitOutcome::TooMany),
@@ -358,43 +399,55 @@ fn memory_of_all_groups_is_limited() {
 #[test]
 fn heartbeats_beyond_limits_are_rejected() {
     let settings = GroupSettings { members_max: 2, ..GroupSettings::default() };
-    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
-    rig.joins(join("m2", &["a"]));
-    let full = rig.heartbeat(join("m3", &["a"])).expect_err("there are two");
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 2)]));
+    rig.join_group(join_request("m1", &["a"]));
+    rig.join_group(join_request("m2", &["a"]));
+    let full = rig.heartbeat(join_request("m3", &["a"])).expect_err("there are two");
     assert_eq!(full, CoordinatorError::TooMany { what: "members", given: 3, max: 2 });
-    rig.joins(join("m2", &["a"]));
+    rig.join_group(join_request("m2", &["a"]));
     let names: Vec<String> = (0..=limits::GROUP_TOPICS_MAX).map(|number| format!("t{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    assert_eq!(code(rig.heartbeat(join("m1", &names))), ErrorCode::LimitExceeded, "too many topics");
-    let long = Heartbeat { group: "g".repeat(limits::GROUP_ID_BYTES_MAX + 1).into(), ..join("m1", &["a"]) };
+    assert_eq!(
+        error_code(rig.heartbeat(join_request("m1", &names))),
+        ErrorCode::LimitExceeded,
+        "too many topics"
+    );
+    let long =
+        Heartbeat { group: "g".repeat(limits::GROUP_ID_BYTES_MAX + 1).into(), ..join_request("m1", &["a"]) };
     assert_eq!(rig.heartbeat(long).expect_err("too long").code(), ErrorCode::InvalidRequest);
     let long = "m".repeat(limits::GROUP_MEMBER_ID_BYTES_MAX + 1);
-    assert_eq!(rig.heartbeat(join(&long, &["a"])).expect_err("too long").code(), ErrorCode::InvalidRequest);
-    assert_eq!(rig.heartbeat(beat("m1", -3)).expect_err("no epoch").code(), ErrorCode::InvalidRequest);
-    let nothing = Heartbeat { topics: None, ..join("m1", &[]) };
+    assert_eq!(
+        rig.heartbeat(join_request(&long, &["a"])).expect_err("too long").code(),
+        ErrorCode::InvalidRequest
+    );
+    assert_eq!(
+        rig.heartbeat(heartbeat_request("m1", -3)).expect_err("no epoch").code(),
+        ErrorCode::InvalidRequest
+    );
+    let nothing = Heartbeat { topics: None, ..join_request("m1", &[]) };
     assert_eq!(rig.heartbeat(nothing).expect_err("no topics").code(), ErrorCode::InvalidRequest);
-    assert_eq!(code(rig.heartbeat(join("m1", &[]))), ErrorCode::InvalidRequest, "no topics");
+    assert_eq!(error_code(rig.heartbeat(join_request("m1", &[]))), ErrorCode::InvalidRequest, "no topics");
     let (_, responses) = rig.send(commit("m9", 1, Vec::new()));
     assert!(matches!(responses[..], [(_, Err(CoordinatorError::UnknownMember { .. }))]), "{responses:?}");
-    let drawn = rig.heartbeat(Heartbeat { group: "other".into(), ..join("", &["a"]) }).expect("it joins");
+    let drawn =
+        rig.heartbeat(Heartbeat { group: "other".into(), ..join_request("", &["a"]) }).expect("it joins");
     assert_eq!(drawn.member.len(), 32, "an id is drawn for who has none");
 }
 
 /// Names are printed on terminals.
 #[test]
 fn control_characters_in_names_are_rejected() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     let odd = || Some("two\nlines".into());
     let refusals = [
-        ("a group's name", Heartbeat { group: "bell\u{7}".into(), ..join("m1", &["a"]) }),
-        ("the member id", join("m\u{1b}[2J", &["a"])),
-        ("the instance id", Heartbeat { instance: odd(), ..join("m1", &["a"]) }),
-        ("the rack", Heartbeat { rack: odd(), ..join("m1", &["a"]) }),
-        ("the client name", Heartbeat { client: "\0".into(), ..join("m1", &["a"]) }),
-        ("the host", Heartbeat { host: "\r".into(), ..join("m1", &["a"]) }),
-        ("the principal", Heartbeat { principal: "\t".into(), ..join("m1", &["a"]) }),
-        ("the topic's name", join("m1", &["a\n"])),
+        ("a group's name", Heartbeat { group: "bell\u{7}".into(), ..join_request("m1", &["a"]) }),
+        ("the member id", join_request("m\u{1b}[2J", &["a"])),
+        ("the instance id", Heartbeat { instance: odd(), ..join_request("m1", &["a"]) }),
+        ("the rack", Heartbeat { rack: odd(), ..join_request("m1", &["a"]) }),
+        ("the client name", Heartbeat { client: "\0".into(), ..join_request("m1", &["a"]) }),
+        ("the host", Heartbeat { host: "\r".into(), ..join_request("m1", &["a"]) }),
+        ("the principal", Heartbeat { principal: "\t".into(), ..join_request("m1", &["a"]) }),
+        ("the topic's name", join_request("m1", &["a\n"])),
     ];
     for (what, heartbeat) in refusals {
         let refused = rig.heartbeat(heartbeat).expect_err(what);
@@ -408,30 +461,30 @@ fn control_characters_in_names_are_rejected() {
     let commit = commit_request(&group(), None, offsets.clone());
     let reset = ResetOffsets { group: group(), offsets, forget: Vec::new(), principal: "".into() };
     for request in [Request::Commit(commit), Request::ResetOffsets(reset)] {
-        assert_eq!(code(rig.request(request)), ErrorCode::InvalidRequest, "no group has the name");
+        assert_eq!(error_code(rig.request(request)), ErrorCode::InvalidRequest, "no group has the name");
     }
     assert_eq!(rig.coordinator().groups().ids().count(), 0, "no group was created");
-    rig.joins(Heartbeat { group: "caf\u{e9}: it's".into(), ..join("m1", &["a"]) });
+    rig.join_group(Heartbeat { group: "caf\u{e9}: it's".into(), ..join_request("m1", &["a"]) });
 }
 
 #[test]
 fn partitions_beyond_read_limits_stay_unassigned_until_a_member_joins() {
-    let mut rig = Rig::with(topics(&[("a", 10)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 10)]));
     let reads = |heartbeat, reads_max| Heartbeat { reads_max: Some(reads_max), ..heartbeat };
-    let (epoch, assigned) = rig.joins(reads(join("m1", &["a"]), 4));
+    let (epoch, assigned) = rig.join_group(reads(join_request("m1", &["a"]), 4));
     assert_eq!((assigned.len(), &rig.unassigned[..]), (4, &[6][..]));
     // The next coordinator learns the limit from a heartbeat, and keeps the assignment meanwhile.
-    rig.lead();
-    let response = rig.beats(reads(beat("m1", epoch), 4));
+    rig.become_leader();
+    let response = rig.expect_heartbeat(reads(heartbeat_request("m1", epoch), 4));
     assert!(response.assignment.is_none_or(|now| now == assigned));
     assert_eq!(rig.unassigned.last(), Some(&6));
     let reported = rig.unassigned.len();
-    rig.beats(reads(beat("m1", response.epoch.0), 4));
+    rig.expect_heartbeat(reads(heartbeat_request("m1", response.epoch.0), 4));
     assert_eq!(rig.unassigned.len(), reported, "the notice is not repeated");
     let group = rig.describe();
     assert_eq!(group.unassigned.len(), 6);
     // A member that sends no limit has the default one.
-    let (_, rest) = rig.joins(join("m2", &["a"]));
+    let (_, rest) = rig.join_group(join_request("m2", &["a"]));
     assert_eq!(rest.len(), 6);
 }
 
@@ -439,14 +492,14 @@ fn partitions_beyond_read_limits_stay_unassigned_until_a_member_joins() {
 #[test]
 fn members_with_high_read_limit_keep_partitions_after_failover() {
     let count = limits::GROUP_MEMBER_READS_DEFAULT + 100;
-    let mut rig = Rig::with(topics(&[("a", count as u32)]));
+    let mut rig = Rig::with_topics(topics(&[("a", count as u32)]));
     let reads = |heartbeat| Heartbeat { reads_max: Some(2 * count as u32), ..heartbeat };
-    let (epoch, assigned) = rig.joins(reads(join("m1", &["a"])));
+    let (epoch, assigned) = rig.join_group(reads(join_request("m1", &["a"])));
     assert_eq!(assigned.len(), count);
-    rig.lead();
+    rig.become_leader();
     rig.handle(Input::Topics(topics(&[("a", count as u32), ("b", 1)])));
     rig.wait(Duration::from_secs(1));
-    let response = rig.beats(reads(beat("m1", epoch)));
+    let response = rig.expect_heartbeat(reads(heartbeat_request("m1", epoch)));
     assert_eq!(response.epoch.0, epoch, "no reassignment");
     assert!(response.assignment.is_none_or(|now| now == assigned));
 }

@@ -10,15 +10,15 @@ use quire_engine::group::{Generation, GroupSettings, Heartbeat, Request, Respons
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, limits};
 
 use crate::groups::rig::{
-    GROUP, Rig, beat, code, commit_request, compacted, join, offset, partition, rebuild, reset_request,
-    topics,
+    GROUP, Rig, commit_request, compact_log, error_code, heartbeat_request, join_request, offset, partition,
+    replay_groups, reset_request, topics,
 };
 
 fn non_member_commit(offsets: Vec<OffsetToCommit>) -> Request {
     Request::Commit(commit_request(GROUP, None, offsets))
 }
 
-fn reset(offsets: Vec<OffsetToCommit>) -> Request {
+fn reset_offsets_request(offsets: Vec<OffsetToCommit>) -> Request {
     Request::ResetOffsets(reset_request(GROUP, offsets))
 }
 
@@ -26,19 +26,25 @@ fn reset(offsets: Vec<OffsetToCommit>) -> Request {
 fn offsets_go_forwards_only() {
     let mut rig = Rig::with_one_member();
     let [zero, one] = [partition("a", 0), partition("a", 1)];
-    let taken = rig.commits("m1", 1, vec![offset(zero, 10), offset(one, 4), offset(partition("a", 2), 1)]);
+    let taken =
+        rig.commit_offsets("m1", 1, vec![offset(zero, 10), offset(one, 4), offset(partition("a", 2), 1)]);
     assert_eq!(
         taken,
         Ok(vec![CommitOutcome::Accepted, CommitOutcome::Accepted, CommitOutcome::UnknownPartition])
     );
-    let back = rig.commits("m1", 1, vec![offset(zero, 9), offset(one, 4), offset(one, 5), offset(one, 4)]);
+    let back =
+        rig.commit_offsets("m1", 1, vec![offset(zero, 9), offset(one, 4), offset(one, 5), offset(one, 4)]);
     let (behind, taken) = (|at| CommitOutcome::Behind { committed: Offset(at) }, CommitOutcome::Accepted);
     assert_eq!(back, Ok(vec![behind(10), taken, taken, behind(5)]));
     assert_eq!(behind(5).code(), Some(ErrorCode::OffsetGoesBack));
     assert_eq!(rig.offsets(), [(zero, 10), (one, 5)].into());
-    assert_eq!(code(rig.request(reset(vec![offset(zero, 3)]))), ErrorCode::GroupNotEmpty, "it has a member");
-    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
-    assert_eq!(rig.request(reset(vec![offset(zero, 3)])), Ok(Response::Done));
+    assert_eq!(
+        error_code(rig.request(reset_offsets_request(vec![offset(zero, 3)]))),
+        ErrorCode::GroupNotEmpty,
+        "it has a member"
+    );
+    rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
+    assert_eq!(rig.request(reset_offsets_request(vec![offset(zero, 3)])), Ok(Response::Done));
     assert_eq!(rig.offsets(), [(zero, 3), (one, 5)].into());
 }
 
@@ -46,8 +52,8 @@ fn offsets_go_forwards_only() {
 /// member would start at the old offset.
 #[test]
 fn lower_offset_with_later_leader_epoch_is_accepted() {
-    let mut rig = Rig::with(topics(&[("a", 1)]));
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
+    rig.join_group(join_request("m1", &["a"]));
     let zero = partition("a", 0);
     let of = |epoch: Option<u32>, at| {
         let leader_epoch = epoch.map(LeaderEpoch);
@@ -67,12 +73,12 @@ fn lower_offset_with_later_leader_epoch_is_accepted() {
     ];
     for (offsets, outcome) in steps {
         let sent = format!("{offsets:?}");
-        assert_eq!(rig.commits("m1", 1, offsets), Ok(vec![outcome]), "{sent}");
+        assert_eq!(rig.commit_offsets("m1", 1, offsets), Ok(vec![outcome]), "{sent}");
     }
     assert_eq!(rig.offsets(), [(zero, 702)].into());
 }
 
-fn by_kafka_client(offset: OffsetToCommit) -> Request {
+fn kafka_client_commit(offset: OffsetToCommit) -> Request {
     let offsets = vec![offset];
     Request::Commit(Commit { may_rewind: true, ..commit_request(GROUP, None, offsets) })
 }
@@ -80,15 +86,15 @@ fn by_kafka_client(offset: OffsetToCommit) -> Request {
 /// A migrated offset may be beyond the log end. The member goes back, and its commits must still count.
 #[test]
 fn the_first_commit_of_a_member_replaces_the_offset_of_a_kafka_client() {
-    let mut rig = Rig::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
     let zero = partition("a", 0);
     let copied = OffsetToCommit { leader_epoch: Some(LeaderEpoch(7)), ..offset(zero, 100) };
-    rig.request(by_kafka_client(copied)).expect("it has no members");
+    rig.request(kafka_client_commit(copied)).expect("it has no members");
     let late = rig.request(non_member_commit(vec![offset(zero, 2)]));
     assert_eq!(late, Ok(Response::Commit(vec![(zero, CommitOutcome::Behind { committed: Offset(100) })])));
-    rig.joins(join("m1", &["a"]));
-    rig.lead();
-    let outcomes = rig.commits("m1", 1, vec![offset(zero, 2), offset(zero, 1)]);
+    rig.join_group(join_request("m1", &["a"]));
+    rig.become_leader();
+    let outcomes = rig.commit_offsets("m1", 1, vec![offset(zero, 2), offset(zero, 1)]);
     let expected =
         [CommitOutcome::Rewound { from: Offset(100) }, CommitOutcome::Behind { committed: Offset(2) }];
     assert_eq!(outcomes, Ok(expected.into()));
@@ -96,35 +102,38 @@ fn the_first_commit_of_a_member_replaces_the_offset_of_a_kafka_client() {
 
 #[test]
 fn conditional_rewind_applies_once() {
-    let mut rig = Rig::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
     let zero = partition("a", 0);
-    rig.request(reset(vec![offset(zero, 100)])).expect("it has no members");
+    rig.request(reset_offsets_request(vec![offset(zero, 100)])).expect("it has no members");
     let change = OffsetChange::Replace { offset: Offset(100), committed_at: rig.now.wall };
     let back = || vec![OffsetToCommit { change, ..offset(zero, 2) }];
-    rig.joins(join("m1", &["a"]));
-    assert_eq!(rig.commits("m1", 1, back()), Ok(vec![CommitOutcome::Rewound { from: Offset(100) }]));
+    rig.join_group(join_request("m1", &["a"]));
+    assert_eq!(rig.commit_offsets("m1", 1, back()), Ok(vec![CommitOutcome::Rewound { from: Offset(100) }]));
     // A duplicate arrives late, also when the member has reached the same offset again.
     for at in [50, 100] {
         rig.wait(Duration::from_secs(1));
-        rig.commits("m1", 1, vec![offset(zero, at)]).expect("it owns the partition");
-        assert_eq!(rig.commits("m1", 1, back()), Ok(vec![CommitOutcome::Behind { committed: Offset(at) }]));
+        rig.commit_offsets("m1", 1, vec![offset(zero, at)]).expect("it owns the partition");
+        assert_eq!(
+            rig.commit_offsets("m1", 1, back()),
+            Ok(vec![CommitOutcome::Behind { committed: Offset(at) }])
+        );
     }
 }
 
 #[test]
 fn commit_needs_current_epoch_or_empty_group() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     let zero = partition("a", 0);
     assert_eq!(
         rig.request(non_member_commit(vec![offset(zero, 1)])),
         Ok(Response::Commit(vec![(zero, CommitOutcome::Accepted)]))
     );
     assert_eq!(rig.offsets(), [(zero, 1)].into(), "the group was created");
-    rig.joins(join("m1", &["a"]));
+    rig.join_group(join_request("m1", &["a"]));
     let refused = rig.request(non_member_commit(vec![offset(zero, 2)])).expect_err("it has a member");
     assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
     for epoch in [0, 2, -1] {
-        let stale = rig.commits("m1", epoch, vec![offset(zero, 2)]).expect_err("not its epoch");
+        let stale = rig.commit_offsets("m1", epoch, vec![offset(zero, 2)]).expect_err("not its epoch");
         assert_eq!(stale.code(), ErrorCode::StaleMemberEpoch);
     }
     let nowhere = FetchOffsets { group: "other".into(), partitions: Some(vec![zero]) };
@@ -134,7 +143,7 @@ fn commit_needs_current_epoch_or_empty_group() {
 /// It would be stored as a negative number, and no coordinator could load the log any more.
 #[test]
 fn offset_above_maximum_is_rejected() {
-    let mut rig = Rig::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
     let zero = partition("a", 0);
     for beyond in [Offset::MAX.0 + 1, u64::MAX] {
         let outcomes = vec![(zero, CommitOutcome::OffsetTooLarge)];
@@ -142,18 +151,19 @@ fn offset_above_maximum_is_rejected() {
             rig.request(non_member_commit(vec![offset(zero, beyond)])),
             Ok(Response::Commit(outcomes))
         );
-        let refused = rig.request(reset(vec![offset(zero, beyond)])).expect_err("no record is there");
+        let refused =
+            rig.request(reset_offsets_request(vec![offset(zero, beyond)])).expect_err("no record is there");
         assert_eq!(refused.code(), ErrorCode::InvalidRequest);
     }
     let largest = rig.request(non_member_commit(vec![offset(zero, Offset::MAX.0)]));
     assert_eq!(largest, Ok(Response::Commit(vec![(zero, CommitOutcome::Accepted)])));
-    rig.lead();
+    rig.become_leader();
     assert_eq!(rig.offsets(), [(zero, Offset::MAX.0)].into());
 }
 
 #[test]
 fn offset_metadata_length_is_limited() {
-    let mut rig = Rig::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
     let with =
         |length| OffsetToCommit { metadata: "x".repeat(length).into(), ..offset(partition("a", 0), 1) };
     let request = non_member_commit(vec![
@@ -167,40 +177,40 @@ fn offset_metadata_length_is_limited() {
 
 #[test]
 fn only_empty_groups_and_their_offsets_can_be_deleted() {
-    let mut rig = Rig::with(topics(&[("a", 1), ("b", 1)]));
-    rig.joins(join("m1", &["a", "b"]));
+    let mut rig = Rig::with_topics(topics(&[("a", 1), ("b", 1)]));
+    rig.join_group(join_request("m1", &["a", "b"]));
     let [a, b] = [partition("a", 0), partition("b", 0)];
-    rig.commits("m1", 1, vec![offset(a, 1), offset(b, 1)]).expect("they are its own");
+    rig.commit_offsets("m1", 1, vec![offset(a, 1), offset(b, 1)]).expect("they are its own");
     let forget = |forget| Request::ResetOffsets(ResetOffsets { forget, ..reset_request(GROUP, Vec::new()) });
-    assert_eq!(code(rig.request(forget(vec![a]))), ErrorCode::GroupNotEmpty, "it has a member");
+    assert_eq!(error_code(rig.request(forget(vec![a]))), ErrorCode::GroupNotEmpty, "it has a member");
     let refused = rig.request(Request::DeleteGroup { group: GROUP.into() }).expect_err("it has a member");
     assert_eq!(refused.code(), ErrorCode::GroupNotEmpty);
-    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     assert_eq!(rig.request(forget(vec![a])), Ok(Response::Done));
     assert_eq!(rig.offsets(), [(b, 1)].into());
     assert_eq!(rig.request(Request::DeleteGroup { group: GROUP.into() }), Ok(Response::Done));
     let refused = rig.request(Request::DeleteGroup { group: GROUP.into() }).expect_err("it was removed");
     assert_eq!(refused.code(), ErrorCode::UnknownGroup);
     assert_eq!(rig.request(Request::List), Ok(Response::Groups(Vec::new())));
-    assert_eq!(rig.request(reset(vec![offset(a, 3)])), Ok(Response::Done));
+    assert_eq!(rig.request(reset_offsets_request(vec![offset(a, 3)])), Ok(Response::Done));
     assert_eq!(rig.offsets(), [(a, 3)].into());
     let all = topics(&[("a", 1), ("b", 1)]);
-    assert_eq!(rig.rebuilt(all.clone()), rebuild(&compacted(&rig.log), all));
+    assert_eq!(rig.replay_log(all.clone()), replay_groups(&compact_log(&rig.log), all));
 }
 
 #[test]
 fn offsets_expire_when_a_group_was_empty_for_long() {
     let settings =
         GroupSettings { offsets_retention: Some(Duration::from_secs(3600)), ..GroupSettings::default() };
-    let mut rig = Rig::of(settings, topics(&[("a", 2)]));
-    rig.joins(join("m1", &["a"]));
-    rig.commits("m1", 1, vec![offset(partition("a", 0), 1)]).expect("it owns the partition");
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 2)]));
+    rig.join_group(join_request("m1", &["a"]));
+    rig.commit_offsets("m1", 1, vec![offset(partition("a", 0), 1)]).expect("it owns the partition");
     for _ in 0..2000 {
         rig.wait(Duration::from_secs(4));
-        rig.beats(beat("m1", 1));
+        rig.expect_heartbeat(heartbeat_request("m1", 1));
     }
     assert_eq!(rig.offsets().len(), 1, "not while it has members");
-    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     rig.wait(Duration::from_secs(1800));
     rig.request(non_member_commit(vec![offset(partition("a", 1), 1)])).expect("it has no members");
     rig.wait(Duration::from_secs(1799));
@@ -217,7 +227,7 @@ fn offsets_expire_when_a_group_was_empty_for_long() {
 fn offsets_do_not_expire_by_a_clock_that_may_be_wrong() {
     let settings =
         GroupSettings { offsets_retention: Some(Duration::from_secs(3600)), ..GroupSettings::default() };
-    let mut rig = Rig::of(settings, topics(&[("a", 1)]));
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 1)]));
     rig.request(non_member_commit(vec![offset(partition("a", 0), 1)])).expect("it has no members");
     rig.now.is_trusted = false;
     rig.wait(Duration::from_secs(7200));
@@ -230,12 +240,16 @@ fn offsets_do_not_expire_by_a_clock_that_may_be_wrong() {
 #[test]
 fn reset_checks_offset_limit_against_its_result() {
     let count = limits::GROUP_OFFSETS_MAX as u32;
-    let mut rig = Rig::with(topics(&[("a", count), ("b", 1)]));
+    let mut rig = Rig::with_topics(topics(&[("a", count), ("b", 1)]));
     let all = || (0..count).map(|index| offset(partition("a", index), 1)).collect::<Vec<_>>();
-    assert_eq!(rig.request(reset(all())), Ok(Response::Done));
-    assert_eq!(rig.request(reset(all())), Ok(Response::Done), "the same again is no more");
+    assert_eq!(rig.request(reset_offsets_request(all())), Ok(Response::Done));
+    assert_eq!(rig.request(reset_offsets_request(all())), Ok(Response::Done), "the same again is no more");
     let other = vec![offset(partition("b", 0), 1)];
-    assert_eq!(code(rig.request(reset(other.clone()))), ErrorCode::LimitExceeded, "one more");
+    assert_eq!(
+        error_code(rig.request(reset_offsets_request(other.clone()))),
+        ErrorCode::LimitExceeded,
+        "one more"
+    );
     let forget = vec![partition("a", 7)];
     let swap = ResetOffsets { group: GROUP.into(), offsets: other, forget, principal: "".into() };
     assert_eq!(rig.request(Request::ResetOffsets(swap)), Ok(Response::Done), "one for another");
@@ -245,7 +259,7 @@ fn reset_checks_offset_limit_against_its_result() {
 #[test]
 fn offsets_stay_as_long_as_their_topic() {
     let all = topics(&[("a", 1), ("b", 1), ("c", 1)]);
-    let mut rig = Rig::with(all.clone());
+    let mut rig = Rig::with_topics(all.clone());
     let [a, b, c] = ["a", "b", "c"].map(|name| partition(name, 0));
     rig.request(non_member_commit(vec![offset(a, 1), offset(b, 2), offset(c, 3)]))
         .expect("it has no members");
@@ -267,35 +281,35 @@ fn offsets_stay_as_long_as_their_topic() {
     assert_eq!(rig.request(Request::List), Ok(Response::Groups(Vec::new())), "nothing is left of it");
 }
 
-fn commit_in(group: &str, offsets: Vec<OffsetToCommit>) -> Request {
+fn commit_for_group(group: &str, offsets: Vec<OffsetToCommit>) -> Request {
     Request::Commit(commit_request(group, None, offsets))
 }
 
 /// A job that creates a group for each run must not fill the partition and block all joins.
 #[test]
 fn group_beyond_quota_evicts_least_recently_used() {
-    let mut rig = Rig::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
     let zero = partition("a", 0);
-    let of = |group: &str| Heartbeat { group: group.into(), ..join("m1", &["a"]) };
+    let of = |group: &str| Heartbeat { group: group.into(), ..join_request("m1", &["a"]) };
     rig.heartbeat(of("member")).expect("it joins");
     for number in 1..limits::GROUPS_MAX {
         rig.now.wall.0 += 1000;
-        rig.request(commit_in(&format!("job-{number}"), vec![offset(zero, 1)]))
+        rig.request(commit_for_group(&format!("job-{number}"), vec![offset(zero, 1)]))
             .expect("the quota is not reached");
     }
     assert!(rig.evicted.is_empty());
-    rig.request(commit_in("job-1", vec![offset(zero, 2)])).expect("the member exists");
+    rig.request(commit_for_group("job-1", vec![offset(zero, 2)])).expect("the member exists");
     rig.wait(Duration::from_secs(1));
     rig.heartbeat(of("new")).expect("an unused group is evicted");
-    rig.request(commit_in("newer", vec![offset(zero, 1)])).expect("an unused group is evicted");
+    rig.request(commit_for_group("newer", vec![offset(zero, 1)])).expect("an unused group is evicted");
     let reset = reset_request("newest", vec![offset(zero, 7)]);
     rig.request(Request::ResetOffsets(reset)).expect("an unused group is evicted");
     let evicted: Vec<_> = rig.evicted.iter().map(|group| &**group).collect();
     assert_eq!(evicted, ["job-2", "job-3", "job-4"], "job-1 was used since, and member has a member");
     let all = topics(&[("a", 1)]);
-    assert!(rig.rebuilt(all.clone()) == *rig.coordinator().groups());
-    rig.lead();
-    rig.request(commit_in("another", vec![offset(zero, 1)])).expect("an unused group is evicted");
+    assert!(rig.replay_log(all.clone()) == *rig.coordinator().groups());
+    rig.become_leader();
+    rig.request(commit_for_group("another", vec![offset(zero, 1)])).expect("an unused group is evicted");
     assert_eq!(rig.evicted.last().map(|group| &**group), Some("job-5"), "the order of use is in the log");
     assert_eq!(rig.coordinator().groups().ids().count(), limits::GROUPS_MAX);
 }
@@ -303,20 +317,20 @@ fn group_beyond_quota_evicts_least_recently_used() {
 #[test]
 fn empty_groups_are_evicted_for_the_byte_quota() {
     let settings = GroupSettings { bytes_max: 4096, ..GroupSettings::default() };
-    let mut rig = Rig::of(settings, topics(&[("a", 4)]));
+    let mut rig = Rig::with_settings(settings, topics(&[("a", 4)]));
     let with = |index, length| OffsetToCommit {
         metadata: "x".repeat(length).into(),
         ..offset(partition("a", index), 1)
     };
     for number in 0..10 {
         rig.wait(Duration::from_secs(1));
-        let response = rig.request(commit_in(&format!("job-{number}"), vec![with(0, 1000)]));
+        let response = rig.request(commit_for_group(&format!("job-{number}"), vec![with(0, 1000)]));
         assert_eq!(response, Ok(Response::Commit(vec![(partition("a", 0), CommitOutcome::Accepted)])));
     }
     let kept: Vec<_> = rig.coordinator().groups().ids().map(|id| id.to_string()).collect();
     assert_eq!(kept, ["job-7", "job-8", "job-9"]);
     // A commit that cannot fit at all evicts no group.
-    let response = rig.request(commit_in("large", vec![with(0, 4096)]));
+    let response = rig.request(commit_for_group("large", vec![with(0, 4096)]));
     assert_eq!(response, Ok(Response::Commit(vec![(partition("a", 0), CommitOutcome::TooMany)])));
     assert_eq!(rig.coordinator().groups().ids().count(), 3);
 }
@@ -324,9 +338,9 @@ fn empty_groups_are_evicted_for_the_byte_quota() {
 /// A group that starts at the log end must not skip the first records of a new partition.
 #[test]
 fn partitions_that_are_added_are_read_from_their_beginning() {
-    let mut rig = Rig::with(topics(&[("a", 2)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 2)]));
     let (late, a) = (partition("late", 0), |index| partition("a", index));
-    rig.joins(join("m1", &["a", "late"]));
+    rig.join_group(join_request("m1", &["a", "late"]));
     assert_eq!(rig.offsets(), [].into(), "where it begins in these is its own choice");
     rig.handle(Input::Topics(topics(&[("a", 3)])));
     assert_eq!(rig.offsets(), [(a(2), 0)].into());
@@ -336,9 +350,9 @@ fn partitions_that_are_added_are_read_from_their_beginning() {
         [(a(2), 0), (late, 0)].into(),
         "it had asked for the topic before there was one"
     );
-    let epoch = rig.beats(beat("m1", 1)).epoch.0;
-    rig.commits("m1", epoch, vec![offset(a(2), 8)]).expect("it owns the partition");
-    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    let epoch = rig.expect_heartbeat(heartbeat_request("m1", 1)).epoch.0;
+    rig.commit_offsets("m1", epoch, vec![offset(a(2), 8)]).expect("it owns the partition");
+    rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     rig.wait(Duration::from_secs(60));
     // Also while the group is empty, but only for topics that it reads.
     rig.handle(Input::Topics(topics(&[("a", 4), ("late", 1), ("other", 2)])));
@@ -347,20 +361,20 @@ fn partitions_that_are_added_are_read_from_their_beginning() {
 
 #[test]
 fn new_coordinator_commits_zero_for_recently_added_partitions() {
-    let mut rig = Rig::with(topics(&[("a", 1)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 1)]));
     rig.request(non_member_commit(vec![offset(partition("a", 0), 5)])).expect("it has no members");
     rig.handle(Input::BecameFollower);
     rig.handle(Input::Topics(topics(&[("a", 2)])));
     rig.handle(Input::Topics(topics(&[("a", 3)])));
-    rig.lead();
+    rig.become_leader();
     assert_eq!(
         rig.offsets(),
         [(partition("a", 0), 5), (partition("a", 1), 0), (partition("a", 2), 0)].into()
     );
     // Not for a group that was created later: it chose its own start.
     rig.wait(Duration::from_secs(1));
-    rig.request(commit_in("later", vec![offset(partition("a", 0), 5)])).expect("it has no members");
-    rig.lead();
+    rig.request(commit_for_group("later", vec![offset(partition("a", 0), 5)])).expect("it has no members");
+    rig.become_leader();
     let fetch = FetchOffsets { group: "later".into(), partitions: None };
     let Ok(Response::Offsets(offsets)) = rig.request(Request::FetchOffsets(fetch)) else {
         panic!("the member exists")

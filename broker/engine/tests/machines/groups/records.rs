@@ -14,18 +14,19 @@ use quire_engine::group::{Assignor, Generation, Heartbeat, Partitions, Record, R
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp};
 
 use crate::groups::rig::{
-    GROUP, Rig, apply, beat, code, compacted, join, offset, owns, partition, rebuild, topics,
+    GROUP, Rig, apply_records, compact_log, error_code, heartbeat_owning, heartbeat_request, join_request,
+    offset, partition, replay_groups, topics,
 };
 
-const NAMES: [&str; 3] = ["a", "b", "c"];
+const TOPIC_NAMES: [&str; 3] = ["a", "b", "c"];
 
 fn any_text() -> impl Strategy<Value = Arc<str>> {
     "[a-zé]{1,8}".prop_map(Arc::from)
 }
 
 fn any_partitions() -> impl Strategy<Value = Partitions> {
-    let one =
-        (proptest::sample::select(&NAMES[..]), 0..6u32).prop_map(|(name, index)| partition(name, index));
+    let one = (proptest::sample::select(&TOPIC_NAMES[..]), 0..6u32)
+        .prop_map(|(name, index)| partition(name, index));
     proptest::collection::btree_set(one, 0..8)
 }
 
@@ -94,7 +95,7 @@ fn any_member() -> impl Strategy<Value = MemberRecord> {
     })
 }
 
-fn any_current() -> impl Strategy<Value = CurrentAssignment> {
+fn any_current_assignment() -> impl Strategy<Value = CurrentAssignment> {
     (-2..i32::MAX, -2..i32::MAX, any::<u32>(), any_partitions(), any_partitions()).prop_map(
         |(epoch, previous, revision, assigned, revoking)| CurrentAssignment {
             epoch: Generation(epoch),
@@ -106,7 +107,7 @@ fn any_current() -> impl Strategy<Value = CurrentAssignment> {
     )
 }
 
-fn any_committed() -> impl Strategy<Value = CommittedOffset> {
+fn any_committed_offset() -> impl Strategy<Value = CommittedOffset> {
     (0..=i64::MAX as u64, any::<Option<u32>>(), any_text(), any::<i64>()).prop_map(
         |(offset, leader_epoch, metadata, committed_at)| CommittedOffset {
             offset: Offset(offset),
@@ -129,11 +130,11 @@ fn any_record() -> impl Strategy<Value = Record> {
             .prop_map(|(group, member, value)| Record::Member { group, member, value }),
         (group(), member(), proptest::option::of(any_partitions()))
             .prop_map(|(group, member, value)| Record::Target { group, member, value }),
-        (group(), member(), proptest::option::of(any_current()))
+        (group(), member(), proptest::option::of(any_current_assignment()))
             .prop_map(|(group, member, value)| Record::Current { group, member, value }),
         (group(), member(), proptest::option::of(any_classic_member()))
             .prop_map(|(group, member, value)| Record::Classic { group, member, value }),
-        (group(), 0..3u32, proptest::option::of(any_committed())).prop_map(|(group, index, value)| {
+        (group(), 0..3u32, proptest::option::of(any_committed_offset())).prop_map(|(group, index, value)| {
             Record::Offset { group, partition: partition("a", index), value }
         }),
     ]
@@ -284,7 +285,7 @@ proptest! {
     #[test]
     fn records_of_arbitrary_requests_can_be_replayed(requests in proptest::collection::vec(any_request(), 1..12)) {
         let all = topics(&[("a", 3), ("b", 2)]);
-        let mut rig = Rig::with(all.clone());
+        let mut rig = Rig::with_topics(all.clone());
         for request in requests {
             let _ = rig.request(request);
         }
@@ -293,7 +294,7 @@ proptest! {
             let (again, written) = read.expect("written records decode").encode();
             prop_assert_eq!((&again, &written), (key, value));
         }
-        prop_assert_eq!(&rebuild(&rig.log, all), rig.coordinator().groups());
+        prop_assert_eq!(&replay_groups(&rig.log, all), rig.coordinator().groups());
     }
 
     #[test]
@@ -324,18 +325,18 @@ proptest! {
         let all = topics(&[("a", 3), ("b", 2)]);
         let rig = run_steps(&steps);
         let log = &rig.log;
-        let once = rebuild(log, all.clone());
+        let once = replay_groups(log, all.clone());
         prop_assert_eq!(&once, rig.coordinator().groups(), "the log matches the state");
         let mut twice = once.clone();
-        apply(&mut twice, log);
+        apply_records(&mut twice, log);
         prop_assert_eq!(&twice, &once, "the whole log again");
-        let mut from_a_prefix = rebuild(&log[..upto % (log.len() + 1)], all.clone());
-        apply(&mut from_a_prefix, log);
+        let mut from_a_prefix = replay_groups(&log[..upto % (log.len() + 1)], all.clone());
+        apply_records(&mut from_a_prefix, log);
         prop_assert_eq!(&from_a_prefix, &once, "the whole log after a prefix of it");
         let cut = compacted_to % (log.len() + 1);
-        let partly = [compacted(&log[..cut]), log[cut..].to_vec()].concat();
-        prop_assert_eq!(&rebuild(&partly, all.clone()), &once, "compacted up to anywhere");
-        prop_assert_eq!(&rebuild(&compacted(log), all), &once, "compacted");
+        let partly = [compact_log(&log[..cut]), log[cut..].to_vec()].concat();
+        prop_assert_eq!(&replay_groups(&partly, all.clone()), &once, "compacted up to anywhere");
+        prop_assert_eq!(&replay_groups(&compact_log(log), all), &once, "compacted");
     }
 }
 
@@ -344,42 +345,49 @@ proptest! {
 #[test]
 fn members_with_missed_tombstones_are_dropped() {
     let all = topics(&[("a", 2)]);
-    let mut rig = Rig::with(all.clone());
-    rig.joins(join("m1", &["a"]));
+    let mut rig = Rig::with_topics(all.clone());
+    rig.join_group(join_request("m1", &["a"]));
     let missed_from = rig.log.len();
-    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
-    let (epoch, _) = rig.joins(join("m2", &["a"]));
+    rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
+    let (epoch, _) = rig.join_group(join_request("m2", &["a"]));
     let is_tombstone = |record: &KeyValue| record.1.is_none();
     let later = rig.log.split_off(missed_from);
     rig.log.extend(later.into_iter().filter(|record| !is_tombstone(record)));
-    rig.lead();
-    let response = rig.heartbeat(beat("m2", epoch)).expect("the member survives the repair");
+    rig.become_leader();
+    let response = rig.heartbeat(heartbeat_request("m2", epoch)).expect("the member survives the repair");
     let all_of_it = [partition("a", 0), partition("a", 1)].into();
     assert_eq!(response.assignment, Some(all_of_it), "it has what it had, in a generation of its own");
-    assert_eq!(rig.heartbeat(beat("m1", 1)).expect_err("it was removed").code(), ErrorCode::UnknownMember);
-    assert_eq!(rig.rebuilt(all.clone()), *rig.coordinator().groups(), "its tombstones are in the log now");
-    assert_eq!(rebuild(&compacted(&rig.log), all), *rig.coordinator().groups());
+    assert_eq!(
+        rig.heartbeat(heartbeat_request("m1", 1)).expect_err("it was removed").code(),
+        ErrorCode::UnknownMember
+    );
+    assert_eq!(rig.replay_log(all.clone()), *rig.coordinator().groups(), "its tombstones are in the log now");
+    assert_eq!(replay_groups(&compact_log(&rig.log), all), *rig.coordinator().groups());
 }
 
 #[test]
 fn member_of_a_deleted_group_with_same_id_is_dropped() {
     let all = topics(&[("a", 2)]);
-    let mut rig = Rig::with(all.clone());
+    let mut rig = Rig::with_topics(all.clone());
     for _ in 0..5 {
-        rig.joins(join("m1", &["a"]));
-        rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+        rig.join_group(join_request("m1", &["a"]));
+        rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     }
-    let (epoch, _) = rig.joins(join("m1", &["a"]));
+    let (epoch, _) = rig.join_group(join_request("m1", &["a"]));
     let old: Vec<KeyValue> = rig.log.clone();
-    rig.leaves("m1", Generation::LEAVES).expect("it leaves");
+    rig.leave_group("m1", Generation::LEAVE_EPOCH).expect("it leaves");
     rig.request(Request::DeleteGroup { group: GROUP.into() }).expect("it has no members");
     let begins = rig.log.len();
-    rig.joins(join("m2", &["b"]));
+    rig.join_group(join_request("m2", &["b"]));
     assert!(epoch > 1, "the member is ahead of the group that follows");
     rig.log = [old, rig.log[begins..].to_vec()].concat();
-    rig.lead();
-    assert_eq!(code(rig.heartbeat(beat("m1", epoch))), ErrorCode::UnknownMember, "it was removed");
-    assert_eq!(rig.rebuilt(all), *rig.coordinator().groups());
+    rig.become_leader();
+    assert_eq!(
+        error_code(rig.heartbeat(heartbeat_request("m1", epoch))),
+        ErrorCode::UnknownMember,
+        "it was removed"
+    );
+    assert_eq!(rig.replay_log(all), *rig.coordinator().groups());
 }
 
 #[test]
@@ -388,14 +396,14 @@ fn a_group_whose_last_member_is_dropped_is_empty() {
     let ahead = CurrentAssignment { epoch: Generation(7), ..CurrentAssignment::default() };
     let member = Record::Current { group: GROUP.into(), member: "m1".into(), value: Some(ahead) };
     rig.log.push(member.encode());
-    rig.lead();
+    rig.become_leader();
     let group = rig.describe();
     assert_eq!((group.members, group.empty_since), (Vec::new(), Some(rig.now.wall)));
 }
 
 /// Returns a coordinator after four members, two of them static, have taken these steps.
 fn run_steps(steps: &[(u32, u8)]) -> Rig {
-    let mut rig = Rig::with(topics(&[("a", 3), ("b", 2)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 3), ("b", 2)]));
     let mut lives = [0; 4];
     let mut assigned: BTreeMap<u32, (i32, Partitions)> = BTreeMap::new();
     for (member, step) in steps {
@@ -403,18 +411,18 @@ fn run_steps(steps: &[(u32, u8)]) -> Rig {
         let (epoch, has) = assigned.get(member).cloned().unwrap_or_default();
         let heartbeat_sent = match step {
             0..=2 if epoch == 0 => {
-                let join = join(&id, if member % 2 == 0 { &["a", "b"] } else { &["a"] });
+                let join = join_request(&id, if member % 2 == 0 { &["a", "b"] } else { &["a"] });
                 Heartbeat { instance: (*member < 2).then(|| format!("i{member}").into()), ..join }
             }
-            0..=2 => owns(&id, epoch, has),
-            3 => Heartbeat { topics: Some(vec!["b".into()]), ..owns(&id, epoch.max(1), has) },
+            0..=2 => heartbeat_owning(&id, epoch, has),
+            3 => Heartbeat { topics: Some(vec!["b".into()]), ..heartbeat_owning(&id, epoch.max(1), has) },
             4 => {
                 lives[*member as usize] += 1;
-                beat(&id, if *member < 2 { -2 } else { -1 })
+                heartbeat_request(&id, if *member < 2 { -2 } else { -1 })
             }
             5 => {
                 let own = has.iter().map(|partition| offset(*partition, rig.log.len() as u64)).collect();
-                let _ = rig.commits(&id, epoch, own);
+                let _ = rig.commit_offsets(&id, epoch, own);
                 continue;
             }
             6 => {
@@ -422,7 +430,7 @@ fn run_steps(steps: &[(u32, u8)]) -> Rig {
                 continue;
             }
             _ => {
-                rig.lead();
+                rig.become_leader();
                 continue;
             }
         };

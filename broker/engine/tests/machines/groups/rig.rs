@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quire_engine::coordination::{Command, Driver, Event, Leadership, Now, RequestId, Serial};
+use quire_engine::coordination::{AppendSerial, Command, Driver, Event, Leadership, Now, RequestId};
 use quire_engine::group::coordinator::{Coordinator, GroupMachine, Input, Notice};
 use quire_engine::group::description::GroupDescription;
 use quire_engine::group::records::{KeyValue, NO_OP_KEY};
@@ -19,20 +19,20 @@ use quire_engine::group::{
     CoordinatorError, Generation, GroupSettings, Groups, Heartbeat, Partitions, Record, Request, Response,
     Topics,
 };
-use quire_engine::machine::Replicated;
+use quire_engine::machine::ReplicatedMachine;
 use quire_engine::{SplitMix64, Time};
 use quire_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, Timestamp, TopicId, TopicPartition};
 
 pub const GROUP: &str = "billing";
 
-pub fn topic_id(name: &str) -> TopicId {
+pub fn test_topic_id(name: &str) -> TopicId {
     let mut id = [9; 16];
     id[..name.len()].copy_from_slice(name.as_bytes());
     TopicId(id)
 }
 
 pub fn partition(name: &str, index: u32) -> TopicPartition {
-    TopicPartition { topic: topic_id(name), partition: PartitionIndex(index) }
+    TopicPartition { topic: test_topic_id(name), partition: PartitionIndex(index) }
 }
 
 pub fn partitions(name: &str, indexes: impl IntoIterator<Item = u32>) -> Partitions {
@@ -40,17 +40,17 @@ pub fn partitions(name: &str, indexes: impl IntoIterator<Item = u32>) -> Partiti
 }
 
 pub fn topic(name: &str, partitions: u32) -> Topic {
-    Topic { id: topic_id(name), name: name.into(), partitions, racks: Vec::new(), leaders: Vec::new() }
+    Topic { id: test_topic_id(name), name: name.into(), partitions, racks: Vec::new(), leaders: Vec::new() }
 }
 
 /// Returns the code of a rejection.
 #[track_caller]
-pub fn code<T: Debug>(result: Result<T, CoordinatorError>) -> ErrorCode {
+pub fn error_code<T: Debug>(result: Result<T, CoordinatorError>) -> ErrorCode {
     result.expect_err("it is rejected").code()
 }
 
 /// Returns the outcomes of a commit, in the order of its offsets.
-pub fn outcomes(response: Response) -> Vec<CommitOutcome> {
+pub fn commit_outcomes(response: Response) -> Vec<CommitOutcome> {
     let Response::Commit(outcomes) = response else { panic!("{response:?}") };
     outcomes.into_iter().map(|(_, outcome)| outcome).collect()
 }
@@ -59,7 +59,7 @@ pub fn outcomes(response: Response) -> Vec<CommitOutcome> {
 pub fn topics(counts: &[(&str, u32)]) -> Arc<Topics> {
     let (present, deleted): (Vec<(&str, u32)>, Vec<_>) = counts.iter().partition(|(_, count)| *count > 0);
     let present = present.iter().map(|&(name, partitions)| topic(name, partitions));
-    Arc::new(Topics::new(present, deleted.iter().map(|(name, _)| topic_id(name))))
+    Arc::new(Topics::new(present, deleted.iter().map(|(name, _)| test_topic_id(name))))
 }
 
 pub fn offset(partition: TopicPartition, offset: u64) -> OffsetToCommit {
@@ -72,7 +72,7 @@ pub fn offset(partition: TopicPartition, offset: u64) -> OffsetToCommit {
     }
 }
 
-pub fn join(member: &str, topics: &[&str]) -> Heartbeat {
+pub fn join_request(member: &str, topics: &[&str]) -> Heartbeat {
     Heartbeat {
         group: GROUP.into(),
         member: member.into(),
@@ -81,17 +81,17 @@ pub fn join(member: &str, topics: &[&str]) -> Heartbeat {
     }
 }
 
-pub fn join_as(instance: &str, member: &str, topics: &[&str]) -> Heartbeat {
-    Heartbeat { instance: Some(instance.into()), ..join(member, topics) }
+pub fn static_join_request(instance: &str, member: &str, topics: &[&str]) -> Heartbeat {
+    Heartbeat { instance: Some(instance.into()), ..join_request(member, topics) }
 }
 
-pub fn beat(member: &str, epoch: i32) -> Heartbeat {
+pub fn heartbeat_request(member: &str, epoch: i32) -> Heartbeat {
     Heartbeat { group: GROUP.into(), member: member.into(), epoch: Generation(epoch), ..Heartbeat::default() }
 }
 
 /// A heartbeat that lists the owned partitions.
-pub fn owns(member: &str, epoch: i32, owned: Partitions) -> Heartbeat {
-    Heartbeat { owned: Some(owned), ..beat(member, epoch) }
+pub fn heartbeat_owning(member: &str, epoch: i32, owned: Partitions) -> Heartbeat {
+    Heartbeat { owned: Some(owned), ..heartbeat_request(member, epoch) }
 }
 
 /// A native client's commit.
@@ -108,7 +108,7 @@ pub fn commit(member: &str, epoch: i32, offsets: Vec<OffsetToCommit>) -> Request
     Request::Commit(Commit { group: GROUP.into(), sender, offsets, may_rewind: false, principal: "".into() })
 }
 
-pub type Responded = (u64, Result<Response, CoordinatorError>);
+pub type ResponseWithId = (u64, Result<Response, CoordinatorError>);
 
 /// An active coordinator with its log and clocks.
 pub struct Rig {
@@ -118,7 +118,7 @@ pub struct Rig {
     pub random: SplitMix64,
     last_id: u64,
     /// Uncommitted appends, while `holds_appends` is set.
-    pub held: Vec<(Serial, Vec<KeyValue>)>,
+    pub held: Vec<(AppendSerial, Vec<KeyValue>)>,
     pub holds_appends: bool,
     pub epoch: u32,
     pub removed: Vec<String>,
@@ -129,18 +129,18 @@ pub struct Rig {
 
 impl Rig {
     /// Creates an active coordinator with these topics and no groups.
-    pub fn with(topics: Arc<Topics>) -> Rig {
-        Rig::of(GroupSettings::default(), topics)
+    pub fn with_topics(topics: Arc<Topics>) -> Rig {
+        Rig::with_settings(GroupSettings::default(), topics)
     }
 
     /// Creates a coordinator whose member "m1" owns both partitions of topic "a".
     pub fn with_one_member() -> Rig {
-        let mut rig = Rig::with(topics(&[("a", 2)]));
-        rig.joins(join("m1", &["a"]));
+        let mut rig = Rig::with_topics(topics(&[("a", 2)]));
+        rig.join_group(join_request("m1", &["a"]));
         rig
     }
 
-    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> Rig {
+    pub fn with_settings(settings: GroupSettings, topics: Arc<Topics>) -> Rig {
         let now = Now {
             time: Time::after_origin(Duration::from_secs(1000)),
             wall: Timestamp(1_700_000_000_000),
@@ -161,23 +161,23 @@ impl Rig {
             evicted: Vec::new(),
         };
         rig.handle(Input::Topics(topics));
-        rig.lead();
+        rig.become_leader();
         rig
     }
 
     /// Leads in a new leader epoch, and loads.
-    pub fn lead(&mut self) {
+    pub fn become_leader(&mut self) {
         self.epoch += 1;
-        self.report(leads(self.epoch, true));
+        self.handle_event(leadership_event(self.epoch, true));
         assert_eq!(self.coordinator().active_epoch(), Some(LeaderEpoch(self.epoch)));
     }
 
     /// Handles an input, executes the commands, and returns the responses.
-    pub fn handle(&mut self, input: Input) -> Vec<Responded> {
-        self.report(Event::Input(input))
+    pub fn handle(&mut self, input: Input) -> Vec<ResponseWithId> {
+        self.handle_event(Event::Input(input))
     }
 
-    fn report(&mut self, event: Event<GroupMachine>) -> Vec<Responded> {
+    fn handle_event(&mut self, event: Event<GroupMachine>) -> Vec<ResponseWithId> {
         let mut responses = Vec::new();
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -219,14 +219,14 @@ impl Rig {
     }
 
     /// Commits the oldest held append.
-    pub fn commit_one(&mut self) -> Vec<Responded> {
+    pub fn commit_next_append(&mut self) -> Vec<ResponseWithId> {
         let (serial, records) = self.held.remove(0);
         self.log.extend(records);
-        self.report(Event::Appended(serial, Ok(())))
+        self.handle_event(Event::Appended(serial, Ok(())))
     }
 
     /// Sends a request, and returns its id and the immediate responses.
-    pub fn send(&mut self, request: Request) -> (u64, Vec<Responded>) {
+    pub fn send(&mut self, request: Request) -> (u64, Vec<ResponseWithId>) {
         self.last_id += 1;
         (self.last_id, self.handle(Input::Request { id: RequestId(self.last_id), request }))
     }
@@ -249,7 +249,7 @@ impl Rig {
 
     /// Sends a heartbeat of an existing member, which must be accepted.
     #[track_caller]
-    pub fn beats(&mut self, heartbeat: Heartbeat) -> HeartbeatResponse {
+    pub fn expect_heartbeat(&mut self, heartbeat: Heartbeat) -> HeartbeatResponse {
         self.heartbeat(heartbeat).expect("the member exists")
     }
 
@@ -261,23 +261,23 @@ impl Rig {
         }
     }
 
-    pub fn leaves(&mut self, member: &str, epoch: Generation) -> Result<Response, CoordinatorError> {
-        self.request(Request::Heartbeat(beat(member, epoch.0)))
+    pub fn leave_group(&mut self, member: &str, epoch: Generation) -> Result<Response, CoordinatorError> {
+        self.request(Request::Heartbeat(heartbeat_request(member, epoch.0)))
     }
 
     /// Joins, and returns epoch and assignment.
-    pub fn joins(&mut self, heartbeat: Heartbeat) -> (i32, Partitions) {
+    pub fn join_group(&mut self, heartbeat: Heartbeat) -> (i32, Partitions) {
         let response = self.heartbeat(heartbeat).expect("it joins");
         (response.epoch.0, response.assignment.expect("a join returns the assignment"))
     }
 
-    pub fn commits(
+    pub fn commit_offsets(
         &mut self,
         member: &str,
         epoch: i32,
         offsets: Vec<OffsetToCommit>,
     ) -> Result<Vec<CommitOutcome>, CoordinatorError> {
-        self.request(commit(member, epoch, offsets)).map(outcomes)
+        self.request(commit(member, epoch, offsets)).map(commit_outcomes)
     }
 
     pub fn describe(&mut self) -> GroupDescription {
@@ -305,13 +305,13 @@ impl Rig {
     }
 
     /// Returns the state that a new coordinator would load from the log.
-    pub fn rebuilt(&self, topics: Arc<Topics>) -> Groups {
-        rebuild(&self.log, topics)
+    pub fn replay_log(&self, topics: Arc<Topics>) -> Groups {
+        replay_groups(&self.log, topics)
     }
 }
 
 /// The event that the node leads a fully committed log.
-pub fn leads(epoch: u32, has_enough_replicas: bool) -> Event<GroupMachine> {
+pub fn leadership_event(epoch: u32, has_enough_replicas: bool) -> Event<GroupMachine> {
     Event::Partition(Some(Leadership {
         leader_epoch: LeaderEpoch(epoch),
         has_enough_replicas,
@@ -325,13 +325,13 @@ pub fn without_no_ops(mut records: Vec<KeyValue>) -> Vec<KeyValue> {
     records
 }
 
-pub fn rebuild(log: &[KeyValue], topics: Arc<Topics>) -> Groups {
+pub fn replay_groups(log: &[KeyValue], topics: Arc<Topics>) -> Groups {
     let mut groups = Groups::new(GroupSettings::default(), topics);
-    apply(&mut groups, log);
+    apply_records(&mut groups, log);
     groups
 }
 
-pub fn apply(groups: &mut Groups, log: &[KeyValue]) {
+pub fn apply_records(groups: &mut Groups, log: &[KeyValue]) {
     for (key, value) in log {
         let record = Record::decode(key, value.as_deref()).expect("written records decode");
         let Ok(()) = groups.apply(&record);
@@ -339,7 +339,7 @@ pub fn apply(groups: &mut Groups, log: &[KeyValue]) {
 }
 
 /// Compacts a log: keeps each key's latest record, unless it is a tombstone.
-pub fn compacted(log: &[KeyValue]) -> Vec<KeyValue> {
+pub fn compact_log(log: &[KeyValue]) -> Vec<KeyValue> {
     let mut latest: BTreeMap<Bytes, usize> = BTreeMap::new();
     for (at, (key, _)) in log.iter().enumerate() {
         latest.insert(key.clone(), at);

@@ -9,7 +9,8 @@ use quire_engine::group::{Generation, Record, Request};
 
 use crate::fixtures::assert_recorded;
 use crate::groups::rig::{
-    GROUP, Rig, beat, commit, join, join_as, offset, owns, partition, partitions, topics,
+    GROUP, Rig, commit, heartbeat_owning, heartbeat_request, join_request, offset, partition, partitions,
+    static_join_request, topics,
 };
 
 enum Step {
@@ -23,30 +24,30 @@ fn steps() -> Vec<(&'static str, Step)> {
     let asks = |request| Step::Asks(Box::new(request));
     let says = |heartbeat| asks(Request::Heartbeat(heartbeat));
     vec![
-        ("the first member joins", says(join("m1", &["a"]))),
+        ("the first member joins", says(join_request("m1", &["a"]))),
         ("it commits", asks(commit("m1", 1, vec![offset(partition("a", 2), 7)]))),
-        ("a second one joins, and waits", says(join_as("i2", "m2", &["a"]))),
-        ("the first is asked to revoke", says(beat("m1", 1))),
+        ("a second one joins, and waits", says(static_join_request("i2", "m2", &["a"]))),
+        ("the first is asked to revoke", says(heartbeat_request("m1", 1))),
         ("it commits once more", asks(commit("m1", 1, vec![offset(partition("a", 2), 9)]))),
         ("an offset does not go back", asks(commit("m1", 1, vec![offset(partition("a", 2), 8)]))),
-        ("it has given it up", says(owns("m1", 1, partitions("a", [0, 1])))),
+        ("it has given it up", says(heartbeat_owning("m1", 1, partitions("a", [0, 1])))),
         ("a commit of its last epoch", asks(commit("m1", 1, vec![offset(partition("a", 2), 10)]))),
-        ("the second takes over", says(beat("m2", 2))),
+        ("the second takes over", says(heartbeat_request("m2", 2))),
         ("the coordinator moves", Step::Moves),
-        ("the second goes on", says(beat("m2", 2))),
-        ("it leaves for a while", says(beat("m2", Generation::LEAVES_TEMPORARILY.0))),
-        ("and is back in another process", says(join_as("i2", "m3", &["a"]))),
+        ("the second goes on", says(heartbeat_request("m2", 2))),
+        ("it leaves for a while", says(heartbeat_request("m2", Generation::STATIC_LEAVE_EPOCH.0))),
+        ("and is back in another process", says(static_join_request("i2", "m3", &["a"]))),
         ("the topic grows", Step::Topics(4)),
-        ("the first learns of it", says(beat("m1", 2))),
+        ("the first learns of it", says(heartbeat_request("m1", 2))),
         ("no heartbeats arrive", Step::Waits(10)),
-        ("the first has not noticed its removal", says(beat("m1", 3))),
+        ("the first has not noticed its removal", says(heartbeat_request("m1", 3))),
         ("the group is deleted", asks(Request::DeleteGroup { group: GROUP.into() })),
     ]
 }
 
 #[test]
 fn the_script_gives_its_recorded_output() {
-    let mut rig = Rig::with(topics(&[("a", 3)]));
+    let mut rig = Rig::with_topics(topics(&[("a", 3)]));
     let mut script = String::new();
     for (what, step) in steps() {
         script += &format!("# {what}\n");
@@ -62,7 +63,7 @@ fn the_script_gives_its_recorded_output() {
                 None
             }
             Step::Moves => {
-                rig.lead();
+                rig.become_leader();
                 None
             }
         };

@@ -5,12 +5,14 @@ use crate::groups::world::{Coverage, World};
 const SEEDS: u64 = 300;
 
 /// Returns `all` if `QUIRE_CHAOS` is set, as in CI; otherwise a tenth.
-fn rounds(all: u64) -> u64 {
+fn scaled_rounds(all: u64) -> u64 {
     if std::env::var_os("QUIRE_CHAOS").is_some() { all } else { all.div_ceil(10) }
 }
 
 fn run_seeds(run: fn(u64) -> Result<Coverage, String>) -> Vec<Coverage> {
-    (0..rounds(SEEDS)).map(|seed| run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"))).collect()
+    (0..scaled_rounds(SEEDS))
+        .map(|seed| run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}")))
+        .collect()
 }
 
 /// Checks that each of these events occurs at least once per run, on average.
@@ -38,7 +40,7 @@ fn classic_members_survive_every_fault() {
 
 #[test]
 fn a_seed_replays_a_run_exactly() {
-    for seed in 0..rounds(5) {
+    for seed in 0..scaled_rounds(5) {
         assert_eq!(World::run(seed), World::run(seed));
         assert_eq!(World::run_classic(seed), World::run_classic(seed));
     }
@@ -50,8 +52,8 @@ fn a_seed_replays_a_run_exactly() {
 fn simulation_detects_every_mutant() {
     use quire_engine::mutant::Mutant;
 
-    check_mutants(Mutant::OF_GROUPS, World::run);
-    check_mutants(Mutant::OF_CLASSIC_GROUPS, World::run_classic);
+    check_mutants(Mutant::GROUP_MUTANTS, World::run);
+    check_mutants(Mutant::CLASSIC_GROUP_MUTANTS, World::run_classic);
 }
 
 /// Enables each mutant in turn, and looks for a seed that fails.
@@ -60,7 +62,7 @@ fn check_mutants(mutants: &[quire_engine::mutant::Mutant], run: fn(u64) -> Resul
     use std::panic;
 
     let mut survivors = Vec::new();
-    for mutant in &mutants[..rounds(mutants.len() as u64) as usize] {
+    for mutant in &mutants[..scaled_rounds(mutants.len() as u64) as usize] {
         quire_engine::mutant::set(Some(*mutant));
         let killed = (0..SEEDS).find_map(|seed| match panic::catch_unwind(|| run(seed)) {
             Ok(Ok(_)) => None,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use quire_engine::controller::clocks::ClockVerdict;
+use quire_engine::controller::clocks::ClockStatus;
 use quire_engine::controller::image::BrokerState;
 use quire_engine::controller::{Image, RegisterBroker, Request};
 use quire_protocol::{BrokerId, ErrorCode};
@@ -273,8 +273,7 @@ async fn heartbeats_unfence_brokers_and_session_expiry_fences_them() {
     assert_eq!(cluster.nodes[0].heartbeat(stale).await, HeartbeatOutcome::Stale);
     let behind = Heartbeat { epoch: 1, ..stale };
     let accepted = cluster.nodes[0].heartbeat(behind).await;
-    let expected =
-        HeartbeatOutcome::Accepted { is_fenced: true, may_stop: false, clock: ClockVerdict::Alone };
+    let expected = HeartbeatOutcome::Accepted { is_fenced: true, may_stop: false, clock: ClockStatus::Alone };
     assert_eq!(accepted, expected);
 
     let beating = async {

@@ -26,7 +26,8 @@ fn recover(disk: &SimDisk, host: &Host) -> Result<(), ForceQuorumError> {
     match left.interrupted_node_id(SURVIVOR) {
         Some(node) => left.finish(shared, &metadata_dir(), node),
         None => {
-            let recovered = recovery::recover(&left.image, SURVIVOR).expect("it was registered");
+            let recovered =
+                recovery::recover_from_survivor(&left.image, SURVIVOR).expect("it was registered");
             left.force_quorum(shared, &metadata_dir(), NEW_NODE_ID, host.member(), &recovered.image)
         }
     }

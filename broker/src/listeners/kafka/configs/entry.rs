@@ -72,7 +72,7 @@ pub(in crate::listeners::kafka) fn topic_entries(topic: &Topic) -> Vec<ConfigEnt
     let mut entries = effective_entries(&TopicConfig::default(), SOURCE_DEFAULT, |_| false);
     for entry in &mut entries {
         let Some(stored) = topic.overrides.get(entry.name) else { continue };
-        let value = kafka::describe(entry.name, topic.requested(entry.name).unwrap_or(stored));
+        let value = kafka::describe(entry.name, topic.requested_value(entry.name).unwrap_or(stored));
         match topic.notes.inherited.contains(entry.name) {
             true if value == *built_in.get(entry.name).unwrap_or(&entry.value) => entry.value = value,
             // As with Kafka's defaults for a cluster, MirrorMaker 2 copies these, and tools that compare a plan ignore them.

@@ -77,7 +77,7 @@ pub(super) async fn status(caller: &Caller) -> Result<ClusterStatusResponse, Req
         feature_level: Some(control::FeatureLevel {
             supported: image.supported_level().0,
             required: image.required_level().0,
-            oldest_rollback: image.required_level().earlier_release().map(str::to_owned),
+            oldest_rollback: image.required_level().first_release().map(str::to_owned),
         }),
     })
 }

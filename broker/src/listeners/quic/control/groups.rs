@@ -144,7 +144,7 @@ fn decode_heartbeat(
     let time = |ms: u32| (ms > 0).then(|| Duration::from_millis(ms.into()));
     let assignor = match request.assignor.as_str() {
         "" => None,
-        name => Some(Assignor::named(name).ok_or_else(|| {
+        name => Some(Assignor::from_name(name).ok_or_else(|| {
             let known = Assignor::ALL.map(Assignor::name).join(", ");
             RequestError::invalid(format!("no assignor is called \"{name}\"; there are {known}"))
         })?),

@@ -124,7 +124,7 @@ fn encode_topic(topic: &image::Topic, logs: Option<&Context>) -> control::Topic 
             .config
             .entries()
             .map(|(key, value)| (key.to_owned(), value))
-            .chain(topic.noted())
+            .chain(topic.ineffective_settings())
             .collect(),
         suggestion: String::new(),
     }

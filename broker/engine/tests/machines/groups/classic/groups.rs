@@ -11,44 +11,52 @@ use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Request, 
 use quire_protocol::{ErrorCode, limits};
 
 use super::rig::{
-    ClassicRig, again, assignment, consumer, leaver, protocols, sender, stable_group, sync_group,
+    ClassicRig, assignment, consumer_join, leaving_member, member_ref, protocols, rejoin, stable_group,
+    sync_group,
 };
-use crate::groups::rig::{beat, code, join, offset, partition, partitions, topics};
+use crate::groups::rig::{
+    error_code, heartbeat_request, join_request, offset, partition, partitions, topics,
+};
 
 #[test]
 fn a_group_has_members_of_one_protocol_and_keeps_its_offsets() {
     let (mut classic, members, generation) = stable_group(1);
     let at = vec![offset(partition("a", 0), 5)];
-    classic.commit(Some(sender(&members[0], generation)), at).expect("it is a member");
-    let native = classic.rig.heartbeat(join("m1", &["a"])).expect_err("the group has a classic member");
+    classic.commit(Some(member_ref(&members[0], generation)), at).expect("it is a member");
+    let native =
+        classic.rig.heartbeat(join_request("m1", &["a"])).expect_err("the group has a classic member");
     assert_eq!(native.code(), ErrorCode::NotPossible);
-    classic.leave(vec![leaver(&members[0])]);
-    let (epoch, has) = classic.rig.joins(join("m1", &["a"]));
+    classic.leave(vec![leaving_member(&members[0])]);
+    let (epoch, has) = classic.rig.join_group(join_request("m1", &["a"]));
     assert_eq!((epoch, has), (generation + 1, partitions("a", 0..2)), "generations go on");
-    let refused =
-        classic.request(ClassicRequest::Join(consumer("c1"))).expect_err("the group has a native member");
+    let refused = classic
+        .request(ClassicRequest::Join(consumer_join("c1")))
+        .expect_err("the group has a native member");
     assert!(matches!(refused, CoordinatorError::OtherProtocol { .. }));
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 5)].into());
-    classic.rig.try_heartbeat(beat("m1", -1));
-    assert_eq!(classic.join_now(consumer("c1")).generation.0, generation + 3);
+    classic.rig.try_heartbeat(heartbeat_request("m1", -1));
+    assert_eq!(classic.join_now(consumer_join("c1")).generation.0, generation + 3);
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 5)].into());
 }
 
 /// A broker that cannot read a group's log cannot coordinate any group of that partition.
 #[test]
 fn no_group_becomes_classic_while_an_older_broker_may_have_to_read_it() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with_topics(topics(&[("a", 2)]));
     classic.rig.now.has_older_brokers = true;
-    let refused = classic.request(ClassicRequest::Join(consumer("c0")));
+    let refused = classic.request(ClassicRequest::Join(consumer_join("c0")));
     assert_eq!(refused, Err(CoordinatorError::OlderBrokers));
     assert!(CoordinatorError::OlderBrokers.code().is_retriable());
     classic.rig.now.has_older_brokers = false;
-    let (members, generation) = classic.stable(1);
+    let (members, generation) = classic.form_stable_group(1);
     // A broker that has just started does not know yet which versions the others have.
     classic.rig.now.has_older_brokers = true;
-    assert!(classic.beat(&members[0], generation).is_ok());
-    let second = classic.join(consumer("c1"));
-    assert_eq!(classic.join_now(again(&members[0])).generation, classic.joined(second).generation);
+    assert!(classic.heartbeat(&members[0], generation).is_ok());
+    let second = classic.join(consumer_join("c1"));
+    assert_eq!(
+        classic.join_now(rejoin(&members[0])).generation,
+        classic.take_join_response(second).generation
+    );
     let records =
         classic.rig.log.iter().filter(|(_, value)| value.as_ref().is_some_and(|value| value[0] > 1));
     assert!(records.count() > 0, "older versions do not read these");
@@ -56,8 +64,8 @@ fn no_group_becomes_classic_while_an_older_broker_may_have_to_read_it() {
 
 #[test]
 fn description_shows_subscriptions_and_assignments() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2), ("b", 1)]));
-    let member = classic.join_now(consumer("c0")).member;
+    let mut classic = ClassicRig::with_topics(topics(&[("a", 2), ("b", 1)]));
+    let member = classic.join_now(consumer_join("c0")).member;
     let group = classic.rig.describe();
     assert_eq!(group.summary.state, GroupState::Rebalancing);
     let own = assignment(&[("a", &[0, 1]), ("gone", &[0])]);
@@ -86,47 +94,50 @@ fn description_shows_subscriptions_and_assignments() {
 fn malformed_subscriptions_decode_to_none() {
     let whole = assignment(&[("a", &[0, 1])]);
     let known = topics(&[("a", 2)]);
-    assert_eq!(subscription::partitions(&whole, &known), Some(partitions("a", 0..2)));
+    assert_eq!(subscription::decode_partitions(&whole, &known), Some(partitions("a", 0..2)));
     for end in 0..whole.len() - 4 {
-        assert_eq!(subscription::partitions(&whole[..end], &known), None);
+        assert_eq!(subscription::decode_partitions(&whole[..end], &known), None);
     }
     let endless = [&[0, 1][..], &[0x7f; 4]].concat();
-    assert_eq!((subscription::topics(&endless), subscription::partitions(&endless, &known)), (None, None));
+    assert_eq!(
+        (subscription::decode_topics(&endless), subscription::decode_partitions(&endless, &known)),
+        (None, None)
+    );
 }
 
 #[test]
 fn joins_beyond_limits_are_rejected() {
     let settings =
         GroupSettings { members_max: 2, first_rebalance_delay: Duration::ZERO, ..GroupSettings::default() };
-    let mut classic = ClassicRig::of(settings, topics(&[("a", 2)]));
-    classic.stable(2);
-    let third = classic.request(ClassicRequest::Join(consumer("c2"))).expect_err("there are two");
+    let mut classic = ClassicRig::with_settings(settings, topics(&[("a", 2)]));
+    classic.form_stable_group(2);
+    let third = classic.request(ClassicRequest::Join(consumer_join("c2"))).expect_err("there are two");
     assert_eq!(third.code(), ErrorCode::LimitExceeded);
     let mut refused = |request: JoinGroup| {
         let group = "other".into();
-        code(classic.request(ClassicRequest::Join(JoinGroup { group, ..request })))
+        error_code(classic.request(ClassicRequest::Join(JoinGroup { group, ..request })))
     };
     let large = Bytes::from(vec![0; limits::GROUP_METADATA_BYTES_MAX / 2 + 1]);
     let many: Vec<String> = (0..=limits::GROUP_PROTOCOLS_MAX).map(|number| number.to_string()).collect();
     let many: Vec<&str> = many.iter().map(String::as_str).collect();
     let invalid = [
-        JoinGroup { protocols: protocols(&["x", "y"], &large), ..consumer("c") },
-        JoinGroup { protocols: Vec::new(), ..consumer("c") },
-        JoinGroup { client: "a\nb".into(), ..consumer("c") },
-        JoinGroup { host: "x".repeat(300).into(), ..consumer("c") },
+        JoinGroup { protocols: protocols(&["x", "y"], &large), ..consumer_join("c") },
+        JoinGroup { protocols: Vec::new(), ..consumer_join("c") },
+        JoinGroup { client: "a\nb".into(), ..consumer_join("c") },
+        JoinGroup { host: "x".repeat(300).into(), ..consumer_join("c") },
     ];
     assert_eq!(invalid.map(&mut refused), [ErrorCode::InvalidRequest; 4]);
-    let too_many = JoinGroup { protocols: protocols(&many, &Bytes::new()), ..consumer("c") };
+    let too_many = JoinGroup { protocols: protocols(&many, &Bytes::new()), ..consumer_join("c") };
     assert_eq!(refused(too_many), ErrorCode::LimitExceeded);
 }
 
 /// A one-byte slice of a 64 MiB request would keep all of it in memory.
 #[test]
 fn group_does_not_retain_request_buffers() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with_topics(topics(&[("a", 2)]));
     let request = Bytes::from(vec![7; 1000]);
     let protocols = protocols(&["range"], &request.slice(10..20));
-    let member = classic.join_now(JoinGroup { protocols, ..consumer("c0") }).member;
+    let member = classic.join_now(JoinGroup { protocols, ..consumer_join("c0") }).member;
     let sync = ClassicRequest::Sync(sync_group(&member, 1, vec![(member.clone(), request.slice(20..30))]));
     drop(classic.request(sync));
     assert!(request.is_unique(), "no slice of the request is retained");
@@ -135,10 +146,10 @@ fn group_does_not_retain_request_buffers() {
 /// Kafka stores a group in one record, which limits the number of members and the size of their assignments.
 #[test]
 fn a_large_assignment_takes_several_appends() {
-    let mut classic = ClassicRig::of(GroupSettings::default(), topics(&[("a", 2)]));
-    let joins: Vec<u64> = (0..20).map(|number| classic.join(consumer(&format!("c{number}")))).collect();
+    let mut classic = ClassicRig::with_settings(GroupSettings::default(), topics(&[("a", 2)]));
+    let joins: Vec<u64> = (0..20).map(|number| classic.join(consumer_join(&format!("c{number}")))).collect();
     classic.wait(limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT);
-    let joined: Vec<_> = joins.into_iter().map(|id| classic.joined(id)).collect();
+    let joined: Vec<_> = joins.into_iter().map(|id| classic.take_join_response(id)).collect();
     let leader = joined[0].leader.clone();
     let all = Bytes::from(vec![7; limits::GROUP_METADATA_BYTES_MAX]);
     let assignments = joined.iter().map(|joined| (joined.member.clone(), all.clone())).collect();
@@ -151,7 +162,7 @@ fn a_large_assignment_takes_several_appends() {
             classic.rig.held[0].1.iter().map(|(_, value)| value.as_ref().map_or(0, Bytes::len)).sum();
         assert!(bytes < limits::BATCH_BYTES_MAX);
         appends += 1;
-        if classic.rig.commit_one().len() == 1 {
+        if classic.rig.commit_next_append().len() == 1 {
             break;
         }
     }

@@ -11,23 +11,25 @@ use quire_engine::group::topics::Topic;
 use quire_engine::group::{Request, Response, Topics};
 use quire_protocol::{ErrorCode, TopicId, TopicPartition, limits};
 
-use super::rig::{ClassicRig, SESSION, consumer, protocols, sender, stable_group, subscription};
-use crate::groups::rig::{GROUP, code, offset, outcomes, partition, topic, topics};
+use super::rig::{
+    ClassicRig, SESSION_TIMEOUT, consumer_join, member_ref, protocols, stable_group, subscription,
+};
+use crate::groups::rig::{GROUP, commit_outcomes, error_code, offset, partition, topic, topics};
 
 #[test]
 fn classic_commit_may_lower_the_offset() {
     let (mut classic, members, generation) = stable_group(1);
-    let sender = || Some(sender(&members[0], generation));
+    let sender = || Some(member_ref(&members[0], generation));
     for at in [9, 3] {
         let response = classic.commit(sender(), vec![offset(partition("a", 0), at)]);
-        assert_eq!(response.map(outcomes), Ok(vec![CommitOutcome::Accepted]));
+        assert_eq!(response.map(commit_outcomes), Ok(vec![CommitOutcome::Accepted]));
     }
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 3)].into());
 }
 
 #[test]
 fn each_offset_is_accepted_or_rejected_separately() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with_topics(topics(&[("a", 2)]));
     let long = |length| {
         let metadata = "x".repeat(length).into();
         OffsetToCommit { metadata, ..offset(partition("a", 0), 1) }
@@ -40,20 +42,20 @@ fn each_offset_is_accepted_or_rejected_separately() {
         CommitOutcome::UnknownPartition,
         CommitOutcome::UnknownPartition,
     ];
-    assert_eq!(outcomes(classic.commit(None, all).expect("it may commit")), expected);
+    assert_eq!(commit_outcomes(classic.commit(None, all).expect("it may commit")), expected);
 }
 
 #[test]
 fn non_member_commits_only_while_group_is_empty() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
+    let mut classic = ClassicRig::with_topics(topics(&[("a", 2)]));
     let at = |at| vec![offset(partition("a", 0), at)];
     classic.commit(None, at(4)).expect("there is no group yet");
-    let (members, generation) = classic.stable(1);
+    let (members, generation) = classic.form_stable_group(1);
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 4)].into(), "the offsets stay");
-    assert_eq!(code(classic.commit(None, at(5))), ErrorCode::GroupNotEmpty, "the group has a member");
-    let unknown = classic.commit(Some(sender("nobody", generation)), at(5)).expect_err("there is none");
+    assert_eq!(error_code(classic.commit(None, at(5))), ErrorCode::GroupNotEmpty, "the group has a member");
+    let unknown = classic.commit(Some(member_ref("nobody", generation)), at(5)).expect_err("there is none");
     assert_eq!(unknown.code(), ErrorCode::UnknownMember);
-    classic.leave(vec![super::rig::leaver(&members[0])]);
+    classic.leave(vec![super::rig::leaving_member(&members[0])]);
     classic.commit(None, at(6)).expect("the group is empty again");
 }
 
@@ -61,9 +63,9 @@ fn non_member_commits_only_while_group_is_empty() {
 fn a_commit_shows_that_the_member_is_alive() {
     let (mut classic, members, generation) = stable_group(1);
     for at in 0..5 {
-        classic.wait(SESSION - Duration::from_millis(1));
+        classic.wait(SESSION_TIMEOUT - Duration::from_millis(1));
         let committed =
-            classic.commit(Some(sender(&members[0], generation)), vec![offset(partition("a", 0), at)]);
+            classic.commit(Some(member_ref(&members[0], generation)), vec![offset(partition("a", 0), at)]);
         committed.expect("it is a member");
     }
     assert_eq!(classic.rig.removed.len(), 0);
@@ -72,7 +74,7 @@ fn a_commit_shows_that_the_member_is_alive() {
 /// Kafka Streams stops if it gets an error for a topic without offsets.
 #[test]
 fn fetching_missing_offsets_is_not_an_error() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2), ("b", 1)]));
+    let mut classic = ClassicRig::with_topics(topics(&[("a", 2), ("b", 1)]));
     classic.commit(None, vec![offset(partition("a", 0), 4)]).expect("there is no group yet");
     let mut fetch = |group: &str, partitions: Option<Vec<TopicPartition>>| match classic
         .rig
@@ -91,27 +93,27 @@ fn fetching_missing_offsets_is_not_an_error() {
 #[test]
 fn a_topic_that_is_created_again_has_no_offsets() {
     let named = |id: u8| Topic { id: TopicId([id; 16]), ..topic("a", 1) };
-    let mut classic = ClassicRig::with(std::sync::Arc::new(Topics::new([named(1)], [])));
-    let (members, generation) = classic.stable(1);
+    let mut classic = ClassicRig::with_topics(std::sync::Arc::new(Topics::new([named(1)], [])));
+    let (members, generation) = classic.form_stable_group(1);
     let old = TopicPartition { topic: TopicId([1; 16]), ..partition("a", 0) };
-    classic.commit(Some(sender(&members[0], generation)), vec![offset(old, 7)]).expect("it is a member");
+    classic.commit(Some(member_ref(&members[0], generation)), vec![offset(old, 7)]).expect("it is a member");
     classic.rig.now.wall.0 += 1000;
     classic.handle(Input::Topics(std::sync::Arc::new(Topics::new([named(2)], [TopicId([1; 16])]))));
     let new = TopicPartition { topic: TopicId([2; 16]), ..old };
     let offsets = classic.rig.offsets();
     assert!(!offsets.contains_key(&old));
     assert!(offsets.get(&new).is_none_or(|at| *at == 0), "{offsets:?}");
-    let response = classic.commit(Some(sender(&members[0], generation)), vec![offset(old, 8)]);
-    assert_eq!(response.map(outcomes), Ok(vec![CommitOutcome::UnknownPartition]));
+    let response = classic.commit(Some(member_ref(&members[0], generation)), vec![offset(old, 8)]);
+    assert_eq!(response.map(commit_outcomes), Ok(vec![CommitOutcome::UnknownPartition]));
 }
 
 #[test]
 fn offsets_are_deleted_unless_a_member_reads_the_topic() {
-    let mut classic = ClassicRig::with(topics(&[("a", 2), ("b", 1)]));
+    let mut classic = ClassicRig::with_topics(topics(&[("a", 2), ("b", 1)]));
     classic
         .commit(None, vec![offset(partition("a", 0), 4), offset(partition("b", 0), 4)])
         .expect("it is empty");
-    classic.stable(1);
+    classic.form_stable_group(1);
     let delete = |classic: &mut ClassicRig, partitions: Vec<TopicPartition>| match classic
         .rig
         .request(Request::DeleteOffsets(DeleteOffsets { group: GROUP.into(), partitions }))
@@ -125,9 +127,9 @@ fn offsets_are_deleted_unless_a_member_reads_the_topic() {
     let both = vec![partition("a", 0), partition("b", 0)];
     assert_eq!(delete(&mut classic, both), Ok(vec![DeleteOutcome::Subscribed, DeleteOutcome::Deleted]));
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 4)].into());
-    let mut connect = ClassicRig::with(topics(&[("a", 2)]));
+    let mut connect = ClassicRig::with_topics(topics(&[("a", 2)]));
     assert_eq!(delete(&mut connect, Vec::new()), Err(ErrorCode::UnknownGroup));
     let protocols = protocols(&["sessioned"], &subscription(&[]));
-    connect.join(JoinGroup { protocol_type: "connect".into(), protocols, ..consumer("worker") });
+    connect.join(JoinGroup { protocol_type: "connect".into(), protocols, ..consumer_join("worker") });
     assert_eq!(delete(&mut connect, Vec::new()), Err(ErrorCode::GroupNotEmpty), "it may read anything");
 }

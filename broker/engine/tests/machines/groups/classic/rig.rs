@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quire_engine::group::classic::request::{
-    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, LeavingMember,
+    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, JoinResponse, LeaveGroup, LeavingMember,
     SyncGroup,
 };
 use quire_engine::group::coordinator::Input;
@@ -14,17 +14,17 @@ use quire_engine::group::records::MemberProtocol;
 use quire_engine::group::request::{Commit, MemberRef, OffsetToCommit};
 use quire_engine::group::{CoordinatorError, Generation, GroupSettings, Request, Response, Topics};
 
-use crate::groups::rig::{GROUP, Responded, Rig, commit_request, topics};
+use crate::groups::rig::{GROUP, ResponseWithId, Rig, commit_request, topics};
 
 pub type ClassicResult = Result<ClassicResponse, CoordinatorError>;
 
-pub const SESSION: Duration = Duration::from_secs(10);
-pub const REBALANCE: Duration = Duration::from_secs(60);
+pub const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
+pub const REBALANCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub fn subscription(topics: &[&str]) -> Bytes {
     let mut bytes = vec![0, 1];
     bytes.extend((topics.len() as u32).to_be_bytes());
-    topics.iter().for_each(|topic| text(&mut bytes, topic));
+    topics.iter().for_each(|topic| put_string(&mut bytes, topic));
     // No user data, and no partitions owned.
     bytes.extend([0xff; 4]);
     bytes.extend([0; 4]);
@@ -35,7 +35,7 @@ pub fn assignment(partitions: &[(&str, &[u32])]) -> Bytes {
     let mut bytes = vec![0, 1];
     bytes.extend((partitions.len() as u32).to_be_bytes());
     for (topic, indexes) in partitions {
-        text(&mut bytes, topic);
+        put_string(&mut bytes, topic);
         bytes.extend((indexes.len() as u32).to_be_bytes());
         indexes.iter().for_each(|index| bytes.extend(index.to_be_bytes()));
     }
@@ -43,7 +43,7 @@ pub fn assignment(partitions: &[(&str, &[u32])]) -> Bytes {
     bytes.into()
 }
 
-fn text(bytes: &mut Vec<u8>, text: &str) {
+fn put_string(bytes: &mut Vec<u8>, text: &str) {
     bytes.extend((text.len() as u16).to_be_bytes());
     bytes.extend(text.as_bytes());
 }
@@ -54,12 +54,12 @@ pub fn protocols(names: &[&str], metadata: &Bytes) -> Vec<MemberProtocol> {
 }
 
 /// The join of a new consumer of topic `a`. The response has its member id.
-pub fn consumer(client: &str) -> JoinGroup {
+pub fn consumer_join(client: &str) -> JoinGroup {
     JoinGroup {
         group: GROUP.into(),
         client: client.into(),
-        session: SESSION,
-        rebalance: REBALANCE,
+        session: SESSION_TIMEOUT,
+        rebalance: REBALANCE_TIMEOUT,
         protocol_type: "consumer".into(),
         protocols: protocols(&["range"], &subscription(&["a"])),
         ..JoinGroup::default()
@@ -67,24 +67,24 @@ pub fn consumer(client: &str) -> JoinGroup {
 }
 
 /// The rejoin of an existing member.
-pub fn again(member: &str) -> JoinGroup {
-    JoinGroup { member: member.into(), ..consumer(member.split('-').next().unwrap_or_default()) }
+pub fn rejoin(member: &str) -> JoinGroup {
+    JoinGroup { member: member.into(), ..consumer_join(member.split('-').next().unwrap_or_default()) }
 }
 
-pub fn static_consumer(instance: &str) -> JoinGroup {
-    JoinGroup { instance: Some(instance.into()), can_skip_assignment: true, ..consumer("static") }
+pub fn static_join(instance: &str) -> JoinGroup {
+    JoinGroup { instance: Some(instance.into()), can_skip_assignment: true, ..consumer_join("static") }
 }
 
-pub fn sender(member: &str, generation: i32) -> MemberRef {
+pub fn member_ref(member: &str, generation: i32) -> MemberRef {
     MemberRef { member: member.into(), epoch: Generation(generation), ..MemberRef::default() }
 }
 
 pub fn sync_group(member: &str, generation: i32, assignments: Vec<(Arc<str>, Bytes)>) -> SyncGroup {
-    let sender = sender(member, generation);
+    let sender = member_ref(member, generation);
     SyncGroup { group: GROUP.into(), sender, protocol_type: None, protocol: None, assignments }
 }
 
-pub fn leaver(member: &str) -> LeavingMember {
+pub fn leaving_member(member: &str) -> LeavingMember {
     LeavingMember { member: member.into(), instance: None }
 }
 
@@ -96,16 +96,16 @@ pub struct ClassicRig {
 
 impl ClassicRig {
     /// Without a delay for the first rebalance.
-    pub fn with(topics: Arc<Topics>) -> ClassicRig {
+    pub fn with_topics(topics: Arc<Topics>) -> ClassicRig {
         let settings = GroupSettings { first_rebalance_delay: Duration::ZERO, ..GroupSettings::default() };
-        ClassicRig::of(settings, topics)
+        ClassicRig::with_settings(settings, topics)
     }
 
-    pub fn of(settings: GroupSettings, topics: Arc<Topics>) -> ClassicRig {
-        ClassicRig { rig: Rig::of(settings, topics), responses: BTreeMap::new() }
+    pub fn with_settings(settings: GroupSettings, topics: Arc<Topics>) -> ClassicRig {
+        ClassicRig { rig: Rig::with_settings(settings, topics), responses: BTreeMap::new() }
     }
 
-    pub fn keep(&mut self, responses: Vec<Responded>) {
+    pub fn store_responses(&mut self, responses: Vec<ResponseWithId>) {
         for (id, result) in responses {
             let result = result.map(|response| match response {
                 Response::Classic(response) => response,
@@ -118,13 +118,13 @@ impl ClassicRig {
     /// Sends a request whose response may come later, and returns its id.
     pub fn send(&mut self, request: ClassicRequest) -> u64 {
         let (id, responses) = self.rig.send(Request::Classic(request));
-        self.keep(responses);
+        self.store_responses(responses);
         id
     }
 
     pub fn handle(&mut self, input: Input) {
         let responses = self.rig.handle(input);
-        self.keep(responses);
+        self.store_responses(responses);
     }
 
     pub fn wait(&mut self, duration: Duration) {
@@ -134,14 +134,14 @@ impl ClassicRig {
     }
 
     /// Takes the response to a request, if there is one yet.
-    pub fn take(&mut self, id: u64) -> Option<ClassicResult> {
+    pub fn take_response(&mut self, id: u64) -> Option<ClassicResult> {
         self.responses.remove(&id)
     }
 
     /// Sends a request that gets a response at once.
     pub fn request(&mut self, request: ClassicRequest) -> ClassicResult {
         let id = self.send(request);
-        self.take(id).expect("the response is immediate")
+        self.take_response(id).expect("the response is immediate")
     }
 
     pub fn join(&mut self, request: JoinGroup) -> u64 {
@@ -149,17 +149,17 @@ impl ClassicRig {
     }
 
     /// Takes the successful response to a join.
-    pub fn joined(&mut self, id: u64) -> Joined {
-        match self.take(id) {
+    pub fn take_join_response(&mut self, id: u64) -> JoinResponse {
+        match self.take_response(id) {
             Some(Ok(ClassicResponse::Joined(joined))) => joined,
             other => panic!("{other:?}"),
         }
     }
 
     /// Sends a join that succeeds at once.
-    pub fn join_now(&mut self, request: JoinGroup) -> Joined {
+    pub fn join_now(&mut self, request: JoinGroup) -> JoinResponse {
         let id = self.join(request);
-        self.joined(id)
+        self.take_join_response(id)
     }
 
     pub fn sync_request(member: &str, generation: i32, assignments: &[(&str, &str)]) -> ClassicRequest {
@@ -173,8 +173,8 @@ impl ClassicRig {
     }
 
     /// Takes the assignment from the response to a sync.
-    pub fn synced(&mut self, id: u64) -> String {
-        match self.take(id) {
+    pub fn take_assignment(&mut self, id: u64) -> String {
+        match self.take_response(id) {
             Some(Ok(ClassicResponse::Synced(synced))) => {
                 String::from_utf8(synced.assignment.to_vec()).expect("tests assign texts")
             }
@@ -185,11 +185,11 @@ impl ClassicRig {
     /// Sends a sync that succeeds at once, and returns the assignment.
     pub fn sync_now(&mut self, member: &str, generation: i32, assignments: &[(&str, &str)]) -> String {
         let id = self.sync(member, generation, assignments);
-        self.synced(id)
+        self.take_assignment(id)
     }
 
-    pub fn beat(&mut self, member: &str, generation: i32) -> ClassicResult {
-        let sender = sender(member, generation);
+    pub fn heartbeat(&mut self, member: &str, generation: i32) -> ClassicResult {
+        let sender = member_ref(member, generation);
         self.request(ClassicRequest::Heartbeat(ClassicHeartbeat { group: GROUP.into(), sender }))
     }
 
@@ -211,12 +211,12 @@ impl ClassicRig {
 
     /// Creates a stable group of `count` members. Returns their ids, the leader's first, and the generation.
     /// Each member's assignment is its own id.
-    pub fn stable(&mut self, count: usize) -> (Vec<Arc<str>>, i32) {
-        let mut members = vec![self.join_now(consumer("c0")).member];
+    pub fn form_stable_group(&mut self, count: usize) -> (Vec<Arc<str>>, i32) {
+        let mut members = vec![self.join_now(consumer_join("c0")).member];
         for number in 1..count {
-            let mut joins = vec![self.join(consumer(&format!("c{number}")))];
-            joins.extend(members.iter().map(|member| self.join(again(member))));
-            let joined: Vec<Joined> = joins.into_iter().map(|id| self.joined(id)).collect();
+            let mut joins = vec![self.join(consumer_join(&format!("c{number}")))];
+            joins.extend(members.iter().map(|member| self.join(rejoin(member))));
+            let joined: Vec<JoinResponse> = joins.into_iter().map(|id| self.take_join_response(id)).collect();
             members.push(joined[0].member.clone());
         }
         let generation = self.rig.describe().summary.generation.0;
@@ -228,13 +228,13 @@ impl ClassicRig {
     }
 }
 
-/// Returns a coordinator with topic `a` and a group as [`ClassicRig::stable`] creates it.
+/// Returns a coordinator with topic `a` and a group as [`ClassicRig::form_stable_group`] creates it.
 pub fn stable_group(count: usize) -> (ClassicRig, Vec<Arc<str>>, i32) {
-    let mut classic = ClassicRig::with(topics(&[("a", 2)]));
-    let (members, generation) = classic.stable(count);
+    let mut classic = ClassicRig::with_topics(topics(&[("a", 2)]));
+    let (members, generation) = classic.form_stable_group(count);
     (classic, members, generation)
 }
 
-pub fn rebalancing() -> ClassicResult {
+pub fn rebalancing_error() -> ClassicResult {
     Err(CoordinatorError::Rebalancing { group: GROUP.into() })
 }

@@ -7,15 +7,15 @@ use quire_engine::group::{CoordinatorError, Generation, GroupSettings};
 use quire_protocol::{ErrorCode, limits};
 
 use super::rig::{
-    ClassicRig, REBALANCE, SESSION, again, consumer, leaver, protocols, rebalancing, sender, stable_group,
-    subscription, sync_group,
+    ClassicRig, REBALANCE_TIMEOUT, SESSION_TIMEOUT, consumer_join, leaving_member, member_ref, protocols,
+    rebalancing_error, rejoin, stable_group, subscription, sync_group,
 };
 use crate::groups::rig::{GROUP, offset, partition, topics};
 
 const A_MOMENT: Duration = Duration::from_millis(1);
 
-fn classic() -> ClassicRig {
-    ClassicRig::with(topics(&[("a", 4)]))
+fn classic_rig() -> ClassicRig {
+    ClassicRig::with_topics(topics(&[("a", 4)]))
 }
 
 fn code(result: Option<super::rig::ClassicResult>) -> ErrorCode {
@@ -24,9 +24,9 @@ fn code(result: Option<super::rig::ClassicResult>) -> ErrorCode {
 
 #[test]
 fn new_member_must_rejoin_with_issued_id() {
-    let mut classic = classic();
+    let mut classic = classic_rig();
     let long = "x".repeat(limits::GROUP_TEXT_BYTES_MAX);
-    let first = JoinGroup { needs_id: true, ..consumer(&long) };
+    let first = JoinGroup { needs_id: true, ..consumer_join(&long) };
     let issued_id = |classic: &mut ClassicRig| match classic.request(ClassicRequest::Join(first.clone())) {
         Err(CoordinatorError::MemberIdRequired { member }) => member,
         other => panic!("it gets an id first: {other:?}"),
@@ -37,22 +37,22 @@ fn new_member_must_rejoin_with_issued_id() {
     assert!(none.is_err(), "the group does not exist yet");
     assert_eq!(classic.join_now(JoinGroup { member: member.clone(), ..first.clone() }).member, member);
     let unknown = classic.join(JoinGroup { member: "x-1".into(), ..first.clone() });
-    assert_eq!(code(classic.take(unknown)), ErrorCode::UnknownMember, "that id was never issued");
+    assert_eq!(code(classic.take_response(unknown)), ErrorCode::UnknownMember, "that id was never issued");
     let member = issued_id(&mut classic);
-    classic.rig.now.time = classic.rig.now.time + SESSION;
+    classic.rig.now.time = classic.rig.now.time + SESSION_TIMEOUT;
     let late = classic.join(JoinGroup { member, ..first });
-    assert_eq!(code(classic.take(late)), ErrorCode::UnknownMember, "an id is valid for a session");
+    assert_eq!(code(classic.take_response(late)), ErrorCode::UnknownMember, "an id is valid for a session");
 }
 
 #[test]
 fn a_group_that_was_empty_waits_for_more_members() {
-    let mut classic = ClassicRig::of(GroupSettings::default(), topics(&[("a", 4)]));
-    let first = classic.join(consumer("c0"));
+    let mut classic = ClassicRig::with_settings(GroupSettings::default(), topics(&[("a", 4)]));
+    let first = classic.join(consumer_join("c0"));
     classic.wait(limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT - A_MOMENT);
-    let second = classic.join(consumer("c1"));
+    let second = classic.join(consumer_join("c1"));
     assert!(classic.responses.is_empty(), "it waits for more");
     classic.wait(A_MOMENT);
-    let (first, second) = (classic.joined(first), classic.joined(second));
+    let (first, second) = (classic.take_join_response(first), classic.take_join_response(second));
     assert_eq!((first.generation.0, second.generation.0), (1, 1), "both are in the first generation");
     assert_eq!(first.leader, second.leader);
     assert_eq!(
@@ -67,32 +67,36 @@ fn a_group_that_was_empty_waits_for_more_members() {
 fn members_join_a_generation_together_and_get_the_leaders_assignment() {
     let (mut classic, members, generation) = stable_group(1);
     let leader = &members[0];
-    let joins = classic.join(consumer("c1"));
-    assert!(classic.take(joins).is_none(), "it waits for the other member");
-    assert_eq!(classic.beat(leader, generation), rebalancing(), "which learns of it by its heartbeat");
-    let rejoins = classic.join(again(leader));
-    let (first, second) = (classic.joined(rejoins), classic.joined(joins));
+    let joins = classic.join(consumer_join("c1"));
+    assert!(classic.take_response(joins).is_none(), "it waits for the other member");
+    assert_eq!(
+        classic.heartbeat(leader, generation),
+        rebalancing_error(),
+        "which learns of it by its heartbeat"
+    );
+    let rejoins = classic.join(rejoin(leader));
+    let (first, second) = (classic.take_join_response(rejoins), classic.take_join_response(joins));
     assert_eq!((first.generation.0, &first.leader), (generation + 1, leader), "the leader stays the same");
     let waits = classic.sync(&second.member, generation + 1, &[("nobody", "x")]);
-    assert!(classic.take(waits).is_none(), "it waits for the leader's assignment");
+    assert!(classic.take_response(waits).is_none(), "it waits for the leader's assignment");
     let own = classic.sync(leader, generation + 1, &[(leader, "a0"), (&second.member, "a1")]);
-    assert_eq!((classic.synced(own), classic.synced(waits)), ("a0".into(), "a1".into()));
-    assert_eq!(classic.beat(leader, generation + 1), Ok(ClassicResponse::Alive));
+    assert_eq!((classic.take_assignment(own), classic.take_assignment(waits)), ("a0".into(), "a1".into()));
+    assert_eq!(classic.heartbeat(leader, generation + 1), Ok(ClassicResponse::Alive));
     let again = classic.sync_now(&second.member, generation + 1, &[]);
     assert_eq!(again, "a1", "a stable group returns the assignment at once");
 }
 
 #[test]
 fn join_and_sync_responses_wait_for_commit() {
-    let mut classic = classic();
+    let mut classic = classic_rig();
     classic.rig.holds_appends = true;
-    let joins = classic.join(consumer("c0"));
+    let joins = classic.join(consumer_join("c0"));
     assert!(classic.responses.is_empty());
     while !classic.rig.held.is_empty() {
-        let responses = classic.rig.commit_one();
-        classic.keep(responses);
+        let responses = classic.rig.commit_next_append();
+        classic.store_responses(responses);
     }
-    let member = classic.joined(joins).member;
+    let member = classic.take_join_response(joins).member;
     classic.sync(&member, 1, &[(&member, "a0")]);
     assert!(classic.responses.is_empty());
 }
@@ -100,60 +104,66 @@ fn join_and_sync_responses_wait_for_commit() {
 #[test]
 fn rejoin_with_same_protocols_causes_no_rebalance() {
     let (mut classic, members, generation) = stable_group(2);
-    let same = classic.join_now(again(&members[1]));
+    let same = classic.join_now(rejoin(&members[1]));
     assert_eq!((same.generation.0, same.members.len()), (generation, 0), "its response was lost");
-    assert_eq!(classic.beat(&members[0], generation), Ok(ClassicResponse::Alive));
-    let other = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..again(&members[1]) };
+    assert_eq!(classic.heartbeat(&members[0], generation), Ok(ClassicResponse::Alive));
+    let other = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..rejoin(&members[1]) };
     let other = classic.join(other);
-    assert!(classic.take(other).is_none(), "a new subscription starts a rebalance");
-    assert_eq!(classic.beat(&members[0], generation), rebalancing());
+    assert!(classic.take_response(other).is_none(), "a new subscription starts a rebalance");
+    assert_eq!(classic.heartbeat(&members[0], generation), rebalancing_error());
 }
 
 #[test]
 fn leader_rejoin_triggers_rebalance() {
     let (mut classic, members, generation) = stable_group(2);
-    let rejoins = classic.join(again(&members[0]));
-    assert!(classic.take(rejoins).is_none());
-    assert_eq!(classic.beat(&members[1], generation), rebalancing());
-    let other = classic.join(again(&members[1]));
-    assert_eq!(classic.joined(rejoins).generation.0, generation + 1);
-    assert_eq!(classic.joined(other).members.len(), 0);
+    let rejoins = classic.join(rejoin(&members[0]));
+    assert!(classic.take_response(rejoins).is_none());
+    assert_eq!(classic.heartbeat(&members[1], generation), rebalancing_error());
+    let other = classic.join(rejoin(&members[1]));
+    assert_eq!(classic.take_join_response(rejoins).generation.0, generation + 1);
+    assert_eq!(classic.take_join_response(other).members.len(), 0);
 }
 
 #[test]
 fn a_member_that_does_not_rejoin_in_time_is_removed() {
     let (mut classic, members, generation) = stable_group(2);
-    let joins = classic.join(again(&members[0]));
-    for _ in 0..REBALANCE.as_secs() / 5 - 1 {
+    let joins = classic.join(rejoin(&members[0]));
+    for _ in 0..REBALANCE_TIMEOUT.as_secs() / 5 - 1 {
         classic.wait(Duration::from_secs(5));
-        assert_eq!(classic.beat(&members[1], generation), rebalancing(), "it is alive, and does not rejoin");
+        assert_eq!(
+            classic.heartbeat(&members[1], generation),
+            rebalancing_error(),
+            "it is alive, and does not rejoin"
+        );
     }
     classic.wait(Duration::from_secs(5) - A_MOMENT);
-    assert!(classic.take(joins).is_none());
+    assert!(classic.take_response(joins).is_none());
     classic.wait(A_MOMENT);
-    let joined = classic.joined(joins);
+    let joined = classic.take_join_response(joins);
     assert_eq!(joined.members.len(), 1);
     assert_eq!(classic.rig.removed, [format!("{} Late", members[1])]);
-    assert_eq!(code(Some(classic.beat(&members[1], generation))), ErrorCode::UnknownMember);
+    assert_eq!(code(Some(classic.heartbeat(&members[1], generation))), ErrorCode::UnknownMember);
 }
 
 #[test]
 fn selected_protocol_is_common_and_most_preferred() {
-    let mut classic = ClassicRig::of(GroupSettings::default(), topics(&[("a", 4)]));
-    let with =
-        |names: &[&str]| JoinGroup { protocols: protocols(names, &subscription(&["a"])), ..consumer("c") };
+    let mut classic = ClassicRig::with_settings(GroupSettings::default(), topics(&[("a", 4)]));
+    let with = |names: &[&str]| JoinGroup {
+        protocols: protocols(names, &subscription(&["a"])),
+        ..consumer_join("c")
+    };
     let joins = [&["range", "sticky", "other"][..], &["sticky", "range"], &["mine", "sticky", "range"]];
     let joins = joins.map(|names| classic.join(with(names)));
     let refused = classic.join(with(&["mine"]));
-    let Some(Err(CoordinatorError::OtherProtocol { have, .. })) = classic.take(refused) else {
+    let Some(Err(CoordinatorError::OtherProtocol { have, .. })) = classic.take_response(refused) else {
         panic!("not all have that protocol");
     };
     assert_eq!(&*have, "mine, other, range, sticky");
     let connect = JoinGroup { protocol_type: "connect".into(), ..with(&["range"]) };
     let refused = classic.join(connect);
-    assert_eq!(code(classic.take(refused)), ErrorCode::NotPossible);
+    assert_eq!(code(classic.take_response(refused)), ErrorCode::NotPossible);
     classic.wait(limits::GROUP_FIRST_REBALANCE_DELAY_DEFAULT);
-    let chosen = joins.map(|id| classic.joined(id).protocol.to_string());
+    let chosen = joins.map(|id| classic.take_join_response(id).protocol.to_string());
     assert_eq!(chosen, ["sticky", "sticky", "sticky"]);
 }
 
@@ -161,53 +171,61 @@ fn selected_protocol_is_common_and_most_preferred() {
 fn repeated_join_while_syncing_gets_same_generation() {
     let (mut classic, members, generation) = stable_group(2);
     let joins = [&members[0], &members[1]].map(|member| {
-        let changed = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..again(member) };
+        let changed = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..rejoin(member) };
         classic.join(changed)
     });
-    joins.into_iter().for_each(|id| drop(classic.joined(id)));
+    joins.into_iter().for_each(|id| drop(classic.take_join_response(id)));
     let waits = classic.sync(&members[1], generation + 1, &[]);
-    let same = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..again(&members[0]) };
+    let same = JoinGroup { protocols: protocols(&["range"], &subscription(&["b"])), ..rejoin(&members[0]) };
     assert_eq!(classic.join_now(same).members.len(), 2, "the leader's response was lost");
-    assert!(classic.take(waits).is_none(), "no rebalance starts");
-    let third = classic.join(consumer("c2"));
-    assert_eq!(classic.take(waits), Some(rebalancing()), "but a new member starts a rebalance");
-    assert!(classic.take(third).is_none());
+    assert!(classic.take_response(waits).is_none(), "no rebalance starts");
+    let third = classic.join(consumer_join("c2"));
+    assert_eq!(
+        classic.take_response(waits),
+        Some(rebalancing_error()),
+        "but a new member starts a rebalance"
+    );
+    assert!(classic.take_response(third).is_none());
     let late = classic.sync(&members[0], generation + 1, &[(&members[0], "all")]);
-    assert_eq!(classic.take(late), Some(rebalancing()), "an assignment without the new member is not taken");
+    assert_eq!(
+        classic.take_response(late),
+        Some(rebalancing_error()),
+        "an assignment without the new member is not taken"
+    );
 }
 
 #[test]
 fn a_leader_that_does_not_assign_in_time_is_removed() {
     let (mut classic, members, generation) = stable_group(2);
-    let joins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
-    joins.into_iter().for_each(|id| drop(classic.joined(id)));
+    let joins = [&members[0], &members[1]].map(|member| classic.join(rejoin(member)));
+    joins.into_iter().for_each(|id| drop(classic.take_join_response(id)));
     let waits = classic.sync(&members[1], generation + 1, &[]);
-    for _ in 0..REBALANCE.as_secs() / 5 - 1 {
+    for _ in 0..REBALANCE_TIMEOUT.as_secs() / 5 - 1 {
         classic.wait(Duration::from_secs(5));
-        assert_eq!(classic.beat(&members[0], generation + 1), Ok(ClassicResponse::Alive));
+        assert_eq!(classic.heartbeat(&members[0], generation + 1), Ok(ClassicResponse::Alive));
     }
-    assert!(classic.take(waits).is_none());
+    assert!(classic.take_response(waits).is_none());
     classic.wait(Duration::from_secs(5));
-    assert_eq!(classic.take(waits), Some(rebalancing()));
+    assert_eq!(classic.take_response(waits), Some(rebalancing_error()));
     assert_eq!(classic.rig.removed, [format!("{} Late", members[0])]);
-    assert_eq!(classic.join_now(again(&members[1])).leader, members[1]);
+    assert_eq!(classic.join_now(rejoin(&members[1])).leader, members[1]);
 }
 
 /// Otherwise its partitions would stay unread.
 #[test]
 fn a_member_that_never_fetches_its_assignment_is_removed() {
     let (mut classic, members, generation) = stable_group(2);
-    let joins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
-    joins.into_iter().for_each(|id| drop(classic.joined(id)));
+    let joins = [&members[0], &members[1]].map(|member| classic.join(rejoin(member)));
+    joins.into_iter().for_each(|id| drop(classic.take_join_response(id)));
     classic.sync(&members[0], generation + 1, &[(&members[0], "a0"), (&members[1], "a1")]);
-    for _ in 0..REBALANCE.as_secs() / 5 {
+    for _ in 0..REBALANCE_TIMEOUT.as_secs() / 5 {
         classic.wait(Duration::from_secs(5));
         for member in &members {
-            let _ = classic.beat(member, generation + 1);
+            let _ = classic.heartbeat(member, generation + 1);
         }
     }
     assert_eq!(classic.rig.removed, [format!("{} Late", members[1])]);
-    assert_eq!(classic.beat(&members[0], generation + 1), rebalancing());
+    assert_eq!(classic.heartbeat(&members[0], generation + 1), rebalancing_error());
 }
 
 /// Consumers commit before they revoke partitions, which they do when they learn of a rebalance.
@@ -215,50 +233,56 @@ fn a_member_that_never_fetches_its_assignment_is_removed() {
 fn members_commit_while_others_rejoin_and_not_while_the_leader_assigns() {
     let (mut classic, members, generation) = stable_group(2);
     let at = |at| vec![offset(partition("a", 0), at)];
-    let joins = classic.join(again(&members[0]));
-    classic.commit(Some(sender(&members[1], generation)), at(5)).expect("it commits before it rejoins");
-    let rejoins = classic.join(again(&members[1]));
+    let joins = classic.join(rejoin(&members[0]));
+    classic.commit(Some(member_ref(&members[1], generation)), at(5)).expect("it commits before it rejoins");
+    let rejoins = classic.join(rejoin(&members[1]));
     assert_eq!(
-        (classic.joined(joins).generation, classic.joined(rejoins).generation.0),
+        (classic.take_join_response(joins).generation, classic.take_join_response(rejoins).generation.0),
         (Generation(generation + 1), generation + 1)
     );
-    let early = classic.commit(Some(sender(&members[1], generation + 1)), at(6));
+    let early = classic.commit(Some(member_ref(&members[1], generation + 1)), at(6));
     assert_eq!(early, Err(CoordinatorError::Rebalancing { group: GROUP.into() }));
-    let old =
-        classic.commit(Some(sender(&members[1], generation)), at(6)).expect_err("that generation is over");
+    let old = classic
+        .commit(Some(member_ref(&members[1], generation)), at(6))
+        .expect_err("that generation is over");
     assert_eq!(old.code(), ErrorCode::StaleMemberEpoch);
     classic.sync(&members[0], generation + 1, &[]);
-    classic.commit(Some(sender(&members[1], generation + 1)), at(7)).expect("the group is stable");
+    classic.commit(Some(member_ref(&members[1], generation + 1)), at(7)).expect("the group is stable");
     assert_eq!(classic.rig.offsets(), [(partition("a", 0), 7)].into());
 }
 
 #[test]
 fn a_silent_member_is_removed_and_the_others_rejoin() {
     let (mut classic, members, generation) = stable_group(3);
-    classic.wait(SESSION - A_MOMENT);
+    classic.wait(SESSION_TIMEOUT - A_MOMENT);
     for member in &members[..2] {
-        classic.beat(member, generation).expect("it is alive");
+        classic.heartbeat(member, generation).expect("it is alive");
     }
     classic.wait(A_MOMENT);
     assert_eq!(classic.rig.removed, [format!("{} Silent", members[2])]);
-    assert_eq!(classic.beat(&members[0], generation), rebalancing());
-    let joins = [&members[0], &members[1]].map(|member| classic.join(again(member)));
-    assert_eq!(classic.joined(joins[0]).members.len(), 2);
-    assert_eq!(classic.leave(vec![leaver(&members[1]), leaver("nobody"), leaver(&members[0])]).len(), 3);
+    assert_eq!(classic.heartbeat(&members[0], generation), rebalancing_error());
+    let joins = [&members[0], &members[1]].map(|member| classic.join(rejoin(member)));
+    assert_eq!(classic.take_join_response(joins[0]).members.len(), 2);
+    assert_eq!(
+        classic
+            .leave(vec![leaving_member(&members[1]), leaving_member("nobody"), leaving_member(&members[0])])
+            .len(),
+        3
+    );
     let group = classic.rig.describe();
     assert_eq!((group.members.len(), group.empty_since), (0, Some(classic.rig.now.wall)));
-    assert_eq!(classic.join_now(consumer("c9")).generation.0, generation + 2, "generations go on");
+    assert_eq!(classic.join_now(consumer_join("c9")).generation.0, generation + 2, "generations go on");
 }
 
 #[test]
 fn leave_reports_a_result_per_member() {
     let (mut classic, members, generation) = stable_group(2);
-    let joins = classic.join(again(&members[0]));
-    let outcomes = classic.leave(vec![leaver("nobody"), leaver(&members[1])]);
+    let joins = classic.join(rejoin(&members[0]));
+    let outcomes = classic.leave(vec![leaving_member("nobody"), leaving_member(&members[1])]);
     assert_eq!(outcomes[0].as_ref().expect_err("there is none").code(), ErrorCode::UnknownMember);
     assert_eq!(outcomes[1], Ok(()));
     assert_eq!(
-        classic.joined(joins).generation.0,
+        classic.take_join_response(joins).generation.0,
         generation + 1,
         "the rebalance completes without the others"
     );
@@ -268,10 +292,10 @@ fn leave_reports_a_result_per_member() {
 #[test]
 fn members_that_wait_for_others_do_not_time_out() {
     let (mut classic, members, generation) = stable_group(2);
-    let joins = classic.join(again(&members[0]));
+    let joins = classic.join(rejoin(&members[0]));
     for _ in 0..5 {
-        classic.wait(SESSION - A_MOMENT);
-        assert_eq!(classic.beat(&members[1], generation), rebalancing());
+        classic.wait(SESSION_TIMEOUT - A_MOMENT);
+        assert_eq!(classic.heartbeat(&members[1], generation), rebalancing_error());
     }
     assert_eq!(classic.rig.removed.len(), 0);
     let waiting = classic.rig.describe().members.into_iter().find(|member| member.member == members[0]);
@@ -280,50 +304,50 @@ fn members_that_wait_for_others_do_not_time_out() {
         Some(Duration::ZERO),
         "nor is it shown as silent"
     );
-    let rejoins = classic.join(again(&members[1]));
-    classic.joined(joins);
-    classic.joined(rejoins);
+    let rejoins = classic.join(rejoin(&members[1]));
+    classic.take_join_response(joins);
+    classic.take_join_response(rejoins);
     let waits = classic.sync(&members[1], generation + 1, &[]);
     for _ in 0..5 {
-        classic.wait(SESSION - A_MOMENT);
-        classic.beat(&members[0], generation + 1).expect("it is alive");
+        classic.wait(SESSION_TIMEOUT - A_MOMENT);
+        classic.heartbeat(&members[0], generation + 1).expect("it is alive");
     }
     classic.sync(&members[0], generation + 1, &[(&members[1], "a1")]);
-    assert_eq!(classic.synced(waits), "a1");
+    assert_eq!(classic.take_assignment(waits), "a1");
 }
 
 #[test]
 fn a_new_member_that_waits_for_too_long_is_removed() {
-    let mut classic = classic();
-    let patient = JoinGroup { rebalance: limits::GROUP_REBALANCE_MAX, ..consumer("c0") };
+    let mut classic = classic_rig();
+    let patient = JoinGroup { rebalance: limits::GROUP_REBALANCE_MAX, ..consumer_join("c0") };
     let member = classic.join_now(patient.clone()).member;
     classic.sync(&member, 1, &[]);
-    let new = classic.join(consumer("c1"));
+    let new = classic.join(consumer_join("c1"));
     for _ in 0..limits::GROUP_NEW_MEMBER_TIME_MAX.as_secs() / 5 {
-        assert!(classic.take(new).is_none());
+        assert!(classic.take_response(new).is_none());
         classic.wait(Duration::from_secs(5));
-        let _ = classic.beat(&member, 1);
+        let _ = classic.heartbeat(&member, 1);
     }
-    assert_eq!(code(classic.take(new)), ErrorCode::UnknownMember);
+    assert_eq!(code(classic.take_response(new)), ErrorCode::UnknownMember);
     assert_eq!(classic.join_now(JoinGroup { member, ..patient }).members.len(), 1);
 }
 
 #[test]
 fn repeated_request_fails_the_parked_one() {
     let (mut classic, members, generation) = stable_group(2);
-    let lost = classic.join(again(&members[0]));
-    let joins = classic.join(again(&members[0]));
-    assert_eq!(classic.take(lost), Some(rebalancing()), "no request waits forever");
-    let rejoins = classic.join(again(&members[1]));
+    let lost = classic.join(rejoin(&members[0]));
+    let joins = classic.join(rejoin(&members[0]));
+    assert_eq!(classic.take_response(lost), Some(rebalancing_error()), "no request waits forever");
+    let rejoins = classic.join(rejoin(&members[1]));
     assert_eq!(
-        (classic.joined(joins).generation, classic.joined(rejoins).members.len()),
+        (classic.take_join_response(joins).generation, classic.take_join_response(rejoins).members.len()),
         (Generation(generation + 1), 0)
     );
     let lost = classic.sync(&members[1], generation + 1, &[]);
     let waits = classic.sync(&members[1], generation + 1, &[]);
-    assert_eq!(classic.take(lost), Some(rebalancing()));
+    assert_eq!(classic.take_response(lost), Some(rebalancing_error()));
     classic.sync(&members[0], generation + 1, &[(&members[1], "a1")]);
-    assert_eq!(classic.synced(waits), "a1");
+    assert_eq!(classic.take_assignment(waits), "a1");
 }
 
 #[test]
@@ -331,13 +355,13 @@ fn wrong_generation_protocol_member_or_principal_is_rejected() {
     let (mut classic, members, generation) = stable_group(1);
     let member = &members[0];
     for other in [generation - 1, generation + 1] {
-        assert_eq!(code(Some(classic.beat(member, other))), ErrorCode::StaleMemberEpoch);
+        assert_eq!(code(Some(classic.heartbeat(member, other))), ErrorCode::StaleMemberEpoch);
         assert_eq!(
             code(Some(classic.request(ClassicRig::sync_request(member, other, &[])))),
             ErrorCode::StaleMemberEpoch
         );
     }
-    assert_eq!(code(Some(classic.beat("nobody", generation))), ErrorCode::UnknownMember);
+    assert_eq!(code(Some(classic.heartbeat("nobody", generation))), ErrorCode::UnknownMember);
     let sync = |protocol_type: &str, protocol: &str| {
         let (protocol_type, protocol) = (Some(protocol_type.into()), Some(protocol.into()));
         ClassicRequest::Sync(SyncGroup { protocol_type, protocol, ..sync_group(member, generation, vec![]) })
@@ -346,6 +370,6 @@ fn wrong_generation_protocol_member_or_principal_is_rejected() {
     for other in [sync("connect", "range"), sync("consumer", "sticky")] {
         assert!(matches!(classic.request(other), Err(CoordinatorError::OtherProtocol { .. })));
     }
-    let join = classic.join(JoinGroup { principal: "mallory".into(), ..again(member) });
-    assert_eq!(code(classic.take(join)), ErrorCode::NotAuthorized);
+    let join = classic.join(JoinGroup { principal: "mallory".into(), ..rejoin(member) });
+    assert_eq!(code(classic.take_response(join)), ErrorCode::NotAuthorized);
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quire_engine::Time;
 use quire_engine::coordination::RequestId;
 use quire_engine::group::classic::request::{
-    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, Joined, LeaveGroup, LeavingMember,
+    ClassicHeartbeat, ClassicRequest, ClassicResponse, JoinGroup, JoinResponse, LeaveGroup, LeavingMember,
     SyncGroup,
 };
 use quire_engine::group::coordinator::Input;
@@ -18,16 +18,16 @@ use quire_engine::group::request::{Commit, CommitOutcome, MemberRef};
 use quire_engine::group::{CoordinatorError, Generation, Partitions, Request, Response};
 use quire_protocol::{ErrorCode, TopicPartition};
 
-use super::{END, Event, World};
+use super::{Event, RECOVERY_DEADLINE, World};
 use crate::groups::rig::{GROUP, offset, partition, partitions};
 
 /// A running coordinator must respond within this time.
-const WAIT_MAX: Duration = Duration::from_secs(15);
-const REBALANCE: Duration = Duration::from_secs(5);
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(15);
+const REBALANCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A member's next step, once it has no request in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Stage {
+enum NextRequest {
     Joins,
     Syncs(Vec<(Arc<str>, Bytes)>),
     Reads,
@@ -45,7 +45,7 @@ struct Consumer {
     member: Arc<str>,
     generation: Generation,
     is_leader: bool,
-    stage: Stage,
+    stage: NextRequest,
     /// The request in flight, and when it times out.
     pending: Option<(u64, Time)>,
     /// The same for a commit.
@@ -58,7 +58,7 @@ struct Consumer {
     position: u64,
 }
 
-struct Sent {
+struct SentClassicRequest {
     consumer: usize,
     life: u32,
     request: Request,
@@ -72,7 +72,7 @@ struct Sent {
 #[derive(Default)]
 pub(super) struct Consumers {
     all: Vec<Consumer>,
-    sent: BTreeMap<u64, Sent>,
+    sent: BTreeMap<u64, SentClassicRequest>,
     /// The leader of each generation, according to the responses.
     leaders: BTreeMap<i32, Arc<str>>,
 }
@@ -88,7 +88,7 @@ impl Consumers {
             member: Arc::default(),
             generation: Generation(-1),
             is_leader: false,
-            stage: Stage::Joins,
+            stage: NextRequest::Joins,
             pending: None,
             committing: None,
             acts_at: Time::ZERO,
@@ -102,7 +102,7 @@ impl Consumers {
 }
 
 impl Consumer {
-    fn sender(&self) -> MemberRef {
+    fn member_ref(&self) -> MemberRef {
         MemberRef {
             member: self.member.clone(),
             epoch: self.generation,
@@ -111,7 +111,7 @@ impl Consumer {
         }
     }
 
-    fn join(&self) -> JoinGroup {
+    fn join_request(&self) -> JoinGroup {
         let metadata = Bytes::copy_from_slice(&[self.number as u8]);
         JoinGroup {
             group: GROUP.into(),
@@ -119,7 +119,7 @@ impl Consumer {
             instance: self.instance.clone(),
             client: format!("c{}", self.number).into(),
             session: Duration::from_secs(4 + 2 * (self.number as u64 % 3)),
-            rebalance: REBALANCE,
+            rebalance: REBALANCE_TIMEOUT,
             protocol_type: "test".into(),
             protocols: vec![MemberProtocol { name: "range".into(), metadata }],
             needs_id: self.number.is_multiple_of(2),
@@ -130,22 +130,22 @@ impl Consumer {
 
     fn next_request(&self) -> ClassicRequest {
         match &self.stage {
-            Stage::Joins => ClassicRequest::Join(self.join()),
-            Stage::Syncs(assignments) => ClassicRequest::Sync(SyncGroup {
+            NextRequest::Joins => ClassicRequest::Join(self.join_request()),
+            NextRequest::Syncs(assignments) => ClassicRequest::Sync(SyncGroup {
                 group: GROUP.into(),
-                sender: self.sender(),
+                sender: self.member_ref(),
                 protocol_type: None,
                 protocol: None,
                 assignments: assignments.clone(),
             }),
-            Stage::Reads => {
-                ClassicRequest::Heartbeat(ClassicHeartbeat { group: GROUP.into(), sender: self.sender() })
+            NextRequest::Reads => {
+                ClassicRequest::Heartbeat(ClassicHeartbeat { group: GROUP.into(), sender: self.member_ref() })
             }
         }
     }
 
     fn rejoin(&mut self) {
-        self.stage = Stage::Joins;
+        self.stage = NextRequest::Joins;
         self.owned.clear();
     }
 
@@ -160,7 +160,7 @@ impl Consumer {
 }
 
 /// Assigns all partitions as the group leader. Each assignment starts with its generation.
-fn assign(joined: &Joined, known: &BTreeMap<&'static str, u32>) -> Vec<(Arc<str>, Bytes)> {
+fn assign(joined: &JoinResponse, known: &BTreeMap<&'static str, u32>) -> Vec<(Arc<str>, Bytes)> {
     let mut texts = vec![joined.generation.to_string(); joined.members.len()];
     let all = known.iter().flat_map(|(name, count)| (0..*count).map(move |index| (name, index)));
     for (at, (name, index)) in all.enumerate() {
@@ -171,7 +171,7 @@ fn assign(joined: &Joined, known: &BTreeMap<&'static str, u32>) -> Vec<(Arc<str>
     members.zip(texts.into_iter().map(Bytes::from)).collect()
 }
 
-fn read(assignment: &[u8]) -> Option<(i32, Partitions)> {
+fn decode_assignment(assignment: &[u8]) -> Option<(i32, Partitions)> {
     let text = std::str::from_utf8(assignment).expect("it is one of these");
     let mut words = text.split_whitespace();
     let generation = words.next()?.parse().expect("it begins with a generation");
@@ -204,35 +204,38 @@ impl World {
         if consumer.committing.is_some_and(|(_, until)| until <= now) {
             consumer.committing = None;
         }
-        if consumer.is_leader && consumer.stage == Stage::Reads && consumer.assigned_of != self.partitions {
+        if consumer.is_leader
+            && consumer.stage == NextRequest::Reads
+            && consumer.assigned_of != self.partitions
+        {
             consumer.rejoin();
         }
         if self.consumers.all[number].pending.is_none() && self.consumers.all[number].acts_at <= now {
             let request = self.consumers.all[number].next_request();
             let rebalance_wait =
-                if matches!(request, ClassicRequest::Join(_)) { REBALANCE } else { Duration::ZERO };
+                if matches!(request, ClassicRequest::Join(_)) { REBALANCE_TIMEOUT } else { Duration::ZERO };
             let id = self.send_classic(number, Request::Classic(request));
             let until = now + rebalance_wait + Duration::from_secs(5);
             self.consumers.all[number].pending = Some((id, until));
-            self.repeat(number, id);
+            self.duplicate_sync(number, id);
         }
         self.commit_classic(number);
     }
 
     /// Delivers a duplicate of a `SyncGroup` request later, when it may be stale.
-    fn repeat(&mut self, number: usize, id: u64) {
+    fn duplicate_sync(&mut self, number: usize, id: u64) {
         let request = self.consumers.sent[&id].request.clone();
         let is_sync = matches!(request, Request::Classic(ClassicRequest::Sync(_)));
-        if self.is_calm() || !is_sync || !self.chance(50) {
+        if self.have_faults_ended() || !is_sync || !self.chance(50) {
             return;
         }
         self.numbers += 1;
         let again = self.numbers;
         let life = self.consumers.all[number].life;
-        let sent = Sent { consumer: number, life, request, at: None, was_stale: false };
+        let sent = SentClassicRequest { consumer: number, life, request, at: None, was_stale: false };
         self.consumers.sent.insert(again, sent);
-        let (delay, node) = (self.millis(1, 3000), self.consumers.all[number].node);
-        self.after(delay, Event::Arrives { id: again, node });
+        let (delay, node) = (self.random_millis(1, 3000), self.consumers.all[number].node);
+        self.schedule_after(delay, Event::Arrives { id: again, node });
     }
 
     fn commit_classic(&mut self, number: usize) {
@@ -245,7 +248,7 @@ impl World {
         consumer.position += step;
         let offsets = consumer.owned.iter().map(|partition| offset(*partition, consumer.position)).collect();
         let is_late = step == 4;
-        let sender = consumer.sender();
+        let sender = consumer.member_ref();
         // Some commits carry the previous generation.
         let sender = Some(MemberRef { epoch: Generation(sender.epoch.0 - i32::from(is_late)), ..sender });
         let commit = Commit { group: GROUP.into(), sender, offsets, may_rewind: true, principal: "".into() };
@@ -257,12 +260,14 @@ impl World {
         self.numbers += 1;
         let id = self.numbers;
         let Consumer { life, node, .. } = self.consumers.all[number];
-        self.consumers.sent.insert(id, Sent { consumer: number, life, request, at: None, was_stale: false });
+        self.consumers
+            .sent
+            .insert(id, SentClassicRequest { consumer: number, life, request, at: None, was_stale: false });
         self.transmit(id, node);
         id
     }
 
-    pub(super) fn arrive_classic(&mut self, id: u64, node: usize) -> Result<(), String> {
+    pub(super) fn deliver_classic_request(&mut self, id: u64, node: usize) -> Result<(), String> {
         if !self.nodes[node].is_up {
             return Ok(());
         }
@@ -306,7 +311,7 @@ impl World {
                 Request::Classic(ClassicRequest::Sync(request)),
             ) => {
                 self.coverage.taken_over += 1;
-                let of = read(&synced.assignment).map(|(generation, _)| generation);
+                let of = decode_assignment(&synced.assignment).map(|(generation, _)| generation);
                 if of.is_some_and(|of| of != request.sender.epoch.0) {
                     let given = request.sender.epoch;
                     return Err(format!("a member of generation {given} gets an assignment of {of:?}"));
@@ -351,14 +356,14 @@ impl World {
         consumer.pending = None;
         consumer.acts_at = now;
         match result {
-            Ok(Response::Classic(response)) => self.take_response(sent.consumer, response),
+            Ok(Response::Classic(response)) => self.apply_response(sent.consumer, response),
             Ok(other) => Err(format!("unexpected response to a classic member: {other:?}")),
-            Err(refusal) => self.take_refusal(sent.consumer, refusal),
+            Err(refusal) => self.apply_error(sent.consumer, refusal),
         }
     }
 
-    fn take_response(&mut self, number: usize, response: ClassicResponse) -> Result<(), String> {
-        let is_slow = !self.is_calm() && self.chance(30);
+    fn apply_response(&mut self, number: usize, response: ClassicResponse) -> Result<(), String> {
+        let is_slow = !self.have_faults_ended() && self.chance(30);
         let consumer = &mut self.consumers.all[number];
         match response {
             ClassicResponse::Joined(joined) => {
@@ -371,11 +376,12 @@ impl World {
                 let slowness = Duration::from_millis(if is_slow { 800 } else { 0 });
                 consumer.acts_at = self.now + slowness;
                 let assignments = if assigns { assign(&joined, &self.partitions) } else { Vec::new() };
-                consumer.stage = Stage::Syncs(assignments);
+                consumer.stage = NextRequest::Syncs(assignments);
             }
             ClassicResponse::Synced(synced) => {
-                consumer.owned = read(&synced.assignment).map(|(_, owned)| owned).unwrap_or_default();
-                consumer.stage = Stage::Reads;
+                consumer.owned =
+                    decode_assignment(&synced.assignment).map(|(_, owned)| owned).unwrap_or_default();
+                consumer.stage = NextRequest::Reads;
             }
             ClassicResponse::Alive => consumer.acts_at = self.now + Duration::from_millis(800),
             ClassicResponse::Left(_) => return Err("a leave is never awaited".to_owned()),
@@ -383,10 +389,10 @@ impl World {
         Ok(())
     }
 
-    fn take_refusal(&mut self, number: usize, refusal: CoordinatorError) -> Result<(), String> {
+    fn apply_error(&mut self, number: usize, refusal: CoordinatorError) -> Result<(), String> {
         let now = self.now;
         let elsewhere = self.guess_leader();
-        let pause = self.millis(100, 3000);
+        let pause = self.random_millis(100, 3000);
         let consumer = &mut self.consumers.all[number];
         match refusal {
             CoordinatorError::MemberIdRequired { member } => consumer.member = member,
@@ -411,7 +417,7 @@ impl World {
     pub(super) fn disturb_consumer(&mut self) {
         let number = self.random.below(self.consumers.all.len() as u64) as usize;
         let kind = self.random.below(5);
-        let (long, short) = (self.millis(500, 15_000), self.millis(100, 6000));
+        let (long, short) = (self.random_millis(500, 15_000), self.random_millis(100, 6000));
         let consumer = &mut self.consumers.all[number];
         match kind {
             0 | 1 => consumer.paused_until = self.now + long,
@@ -426,7 +432,7 @@ impl World {
         }
     }
 
-    pub(super) fn calm_consumers(&mut self) {
+    pub(super) fn stop_consumer_faults(&mut self) {
         for consumer in &mut self.consumers.all {
             consumer.paused_until = consumer.paused_until.min(self.now);
             consumer.starts_at = consumer.starts_at.min(self.now + Duration::from_secs(1));
@@ -435,11 +441,11 @@ impl World {
 
     /// Checks that in the end members share a generation, all partitions have owners, and no request waits.
     fn check_consumers_healed(&self) -> Result<(), String> {
-        let end = Time::after_origin(END);
+        let end = Time::after_origin(RECOVERY_DEADLINE);
         for sent in self.consumers.sent.values() {
             if let Some((node, incarnation, at)) = sent.at
                 && self.is_running(node, incarnation)
-                && end.since(at) > WAIT_MAX
+                && end.since(at) > RESPONSE_TIME_MAX
             {
                 return Err(format!("{:?} got no response", sent.request));
             }
@@ -449,7 +455,7 @@ impl World {
             free.extend(partitions(name, 0..*count));
         }
         for consumer in &self.consumers.all {
-            if consumer.stage != Stage::Reads || consumer.generation != self.log.generation {
+            if consumer.stage != NextRequest::Reads || consumer.generation != self.log.generation {
                 return Err(format!("{consumer:?} is not in generation {}", self.log.generation));
             }
             let is_free = |partition: &TopicPartition| free.remove(partition);

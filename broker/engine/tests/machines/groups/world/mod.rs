@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quire_engine::coordination::{self, Command, Driver, Load, Now, RequestId, Serial};
+use quire_engine::coordination::{self, AppendSerial, Command, Driver, LoadId, Now, RequestId};
 use quire_engine::group::coordinator::{GroupMachine, Input, Notice};
 use quire_engine::group::records::KeyValue;
 use quire_engine::group::request::{Commit, CommitOutcome, FetchOffsets, MemberRef};
@@ -18,15 +18,17 @@ use quire_protocol::{ErrorCode, LeaderEpoch, Offset, Timestamp, TopicPartition};
 
 use crate::groups::client::Client;
 use crate::groups::log::Log;
-use crate::groups::rig::{GROUP, commit_request, compacted, leads, offset, topics, without_no_ops};
+use crate::groups::rig::{
+    GROUP, commit_request, compact_log, leadership_event, offset, topics, without_no_ops,
+};
 use classic::Consumers;
 
-const NODES: usize = 3;
+const NODE_COUNT: usize = 3;
 /// The read limit in groups of four or more members. Together they can read all partitions.
-const READS_MAX: u32 = 5;
+const MEMBER_READ_LIMIT: u32 = 5;
 const FAULTS_END: Duration = Duration::from_secs(45);
 /// The group must have recovered by this time.
-const END: Duration = Duration::from_secs(100);
+const RECOVERY_DEADLINE: Duration = Duration::from_secs(100);
 
 /// Counts of interesting events, to check that the runs reach them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,10 +50,10 @@ pub struct Coverage {
 }
 
 /// An event for a node's driver.
-type Report = coordination::Event<GroupMachine>;
+type DriverEvent = coordination::Event<GroupMachine>;
 
 enum Event {
-    Deliver { node: usize, incarnation: u32, report: Report },
+    Deliver { node: usize, incarnation: u32, report: DriverEvent },
     Timer { node: usize, incarnation: u32 },
     Enters { node: usize, pending: u64 },
     Arrives { id: u64, node: usize },
@@ -66,7 +68,7 @@ enum Event {
 struct PendingAppend {
     number: u64,
     leader_epoch: u32,
-    serial: Serial,
+    serial: AppendSerial,
     /// Empty if the node only confirms its leadership.
     records: Vec<KeyValue>,
 }
@@ -133,11 +135,11 @@ impl World {
 
     fn run_to_end(&mut self) -> Result<(), String> {
         while let Some(((now, _), event)) = self.events.pop_first() {
-            if now >= Time::after_origin(END) {
+            if now >= Time::after_origin(RECOVERY_DEADLINE) {
                 break;
             }
             self.now = now;
-            self.happen(event).map_err(|what| format!("at {:?}: {what}", now.since(Time::ZERO)))?;
+            self.dispatch_event(event).map_err(|what| format!("at {:?}: {what}", now.since(Time::ZERO)))?;
         }
         Ok(())
     }
@@ -149,14 +151,14 @@ impl World {
             3 => vec!["a".into(), "late".into()],
             _ => vec!["a".into(), "b".into(), "late".into()],
         };
-        let reads_max = (count > 3).then_some(READS_MAX);
+        let reads_max = (count > 3).then_some(MEMBER_READ_LIMIT);
         let clients = if is_classic { 0 } else { count };
         let mut world = World {
             random,
             now: Time::ZERO,
             events: BTreeMap::new(),
             numbers: 0,
-            nodes: (0..NODES).map(|_| Node::new(Time::ZERO)).collect(),
+            nodes: (0..NODE_COUNT).map(|_| Node::new(Time::ZERO)).collect(),
             log: Log { may_rewind: is_classic, ..Log::default() },
             is_short: false,
             clients: (0..clients).map(|number| Client::new(number, subscribes(number), reads_max)).collect(),
@@ -169,8 +171,8 @@ impl World {
         };
         world.deliver_topics();
         world.move_leader(0);
-        (0..count).for_each(|client| world.after(Duration::ZERO, Event::Wakes(client)));
-        world.after(Duration::from_secs(2), Event::Fault);
+        (0..count).for_each(|client| world.schedule_after(Duration::ZERO, Event::Wakes(client)));
+        world.schedule_after(Duration::from_secs(2), Event::Fault);
         world
     }
 
@@ -180,24 +182,24 @@ impl World {
         self.random.below(100) < percent
     }
 
-    fn millis(&mut self, from: u64, to: u64) -> Duration {
+    fn random_millis(&mut self, from: u64, to: u64) -> Duration {
         Duration::from_millis(from + self.random.below(to - from))
     }
 
-    fn is_calm(&self) -> bool {
+    fn have_faults_ended(&self) -> bool {
         self.now >= Time::after_origin(FAULTS_END)
     }
 
-    fn after(&mut self, delay: Duration, event: Event) {
-        self.at(self.now + delay, event);
+    fn schedule_after(&mut self, delay: Duration, event: Event) {
+        self.schedule_at(self.now + delay, event);
     }
 
-    fn at(&mut self, time: Time, event: Event) {
+    fn schedule_at(&mut self, time: Time, event: Event) {
         self.numbers += 1;
         self.events.insert((time, self.numbers), event);
     }
 
-    fn note(&mut self, what: u64, detail: u64) {
+    fn add_to_digest(&mut self, what: u64, detail: u64) {
         for word in [self.now.since(Time::ZERO).as_nanos() as u64, what, detail] {
             self.coverage.trace = (self.coverage.trace ^ word).wrapping_mul(0x0100_0000_01b3).rotate_left(5);
         }
@@ -205,35 +207,35 @@ impl World {
 
     // Event handling.
 
-    fn happen(&mut self, event: Event) -> Result<(), String> {
+    fn dispatch_event(&mut self, event: Event) -> Result<(), String> {
         match event {
             Event::Deliver { node, incarnation, report } if self.is_running(node, incarnation) => {
-                self.note(1, node as u64);
-                self.report(node, report)
+                self.add_to_digest(1, node as u64);
+                self.drive_coordinator(node, report)
             }
             Event::Timer { node, incarnation } if self.is_running(node, incarnation) => {
                 self.nodes[node].timer = None;
                 self.handle(node, Input::TimePassed)
             }
             Event::Deliver { .. } | Event::Timer { .. } => Ok(()),
-            Event::Enters { node, pending } => self.enter(node, pending),
-            Event::Arrives { id, node } if self.is_classic => self.arrive_classic(id, node),
-            Event::Arrives { id, node } => self.arrive(id, node),
+            Event::Enters { node, pending } => self.complete_append(node, pending),
+            Event::Arrives { id, node } if self.is_classic => self.deliver_classic_request(id, node),
+            Event::Arrives { id, node } => self.deliver_request(id, node),
             Event::Responded { id, result } if self.is_classic => self.on_classic_response(id, result),
             Event::Responded { id, result } => self.on_response(id, result),
             Event::Wakes(client) => {
                 match self.is_classic {
                     true => self.wake_consumer(client),
-                    false => self.wake(client),
+                    false => self.wake_client(client),
                 }
-                let pause = self.millis(60, 140);
-                self.after(pause, Event::Wakes(client));
+                let pause = self.random_millis(60, 140);
+                self.schedule_after(pause, Event::Wakes(client));
                 Ok(())
             }
-            Event::Fault => self.fault(),
+            Event::Fault => self.inject_fault(),
             Event::EnoughReplicas => {
                 self.is_short = false;
-                self.deliver_replicas();
+                self.deliver_isr_status();
                 Ok(())
             }
             Event::Restarts(node) => {
@@ -249,16 +251,16 @@ impl World {
     }
 
     fn handle(&mut self, node: usize, input: Input) -> Result<(), String> {
-        self.report(node, Report::Input(input))
+        self.drive_coordinator(node, DriverEvent::Input(input))
     }
 
-    fn report(&mut self, node: usize, report: Report) -> Result<(), String> {
+    fn drive_coordinator(&mut self, node: usize, report: DriverEvent) -> Result<(), String> {
         let wall = Timestamp(1_700_000_000_000 + self.now.since(Time::ZERO).as_millis() as i64);
         let now = Now { time: self.now, wall, is_trusted: true, has_older_brokers: false };
         for command in self.nodes[node].driver.handle(now, report, &mut self.random) {
             match command {
-                Command::Drain(load) => self.drain(node, load)?,
-                Command::Read(load, _) => self.read(node, load),
+                Command::Drain(load) => self.drain_appends(node, load)?,
+                Command::Read(load, _) => self.read_log(node, load),
                 Command::Append { leader_epoch, serial, records } => {
                     self.send_append(node, leader_epoch, serial, without_no_ops(records));
                 }
@@ -283,7 +285,7 @@ impl World {
             let at = at.max(self.now);
             self.nodes[node].timer = Some(at);
             let incarnation = self.nodes[node].incarnation;
-            self.at(at, Event::Timer { node, incarnation });
+            self.schedule_at(at, Event::Timer { node, incarnation });
         }
         Ok(())
     }
@@ -294,21 +296,24 @@ impl World {
         &mut self,
         node: usize,
         leader_epoch: LeaderEpoch,
-        serial: Serial,
+        serial: AppendSerial,
         records: Vec<KeyValue>,
     ) {
-        let delay =
-            if !self.is_calm() && self.chance(5) { self.millis(200, 3000) } else { self.millis(1, 20) };
+        let delay = if !self.have_faults_ended() && self.chance(5) {
+            self.random_millis(200, 3000)
+        } else {
+            self.random_millis(1, 20)
+        };
         self.numbers += 1;
         let number = self.numbers;
         let at = self.nodes[node].log_at.max(self.now + delay);
         self.nodes[node].log_at = at;
         let leader_epoch = leader_epoch.0;
         self.nodes[node].pending.push_back(PendingAppend { number, leader_epoch, serial, records });
-        self.at(at, Event::Enters { node, pending: number });
+        self.schedule_at(at, Event::Enters { node, pending: number });
     }
 
-    fn enter(&mut self, node: usize, number: u64) -> Result<(), String> {
+    fn complete_append(&mut self, node: usize, number: u64) -> Result<(), String> {
         if self.nodes[node].pending.front().is_none_or(|pending| pending.number != number) {
             return Ok(());
         }
@@ -318,82 +323,83 @@ impl World {
         }
         if self.is_short {
             self.nodes[node].is_cut = true;
-            let delay = self.millis(1, 50);
-            let refused = Report::Appended(pending.serial, Err(ErrorCode::NotEnoughReplicas));
+            let delay = self.random_millis(1, 50);
+            let refused = DriverEvent::Appended(pending.serial, Err(ErrorCode::NotEnoughReplicas));
             self.deliver(node, delay, refused);
             return Ok(());
         }
-        let is_lost = !self.is_calm() && self.chance(4);
-        let is_unknown = !self.is_calm() && self.chance(3);
+        let is_lost = !self.have_faults_ended() && self.chance(4);
+        let is_unknown = !self.have_faults_ended() && self.chance(3);
         let is_taken = self.log.is_led_by(node, pending.leader_epoch) && !is_lost;
         if is_taken {
-            self.take(&pending)?;
+            self.append_to_log(&pending)?;
         }
         if is_taken && !is_unknown {
-            let delay = self.millis(1, 15);
-            self.deliver(node, delay, Report::Appended(pending.serial, Ok(())));
+            let delay = self.random_millis(1, 15);
+            self.deliver(node, delay, DriverEvent::Appended(pending.serial, Ok(())));
             return Ok(());
         }
         self.coverage.unknown += 1;
         self.coverage.not_confirmed += u64::from(pending.records.is_empty());
         self.nodes[node].is_cut = true;
-        let delay = if self.is_calm() { self.millis(1, 50) } else { self.millis(1, 4000) };
-        self.deliver(node, delay, Report::Appended(pending.serial, Err(ErrorCode::LeadershipLost)));
+        let delay =
+            if self.have_faults_ended() { self.random_millis(1, 50) } else { self.random_millis(1, 4000) };
+        self.deliver(node, delay, DriverEvent::Appended(pending.serial, Err(ErrorCode::LeadershipLost)));
         Ok(())
     }
 
-    fn take(&mut self, pending: &PendingAppend) -> Result<(), String> {
+    fn append_to_log(&mut self, pending: &PendingAppend) -> Result<(), String> {
         let bytes = |record: &KeyValue| record.0.iter().map(|byte| u64::from(*byte)).sum::<u64>();
-        self.note(2, pending.records.iter().map(bytes).sum());
+        self.add_to_digest(2, pending.records.iter().map(bytes).sum());
         self.log.append(&pending.records)
     }
 
     /// Commits a random prefix of a node's appends in flight, and drops the rest.
-    fn cut(&mut self, node: usize) -> Result<(), String> {
+    fn commit_random_prefix(&mut self, node: usize) -> Result<(), String> {
         let pending = std::mem::take(&mut self.nodes[node].pending);
         let count = self.random.below(pending.len() as u64 + 1) as usize;
         for late in pending.into_iter().take(count) {
             if self.nodes[node].is_cut || !self.log.is_led_by(node, late.leader_epoch) {
                 break;
             }
-            self.take(&late)?;
+            self.append_to_log(&late)?;
             self.coverage.taken_late += 1;
             if self.chance(50) {
-                let delay = self.millis(1, 500);
-                self.deliver(node, delay, Report::Appended(late.serial, Ok(())));
+                let delay = self.random_millis(1, 500);
+                self.deliver(node, delay, DriverEvent::Appended(late.serial, Ok(())));
             }
         }
         Ok(())
     }
 
-    fn drain(&mut self, node: usize, load: Load) -> Result<(), String> {
-        self.cut(node)?;
+    fn drain_appends(&mut self, node: usize, load: LoadId) -> Result<(), String> {
+        self.commit_random_prefix(node)?;
         self.nodes[node].is_cut = false;
-        let end = Offset(self.log.readable(load.leader_epoch.0).len() as u64);
-        self.report(node, Report::Drained(load, end))
+        let end = Offset(self.log.readable_records(load.leader_epoch.0).len() as u64);
+        self.drive_coordinator(node, DriverEvent::Drained(load, end))
     }
 
-    fn read(&mut self, node: usize, load: Load) {
-        let readable = self.log.readable(load.leader_epoch.0).to_vec();
+    fn read_log(&mut self, node: usize, load: LoadId) {
+        let readable = self.log.readable_records(load.leader_epoch.0).to_vec();
         // Any prefix of the log may have been compacted.
         let cut = self.random.below(readable.len() as u64 + 1) as usize;
-        let records = [compacted(&readable[..cut]), readable[cut..].to_vec()].concat();
+        let records = [compact_log(&readable[..cut]), readable[cut..].to_vec()].concat();
         let half = records.len() / 2;
-        let delay = self.millis(5, 100);
+        let delay = self.random_millis(5, 100);
         for part in [records[..half].to_vec(), records[half..].to_vec()] {
-            self.deliver(node, delay, Report::Input(Input::Loaded { load, records: part }));
+            self.deliver(node, delay, DriverEvent::Input(Input::Loaded { load, records: part }));
         }
-        let delay = delay + self.millis(0, 100);
-        self.deliver(node, delay, Report::Input(Input::LoadEnd(load)));
+        let delay = delay + self.random_millis(0, 100);
+        self.deliver(node, delay, DriverEvent::Input(Input::LoadEnd(load)));
     }
 
-    fn deliver(&mut self, node: usize, delay: Duration, report: Report) {
+    fn deliver(&mut self, node: usize, delay: Duration, report: DriverEvent) {
         let incarnation = self.nodes[node].incarnation;
-        self.after(delay, Event::Deliver { node, incarnation, report });
+        self.schedule_after(delay, Event::Deliver { node, incarnation, report });
     }
 
     /// Delivers a change of leadership or topics to a node, in order.
-    fn deliver_metadata(&mut self, node: usize, delay: Duration, report: Report) {
+    fn deliver_metadata(&mut self, node: usize, delay: Duration, report: DriverEvent) {
         let at = self.nodes[node].metadata_at.max(self.now + delay);
         self.nodes[node].metadata_at = at;
         self.deliver(node, at.since(self.now), report);
@@ -402,23 +408,23 @@ impl World {
     fn deliver_topics(&mut self) {
         let counts: Vec<(&str, u32)> = self.partitions.iter().map(|(name, count)| (*name, *count)).collect();
         let known = topics(&counts);
-        for node in 0..NODES {
-            let delay = self.millis(0, 400);
-            self.deliver_metadata(node, delay, Report::Input(Input::Topics(known.clone())));
+        for node in 0..NODE_COUNT {
+            let delay = self.random_millis(0, 400);
+            self.deliver_metadata(node, delay, DriverEvent::Input(Input::Topics(known.clone())));
         }
     }
 
     // Faults.
 
-    fn fault(&mut self) -> Result<(), String> {
-        if self.is_calm() {
+    fn inject_fault(&mut self) -> Result<(), String> {
+        if self.have_faults_ended() {
             return self.stop_faults();
         }
         match self.random.below(11) {
             0..=3 => {
                 let before = self.log.leader;
                 self.depose(before)?;
-                let to = self.up();
+                let to = self.random_running_node();
                 self.move_leader(to);
             }
             4 => self.crash_node()?,
@@ -430,73 +436,75 @@ impl World {
             6 => {
                 self.coverage.short += u64::from(!self.is_short);
                 self.is_short = true;
-                self.deliver_replicas();
-                let pause = self.millis(100, 8000);
-                self.after(pause, Event::EnoughReplicas);
+                self.deliver_isr_status();
+                let pause = self.random_millis(100, 8000);
+                self.schedule_after(pause, Event::EnoughReplicas);
             }
             _ if self.is_classic => self.disturb_consumer(),
             _ => self.disturb_client(),
         }
-        let pause = self.millis(100, 2500);
-        self.after(pause, Event::Fault);
+        let pause = self.random_millis(100, 2500);
+        self.schedule_after(pause, Event::Fault);
         Ok(())
     }
 
     /// Deposes a leader: its appends in flight either enter the log now, or fail.
     fn depose(&mut self, node: usize) -> Result<(), String> {
-        let pending: Vec<Serial> = self.nodes[node].pending.iter().map(|pending| pending.serial).collect();
-        self.cut(node)?;
+        let pending: Vec<AppendSerial> =
+            self.nodes[node].pending.iter().map(|pending| pending.serial).collect();
+        self.commit_random_prefix(node)?;
         if let Some(last) = pending.last() {
             self.nodes[node].is_cut = true;
-            let delay = self.millis(1, 4000);
-            self.deliver(node, delay, Report::Appended(*last, Err(ErrorCode::LeadershipLost)));
+            let delay = self.random_millis(1, 4000);
+            self.deliver(node, delay, DriverEvent::Appended(*last, Err(ErrorCode::LeadershipLost)));
         }
         Ok(())
     }
 
     fn move_leader(&mut self, to: usize) {
         let from = self.log.leader;
-        self.log.hand_to(to);
+        self.log.set_leader(to);
         self.coverage.moves += 1;
-        self.note(3, to as u64);
+        self.add_to_digest(3, to as u64);
         if from != to {
             // The old leader may learn of the change much later.
-            let delay = if self.chance(50) { self.millis(1, 200) } else { self.millis(200, 12_000) };
-            self.deliver_metadata(from, delay, Report::Partition(None));
+            let delay =
+                if self.chance(50) { self.random_millis(1, 200) } else { self.random_millis(200, 12_000) };
+            self.deliver_metadata(from, delay, DriverEvent::Partition(None));
         }
-        let delay = self.millis(1, 300);
-        self.deliver_metadata(to, delay, leads(self.log.leader_epoch, true));
-        self.deliver_replicas();
+        let delay = self.random_millis(1, 300);
+        self.deliver_metadata(to, delay, leadership_event(self.log.leader_epoch, true));
+        self.deliver_isr_status();
     }
 
-    fn deliver_replicas(&mut self) {
-        let delay = self.millis(1, 300);
+    fn deliver_isr_status(&mut self) {
+        let delay = self.random_millis(1, 300);
         let are_enough = !self.is_short;
-        self.deliver_metadata(self.log.leader, delay, leads(self.log.leader_epoch, are_enough));
+        self.deliver_metadata(self.log.leader, delay, leadership_event(self.log.leader_epoch, are_enough));
     }
 
     /// Returns the node that a client sends to: usually the leader.
     fn guess_leader(&mut self) -> usize {
-        if self.chance(85) { self.log.leader } else { self.random.below(NODES as u64) as usize }
+        if self.chance(85) { self.log.leader } else { self.random.below(NODE_COUNT as u64) as usize }
     }
 
-    fn up(&mut self) -> usize {
-        let up: Vec<usize> = (0..NODES).filter(|node| self.nodes[*node].is_up).collect();
+    fn random_running_node(&mut self) -> usize {
+        let up: Vec<usize> = (0..NODE_COUNT).filter(|node| self.nodes[*node].is_up).collect();
         up[self.random.below(up.len() as u64) as usize]
     }
 
     fn crash_node(&mut self) -> Result<(), String> {
-        let node = self.up();
+        let node = self.random_running_node();
         if self.nodes.iter().filter(|node| node.is_up).count() == 1 {
             return Ok(());
         }
-        self.cut(node)?;
+        self.commit_random_prefix(node)?;
         let incarnation = self.nodes[node].incarnation + 1;
         self.nodes[node] = Node { incarnation, is_up: false, ..Node::new(self.now) };
-        let pause = self.millis(500, 4000);
-        self.after(pause, Event::Restarts(node));
+        let pause = self.random_millis(500, 4000);
+        self.schedule_after(pause, Event::Restarts(node));
         if self.log.leader == node {
-            let to = self.up();
+            let to = self.random_running_node();
             self.move_leader(to);
         }
         Ok(())
@@ -506,11 +514,11 @@ impl World {
         let client = self.random.below(self.clients.len() as u64) as usize;
         match self.random.below(5) {
             0 | 1 => {
-                let pause = self.millis(500, 15_000);
+                let pause = self.random_millis(500, 15_000);
                 self.clients[client].paused_until = self.now + pause;
             }
             2 | 3 => {
-                let pause = self.millis(100, 6000);
+                let pause = self.random_millis(100, 6000);
                 let at = self.now + pause;
                 self.clients[client].is_alive = false;
                 self.clients[client].restart(at);
@@ -525,9 +533,9 @@ impl World {
         }
         let heartbeat = self.clients[client].heartbeat();
         let is_back = self.clients[client].is_static && self.chance(70);
-        let epoch = if is_back { Generation::LEAVES_TEMPORARILY } else { Generation::LEAVES };
+        let epoch = if is_back { Generation::STATIC_LEAVE_EPOCH } else { Generation::LEAVE_EPOCH };
         self.send(client, Request::Heartbeat(Heartbeat { epoch, ..heartbeat }));
-        let at = self.now + self.millis(100, 3000);
+        let at = self.now + self.random_millis(100, 3000);
         self.clients[client].restart(at);
     }
 
@@ -537,11 +545,11 @@ impl World {
         let before = self.log.leader;
         self.depose(before)?;
         self.is_short = false;
-        let to = self.up();
+        let to = self.random_running_node();
         self.move_leader(to);
         self.partitions.entry("late").or_insert(2);
         self.deliver_topics();
-        self.calm_consumers();
+        self.stop_consumer_faults();
         for client in &mut self.clients {
             client.paused_until = client.paused_until.min(self.now);
             client.starts_at = client.starts_at.min(self.now + Duration::from_secs(1));
@@ -551,7 +559,7 @@ impl World {
 
     // Clients.
 
-    fn wake(&mut self, number: usize) {
+    fn wake_client(&mut self, number: usize) {
         let now = self.now;
         let client = &mut self.clients[number];
         if now < client.starts_at || now < client.paused_until {
@@ -566,13 +574,13 @@ impl World {
             let id = self.send(number, Request::Heartbeat(heartbeat));
             self.clients[number].beating = Some((id, now));
         }
-        self.process(number);
+        self.process_and_commit(number);
     }
 
     /// Processes records of the owned partitions and commits, sometimes a lower offset.
-    fn process(&mut self, number: usize) {
+    fn process_and_commit(&mut self, number: usize) {
         let Some(member) = self.clients[number].membership.clone() else { return };
-        if self.clients[number].owned(self.now).is_none() || !self.chance(15) {
+        if self.clients[number].owned_partitions(self.now).is_none() || !self.chance(15) {
             return;
         }
         let mut offsets = Vec::new();
@@ -614,15 +622,18 @@ impl World {
 
     /// Delivers a request, unless the network loses it.
     fn transmit(&mut self, id: u64, node: usize) {
-        if !self.is_calm() && self.chance(3) {
+        if !self.have_faults_ended() && self.chance(3) {
             return;
         }
-        let delay =
-            if !self.is_calm() && self.chance(15) { self.millis(500, 7000) } else { self.millis(1, 10) };
-        self.after(delay, Event::Arrives { id, node });
+        let delay = if !self.have_faults_ended() && self.chance(15) {
+            self.random_millis(500, 7000)
+        } else {
+            self.random_millis(1, 10)
+        };
+        self.schedule_after(delay, Event::Arrives { id, node });
     }
 
-    fn arrive(&mut self, id: u64, node: usize) -> Result<(), String> {
+    fn deliver_request(&mut self, id: u64, node: usize) -> Result<(), String> {
         if !self.nodes[node].is_up {
             return Ok(());
         }
@@ -636,17 +647,20 @@ impl World {
     }
 
     fn respond(&mut self, id: u64, result: Result<Response, CoordinatorError>) {
-        if !self.is_calm() && self.chance(3) {
+        if !self.have_faults_ended() && self.chance(3) {
             return;
         }
-        let delay =
-            if !self.is_calm() && self.chance(4) { self.millis(100, 5000) } else { self.millis(1, 10) };
-        self.after(delay, Event::Responded { id, result });
+        let delay = if !self.have_faults_ended() && self.chance(4) {
+            self.random_millis(100, 5000)
+        } else {
+            self.random_millis(1, 10)
+        };
+        self.schedule_after(delay, Event::Responded { id, result });
     }
 
     fn on_response(&mut self, id: u64, result: Result<Response, CoordinatorError>) -> Result<(), String> {
         let sent = self.requests.remove(&id).expect("each request gets one response");
-        self.note(4, id);
+        self.add_to_digest(4, id);
         match (&result, &sent.request) {
             (Ok(Response::Heartbeat(response)), Request::Heartbeat(heartbeat)) => {
                 let assigned = response.assignment.as_ref().map_or(0, Partitions::len);
@@ -660,7 +674,7 @@ impl World {
             (Ok(Response::Commit(outcomes)), _) => self.check_commit(&sent, outcomes)?,
             (Ok(Response::Offsets(offsets)), _) => {
                 let read = offsets.iter().map(|(partition, committed)| (*partition, committed.offset.0));
-                self.check_read(&sent, &read.collect())?;
+                self.check_fetched_offsets(&sent, &read.collect())?;
             }
             (Err(refusal), Request::Heartbeat(_)) => {
                 let code = refusal.code();
@@ -709,12 +723,13 @@ impl World {
             return Ok(());
         }
         self.clients[number].beating = None;
-        let slowness = if self.chance(25) { self.millis(500, 14_000) } else { self.millis(1, 400) };
-        let slowness = if self.is_calm() { slowness.min(Duration::from_secs(1)) } else { slowness };
+        let slowness =
+            if self.chance(25) { self.random_millis(500, 14_000) } else { self.random_millis(1, 400) };
+        let slowness = if self.have_faults_ended() { slowness.min(Duration::from_secs(1)) } else { slowness };
         match result {
             Ok(Response::Heartbeat(response)) => {
-                let added = self.clients[number].take(self.now, sent, &response, slowness);
-                self.check_exclusive(number, &added)
+                let added = self.clients[number].on_heartbeat_response(self.now, sent, &response, slowness);
+                self.check_single_owner(number, &added)
             }
             Ok(other) => Err(format!("unexpected response to a heartbeat: {other:?}")),
             Err(refusal) => {
@@ -722,7 +737,7 @@ impl World {
                 client.sends_full_state = true;
                 client.beats_at = self.now + Duration::from_millis(150);
                 match refusal.code() {
-                    ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMember => client.lose_all(),
+                    ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMember => client.drop_membership(),
                     code if code.is_retriable() || code == ErrorCode::InstanceInUse => {}
                     _ => return Err(format!("a heartbeat was rejected: {refusal}")),
                 }
@@ -733,13 +748,13 @@ impl World {
 
     // Invariants.
 
-    fn check_exclusive(&mut self, number: usize, added: &Partitions) -> Result<(), String> {
+    fn check_single_owner(&mut self, number: usize, added: &Partitions) -> Result<(), String> {
         if added.is_empty() {
             return Ok(());
         }
         self.coverage.taken_over += 1;
         for other in self.clients.iter().filter(|other| other.number != number) {
-            let owned = other.owned(self.now);
+            let owned = other.owned_partitions(self.now);
             if let Some(both) = owned.and_then(|owned| owned.intersection(added).next()) {
                 return Err(format!("{both} is client {number}'s, and still client {}'s", other.number));
             }
@@ -773,7 +788,11 @@ impl World {
         Ok(())
     }
 
-    fn check_read(&mut self, sent: &SentRequest, read: &BTreeMap<TopicPartition, u64>) -> Result<(), String> {
+    fn check_fetched_offsets(
+        &mut self,
+        sent: &SentRequest,
+        read: &BTreeMap<TopicPartition, u64>,
+    ) -> Result<(), String> {
         self.coverage.read += 1;
         for (partition, floor) in &sent.floor {
             let offset = read.get(partition).copied().unwrap_or_default();
