@@ -502,8 +502,9 @@ impl Log {
         }
         if self.is_corrupt() {
             self.remove_clean_marker()?;
-            if let Some(SuspicionUpdate::Suspect(why)) = self.maintenance.due.suspicion_update {
-                why.add_if_possible(&*self.shared.disk, &self.shared.dir);
+            // The job that stores the mark has not run yet, or has failed on a full disk.
+            if self.is_marked_corrupt && !self.suspicion.is_damaged {
+                Suspicion::DAMAGED.add_if_possible(&*self.shared.disk, &self.shared.dir);
             }
             return Err(CloseError::Corrupt);
         }

@@ -438,9 +438,14 @@ fn reset_after_a_failed_sync_uses_only_new_files() {
 /// Recovery starts at the checkpoint, so damage that a reader had found before it was forgotten at a restart.
 #[test]
 fn damage_that_a_reader_found_is_known_to_the_next_open() {
-    for is_closed in [true, false] {
+    for (is_closed, was_full) in [(true, false), (true, true), (false, false)] {
         let mut harness = filled_log(21);
         harness.log.mark_corrupt();
+        if was_full {
+            harness.disk.set_capacity(Some(0));
+            let _ = harness.log.run_jobs(NO_SYNC);
+            harness.disk.set_capacity(None);
+        }
         let (fresh, _) = open(&SimDisk::new(0), &small_log_options()).expect("empty");
         if is_closed {
             let log = std::mem::replace(&mut harness.log, fresh);
