@@ -104,11 +104,6 @@ impl Liveness {
         liveness
     }
 
-    /// Returns when a broker's session expires.
-    pub fn session_deadline(&self, broker: BrokerId) -> Option<Time> {
-        self.sessions.get(&broker).map(|session| session.ends)
-    }
-
     fn on_image(&mut self, now: Time, image: std::sync::Arc<Image>) {
         let (ends, retry_at) = (now + self.session, now);
         self.sessions.retain(|id, _| image.broker(*id).is_some());

@@ -407,15 +407,6 @@ impl ProducerStates {
         self.count_batches();
     }
 
-    /// Returns where this batch was appended, if it is remembered.
-    pub fn find_duplicate(&self, batch: &Numbering) -> Option<&AppendedBatch> {
-        let known = self.producers.get(&batch.producer.id)?;
-        if known.epoch != batch.producer.epoch {
-            return None;
-        }
-        find_batch(&known.batches, batch)
-    }
-
     fn count_batches(&mut self) {
         self.batches = self.producers.values().map(|known| known.batches.len()).sum();
     }

@@ -478,11 +478,6 @@ impl Image {
         principal == Acl::ADMINISTRATOR || self.acls.iter().any(is_given)
     }
 
-    /// Whether a broker is registered with this epoch now.
-    pub fn is_current_epoch(&self, id: BrokerId, epoch: u64) -> bool {
-        self.brokers.get(&id).is_some_and(|broker| broker.epoch == epoch)
-    }
-
     /// Whether a broker is registered and not fenced.
     pub fn is_active(&self, id: BrokerId) -> bool {
         self.brokers.get(&id).is_some_and(Broker::is_active)
