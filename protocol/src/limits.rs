@@ -393,7 +393,7 @@ pub const GROUPS_MAX: usize = 16 * 1024;
 /// add no member and no offset.
 pub const GROUPS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// All users together get this many users' quotas for groups. One more quota is reserved for small users.
-pub const GROUP_FULL_USERS: usize = 2;
+pub const GROUP_SHARED_USER_QUOTAS: usize = 2;
 /// A user is small while its groups take at most its quota divided by this.
 pub const GROUP_SMALL_USER_DIVISOR: usize = 64;
 /// Most members of one group.

@@ -20,7 +20,7 @@ const READ_CHUNK_BYTES: usize = 1024 * 1024;
 
 /// Why the log cannot be loaded.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LogError {
+pub(super) enum LogLoadError {
     /// The read failed, or the data is corrupt.
     #[error(transparent)]
     Disk(#[from] ReadError),
@@ -34,7 +34,7 @@ pub(super) fn read_all(
     partition: &PartitionHandle,
     below: Offset,
     take: &mpsc::Sender<Vec<KeyValue>>,
-) -> Result<(), LogError> {
+) -> Result<(), LogLoadError> {
     let reader = partition.reader();
     let mut next = reader.log_start();
     while next < below {
@@ -65,14 +65,14 @@ pub(super) fn read_all(
 
 /// Decodes the first of `frames`, which start at offset `from`. Their checksums were verified when they were
 /// read, so a parse error means that another release wrote them.
-fn read_frame(from: Offset, frames: &mut Bytes, entries: &mut Vec<KeyValue>) -> Result<(), LogError> {
-    let frame = FrameHeader::parse(frames).map_err(|_| LogError::Batch(from))?;
+fn read_frame(from: Offset, frames: &mut Bytes, entries: &mut Vec<KeyValue>) -> Result<(), LogLoadError> {
+    let frame = FrameHeader::parse(frames).map_err(|_| LogLoadError::Batch(from))?;
     let at = frame.base_offset;
     frames.advance(HEADER_LEN);
     let batch = frames.split_to(frame.batch_len as usize);
-    let header = BatchHeader::parse(&batch).map_err(|_| LogError::Batch(at))?;
-    for record in Records::open(&header, &batch).map_err(|_| LogError::Batch(at))? {
-        let record = record.map_err(|_| LogError::Batch(at))?;
+    let header = BatchHeader::parse(&batch).map_err(|_| LogLoadError::Batch(at))?;
+    for record in Records::open(&header, &batch).map_err(|_| LogLoadError::Batch(at))? {
+        let record = record.map_err(|_| LogLoadError::Batch(at))?;
         let header = record.headers.iter().find(|header| header.key == note::HEADER_KEY);
         let note = header.and_then(|header| header.value.as_deref()).unwrap_or_default();
         entries.push((

@@ -15,7 +15,7 @@ use quire_protocol::{LeaderEpoch, Offset, TopicPartition, limits};
 use tokio::sync::{mpsc, watch};
 
 use super::hosted::HostedCoordinator;
-use super::log::{self, Appender, LogError};
+use super::log::{self, Appender, LogLoadError};
 use super::queue::{Message, Responder};
 use crate::clock::{Clock, SystemClock};
 use crate::error::RequestError;
@@ -281,11 +281,11 @@ async fn read_log<M: HostedCoordinator>(
                 let _ = chunks.send(Event::Input(Input::LoadEnd(load))).await;
                 return;
             }
-            Ok(Err(LogError::Batch(at))) if is_wanted => {
+            Ok(Err(LogLoadError::Batch(at))) if is_wanted => {
                 let _ = chunks.send(Event::Input(Input::Unreadable { load, at })).await;
                 return;
             }
-            Ok(Err(LogError::Disk(error))) if is_wanted => {
+            Ok(Err(LogLoadError::Disk(error))) if is_wanted => {
                 // If the log is corrupt, another replica soon leads. Replaying records twice is harmless.
                 let error = handle.read_failed(error).await;
                 tracing::warn!(partition = %handle, %error, "the log of the {}s cannot be read; trying again", M::ENTITY_NAME);

@@ -75,7 +75,8 @@ pub(crate) async fn plan_rebalance(
         return Err(Refusal::UnknownBroker { broker: *unknown }.into());
     }
     let usage = caller.context.cluster.disk_usage().await;
-    let serving = image.brokers().filter(|it| image.is_unfenced(it.id) && !without.contains(&it.id)).count();
+    let serving =
+        image.brokers().filter(|it| image.is_fully_active(it.id) && !without.contains(&it.id)).count();
     let plan = blocking(move || rebalance::plan(&image, &without, &usage)).await;
     match plan.stuck.is_empty() {
         true => Ok(plan),

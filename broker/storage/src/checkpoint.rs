@@ -169,7 +169,7 @@ mod tests {
         }
     }
 
-    fn test_dir() -> &'static Path {
+    fn sim_disk_root() -> &'static Path {
         Path::new("/")
     }
 
@@ -177,11 +177,11 @@ mod tests {
         #[test]
         fn checkpoint_round_trips_through_its_file(checkpoint in any_checkpoint()) {
             let disk = SimDisk::new(0);
-            checkpoint.store(&disk, test_dir()).expect("room");
-            checkpoint.write_clean_marker(&disk, test_dir()).expect("room");
+            checkpoint.store(&disk, sim_disk_root()).expect("room");
+            checkpoint.write_clean_marker(&disk, sim_disk_root()).expect("room");
             disk.crash(&CrashOptions::default());
-            prop_assert_eq!(Checkpoint::load(&disk, test_dir()).expect("intact"), checkpoint);
-            prop_assert_eq!(Checkpoint::take_clean_marker(&disk, test_dir()).expect("readable"), Some(checkpoint));
+            prop_assert_eq!(Checkpoint::load(&disk, sim_disk_root()).expect("intact"), checkpoint);
+            prop_assert_eq!(Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("readable"), Some(checkpoint));
         }
 
         #[test]
@@ -209,20 +209,26 @@ mod tests {
     fn a_clean_marker_is_taken_once_and_a_crash_does_not_bring_it_back() {
         let checkpoint = Checkpoint::decode(&[0; BODY_LEN]).expect("all zeros is the start of a log");
         let disk = SimDisk::new(0);
-        checkpoint.write_clean_marker(&disk, test_dir()).expect("room");
-        assert_eq!(Checkpoint::read_clean_marker(&disk, test_dir()).expect("readable"), Some(checkpoint));
-        assert_eq!(Checkpoint::take_clean_marker(&disk, test_dir()).expect("readable"), Some(checkpoint));
+        checkpoint.write_clean_marker(&disk, sim_disk_root()).expect("room");
+        assert_eq!(
+            Checkpoint::read_clean_marker(&disk, sim_disk_root()).expect("readable"),
+            Some(checkpoint)
+        );
+        assert_eq!(
+            Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("readable"),
+            Some(checkpoint)
+        );
         disk.crash(&CrashOptions::default());
-        assert_eq!(Checkpoint::take_clean_marker(&disk, test_dir()).expect("none"), None);
+        assert_eq!(Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("none"), None);
     }
 
     #[test]
     fn damaged_clean_marker_is_ignored_and_removed() {
         let checkpoint = Checkpoint::decode(&[0; BODY_LEN]).expect("all zeros is the start of a log");
         let disk = SimDisk::new(0);
-        checkpoint.write_clean_marker(&disk, test_dir()).expect("room");
-        disk.flip_bit(&test_dir().join(CLEAN_MARKER_NAME), 20, 3);
-        assert_eq!(Checkpoint::take_clean_marker(&disk, test_dir()).expect("readable"), None);
-        assert_eq!(disk.list(test_dir()).expect("the root"), Vec::<String>::new());
+        checkpoint.write_clean_marker(&disk, sim_disk_root()).expect("room");
+        disk.flip_bit(&sim_disk_root().join(CLEAN_MARKER_NAME), 20, 3);
+        assert_eq!(Checkpoint::take_clean_marker(&disk, sim_disk_root()).expect("readable"), None);
+        assert_eq!(disk.list(sim_disk_root()).expect("the root"), Vec::<String>::new());
     }
 }

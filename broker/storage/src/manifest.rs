@@ -154,13 +154,13 @@ impl Manifest {
     ///
     /// # Panics
     /// If the manifest contradicts itself.
-    pub fn replace(&self, disk: &dyn Disk, dir: &Path) -> Result<(), ReplaceError> {
+    pub fn try_store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), ReplaceError> {
         small_file::try_replace(disk, dir, FILE_NAME, FORMAT, &self.encode())
     }
 
-    /// Like [`Manifest::replace`], for callers that treat every error as fatal.
+    /// Like [`Manifest::try_store`], for callers that treat every error as fatal.
     pub fn store(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        self.replace(disk, dir).map_err(|failed| failed.error)
+        self.try_store(disk, dir).map_err(|failed| failed.error)
     }
 
     /// Loads and validates the partition's manifest.

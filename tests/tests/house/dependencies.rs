@@ -104,7 +104,7 @@ fn dependencies(manifest: &Table, section: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn crates_use_only_allowed_dependencies() {
+fn crates_respect_layers_and_dependency_bans() {
     for krate in CRATES {
         let used = dependencies(&manifest(krate.folder), "dependencies");
         for name in &used {

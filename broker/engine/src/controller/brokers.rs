@@ -196,7 +196,7 @@ fn transfer_leadership(image: &Image, partition: &Partition, from: BrokerId) -> 
     if partition.leader != Some(from) {
         return None;
     }
-    let successor = partition.in_sync.iter().copied().find(|id| *id != from && image.is_unfenced(*id))?;
+    let successor = partition.in_sync.iter().copied().find(|id| *id != from && image.is_fully_active(*id))?;
     Some(Partition { leader: Some(successor), ..partition.clone() })
 }
 

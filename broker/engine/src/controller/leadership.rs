@@ -107,9 +107,9 @@ fn ensure_leader(context: ReconcileContext<'_>, partition: &mut Partition) -> bo
         return false;
     }
     partition.leader = None;
-    if let Some(leader) = first_live_replica(context.image, &partition.in_sync) {
+    if let Some(leader) = best_live_candidate(context.image, &partition.in_sync) {
         partition.leader = Some(leader);
-    } else if let Some(leader) = first_live_replica(context.image, &partition.eligible) {
+    } else if let Some(leader) = best_live_candidate(context.image, &partition.eligible) {
         partition.leader = Some(leader);
         partition.in_sync = vec![leader];
         partition.eligible.retain(|id| *id != leader);
@@ -154,7 +154,7 @@ fn elect_any_replica(image: &Image, partition: &mut Partition) -> bool {
     let mut trusted: Vec<_> =
         partition.replicas.iter().copied().filter(|id| !suspects.contains(id)).collect();
     trusted.sort_by_key(|id| is_adding_replica(partition, *id));
-    let Some(leader) = first_live_replica(image, &trusted).or_else(|| first_live_replica(image, suspects))
+    let Some(leader) = best_live_candidate(image, &trusted).or_else(|| best_live_candidate(image, suspects))
     else {
         return false;
     };
@@ -172,9 +172,9 @@ fn accept_data_loss(partition: &mut Partition, leader: BrokerId) {
 }
 
 /// Returns the first live candidate. Draining and relieved brokers come last.
-fn first_live_replica(image: &Image, candidates: &[BrokerId]) -> Option<BrokerId> {
+fn best_live_candidate(image: &Image, candidates: &[BrokerId]) -> Option<BrokerId> {
     let first = |is_fit: &dyn Fn(BrokerId) -> bool| candidates.iter().copied().find(|id| is_fit(*id));
-    first(&|id| image.is_unfenced(id)).or_else(|| first(&|id| image.is_active(id)))
+    first(&|id| image.is_fully_active(id)).or_else(|| first(&|id| image.is_active(id)))
 }
 
 /// Applies `change` to every partition, and returns one record per affected topic. Spreads new leaders over
@@ -217,7 +217,7 @@ pub(super) fn elect_preferred(image: &Image, partitions: &[TopicPartition]) -> (
 /// Returns the preferred leader if it could lead but does not.
 pub(super) fn preferred_leader(image: &Image, partition: &Partition) -> Option<BrokerId> {
     let preferred = *partition.replicas.first()?;
-    let is_able = partition.in_sync.contains(&preferred) && image.is_unfenced(preferred);
+    let is_able = partition.in_sync.contains(&preferred) && image.is_fully_active(preferred);
     (is_able && partition.leader != Some(preferred)).then_some(preferred)
 }
 

@@ -113,7 +113,7 @@ impl<'a> DraftPlan<'a> {
         let mut loads: BTreeMap<_, _> =
             image.brokers().map(|broker| (broker.id, BrokerLoad::default())).collect();
         let destinations =
-            loads.keys().copied().filter(|id| image.is_unfenced(*id) && !without.contains(id)).collect();
+            loads.keys().copied().filter(|id| image.is_fully_active(*id) && !without.contains(id)).collect();
         let (mut partitions, mut topics) = (Vec::new(), Vec::new());
         for topic in image.topics() {
             let first = partitions.len();

@@ -103,7 +103,7 @@ fn catching_up_brokers<'a>(
     partition: &'a Partition,
 ) -> impl Iterator<Item = BrokerId> + 'a {
     let behind = partition.adding.iter().copied().filter(|id| !partition.in_sync.contains(id));
-    behind.filter(|id| partition.leader.is_some() && image.is_unfenced(*id))
+    behind.filter(|id| partition.leader.is_some() && image.is_fully_active(*id))
 }
 
 /// Returns the unfenced brokers, with their spare space reduced by the copies in progress.
@@ -116,7 +116,7 @@ fn candidate_brokers(image: &Image, usage: &Usage) -> BTreeMap<BrokerId, Candida
         let spare_bytes = usage.disks.get(&broker).map(|disk| disk.spare_bytes().saturating_sub(promised));
         (broker, CandidateBroker { replicas: counts.get(&broker).copied().unwrap_or(0), spare_bytes })
     };
-    image.brokers().map(|broker| broker.id).filter(|id| image.is_unfenced(*id)).map(destination).collect()
+    image.brokers().map(|broker| broker.id).filter(|id| image.is_fully_active(*id)).map(destination).collect()
 }
 
 /// Reserves a replica on the broker with space and fewest replicas, preferring racks with no live one.

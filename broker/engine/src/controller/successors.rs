@@ -41,7 +41,8 @@ impl<'a> LeaderChooser<'a> {
             let of_topic = of_topic.get_or_insert_with(|| LeaderCounts::count([topic]));
             let of_all =
                 self.leaderships.get_or_insert_with(|| LeaderCounts::count(image.topics().map(|it| &**it)));
-            let able = partition.in_sync.iter().filter(|id| Some(**id) != before && image.is_unfenced(**id));
+            let able =
+                partition.in_sync.iter().filter(|id| Some(**id) != before && image.is_fully_active(**id));
             let best = able.copied().min_by_key(|id| {
                 let is_preferred = partition.replicas.first() == Some(id);
                 (

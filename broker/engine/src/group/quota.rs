@@ -198,7 +198,7 @@ fn check_total_limit(
     // Beyond its quota a user's groups evict each other, so the total does not grow.
     let after = (own + more).min(user_max);
     let is_small = after <= user_max / limits::GROUP_SMALL_USER_DIVISOR;
-    let max = user_max.saturating_mul(limits::GROUP_FULL_USERS + usize::from(is_small));
+    let max = user_max.saturating_mul(limits::GROUP_SHARED_USER_QUOTAS + usize::from(is_small));
     let given = all + after.saturating_sub(own);
     if after > own && given > max {
         return Err(CoordinatorError::TooMany { what, given, max });

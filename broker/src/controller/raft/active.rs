@@ -126,7 +126,8 @@ impl RaftMetadata {
 /// a whole cluster stops there is no such broker, so no broker waits.
 fn has_movable_leaderships(image: &Image, broker: BrokerId) -> bool {
     let led = image.topics().flat_map(|topic| &topic.partitions).filter(|it| it.leader == Some(broker));
-    led.flat_map(|partition| &partition.replicas).any(|other| *other != broker && image.is_unfenced(*other))
+    led.flat_map(|partition| &partition.replicas)
+        .any(|other| *other != broker && image.is_fully_active(*other))
 }
 
 /// The active controller's timeouts and tolerances for brokers.

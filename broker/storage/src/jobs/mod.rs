@@ -477,7 +477,7 @@ impl JobContext {
 
     /// Replaces the manifest. A failure is retriable only if the old manifest is certainly still in place.
     fn replace_manifest(&self, new: &Manifest) -> Result<(), Failure> {
-        new.replace(&*self.disk, &self.dir).map_err(|ReplaceError { error, is_unchanged }| {
+        new.try_store(&*self.disk, &self.dir).map_err(|ReplaceError { error, is_unchanged }| {
             let kind = if is_unchanged { FailureKind::of(&error) } else { FailureKind::Fatal };
             Failure { operation: "replacing the manifest", error, kind }
         })

@@ -352,7 +352,7 @@ impl ScannedLog<'_> {
         let mut manifest = self.manifest.clone();
         let listed =
             rewrite.swap_into_manifest(self.opening, &mut manifest, self.start.segment).and_then(|()| {
-                match manifest.replace(disk, dir) {
+                match manifest.try_store(disk, dir) {
                     Ok(()) => Ok(Ok(())),
                     Err(ReplaceError { error, is_unchanged: true }) => {
                         Err(Failure::of("replacing the manifest")(error))

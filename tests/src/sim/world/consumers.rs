@@ -38,7 +38,7 @@ enum NextRequest {
 
 /// A consumer process, across its restarts.
 #[derive(Debug)]
-struct Consumer {
+struct ClassicMember {
     number: usize,
     /// Counts restarts.
     incarnation: u32,
@@ -68,7 +68,7 @@ struct SentClassicRequest {
 /// The members of the classic group.
 #[derive(Debug)]
 pub(super) struct Consumers {
-    all: Vec<Consumer>,
+    all: Vec<ClassicMember>,
     sent: BTreeMap<u64, SentClassicRequest>,
     /// The leader of each generation, according to the responses.
     leaders: BTreeMap<Generation, Arc<str>>,
@@ -84,7 +84,7 @@ impl Consumers {
     }
 
     pub(super) fn of(count: usize, rng: Rng) -> Consumers {
-        let consumer = |number| Consumer {
+        let consumer = |number| ClassicMember {
             number,
             incarnation: 0,
             runs_from: Time::after_origin(Duration::from_millis(500 + 200 * number as u64)),
@@ -107,7 +107,7 @@ impl Consumers {
     }
 }
 
-impl Consumer {
+impl ClassicMember {
     fn instance(&self) -> Option<Arc<str>> {
         (self.number % 2 == 1).then(|| format!("i{}", self.number).into())
     }

@@ -305,7 +305,8 @@ impl World {
         let image = self.metadata.0.image();
         let drains = |id: &BrokerId| self.running_broker(*id).is_some_and(|running| running.wants_drain);
         let partitions = image.topics().flat_map(|topic| &topic.partitions);
-        let stuck = partitions.filter(|partition| !partition.in_sync.iter().any(|id| image.is_unfenced(*id)));
+        let stuck =
+            partitions.filter(|partition| !partition.in_sync.iter().any(|id| image.is_fully_active(*id)));
         let ids: BTreeSet<BrokerId> = stuck.filter_map(|partition| partition.leader).filter(drains).collect();
         ids.into_iter().try_for_each(|id| self.with_broker(id, RunningBroker::start_shutdown))
     }

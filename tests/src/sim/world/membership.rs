@@ -50,7 +50,7 @@ impl World {
         let epoch = self.image().broker(broker).expect("it is registered").epoch;
         self.submit_until(&Request::DrainBroker { broker, epoch }, |image| {
             let mut partitions = image.topics().flat_map(|topic| &topic.partitions);
-            !image.is_unfenced(broker) && partitions.all(|it| it.leader != Some(broker))
+            !image.is_fully_active(broker) && partitions.all(|it| it.leader != Some(broker))
         })?;
         self.rebalance(Some(broker))?;
         self.remove_broker(broker)?;

@@ -136,7 +136,7 @@ impl World {
         self.controllers.insert(controller_of(id), Controller::new(self.rng.split()));
         self.install_snapshot(controller_of(id))?;
         self.start_broker(id)?;
-        self.wait_until("the new broker serves", |world| world.image().is_unfenced(id))?;
+        self.wait_until("the new broker serves", |world| world.image().is_fully_active(id))?;
         Ok(id)
     }
 

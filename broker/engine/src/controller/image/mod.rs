@@ -484,7 +484,7 @@ impl Image {
     }
 
     /// Whether a broker is registered and neither fenced nor draining.
-    pub fn is_unfenced(&self, id: BrokerId) -> bool {
+    pub fn is_fully_active(&self, id: BrokerId) -> bool {
         self.brokers.get(&id).is_some_and(|broker| broker.state == BrokerState::Unfenced)
     }
 

@@ -48,7 +48,8 @@ fn stale_stored_epoch_makes_replicas_suspect() {
         let epoch = cluster.start_with_stored_epoch(broker, remembered);
         if serves {
             cluster.unfence(broker);
-            let in_sync: Vec<u32> = (0..3).filter(|id| cluster.image().is_unfenced(BrokerId(*id))).collect();
+            let in_sync: Vec<u32> =
+                (0..3).filter(|id| cluster.image().is_fully_active(BrokerId(*id))).collect();
             let suspects = cluster.partition(id).suspects;
             if suspects.is_empty() {
                 cluster.change_in_sync(id, &in_sync);

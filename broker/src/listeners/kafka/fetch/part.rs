@@ -201,7 +201,7 @@ fn replica_in_rack(fetch: &FetchContext<'_, '_>, id: TopicPartition) -> Option<B
     let image = context.image();
     let is_near = |id: &BrokerId| {
         image.broker(*id).is_some_and(|broker| broker.rack == fetch.rack)
-            && image.is_unfenced(*id)
+            && image.is_fully_active(*id)
             && fetch.client.can_reach_broker(&image, *id)
     };
     image.partition(id)?.in_sync.iter().copied().find(is_near)
