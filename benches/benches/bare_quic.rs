@@ -54,14 +54,10 @@ fn main() -> Result<()> {
             bare.transfer(Direction::Up, TRANSFER_BYTES / 4, streams).await?;
             bare.transfer(Direction::Down, TRANSFER_BYTES / 4, streams).await?;
             for _ in 0..RUNS {
-                up.push(
-                    TRANSFER_BYTES as f64
-                        / bare.transfer(Direction::Up, TRANSFER_BYTES, streams).await?.as_secs_f64(),
-                );
-                down.push(
-                    TRANSFER_BYTES as f64
-                        / bare.transfer(Direction::Down, TRANSFER_BYTES, streams).await?.as_secs_f64(),
-                );
+                for (direction, rates) in [(Direction::Up, &mut up), (Direction::Down, &mut down)] {
+                    let took = bare.transfer(direction, TRANSFER_BYTES, streams).await?;
+                    rates.push(TRANSFER_BYTES as f64 / took.as_secs_f64());
+                }
             }
             anyhow::Ok([up, down])
         })?;

@@ -3,9 +3,9 @@
 //! The brokers are child processes of this binary, and are killed with SIGKILL. Arguments set the partition
 //! counts: `cargo bench -p quire-benches --bench cluster_scale -- 1000 10000`.
 
-use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
 use quire::bench::process::usage_of_process;
@@ -32,8 +32,7 @@ fn main() -> Result<()> {
     if quire_benches::child::serve_if_child()? {
         return Ok(());
     }
-    let arguments: Vec<String> =
-        std::env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
+    let arguments: Vec<String> = env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
     let counts = match arguments.is_empty() {
         true => vec![1_000, 10_000],
         false => arguments.iter().map(|text| text.parse()).collect::<Result<Vec<u32>, _>>()?,
@@ -57,17 +56,11 @@ async fn measure(partitions: u32) -> Result<()> {
     print_result("a record in each partition", started.elapsed().as_secs_f64(), "s");
     sleep(Duration::from_secs(2)).await;
     for broker in 0..3 {
-        print_result(
-            &format!("memory of broker {}", broker + 1),
-            memory_mib(&cluster.nodes()[broker])?,
-            "MiB",
-        );
+        let memory = memory_mib(&cluster.nodes()[broker])?;
+        print_result(&format!("memory of broker {}", broker + 1), memory, "MiB");
     }
-    print_result(
-        "metadata on disk of broker 1",
-        disk_mib(&cluster.nodes()[0].data().join("metadata"))?,
-        "MiB",
-    );
+    let metadata_dir = cluster.nodes()[0].data().join("metadata");
+    print_result("metadata on disk of broker 1", disk_mib(&metadata_dir)?, "MiB");
 
     let status = client.admin().cluster_status().await?;
     let controller = status.controller.context("there is a controller")?;
@@ -173,7 +166,7 @@ fn print_result(name: &str, figure: f64, unit: &str) {
 
 /// Starts three brokers with one shard each, and waits until all are voters.
 async fn start_cluster(folder: &Path) -> Result<Cluster> {
-    let mut setup = ClusterSetup::new(&std::env::current_exe()?, folder, 3);
+    let mut setup = ClusterSetup::new(&env::current_exe()?, folder, 3);
     setup.wrappers =
         (0..3).map(|at| (broker_id(at), vec!["env".into(), "QUIRE_BROKER_SHARDS=1".into()])).collect();
     let cluster = Cluster::start(setup).await?;

@@ -3,12 +3,12 @@
 //! The broker and its consumers are child processes of this binary. Arguments select rows by name: `cargo
 //! bench -p quire-benches --bench footprint -- disk CPU`.
 
-use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
@@ -58,8 +58,7 @@ impl RowFilter {
 }
 
 fn main() -> Result<()> {
-    let arguments: Vec<String> =
-        std::env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
+    let arguments: Vec<String> = env::args().skip(1).filter(|argument| !argument.starts_with("--")).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [SERVE_COMMAND, dir] => return serve(Path::new(dir)),
         [CONSUME_COMMAND, profile, clients] => return consume(Path::new(profile), clients.parse()?),
@@ -165,7 +164,7 @@ struct Process {
 impl Process {
     fn start(arguments: &[&str]) -> Result<Process> {
         let started = Instant::now();
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = Command::new(env::current_exe()?);
         let mut child = command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
         BufReader::new(child.stdout.take().context("it is piped")?).read_line(&mut line)?;

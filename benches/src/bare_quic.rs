@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use quinn::VarInt;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
+use quinn::{RecvStream, VarInt};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
@@ -159,11 +159,7 @@ async fn request_transfer(
     Ok(())
 }
 
-async fn serve_transfer(
-    mut send: quinn::SendStream,
-    mut receive: quinn::RecvStream,
-    payload: Bytes,
-) -> Result<()> {
+async fn serve_transfer(mut send: quinn::SendStream, mut receive: RecvStream, payload: Bytes) -> Result<()> {
     let mut request = [0; REQUEST_BYTES];
     receive.read_exact(&mut request).await?;
     let bytes = u64::from_le_bytes(request[1..].try_into()?);
@@ -189,7 +185,7 @@ async fn send_payload(send: &mut quinn::SendStream, bytes: u64, payload: &Bytes)
     Ok(send.finish()?)
 }
 
-async fn drain_stream(receive: &mut quinn::RecvStream) -> Result<u64> {
+async fn drain_stream(receive: &mut RecvStream) -> Result<u64> {
     let mut chunks = vec![Bytes::new(); 64];
     let mut total = 0;
     while let Some(count) = receive.read_chunks(&mut chunks).await? {

@@ -18,7 +18,7 @@ use crate::broker::{BrokerProcess, TOPIC};
 
 /// A topic and connected producers, ready to be measured.
 #[derive(Debug)]
-pub struct PreparedBenchmark {
+pub struct PreparedLoad {
     plan: Plan,
     contents: Arc<RecordContents>,
     clock: Clock,
@@ -32,23 +32,19 @@ struct BenchFlags {
     load: LoadArgs,
 }
 
-impl PreparedBenchmark {
+impl PreparedLoad {
     /// Creates the topic, and fills it if the scenario consumes.
     ///
     /// # Errors
     /// If the flags are invalid, or the broker rejects the topic.
-    pub async fn prepare(
-        broker: &BrokerProcess,
-        scenario: Scenario,
-        flags: &str,
-    ) -> Result<PreparedBenchmark> {
+    pub async fn prepare(broker: &BrokerProcess, scenario: Scenario, flags: &str) -> Result<PreparedLoad> {
         let args = BenchFlags::try_parse_from(flags.split_whitespace())?.load;
         let plan = args.plans(scenario, None)?.pop().context("flags make a plan")?;
         let (contents, clock) = (Arc::new(RecordContents::new(&plan.contents)), Clock::start());
         let bench =
             Bench { plan: &plan, target: &broker.bench_target()?, contents: Arc::clone(&contents), clock };
         let prepared = bench.prepare(TOPIC, &progress_line(&plan)).await?;
-        Ok(PreparedBenchmark { plan, contents, clock, prepared })
+        Ok(PreparedLoad { plan, contents, clock, prepared })
     }
 
     /// Measures once.
@@ -56,7 +52,7 @@ impl PreparedBenchmark {
     /// # Errors
     /// If a record fails or does not arrive.
     pub async fn run(&mut self, broker: &BrokerProcess) -> Result<Run> {
-        let PreparedBenchmark { plan, contents, clock, prepared } = self;
+        let PreparedLoad { plan, contents, clock, prepared } = self;
         let bench =
             Bench { plan, target: &broker.bench_target()?, contents: Arc::clone(contents), clock: *clock };
         let run = bench.run_repetition(prepared, &progress_line(plan)).await?;
@@ -68,10 +64,10 @@ impl PreparedBenchmark {
 /// Measures once, on a new broker with its data in `dir`.
 ///
 /// # Errors
-/// As [`PreparedBenchmark::prepare`] and [`PreparedBenchmark::run`].
+/// As [`PreparedLoad::prepare`] and [`PreparedLoad::run`].
 pub async fn run_on_new_broker(dir: &Path, scenario: Scenario, flags: &str) -> Result<Run> {
     let broker = BrokerProcess::start(dir).await?;
-    PreparedBenchmark::prepare(&broker, scenario, flags).await?.run(&broker).await
+    PreparedLoad::prepare(&broker, scenario, flags).await?.run(&broker).await
 }
 
 /// Returns a run's latency distribution of this kind.
@@ -91,8 +87,6 @@ pub fn format_cpu_costs(runs: &[Run]) -> String {
 }
 
 fn progress_line(plan: &Plan) -> ProgressLine {
-    ProgressLine::new(
-        "",
-        plan.duration.map_or(RunLength::Records(plan.settings.count.unwrap_or(0)), RunLength::Time),
-    )
+    let length = plan.duration.map_or(RunLength::Records(plan.settings.count.unwrap_or(0)), RunLength::Time);
+    ProgressLine::new("", length)
 }

@@ -20,10 +20,8 @@ impl RecordGenerator {
 
     /// Creates a generator of values of `value_bytes` each.
     pub fn new(value_bytes: usize) -> RecordGenerator {
-        RecordGenerator {
-            pool: incompressible_bytes(RecordGenerator::POOL_BYTES + value_bytes, 5),
-            value_bytes,
-        }
+        let pool = incompressible_bytes(RecordGenerator::POOL_BYTES + value_bytes, 5);
+        RecordGenerator { pool, value_bytes }
     }
 
     /// Returns the record with this index.

@@ -367,19 +367,11 @@ mod tests {
     fn only_failed_lookups_are_retried() {
         let topic = |id| Arc::new(led_by(id, &[None, None, None]));
         assert_eq!(unresolved_indexes(None, 3), [0, 1, 2]);
-        let first = merge_results(
-            None,
-            (topic(7), vec![resolved_offset(0), retriable_failure(1), retriable_failure(2)]),
-            &[0, 1, 2],
-            3,
-        );
+        let results = vec![resolved_offset(0), retriable_failure(1), retriable_failure(2)];
+        let first = merge_results(None, (topic(7), results), &[0, 1, 2], 3);
         assert_eq!(unresolved_indexes(Some(&first), 3), [1, 2]);
-        let second = merge_results(
-            Some(first),
-            (topic(7), vec![retriable_failure(1), resolved_offset(2)]),
-            &[1, 2],
-            3,
-        );
+        let results = vec![retriable_failure(1), resolved_offset(2)];
+        let second = merge_results(Some(first), (topic(7), results), &[1, 2], 3);
         assert_eq!(unresolved_indexes(Some(&second), 3), [1]);
         let another = merge_results(Some(second), (topic(8), vec![resolved_offset(1)]), &[1], 3);
         assert_eq!(unresolved_indexes(Some(&another), 3), [0, 2], "another topic has other offsets");

@@ -133,6 +133,7 @@ impl Drop for WaiterGuard<'_> {
 mod tests {
     use super::*;
     use futures_util::FutureExt;
+    use quire_protocol::limits::GROUP_MEMBER_READS_DEFAULT;
 
     fn test_pool(partition_streams: usize) -> Arc<StreamPool> {
         StreamPool::new(&ClientConfig { partition_streams, ..ClientConfig::default() })
@@ -141,10 +142,7 @@ mod tests {
     /// Brokers assume this for members of groups that do not report what they can read.
     #[test]
     fn a_client_can_consume_so_many_partitions_by_default() {
-        assert_eq!(
-            consume_streams_max(&ClientConfig::default()),
-            quire_protocol::limits::GROUP_MEMBER_READS_DEFAULT
-        );
+        assert_eq!(consume_streams_max(&ClientConfig::default()), GROUP_MEMBER_READS_DEFAULT);
     }
 
     #[tokio::test]

@@ -73,19 +73,11 @@ async fn run_steps(args: &DemoArgs, broker: &Broker) -> Result<Exit, Failure> {
 
     let produced = produce(&client, sample_records()?).await?;
     let all_on_disk = produced.replicas_on_disk_min > 0;
-    print_step_done(
-        "produce",
-        produced.records,
-        produced.took,
-        if all_on_disk { "all on disk" } else { "NOT all on disk" },
-    );
+    let durability = if all_on_disk { "all on disk" } else { "NOT all on disk" };
+    print_step_done("produce", produced.records, produced.took, durability);
     let consumed = consume(&client).await?;
-    print_step_done(
-        "consume",
-        consumed.totals.all().departures,
-        consumed.took,
-        "checksums and chain verified",
-    );
+    let departures = consumed.totals.all().departures;
+    print_step_done("consume", departures, consumed.took, "checksums and chain verified");
     let one_day = replay_one_day(&client).await?;
     client.close().await;
 

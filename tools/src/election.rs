@@ -84,11 +84,8 @@ impl Election {
         };
         let warnings =
             String::from_iter(plan.replicas.iter().filter_map(|replica| truncation_warning(plan, replica)));
-        format!(
-            "{name}: broker {} would lead, and {loss}{unread}\n{}{warnings}",
-            plan.leader,
-            table.render(palette)
-        )
+        let table = table.render(palette);
+        format!("{name}: broker {} would lead, and {loss}{unread}\n{table}{warnings}", plan.leader)
     }
 
     /// Whether the partition's only replica is repaired, so that its leader stays.
@@ -110,11 +107,8 @@ impl Election {
             });
             replicas.collect()
         });
-        ElectionJson {
-            leader: plan.map(|plan| plan.leader.0),
-            lost: plan.map(|plan| ranges(&plan.lost)),
-            replicas,
-        }
+        let lost = plan.map(|plan| ranges(&plan.lost));
+        ElectionJson { leader: plan.map(|plan| plan.leader.0), lost, replicas }
     }
 }
 

@@ -77,7 +77,7 @@ fn describe_stall(obstacle: &Obstacle, partitions: u64) -> String {
 mod tests {
     use super::*;
 
-    fn rejection_obstacle(code: ErrorCode, partition: u32, since: Instant) -> Obstacle {
+    fn rejection(code: ErrorCode, partition: u32, since: Instant) -> Obstacle {
         let message = "refused".to_owned();
         obstacle(Error::Broker { code, message, suggestion: None }, partition, since)
     }
@@ -87,16 +87,13 @@ mod tests {
         let since = Instant::now();
         let later = since + REPORT_DELAY;
         let mut reported = ReportedCauses::default();
-        let full = [
-            rejection_obstacle(ErrorCode::DiskFull, 0, since),
-            rejection_obstacle(ErrorCode::DiskFull, 1, later),
-        ];
+        let full = [rejection(ErrorCode::DiskFull, 0, since), rejection(ErrorCode::DiskFull, 1, later)];
         assert_eq!(reported.update(&full, since), [""; 0], "it may pass");
         let expected = "waiting to write to 2 partitions of \"t\": refused (DISK_FULL, retriable)\n  \
                         free space on the broker's disk, or lower retention; produce resumes by itself";
         assert_eq!(reported.update(&full, later), [expected]);
         assert_eq!(reported.update(&full, later + REPORT_DELAY), [""; 0], "already reported");
-        let lacking = [rejection_obstacle(ErrorCode::NotEnoughReplicas, 0, since)];
+        let lacking = [rejection(ErrorCode::NotEnoughReplicas, 0, since)];
         let text = &reported.update(&lacking, later)[0];
         assert!(text.contains("partition 0 of \"t\"") && text.contains("min.insync.replicas"), "{text}");
         assert_eq!(reported.update(&[], later), ["it goes on: records are acknowledged, or have failed"]);

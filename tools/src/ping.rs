@@ -59,10 +59,8 @@ pub async fn run(choice: &ClusterChoice, args: &PingArgs) -> Result<Exit, Failur
 }
 
 async fn ping(profile: &Profile, broker: &Broker) -> Result<PingTimes, String> {
-    let pending = timeout(
-        RESPONSE_TIMEOUT,
-        measure_round_trip(profile.clone().at(format!("quire://{}", address(broker)))),
-    );
+    let direct = profile.clone().at(format!("quire://{}", address(broker)));
+    let pending = timeout(RESPONSE_TIMEOUT, measure_round_trip(direct));
     match pending.await {
         Ok(response) => response.map_err(|error| error.to_string()),
         Err(_) => Err(format!("no answer in {RESPONSE_TIMEOUT:?} on UDP port {}", broker.port)),
@@ -103,11 +101,8 @@ fn format_results(responses: &[(&Broker, Result<PingTimes, String>)], palette: P
         match response {
             Ok(times) => cells.extend([millis(times.connect), millis(times.round_trip)]),
             Err(why) => {
-                cells.extend([
-                    "-".to_owned(),
-                    "-".to_owned(),
-                    palette.warning(&format!("! {why}")).into_owned(),
-                ]);
+                let warning = palette.warning(&format!("! {why}")).into_owned();
+                cells.extend(["-".to_owned(), "-".to_owned(), warning]);
             }
         }
         table.row(cells);

@@ -140,10 +140,8 @@ fn make_default(chosen: &str) -> Result<(), Failure> {
 fn remove(args: &RemoveArgs) -> Result<(), Failure> {
     let name = &args.name;
     if !args.yes && Profile::path(name)?.exists() {
-        question::require_confirmation(
-            &format!("Delete profile \"{name}\" with its key?"),
-            "nothing deleted",
-        )?;
+        let prompt = format!("Delete profile \"{name}\" with its key?");
+        question::require_confirmation(&prompt, "nothing deleted")?;
     }
     let was_default = is_default(name);
     Profile::remove(name)?;

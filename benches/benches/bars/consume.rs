@@ -5,7 +5,7 @@ use quire_benches::bare_disk;
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::broker::BrokerProcess;
 use quire_benches::child;
-use quire_benches::load::{self, PreparedBenchmark, Run, Scenario};
+use quire_benches::load::{self, PreparedLoad, Run, Scenario};
 use quire_benches::page_cache::{self, WarmMemory};
 use quire_benches::row::{Goal, ResultRow};
 use quire_benches::runner::{Measurement, Settings};
@@ -89,19 +89,19 @@ fn measure(settings: &Settings, name: &str, residency: Residency, partitions: u3
     }])
 }
 
-async fn fill_topic(broker: &BrokerProcess, partitions: u32, count: u64) -> Result<PreparedBenchmark> {
+async fn fill_topic(broker: &BrokerProcess, partitions: u32, count: u64) -> Result<PreparedLoad> {
     let flags = format!(
         "--sync interval --record-size {RECORD_BYTES} --partitions {partitions} --count {count} --warm-up 0"
     );
     let _warm = page_cache::prepare_for_run(count * RECORD_BYTES).await?;
-    let load = PreparedBenchmark::prepare(broker, Scenario::Consume, &flags).await?;
+    let load = PreparedLoad::prepare(broker, Scenario::Consume, &flags).await?;
     rustix::fs::sync();
     Ok(load)
 }
 
 async fn run_consumer(
     broker: &BrokerProcess,
-    load: &mut PreparedBenchmark,
+    load: &mut PreparedLoad,
     bytes: u64,
     residency: Residency,
 ) -> Result<Run> {

@@ -19,7 +19,7 @@ const PARTITIONS: usize = 1000;
 const RECORD_BYTES: usize = 100;
 /// The size on disk of such a record in its own batch.
 const FRAME_BYTES: usize = 256;
-const BASELINE_SYNC_THREADS: usize = 16;
+const BASELINE_THREADS: usize = 16;
 const ROUNDS_PER_SECOND: f64 = 20.0;
 
 pub fn measurements() -> Vec<Measurement> {
@@ -38,13 +38,8 @@ fn measure(settings: &Settings) -> Result<Vec<ResultRow>> {
             let quire = distribution(time_produce_rounds(&producer, rounds).await?)?;
             let payload = incompressible_bytes(FRAME_BYTES, 7);
             let dir = settings.dir.path();
-            let bare = distribution(bare_disk::time_flush_rounds(
-                dir,
-                &payload,
-                PARTITIONS,
-                BASELINE_SYNC_THREADS,
-                rounds,
-            )?)?;
+            let times = bare_disk::time_flush_rounds(dir, &payload, PARTITIONS, BASELINE_THREADS, rounds)?;
+            let bare = distribution(times)?;
             pairs.push(Pair::of_micros(quire.p99_us, bare.p99_us));
         }
         anyhow::Ok(())
@@ -56,7 +51,7 @@ fn measure(settings: &Settings) -> Result<Vec<ResultRow>> {
              1 replica, TLS 1.3 AES-128-GCM, {rounds} rounds a run",
         ),
         bare: format!(
-            "{BASELINE_SYNC_THREADS} threads that append {FRAME_BYTES} B to each of {PARTITIONS} files and fdatasync it"
+            "{BASELINE_THREADS} threads that append {FRAME_BYTES} B to each of {PARTITIONS} files and fdatasync it"
         ),
         unit: Unit::Seconds,
         pairs,

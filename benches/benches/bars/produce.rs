@@ -6,7 +6,7 @@ use anyhow::Result;
 use quire_benches::bare_disk::{AppendWorkload, SyncPolicy};
 use quire_benches::bare_quic::{BareQuic, Direction, Tuning};
 use quire_benches::broker::BrokerProcess;
-use quire_benches::load::{self, PreparedBenchmark, Run, Scenario};
+use quire_benches::load::{self, PreparedLoad, Run, Scenario};
 use quire_benches::payload::incompressible_bytes;
 use quire_benches::row::{Goal, ResultRow};
 use quire_benches::runner::{Measurement, Settings};
@@ -147,7 +147,7 @@ impl Produce {
             "--sync {sync} --record-size {record_bytes} --partitions {partitions} --count {count} --warm-up 10ms"
         );
         let broker = BrokerProcess::start(settings.dir.path()).await?;
-        let mut load = PreparedBenchmark::prepare(&broker, Scenario::Produce, &flags).await?;
+        let mut load = PreparedLoad::prepare(&broker, Scenario::Produce, &flags).await?;
         let _warm = page_cache::prepare_for_run(count * self.record_bytes as u64).await?;
         load.run(&broker).await
     }

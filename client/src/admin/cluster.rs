@@ -410,12 +410,8 @@ impl Admin {
     /// # Errors
     /// If the principal is not an administrator, the ACL is invalid, or the request fails.
     pub async fn add_acl(&self, acl: Acl) -> Result<(), Error> {
-        ask!(
-            self,
-            "add permission",
-            ChangeAcl,
-            control::ChangeAclRequest { acl: Some(acl.into()), remove: false }
-        );
+        let request = control::ChangeAclRequest { acl: Some(acl.into()), remove: false };
+        ask!(self, "add permission", ChangeAcl, request);
         Ok(())
     }
 
@@ -424,12 +420,8 @@ impl Admin {
     /// # Errors
     /// If the principal is not an administrator, there is no such ACL, or the request fails.
     pub async fn remove_acl(&self, acl: Acl) -> Result<(), Error> {
-        ask!(
-            self,
-            "remove permission",
-            ChangeAcl,
-            control::ChangeAclRequest { acl: Some(acl.into()), remove: true }
-        );
+        let request = control::ChangeAclRequest { acl: Some(acl.into()), remove: true };
+        ask!(self, "remove permission", ChangeAcl, request);
         Ok(())
     }
 
@@ -485,7 +477,7 @@ fn decode_cluster_status(
     answer: &control::ClusterStatusResponse,
 ) -> Result<ClusterStatus, Error> {
     let ids = |ids: &[u32]| ids.iter().copied().map(BrokerId).collect();
-    let brokers = answer.brokers.iter().map(|broker| decode_broker_status(connection, broker.clone()));
+    let brokers = answer.brokers.iter().map(|broker| decode_status(connection, broker.clone()));
     Ok(ClusterStatus {
         cluster_id: answer.cluster_id.clone(),
         controller: answer.controller_id.map(BrokerId),
@@ -503,10 +495,7 @@ fn decode_cluster_status(
     })
 }
 
-fn decode_broker_status(
-    connection: &Connection,
-    status: control::BrokerStatus,
-) -> Result<BrokerStatus, Error> {
+fn decode_status(connection: &Connection, status: control::BrokerStatus) -> Result<BrokerStatus, Error> {
     let state = match status.state() {
         control::BrokerState::Unfenced => BrokerState::Unfenced,
         control::BrokerState::Draining => BrokerState::Draining,

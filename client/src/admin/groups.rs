@@ -493,14 +493,8 @@ fn decode_progress_log(
         _ => Some(Duration::ZERO),
     };
     let behind = age.filter(|_| lag > 0);
-    Ok(ProgressLog {
-        log_start,
-        end,
-        lag,
-        behind,
-        retention_in: retention_in.filter(|_| lag + lost > 0),
-        lost,
-    })
+    let retention_in = retention_in.filter(|_| lag + lost > 0);
+    Ok(ProgressLog { log_start, end, lag, behind, retention_in, lost })
 }
 
 fn unknown_progress(topic: &str, id: TopicPartition) -> GroupProgress {
@@ -523,11 +517,8 @@ fn error_for_partition(error: &Error, partition: PartitionIndex) -> Error {
 }
 
 fn no_log_error() -> Error {
-    Error::TimedOut {
-        address: "the partition's leader".into(),
-        what: "list offsets",
-        after: PER_BROKER_TIMEOUT,
-    }
+    let address = "the partition's leader".into();
+    Error::TimedOut { address, what: "list offsets", after: PER_BROKER_TIMEOUT }
 }
 
 fn no_response_error(broker: BrokerId, after: Duration) -> Error {
@@ -588,11 +579,8 @@ fn decode_rewound_offset(offset: control::RewoundOffset) -> RewoundOffset {
 }
 
 fn decode_removed_member(member: control::RemovedMember) -> RemovedMember {
-    RemovedMember {
-        id: member.member,
-        ago: Duration::from_millis(member.ago_ms),
-        kept_partitions: member.kept_partitions,
-    }
+    let ago = Duration::from_millis(member.ago_ms);
+    RemovedMember { id: member.member, ago, kept_partitions: member.kept_partitions }
 }
 
 fn decode_member(member: control::GroupMember) -> Result<GroupMember, Error> {

@@ -91,20 +91,11 @@ mod tests {
     use super::*;
 
     fn test_log_state(end: u64) -> control::Partition {
-        control::Partition {
-            index: 0,
-            log_end_offset: end,
-            high_watermark: end,
-            ..control::Partition::default()
-        }
+        control::Partition { index: 0, log_end_offset: end, high_watermark: end, ..Default::default() }
     }
 
     fn test_partition(leader: Option<u32>) -> PartitionDescription {
-        decode_partition(control::Partition {
-            leader,
-            replicas: vec![1, 2, 3],
-            ..control::Partition::default()
-        })
+        decode_partition(control::Partition { leader, replicas: vec![1, 2, 3], ..Default::default() })
     }
 
     fn test_responses() -> BrokerResponses {

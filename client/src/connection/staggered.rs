@@ -25,12 +25,8 @@ pub(super) async fn first_success<T>(
 pub(super) async fn first_response<T>(
     attempts: Vec<impl Future<Output = Result<T, Error>>>,
 ) -> Option<Result<T, Error>> {
-    race_staggered(
-        attempts,
-        |error| error.code().is_some() && !error.is_retriable(),
-        |error| error.code().is_some(),
-    )
-    .await
+    let is_final = |error: &Error| error.code().is_some() && !error.is_retriable();
+    race_staggered(attempts, is_final, |error| error.code().is_some()).await
 }
 
 async fn race_staggered<T>(
@@ -77,7 +73,7 @@ mod tests {
     use super::*;
 
     /// Returns the outcome of attempts that each end after this many milliseconds, and when it came.
-    async fn run_timed_attempts(attempts: &[(u64, Result<u8, Error>)]) -> (u128, Option<Result<u8, Error>>) {
+    async fn timed_race(attempts: &[(u64, Result<u8, Error>)]) -> (u128, Option<Result<u8, Error>>) {
         let started = Instant::now();
         let attempts = attempts.iter().cloned().map(|(ms, outcome)| async move {
             sleep(Duration::from_millis(ms)).await;
@@ -106,17 +102,10 @@ mod tests {
     async fn the_next_attempt_starts_after_a_failure_or_250_ms() {
         let dead = || Err(Error::Unreachable { address: "a".into(), why: "no answer".into() });
         let refused = || Err(Error::CertificateRefused { address: "b".into(), why: "expired".into() });
-        assert_eq!(
-            run_timed_attempts(&[(5000, dead()), (5000, dead()), (10, Ok(3))]).await,
-            (510, Some(Ok(3)))
-        );
-        assert_eq!(run_timed_attempts(&[(1, dead()), (10, Ok(2))]).await, (11, Some(Ok(2))));
-        assert_eq!(
-            run_timed_attempts(&[(300, Ok(1)), (300, Ok(2))]).await,
-            (300, Some(Ok(1))),
-            "a slow one goes on"
-        );
-        assert_eq!(run_timed_attempts(&[(5000, dead()), (10, refused())]).await, (5000, Some(refused())));
-        assert_eq!(run_timed_attempts(&[]).await, (0, None));
+        assert_eq!(timed_race(&[(5000, dead()), (5000, dead()), (10, Ok(3))]).await, (510, Some(Ok(3))));
+        assert_eq!(timed_race(&[(1, dead()), (10, Ok(2))]).await, (11, Some(Ok(2))));
+        assert_eq!(timed_race(&[(300, Ok(1)), (300, Ok(2))]).await, (300, Some(Ok(1))), "a slow one goes on");
+        assert_eq!(timed_race(&[(5000, dead()), (10, refused())]).await, (5000, Some(refused())));
+        assert_eq!(timed_race(&[]).await, (0, None));
     }
 }

@@ -350,11 +350,8 @@ fn start_consumer(
             for (slot, _) in cursors.iter().enumerate().filter(|(_, cursor)| cursor.is_finished()) {
                 merge.set(slot, NextRecordState::None);
             }
-            PartitionOrder::ByTime {
-                merge,
-                fronts: plans.iter().map(|_| None).collect(),
-                follow: options.follow,
-            }
+            let fronts = plans.iter().map(|_| None).collect();
+            PartitionOrder::ByTime { merge, fronts, follow: options.follow }
         }
     };
     Consumer {

@@ -307,12 +307,8 @@ pub(super) mod tests {
             }
             bytes.extend(seal_frame(0, first, &Chain::START, builder).0);
         }
-        Slice {
-            frames: bytes.into(),
-            next_offset: Offset(base + 3 * frames),
-            chain: Chain::START,
-            links: frames - 1,
-        }
+        let next_offset = Offset(base + 3 * frames);
+        Slice { frames: bytes.into(), next_offset, chain: Chain::START, links: frames - 1 }
     }
 
     fn test_cursor(position: u64, bound: StopBound) -> Cursor {
@@ -402,10 +398,8 @@ pub(super) mod tests {
 
     #[test]
     fn cursor_at_its_end_is_finished() {
-        assert!(matches!(
-            test_cursor(5, StopBound { end: Some(Offset(5)), time: None }).next(),
-            CursorStep::Finished
-        ));
+        let at_end = StopBound { end: Some(Offset(5)), time: None };
+        assert!(matches!(test_cursor(5, at_end).next(), CursorStep::Finished));
     }
 
     #[test]

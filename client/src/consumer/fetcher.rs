@@ -235,11 +235,8 @@ impl Fetcher {
             Ok(opened) => opened,
             Err(_) => {
                 let address = format!("the leader of \"{}\", partition {}", self.topic.name, self.partition);
-                return StopReason::Lost(Error::TimedOut {
-                    address,
-                    what: "opening a consume stream",
-                    after,
-                });
+                let what = "opening a consume stream";
+                return StopReason::Lost(Error::TimedOut { address, what, after });
             }
         };
         let (mut stream, opened) = match opened {
@@ -263,7 +260,7 @@ impl Fetcher {
         self.buffers.set_source(self.slot, Some(stream.broker()));
         let mut leader_check = LeaderCheck::new(Instant::now(), self.check_policy());
         loop {
-            if let Some(stop) = self.process_received(progress, &mut stream) {
+            if let Some(stop) = self.process_inbox(progress, &mut stream) {
                 stream.answers.stop();
                 return stop;
             }
@@ -431,11 +428,7 @@ impl Fetcher {
     }
 
     /// Handles what was received, and grants credit for what was used.
-    fn process_received(
-        &self,
-        progress: &mut FetchProgress,
-        stream: &mut ConsumeStream,
-    ) -> Option<StopReason> {
+    fn process_inbox(&self, progress: &mut FetchProgress, stream: &mut ConsumeStream) -> Option<StopReason> {
         if self.buffers.request(self.slot).generation != progress.generation {
             return Some(StopReason::Superseded);
         }

@@ -241,6 +241,10 @@ mod tests {
         FrameSeed::new(test_partition(partition))
     }
 
+    fn reader_at(offset: u64) -> FrameReader {
+        FrameReader::new(test_seed(0), Offset(offset))
+    }
+
     /// Frames of `records` records each, from offset 0 on.
     fn test_frames(count: usize, records: usize, value_len: usize) -> Vec<Vec<u8>> {
         let (mut chain, mut offset, mut frames) = (Chain::START, 0, Vec::new());
@@ -276,7 +280,7 @@ mod tests {
             count in 1usize..6, value_len in 0usize..40_000, cut in 1usize..100_000,
         ) {
             let frames = test_frames(count, 2, value_len);
-            let mut reader = FrameReader::new(test_seed(0), Offset(0));
+            let mut reader = reader_at(0);
             // Sent in two parts.
             let (first, second) = frames.split_at(count / 2);
             let mut slices = Vec::new();
@@ -299,8 +303,7 @@ mod tests {
     fn a_slice_holds_little_more_memory_than_its_frames() {
         for (count, value_len) in [(1, 256 * 1024), (3, 700_000), (400, 1000), (2, 60_000), (1, 10)] {
             let bytes = test_frames(count, 1, value_len).concat();
-            let slices =
-                read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &bytes, 6000).expect("intact");
+            let slices = read_in_chunks(&mut reader_at(0), &bytes, 6000).expect("intact");
             for slice in slices {
                 let length = slice.frames.len();
                 let memory = slice.frames.try_into_mut().expect("it is not shared").capacity();
@@ -315,7 +318,7 @@ mod tests {
         for at in (0..whole.len()).step_by(7) {
             let mut damaged = whole.clone();
             damaged[at] ^= 4;
-            let result = read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &damaged, 64);
+            let result = read_in_chunks(&mut reader_at(0), &damaged, 64);
             assert!(result.is_err(), "byte {at}");
         }
         assert!(read_in_chunks(&mut FrameReader::new(test_seed(1), Offset(0)), &whole, 64).is_err());
@@ -324,28 +327,24 @@ mod tests {
     #[test]
     fn a_first_frame_may_begin_before_the_offset_asked_for_but_not_after_it() {
         let frames = test_frames(2, 3, 10);
-        let mut reader = FrameReader::new(test_seed(0), Offset(4));
+        let mut reader = reader_at(4);
         assert_eq!(read_in_chunks(&mut reader, &frames[1], 64).expect("it holds offset 4").len(), 1);
-        let mut reader = FrameReader::new(test_seed(0), Offset(2));
-        assert!(
-            read_in_chunks(&mut reader, &frames[1], 64)
-                .expect_err("2 is skipped")
-                .contains("where 2 was due")
-        );
+        let mut reader = reader_at(2);
+        let error = read_in_chunks(&mut reader, &frames[1], 64).expect_err("2 is skipped");
+        assert!(error.contains("where 2 was due"));
     }
 
     #[test]
     fn a_skipped_or_repeated_frame_and_a_broken_chain_are_found() {
         let frames = test_frames(3, 1, 10);
         let skipped = [frames[0].clone(), frames[2].clone()].concat();
-        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &skipped, 64).is_err());
+        assert!(read_in_chunks(&mut reader_at(0), &skipped, 64).is_err());
         let repeated = [frames[0].clone(), frames[0].clone()].concat();
-        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &repeated, 64).is_err());
+        assert!(read_in_chunks(&mut reader_at(0), &repeated, 64).is_err());
         // Another history: the same offsets, other records.
         let other = test_frames(3, 1, 11);
         let mixed = [frames[0].clone(), other[1].clone()].concat();
-        let error = read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &mixed, 64)
-            .expect_err("not the same history");
+        let error = read_in_chunks(&mut reader_at(0), &mixed, 64).expect_err("not the same history");
         assert!(error.contains("chain"), "{error}");
     }
 
@@ -367,30 +366,26 @@ mod tests {
         frames[2] = compact_frame(&frames[2], |delta| delta == 1);
         let of =
             |numbers: &[usize]| numbers.iter().map(|at| frames[*at].clone()).collect::<Vec<_>>().concat();
-        let slices = read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &of(&[0, 2, 3]), 64)
-            .expect("legal");
+        let slices = read_in_chunks(&mut reader_at(0), &of(&[0, 2, 3]), 64).expect("legal");
         assert_eq!(slices.last().map(|slice| slice.next_offset), Some(Offset(8)));
         assert_eq!(slices.iter().map(|slice| slice.links).sum::<u64>(), 1, "the last one, to the one before");
         // A stream may also start in a gap.
-        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(3)), &of(&[2, 3]), 64).is_ok());
-        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &of(&[0, 2, 4]), 64).is_err());
-        assert!(read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &of(&[0, 2, 2]), 64).is_err());
+        assert!(read_in_chunks(&mut reader_at(3), &of(&[2, 3]), 64).is_ok());
+        assert!(read_in_chunks(&mut reader_at(0), &of(&[0, 2, 4]), 64).is_err());
+        assert!(read_in_chunks(&mut reader_at(0), &of(&[0, 2, 2]), 64).is_err());
         let other = test_frames(5, 2, 11);
         let mixed = [of(&[0, 2]), other[3].clone()].concat();
-        assert!(
-            read_in_chunks(&mut FrameReader::new(test_seed(0), Offset(0)), &mixed, 64).is_err(),
-            "another history"
-        );
+        assert!(read_in_chunks(&mut reader_at(0), &mixed, 64).is_err(), "another history");
     }
 
     #[test]
     fn chain_is_verified_across_a_reconnect() {
         let (frames, other) = (test_frames(2, 1, 10), test_frames(2, 1, 11));
-        let mut reader = FrameReader::new(test_seed(0), Offset(0));
+        let mut reader = reader_at(0);
         read_in_chunks(&mut reader, &frames[0], 64).expect("intact");
         reader.restart();
         assert!(read_in_chunks(&mut reader, &other[1], 64).is_err());
-        let mut reader = FrameReader::new(test_seed(0), Offset(0));
+        let mut reader = reader_at(0);
         read_in_chunks(&mut reader, &frames[0], 64).expect("intact");
         reader.restart();
         read_in_chunks(&mut reader, &frames[1], 64).expect("the same history");
@@ -400,7 +395,7 @@ mod tests {
     #[test]
     fn unreturned_frames_are_refetched_after_a_lost_stream() {
         let frames = test_frames(4, 2, 10);
-        let mut reader = FrameReader::new(test_seed(0), Offset(0));
+        let mut reader = reader_at(0);
         read_in_chunks(&mut reader, &frames[0], 64).expect("intact");
         let mut inbox = ReceiveBuffer::default();
         inbox.extend(frames[1..3].iter().cloned().map(Bytes::from));
@@ -419,7 +414,7 @@ mod tests {
 
     #[test]
     fn wrong_announced_length_is_rejected() {
-        let mut reader = FrameReader::new(test_seed(0), Offset(0));
+        let mut reader = reader_at(0);
         assert!(reader.expect_bytes(ANNOUNCED_BYTES_MAX + 1).is_err());
         let frame = test_frames(1, 1, 100).concat();
         let mut inbox = ReceiveBuffer::default();

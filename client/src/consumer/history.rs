@@ -99,6 +99,10 @@ mod tests {
         Diverging { leader_epoch, epoch, epoch_start, end, log_start: Offset(0), high_watermark: end }
     }
 
+    fn divergence(history: &EpochHistory, epoch: Option<u32>, epoch_start: u64, end: u64) -> Offset {
+        history.divergence_point(&test_diverging(epoch, epoch_start, end))
+    }
+
     #[test]
     fn it_knows_the_leader_epoch_of_the_record_before() {
         let history = test_history(&[(1, 0), (1, 5), (4, 10), (6, 20)]);
@@ -109,19 +113,15 @@ mod tests {
     #[test]
     fn a_log_that_lacks_a_leader_epoch_diverges_before_it() {
         let history = test_history(&[(1, 0), (4, 10), (6, 20)]);
+        assert_eq!(divergence(&history, Some(6), 20, 25), Offset(25), "the last epoch was truncated");
+        assert_eq!(divergence(&history, Some(4), 10, 15), Offset(15));
         assert_eq!(
-            history.divergence_point(&test_diverging(Some(6), 20, 25)),
-            Offset(25),
-            "the last epoch was truncated"
-        );
-        assert_eq!(history.divergence_point(&test_diverging(Some(4), 10, 15)), Offset(15));
-        assert_eq!(
-            history.divergence_point(&test_diverging(Some(5), 15, 35)),
+            divergence(&history, Some(5), 15, 35),
             Offset(20),
             "the log has more records of an epoch than were read"
         );
-        assert_eq!(history.divergence_point(&test_diverging(Some(3), 8, 12)), Offset(10));
-        assert_eq!(history.divergence_point(&test_diverging(None, 7, 7)), Offset(7));
+        assert_eq!(divergence(&history, Some(3), 8, 12), Offset(10));
+        assert_eq!(divergence(&history, None, 7, 7), Offset(7));
     }
 
     /// A restarted member knows only its last record's epoch, and must rewind past all divergent records.
@@ -130,23 +130,11 @@ mod tests {
         // It has read leader epoch 5 from offset 10 and 6 from offset 20 on. The new leader has neither 6 nor its records.
         let mut history =
             EpochHistory::of(ReadPosition { offset: Offset(30), last_epoch: Some(LeaderEpoch(6)) });
-        assert_eq!(
-            history.divergence_point(&test_diverging(Some(5), 10, 29)),
-            Offset(10),
-            "20 to 28 differ too"
-        );
-        assert_eq!(
-            history.divergence_point(&test_diverging(Some(6), 20, 25)),
-            Offset(25),
-            "the last epoch was truncated"
-        );
+        assert_eq!(divergence(&history, Some(5), 10, 29), Offset(10), "20 to 28 differ too");
+        assert_eq!(divergence(&history, Some(6), 20, 25), Offset(25), "the last epoch was truncated");
         history.record_epoch(LeaderEpoch(7), Offset(30));
-        assert_eq!(
-            history.divergence_point(&test_diverging(Some(6), 20, 33)),
-            Offset(30),
-            "it knows where 7 starts"
-        );
-        assert_eq!(history.divergence_point(&test_diverging(Some(5), 10, 33)), Offset(10));
+        assert_eq!(divergence(&history, Some(6), 20, 33), Offset(30), "it knows where 7 starts");
+        assert_eq!(divergence(&history, Some(5), 10, 33), Offset(10));
     }
 
     /// A broker that was restored from a backup starts again at an earlier leader epoch.
@@ -163,12 +151,8 @@ mod tests {
         let mut history = EpochHistory::default();
         (0..=EPOCHS_MAX as u32)
             .for_each(|epoch| history.record_epoch(LeaderEpoch(2 * epoch), Offset(10 * u64::from(epoch))));
-        assert_eq!(
-            history.divergence_point(&test_diverging(Some(1), 5, 600)),
-            Offset(5),
-            "leader epoch 0 is forgotten"
-        );
-        assert_eq!(history.divergence_point(&test_diverging(Some(3), 15, 600)), Offset(20));
+        assert_eq!(divergence(&history, Some(1), 5, 600), Offset(5), "leader epoch 0 is forgotten");
+        assert_eq!(divergence(&history, Some(3), 15, 600), Offset(20));
     }
 
     #[test]

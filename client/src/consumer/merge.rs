@@ -29,11 +29,8 @@ pub(super) struct TimestampMerge {
 
 impl TimestampMerge {
     pub(super) fn new(partitions: usize) -> TimestampMerge {
-        TimestampMerge {
-            fronts: vec![NextRecordState::Awaited; partitions],
-            awaited: partitions,
-            records: BinaryHeap::new(),
-        }
+        let fronts = vec![NextRecordState::Awaited; partitions];
+        TimestampMerge { fronts, awaited: partitions, records: BinaryHeap::new() }
     }
 
     pub(super) fn front(&self, slot: usize) -> NextRecordState {

@@ -258,10 +258,9 @@ impl Consumer {
             PartitionOrder::Turns(current) => *current = current.filter(|current| *current != slot),
             PartitionOrder::ByTime { merge, fronts, .. } => {
                 fronts[slot] = None;
-                merge.set(
-                    slot,
-                    if cursor.is_finished() { NextRecordState::None } else { NextRecordState::Awaited },
-                );
+                let state =
+                    if cursor.is_finished() { NextRecordState::None } else { NextRecordState::Awaited };
+                merge.set(slot, state);
             }
         }
     }

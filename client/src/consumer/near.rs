@@ -90,18 +90,11 @@ mod tests {
         let (near, now) = (ReplicaSelector::new("b".into()), Instant::now());
         assert_eq!(choose(&near, now, BROKER_1, &[BROKER_1, BROKER_2], 0), Some(BROKER_2));
         assert_eq!(choose(&near, now, BROKER_1, &[BROKER_1], 0), None, "none is in sync there");
-        assert_eq!(
-            choose(&near, now, BROKER_3, &[BROKER_1, BROKER_2, BROKER_3], 0),
-            None,
-            "the leader is in the rack"
-        );
-        assert_eq!(
-            choose(&ReplicaSelector::new("c".into()), now, BROKER_1, &[BROKER_1, BROKER_2], 0),
-            None,
-            "no broker is there"
-        );
-        let shared: Vec<_> =
-            (0..4).map(|at| choose(&near, now, BROKER_1, &[BROKER_1, BROKER_2, BROKER_3], at)).collect();
+        let all = [BROKER_1, BROKER_2, BROKER_3];
+        assert_eq!(choose(&near, now, BROKER_3, &all, 0), None, "the leader is in the rack");
+        let elsewhere = ReplicaSelector::new("c".into());
+        assert_eq!(choose(&elsewhere, now, BROKER_1, &[BROKER_1, BROKER_2], 0), None, "no broker is there");
+        let shared: Vec<_> = (0..4).map(|at| choose(&near, now, BROKER_1, &all, at)).collect();
         assert_eq!(shared, [Some(BROKER_2), Some(BROKER_3), Some(BROKER_2), Some(BROKER_3)]);
     }
 

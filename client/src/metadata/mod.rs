@@ -494,12 +494,8 @@ pub(crate) mod tests {
             in_sync_replicas: vec![*index + 10],
             ..Default::default()
         });
-        control::Topic {
-            name: "t".into(),
-            id: vec![7; 16],
-            partitions: partitions.collect(),
-            ..Default::default()
-        }
+        let partitions = partitions.collect();
+        control::Topic { name: "t".into(), id: vec![7; 16], partitions, ..Default::default() }
     }
 
     #[test]

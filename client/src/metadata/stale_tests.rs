@@ -233,11 +233,8 @@ async fn topic_deletion_needs_a_second_broker() {
         cluster.set_script(&[behind, NEW_TOPIC, NEW_TOPIC]);
         let again = cluster.metadata.refresh(&known).await.expect("the others know it");
         assert_eq!((topic_id_byte(&known), topic_id_byte(&again)), (2, 2));
-        assert_eq!(
-            topic_id_byte(&cluster.metadata.topic("t").await.expect("it is known")),
-            2,
-            "nothing was forgotten"
-        );
+        let known = cluster.metadata.topic("t").await.expect("it is known");
+        assert_eq!(topic_id_byte(&known), 2, "nothing was forgotten");
 
         cluster.set_script(&[behind, NO_RESPONSE, NO_RESPONSE]);
         let unconfirmed = cluster.metadata.refresh(&again).await;

@@ -26,10 +26,8 @@ pub(super) fn parse_fields(text: &str) -> Result<BTreeMap<&'static str, Field>, 
             let is_word =
                 key.len() <= 20 && key.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'_' | b'-'));
             let shown = if is_word { format!(" \"{key}\"") } else { String::new() };
-            return Err(format!(
-                "line {line}: unknown field{shown}; a profile has {}",
-                FIELD_NAMES.join(", ")
-            ));
+            let known = FIELD_NAMES.join(", ");
+            return Err(format!("line {line}: unknown field{shown}; a profile has {known}"));
         };
         let value =
             value.get_ref().as_str().ok_or_else(|| format!("line {line}: {name} must be text in quotes"))?;

@@ -49,11 +49,8 @@ impl Profile {
 
     /// For the same cluster, with another user's certificate and key (PKCS #8).
     pub(crate) fn with_user_identity(self, signed: &Certificate, key: &[u8]) -> Profile {
-        Profile {
-            key: write_pem("PRIVATE KEY", key),
-            origin: Origin::default(),
-            ..self.with_certificate(signed)
-        }
+        let key = write_pem("PRIVATE KEY", key);
+        Profile { key, origin: Origin::default(), ..self.with_certificate(signed) }
     }
 
     /// Stores a renewed profile where it came from. Blocking.

@@ -275,10 +275,8 @@ mod tests {
             assert_eq!(schedule.speed(), Speed::Times(3.0));
         }
         let slow = Speed::Times(f64::MIN_POSITIVE);
-        assert_eq!(
-            release_times(&mut test_schedule(slow), Instant::now(), &[0, 1]),
-            [Duration::ZERO, WAIT_MAX]
-        );
+        let played = release_times(&mut test_schedule(slow), Instant::now(), &[0, 1]);
+        assert_eq!(played, [Duration::ZERO, WAIT_MAX]);
     }
 
     #[test]
@@ -291,11 +289,8 @@ mod tests {
 
     #[test]
     fn earlier_timestamp_is_due_at_once() {
-        let played = release_times(
-            &mut test_schedule(Speed::Recorded),
-            Instant::now(),
-            &[1000, 3000, 500, 2999, 4000],
-        );
+        let timestamps = [1000, 3000, 500, 2999, 4000];
+        let played = release_times(&mut test_schedule(Speed::Recorded), Instant::now(), &timestamps);
         assert_eq!(played, [0, 2000, 2000, 2000, 3000].map(ms));
     }
 
@@ -340,11 +335,8 @@ mod tests {
         schedule.pause(start + ms(400));
         schedule.resume(start + ms(10_400));
         assert_eq!(schedule.due(start, Timestamp(1000)), Due::At(start + ms(11_000)));
-        assert_eq!(
-            schedule.due(start, Timestamp(100_000)),
-            Due::At(start + ms(15_000)),
-            "the silence as well"
-        );
+        let due = schedule.due(start, Timestamp(100_000));
+        assert_eq!(due, Due::At(start + ms(15_000)), "the silence as well");
     }
 
     #[test]
@@ -355,11 +347,8 @@ mod tests {
         schedule.on_record_returned(start, Timestamp(0));
         schedule.set_speed(start + ms(2000), Some(next), Speed::Times(4.0)).expect("a speed");
         assert_eq!(schedule.due(start, next), Due::At(start + ms(2500)));
-        assert_eq!(
-            schedule.due(start, Timestamp(1_000_000)),
-            Due::At(start + ms(5000)),
-            "the silence began before"
-        );
+        let due = schedule.due(start, Timestamp(1_000_000));
+        assert_eq!(due, Due::At(start + ms(5000)), "the silence began before");
         schedule.set_speed(start + ms(2100), Some(next), Speed::FlatOut).expect("a speed");
         assert_eq!(schedule.due(start, next), Due::Now);
         schedule.on_record_returned(start + ms(2100), next);

@@ -151,10 +151,8 @@ async fn merging_while_following_is_not_held_up_by_an_idle_partition() {
         rig.client.consumer().topic("t").merge_by_time(true).follow(true).build().await.expect("built");
     let producer = rig.client.producer().build();
     for (number, time) in [(0, 30), (1, 20)] {
-        producer
-            .send_to("t", partition(number), record_at(time.to_string(), time))
-            .await
-            .expect("acknowledged");
+        let record = record_at(time.to_string(), time);
+        producer.send_to("t", partition(number), record).await.expect("acknowledged");
         let next = timeout(Duration::from_secs(10), consumer.next()).await.expect("nothing is waited for");
         assert_eq!(next.expect("it follows").expect("a record").timestamp, Timestamp(time));
     }

@@ -231,7 +231,7 @@ async fn a_silent_address_does_not_hold_up_the_next() {
     let long = Duration::from_secs(600);
     let config = ClientConfig { connect_timeout: long, idle_timeout: long, ..fast_retry_config() };
     let connecting = Client::connect_configured(admin_profile(&rig.broker).at(addresses), config);
-    let connected = tokio::time::timeout(Duration::from_secs(9), connecting).await;
+    let connected = timeout(Duration::from_secs(9), connecting).await;
     assert_eq!(
         connected.expect("before any timeout").expect("connected").cluster_id(),
         rig.broker.cluster_id()
@@ -259,9 +259,7 @@ fn a_producers_tasks_end_with_their_topic() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(30), ended)
-            .await
-            .expect("they end without a further record");
+        timeout(Duration::from_secs(30), ended).await.expect("they end without a further record");
         let refused = producer.send("t", record("refused")).await.expect_err("no such topic");
         assert_eq!(refused.code(), Some(ErrorCode::UnknownTopic));
 

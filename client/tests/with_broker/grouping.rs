@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quire_client::{
     Client, ClientConfig, ConsumeError, ConsumedRecord, ErrorCode, GroupConsumer, GroupConsumerBuilder,
-    GroupState, NewTopic, Offset, Position, RecordAcks, TopicAlteration, TopicPartition,
+    GroupState, NewTopic, Offset, Position, Record, RecordAcks, TopicAlteration, TopicPartition,
 };
 use tokio::time::timeout;
 
@@ -26,8 +26,7 @@ fn join_group(client: &Client, group: &str) -> GroupConsumer {
 async fn produce_records(client: &Client, count: u32) {
     let producer = client.producer().build();
     for number in 0..count {
-        let numbered =
-            quire_client::Record { key: Some(number.to_string().into()), ..record(number.to_string()) };
+        let numbered = Record { key: Some(number.to_string().into()), ..record(number.to_string()) };
         drop(producer.enqueue("t", numbered).await.expect("room"));
     }
     producer.close().await.expect("acknowledged");
@@ -546,11 +545,8 @@ async fn finished_records_are_committed_on_revocation() {
         .iter()
         .filter(|record| record.partition == given_up.partition)
         .count();
-    assert_eq!(
-        committed_offsets(&rig.client, "g").await[&given_up],
-        Offset(read as u64),
-        "nothing of it comes twice"
-    );
+    let committed = committed_offsets(&rig.client, "g").await;
+    assert_eq!(committed[&given_up], Offset(read as u64), "nothing of it comes twice");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,7 @@
 
 use quire_client::{ErrorCode, NewTopic, Offset, Position, TopicAlteration};
 
-use crate::support::{TestBroker, partition, record};
+use crate::support::{self, TestBroker, partition, record};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_topic_is_created_listed_described_altered_and_deleted() {
@@ -104,7 +104,7 @@ async fn a_topic_that_was_created_again_is_produced_to_and_consumed() {
     let producer = rig.client.producer().build();
     producer.send("t", record("old")).await.expect("acknowledged");
     // Another client does it, so that this client's metadata is stale.
-    let other = crate::support::connect(&rig.broker).await;
+    let other = support::connect(&rig.broker).await;
     other.admin().delete_topic("t").await.expect("deleted");
     // The deletion is committed when the response arrives, and applied soon after.
     let refused = loop {
@@ -117,9 +117,8 @@ async fn a_topic_that_was_created_again_is_produced_to_and_consumed() {
     other.admin().create_topic(NewTopic::new("t")).await.expect("created");
     let sent = producer.send("t", record("new")).await.expect("the new topic takes it");
     assert_eq!(sent.offset, Offset(0));
-    let records =
-        crate::support::read_to_end(rig.client.consumer().topic("t").build().await.expect("built")).await;
-    assert_eq!(crate::support::record_values(&records), ["new"]);
+    let records = support::read_to_end(rig.client.consumer().topic("t").build().await.expect("built")).await;
+    assert_eq!(support::record_values(&records), ["new"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

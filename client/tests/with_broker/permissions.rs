@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quire_broker::Broker;
 use quire_client::{
-    Acl, AclOperation, Client, ConsumeError, Error, ErrorCode, GroupConsumer, GroupConsumerBuilder, NewTopic,
-    Profile,
+    Acl, AclOperation, Client, ConsumeError, Error, ErrorCode, GroupConsumer, GroupConsumerBuilder, Groups,
+    NewTopic, Profile,
 };
 use tempfile::TempDir;
 use tokio::time::timeout;
@@ -87,8 +87,7 @@ async fn joining_needs_join_and_consume_permissions() {
     consumer.leave().await.expect("it leaves");
     let mut other = member_builder(&two.admin, "audit").build().expect("settings that hold");
     expect_record(&mut other).await;
-    let names =
-        |groups: quire_client::Groups| groups.groups.into_iter().map(|group| group.name).collect::<Vec<_>>();
+    let names = |groups: Groups| groups.groups.into_iter().map(|group| group.name).collect::<Vec<_>>();
     let seen = names(two.guest.admin().list_groups().await.expect("a list"));
     assert_eq!(seen, ["billing"], "one's own, and no other");
     let seen = names(two.admin.admin().list_groups().await.expect("a list"));

@@ -113,12 +113,8 @@ async fn a_hundred_partitions_replay_within_tiny_memory_though_one_is_idle_and_o
         for time in times(number) {
             let length = if number == 98 { 60_000 } else { 1000 };
             let at = 1000 + i64::from(time) * 1000 + i64::from(number);
-            drop(
-                producer
-                    .enqueue_to("t", partition(number), record_at(vec![7; length], at))
-                    .await
-                    .expect("room"),
-            );
+            let record = record_at(vec![7; length], at);
+            drop(producer.enqueue_to("t", partition(number), record).await.expect("room"));
         }
     }
     producer.close().await.expect("acknowledged");

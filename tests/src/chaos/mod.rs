@@ -141,11 +141,8 @@ impl Trial {
             outages: Vec::new(),
             _alone: alone,
         };
-        ensure!(
-            wait_for_writes(&trial.record).await,
-            "{}: the cluster does not take the load",
-            trial.describe()
-        );
+        let is_writing = wait_for_writes(&trial.record).await;
+        ensure!(is_writing, "{}: the cluster does not take the load", trial.describe());
         Ok(trial)
     }
 

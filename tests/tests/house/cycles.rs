@@ -30,16 +30,14 @@ fn modules_have_no_import_cycles() {
 fn module_imports(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
     let files = shipped_files(folder);
     let parts: BTreeSet<_> =
-        files.iter().map(|file| first_identifier(&file.path[folder.len()..]).to_owned()).collect();
+        files.iter().map(|file| first_ident(&file.path[folder.len()..]).to_owned()).collect();
     let mut imports = BTreeMap::from([(CRATE_ROOT.to_owned(), parts.clone())]);
     for file in &files {
-        let part = first_identifier(&file.path[folder.len()..]);
+        let part = first_ident(&file.path[folder.len()..]);
         let code: String = file.code_lines().map(|(_, line)| line).collect();
         let named = code.split("crate::").skip(1).flat_map(|after| match after.strip_prefix('{') {
-            Some(list) => {
-                list.split('}').next().unwrap_or_default().split(',').map(first_identifier).collect()
-            }
-            None => vec![first_identifier(after)],
+            Some(list) => list.split('}').next().unwrap_or_default().split(',').map(first_ident).collect(),
+            None => vec![first_ident(after)],
         });
         let named = named.filter(|name| !name.is_empty());
         let used = imports.entry(part.to_owned()).or_default();
@@ -49,6 +47,6 @@ fn module_imports(folder: &str) -> BTreeMap<String, BTreeSet<String>> {
     imports
 }
 
-fn first_identifier(text: &str) -> &str {
+fn first_ident(text: &str) -> &str {
     text.trim().split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default()
 }

@@ -99,12 +99,8 @@ fn listeners_use_authorized_handles_only() {
     for file in CLIENT_LISTENERS.into_iter().flat_map(shipped_files) {
         // Without white space, because a chain of fields may span lines.
         let code: String = file.code_lines().flat_map(|(_, line)| line.split_whitespace()).collect();
-        found.extend(
-            HANDLER_ONLY_CODE
-                .iter()
-                .filter(|text| code.contains(**text))
-                .map(|text| (file.path.clone(), text)),
-        );
+        let used = HANDLER_ONLY_CODE.iter().filter(|text| code.contains(**text));
+        found.extend(used.map(|text| (file.path.clone(), text)));
     }
     assert!(found.is_empty(), "these listeners bypass the handlers' authorization: {found:#?}");
 }

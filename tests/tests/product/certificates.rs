@@ -128,10 +128,8 @@ async fn standalone_survives_wrong_clocks_and_eleven_years_offline() -> Result<(
         world.restart_on_day(day).await?;
         world.exercise_profiles()?;
     }
-    assert!(
-        world.run_quire("./forgotten.toml", "produce t three").is_err(),
-        "it expired more than a year ago"
-    );
+    let produced = world.run_quire("./forgotten.toml", "produce t three");
+    assert!(produced.is_err(), "it expired more than a year ago");
 
     world.restart_on_day(740 + 11 * 365).await?;
     assert!(world.ca_status().is_err(), "everything has expired");

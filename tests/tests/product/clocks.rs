@@ -31,11 +31,8 @@ async fn count_led_partitions(client: &Client) -> Result<usize> {
 /// Returns the clock skew that the cluster reports.
 async fn clock_skew_ms(client: &Client) -> Result<Option<i64>> {
     let report = client.admin().cluster_report().await?;
-    ensure!(
-        report.wrong_clocks.iter().all(|wrong| wrong.broker == SKEWED_BROKER),
-        "{:?}",
-        report.wrong_clocks
-    );
+    let wrong_clocks = &report.wrong_clocks;
+    ensure!(wrong_clocks.iter().all(|wrong| wrong.broker == SKEWED_BROKER), "{wrong_clocks:?}");
     Ok(report.wrong_clocks.first().map(|wrong| wrong.ahead_ms))
 }
 
@@ -123,10 +120,8 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     node.wait_ready().await?;
     load.wait_for(ACKNOWLEDGED_MIN / 2).await?;
     sleep(RETENTION_CHECK_WAIT).await;
-    ensure!(
-        unreplicated_log_start(&client).await? == Offset(0),
-        "records were deleted for a clock wrong from the start"
-    );
+    let log_start = unreplicated_log_start(&client).await?;
+    ensure!(log_start == Offset(0), "records were deleted for a clock wrong from the start");
     ensure!(count_led_partitions(&client).await? == 0, "it leads again with a wrong clock");
 
     clock.set_offset(0)?;
@@ -139,11 +134,8 @@ async fn clock_ten_days_ahead_loses_no_record() -> Result<()> {
     .await?;
     let appended = producer.send(UNREPLICATED_TOPIC, record()).await?;
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis() as i64;
-    ensure!(
-        (appended.append_time.0 - now).abs() < 60_000,
-        "appended at {:?}, now is {now}",
-        appended.append_time
-    );
+    let append_time = appended.append_time;
+    ensure!((append_time.0 - now).abs() < 60_000, "appended at {append_time:?}, now is {now}");
 
     load.stop.store(true, Ordering::Relaxed);
     let all = verify_produced(&client, producers).await?;

@@ -66,9 +66,7 @@ async fn longest_pause_while_shrinking() -> Result<Duration> {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::try_join!(producing, async {
-        shrink_to_one_broker(&mut operator).await.map(|()| is_shrunk.set(true))
-    })?;
+    tokio::try_join!(producing, async { shrink_to_one(&mut operator).await.map(|()| is_shrunk.set(true)) })?;
     println!("the producer's longest pause: {longest:?}");
     let rest = operator.run("consume orders --group billing --no-follow").await?;
     ensure!(rest.lines().filter(|line| line.parse::<u64>().is_ok()).eq(&sent[5..]), "{rest}");
@@ -76,7 +74,7 @@ async fn longest_pause_while_shrinking() -> Result<Duration> {
 }
 
 /// Shrinks from three brokers to one, after a group has committed five records.
-async fn shrink_to_one_broker(operator: &mut Operator) -> Result<()> {
+async fn shrink_to_one(operator: &mut Operator) -> Result<()> {
     operator.run("consume orders --group billing --from beginning --count 5").await?;
     let drained = controller_id(operator).await?;
     operator.run(&format!("cluster drain {drained}")).await?;

@@ -169,7 +169,7 @@ impl HostSockets {
     }
 }
 
-enum NetworkCommand {
+enum LinkCommand {
     Partition(u8),
     Repair(u8),
 }
@@ -177,7 +177,7 @@ enum NetworkCommand {
 /// The simulated network, which a thread steps in real time.
 struct Network {
     hosts: BTreeMap<u8, Arc<HostSockets>>,
-    orders: Option<mpsc::Sender<NetworkCommand>>,
+    orders: Option<mpsc::Sender<LinkCommand>>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -193,7 +193,7 @@ impl Network {
         Network { hosts, orders: Some(orders), thread: Some(thread) }
     }
 
-    fn send_command(&self, order: NetworkCommand) -> Result<()> {
+    fn send_command(&self, order: LinkCommand) -> Result<()> {
         self.orders.as_ref().context("it runs")?.send(order).context("the simulation ended")
     }
 }
@@ -206,11 +206,7 @@ impl Drop for Network {
     }
 }
 
-fn run_simulation(
-    seed: u64,
-    hosts: &BTreeMap<u8, Arc<HostSockets>>,
-    orders: &mpsc::Receiver<NetworkCommand>,
-) {
+fn run_simulation(seed: u64, hosts: &BTreeMap<u8, Arc<HostSockets>>, orders: &mpsc::Receiver<LinkCommand>) {
     let mut sim = turmoil::Builder::new()
         .rng_seed(seed)
         .tick_duration(TICK)
@@ -228,10 +224,8 @@ fn run_simulation(
     let others = |host: u8| (1..=CLIENT_HOST).filter(move |other| *other != host).map(ip);
     loop {
         match orders.recv_timeout(TICK) {
-            Ok(NetworkCommand::Partition(host)) => {
-                others(host).for_each(|other| sim.partition(ip(host), other))
-            }
-            Ok(NetworkCommand::Repair(host)) => others(host).for_each(|other| sim.repair(ip(host), other)),
+            Ok(LinkCommand::Partition(host)) => others(host).for_each(|other| sim.partition(ip(host), other)),
+            Ok(LinkCommand::Repair(host)) => others(host).for_each(|other| sim.repair(ip(host), other)),
             Err(mpsc::RecvTimeoutError::Timeout) => {}
             Err(mpsc::RecvTimeoutError::Disconnected) => return,
         }
@@ -381,10 +375,10 @@ async fn run(seed: u64) -> Result<()> {
     load.wait_for_progress().await?;
 
     let cut_off = (cluster.leader().await? as u8 + 1) % BROKERS + 1;
-    cluster.network.send_command(NetworkCommand::Partition(cut_off))?;
+    cluster.network.send_command(LinkCommand::Partition(cut_off))?;
     cluster.wait_in_sync(2).await.context("cut off")?;
     load.wait_for_progress().await.context("cut off")?;
-    cluster.network.send_command(NetworkCommand::Repair(cut_off))?;
+    cluster.network.send_command(LinkCommand::Repair(cut_off))?;
     cluster.wait_in_sync(3).await.context("together again")?;
 
     let leader = cluster.leader().await?;

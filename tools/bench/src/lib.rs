@@ -246,12 +246,8 @@ impl<'a> Session<'a> {
         let settings = &plan.settings;
         let title = title::format_title(settings);
         output::note(&Palette::stderr().bold(&title));
-        let bench = Bench {
-            plan,
-            target,
-            contents: Arc::new(RecordContents::new(&plan.contents)),
-            clock: Clock::start(),
-        };
+        let contents = Arc::new(RecordContents::new(&plan.contents));
+        let bench = Bench { plan, target, contents, clock: Clock::start() };
         let started_at = time::now().0;
         let machine = machine::describe(target.data.as_deref(), is_here);
         let runs = run_repetitions(&bench, &mut self.topic).await?;

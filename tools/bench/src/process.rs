@@ -71,10 +71,8 @@ mod tests {
     #[test]
     fn kibibytes_finds_a_field_by_name() {
         let status = "Name:\tquire\nVmHWM:\t   99 kB\nVmRSS:\t   12 kB\nRssAnon:\t    8 kB\n";
-        assert_eq!(
-            (parse_kb_field(status, "VmRSS:"), parse_kb_field(status, "RssAnon:")),
-            (Some(12_288), Some(8_192))
-        );
+        assert_eq!(parse_kb_field(status, "VmRSS:"), Some(12_288));
+        assert_eq!(parse_kb_field(status, "RssAnon:"), Some(8_192));
         assert_eq!(parse_kb_field(status, "RssFile:"), None);
     }
 

@@ -249,11 +249,8 @@ impl Bench<'_> {
                 None => records_for_producer(self.plan.settings.count.unwrap_or(0), count, number),
             };
             let gate = Arc::clone(&gates[number as usize]);
-            PhasePlan {
-                phase,
-                pace: Pace::Scheduled { schedule, start_ns, gate },
-                limit: PhaseLimit::Records(records),
-            }
+            let pace = Pace::Scheduled { schedule, start_ns, gate };
+            PhasePlan { phase, pace, limit: PhaseLimit::Records(records) }
         };
         run_phase(producers, part).await
     }

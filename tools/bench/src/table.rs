@@ -142,12 +142,8 @@ pub fn matrix(reports: &[Report], missing: &[FailedCombination], palette: Palett
 
 /// Returns the cells that identify a combination.
 fn combination_cells(settings: &Settings) -> [String; 4] {
-    [
-        settings.sync.clone(),
-        settings.cipher.replace('_', "-"),
-        settings.replicas.to_string(),
-        title::format_size(&settings.record_size),
-    ]
+    let size = title::format_size(&settings.record_size);
+    [settings.sync.clone(), settings.cipher.replace('_', "-"), settings.replicas.to_string(), size]
 }
 
 const FIGURES_OF_COMBINATION: usize = 9;
@@ -178,11 +174,8 @@ fn combination_row(report: &Report) -> Vec<String> {
         (summary.is_clean == Some(false)).then(|| "! NOT CLEAN".to_owned()),
         remark::missed_target_rate(report).then(|| "! behind its schedule".to_owned()),
     ];
-    combination_cells(&report.settings)
-        .into_iter()
-        .chain(figures)
-        .chain(wrong.into_iter().flatten())
-        .collect()
+    let settings = combination_cells(&report.settings);
+    settings.into_iter().chain(figures).chain(wrong.into_iter().flatten()).collect()
 }
 
 /// Formats a latency in microseconds with three digits.
@@ -259,9 +252,6 @@ mod tests {
 
     #[test]
     fn figures_far_below_one_keep_their_digits() {
-        assert_eq!(
-            [format_small_value(0.0004), format_small_value(0.25), format_small_value(1.0)],
-            ["0.00040", "0.25", "1.00"]
-        );
+        assert_eq!([0.0004, 0.25, 1.0].map(format_small_value), ["0.00040", "0.25", "1.00"]);
     }
 }

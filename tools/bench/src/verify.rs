@@ -58,13 +58,8 @@ struct Checker<'a> {
 impl<'a> Checker<'a> {
     fn new(contents: &'a RecordContents, sent: &'a SentRecords) -> Checker<'a> {
         let bits = |entry: &Entry| vec![0; entry.next_sequence.div_ceil(64) as usize];
-        Checker {
-            contents,
-            sent,
-            seen: sent.producers.iter().map(bits).collect(),
-            newest: HashMap::new(),
-            found: Verification::default(),
-        }
+        let seen = sent.producers.iter().map(bits).collect();
+        Checker { contents, sent, seen, newest: HashMap::new(), found: Verification::default() }
     }
 
     /// Checks the next record of a partition.
@@ -121,11 +116,8 @@ pub async fn read_back(
     let mut checker = Checker::new(contents, sent);
     while let Some(record) = consumer.next().await {
         let record = record.map_err(|error| Failure::from(error).context("reading everything back"))?;
-        checker.observe(
-            record.partition.0,
-            record.key.as_deref(),
-            record.value.as_deref().unwrap_or_default(),
-        );
+        let value = record.value.as_deref().unwrap_or_default();
+        checker.observe(record.partition.0, record.key.as_deref(), value);
     }
     let mut found = checker.finish();
     for read in consumer.chains() {
@@ -183,11 +175,8 @@ mod tests {
         change(&mut records);
         let mut checker = Checker::new(&contents, sent);
         for (partition, record) in &records {
-            checker.observe(
-                *partition,
-                record.key.as_deref(),
-                record.value.as_deref().expect("the record has a value"),
-            );
+            let value = record.value.as_deref().expect("the record has a value");
+            checker.observe(*partition, record.key.as_deref(), value);
         }
         checker.finish()
     }

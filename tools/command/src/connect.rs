@@ -113,11 +113,8 @@ impl From<ProfileError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        Failure::Error {
-            exit: exit_code_for(&error),
-            what: error.to_string(),
-            hints: advice_to_hints(&error.advice()),
-        }
+        let hints = advice_to_hints(&error.advice());
+        Failure::Error { exit: exit_code_for(&error), what: error.to_string(), hints }
     }
 }
 
@@ -272,10 +269,8 @@ mod tests {
 
     #[test]
     fn advice_becomes_a_hint() {
-        assert_eq!(
-            format_hint("Check the name, or create the topic."),
-            "check the name, or create the topic"
-        );
+        let hint = format_hint("Check the name, or create the topic.");
+        assert_eq!(hint, "check the name, or create the topic");
         assert_eq!(format_hint(""), "");
         let refused = Failure::from(broker_error(ErrorCode::NotPossible, None)).to_string();
         assert_eq!(refused.lines().count(), 1, "the message says it: {refused}");

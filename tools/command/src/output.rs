@@ -129,11 +129,8 @@ pub async fn stdout_closed() {
 
 /// Writes one line to stderr, ignoring errors.
 pub fn note(line: &str) {
-    let _ = writeln!(
-        io::stderr().lock(),
-        "{}",
-        printable::escape_text(&ascii_fallback(line, locale_has_unicode()))
-    );
+    let line = ascii_fallback(line, locale_has_unicode());
+    let _ = writeln!(io::stderr().lock(), "{}", printable::escape_text(&line));
 }
 
 /// Whether the locale allows non-ASCII symbols: it is neither `C` nor `POSIX`.

@@ -443,10 +443,6 @@ mod tests {
         assert_eq!(parse_duration("5m"), Ok(Duration::from_secs(300)));
         assert_eq!(parse_duration("10"), Ok(Duration::from_secs(10)));
         assert_eq!(parse_duration("4500ms"), Ok(Duration::from_millis(4500)));
-        assert!(
-            parse_duration("1s").is_err()
-                && parse_duration("soon").is_err()
-                && parse_duration("25h").is_err()
-        );
+        assert!(["1s", "soon", "25h"].into_iter().all(|text| parse_duration(text).is_err()));
     }
 }

@@ -162,16 +162,10 @@ impl Workload {
         let ends = self.client.admin().list_offsets(&self.load.topic, ends).await?;
         for end in &ends {
             let partition = self.partition(end.partition);
-            self.journal.append(
-                FINAL_READER_PROCESS,
-                Kind::Info,
-                Action::LogStart { partition, offset: end.log_start },
-            );
-            self.journal.append(
-                FINAL_READER_PROCESS,
-                Kind::Ok,
-                Action::Seek { partition, offset: end.log_start },
-            );
+            let log_start = Action::LogStart { partition, offset: end.log_start };
+            self.journal.append(FINAL_READER_PROCESS, Kind::Info, log_start);
+            let seek = Action::Seek { partition, offset: end.log_start };
+            self.journal.append(FINAL_READER_PROCESS, Kind::Ok, seek);
         }
         let builder = self.client.consumer().topic(&self.load.topic).from(Position::Beginning);
         let mut consumer = builder.until(Position::End).build().await?;

@@ -199,11 +199,8 @@ async fn list(client: &Client, json: bool) -> Result<(), Failure> {
     }
     let mut table = Table::new(&[("PRINCIPAL", Align::Left), ("MAY", Align::Left), ("WITH", Align::Left)]);
     for acl in &acls {
-        table.row(vec![
-            acl.principal.clone(),
-            operation_name(acl.operation).to_owned(),
-            describe_resources(acl),
-        ]);
+        let operation = operation_name(acl.operation).to_owned();
+        table.row(vec![acl.principal.clone(), operation, describe_resources(acl)]);
     }
     output::print(&table.render(Palette::stdout()))
 }

@@ -45,11 +45,8 @@ pub(super) async fn status(client: &Client, json: bool) -> Result<Exit, Failure>
                 true => palette.good(&verdict.text),
                 false => palette.bad(&verdict.text),
             };
-            output::print(&format!(
-                "{text}\n{}\n{}",
-                format_status(&report, palette),
-                details::format_details(&report, palette)
-            ))?;
+            let details = details::format_details(&report, palette);
+            output::print(&format!("{text}\n{}\n{details}", format_status(&report, palette)))?;
         }
     }
     Ok(if verdict.is_well { Exit::Done } else { Exit::Failed })

@@ -187,20 +187,12 @@ fn format_plan(plan: &[PartitionMove], palette: Palette) -> String {
     for planned in plan {
         let to = output::list(&planned.to);
         let what = if planned.copies() { to } else { format!("{to}  (leader only)") };
-        table.row(vec![
-            planned.topic.clone(),
-            planned.partition.to_string(),
-            output::list(&planned.from),
-            what,
-        ]);
+        let from = output::list(&planned.from);
+        table.row(vec![planned.topic.clone(), planned.partition.to_string(), from, what]);
     }
     let copies = plan.iter().filter(|planned| planned.copies()).count() as u64;
-    format!(
-        "{} {}, {} copied\n",
-        table.render(palette),
-        counted(plan.len() as u64, "move"),
-        thousands(copies)
-    )
+    let moves = counted(plan.len() as u64, "move");
+    format!("{} {moves}, {} copied\n", table.render(palette), thousands(copies))
 }
 
 /// Empty for a broker of an older version, which reports no loads.

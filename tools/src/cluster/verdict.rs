@@ -26,11 +26,8 @@ pub(super) fn summarize_health(report: &ClusterReport) -> HealthSummary {
     let text = match status.under_replicated {
         0 => "all well".to_owned(),
         behind => {
-            format!(
-                "all brokers serve, and {} {} up",
-                partition_count(behind),
-                verb_form(behind, "catches", "catch")
-            )
+            let catch = verb_form(behind, "catches", "catch");
+            format!("all brokers serve, and {} {catch} up", partition_count(behind))
         }
     };
     let warnings = report.findings.iter().map(|finding| finding.summary.as_str());
@@ -59,11 +56,8 @@ fn list_problems(report: &ClusterReport) -> Vec<String> {
         faults.push("there is no controller, so nothing can be changed".to_owned());
     }
     if status.offline > 0 {
-        faults.push(format!(
-            "{} {} no leader",
-            partition_count(status.offline),
-            verb_form(status.offline, "has", "have")
-        ));
+        let have = verb_form(status.offline, "has", "have");
+        faults.push(format!("{} {have} no leader", partition_count(status.offline)));
     }
     let silent = &status.unasked;
     match silent.as_slice() {
@@ -78,11 +72,8 @@ fn list_problems(report: &ClusterReport) -> Vec<String> {
         && !(silent.is_empty() && fenced.is_empty() && report.unwritable.is_empty())
     {
         let behind = status.under_replicated;
-        faults.push(format!(
-            "{} {} replicas in sync",
-            partition_count(behind),
-            verb_form(behind, "lacks", "lack")
-        ));
+        let lack = verb_form(behind, "lacks", "lack");
+        faults.push(format!("{} {lack} replicas in sync", partition_count(behind)));
     }
     faults.extend(report.unwritable.iter().map(|it| format!("broker {} cannot write records", it.broker)));
     faults.extend(report.wrong_clocks.iter().map(|it| format!("the clock of broker {} is wrong", it.broker)));

@@ -100,11 +100,8 @@ pub(super) async fn consume(client: &Client, args: &ConsumeArgs, group: &str) ->
     if let Err(error) = left {
         output::note(&format!("could not leave the group: {error}"));
     }
-    Ok(writer.skipped.exit_code(if ending == StopReason::Interrupted {
-        Exit::Interrupted
-    } else {
-        Exit::Done
-    }))
+    let exit = if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done };
+    Ok(writer.skipped.exit_code(exit))
 }
 
 fn is_fencing_error(code: Option<ErrorCode>) -> bool {

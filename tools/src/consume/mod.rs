@@ -174,20 +174,13 @@ async fn consume(client: &Client, args: &ConsumeArgs) -> Result<Exit, Failure> {
         _ => failure.hint(format!("before it, {written} came through")),
     })?;
     output::note(&format!("{written}, {}", describe_stop(ending, args)));
-    Ok(writer.skipped.exit_code(if ending == StopReason::Interrupted {
-        Exit::Interrupted
-    } else {
-        Exit::Done
-    }))
+    let exit = if ending == StopReason::Interrupted { Exit::Interrupted } else { Exit::Done };
+    Ok(writer.skipped.exit_code(exit))
 }
 
 fn topic_watch(client: &Client, args: &ConsumeArgs) -> TopicWatch {
-    TopicWatch {
-        client: client.clone(),
-        topic: args.topic.clone(),
-        rack: args.rack.clone(),
-        reads_all: args.partition.is_empty(),
-    }
+    let reads_all = args.partition.is_empty();
+    TopicWatch { client: client.clone(), topic: args.topic.clone(), rack: args.rack.clone(), reads_all }
 }
 
 async fn start_consumer(
@@ -372,13 +365,8 @@ impl RecordWriter {
 impl<W: Write> RecordWriter<W> {
     /// Creates a writer over `out`, which must lead to standard output.
     pub(crate) fn with_output(form: OutputFormat, out: W) -> RecordWriter<W> {
-        RecordWriter {
-            out,
-            form,
-            is_terminal: io::stdout().is_terminal(),
-            records: 0,
-            skipped: SkippedBatches::default(),
-        }
+        let is_terminal = io::stdout().is_terminal();
+        RecordWriter { out, form, is_terminal, records: 0, skipped: SkippedBatches::default() }
     }
 
     pub(crate) fn write(&mut self, record: &ConsumedRecord) -> Result<(), Failure> {

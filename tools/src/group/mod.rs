@@ -234,10 +234,8 @@ async fn delete(client: &Client, args: &DeleteArgs) -> Result<(), Failure> {
         let groups: Vec<_> = args.groups.iter().map(|group| output::one_line(group)).collect();
         let noun = if groups.len() == 1 { "group" } else { "groups" };
         let committed = counted(committed, "partition");
-        if !question::ask_yes_no(&format!(
-            "delete {noun} {} and the offsets of {committed}?",
-            groups.join(", ")
-        )) {
+        let prompt = format!("delete {noun} {} and the offsets of {committed}?", groups.join(", "));
+        if !question::ask_yes_no(&prompt) {
             return Err(Failure::failed("nothing deleted: not confirmed"));
         }
     }

@@ -178,13 +178,8 @@ async fn plan_topic(
             (None, Some(shift)) => Some(Offset(from?.0.saturating_add_signed(shift))),
         };
         let to = asked.map_or(found.offset, |asked| clamp_offset(asked, found));
-        Some(OffsetChange {
-            topic: topic.to_owned(),
-            id,
-            from,
-            to,
-            asked: asked.filter(|asked| *asked != to),
-        })
+        let asked = asked.filter(|asked| *asked != to);
+        Some(OffsetChange { topic: topic.to_owned(), id, from, to, asked })
     });
     let planned: Vec<_> = planned.collect();
     if planned.is_empty() {

@@ -292,11 +292,8 @@ mod tests {
 
     #[test]
     fn departed_static_member_is_not_shown_as_idle() {
-        let page = format_group(
-            &snapshot(vec![departed_member()], vec![progress()]),
-            &BTreeSet::new(),
-            Palette::PLAIN,
-        );
+        let departed = snapshot(vec![departed_member()], vec![progress()]);
+        let page = format_group(&departed, &BTreeSet::new(), Palette::PLAIN);
         assert!(!page.contains("has no partition"), "{page}");
         assert!(page.contains("static member k"), "{page}");
     }

@@ -145,11 +145,8 @@ fn franz_go(servers: &[String], access: &KafkaProbe) -> String {
         lines.push("config := &tls.Config{RootCAs: x509.NewCertPool()}".into());
         lines.push(format!("config.RootCAs.AppendCertsFromPEM([]byte({}))", json!(authority)));
         if let Some((certificate, key)) = &access.identity {
-            lines.push(format!(
-                "identity, err := tls.X509KeyPair([]byte({}), []byte({}))",
-                json!(certificate),
-                json!(key)
-            ));
+            let (certificate, key) = (json!(certificate), json!(key));
+            lines.push(format!("identity, err := tls.X509KeyPair([]byte({certificate}), []byte({key}))"));
             lines.push(
                 "if err != nil {\n\tpanic(err)\n}\nconfig.Certificates = []tls.Certificate{identity}".into(),
             );

@@ -72,9 +72,7 @@ pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
     let is_own = |log: &&FoundLog| log.partition.is_some_and(|found| found.topic == id);
     let own: Vec<&FoundLog> = logs.found.iter().filter(is_own).collect();
     for position in [args.from.0, args.until.0] {
-        reject_time_as_offset(position, |offset| {
-            own.iter().any(|log| may_contain_offset(disk, log, offset))
-        })?;
+        reject_time_as_offset(position, |offset| own.iter().any(|log| may_hold_offset(disk, log, offset)))?;
     }
     let mut writer =
         RecordWriter::new(OutputFormat::new(args.format.as_ref(), args.format.is_none(), args.parse_json));
@@ -96,7 +94,7 @@ pub(super) fn run(disk: &dyn Disk, args: &ExportArgs) -> Result<Exit, Failure> {
 }
 
 /// Whether a log may have this offset. After a crash its end is known only from the size of its last file.
-fn may_contain_offset(disk: &dyn Disk, log: &FoundLog, offset: Offset) -> bool {
+fn may_hold_offset(disk: &dyn Disk, log: &FoundLog, offset: Offset) -> bool {
     let Ok(report) = quire_storage::inspect::inspect(disk, &log.path) else { return true };
     let closed_at = report.closed_at.map(|end| end.next_offset);
     let in_last_file = report.segments.last().map(|last| {

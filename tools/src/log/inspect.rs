@@ -118,10 +118,8 @@ fn headline(report: &LogReport) -> String {
     match (&report.closed_at, &report.recovery_point) {
         (Some(point), _) => parts.push(format!("closed cleanly at {}", format_point(point))),
         (None, Some(point)) => {
-            parts.push(format!(
-                "not closed cleanly: the next start reads what follows {}",
-                format_point(point)
-            ));
+            let point = format_point(point);
+            parts.push(format!("not closed cleanly: the next start reads what follows {point}"));
         }
         (None, None) => parts.push("not closed cleanly: the next start reads all of it".to_owned()),
     }

@@ -27,11 +27,9 @@ pub(super) fn run(disk: &dyn Disk, logs: &[FoundLog], json: bool) -> Result<Exit
                 continue;
             }
             Err(InspectError::NoLog(_)) if logs.len() > 1 => {
-                verdict.empty.push(if log.is_orphan {
-                    describe_orphan_log(log)
-                } else {
-                    never_written_note(&log.title())
-                });
+                let note =
+                    if log.is_orphan { describe_orphan_log(log) } else { never_written_note(&log.title()) };
+                verdict.empty.push(note);
                 continue;
             }
             report => report?,

@@ -559,12 +559,8 @@ mod tests {
         assert!(note(None, b"{\n  \"a\": 1\n}\n").1.contains("jq -c ."));
         assert!(note(None, b"one\rtwo\r").1.contains(r"tr '\r' '\n'"));
         for usual in [&b"one\r\ntwo\r\n"[..], b"{}\n", b"gr\xf6\xdfer\n", b""] {
-            assert!(
-                read(LineFormat::Lines { key_separator: None }, usual)
-                    .iter()
-                    .flatten()
-                    .all(|r| r.note.is_none())
-            );
+            let records = read(LineFormat::Lines { key_separator: None }, usual);
+            assert!(records.iter().flatten().all(|r| r.note.is_none()));
         }
     }
 
@@ -615,10 +611,8 @@ mod tests {
         assert_eq!(parse_one(r#"{"value":"a\nb é"}"#).expect("valid").value, bytes("a\nb é"));
         assert_eq!(parse_one(r#"{"value":12.0e3}"#).expect("valid").value, bytes("12.0e3"));
         assert_eq!(parse_one(r#"{"key":7,"value":null}"#).map(|r| (r.key, r.value)), Ok((bytes("7"), None)));
-        assert_eq!(
-            parse_one(r#"{"value_base64":"//4="}"#).expect("valid").value,
-            Some(vec![0xff, 0xfe].into())
-        );
+        let binary = parse_one(r#"{"value_base64":"//4="}"#).expect("valid");
+        assert_eq!(binary.value, Some(vec![0xff, 0xfe].into()));
     }
 
     #[test]
@@ -641,9 +635,8 @@ mod tests {
             let error = kcat(rest.as_bytes()).expect_err("no record");
             assert!(error.what.contains(what), "{error}");
         }
-        assert!(
-            parse_one(r#"{"payload":"of my own"}"#).expect_err("no dump").advice.contains("--input lines")
-        );
+        let foreign = parse_one(r#"{"payload":"of my own"}"#).expect_err("no dump");
+        assert!(foreign.advice.contains("--input lines"));
     }
 
     #[test]

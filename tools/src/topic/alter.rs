@@ -230,11 +230,8 @@ mod tests {
         assert_eq!(chosen_replicas(&mut placement, &partition_on(&[1], 1), 3), [1, 4, 2]);
         // Broker 4 has as many as broker 3 now.
         assert_eq!(chosen_replicas(&mut placement, &partition_on(&[1], 1), 2), [1, 3]);
-        let down = [
-            broker(1, "a", 1),
-            BrokerStatus { state: BrokerState::Fenced, ..broker(2, "b", 0) },
-            broker(3, "a", 9),
-        ];
+        let fenced = BrokerStatus { state: BrokerState::Fenced, ..broker(2, "b", 0) };
+        let down = [broker(1, "a", 1), fenced, broker(3, "a", 9)];
         assert_eq!(chosen_replicas(&mut Placement::new(&down), &partition_on(&[1], 1), 2), [1, 3]);
     }
 

@@ -66,10 +66,8 @@ impl Source {
             },
             None => return generate(),
         };
-        Ok(Password {
-            text: validate_password(&given).map_err(Failure::usage)?.to_owned(),
-            is_generated: false,
-        })
+        let text = validate_password(&given).map_err(Failure::usage)?.to_owned();
+        Ok(Password { text, is_generated: false })
     }
 }
 

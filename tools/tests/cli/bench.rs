@@ -1,5 +1,6 @@
 //! `quire bench`: tiny benchmarks of every kind, whose figures must be consistent.
 
+use std::fs;
 use std::path::Path;
 
 use rustix::process::Signal;
@@ -52,7 +53,7 @@ fn latency_kinds(run: &Value) -> Vec<&str> {
 
 fn assert_nothing_left(home: &Home) {
     let left: Vec<_> =
-        std::fs::read_dir(home.path()).expect("it is there").flatten().map(|e| e.file_name()).collect();
+        fs::read_dir(home.path()).expect("it is there").flatten().map(|e| e.file_name()).collect();
     assert!(left.is_empty(), "{left:?}");
 }
 
@@ -178,9 +179,7 @@ fn matrix_continues_after_failed_combination() {
     assert!(rows[1].contains("! not measured: ") && rows[1].contains("INVALID_REPLICA_COUNT"), "{out}");
     assert!(err.contains("error: "), "{err}");
     assert!(
-        std::fs::read_to_string(&page)
-            .expect("it was written")
-            .contains("<b class=\"warn\">Not measured</b>")
+        fs::read_to_string(&page).expect("it was written").contains("<b class=\"warn\">Not measured</b>")
     );
     assert_eq!(dev.home.stdout(&["topic", "list"]), "");
 }
@@ -305,5 +304,5 @@ fn broker_exits_when_benchmark_is_killed() {
 }
 
 fn has_data(home: &Path) -> bool {
-    std::fs::read_dir(home).expect("it is there").next().is_some()
+    fs::read_dir(home).expect("it is there").next().is_some()
 }

@@ -38,11 +38,8 @@ fn ratio_is_relative_to_first_median() {
         })
         .collect();
     let figure = &json["figures"][0];
-    assert_eq!(
-        figure["spreads"][1]["median"].as_f64(),
-        Some(medians[1]),
-        "as the report's own summary has it"
-    );
+    let median = figure["spreads"][1]["median"].as_f64();
+    assert_eq!(median, Some(medians[1]), "as the report's own summary has it");
     assert_eq!(figure["ratios"][1].as_f64(), Some(medians[1] / medians[0]));
     assert_eq!(figure["verdicts"][1], "better");
 }

@@ -1,5 +1,7 @@
 //! `quire demo`
 
+use std::fs;
+
 use rustix::process::Signal;
 
 use crate::support::{Home, path, text};
@@ -8,7 +10,7 @@ use crate::support::{Home, path, text};
 fn the_demo_succeeds_with_the_samples_totals_and_leaves_nothing_behind() {
     let home = Home::new();
     let temporary = home.path().join("tmp");
-    std::fs::create_dir(&temporary).expect("a new folder");
+    fs::create_dir(&temporary).expect("a new folder");
     let ran = home.quire(&["demo"]).env("TMPDIR", path(&temporary)).assert().success();
     let (out, err) = (text(&ran.get_output().stdout), text(&ran.get_output().stderr));
     assert!(out.contains("\n UA            1,918     7.3 min\n"), "{out}");
@@ -19,7 +21,7 @@ fn the_demo_succeeds_with_the_samples_totals_and_leaves_nothing_behind() {
     );
     assert!(err.contains("11,045 / 11,045") && err.contains("all on disk"), "{err}");
     assert!(err.contains("\nNext:  quire dev"), "{err}");
-    assert_eq!(std::fs::read_dir(&temporary).expect("it is there").count(), 0);
+    assert_eq!(fs::read_dir(&temporary).expect("it is there").count(), 0);
     assert!(!home.path().join("config").exists(), "a throwaway broker writes no profile");
 }
 
@@ -59,11 +61,7 @@ fn ctrl_c_interrupts_the_demo() {
     demo.signal(Signal::INT);
     let ended = demo.end();
     assert_eq!(ended.status.code(), Some(130), "{}", text(&ended.stderr));
-    assert_eq!(
-        std::fs::read_dir(home.path()).expect("it is there").count(),
-        0,
-        "its broker's folder is gone"
-    );
+    assert_eq!(fs::read_dir(home.path()).expect("it is there").count(), 0, "its broker's folder is gone");
 }
 
 /// Regression: the folder was removed while the starting broker still wrote into it.
@@ -71,7 +69,7 @@ fn ctrl_c_interrupts_the_demo() {
 fn a_signal_during_the_start_leaves_no_folder() {
     for file in ["lock", "tls", "broker", "metadata", "metadata/journal", "metadata/vote"] {
         let home = Home::new();
-        let folders = || std::fs::read_dir(home.path()).expect("a folder").flatten();
+        let folders = || fs::read_dir(home.path()).expect("a folder").flatten();
         let demo = home.spawn(&["demo"]);
         let began = std::time::Instant::now();
         while !folders().any(|folder| folder.path().join(file).exists()) {

@@ -13,12 +13,8 @@ fn cluster_and_acl_commands_work_on_one_broker() {
     let home = &dev.home;
 
     let status = home.stdout(&["cluster", "status"]);
-    assert!(
-        status.starts_with("all well")
-            && status.contains("1 broker   controller 1 (term ")
-            && status.contains("serving"),
-        "{status}"
-    );
+    assert!(status.starts_with("all well"), "{status}");
+    assert!(status.contains("1 broker   controller 1 (term ") && status.contains("serving"), "{status}");
     let status = &home.json(&["cluster", "status", "--json"])[0];
     assert_eq!(status["partitions"], 3);
     assert_eq!(status["brokers"][0]["leads"], 3);
@@ -145,12 +141,8 @@ fn status_agrees_across_brokers_and_shows_dead_broker() {
     let profile = format!("broker-{other}");
     let (page, _) = three.home.output(&["--profile", &profile, "cluster", "status"], 1);
     let verdict = format!("broker {dead} does not answer, 6 partitions lack replicas in sync\n");
-    assert!(
-        page.starts_with(&verdict)
-            && page.contains("! does not answer")
-            && page.contains("6 under-replicated"),
-        "{page}"
-    );
+    assert!(page.starts_with(&verdict), "{page}");
+    assert!(page.contains("! does not answer") && page.contains("6 under-replicated"), "{page}");
     let page = three.home.stdout(&["--profile", &profile, "topic", "describe", "flights"]);
     assert!(page.contains(&format!("! broker {dead} does not answer")), "{page}");
     assert!(page.contains("600 records   6 under-replicated   0 offline"), "{page}");

@@ -76,11 +76,8 @@ fn assert_reads(home: &Home, command: &[&str], offsets: &str, skipped: &[&str]) 
     let named = errors.split("partition 0 of \"t\" has an unreadable batch at offsets ").skip(1);
     let named: Vec<_> = named.filter_map(|rest| rest.split(": ").next()).collect();
     let code = Some(i32::from(!skipped.is_empty()));
-    assert_eq!(
-        (text(&output.stdout).trim(), &named[..], output.status.code()),
-        (offsets, skipped, code),
-        "{errors}"
-    );
+    let printed = text(&output.stdout);
+    assert_eq!((printed.trim(), &named[..], output.status.code()), (offsets, skipped, code), "{errors}");
 }
 
 #[test]

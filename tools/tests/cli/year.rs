@@ -89,10 +89,8 @@ fn year_round_trips_in_order() {
         dev.home.stdout(&["consume", "flights", "--from", "beginning", "--until", "end", "--json"]);
     let tally = tally(consumed.lines());
     assert_eq!((tally.events, tally.delay_min), (YEAR_RECORDS, 4_152_200));
-    assert!(
-        tally.keys == events_by_key(&file),
-        "every aircraft's departures, in the order they were produced"
-    );
+    let expected = events_by_key(&file);
+    assert!(tally.keys == expected, "every aircraft's departures, in the order they were produced");
 }
 
 /// A day with departures at 00:00 and at 23:59.

@@ -43,9 +43,9 @@ pub(super) fn format_comparison(files: &[&Path], reports: &[Report], palette: Pa
     }
     page.push('\n');
     page.push_str(&if is_wide {
-        reports_as_rows(reports, &differing, palette)
+        format_as_rows(reports, &differing, palette)
     } else {
-        reports_as_columns(reports, palette)
+        format_as_columns(reports, palette)
     });
     if reports.len() > 1 {
         page.push_str(&format!("\n{}\n", palette.dim(LEGEND)));
@@ -66,12 +66,8 @@ fn format_report_entry(index: usize, file: &Path, report: &Report, palette: Pale
         0 => String::new(),
         failed => format!(", {}", palette.bad(&format!("{} failed", counted(failed, "record")))),
     };
-    let about = format!(
-        "{}, Quire {}, {}",
-        file.display(),
-        printable(&report.version),
-        counted(report.runs.len() as u64, "repetition")
-    );
+    let repetitions = counted(report.runs.len() as u64, "repetition");
+    let about = format!("{}, Quire {}, {repetitions}", file.display(), printable(&report.version));
     let title = printable(&report.title);
     format!("{}  {title}\n   {}{verified}{failed}\n", palette.bold(&report_label(index)), palette.dim(&about))
 }
@@ -90,7 +86,7 @@ fn format_settings(differing: &[(&'static str, Vec<String>)], palette: Palette) 
 }
 
 /// Figures as rows, reports as columns.
-fn reports_as_columns(reports: &[Report], palette: Palette) -> String {
+fn format_as_columns(reports: &[Report], palette: Palette) -> String {
     let mut columns = vec![("FIGURE", Align::Left)];
     for (name, ratio) in COLUMN_HEADINGS.iter().take(reports.len()) {
         columns.extend([(*name, Align::Right), ("", Align::Left)]);
@@ -118,19 +114,13 @@ fn reports_as_columns(reports: &[Report], palette: Palette) -> String {
 }
 
 /// Reports as rows, with only the main figures.
-fn reports_as_rows(
-    reports: &[Report],
-    differing: &[(&'static str, Vec<String>)],
-    palette: Palette,
-) -> String {
+fn format_as_rows(reports: &[Report], differing: &[(&'static str, Vec<String>)], palette: Palette) -> String {
     let known: Vec<_> = ROW_FIGURES
         .iter()
         .filter_map(|(key, heading, ratio)| {
             let figure = FIGURES.iter().find(|figure| figure.key == *key)?;
-            reports
-                .iter()
-                .any(|report| figure.values_in(report).is_some())
-                .then_some((figure, *heading, *ratio))
+            let is_measured = reports.iter().any(|report| figure.values_in(report).is_some());
+            is_measured.then_some((figure, *heading, *ratio))
         })
         .collect();
     let mut columns = vec![("", Align::Left)];

@@ -64,12 +64,8 @@ pub fn throughput(reports: &[Report]) -> String {
                     bytes(second, length).filter(|_| has(run))
                 });
             line.show = quantity::bytes_per_second;
-            page.push_str(&captioned_chart(
-                Size::Full,
-                &line.title,
-                "because the record sizes differ",
-                |size| line.draw(size),
-            ));
+            let caption = "because the record sizes differ";
+            page.push_str(&captioned_chart(Size::Full, &line.title, caption, |size| line.draw(size)));
         }
     }
     page

@@ -49,10 +49,8 @@ pub fn page(reports: &[Report], missing: &[FailedCombination]) -> String {
     page.push_str(&overview(reports, &differing));
     if reports.len() <= OVERLAID_MAX {
         page.push_str(&overlaid_charts(reports));
-        page.push_str(&format!(
-            "<h2>Every figure</h2>\n<p>{RATIOS_NOTE}</p>\n{}",
-            tables::comparison(reports)
-        ));
+        page.push_str(&format!("<h2>Every figure</h2>\n<p>{RATIOS_NOTE}</p>\n"));
+        page.push_str(&tables::comparison(reports));
     }
     page.push_str("<h2>Every repetition</h2>\n");
     for (index, report) in reports.iter().enumerate() {
@@ -67,11 +65,8 @@ pub fn page(reports: &[Report], missing: &[FailedCombination]) -> String {
     let commands = reports.iter().enumerate();
     let commands =
         commands.map(|(index, report)| format!("# {}\n{}", report_label(index), single::command(report)));
-    page.push_str(&format!(
-        "<h3>Again</h3>\n<pre>{}</pre>\n{}",
-        commands.collect::<Vec<_>>().join("\n\n"),
-        single::glossary()
-    ));
+    let commands = commands.collect::<Vec<_>>().join("\n\n");
+    page.push_str(&format!("<h3>Again</h3>\n<pre>{commands}</pre>\n{}", single::glossary()));
     page
 }
 

@@ -55,11 +55,8 @@ pub fn percentiles(title: &str, distributions: &[Distribution<'_>], size: Size) 
     }
     let ends = distributions.iter().filter_map(|distribution| {
         let class = format!("label {}", distribution.class);
-        Some(EndLabel {
-            class,
-            value: distribution.median_run_latency()?.max_us,
-            text: distribution.name.clone()?,
-        })
+        let value = distribution.median_run_latency()?.max_us;
+        Some(EndLabel { class, value, text: distribution.name.clone()? })
     });
     plot.end_labels(ends.collect());
     let description = distributions.iter().map(Distribution::description).collect::<Vec<_>>().join(" ");

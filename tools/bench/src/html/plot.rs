@@ -69,14 +69,8 @@ impl Plot {
         let (width, height) = size.pixels();
         let margin =
             if label_characters == 0 { 12.0 } else { label_characters as f64 * CHARACTER_WIDTH + 14.0 };
-        Plot {
-            canvas: Canvas::new(width, height),
-            size,
-            x,
-            y,
-            right: width - margin,
-            bottom: height - BOTTOM_MARGIN,
-        }
+        let canvas = Canvas::new(width, height);
+        Plot { canvas, size, x, y, right: width - margin, bottom: height - BOTTOM_MARGIN }
     }
 
     /// Converts a pair of values to pixel coordinates.

@@ -33,16 +33,10 @@ pub fn page(report: &Report, missing: &[FailedCombination]) -> String {
             ));
         }
     }
-    page.push_str(&format!(
-        "<h2>Cost</h2>\n<p>{}</p>\n{}",
-        resource_caption(report),
-        charts::resource_charts(reports)
-    ));
-    page.push_str(&format!(
-        "<h2>Every figure</h2>\n<p>Over {}.</p>\n{}",
-        repetitions(report),
-        tables::figures(report)
-    ));
+    page.push_str(&format!("<h2>Cost</h2>\n<p>{}</p>\n", resource_caption(report)));
+    page.push_str(&charts::resource_charts(reports));
+    page.push_str(&format!("<h2>Every figure</h2>\n<p>Over {}.</p>\n", repetitions(report)));
+    page.push_str(&tables::figures(report));
     page.push_str(&format!(
         "<h2>Every repetition</h2>\n<p>In the order in which they ran; none is left out.</p>\n{}",
         tables::repetitions(report)

@@ -125,11 +125,8 @@ pub fn comparison(reports: &[Report]) -> String {
 /// Returns a header row: an empty corner, then each report's letter.
 fn header(reports: &[Report], class: &str) -> String {
     let letter = |index: usize| {
-        format!(
-            "<th{class}><span class=\"chip {}\">{}</span></th>",
-            colour_class(reports, index),
-            report_label(index)
-        )
+        let (colour, label) = (colour_class(reports, index), report_label(index));
+        format!("<th{class}><span class=\"chip {colour}\">{label}</span></th>")
     };
     format!("<th></th>{}", (0..reports.len()).map(letter).collect::<String>())
 }

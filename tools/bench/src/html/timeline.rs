@@ -257,13 +257,8 @@ impl Timeline {
         if low > high {
             return "Nothing was measured.".to_owned();
         }
-        format!(
-            "{} over time, {} lines, from {} to {}.",
-            self.name,
-            self.lines.len(),
-            (self.show)(low),
-            (self.show)(high)
-        )
+        let (low, high) = ((self.show)(low), (self.show)(high));
+        format!("{} over time, {} lines, from {low} to {high}.", self.name, self.lines.len())
     }
 }
 

@@ -381,10 +381,8 @@ fn overwritten_acknowledged_record_is_lost() {
     *world.logs[0].last_mut().expect("just written") = other;
     world.run_final_read(None);
     world.read_replicas();
-    assert_eq!(
-        check_history(&world).violated_properties(),
-        [Property::InconsistentOffsets, Property::LostWrites]
-    );
+    let verdict = check_history(&world);
+    assert_eq!(verdict.violated_properties(), [Property::InconsistentOffsets, Property::LostWrites]);
 }
 
 /// A record that was read and is gone at the end is lost, even if it was never acknowledged.

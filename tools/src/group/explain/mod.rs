@@ -6,7 +6,7 @@ use quire_client::{
     GroupDescription, GroupMember, GroupProgress, GroupState, MemberPartition, ProgressLog, RemovedMember,
     RewoundOffset, Timestamp,
 };
-use quire_command::output::{counted, shell_quote, thousands};
+use quire_command::output::{counted, one_line, shell_quote, thousands};
 use quire_command::time;
 
 /// A member that is alive sends a heartbeat within this time.
@@ -99,9 +99,7 @@ fn group_name(group: &Snapshot) -> &str {
 
 /// Returns a member's instance id, or else its shortened member id.
 pub fn member_name(member: &GroupMember) -> String {
-    quire_command::output::one_line(
-        &member.instance_id.clone().unwrap_or_else(|| short_member_id(&member.id)),
-    )
+    one_line(&member.instance_id.clone().unwrap_or_else(|| short_member_id(&member.id)))
 }
 
 /// Shortens a member id. A classic id is a shared client name plus 32 random digits; only digits are used.
